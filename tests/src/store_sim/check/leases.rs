@@ -120,7 +120,10 @@ fn ended(held: &Held, updates: &Updates, say: &mut impl FnMut(String)) -> Option
     if !keys.is_empty() {
         say(format!("nobody keeps it alive, and {keys:?} are there at the end"));
     }
-    let told = held.deeds.iter().filter(|deed| matches!(deed.what, Act::Attach(_)) && deed.alive == Some(true)).count();
+    // Whoever has waited too long asks again, and may be answered both times.
+    let done = held.deeds.iter().filter(|deed| deed.alive == Some(true));
+    let places = done.filter_map(|deed| if let Act::Attach(place) = deed.what { Some(place) } else { None });
+    let told = places.collect::<BTreeSet<_>>().len();
     if attached.len() < told {
         say(format!("{told} keys were said to be attached, and only {attached:?} were"));
     }
@@ -277,6 +280,9 @@ mod tests {
         let mut lost = held();
         lost.deeds.push(deed((17, 18), Act::Attach(2), true));
         assert!(leases(&[lost], &updates(ended), &[]).concat().contains("3 keys were said to be attached"));
+        let mut asked_again = held();
+        asked_again.deeds.push(deed((17, 18), Act::Attach(1), true));
+        assert_eq!(leases(&[asked_again], &updates(ended), &[]), Vec::<String>::new());
         let mut twice = updates(ended);
         twice.extend([update(3, 17, &[("b", true)]), update(4, ended, &[("a", false), ("b", false)])]);
         assert!(leases(&[held()], &twice, &[]).concat().contains("was attached again with revision 3"));
