@@ -52,6 +52,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     settings: Settings,
+    versions: watch::Versions,
 }
 
 pub(crate) type Answers = BoxStream<'static, Answer>;
@@ -67,7 +68,8 @@ impl Api {
         random: Arc<dyn Random>,
         settings: Settings,
     ) -> Self {
-        Self { shared: Arc::new(Shared { desired, cluster, store, clock, random, settings }) }
+        let versions = watch::Versions::default();
+        Self { shared: Arc::new(Shared { desired, cluster, store, clock, random, settings, versions }) }
     }
 
     /// Answers a request. Nothing happens before the stream is polled, and a stream that is dropped stops its request, which may then
@@ -135,19 +137,35 @@ impl Shared {
                 Request::Watch(selection) => {
                     let snapshot = self.desired.snapshot(selection.read).await?;
                     let changes = self.desired.changes(snapshot.revision(), selection.read);
-                    Ok(watch::answers(&selection, &snapshot, changes, Arc::clone(&self.clock))?.boxed())
+                    Ok(watch::answers(&selection, &snapshot, changes, Arc::clone(&self.clock), self.versions.clone())?
+                        .boxed())
                 }
                 Request::WatchFrom { selection, after: None } => {
                     let snapshot = self.desired.snapshot(selection.read).await?;
                     let changes = self.desired.changes(snapshot.revision(), selection.read);
-                    Ok(watch::resumable(&selection, &snapshot, changes, Arc::clone(&self.clock))?.boxed())
+                    Ok(watch::resumable(
+                        &selection,
+                        &snapshot,
+                        changes,
+                        Arc::clone(&self.clock),
+                        self.versions.clone(),
+                    )?
+                    .boxed())
                 }
                 Request::WatchFrom { selection, after: Some(after) } => {
                     // As fresh as it is wanted, which a node that is cut off may not be, and not older than what was told.
                     self.desired.snapshot(selection.read).await?;
                     let snapshot = self.desired.snapshot(Read::AtLeast(after)).await?;
                     let desired = Arc::clone(&self.desired);
-                    Ok(watch::resumed(&selection, &snapshot, after, desired, Arc::clone(&self.clock))?.boxed())
+                    Ok(watch::resumed(
+                        &selection,
+                        &snapshot,
+                        after,
+                        desired,
+                        Arc::clone(&self.clock),
+                        self.versions.clone(),
+                    )?
+                    .boxed())
                 }
                 Request::Apply { request, object, dry_run } => {
                     self.change(request, dry_run, move |snapshot, moment| pipeline::apply(&object, snapshot, moment))

@@ -31,6 +31,11 @@ use crate::{
     table,
 };
 
+mod versions;
+
+use versions::Version;
+pub(crate) use versions::Versions;
+
 /// After so many revisions that are none of a watch's business it is told a bookmark, so that it can be resumed without reading them again.
 const BOOKMARK_EVERY: u64 = 100;
 
@@ -40,8 +45,9 @@ pub(crate) fn answers(
     snapshot: &Snapshot,
     changes: Changes,
     clock: Arc<dyn Clock>,
+    versions: Versions,
 ) -> Result<impl Stream<Item = Answer> + Send + use<>, Refusal> {
-    let told = resumable(selection, snapshot, changes, clock)?;
+    let told = resumable(selection, snapshot, changes, clock, versions)?;
     Ok(told.filter(|answer| std::future::ready(!matches!(answer, Answer::Bookmark(_)))))
 }
 
@@ -51,14 +57,15 @@ pub(crate) fn resumable(
     snapshot: &Snapshot,
     changes: Changes,
     clock: Arc<dyn Clock>,
+    versions: Versions,
 ) -> Result<impl Stream<Item = Answer> + Send + use<>, Refusal> {
-    let watch = Watch::new(selection, clock)?;
+    let watch = Watch::new(selection, clock, versions)?;
     let present: BTreeMap<Key, Arc<Stored>> = watch.present(snapshot, |_| true);
     let first: Vec<Arc<Stored>> = present.values().cloned().collect();
     let headings = watch.headings();
     let existing = {
         let watch = watch.clone();
-        stream::iter(first).flat_map(move |stored| stream::iter(watch.show(EventKind::Added, &stored)))
+        stream::iter(first).flat_map(move |stored| stream::iter(watch.show(EventKind::Added, &Version::of(stored))))
     };
     let here = stream::iter([Answer::Bookmark(snapshot.revision())]);
     let state = State { present, told: snapshot.revision(), since: None };
@@ -72,8 +79,9 @@ pub(crate) fn resumed(
     after: Revision,
     desired: Arc<dyn Desired>,
     clock: Arc<dyn Clock>,
+    versions: Versions,
 ) -> Result<impl Stream<Item = Answer> + Send + use<>, Refusal> {
-    let watch = Watch::new(selection, clock)?;
+    let watch = Watch::new(selection, clock, versions)?;
     let changes = desired.changes(after, selection.read);
     let since = Since { after, known: snapshot.revision(), seen: BTreeSet::new(), desired };
     let present = watch.present(snapshot, |stored| stored.modified <= after);
@@ -135,11 +143,12 @@ fn later(watch: Watch, state: State, changes: Changes) -> impl Stream<Item = Ans
 struct Watch {
     selected: Arc<Selected>,
     clock: Arc<dyn Clock>,
+    versions: Versions,
 }
 
 impl Watch {
-    fn new(selection: &Selection, clock: Arc<dyn Clock>) -> Result<Self, Refusal> {
-        Ok(Self { selected: Arc::new(Selected::parse(selection)?), clock })
+    fn new(selection: &Selection, clock: Arc<dyn Clock>, versions: Versions) -> Result<Self, Refusal> {
+        Ok(Self { selected: Arc::new(Selected::parse(selection)?), clock, versions })
     }
 
     fn present(&self, snapshot: &Snapshot, known: impl Fn(&Stored) -> bool) -> BTreeMap<Key, Arc<Stored>> {
@@ -156,10 +165,10 @@ impl Watch {
         }
     }
 
-    fn show(&self, kind: EventKind, stored: &Stored) -> Vec<Answer> {
-        let event = || Answer::Event { kind, object: stored.shown().to_document() };
+    fn show(&self, kind: EventKind, version: &Version) -> Vec<Answer> {
+        let event = || Answer::Event { kind, object: version.shown() };
         let row = || {
-            let rows = vec![table::row(self.selected.kind, &stored.object, self.clock.wall())];
+            let rows = vec![table::row(self.selected.kind, &version.stored.object, self.clock.wall())];
             Answer::Table(Table { columns: Vec::new(), rows })
         };
         match self.selected.shape {
@@ -189,32 +198,31 @@ impl Watch {
             return Ok(Vec::new());
         }
         let selected = |versioned: Option<&Versioned>| {
-            let stored = versioned.map(|versioned| Stored::new(change.key.clone(), versioned)).transpose();
-            let stored = stored.map_err(|error| {
+            let version = versioned.map(|versioned| self.versions.read(&change.key, versioned)).transpose();
+            let version = version.map_err(|error| {
                 let because = format!("{error}: {}", error.source);
                 Refusal::new(Reason::Internal, "the watch ended", because)
             })?;
-            Ok::<_, Refusal>(stored.filter(|stored| self.selected.selects(stored)).map(Arc::new))
+            Ok::<_, Refusal>(version.filter(|version| self.selected.selects(&version.stored)))
         };
         let past = match &mut state.since {
             Some(since) => since.before(change)?,
             None => None,
         };
         let before = match past {
-            Some(past) => selected(Some(&past))?,
+            Some(past) => selected(Some(&past))?.map(|version| Arc::clone(&version.stored)),
             None => state.present.remove(&change.key),
         };
         let (kind, shown) = match (before, selected(change.now.as_ref())?) {
             (None, None) => return Ok(Vec::new()),
-            (None, Some(stored)) => (EventKind::Added, stored),
-            (Some(_), Some(stored)) => (EventKind::Modified, stored),
+            (None, Some(version)) => (EventKind::Added, version),
+            (Some(_), Some(version)) => (EventKind::Modified, version),
             (Some(stored), None) => {
                 // The revision is that of the deletion, so that who resumes from it does not see it twice.
-                let gone = Stored { modified: change.revision, ..Stored::clone(&stored) };
-                return Ok(self.show(EventKind::Deleted, &gone));
+                return Ok(self.show(EventKind::Deleted, &self.versions.gone(&stored, change.revision)));
             }
         };
-        state.present.insert(change.key.clone(), Arc::clone(&shown));
+        state.present.insert(change.key.clone(), Arc::clone(&shown.stored));
         Ok(self.show(kind, &shown))
     }
 }

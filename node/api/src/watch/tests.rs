@@ -51,7 +51,7 @@ fn selection(labels: &str, shape: Shape) -> Selection {
 async fn watch(memory: &Arc<Memory>, selection: &Selection) -> BoxStream<'static, Answer> {
     let snapshot = memory.snapshot(Read::Stale).await.unwrap();
     let changes = memory.changes(snapshot.revision(), Read::Stale);
-    answers(selection, &snapshot, changes, Arc::new(Still)).unwrap().boxed()
+    answers(selection, &snapshot, changes, Arc::new(Still), Versions::default()).unwrap().boxed()
 }
 
 fn selected(memory: &Memory) -> BTreeMap<String, String> {
@@ -150,7 +150,7 @@ proptest! {
             let snapshot = memory.now();
             let resume = |after| {
                 let desired: Arc<dyn Desired> = memory.clone();
-                resumed(&selection("app=1", Shape::Objects), &snapshot, after, desired, Arc::new(Still)).unwrap().boxed()
+                resumed(&selection("app=1", Shape::Objects), &snapshot, after, desired, Arc::new(Still), Versions::default()).unwrap().boxed()
             };
             let watches: Vec<_> = states.into_iter().map(|(revision, state)| (resume(revision), state)).collect();
             for step in &later {
@@ -172,7 +172,7 @@ fn bookmarks_say_from_where_a_watch_can_be_resumed() {
         let snapshot = memory.now();
         let selection = selection("", Shape::Objects);
         let changes = memory.changes(snapshot.revision(), Read::Stale);
-        let mut told = resumable(&selection, &snapshot, changes, Arc::new(Still)).unwrap().boxed();
+        let mut told = resumable(&selection, &snapshot, changes, Arc::new(Still), Versions::default()).unwrap().boxed();
         let mut next = async || match told.next().await {
             Some(Answer::Event { object, .. }) => Err(Object::from_document(&object).unwrap().name().to_owned()),
             Some(Answer::Bookmark(revision)) => Ok(revision),
@@ -192,7 +192,9 @@ fn bookmarks_say_from_where_a_watch_can_be_resumed() {
         }
         assert_eq!(next().await, Ok(memory.now().revision()));
 
-        let mut again = resumed(&selection, &memory.now(), after, memory.clone(), Arc::new(Still)).unwrap().boxed();
+        let mut again = resumed(&selection, &memory.now(), after, memory.clone(), Arc::new(Still), Versions::default())
+            .unwrap()
+            .boxed();
         assert_eq!(again.next().await, Some(Answer::Bookmark(after)), "it says at once that it is heard");
     });
 }
@@ -237,10 +239,45 @@ fn a_watch_that_cannot_go_on_says_why_and_ends() {
         let snapshot = World::new().snapshot;
         let compacted = Refusal::new(Reason::Expired, "the watch ended", "revision 1 is no longer kept");
         for (changes, reason) in [(vec![Err(compacted)], Reason::Expired), (vec![], Reason::Unavailable)] {
-            let told =
-                answers(&selection("", Shape::Objects), &snapshot, stream::iter(changes).boxed(), Arc::new(Still));
+            let told = answers(
+                &selection("", Shape::Objects),
+                &snapshot,
+                stream::iter(changes).boxed(),
+                Arc::new(Still),
+                Versions::default(),
+            );
             let told: Vec<_> = told.unwrap().collect().await;
             assert!(matches!(&told[..], [Answer::Refused(refusal)] if refusal.reason == reason), "{told:?}");
         }
+    });
+}
+
+#[test]
+fn ten_thousand_watches_share_one_document_of_each_event_and_each_is_told_its_own() {
+    runtime().block_on(async {
+        let (memory, versions) = (Memory::new(World::new().snapshot), Versions::default());
+        let begin = |labels| {
+            let (selection, snapshot) = (selection(labels, Shape::Objects), memory.now());
+            let changes = memory.changes(snapshot.revision(), Read::Stale);
+            answers(&selection, &snapshot, changes, Arc::new(Still), versions.clone()).unwrap().boxed()
+        };
+        let mut labelled: Vec<_> = (0..5000).map(|_| begin("app=1")).collect();
+        let mut all: Vec<_> = (0..5000).map(|_| begin("")).collect();
+        memory.commit(&txn(&vec![(1, Some(1))]));
+        memory.commit(&txn(&vec![(1, Some(2))]));
+        let next = async |watches: &mut [BoxStream<'static, Answer>], expected: EventKind, label: &str| {
+            let mut documents = Vec::new();
+            for watch in watches {
+                let Some(Answer::Event { kind, object }) = watch.next().await else { panic!("no event") };
+                assert_eq!(kind, expected);
+                documents.push(object);
+            }
+            assert_eq!(Object::from_document(&documents[0]).unwrap().label("app"), Some(label));
+            assert!(documents.iter().all(|document| document.0.as_ptr() == documents[0].0.as_ptr()), "{expected:?}");
+            documents[0].0.as_ptr()
+        };
+        assert_eq!(next(&mut labelled, EventKind::Added, "1").await, next(&mut all, EventKind::Added, "1").await);
+        next(&mut labelled, EventKind::Deleted, "1").await;
+        next(&mut all, EventKind::Modified, "2").await;
     });
 }
