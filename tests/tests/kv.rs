@@ -10,6 +10,10 @@ fn what_is_put_through_one_node_is_had_from_another_until_it_or_its_lease_ends()
     let put = done("n1", "kv put /kv/shop/_/greeting hello");
     assert!(put.starts_with("/kv/shop/_/greeting written at revision "), "{put}");
     assert_eq!(done("n2", "kv get /kv/shop/_/greeting"), "/kv/shop/_/greeting\nhello\n");
+    let written: u64 = put.split_whitespace().last().unwrap().parse().unwrap();
+    assert_eq!(done("n3", &format!("kv get /kv/shop/_/greeting --at-least {written} -o value")), "hello");
+    let never = machines.ask("n3", "kv get /kv/shop/_/greeting --at-least 999999 --request-timeout 5s");
+    never.refused(3, &["nothing was read", "999999"]);
     let again = machines.ask("n3", "kv put /kv/shop/_/greeting again --if-revision 0");
     again.refused(1, &["nothing was written", "it was not last written at the revision of --if-revision"]);
 

@@ -104,6 +104,9 @@ pub(crate) struct KvGet {
     /// Answer from what the asked node has, also when it is cut off
     #[arg(long)]
     pub(crate) stale: bool,
+    /// The same, once that node has come to this revision: nothing older than what you have seen
+    #[arg(long, value_name = "REVISION", conflicts_with = "stale")]
+    pub(crate) at_least: Option<u64>,
     /// How to print: each key and its value on lines of their own, the values alone and byte for byte, a table, or JSON
     #[arg(short, long, value_enum, default_value_t = KvOutput::Plain)]
     pub(crate) output: KvOutput,
@@ -194,6 +197,9 @@ pub(crate) struct KvWatch {
     /// Show what was there before, too
     #[arg(long, alias = "prev-kv")]
     pub(crate) previous: bool,
+    /// While nothing changes, tell once a minute which revision has been reached
+    #[arg(long, alias = "progress-notify")]
+    pub(crate) progress: bool,
     /// How to print: what happened, the key and its value on lines of their own, or a line of JSON a revision
     #[arg(short, long, value_enum, default_value_t = WatchOutput::Plain)]
     pub(crate) output: WatchOutput,

@@ -1,4 +1,4 @@
-//! Reads command lines, also those of people whose fingers know `kubectl` or `docker`: flags may say `=true`, and for what has another name here, or
+//! Reads command lines, also those of people whose fingers know `kubectl` or `docker`: flags may say `=true`, `node rm` deletes a node, and for what has another name here, or
 //! is written as a manifest, the error says what to type instead.
 //!
 //! Invariant: what is told to be typed works.
@@ -64,7 +64,7 @@ pub(crate) fn read(words: impl IntoIterator<Item = impl Into<OsString>>) -> Resu
     let mut words: Vec<OsString> = words.into_iter().map(Into::into).collect();
     loop {
         match Arguments::try_parse_from(&words) {
-            Err(error) if settle(&error, &mut words) => {}
+            Err(error) if settle(&error, &mut words) || remove_node(&error, &mut words) => {}
             read => return read.map_err(with_tip),
         }
     }
@@ -83,6 +83,14 @@ fn settle(error: &Error, words: &mut Vec<OsString>) -> bool {
         (ErrorKind::TooManyValues, "false", Some(at)) => drop(words.remove(at)),
         _ => return false,
     }
+    true
+}
+
+/// Writes Swarm's `node rm` as `delete node`. Whether it was that.
+fn remove_node(error: &Error, words: &mut [OsString]) -> bool {
+    let place = words.windows(2).position(|pair| pair == ["node", "rm"]);
+    let Some(at) = place.filter(|_| text(error, ContextKind::InvalidSubcommand) == Some("node")) else { return false };
+    (words[at], words[at + 1]) = ("delete".into(), "node".into());
     true
 }
 
@@ -130,6 +138,14 @@ mod tests {
     }
 
     #[test]
+    fn a_node_is_removed_as_in_a_swarm() {
+        let Verb::Delete(delete) = said("quorate --context shop node rm n3 n4").unwrap().verb else {
+            panic!("another verb")
+        };
+        assert_eq!(delete.what, ["node", "n3", "n4"]);
+    }
+
+    #[test]
     fn what_only_kubectl_has_is_refused_with_what_to_type_instead() {
         for (line, tip) in [
             ("quorate apply -k .", "kustomize build DIRECTORY | quorate apply -f -"),
@@ -138,7 +154,7 @@ mod tests {
             ("quorate config view", "quorate context list"),
             ("quorate ps -a", "quorate get pods"),
             ("quorate service ls", "quorate get services"),
-            ("quorate node rm n3", "quorate delete node n3"),
+            ("quorate node ls", "quorate nodes"),
             ("quorate set serviceaccount deploy/web shop", "quorate edit deploy/web"),
         ] {
             let refused = said(line).unwrap_err();

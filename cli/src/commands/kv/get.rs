@@ -18,7 +18,7 @@ use crate::{
 };
 
 pub(super) async fn run(session: &mut Session<'_>, arguments: KvGet) -> Result<(), Failure> {
-    let KvGet { query: asked, values_only, stale, output } = arguments;
+    let KvGet { query: asked, values_only, stale, at_least, output } = arguments;
     if asked.keys_only && output == KvOutput::Value {
         return Err(Failure::usage(
             "nothing was asked",
@@ -27,7 +27,11 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvGet) -> Result<(
         ));
     }
     let query = query(&asked, NOT_READ)?;
-    let read = if stale { Read::Stale } else { Read::Linearizable };
+    let read = match at_least {
+        Some(revision) => Read::AtLeast(Revision(revision)),
+        None if stale => Read::Stale,
+        None => Read::Linearizable,
+    };
     let found = find(&session.client, read, &query).await?;
     let console = &mut session.console;
     match output {

@@ -14,6 +14,7 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 use crate::{
+    args::WatchOutput,
     failure::Failure,
     output::{self, Aligned, Console},
 };
@@ -184,6 +185,15 @@ pub(super) fn json_update(update: &Update, out: &mut dyn Write) -> io::Result<()
         shown
     });
     writeln!(out, "{}", json!({"revision": update.revision.0, "events": events.collect::<Vec<_>>()}))?;
+    out.flush()
+}
+
+/// That nothing more has changed up to a revision.
+pub(super) fn progress(revision: Revision, output: WatchOutput, out: &mut dyn Write) -> io::Result<()> {
+    match output {
+        WatchOutput::Plain => writeln!(out, "PROGRESS\n{revision}\n")?,
+        WatchOutput::Json => writeln!(out, "{}", json!({"revision": revision.0, "events": []}))?,
+    }
     out.flush()
 }
 

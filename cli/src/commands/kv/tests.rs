@@ -376,3 +376,17 @@ async fn a_watch_that_ends_says_from_where_another_can_go_on() {
     let [Request::Store(StoreRequest::Watch(spec))] = &recorded.requests()[..] else { panic!("asked again") };
     assert_eq!(spec.from, WatchFrom::After(Revision(6)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_watch_tells_how_far_it_has_come_if_it_is_asked_to() {
+    let printed = async |flags: &str| {
+        let bytes = wire::encode(&Delivery::Progress(Revision(50)), cap::API).unwrap();
+        let gone = Answer::Refused(Refusal::new(Reason::Forbidden, "the watch ended", "the user was removed"));
+        let answers = vec![watching(6), Answer::Store(StoreAnswer::Watched { bytes, more: false }), gone];
+        let printed = typed(&format!("quorate kv watch /kv/shop/_/greeting{flags}"), "", vec![Ok(answers)]).await;
+        printed.split_once('\n').unwrap().1.split_once("[stderr]").unwrap().0.to_owned()
+    };
+    assert_eq!(printed("").await, "");
+    assert_eq!(printed(" --progress").await, "PROGRESS\n50\n\n");
+    assert_eq!(printed(" --progress-notify -o json").await, "{\"events\":[],\"revision\":50}\n");
+}

@@ -9,7 +9,7 @@ use quorate_proto::{
     request::{Answer, Request},
     store::{MAX_DELIVERY, StoreAnswer, StoreRequest},
     txn::Revision,
-    watch::{Delivery, Update, WatchFrom, WatchSpec},
+    watch::{Delivery, WatchFrom, WatchSpec},
     wire,
 };
 
@@ -42,7 +42,9 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvWatch) -> Result
     let mut following = Following::new(&session.client, spec);
     loop {
         match following.next().await {
-            Ok(update) => match arguments.output {
+            Ok(Delivery::Progress(_)) if !arguments.progress => {}
+            Ok(Delivery::Progress(revision)) => show::progress(revision, arguments.output, session.console.out)?,
+            Ok(Delivery::Update(update)) => match arguments.output {
                 WatchOutput::Plain => show::plain_update(&update, session.console.out)?,
                 WatchOutput::Json => show::json_update(&update, session.console.out)?,
             },
@@ -79,14 +81,14 @@ impl Following {
         Self { client, spec, answers: None, envelope: BytesMut::new(), begun: false, patience }
     }
 
-    /// Waits for what the next revision did.
+    /// Waits for what the next revision did, or for how far the store has come without changing anything here.
     ///
     /// # Errors
     /// The refusal, or why nobody could be asked for too long.
-    async fn next(&mut self) -> Result<Update, Refusal> {
+    async fn next(&mut self) -> Result<Delivery, Refusal> {
         loop {
             match self.step().await {
-                Ok(Some(update)) => return Ok(update),
+                Ok(Some(delivery)) => return Ok(delivery),
                 Ok(None) => {}
                 Err(refusal) => {
                     self.answers = None;
@@ -101,7 +103,7 @@ impl Following {
     }
 
     /// Takes one answer; `None` if it is not time to tell.
-    async fn step(&mut self) -> Result<Option<Update>, Refusal> {
+    async fn step(&mut self) -> Result<Option<Delivery>, Refusal> {
         let answers = match &mut self.answers {
             Some(answers) => answers,
             None => {
@@ -136,17 +138,16 @@ impl Following {
     }
 
     /// Reads a delivery that has come whole.
-    fn delivered(&mut self) -> Result<Option<Update>, Refusal> {
+    fn delivered(&mut self) -> Result<Option<Delivery>, Refusal> {
         let delivery: Delivery = wire::decode(&self.envelope.split(), MAX_DELIVERY).map_err(|error| {
             Refusal::new(Reason::Internal, "the answer was not understood", chain(&error))
                 .hint("compare `quorate --version` with the nodes' versions in `quorate nodes`")
         })?;
-        let (upto, update) = match delivery {
-            Delivery::Update(update) => (update.revision, Some(update)),
-            Delivery::Progress(revision) => (revision, None),
-        };
-        self.spec.from = WatchFrom::After(upto);
-        Ok(update)
+        self.spec.from = WatchFrom::After(match &delivery {
+            Delivery::Update(update) => update.revision,
+            Delivery::Progress(revision) => *revision,
+        });
+        Ok(Some(delivery))
     }
 }
 
