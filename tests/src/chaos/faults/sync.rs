@@ -26,7 +26,7 @@ pub(super) async fn strike(world: &mut World, round: &Round) -> Result<Done, Fai
         return Err("etcd's members ask the kernel for syncs".into());
     }
     if let Some(missing) = LIBRARIES.iter().find(|library| !Path::new(library).exists()) {
-        return Err(format!("there is no {missing}: tools/install chaos installs it").into());
+        return Err(format!("there is no {missing}: tools/install installs it").into());
     }
     let leader = world.leader().await?;
     let who = if round.who == Who::Leader { Who::Leader } else { Who::Follower };
