@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use quorate_proto::{
+    connect::Input,
     hello::Hello,
     request::{Answer, Request},
     txn::{Command, CommandOutcome},
@@ -24,6 +25,7 @@ pub(super) fn read(mut bytes: &[u8]) {
         same::<Hello>(frame);
         same::<Request>(frame);
         same::<Answer>(frame);
+        same::<Input>(frame);
         same::<Command>(frame);
         same::<CommandOutcome>(frame);
         same::<Delivery>(frame);
@@ -38,7 +40,7 @@ pub(super) fn read(mut bytes: &[u8]) {
 /// Each line of the golden files, and all of a file together.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
-    for file in ["answer", "branch", "hello", "log", "query", "request"] {
+    for file in ["answer", "branch", "connect", "hello", "log", "query", "request"] {
         let text = fs::read_to_string(Path::new(GOLDEN).join(file).with_extension("txt")).expect("a golden file");
         let frames: Vec<Vec<u8>> = text.lines().filter_map(frame).collect();
         seeds.push(frames.concat());

@@ -388,3 +388,28 @@ async fn nobody_begins_anew_without_a_certificate_of_this_cluster() {
     assert_eq!(refused.reason, Reason::Unavailable, "{refused}");
     assert!(refused.because.contains("another cluster answered"), "{refused}");
 }
+
+#[test]
+fn whatever_byte_a_stranger_changes_in_its_request_it_is_read_or_refused() {
+    let wish = Wish {
+        request: RequestId(1),
+        token: TokenId([7; 5]),
+        signing_request: Bytes::from_static(b"a key"),
+        name: "n2".to_owned(),
+        addresses: vec!["10.0.0.2:7443".parse().unwrap(), "[fd00::2]:7443".parse().unwrap()],
+        build: "0.1.0".to_owned(),
+    };
+    let request = wire::encode(&JoinRequest::V1(wish.clone()), cap::CONTROL).unwrap();
+    let read = |bytes: &[u8]| {
+        let source = ([10, 0, 0, 2], 7443).into();
+        JoinAttempt { request: Bytes::copy_from_slice(bytes), exporter: [0; 32], proof: [0; 32], source }.wish().ok()
+    };
+    for at in 0..request.len() {
+        assert_eq!(read(&request[..at]), None, "cut at {at}");
+        for byte in 0..=u8::MAX {
+            let mut changed = request.to_vec();
+            changed[at] = byte;
+            assert_eq!(read(&changed).as_ref() == Some(&wish), byte == request[at], "{byte} at {at}");
+        }
+    }
+}
