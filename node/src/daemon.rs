@@ -27,8 +27,8 @@ use quorate_proto::{
     token::Token,
     world::{Clock, Random},
 };
+use quorate_raft::Fault;
 pub use quorate_raft::GIVEN_UP;
-use quorate_raft::{Fault, Timing};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -47,7 +47,6 @@ mod full;
 mod joining;
 mod left_behind;
 mod outlived;
-mod pace;
 mod renewal;
 mod run;
 mod start;
@@ -97,8 +96,6 @@ pub struct Settings {
     pub zone: String,
     /// The most nodes that vote, when a cluster is founded: 1, 3, 5 or 7. Default 5.
     pub max_voters: usize,
-    /// How fast elections are; `None`: as disk and network allow.
-    pub timing: Option<Timing>,
     /// The local socket for root's commands on this machine.
     pub socket: PathBuf,
 }

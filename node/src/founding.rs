@@ -75,8 +75,6 @@ pub(crate) fn make(
         peers: Vec::new(),
         founding: Some(secrets),
         has_store: false,
-        measured: None,
-        pace: None,
         left: false,
         epoch: Epoch::default(),
         recovering: None,

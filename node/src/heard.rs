@@ -16,11 +16,9 @@ use quorate_proto::world::Instant;
 use crate::loops::Nudge;
 
 /// Who was heard when.
-#[derive(Debug)]
 pub(crate) struct Heard {
     nodes: Mutex<BTreeMap<String, Spoke>>,
-    /// A node that was silent for this long and is heard again is worth a new decision.
-    notable: Duration,
+    unknown_after: Box<dyn Fn() -> Duration + Send + Sync>,
     returned: Nudge,
 }
 
@@ -34,15 +32,21 @@ struct Spoke {
 impl Heard {
     /// Nobody was heard yet; `returned` is nudged when a node is heard after a silence of half the time in which it becomes unknown.
     #[must_use]
-    pub(crate) fn new(unknown_after: Duration, returned: Nudge) -> Self {
-        Self { nodes: Mutex::new(BTreeMap::new()), notable: unknown_after / 2, returned }
+    pub(crate) fn new(unknown_after: impl Fn() -> Duration + Send + Sync + 'static, returned: Nudge) -> Self {
+        Self { nodes: Mutex::new(BTreeMap::new()), unknown_after: Box::new(unknown_after), returned }
+    }
+
+    /// After how long a silence a node is unknown, at present.
+    #[must_use]
+    pub(crate) fn unknown_after(&self) -> Duration {
+        (self.unknown_after)()
     }
 
     /// A node was heard.
     pub(crate) fn hear(&self, node: &str, now: Instant) {
         let mut nodes = self.nodes();
         let before = nodes.get(node).copied();
-        let silent = before.is_some_and(|before| now.since(before.last) >= self.notable);
+        let silent = before.is_some_and(|before| now.since(before.last) >= self.unknown_after() / 2);
         let returned = if silent { Some(now) } else { before.and_then(|before| before.returned) };
         nodes.insert(node.to_owned(), Spoke { last: now, returned });
         if silent || before.is_none() {
@@ -74,7 +78,7 @@ mod tests {
     #[test]
     fn a_node_that_is_heard_again_after_a_silence_wakes_who_decides() {
         let nudge = Nudge::new();
-        let heard = Heard::new(Duration::from_secs(6), nudge.clone());
+        let heard = Heard::new(|| Duration::from_secs(6), nudge.clone());
         let mut listener = nudge.listen();
         let mut woken = |second| {
             heard.hear("n1", Instant(Duration::from_secs(second)));

@@ -31,7 +31,7 @@ use quorate_proto::{
     ids::{NodeId, RequestId},
     refusal::{Reason, Refusal, chain},
 };
-use quorate_raft::{Fault, Measured, Pace};
+use quorate_raft::Fault;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use thiserror::Error;
@@ -74,12 +74,6 @@ pub(crate) struct Record {
     /// Whether this node's store was there once: if it is not any more, it was lost.
     #[serde(default)]
     pub has_store: bool,
-    /// What the last run measured of disk and network.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub measured: Option<Measured>,
-    /// How fast elections were in the last run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pace: Option<Pace>,
     /// Set once the node has left the cluster: it does not start again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
@@ -464,8 +458,6 @@ mod tests {
             peers: Vec::new(),
             founding: None,
             has_store: true,
-            measured: None,
-            pace: None,
             left: false,
             epoch: Epoch::default(),
             recovering: None,
@@ -502,8 +494,6 @@ mod tests {
         }
         let written = Record {
             peers: vec![Peer { node: NodeId(2), addresses: vec![([10, 0, 0, 2], 7443).into()] }],
-            measured: Some(Measured { sync_micros: 900, round_trip_micros: 300 }),
-            pace: Some(Pace::Lan),
             epoch: Epoch { number: 1, survivor: NodeId(1) },
             adoption: Some(Adoption::Recovered),
             ..record()

@@ -62,8 +62,6 @@ pub(crate) struct Leading {
     pub reasons: Arc<Reasons>,
     /// Plans who votes.
     pub planner: Planner,
-    /// The bounds of decisions.
-    pub settings: Settings,
     /// Time.
     pub clock: Arc<dyn Clock>,
     /// Names and uids.
@@ -209,7 +207,7 @@ impl Leading {
             stuck: &stuck,
             leading_since: since,
             led_before: last.as_ref().map(|(leader, at)| (leader.as_str(), *at)),
-            settings: &self.settings,
+            settings: &Settings { unknown_after: self.heard.unknown_after(), ..Settings::default() },
             recommended,
             ready,
         };

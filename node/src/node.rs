@@ -92,8 +92,6 @@ pub struct Parts {
     pub names: Option<(Names, Arc<NameSettings>)>,
     /// The network of this node's pods, if connections are carried to them: simulated ones have none.
     pub carries: Option<PodNetwork>,
-    /// The bounds of decisions.
-    pub decisions: quorate_control::Settings,
     /// Time.
     pub clock: Arc<dyn Clock>,
     /// Ids, names, secrets.
@@ -152,7 +150,8 @@ impl Node {
         let planner = Planner::new(store.clone(), snapshots.clone(), clock, random);
 
         let returned = Nudge::new();
-        let heard = Arc::new(Heard::new(parts.decisions.unknown_after, returned.clone()));
+        let paced = store.clone();
+        let heard = Arc::new(Heard::new(move || heartbeat::lost_after(paced.timing()), returned.clone()));
         let agreed = Agreed::new(store.clone(), snapshots.clone(), reached);
         let agent = Arc::new(OnceCell::new());
         let gauge = Gauge {
@@ -225,7 +224,6 @@ impl Node {
             gauge,
             reasons,
             planner,
-            settings: parts.decisions,
             clock: Arc::clone(&parts.clock),
             random: Arc::clone(&parts.random),
         };

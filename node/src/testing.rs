@@ -87,7 +87,6 @@ impl Alone {
             cores: 1,
             names: None,
             carries: None,
-            decisions: quorate_control::Settings::default(),
             clock,
             random,
         };

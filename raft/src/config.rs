@@ -1,14 +1,13 @@
 //! How a store is set up: who it is, how fast elections are, when the log is cut.
 //!
-//! Invariant: a heartbeat is longer than the 99.9th percentile of an fsync and a round trip together, and the shortest election at
-//! least two and a half heartbeats; otherwise leadership lapses under load. The profiles hold to that on the machines they name; `pace.rs` chooses.
+//! Invariant: the shortest election is at least two and a half heartbeats, at every pace; otherwise leadership lapses under load.
 
 use std::time::Duration;
 
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use quorate_proto::ids::{ClusterId, NodeId};
 
-use crate::store::Retention;
+use crate::{pace::Pace, store::Retention};
 
 /// Who a store is and how it behaves.
 #[derive(Debug, Clone)]
@@ -17,7 +16,7 @@ pub struct Config {
     pub cluster: ClusterId,
     /// This node. A directory of another node is refused: an id is bound to its data (D5).
     pub node: NodeId,
-    /// Heartbeats and elections.
+    /// Heartbeats and elections at the quickest pace: they take up to sixteen times as long while disks or links are slow.
     pub timing: Timing,
     /// When the log is cut.
     pub log: LogLimits,
@@ -49,12 +48,12 @@ pub struct Timing {
 impl Timing {
     /// A quick local network with quick disks: fails over in about 0.6 s.
     pub const QUICK: Self = Self::millis(75, 200, 350);
-    /// A local network with ordinary disks: fails over in about a second and a half.
-    pub const LAN: Self = Self::millis(150, 500, 900);
-    /// The choice while nothing has been measured: fails over in about 2.5 s.
-    pub const CAREFUL: Self = Self::millis(250, 750, 1500);
-    /// Memory cards and links with round trips up to 200 ms: fails over in about 10 s.
-    pub const EDGE: Self = Self::millis(1000, 3000, 6000);
+    /// Twice as slow, as on a local network with ordinary disks: fails over in about 1.2 s.
+    pub const LAN: Self = Self::QUICK.at(Pace::Lan);
+    /// Four times, as with slow disks or round trips up to 80 ms: fails over in about 2.5 s.
+    pub const CAREFUL: Self = Self::QUICK.at(Pace::Careful);
+    /// Sixteen times, as with memory cards or round trips beyond 160 ms: fails over in about 10 s.
+    pub const EDGE: Self = Self::QUICK.at(Pace::Edge);
     /// Simulated time, which costs nothing.
     pub const SIMULATED: Self = Self::millis(100, 400, 800);
 
@@ -63,6 +62,15 @@ impl Timing {
             heartbeat: Duration::from_millis(heartbeat),
             election_min: Duration::from_millis(election_min),
             election_max: Duration::from_millis(election_max),
+        }
+    }
+
+    /// What this timing, as the quickest, comes to at a pace.
+    pub(crate) const fn at(self, pace: Pace) -> Self {
+        Self {
+            heartbeat: self.heartbeat.saturating_mul(pace.stretch()),
+            election_min: self.election_min.saturating_mul(pace.stretch()),
+            election_max: self.election_max.saturating_mul(pace.stretch()),
         }
     }
 
@@ -90,7 +98,7 @@ impl Default for LogLimits {
     }
 }
 
-/// openraft's own settings for this store.
+/// openraft's own settings for this store, at the quickest pace: `runtime/time.rs` stretches them.
 pub(crate) fn openraft(config: &Config) -> Result<openraft::Config, openraft::ConfigError> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let Timing { heartbeat, election_min, election_max } = config.timing;

@@ -22,7 +22,7 @@ pub(crate) const STALLED: Duration = Duration::from_secs(3);
 
 /// How long each of the other members takes.
 #[derive(Debug, Default)]
-pub(crate) struct Delays(Mutex<BTreeMap<NodeId, Recent>>, Mutex<Spread>);
+pub(crate) struct Delays(Mutex<BTreeMap<NodeId, Recent>>);
 
 /// How long this node takes itself.
 #[derive(Debug, Default)]
@@ -32,12 +32,10 @@ pub(crate) struct Delay(Mutex<Own>);
 struct Own {
     recent: Recent,
     began: Option<Instant>,
-    all: Spread,
+    /// How many writes there were since their mean was taken, and how long they took together.
+    writes: u32,
+    together: Duration,
 }
-
-/// How often something took how long: counts by size, each at most a quarter larger than the one before.
-#[derive(Debug, Default)]
-pub(crate) struct Spread(BTreeMap<u32, u64>);
 
 /// The last three times.
 #[derive(Debug, Default, Clone)]
@@ -53,16 +51,6 @@ impl Delays {
     pub(crate) fn of(&self, node: NodeId) -> Option<Duration> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node)?.middle()
     }
-
-    /// A heartbeat took so long there and back.
-    pub(crate) fn note_round_trip(&self, took: Duration) {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner).note(took);
-    }
-
-    /// What half of the round trips stayed below, so that heartbeats that waited for a disk do not count; `None` before there were enough.
-    pub(crate) fn round_trip(&self) -> Option<Duration> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner).below(500)
-    }
 }
 
 impl Delay {
@@ -76,7 +64,8 @@ impl Delay {
         let mut own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(took) = own.began.take().map(|began| began.elapsed()) {
             own.recent.note(took);
-            own.all.note(took);
+            own.writes = own.writes.saturating_add(1);
+            own.together += took;
         }
     }
 
@@ -99,35 +88,10 @@ impl Delay {
         with_this.middle().map(|middle| middle.max(known))
     }
 
-    /// What all but one in a thousand stayed below; `None` before there were enough of them.
-    pub(crate) fn nearly_all(&self) -> Option<Duration> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).all.below(999)
-    }
-}
-
-impl Spread {
-    /// So few say nothing.
-    const ENOUGH: u64 = 200;
-
-    pub(crate) fn note(&mut self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(4);
-        // Two bits after the first one: 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, …
-        let shift = 61 - micros.leading_zeros();
-        let size = shift * 4 + u32::try_from((micros >> shift) & 3).unwrap_or_default();
-        *self.0.entry(size).or_default() += 1;
-    }
-
-    /// What so many of a thousand stayed below; `None` if there were too few.
-    pub(crate) fn below(&self, permille: u64) -> Option<Duration> {
-        let count: u64 = self.0.values().sum();
-        let mut wanted = (count * permille).div_ceil(1000);
-        let counted = |(_, count): &(&u32, &u64)| {
-            wanted = wanted.saturating_sub(**count);
-            wanted == 0
-        };
-        let (size, _) = self.0.iter().find(counted).filter(|_| count >= Self::ENOUGH)?;
-        let next = size + 1;
-        Some(Duration::from_micros(u64::from(4 + next % 4) << (next / 4)))
+    /// How long a write took on average since this was asked last; `None` if there was none.
+    pub(crate) fn take_mean(&self) -> Option<Duration> {
+        let mut own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut own.together).checked_div(std::mem::take(&mut own.writes))
     }
 }
 
@@ -215,18 +179,6 @@ mod tests {
         assert_eq!(told, [None, None, Some(2), Some(3), Some(2), Some(900), Some(900), Some(900), Some(2)]);
     }
 
-    #[test]
-    fn what_nearly_all_writes_stay_below_is_known_to_a_quarter() {
-        let mut spread = Spread::default();
-        (1..=199_u64).for_each(|micros| spread.note(Duration::from_micros(micros * 10)));
-        assert_eq!(spread.below(500), None, "too few");
-        (200..=1000_u64).for_each(|micros| spread.note(Duration::from_micros(micros * 10)));
-        for (permille, exact) in [(1, 10), (500, 5000), (990, 9900), (999, 9990), (1000, 10_000)] {
-            let told = spread.below(permille).unwrap().as_micros();
-            assert!(told >= exact && told * 4 <= exact * 5 + 8, "{permille}: {told}");
-        }
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_disk_that_became_slow_is_noticed_during_its_second_slow_write() {
         let delay = Delay::default();
@@ -240,6 +192,7 @@ mod tests {
         assert_eq!([write(2).await, write(2).await, write(2).await], [None; 3]);
         assert_eq!([write(2000).await, write(150).await], [Some(2), Some(150)]);
         assert_eq!([write(2).await, write(2).await, write(2).await], [Some(150), Some(150), Some(2)]);
+        assert_eq!([delay.take_mean(), delay.take_mean()], [Some(Duration::from_millis(2162) / 8), None]);
     }
 
     #[tokio::test(start_paused = true)]

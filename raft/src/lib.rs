@@ -60,7 +60,6 @@ pub use engine::{Memory, Trouble};
 pub use fault::Fault;
 pub use network::{FrameSink, FrameStream, Network, NetworkError, Pipe, Urgency};
 pub use open::{OpenError, Storage, is_store};
-pub use pace::{Measured, Pace};
 pub use space::{BALLAST, FLOOR, RESERVE, Room, lacks_room};
 pub use status::{Member, Status};
 pub use store::{CommandError, GIVEN_UP, ProposeError, ReadError, Retention, StepError, Store};

@@ -40,7 +40,7 @@ use crate::{
     sending::Sending,
     snapshot::SnapshotFile,
     space::Rooms,
-    types::{self, LogId, Snapshot, TypeConfig},
+    types::{self, LogId, Runtime, Snapshot, TypeConfig},
 };
 
 type RpcError = RPCError<TypeConfig>;
@@ -164,7 +164,7 @@ impl Peer {
     }
 
     async fn ballot(&self, request: &Request, option: &RPCOption) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        match self.call(request, Urgency::Urgent, RPCTypes::Vote, option.soft_ttl()).await? {
+        match self.call(request, Urgency::Urgent, RPCTypes::Vote, Runtime::stretched(option.soft_ttl())).await? {
             Answer::Voted { vote, granted, last } => {
                 Ok(VoteResponse::new(types::Vote::from(vote), last.map(LogId::from), granted))
             }
@@ -302,10 +302,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let append = append(&request);
         let last = append.entries.last().map(|entry| entry.id).or(append.previous);
-        let began = Instant::now();
         // Entries go through the pipe: what comes here has none.
-        let answer = self.beat(append, option.hard_ttl()).await?;
-        self.delays.note_round_trip(began.elapsed());
+        let answer = self.beat(append, Runtime::stretched(option.hard_ttl())).await?;
         if let Answer::Appended(Appended::Upto(upto)) = &answer {
             self.promised(request.vote, *upto);
         }
@@ -326,7 +324,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return stream_append_sequential(self, input, option);
         }
         let answers = stream::once(async move {
-            let answers = self.pipe(input, option.soft_ttl()).await;
+            let answers = self.pipe(input, Runtime::stretched(option.soft_ttl())).await;
             answers.unwrap_or_else(|error| Box::pin(stream::once(std::future::ready(Err(error)))))
         });
         Box::pin(std::future::ready(Ok(Box::pin(answers.flatten()) as Answers<'s>)))
@@ -374,7 +372,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let from = record::Vote::from(*request.from_leader());
         let last = request.last_log_id().map(|id| record::LogId::from(*id));
         let request = Request::Transfer { from, to: *request.to_node_id(), last };
-        match self.call(&request, Urgency::Urgent, RPCTypes::TransferLeader, option.soft_ttl()).await? {
+        let deadline = Runtime::stretched(option.soft_ttl());
+        match self.call(&request, Urgency::Urgent, RPCTypes::TransferLeader, deadline).await? {
             Answer::Transferred(true) => Ok(Ok(())),
             other => Err(unexpected(&other)),
         }

@@ -14,6 +14,7 @@ use quorate_proto::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
+    pace::Pace,
     promises::Promise,
     record::{Entry, LogId, Vote},
     space::Room,
@@ -50,6 +51,8 @@ pub(crate) enum Request {
     Promises(BTreeMap<NodeId, Promise>),
     /// A heartbeat whose answer also says how much room the disk has. Answer: `Beat`.
     Beat(Append),
+    /// What the caller says of itself; how long the answer takes is measured. Answer: `Pace`.
+    Pace(Paced),
 }
 
 /// A node's answer.
@@ -80,6 +83,7 @@ pub(crate) enum Answer {
         appended: Appended,
         room: Room,
     },
+    Pace(Paced),
 }
 
 impl From<Result<CommandOutcome, Refused>> for Answer {
@@ -89,6 +93,15 @@ impl From<Result<CommandOutcome, Refused>> for Answer {
             Err(refused) => Self::Refused(refused),
         }
     }
+}
+
+/// What a node says of itself, so that others know how fast elections may be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Paced {
+    /// How long its disk usually takes for a sync; `None` if it has written too little to say.
+    pub(crate) sync_micros: Option<u32>,
+    /// Its pace, if it leads.
+    pub(crate) leads_at: Option<Pace>,
 }
 
 /// What a lease has left.
@@ -247,6 +260,7 @@ mod tests {
             (Request::Hash(Revision(5)), &[11, 5]),
             (Request::Promises(promises()), &[12, 1, 7, 1, 1, 2, 1, 3, 7, 9]),
             (Request::Beat(heartbeat()), &[13, 1, 2, 1, 0, 0, 0]),
+            (Request::Pace(Paced { sync_micros: Some(9), leads_at: Some(Pace::Lan) }), &[14, 1, 9, 1, 1]),
         ]);
     }
 
@@ -270,7 +284,9 @@ mod tests {
             (Answer::Hash(Some(5)), &[10, 1, 5]),
             (Answer::Promises(promises()), &[11, 1, 7, 1, 1, 2, 1, 3, 7, 9]),
             (Answer::Beat { appended: Appended::Upto(None), room: Room::Enough }, &[12, 0, 0, 0]),
+            (Answer::Pace(Paced::default()), &[13, 0, 0]),
         ]);
+        are(&[(Pace::Quick, &[0]), (Pace::Lan, &[1]), (Pace::Careful, &[2]), (Pace::Wan, &[3]), (Pace::Edge, &[4])]);
         are(&[
             (Appended::Upto(None), &[0, 0]),
             (Appended::Conflict(Some(ID)), &[1, 1, 3, 7, 9]),

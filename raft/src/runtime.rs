@@ -1,23 +1,27 @@
-//! The runtime openraft is told to use: tokio, with random numbers from one seed, and with fewer awakenings.
+//! The runtime openraft is told to use: tokio, with random numbers from one seed, at the pace of its store, and with fewer awakenings.
 //!
 //! openraft wakes five times between two heartbeats to look whether one is due, and so does every node that only listens: most of what an
 //! idle node would do. That wait is made by [`AsyncRuntime::sleep_until`], as is one more, of a microsecond, which stays as it is.
 //!
-//! Invariant: a heartbeat is late by less than [`LEAST`], and no wait ends before what it waits for: whoever looks again would find the
+//! Invariant: a heartbeat is late by less than [`LEAST`], and no short wait ends before what it waits for: whoever looks again would find the
 //! same time, and look forever where time passes only while nobody runs.
 
-use std::{cell::Cell, future::Future, io, time::Duration};
+use std::{future::Future, io, sync::Arc, time::Duration};
 
-use openraft_rt::{
-    AsyncRuntime, Instant, OptionalSend, Select2, Select3, Select4, deterministic_rng::DeterministicRng,
-    task_local::TaskLocalFuture,
-};
+use openraft_rt::{AsyncRuntime, OptionalSend, Select2, Select3, Select4, deterministic_rng::DeterministicRng};
 use openraft_rt_tokio::TokioRuntime;
+
+mod time;
+
+pub(crate) use time::Pacer;
 
 type Seeded = DeterministicRng<TokioRuntime>;
 
 /// Between two looks at what is due. The shortest heartbeat, and a little more, so that the next look finds it due.
 const LEAST: Duration = Duration::from_millis(80);
+
+/// Between two looks at most. openraft reckons the next from its start, in two steps: were the pace to change between those, it would be days away.
+const MOST: Duration = Duration::from_secs(1);
 
 /// What is due within this is waited for as it is.
 const SOON: Duration = Duration::from_millis(1);
@@ -27,22 +31,27 @@ const SOON: Duration = Duration::from_millis(1);
 pub(crate) struct Runtime(Seeded);
 
 impl Runtime {
-    /// Has openraft's random numbers, within a future and what it spawns, follow from a seed.
-    pub(crate) fn scope<F: Future>(seed: u64, future: F) -> TaskLocalFuture<Cell<u64>, F> {
-        Seeded::scope(seed, future)
+    /// Has openraft's random numbers follow from a seed, and its waits from a pace, within a future and what it spawns.
+    pub(crate) fn scope<F: Future>(seed: u64, pacer: Arc<Pacer>, future: F) -> impl Future<Output = F::Output> {
+        Seeded::scope(seed, time::paced(Some(pacer), future))
+    }
+
+    /// How long something lasts at present that openraft has said of a call.
+    pub(crate) fn stretched(duration: Duration) -> Duration {
+        time::stretched(duration)
     }
 }
 
 /// How long is waited for what is due after `left`.
 fn wait(left: Duration) -> Duration {
-    if left < SOON { left } else { left.max(LEAST) }
+    if left < SOON { left } else { left.clamp(LEAST, MOST) }
 }
 
 impl AsyncRuntime for Runtime {
     type JoinError = <Seeded as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <Seeded as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <Seeded as AsyncRuntime>::Sleep;
-    type Instant = <Seeded as AsyncRuntime>::Instant;
+    type Instant = time::Instant;
     type TimeoutError = <Seeded as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <Seeded as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
@@ -52,8 +61,7 @@ impl AsyncRuntime for Runtime {
     type Mutex<T: OptionalSend + 'static> = <Seeded as AsyncRuntime>::Mutex<T>;
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let now = Self::Instant::now();
-        Seeded::sleep_until(now + wait(deadline.saturating_duration_since(now)))
+        Seeded::sleep(wait(deadline.left()))
     }
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
@@ -61,19 +69,20 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Seeded::spawn(future)
+        Seeded::spawn(time::paced(time::pacer(), future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
+        // Between two tries to reach a node: one that is back is to catch up soon at every pace.
         Seeded::sleep(duration)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        Seeded::timeout(duration, future)
+        Seeded::timeout(time::stretched(duration), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        Seeded::timeout_at(deadline, future)
+        Seeded::timeout(deadline.left(), future)
     }
 
     fn select2<A, B>(a: A, b: B) -> impl Future<Output = Select2<A::Output, B::Output>> + OptionalSend
@@ -142,6 +151,8 @@ impl AsyncRuntime for Runtime {
 
 #[cfg(test)]
 mod tests {
+    use openraft_rt::Instant as _;
+
     use super::*;
     use crate::config::Timing;
 
@@ -149,7 +160,7 @@ mod tests {
     fn the_next_look_after_a_heartbeat_finds_another_one_due() {
         assert!(LEAST > Timing::QUICK.heartbeat && wait(Duration::from_millis(15)) == LEAST);
         assert!(LEAST + Timing::QUICK.heartbeat < Timing::QUICK.election_min, "one that is late is in time");
-        assert_eq!(wait(Duration::from_secs(1)), Duration::from_secs(1));
+        assert_eq!([900, 86_400_000].map(|millis| wait(Duration::from_millis(millis)).as_millis()), [900, 1000]);
     }
 
     #[tokio::test(start_paused = true)]

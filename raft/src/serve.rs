@@ -33,7 +33,7 @@ use crate::{
     snapshot::Draft,
     space::RESERVE,
     store::{Store, Tried, lacking},
-    types::{self, LogId, Runtime, TypeConfig},
+    types::{self, LogId, TypeConfig},
 };
 
 mod unanswered;
@@ -111,9 +111,7 @@ impl Store {
             let closed = send.close().await;
             tracing::debug!(%from, ?closed, "receives no more entries");
         };
-        let shutdown = self.inner.shutdown.clone();
-        // `stream_append` spawns, and openraft's tasks inherit their seed.
-        Runtime::scope(self.inner.random.number(), shutdown.run_until_cancelled(serve)).await;
+        self.inner.scoped(self.inner.shutdown.run_until_cancelled(serve)).await;
     }
 
     async fn serve(&self, from: NodeId, request: Request) -> Answer {
@@ -149,7 +147,7 @@ impl Store {
             Request::PreVote(ballot) => voted(raft.pre_vote(request_vote(&ballot)).await),
             Request::Transfer { from, to, last } => {
                 let request = TransferLeaderRequest::new(from.into(), to, last.map(LogId::from));
-                match raft.handle_transfer_leader(request).await {
+                match self.inner.scoped(raft.handle_transfer_leader(request)).await {
                     Ok(handed) => Answer::Transferred(handed.is_ok()),
                     Err(_) => Answer::Refused(Refused::Stopped),
                 }
@@ -184,6 +182,10 @@ impl Store {
             Request::Promises(told) => {
                 self.inner.learn(told);
                 Answer::Promises(self.inner.promises.all())
+            }
+            Request::Pace(paced) => {
+                self.inner.note_paced(from, paced);
+                Answer::Pace(self.inner.paced())
             }
             Request::Propose(command) => self.proposed(command).await,
             Request::ProposeAll(commands) => self.proposed_all(commands).await,

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver, type_config::alias::WatchReceiverOf};
+use openraft::{ServerState, async_runtime::watch::WatchReceiver, type_config::alias::WatchReceiverOf};
 use quorate_proto::{ids::NodeId, txn::Revision};
 use tokio::{
     sync::watch,
@@ -17,12 +17,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::{LogLimits, Timing},
+    config::LogLimits,
     delay::Delays,
     engine::Engine,
     fault::{Fault, Fence},
     heard::Heard,
     log::Log,
+    runtime::Pacer,
     sending::Sending,
     space::{FLOOR, Room, Rooms, Tightest},
     store::Raft,
@@ -85,7 +86,7 @@ pub struct Member {
 pub(crate) struct Keeper {
     pub(crate) node: NodeId,
     pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) timing: Timing,
+    pub(crate) pacer: Arc<Pacer>,
     pub(crate) limits: LogLimits,
     pub(crate) raft: Raft,
     pub(crate) log: Log,
@@ -182,7 +183,7 @@ impl Keeper {
     /// Sends the status if it changed; when whoever leads counts no more, unless something is heard before: of a majority if it is this node.
     fn refresh(&self, metrics: &Metrics) -> Option<Instant> {
         let progress = *self.progress.borrow();
-        let lapses = lapses(metrics, self.node, self.timing.election_max);
+        let lapses = lapses(metrics, self.node, self.pacer.timing().election_max);
         let ended = metrics.running_state.as_ref().err().map(|error| Fault::Ended(error.to_string()));
         let fault = self.fence.fault().or(ended);
         let leading =
@@ -211,7 +212,7 @@ impl Keeper {
         let tightest = {
             let own = Tightest { node: self.node, room: status.room };
             let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
-            health.note(metrics, self.node, self.timing.heartbeat);
+            health.note(metrics, self.node, self.pacer.timing().heartbeat);
             Tightest::of(membership.get_joint_config(), own, |voter| match voter == self.node {
                 true => Some(own.room),
                 false => health.peers.get(&voter).filter(|seen| seen.near).map(|_| self.rooms.of(voter)),
@@ -269,7 +270,7 @@ fn lapses(metrics: &Metrics, node: NodeId, lease: Duration) -> Option<Instant> {
     if metrics.state != ServerState::Leader || alone {
         return None;
     }
-    Some(metrics.last_quorum_acked.map_or_else(Instant::now, |at| instant(at.elapsed()) + lease))
+    Some(metrics.last_quorum_acked.map_or_else(Instant::now, |at| at.real() + lease))
 }
 
 /// Whether this node was elected a moment ago, and no majority has confirmed it yet: before that it takes no writes.
@@ -285,12 +286,6 @@ pub(crate) async fn confirmed(mut metrics: MetricsReceiver, node: NodeId) {
             return;
         }
     }
-}
-
-/// The instant that is so long ago: openraft hides the one it wraps.
-fn instant(ago: Duration) -> Instant {
-    let now = Instant::now();
-    now.checked_sub(ago).unwrap_or(now)
 }
 
 impl Lately {
@@ -318,7 +313,7 @@ impl HealthLog {
         let mut next = BTreeMap::new();
         for peer in peers {
             let before = self.peers.get(&peer);
-            let acked = heartbeats.get(&peer).copied().flatten().map(|at| instant(at.elapsed()));
+            let acked = heartbeats.get(&peer).copied().flatten().map(|at| at.real());
             // A new leader cannot know what the last one heard: it counts from its own first moment.
             let heard = acked.or(before.map(|seen| seen.heard)).unwrap_or(now);
             let has = replication.get(&peer).copied().flatten().map_or(0, |id| id.index);
@@ -363,7 +358,7 @@ pub(crate) type MetricsReceiver = WatchReceiverOf<TypeConfig, Metrics>;
 
 #[cfg(test)]
 mod tests {
-    use openraft::type_config::alias::InstantOf;
+    use openraft::{Instant as _, type_config::alias::InstantOf};
 
     use super::*;
     use crate::record::{LogId, Membership, StoredMembership};

@@ -42,6 +42,7 @@ use crate::{
     peer::Peers,
     promises::Promises,
     rpc::{self, Answer, Request},
+    runtime::Pacer,
     scrub,
     space::{self, Room, Rooms, Tightest, ballast::Ballast},
     state::{State, progress},
@@ -60,6 +61,7 @@ mod greet;
 mod lease;
 mod linearize;
 mod members;
+mod pacing;
 mod propose;
 mod read;
 mod room;
@@ -95,7 +97,9 @@ pub struct Store {
 pub(crate) struct Inner {
     cluster: ClusterId,
     node: NodeId,
-    timing: Timing,
+    /// How fast elections are, and what that goes by.
+    pacer: Arc<Pacer>,
+    pacing: Mutex<pacing::Pacing>,
     /// Whether the engine waits for a disk.
     blocking: bool,
     pub(crate) engine: Arc<dyn Engine>,
@@ -186,7 +190,8 @@ impl Store {
             sending: Arc::clone(&sending),
         };
         let starting = Raft::new(config.node, settings, peers, log.clone(), state);
-        let raft = Runtime::scope(random.number(), starting).await?;
+        let pacer = Arc::new(Pacer::new(config.timing));
+        let raft = Runtime::scope(random.number(), Arc::clone(&pacer), starting).await?;
         if blocking {
             let (engine, vault, shutdown) = (Arc::clone(&engine), vault.clone(), shutdown.clone());
             tasks.spawn(scrub::keep(engine, vault, killed, tasks.clone(), shutdown));
@@ -195,13 +200,13 @@ impl Store {
         tasks.spawn(space::keep(Arc::clone(&engine), ballast, rooms, shutdown.clone()));
         let (decides, tightest) = watch::channel(Tightest { node: config.node, room: Room::Enough });
         let health = Arc::new(Mutex::new(HealthLog::default()));
-        let heard = Arc::new(Heard::new(config.timing));
+        let heard = Arc::new(Heard::new(Arc::clone(&pacer)));
         let (own_delay, kept, leases) = (log.delay(), log.kept(), feed.leases());
         let (sender, status) = watch::channel(Status::default());
         let keeper = Keeper {
             node: config.node,
             engine: Arc::clone(&engine),
-            timing: config.timing,
+            pacer: Arc::clone(&pacer),
             limits: config.log,
             raft: raft.clone(),
             log,
@@ -225,7 +230,8 @@ impl Store {
         let inner = Inner {
             cluster: config.cluster,
             node: config.node,
-            timing: config.timing,
+            pacer,
+            pacing: Mutex::new(pacing::Pacing::new()),
             blocking,
             engine,
             feed,
@@ -259,6 +265,7 @@ impl Store {
         let inner = Arc::new(inner);
         tasks.spawn(gather::run(Arc::clone(&inner), groups, tasks.clone()));
         tasks.spawn(greet::keep(Arc::clone(&inner)));
+        tasks.spawn(pacing::keep(Arc::clone(&inner)));
         tasks.spawn(lease::keep(Arc::clone(&inner)));
         tasks.spawn(compare::keep(Arc::clone(&inner)));
         tasks.spawn(compaction::sweep(Arc::clone(&inner)));
@@ -282,7 +289,7 @@ impl Store {
         let mut progress = self.inner.feed.progress();
         // The first entry is the membership, the second the leader's own: with it, the store can change.
         let applied = progress.wait_for(|progress| progress.applied.is_some_and(|id| id.index >= 1));
-        match timeout(self.inner.timing.patience() + PROPOSE, applied).await {
+        match timeout(self.inner.timing().patience() + PROPOSE, applied).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ProposeError::Stopped),
             Err(_) => Err(ProposeError::NoLeader),
@@ -295,16 +302,10 @@ impl Store {
         self.inner.status.clone()
     }
 
-    /// What this run has measured, as far as it was enough to say something.
-    #[must_use]
-    pub fn measured(&self) -> (Option<Duration>, Option<Duration>) {
-        (self.inner.own_delay.nearly_all(), self.inner.delays.round_trip())
-    }
-
-    /// Heartbeats and elections, as they were set when the store was opened.
+    /// Heartbeats and elections, as they are now: they follow what disks and links are measured to take.
     #[must_use]
     pub fn timing(&self) -> Timing {
-        self.inner.timing
+        self.inner.timing()
     }
 
     /// Stops taking part: hands leadership over if it can, lets proposals end that have begun, stops openraft, closes all files. Other clones of the
@@ -317,7 +318,7 @@ impl Store {
         }
         // Whoever waits learns from the next leader what became of it, if there is one; whoever comes now asks another node.
         self.inner.proposing.close();
-        drop(timeout(self.inner.timing.heartbeat, self.inner.proposing.wait()).await);
+        drop(timeout(self.inner.timing().heartbeat, self.inner.proposing.wait()).await);
         self.inner.shutdown.cancel();
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "agreement did not stop in good order");
@@ -347,6 +348,15 @@ impl Store {
 }
 
 impl Inner {
+    fn timing(&self) -> Timing {
+        self.pacer.timing()
+    }
+
+    /// For calls of openraft that spawn tasks or wait by themselves: they need this store's seed and pace.
+    pub(crate) fn scoped<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
+        Runtime::scope(self.random.number(), Arc::clone(&self.pacer), call)
+    }
+
     fn revision(&self) -> Revision {
         self.feed.reached().revision
     }
@@ -363,6 +373,12 @@ impl Inner {
 
     fn is_leader(&self) -> bool {
         self.metrics.borrow_watched().state == ServerState::Leader
+    }
+
+    /// All members but this node.
+    fn others(&self) -> Vec<NodeId> {
+        let members = Arc::clone(&self.metrics.borrow_watched().membership_config);
+        members.nodes().map(|(node, _)| *node).filter(|node| *node != self.node).collect()
     }
 
     /// The leader that a refusal names, unless that is this node.
@@ -389,16 +405,15 @@ impl Inner {
         drop(timeout(RETRY, changed).await);
     }
 
-    /// A moment before the next try, if `before` led when the last one began: until another node leads, which may be so already, or a little
-    /// while.
-    async fn successor(&self, before: Option<NodeId>) {
+    /// Waits until another node leads than `before`, which may be so already; but no longer than this.
+    async fn successor(&self, before: Option<NodeId>, at_most: Duration) {
         let another = async {
             // A store that is stopping hears of no other: that is no reason to try at once for ever.
             if !another_leads(&self.raft, before).await {
                 std::future::pending::<()>().await;
             }
         };
-        drop(timeout(RETRY, another).await);
+        drop(timeout(at_most, another).await);
     }
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod mutation;
 mod once;
 mod order;
 mod outdated;
+mod pace;
 mod ranges;
 mod recover;
 mod redo;

@@ -25,6 +25,10 @@ use crate::hosts::{
     wait::{so, until},
 };
 
+mod far;
+
+use far::Far;
+
 /// Long enough for the busiest machine; nothing waits for it unless it fails.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
@@ -33,6 +37,8 @@ pub struct Machines {
     directory: TempDir,
     running: BTreeMap<String, Child>,
     ports: BTreeMap<String, u16>,
+    /// The ways to those that are far away.
+    far: BTreeMap<String, Far>,
 }
 
 impl Machines {
@@ -42,7 +48,12 @@ impl Machines {
     /// If there is no room for their files.
     #[must_use]
     pub fn new() -> Self {
-        Self { directory: tempfile::tempdir().unwrap(), running: BTreeMap::new(), ports: BTreeMap::new() }
+        Self {
+            directory: tempfile::tempdir().unwrap(),
+            running: BTreeMap::new(),
+            ports: BTreeMap::new(),
+            far: BTreeMap::new(),
+        }
     }
 
     /// A directory that goes with them.
@@ -82,16 +93,27 @@ impl Machines {
     /// # Panics
     /// If it cannot be started.
     pub fn start_with(&mut self, name: &str, verb: &[&str]) {
-        let port = *self
-            .ports
-            .entry(name.to_owned())
-            .or_insert_with(|| UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port());
+        let port = self.port(name);
         let mut command = self.command();
         command.args(verb).arg("--simulated").arg("--data-dir").arg(self.data(name));
         command.args(["--listen", &format!("127.0.0.1:{port}"), "--name", name.split('-').next().unwrap()]);
+        if let Some(far) = self.far.get(name) {
+            command.args(["--advertise", &far.address.to_string()]);
+        }
         let log = File::options().create(true).append(true).open(self.log(name)).unwrap();
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         self.running.insert(name.to_owned(), child);
+    }
+
+    fn port(&mut self, name: &str) -> u16 {
+        let free = || UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        *self.ports.entry(name.to_owned()).or_insert_with(free)
+    }
+
+    /// Has a daemon that is yet to be started stand so far from all others that the way there and back takes this long.
+    pub fn place_far_away(&mut self, name: &str, round_trip: Duration) {
+        let far = Far::to(([127, 0, 0, 1], self.port(name)).into(), round_trip);
+        self.far.insert(name.to_owned(), far);
     }
 
     /// Where a daemon listens.

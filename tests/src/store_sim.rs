@@ -29,7 +29,7 @@ use quorate_proto::{
     world::Random as _,
 };
 use quorate_raft::{
-    LogLimits, Memory, Retention, Status, Urgency,
+    LogLimits, Memory, Retention, Status, Timing, Urgency,
     durable::{Applied, Invariants},
     voters::{Policy, Registered, plan},
 };
@@ -66,7 +66,7 @@ pub use report::Report;
 const TICK: u64 = 5;
 /// For how many ticks faults strike: thirty seconds.
 const STRIKE: u64 = 6_000;
-/// Within how many ticks after all is mended the stores must agree and serve: fifteen seconds.
+/// Within how many ticks after all is mended the stores must agree and serve: fifteen seconds, at the quickest pace.
 const HEALED: u64 = 3_000;
 /// Within how many ticks after that the leader knows of all disks how much room they have: they are looked at every second.
 const ROOM: u64 = 300;
@@ -106,6 +106,8 @@ struct World {
     lost: BTreeSet<NodeId>,
     /// Whether two hosts say that they are the same node, or did a moment ago: whose disk counts is not known then.
     doubled: bool,
+    /// So many times as long as at the quickest pace elections have taken on some node, at most.
+    stretch: u64,
 }
 
 /// Runs the stores from a seed.
@@ -211,6 +213,7 @@ impl World {
             nodes: 0,
             lost: BTreeSet::new(),
             doubled: false,
+            stretch: 1,
         }
     }
 
@@ -357,6 +360,11 @@ impl World {
             let Some(running) = host.running.as_ref().filter(|_| !host.is_frozen()) else { continue };
             let status = running.store.status().borrow().clone();
             self.observed.look(now, host.id, host.incarnation, &status);
+            let stretch = running.store.timing().heartbeat.as_millis() / Timing::SIMULATED.heartbeat.as_millis();
+            if stretch > 1 {
+                self.happened.insert("elections became slower");
+                self.stretch = self.stretch.max(stretch as u64);
+            }
         }
         if !self.is_well() {
             self.observed.meanwhile.trouble(now);
@@ -464,7 +472,7 @@ impl World {
         }
         let mended = self.now();
         while self.now() < mended + ROOM || !self.agreed() {
-            if self.now() > mended + HEALED {
+            if self.now() > mended + HEALED * self.stretch {
                 let account = self.account();
                 self.wrong.push(format!("the stores do not agree after all was mended:\n{account}"));
                 return;
@@ -473,7 +481,7 @@ impl World {
             self.tick();
         }
         self.serve();
-        for _ in 0..HEALED {
+        for _ in 0..HEALED * self.stretch {
             if self.outstanding(asking).is_none() {
                 return;
             }
@@ -544,9 +552,9 @@ impl World {
         }
     }
 
-    /// Goes on until something is so, but for no longer than five seconds.
+    /// Goes on until something is so, but for no longer than five seconds at the quickest pace.
     fn wait(&mut self, so: &AtomicBool) {
-        for _ in 0..1000 {
+        for _ in 0..1000 * self.stretch {
             if so.load(Ordering::Relaxed) {
                 return;
             }
@@ -567,9 +575,15 @@ impl World {
         statuses.all(|status| status.is_some_and(is_same)) && !leader.changing && belongs == self.registered
     }
 
-    /// Whether a member may be lost for good: all that are to be members are, and act.
+    /// Whether a member may be lost for good: all that are to be members are, and act, and several vote.
     fn is_whole(&self) -> bool {
-        self.agreed() && self.hosts.values().all(|host| host.acts() || !self.registered.contains(&host.id))
+        // One votes alone for a while when a voter was removed before another could take its place.
+        let votes_alone = |host: &Host| {
+            let status = host.running.as_ref().map(|running| running.store.status().borrow().clone());
+            status.is_some_and(|status| status.members.iter().filter(|member| member.voter).count() == 1)
+        };
+        let is_fit = |host: &Host| host.acts() && !votes_alone(host);
+        self.agreed() && self.hosts.values().all(|host| is_fit(host) || !self.registered.contains(&host.id))
     }
 
     /// Whether every watch has come as far as the store.

@@ -35,16 +35,16 @@ uncordon n3
 settle
 drain n1
 drain n2
+run 1s
 ----
 web/7 has to wait: the disruption budget `web` needs 5 healthy pods and has 5 currently
 web/4 has to wait: the disruption budget `web` needs 5 healthy pods and has 5 currently
 web/2 has to wait: the disruption budget `web` needs 5 healthy pods and has 5 currently
 web/8 has to wait: the disruption budget `web` needs 5 healthy pods and has 5 currently
 web/5 has to wait: the disruption budget `web` needs 5 healthy pods and has 5 currently
-web/1   n1  Terminating
 web/2   n2  Ready
 web/4   n1  Ready
 web/5   n2  Ready
 web/7   n1  Ready
 web/8   n2  Ready
-web/9   n3  Pending
+web/9   n3  ContainerCreating

@@ -1,4 +1,6 @@
-//! Nodes that moved where no multicast passes, with real processes on loopback.
+//! Nodes that moved where no multicast passes, and nodes that are far from each other, with real processes on loopback.
+
+use std::time::Duration;
 
 use quorate_tests::{
     hosts::wait::{so, until},
@@ -42,4 +44,18 @@ fn a_machine_that_is_switched_off_as_soon_as_it_was_admitted_and_moves_goes_on_b
     machines.relocate("n2");
     machines.start("n2", Some(&token));
     let _ = machines.until("n2", "get configmap kept", |_| true);
+}
+
+#[test]
+fn machines_on_three_continents_all_come_to_vote_and_go_on_without_their_leader() {
+    let mut machines = Machines::new();
+    for name in ["n1", "n2", "n3"] {
+        machines.place_far_away(name, Duration::from_millis(200));
+    }
+    machines.found();
+    let status = machines.until("n1", "status", |status| status.contains("after 3200 to 5600 ms of silence"));
+    assert!(status.lines().any(|line| line.split_whitespace().take(2).eq(["n1", "leader"])), "{status}");
+    machines.kill("n1");
+    machines.apply("n2", "kept", &config_map("kept"));
+    let _ = machines.until("n3", "get configmap kept", |_| true);
 }

@@ -90,7 +90,6 @@ fn settings(node: Node) -> Result<Settings, Failure> {
         pod_range: crate::args::PODS,
         zone: ZONE.to_owned(),
         max_voters: MAX_VOTERS,
-        timing: None,
         socket,
     })
 }

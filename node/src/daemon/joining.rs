@@ -60,8 +60,6 @@ impl Daemon {
             peers: grant.peers,
             founding: None,
             has_store: false,
-            measured: None,
-            pace: None,
             left: false,
             epoch: place.epoch,
             recovering: None,

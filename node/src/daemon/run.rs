@@ -14,7 +14,7 @@ use quorate_proto::{
     refusal::{Reason, Refusal, chain},
     world::Timestamp,
 };
-use quorate_raft::{FLOOR, Fault, Store, lacks_room};
+use quorate_raft::{FLOOR, Fault, lacks_room};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +23,7 @@ use super::{
     ending::Ending,
     fenced,
     full::{self, Patience},
-    gave_up, left_behind, not_started, other_name, outlived, pace,
+    gave_up, left_behind, not_started, other_name, outlived,
     start::{NotStarted, Started, bind, give_back, start},
 };
 use crate::{
@@ -155,14 +155,12 @@ async fn live(daemon: &Daemon, record: &mut Record, shutdown: &CancellationToken
         return daemon.fence(&identity, &lost).map(|_| Ended::Fenced);
     }
     record.incarnation = next_start(record.incarnation, daemon.clock.wall());
-    let pace = pace::choose(record, daemon.home.path(), &*daemon.clock);
-    let timing = daemon.settings.timing.unwrap_or_else(|| pace.timing());
     daemon.home.remember(record).map_err(|error| error.refusal(NOT_STARTED))?;
     let key = daemon.home.cluster_key().map_err(|error| error.refusal(NOT_STARTED))?;
     let vault = Vault::new(key, Arc::clone(&daemon.random));
 
     let ending = Ending::default();
-    let started = start(daemon, record, timing, identity.clone(), vault, &ending, shutdown).await;
+    let started = start(daemon, record, identity.clone(), vault, &ending, shutdown).await;
     if started.is_err()
         && let Some(store) = ending.store.get()
     {
@@ -175,7 +173,6 @@ async fn live(daemon: &Daemon, record: &mut Record, shutdown: &CancellationToken
             let ended = watch_over(daemon, record, &identity, started, &ending.stop, shutdown).await;
             tracing::info!("the node stops; its containers go on");
             store.shutdown().await;
-            remember_measured(daemon, record, &store);
             ended
         }
         Err(NotStarted::Damaged(because)) => daemon.fence(&identity, &because).map(|_| Ended::Fenced),
@@ -257,17 +254,6 @@ async fn watch_over(
         }
         Some(Fault::Full(because)) => Err(Refusal { reason: Reason::StorageFull, ..gave_up(&because) }),
         fault => Err(gave_up(&fault.map_or_else(|| "the store ended".to_owned(), |fault| fault.to_string()))),
-    }
-}
-
-/// Keeps what this run measured for the next one, which may go on without it.
-fn remember_measured(daemon: &Daemon, record: &mut Record, store: &Store) {
-    let (sync, round_trip) = store.measured();
-    let measured = record.measured.unwrap_or_default().renewed(sync, round_trip);
-    if record.measured.replace(measured) != Some(measured)
-        && let Err(error) = daemon.home.remember(record)
-    {
-        tracing::warn!(error = %chain(&error), "what was measured of disk and network was not kept");
     }
 }
 

@@ -32,7 +32,6 @@ use super::{
 use crate::{
     admission::{Gate, LateGate},
     gateway::{self, Gateway},
-    heartbeat,
     home::Record,
     lan::Lan,
     loops::Snapshots,
@@ -147,7 +146,6 @@ async fn opened<T>(
 pub(super) async fn start(
     daemon: &Daemon,
     record: &mut Record,
-    timing: Timing,
     identity: Identity,
     vault: Vault,
     ending: &Ending,
@@ -163,7 +161,7 @@ pub(super) async fn start(
     let tcp = gateway::bind(mesh.local_address());
 
     let links = Arc::new(MeshLinks::new(Arc::clone(&later.mesh)));
-    let config = StoreConfig { ballast: BALLAST, ..StoreConfig::new(record.cluster.cluster_id, node, timing) };
+    let config = StoreConfig { ballast: BALLAST, ..StoreConfig::new(record.cluster.cluster_id, node, Timing::QUICK) };
     let opening = Box::pin(Store::open(
         config,
         Storage::Disk(daemon.home.store()),
@@ -201,7 +199,6 @@ pub(super) async fn start(
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         names: Some((names, name_settings)),
         carries: (!simulated).then(|| pod_network(record)),
-        decisions: quorate_control::Settings { unknown_after: heartbeat::lost_after(timing), ..Default::default() },
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
     };

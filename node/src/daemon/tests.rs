@@ -46,7 +46,6 @@ pub(super) fn settings(data: &Path) -> Settings {
         pod_range: "10.214.0.0/16".parse().unwrap(),
         zone: "cluster.local".to_owned(),
         max_voters: MAX_VOTERS,
-        timing: None,
         socket: data.join("api.sock"),
     }
 }

@@ -9,20 +9,22 @@
 //! leader; those that the leader has on its own disk nobody would know of, so it tells them, and with them all else that it knows: that
 //! way a node that is started again learns what it had known.
 //!
-//! Invariant: nobody who is healthy waits for longer than an election takes; in a cluster in which nothing is written, nothing is told.
+//! Invariant: nobody waits for longer than the shortest election takes at the slowest pace; in a cluster in which nothing is written, nothing is told.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use futures_util::future::join_all;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use quorate_proto::ids::NodeId;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Inner, RETRY};
 use crate::{
+    config::Timing,
     fault::Fault,
     mutant::{self, Mutant},
     network::Urgency,
@@ -30,6 +32,9 @@ use crate::{
     record::LogId,
     rpc::{self, Answer, Refused, Request},
 };
+
+/// For so long at most a node that starts waits for the others: how slow its links are, it does not know yet.
+const FARTHEST: Duration = Timing::EDGE.election_min;
 
 /// Whom this node has asked since it was started.
 #[derive(Debug, Default)]
@@ -51,7 +56,7 @@ pub(super) async fn keep(inner: Arc<Inner>) {
         let next = async {
             let moved = progress.changed().await.is_ok();
             // Under load it changes thousands of times a second.
-            sleep(inner.timing.heartbeat).await;
+            sleep(inner.pacer.quickest.heartbeat).await;
             if moved {
                 inner.tell().await;
             }
@@ -70,37 +75,50 @@ impl Inner {
             // Its sender is this store's.
             drop(self.greeted.subscribe().wait_for(|greeted| greeted.all).await);
             let known = self.greeted.borrow().nodes.contains(&to);
-            known || self.exchange(to).await
+            known || self.exchange(to, self.timing().election_min).await
         };
         self.shutdown.run_until_cancelled(asked).await == Some(true) && self.fence.fault().is_none()
     }
 
-    /// Asks all members what they remember, for as long as the shortest election takes.
+    /// Asks all members what they remember: for as long as the shortest election takes, or twice as long as a majority does.
     async fn greet_all(&self) {
         // A new store has promised nothing, and knows nobody.
         if self.promise() == Promise::default() {
             return;
         }
-        let until = Instant::now() + self.timing.election_min;
-        let greeting = async {
-            // openraft says who belongs to the cluster a moment after its start.
-            let mut metrics = self.metrics.clone();
-            loop {
-                let known = metrics.borrow_watched().membership_config.log_id().is_some();
-                if known || metrics.changed().await.is_err() {
-                    break;
-                }
+        let began = Instant::now();
+        // openraft says who belongs to the cluster a moment after its start.
+        let mut metrics = self.metrics.clone();
+        let known = metrics.wait_until(|metrics| metrics.membership_config.log_id().is_some());
+        drop(timeout(self.timing().election_min, known).await);
+        let enough = async {
+            // Without a majority there is nothing to take part in.
+            let mut greeted = self.greeted.subscribe();
+            let answered =
+                timeout(FARTHEST, greeted.wait_for(|greeted| self.is_majority(&greeted.nodes))).await.is_ok();
+            if answered {
+                sleep_until(began + self.timing().election_min.max(began.elapsed() * 2).min(FARTHEST)).await;
             }
-            join_all(self.others().into_iter().map(|node| self.greet(node))).await;
         };
-        if timeout_at(until, greeting).await.is_err() {
-            tracing::info!("takes part without having heard all others");
+        tokio::select! {
+            biased;
+            _ = join_all(self.others().into_iter().map(|node| self.greet(node))) => {}
+            () = enough => tracing::info!("takes part without having heard all others"),
         }
+    }
+
+    /// Whether these nodes and this one are most of the voters.
+    fn is_majority(&self, others: &BTreeSet<NodeId>) -> bool {
+        let members = Arc::clone(&self.metrics.borrow_watched().membership_config);
+        let there = members.voter_ids().filter(|voter| *voter == self.node || others.contains(voter));
+        there.count() * 2 > members.voter_ids().count()
     }
 
     /// Asks a member until it answers.
     async fn greet(&self, node: NodeId) {
-        while !self.exchange(node).await {
+        let began = Instant::now();
+        // Each time for as long as all times before: it may be far away.
+        while !self.exchange(node, self.timing().election_min.max(began.elapsed())).await {
             sleep(RETRY).await;
         }
     }
@@ -115,14 +133,14 @@ impl Inner {
         };
         if let Some(own) = own {
             self.promises.note(self.node, own);
-            join_all(self.others().into_iter().map(|node| self.exchange(node))).await;
+            join_all(self.others().into_iter().map(|node| self.exchange(node, self.timing().election_min))).await;
         }
     }
 
     /// Tells another node all promises that are known here, and learns those that are known there. Whether it answered.
-    async fn exchange(&self, node: NodeId) -> bool {
+    async fn exchange(&self, node: NodeId, patience: Duration) -> bool {
         let Ok(request) = rpc::encode(&Request::Promises(self.promises.all())) else { return false };
-        let Ok(answer) = self.network.call(node, request, Urgency::Urgent, self.timing.election_min).await else {
+        let Ok(answer) = self.network.call(node, request, Urgency::Urgent, patience).await else {
             return false;
         };
         match rpc::decode(&answer) {
@@ -155,10 +173,5 @@ impl Inner {
     /// What this node has of what it promised.
     fn promise(&self) -> Promise {
         (self.kept)().with(self.feed.reached().applied)
-    }
-
-    fn others(&self) -> Vec<NodeId> {
-        let members = Arc::clone(&self.metrics.borrow_watched().membership_config);
-        members.nodes().map(|(node, _)| *node).filter(|node| *node != self.node).collect()
     }
 }

@@ -56,7 +56,7 @@ impl Store {
     }
 
     async fn left(&self, lease: LeaseId, keep_alive: bool) -> Result<Left, CommandError> {
-        let patience = Instant::now() + self.inner.timing.patience();
+        let patience = Instant::now() + self.inner.timing().patience();
         loop {
             let leader = self.leader_elsewhere();
             let asked = match leader {
@@ -89,7 +89,7 @@ impl Store {
     pub(crate) async fn asked(&self, lease: LeaseId, keep_alive: bool) -> Asked {
         let asked = Instant::now();
         // Confirmed by this node's own majority: another leader's would not know of the beat.
-        let led = timeout(self.inner.timing.patience(), self.inner.read_index()).await;
+        let led = timeout(self.inner.timing().patience(), self.inner.read_index()).await;
         let Ok(Ok(id)) = led else { return Asked::NotLeading };
         if linearize::caught_up(self, id).await.is_err() {
             return Asked::NotLeading;
@@ -118,7 +118,7 @@ impl Inner {
     /// Ends the leases whose time is over. Whether it makes sense to go on at once.
     async fn end_leases(&self, term: u64) -> bool {
         // Whoever was deposed without knowing ends nothing.
-        if !matches!(timeout(self.timing.patience(), self.read_index()).await, Ok(Ok(_))) {
+        if !matches!(timeout(self.timing().patience(), self.read_index()).await, Ok(Ok(_))) {
             return false;
         }
         let over = self.noted().end(Instant::now(), term);

@@ -93,7 +93,7 @@ async fn release(store: &Store, waiting: Vec<Waiting>) {
 /// Up to which entry a read must have applied.
 async fn question(store: &Store) -> Result<LogId, Withheld> {
     let inner = &store.inner;
-    let patience = Instant::now() + inner.timing.patience();
+    let patience = Instant::now() + inner.timing().patience();
     loop {
         let leader = match timeout_at(patience, inner.read_index()).await {
             Ok(Ok(id)) => return Ok(id),

@@ -117,7 +117,7 @@ impl Store {
         }
         self.inner.raft.trigger().transfer_leader(to).await.map_err(|_| StepError::Stopped)?;
         let mut status = self.inner.status.clone();
-        let (node, patience) = (self.inner.node, self.inner.timing.patience());
+        let (node, patience) = (self.inner.node, self.inner.timing().patience());
         let taken =
             timeout(patience, status.wait_for(|status| status.leader.is_some_and(|leader| leader != node))).await;
         match taken {
@@ -132,7 +132,7 @@ impl Inner {
     /// Whether another node takes part, and does not lead: as it says itself, in less than the time between two heartbeats.
     async fn follows(&self, node: NodeId) -> bool {
         let Ok(question) = rpc::encode(&Request::ReadIndex) else { return false };
-        let answer = self.network.call(node, question, Urgency::Urgent, self.timing.heartbeat).await;
+        let answer = self.network.call(node, question, Urgency::Urgent, self.timing().heartbeat).await;
         answer.is_ok_and(|answer| matches!(rpc::decode(&answer), Ok(Answer::Refused(Refused::NotLeader(_)))))
     }
 }

@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{Inner, PROPOSE, Store, forward};
+use super::{Inner, PROPOSE, RETRY, Store, forward};
 use crate::{
     mutant::{self, Mutant},
     network::NetworkError,
@@ -134,7 +134,7 @@ impl Store {
         let _waits = self.inner.proposing.token();
         let began = Instant::now();
         let (patience, deadline) =
-            (began + self.inner.timing.patience(), began + PROPOSE.max(self.inner.timing.patience()));
+            (began + self.inner.timing().patience(), began + PROPOSE.max(self.inner.timing().patience()));
         let mut unknown = false;
         let mut led = false;
         loop {
@@ -167,7 +167,7 @@ impl Store {
                     (false, false) => ProposeError::NoLeader,
                 });
             }
-            self.inner.successor(before).await;
+            self.inner.successor(before, RETRY).await;
         }
     }
 }
@@ -192,7 +192,7 @@ impl Inner {
     pub(super) async fn write_all(&self, commands: Vec<Bytes>) -> Vec<Tried> {
         if is_unconfirmed(&self.metrics.borrow_watched(), self.node) {
             // It would refuse them, and whoever has just heard that it leads would come again later than that takes.
-            drop(timeout(self.timing.heartbeat, confirmed(self.metrics.clone(), self.node)).await);
+            drop(timeout(self.timing().heartbeat, confirmed(self.metrics.clone(), self.node)).await);
         }
         let count = commands.len();
         let written = match self.raft.client_write_many(commands.into_iter().map(Proposal)).await {

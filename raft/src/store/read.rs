@@ -163,7 +163,7 @@ impl Store {
     /// Waits until this node is cut off: until it has known of no leader for as long as it takes to elect one, or takes no part any more. Its
     /// watches go on and have nothing to tell; who can watch on another node is better off there.
     pub fn cut_off(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut status, patience) = (self.inner.status.clone(), self.inner.timing.patience());
+        let (mut status, patience) = (self.inner.status.clone(), self.inner.timing().patience());
         async move {
             while status.wait_for(|status| status.leader.is_none()).await.is_ok() {
                 let led = timeout(patience, status.wait_for(|status| status.leader.is_some()));

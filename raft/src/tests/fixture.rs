@@ -75,6 +75,8 @@ pub(super) struct Switch {
     pub(super) questions: AtomicU64,
     /// What arrived through pipes, there and back.
     pub(super) frames: AtomicU64,
+    /// How long whatever these nodes send or are sent is on its way.
+    far: Mutex<BTreeMap<NodeId, Duration>>,
     /// How often all pipes that were open went dead.
     dead: AtomicU64,
 }
@@ -83,6 +85,14 @@ impl Switch {
     /// All pipes that are open take what is sent and never deliver it; new ones are well, and calls too.
     pub(super) fn kill_pipes(&self) {
         self.dead.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The way between two nodes.
+    async fn travel(&self, from: NodeId, to: NodeId) {
+        let takes = [from, to].map(|node| self.far.lock().unwrap().get(&node).copied());
+        if let Some(takes) = takes.into_iter().flatten().max() {
+            sleep(takes).await;
+        }
     }
 
     fn reach(&self, from: NodeId, to: NodeId) -> Result<Store, NetworkError> {
@@ -120,7 +130,13 @@ impl Network for Port {
         if urgency == Urgency::Bulk && takes > 0 {
             sleep(Duration::from_millis(takes)).await;
         }
-        let answer = timeout(deadline, store.answer(self.node, request)).await.map_err(|_| NetworkError::TimedOut)?;
+        let answered = async {
+            self.switch.travel(self.node, to).await;
+            let answer = store.answer(self.node, request).await;
+            self.switch.travel(to, self.node).await;
+            answer
+        };
+        let answer = timeout(deadline, answered).await.map_err(|_| NetworkError::TimedOut)?;
         drop(store);
         self.switch.reach(self.node, to).map(|_| answer)
     }
@@ -145,6 +161,7 @@ fn pipes(switch: &Arc<Switch>, a: NodeId, b: NodeId) -> (Pipe, Pipe) {
             if switch.dead.load(Ordering::Relaxed) > born {
                 std::future::pending::<()>().await;
             }
+            switch.travel(a, b).await;
             switch.frames.fetch_add(1, Ordering::Relaxed);
             let frame = switch.reach(a, b).map(|_| frame);
             Some((frame, (receiver, switch)))
@@ -175,6 +192,7 @@ pub(super) struct Cluster {
     running: BTreeMap<u64, Running>,
     pub(super) switch: Arc<Switch>,
     pub(super) limits: crate::LogLimits,
+    pub(super) timing: Timing,
     requests: AtomicU64,
 }
 
@@ -188,6 +206,7 @@ impl Cluster {
             running: BTreeMap::new(),
             switch: Arc::default(),
             limits: crate::LogLimits::default(),
+            timing: Timing::CAREFUL,
             requests: AtomicU64::new(1),
         }
     }
@@ -220,7 +239,7 @@ impl Cluster {
         };
         let tasks = TaskTracker::new();
         let port = Port { node: NodeId::from(node), switch: Arc::clone(&self.switch), tasks: tasks.clone() };
-        let mut config = Config::new(CLUSTER, NodeId::from(node), Timing::CAREFUL);
+        let mut config = Config::new(CLUSTER, NodeId::from(node), self.timing);
         config.log = self.limits;
         let opened =
             Store::open(config, storage, Arc::new(port), Seeded::new(node), tasks.clone(), CancellationToken::new())
@@ -263,6 +282,11 @@ impl Cluster {
     /// Cuts a store off from all others.
     pub(super) fn cut(&self, node: u64) {
         self.switch.cut.lock().unwrap().insert(NodeId::from(node));
+    }
+
+    /// From now on the way to a store and back takes so long.
+    pub(super) fn move_away(&self, node: u64, round_trip: Duration) {
+        self.switch.far.lock().unwrap().insert(NodeId::from(node), round_trip / 2);
     }
 
     pub(super) fn heal(&self) {
@@ -317,7 +341,6 @@ impl Cluster {
         self.store(node).propose(request, txn).await
     }
 
-    /// Waits until a node has applied a revision.
     /// Writes to the first node until most of its log is cut.
     pub(super) async fn cut_the_log(&self) {
         let text = "x".repeat(100_000);
@@ -329,6 +352,7 @@ impl Cluster {
         .await;
     }
 
+    /// Waits until a node has applied a revision.
     pub(super) async fn reaches(&self, node: u64, revision: Revision) {
         let mut status = self.store(node).status();
         timeout(DEADLINE, status.wait_for(|status| status.revision >= revision)).await.unwrap().unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::fixture::{Cluster, Kind};
-use crate::Fault;
+use crate::{Fault, Timing};
 
 /// Longer than it takes the leader to tell the others what it has.
 const TOLD: Duration = Duration::from_secs(1);
@@ -43,6 +43,17 @@ async fn a_follower_on_an_older_copy_takes_no_part_and_the_others_go_on() {
     is_told(&cluster, node).await;
     cluster.put(leader, "after").await;
     assert_eq!(cluster.store(leader).fault(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_that_is_far_away_learns_it_before_it_has_measured_how_far() {
+    let mut cluster = Cluster::of_three(Kind::Memory).await;
+    cluster.timing = Timing::QUICK;
+    let node = cluster.follower().await;
+    put_back(&mut cluster, node, &[]).await;
+    cluster.move_away(node, Duration::from_millis(300));
+    sleep(TOLD).await;
+    assert!(matches!(cluster.store(node).fault(), Some(Fault::Outdated { .. })));
 }
 
 #[tokio::test(start_paused = true)]

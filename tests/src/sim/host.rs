@@ -190,7 +190,6 @@ impl Host {
             cores: CPUS as usize,
             names: None,
             carries: None,
-            decisions: quorate_control::Settings::default(),
             clock: Arc::clone(clock) as _,
             random: chance,
         };

@@ -289,7 +289,8 @@ impl Troubles {
                 world.note("messages were slow", victim);
                 let slowest = world.random.random_range(10_000..200_000);
                 world.wire.set_latency(1_000..slowest);
-                self.later(world, 100..1000, Mend::Usual);
+                // Mostly for long enough that elections follow.
+                self.later(world, 100..3000, Mend::Usual);
             }
             Kind::Loss => {
                 world.note("packets were lost", victim);
