@@ -195,15 +195,13 @@ impl Inner {
             drop(timeout(self.timing().heartbeat, confirmed(self.metrics.clone(), self.node)).await);
         }
         let count = commands.len();
-        let written = match self.raft.client_write_many(commands.into_iter().map(Proposal)).await {
-            Ok(written) => {
-                let tried = |result: WriteResult<TypeConfig>| self.tried(result.map(|response| response.response));
-                written.map(|result| result.map_or(Tried::Stopped, tried)).collect().await
-            }
-            Err(_) => Vec::new(),
+        let Ok(written) = self.raft.client_write_many(commands.into_iter().map(Proposal)).await else {
+            return std::iter::repeat_with(|| Tried::Stopped).take(count).collect();
         };
-        // It ends early if the store stops.
-        written.into_iter().chain(std::iter::repeat_with(|| Tried::Stopped)).take(count).collect()
+        // It ends early if the store stops: they may be in the log by then, and in that of the next leader.
+        let tried = |result: WriteResult<TypeConfig>| self.tried(result.map(|response| response.response));
+        let written: Vec<Tried> = written.map(|result| result.map_or(Tried::Unknown, tried)).collect().await;
+        written.into_iter().chain(std::iter::repeat_with(|| Tried::Unknown)).take(count).collect()
     }
 
     fn tried(&self, result: Result<Reply, ClientWriteError<TypeConfig>>) -> Tried {

@@ -166,7 +166,7 @@ async fn a_leader_that_waits_for_a_majority_can_be_stopped() {
         .await;
         timeout(Duration::from_secs(60), cluster.stop(leader)).await
     });
-    assert!(matches!(refused.unwrap(), Err(ProposeError::Unknown)));
+    assert!(matches!(refused, Ok(Err(ProposeError::Unknown))), "{refused:?}");
     stopped.expect("it does not stop");
 }
 
