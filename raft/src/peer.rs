@@ -10,7 +10,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -27,7 +27,7 @@ use openraft::{
     },
 };
 use quorate_proto::ids::NodeId;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::{
     delay::{Delays, Outstanding, STALLED},
@@ -51,8 +51,8 @@ const BLOCK_DEADLINE: Duration = Duration::from_secs(10);
 /// Installing may take longer than this: then it is asked for again, and nothing is sent twice.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
 
-/// What is committed is told with the next entries if they come within so long: each message costs both sides as much as one with entries, and
-/// takes that from whoever writes next.
+/// For so long that is held back for which no writer waits: what is committed, in case that entries follow; and entries for a node without which
+/// the majority is quicker. A message costs both sides nearly the same whatever is in it, and takes that from whoever writes next.
 const HELD: Duration = Duration::from_millis(1);
 
 /// Makes clients.
@@ -230,6 +230,9 @@ impl Peer {
         let sent = Arc::clone(&outstanding);
         let all_sent = Arc::new(AtomicBool::new(false));
         let ended = Arc::clone(&all_sent);
+        // The index of the first entry that is not acknowledged.
+        let lacking = Arc::new(AtomicU64::new(0));
+        let lacks = Arc::clone(&lacking);
         let sending = async move {
             let mut requests = stream::once(std::future::ready(first)).chain(input).fuse();
             let (mut next, mut held) = (requests.next().await, None);
@@ -239,9 +242,13 @@ impl Peer {
                     // openraft reads the log while it cuts it. What is gone is sent as a snapshot when it begins anew.
                     return Err(failed_pipe(NetworkError::Failed("the log was cut while it was read".to_owned())));
                 }
+                let spare = is_spare(&append, lacks.load(Ordering::Relaxed));
                 if append.entries.is_empty() {
                     // It tells only what is committed, and so does whatever follows it.
                     let until = *held.get_or_insert_with(|| Instant::now() + HELD);
+                    if spare {
+                        sleep_until(until).await;
+                    }
                     if let Ok(Some(later)) = timeout_at(until, requests.next()).await {
                         next = Some(later);
                         continue;
@@ -251,6 +258,10 @@ impl Peer {
                 let frame = rpc::encode(&append).map_err(|error| failed(&error))?;
                 sent.send();
                 send.send(frame).await.map_err(failed_pipe)?;
+                if spare && !append.entries.is_empty() {
+                    // openraft puts all that is written meanwhile into the next request.
+                    sleep_until(*held.insert(Instant::now() + HELD)).await;
+                }
                 next = requests.next().await;
             }
             ended.store(true, Ordering::Relaxed);
@@ -280,11 +291,13 @@ impl Peer {
             if let Some(took) = outstanding.acknowledge() {
                 self.delays.note(self.target, took);
             }
-            let acknowledged = acknowledged(&frame);
-            if let Ok(Ok(upto)) = &acknowledged {
+            Some((acknowledged(&frame), Some((receive, outstanding, all_sent, overdue))))
+        });
+        let receiving = receiving.inspect(move |acknowledged| {
+            if let Ok(Ok(upto)) = acknowledged {
                 self.promised(vote, upto.map(record::LogId::from));
+                lacking.store(upto.map_or(0, |id| id.index + 1), Ordering::Relaxed);
             }
-            Some((acknowledged, Some((receive, outstanding, all_sent, overdue))))
         });
         Ok(Box::pin(stream::select(receiving, Box::pin(sending))))
     }
@@ -395,6 +408,13 @@ fn append(request: &AppendEntriesRequest<TypeConfig>) -> Append {
     }
 }
 
+/// Whether the majority does without a node that has yet to acknowledge the entry `lacking`: others have had that committed. Not so while the node
+/// catches up, and is not even sent all that is committed.
+fn is_spare(append: &Append, lacking: u64) -> bool {
+    let sent = append.entries.last().map(|entry| entry.id).or(append.previous);
+    append.committed.zip(sent).is_some_and(|(committed, sent)| (lacking..=sent.index).contains(&committed.index))
+}
+
 fn ballot(request: &VoteRequest<TypeConfig>) -> Ballot {
     Ballot {
         vote: request.vote.into(),
@@ -431,19 +451,18 @@ fn unexpected(answer: &Answer) -> RpcError {
 #[cfg(test)]
 mod tests {
     use std::{
-        convert::Infallible,
         sync::{Mutex, atomic::AtomicUsize},
         task::{Context, Poll, Wake, Waker},
     };
 
     use async_trait::async_trait;
-    use futures_util::sink;
+    use futures_util::{FutureExt as _, sink};
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
     use super::*;
 
-    /// Has one pipe: what is sent goes nowhere, and the answers are those given here.
-    struct Link(Mutex<Option<UnboundedReceiver<Bytes>>>);
+    /// Has one pipe: what is sent is only counted, and the answers are those given here.
+    struct Link(Mutex<Option<UnboundedReceiver<Bytes>>>, Arc<AtomicUsize>);
 
     #[async_trait]
     impl Network for Link {
@@ -453,7 +472,10 @@ mod tests {
 
         async fn open(&self, _: NodeId) -> Result<Pipe, NetworkError> {
             let mut answers = self.0.lock().unwrap().take().unwrap();
-            let send = sink::drain::<Bytes>().sink_map_err(|never: Infallible| -> NetworkError { match never {} });
+            let send = sink::unfold(Arc::clone(&self.1), async |sent, _: Bytes| {
+                sent.fetch_add(1, Ordering::Relaxed);
+                Ok::<_, NetworkError>(sent)
+            });
             let receive = stream::poll_fn(move |context| answers.poll_recv(context)).map(Ok::<_, NetworkError>);
             Ok(Pipe { send: Box::pin(send), receive: Box::pin(receive) })
         }
@@ -482,19 +504,56 @@ mod tests {
         (request, rpc::encode(&Appended::Upto(Some(id(index)))).unwrap())
     }
 
-    #[tokio::test]
-    async fn who_replicates_is_woken_by_an_entry_and_by_its_answer_and_by_nothing_else() {
-        let (acknowledge, acknowledgements) = unbounded_channel();
-        let (append, mut requests) = unbounded_channel();
+    fn peer(acknowledgements: UnboundedReceiver<Bytes>, sent: Arc<AtomicUsize>) -> Peer {
         let peers = Peers {
             node: NodeId(1),
-            network: Arc::new(Link(Mutex::new(Some(acknowledgements)))),
+            network: Arc::new(Link(Mutex::new(Some(acknowledgements)), sent)),
             delays: Arc::default(),
             promises: Arc::default(),
             rooms: Arc::default(),
             sending: Arc::default(),
         };
-        let mut peer = peers.peer(NodeId(2), false);
+        peers.peer(NodeId(2), false)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_wait_a_moment_for_a_follower_that_the_majority_does_without_and_not_for_one_that_it_needs() {
+        let (acknowledge, acknowledgements) = unbounded_channel();
+        let (append, mut requests) = unbounded_channel();
+        let sent = Arc::new(AtomicUsize::new(0));
+        let mut peer = peer(acknowledgements, Arc::clone(&sent));
+        let requests = stream::poll_fn(move |context| requests.poll_recv(context));
+        let mut answers = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
+        let write = |index, committed| {
+            let leader_commit = exchange(committed).0.entries.first().map(|entry| entry.log_id);
+            append.send(AppendEntriesRequest { leader_commit, ..exchange(index).0 }).unwrap();
+        };
+        let mut sent = || {
+            while answers.next().now_or_never().is_some() {}
+            sent.load(Ordering::Relaxed)
+        };
+        append.send(exchange(0).0).unwrap();
+        assert_eq!(sent(), 1);
+        write(1, 0);
+        write(2, 1);
+        assert_eq!(sent(), 2, "the others have committed what it has not acknowledged");
+
+        (0..2).for_each(|index| acknowledge.send(exchange(index).1).unwrap());
+        assert_eq!(sent(), 2);
+        tokio::time::advance(HELD).await;
+        write(3, 1);
+        assert_eq!(sent(), 4, "nothing more is committed without it");
+
+        write(4, 9);
+        write(5, 9);
+        assert_eq!(sent(), 6, "it catches up");
+    }
+
+    #[tokio::test]
+    async fn who_replicates_is_woken_by_an_entry_and_by_its_answer_and_by_nothing_else() {
+        let (acknowledge, acknowledgements) = unbounded_channel();
+        let (append, mut requests) = unbounded_channel();
+        let mut peer = peer(acknowledgements, Arc::default());
         let requests = stream::poll_fn(move |context| requests.poll_recv(context));
         let mut answers = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
         let woken = Arc::new(Woken::default());
