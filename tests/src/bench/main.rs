@@ -36,7 +36,7 @@ use quorate_tests::{
 
 const USAGE: &str = "usage: bench-store [--quick] [--only NAME,NAME...] [--pairs N] [--seconds N] [--directory DIR]
 
-  --quick        a few minutes instead of most of an hour
+  --quick        a few minutes instead of over an hour
   --only         some of: puts, large, mixed, gets, watch, idle, memory, kill, stop, soak, start, audit
   --pairs        so many pairs of legs
   --seconds      a leg lasts so long
