@@ -297,7 +297,9 @@ impl Cursor {
                 behind.map_err(|_| WatchError::Stopped)?;
             }
         }
-        let after = if mutant::is(Mutant::WatchGoesBack) { self.progress.borrow().compacted } else { delivered };
+        // In one piece: it would else be told the first one again and again, and no simulated time would pass.
+        let again = mutant::is(Mutant::WatchGoesBack).then(|| (self.progress.borrow().compacted, usize::MAX));
+        let (after, piece) = again.unwrap_or((delivered, piece));
         self.ready = match self.feed.recent(delivered, piece, self.previous.is_some()) {
             Some(recent) => recent,
             None if mutant::is(Mutant::WatchStarves) => std::future::pending().await,
