@@ -39,7 +39,7 @@ struct Own {
 
 /// The last three times.
 #[derive(Debug, Default, Clone)]
-struct Recent(VecDeque<Duration>);
+pub(crate) struct Recent(VecDeque<Duration>);
 
 impl Delays {
     /// A member took so long.
@@ -96,9 +96,15 @@ impl Delay {
 }
 
 impl Recent {
-    fn note(&mut self, took: Duration) {
+    /// Takes the place of the oldest.
+    pub(crate) fn note(&mut self, took: Duration) {
         self.0.truncate(2);
         self.0.push_front(took);
+    }
+
+    /// The least of them, so that neither a handshake nor a moment's trouble counts; `None` while there are fewer.
+    pub(crate) fn least(&self) -> Option<Duration> {
+        self.0.iter().min().copied().filter(|_| self.0.len() == 3)
     }
 
     fn middle(&self) -> Option<Duration> {

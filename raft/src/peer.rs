@@ -314,7 +314,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let append = append(&request);
-        let last = append.entries.last().map(|entry| entry.id).or(append.previous);
+        let last = append.last();
         // Entries go through the pipe: what comes here has none.
         let answer = self.beat(append, Runtime::stretched(option.hard_ttl())).await?;
         if let Answer::Appended(Appended::Upto(upto)) = &answer {
@@ -411,7 +411,7 @@ fn append(request: &AppendEntriesRequest<TypeConfig>) -> Append {
 /// Whether the majority does without a node that has yet to acknowledge the entry `lacking`: others have had that committed. Not so while the node
 /// catches up, and is not even sent all that is committed.
 fn is_spare(append: &Append, lacking: u64) -> bool {
-    let sent = append.entries.last().map(|entry| entry.id).or(append.previous);
+    let sent = append.last();
     append.committed.zip(sent).is_some_and(|(committed, sent)| (lacking..=sent.index).contains(&committed.index))
 }
 

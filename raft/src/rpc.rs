@@ -142,6 +142,11 @@ pub(crate) struct Append {
 }
 
 impl Append {
+    /// Up to where a log reaches that has taken it.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.entries.last().map(|entry| entry.id).or(self.previous)
+    }
+
     /// Whether the entries follow on what is before them, and on each other: what is read from a log that is cut meanwhile does not.
     pub(crate) fn is_whole(&self) -> bool {
         let first = self.previous.map_or(0, |id| id.index + 1);

@@ -207,7 +207,7 @@ impl Store {
         if let Some(free) = lacking(self.inner.room(), &append.entries) {
             return Err(Refused::Full(free));
         }
-        let last = append.entries.last().map(|entry| entry.id).or(append.previous);
+        let last = append.last();
         let request = restore(append).map_err(|_| Refused::Malformed("an entry cannot be".to_owned()))?;
         let answer = self.inner.raft.append_entries(request).await.map_err(|_| Refused::Stopped)?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {

@@ -9,7 +9,7 @@
 //! Invariant: a question needs no leader and its answer no disk; and a leader tells its pace as soon as it leads, and as soon as it has changed it.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     pin::pin,
     sync::{Arc, MutexGuard, PoisonError},
     time::Duration,
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::Inner;
 use crate::{
+    delay::Recent,
     network::Urgency,
     pace::{Chosen, Measured, Member},
     rpc::{self, Answer, Paced, Refused, Request},
@@ -41,16 +42,12 @@ const SAID: Duration = Duration::from_secs(5);
 pub(super) struct Pacing {
     chosen: Chosen,
     /// The mean sync of each round that had any: an idle store writes nothing, and keeps what it knew.
-    syncs: Samples,
+    syncs: Recent,
     /// Each with when the last of them ended.
-    round_trips: BTreeMap<NodeId, (Instant, Samples)>,
+    round_trips: BTreeMap<NodeId, (Instant, Recent)>,
     /// What others have said last, and when.
     said: BTreeMap<NodeId, (Instant, Paced)>,
 }
-
-/// The last three times that something took.
-#[derive(Debug, Default)]
-struct Samples(VecDeque<Duration>);
 
 /// Keeps the pace until the store stops or is fenced: nobody is to count on it for a majority then.
 pub(super) async fn keep(inner: Arc<Inner>) {
@@ -105,7 +102,7 @@ impl Inner {
 
     /// What this node says of itself.
     pub(crate) fn paced(&self) -> Paced {
-        let sync = self.pacing().syncs.usual();
+        let sync = self.pacing().syncs.least();
         Paced {
             sync_micros: sync.map(|sync| u32::try_from(sync.as_micros()).unwrap_or(u32::MAX)),
             leads_at: self.is_leader().then(|| self.pacer.pace()),
@@ -153,15 +150,15 @@ impl Inner {
 impl Pacing {
     /// Nothing is measured yet.
     pub(super) fn new() -> Self {
-        Self { chosen: Chosen::FIRST, syncs: Samples::default(), round_trips: BTreeMap::new(), said: BTreeMap::new() }
+        Self { chosen: Chosen::FIRST, syncs: Recent::default(), round_trips: BTreeMap::new(), said: BTreeMap::new() }
     }
 
     /// Of those that were under way together only one counts: the same outage may have held up all of them.
     fn note_round_trip(&mut self, node: NodeId, asked: Instant, answered: Instant) {
-        let (ended, samples) = self.round_trips.entry(node).or_insert_with(|| (asked, Samples::default()));
+        let (ended, recent) = self.round_trips.entry(node).or_insert_with(|| (asked, Recent::default()));
         if *ended <= asked {
             *ended = answered;
-            samples.note(answered.duration_since(asked));
+            recent.note(answered.duration_since(asked));
         }
     }
 
@@ -171,12 +168,12 @@ impl Pacing {
     }
 
     fn measured(&self, own: NodeId, voters: &[NodeId]) -> Measured {
-        let sync = self.syncs.usual().unwrap_or_default();
+        let sync = self.syncs.least().unwrap_or_default();
         let other = |(node, (_, paced)): (&NodeId, &(Instant, Paced))| Member {
             voter: voters.contains(node),
             // Machines of one cluster are mostly alike.
             sync: paced.sync_micros.map_or(sync, |micros| Duration::from_micros(micros.into())),
-            round_trip: self.round_trips.get(node).and_then(|(_, samples)| samples.usual()).unwrap_or_default(),
+            round_trip: self.round_trips.get(node).and_then(|(_, recent)| recent.least()).unwrap_or_default(),
         };
         let own = Member { voter: voters.contains(&own), sync, round_trip: Duration::ZERO };
         Measured {
@@ -184,18 +181,6 @@ impl Pacing {
             voters: voters.len(),
             leader: self.said.values().filter_map(|(_, paced)| paced.leads_at).max(),
         }
-    }
-}
-
-impl Samples {
-    fn note(&mut self, took: Duration) {
-        self.0.truncate(2);
-        self.0.push_front(took);
-    }
-
-    /// The least of them, so that neither a handshake nor a moment's trouble counts; `None` while there are fewer.
-    fn usual(&self) -> Option<Duration> {
-        self.0.iter().min().copied().filter(|_| self.0.len() == 3)
     }
 }
 
@@ -209,7 +194,7 @@ mod tests {
         let mut usual = |(asked, answered)| {
             let [asked, answered] = [asked, answered].map(|millis| began + Duration::from_millis(millis));
             pacing.note_round_trip(NodeId(2), asked, answered);
-            pacing.round_trips[&NodeId(2)].1.usual().map(|usual| usual.as_millis())
+            pacing.round_trips[&NodeId(2)].1.least().map(|usual| usual.as_millis())
         };
         assert_eq!([(0, 900), (1000, 1002), (1500, 1502)].map(&mut usual), [None, None, Some(2)]);
         assert_eq!([(2000, 3900), (2500, 3900), (3000, 3900), (3500, 3900)].map(&mut usual), [Some(2); 4]);
