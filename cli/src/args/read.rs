@@ -1,5 +1,5 @@
-//! Reads command lines, also those of people whose fingers know `kubectl` or `docker`: flags may say `=true`, `node rm` deletes a node, and for what has another name here, or
-//! is written as a manifest, the error says what to type instead.
+//! Reads command lines, also those of people whose fingers know `kubectl` or `docker`: flags may say `=true`, `node rm` deletes a node,
+//! and for what has another name here, or is written as a manifest, the error says what to type instead.
 //!
 //! Invariant: what is told to be typed works.
 

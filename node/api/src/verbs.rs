@@ -18,7 +18,7 @@ use quorate_proto::{
     key::Key,
     object::Object,
     refusal::{Reason, Refusal},
-    request::{Answer, ChangeKind, Fact, Logs, Read, Reference, Request},
+    request::{Answer, ChangeKind, Fact, Logs, Read, Reference, Request, Selection},
     snapshot::Snapshot,
     txn::{Outcome, Revision},
     world::{Clock, Random, Timestamp},
@@ -33,7 +33,8 @@ use crate::{
     place,
     report::{self, Reporter},
     seam::{Caller, Cluster, Desired, KeyValue, Settings},
-    store, watch,
+    store,
+    watch::{Versions, Watch},
 };
 
 /// How often a request is decided anew because the state it was decided on had changed meanwhile.
@@ -52,7 +53,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     settings: Settings,
-    versions: watch::Versions,
+    versions: Versions,
 }
 
 pub(crate) type Answers = BoxStream<'static, Answer>;
@@ -68,7 +69,7 @@ impl Api {
         random: Arc<dyn Random>,
         settings: Settings,
     ) -> Self {
-        let versions = watch::Versions::default();
+        let versions = Versions::default();
         Self { shared: Arc::new(Shared { desired, cluster, store, clock, random, settings, versions }) }
     }
 
@@ -137,35 +138,19 @@ impl Shared {
                 Request::Watch(selection) => {
                     let snapshot = self.desired.snapshot(selection.read).await?;
                     let changes = self.desired.changes(snapshot.revision(), selection.read);
-                    Ok(watch::answers(&selection, &snapshot, changes, Arc::clone(&self.clock), self.versions.clone())?
-                        .boxed())
+                    Ok(self.watch(&selection)?.answers(&snapshot, changes).boxed())
                 }
                 Request::WatchFrom { selection, after: None } => {
                     let snapshot = self.desired.snapshot(selection.read).await?;
                     let changes = self.desired.changes(snapshot.revision(), selection.read);
-                    Ok(watch::resumable(
-                        &selection,
-                        &snapshot,
-                        changes,
-                        Arc::clone(&self.clock),
-                        self.versions.clone(),
-                    )?
-                    .boxed())
+                    Ok(self.watch(&selection)?.resumable(&snapshot, changes).boxed())
                 }
                 Request::WatchFrom { selection, after: Some(after) } => {
                     // As fresh as it is wanted, which a node that is cut off may not be, and not older than what was told.
                     self.desired.snapshot(selection.read).await?;
                     let snapshot = self.desired.snapshot(Read::AtLeast(after)).await?;
-                    let desired = Arc::clone(&self.desired);
-                    Ok(watch::resumed(
-                        &selection,
-                        &snapshot,
-                        after,
-                        desired,
-                        Arc::clone(&self.clock),
-                        self.versions.clone(),
-                    )?
-                    .boxed())
+                    let changes = self.desired.changes(after, selection.read);
+                    Ok(self.watch(&selection)?.resumed(&snapshot, after, changes, Arc::clone(&self.desired)).boxed())
                 }
                 Request::Apply { request, object, dry_run } => {
                     self.change(request, dry_run, move |snapshot, moment| pipeline::apply(&object, snapshot, moment))
@@ -266,6 +251,10 @@ impl Shared {
                 }
             }
         })
+    }
+
+    fn watch(&self, selection: &Selection) -> Result<Watch, Refusal> {
+        Watch::new(selection, Arc::clone(&self.clock), self.versions.clone())
     }
 
     async fn get(&self, reference: &Reference, read: Read) -> Result<Answers, Refusal> {

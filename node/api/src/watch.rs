@@ -39,116 +39,53 @@ pub(crate) use versions::Versions;
 /// After so many revisions that are none of a watch's business it is told a bookmark, so that it can be resumed without reading them again.
 const BOOKMARK_EVERY: u64 = 100;
 
-/// Follows a selection, without bookmarks. `changes` must begin right after the snapshot.
-pub(crate) fn answers(
-    selection: &Selection,
-    snapshot: &Snapshot,
-    changes: Changes,
-    clock: Arc<dyn Clock>,
-    versions: Versions,
-) -> Result<impl Stream<Item = Answer> + Send + use<>, Refusal> {
-    let told = resumable(selection, snapshot, changes, clock, versions)?;
-    Ok(told.filter(|answer| std::future::ready(!matches!(answer, Answer::Bookmark(_)))))
-}
-
-/// Follows a selection. `changes` must begin right after the snapshot.
-pub(crate) fn resumable(
-    selection: &Selection,
-    snapshot: &Snapshot,
-    changes: Changes,
-    clock: Arc<dyn Clock>,
-    versions: Versions,
-) -> Result<impl Stream<Item = Answer> + Send + use<>, Refusal> {
-    let watch = Watch::new(selection, clock, versions)?;
-    let present: BTreeMap<Key, Arc<Stored>> = watch.present(snapshot, |_| true);
-    let first: Vec<Arc<Stored>> = present.values().cloned().collect();
-    let headings = watch.headings();
-    let existing = {
-        let watch = watch.clone();
-        stream::iter(first).flat_map(move |stored| stream::iter(watch.show(EventKind::Added, &Version::of(stored))))
-    };
-    let here = stream::iter([Answer::Bookmark(snapshot.revision())]);
-    let state = State { present, told: snapshot.revision(), since: None };
-    Ok(stream::iter(headings).chain(existing).chain(here).chain(later(watch, state, changes)))
-}
-
-/// Goes on with a selection that was followed up to `after`, here or on another node. The snapshot must not be older than that.
-pub(crate) fn resumed(
-    selection: &Selection,
-    snapshot: &Snapshot,
-    after: Revision,
-    desired: Arc<dyn Desired>,
-    clock: Arc<dyn Clock>,
-    versions: Versions,
-) -> Result<impl Stream<Item = Answer> + Send + use<>, Refusal> {
-    let watch = Watch::new(selection, clock, versions)?;
-    let changes = desired.changes(after, selection.read);
-    let since = Since { after, known: snapshot.revision(), seen: BTreeSet::new(), desired };
-    let present = watch.present(snapshot, |stored| stored.modified <= after);
-    let state = State { present, told: after, since: Some(since) };
-    // Said at once: whoever asks learns that it is heard, also if nothing happens for long.
-    let here = stream::iter([Answer::Bookmark(after)]);
-    Ok(stream::iter(watch.headings()).chain(here).chain(later(watch, state, changes)))
-}
-
-/// What is selected as far as it was told.
-struct State {
-    present: BTreeMap<Key, Arc<Stored>>,
-    /// The last bookmark.
-    told: Revision,
-    since: Option<Since>,
-}
-
-/// What is not known of a watch that is resumed: how those objects were that have changed since.
-struct Since {
-    after: Revision,
-    /// Up to here they have changed; whatever changes later was known when the watch was resumed.
-    known: Revision,
-    seen: BTreeSet<Key>,
-    desired: Arc<dyn Desired>,
-}
-
-impl Since {
-    /// How an object was when the watch broke off, when its first change since then is told.
-    fn before(&mut self, change: &Change) -> Result<Option<Versioned>, Refusal> {
-        if change.revision > self.known || !self.seen.insert(change.key.clone()) {
-            return Ok(None);
-        }
-        self.desired.at(&change.key, self.after)
-    }
-}
-
-/// The answers to all that changes, up to the refusal that ends them.
-fn later(watch: Watch, state: State, changes: Changes) -> impl Stream<Item = Answer> + Send {
-    let ended =
-        Refusal::new(Reason::Unavailable, "the watch ended", "the node that answered it is stopping, or cut off")
-            .hint("watch again, from any node");
-    let changes = changes.chain(stream::once(std::future::ready(Err(ended))));
-    let later = changes.scan(Some(state), move |state, changes| {
-        let answers = match (state.as_mut(), changes) {
-            (None, _) => return std::future::ready(None),
-            (Some(state), Ok(changes)) => watch.revision(state, &changes),
-            (Some(_), Err(refusal)) => Err(refusal),
-        };
-        let answers = answers.unwrap_or_else(|refusal| {
-            *state = None;
-            vec![Answer::Refused(refusal)]
-        });
-        std::future::ready(Some(stream::iter(answers)))
-    });
-    later.flatten()
-}
-
+/// A selection that is to be followed, and what its answers are made with.
 #[derive(Clone)]
-struct Watch {
+pub(crate) struct Watch {
     selected: Arc<Selected>,
     clock: Arc<dyn Clock>,
     versions: Versions,
 }
 
 impl Watch {
-    fn new(selection: &Selection, clock: Arc<dyn Clock>, versions: Versions) -> Result<Self, Refusal> {
+    /// Of a selection, unless that makes no sense.
+    pub(crate) fn new(selection: &Selection, clock: Arc<dyn Clock>, versions: Versions) -> Result<Self, Refusal> {
         Ok(Self { selected: Arc::new(Selected::parse(selection)?), clock, versions })
+    }
+
+    /// Follows it, without bookmarks. `changes` must begin right after the snapshot.
+    pub(crate) fn answers(self, snapshot: &Snapshot, changes: Changes) -> impl Stream<Item = Answer> + Send + use<> {
+        self.resumable(snapshot, changes).filter(|answer| std::future::ready(!matches!(answer, Answer::Bookmark(_))))
+    }
+
+    /// Follows it. `changes` must begin right after the snapshot.
+    pub(crate) fn resumable(self, snapshot: &Snapshot, changes: Changes) -> impl Stream<Item = Answer> + Send + use<> {
+        let present: BTreeMap<Key, Arc<Stored>> = self.present(snapshot, |_| true);
+        let first: Vec<Arc<Stored>> = present.values().cloned().collect();
+        let existing = {
+            let watch = self.clone();
+            stream::iter(first).flat_map(move |stored| stream::iter(watch.show(EventKind::Added, &Version::of(stored))))
+        };
+        let here = stream::iter([Answer::Bookmark(snapshot.revision())]);
+        let state = State { present, told: snapshot.revision(), since: None };
+        stream::iter(self.headings()).chain(existing).chain(here).chain(later(self, state, changes))
+    }
+
+    /// Goes on where it was followed up to `after`, here or on another node. `changes` must begin right after that, and the
+    /// snapshot must not be older.
+    pub(crate) fn resumed(
+        self,
+        snapshot: &Snapshot,
+        after: Revision,
+        changes: Changes,
+        desired: Arc<dyn Desired>,
+    ) -> impl Stream<Item = Answer> + Send + use<> {
+        let since = Since { after, known: snapshot.revision(), seen: BTreeSet::new(), desired };
+        let present = self.present(snapshot, |stored| stored.modified <= after);
+        let state = State { present, told: after, since: Some(since) };
+        // Said at once: whoever asks learns that it is heard, also if nothing happens for long.
+        let here = stream::iter([Answer::Bookmark(after)]);
+        stream::iter(self.headings()).chain(here).chain(later(self, state, changes))
     }
 
     fn present(&self, snapshot: &Snapshot, known: impl Fn(&Stored) -> bool) -> BTreeMap<Key, Arc<Stored>> {
@@ -225,6 +162,54 @@ impl Watch {
         state.present.insert(change.key.clone(), Arc::clone(&shown.stored));
         Ok(self.show(kind, &shown))
     }
+}
+
+/// What is selected as far as it was told.
+struct State {
+    present: BTreeMap<Key, Arc<Stored>>,
+    /// The last bookmark.
+    told: Revision,
+    since: Option<Since>,
+}
+
+/// What is not known of a watch that is resumed: how those objects were that have changed since.
+struct Since {
+    after: Revision,
+    /// Up to here they have changed; whatever changes later was known when the watch was resumed.
+    known: Revision,
+    seen: BTreeSet<Key>,
+    desired: Arc<dyn Desired>,
+}
+
+impl Since {
+    /// How an object was when the watch broke off, when its first change since then is told.
+    fn before(&mut self, change: &Change) -> Result<Option<Versioned>, Refusal> {
+        if change.revision > self.known || !self.seen.insert(change.key.clone()) {
+            return Ok(None);
+        }
+        self.desired.at(&change.key, self.after)
+    }
+}
+
+/// The answers to all that changes, up to the refusal that ends them.
+fn later(watch: Watch, state: State, changes: Changes) -> impl Stream<Item = Answer> + Send {
+    let ended =
+        Refusal::new(Reason::Unavailable, "the watch ended", "the node that answered it is stopping, or cut off")
+            .hint("watch again, from any node");
+    let changes = changes.chain(stream::once(std::future::ready(Err(ended))));
+    let later = changes.scan(Some(state), move |state, changes| {
+        let answers = match (state.as_mut(), changes) {
+            (None, _) => return std::future::ready(None),
+            (Some(state), Ok(changes)) => watch.revision(state, &changes),
+            (Some(_), Err(refusal)) => Err(refusal),
+        };
+        let answers = answers.unwrap_or_else(|refusal| {
+            *state = None;
+            vec![Answer::Refused(refusal)]
+        });
+        std::future::ready(Some(stream::iter(answers)))
+    });
+    later.flatten()
 }
 
 #[cfg(test)]

@@ -48,10 +48,15 @@ fn selection(labels: &str, shape: Shape) -> Selection {
     }
 }
 
+/// A watch that shares its events with no other.
+fn of(selection: &Selection) -> Watch {
+    Watch::new(selection, Arc::new(Still), Versions::default()).unwrap()
+}
+
 async fn watch(memory: &Arc<Memory>, selection: &Selection) -> BoxStream<'static, Answer> {
     let snapshot = memory.snapshot(Read::Stale).await.unwrap();
     let changes = memory.changes(snapshot.revision(), Read::Stale);
-    answers(selection, &snapshot, changes, Arc::new(Still), Versions::default()).unwrap().boxed()
+    of(selection).answers(&snapshot, changes).boxed()
 }
 
 fn selected(memory: &Memory) -> BTreeMap<String, String> {
@@ -149,8 +154,8 @@ proptest! {
             }
             let snapshot = memory.now();
             let resume = |after| {
-                let desired: Arc<dyn Desired> = memory.clone();
-                resumed(&selection("app=1", Shape::Objects), &snapshot, after, desired, Arc::new(Still), Versions::default()).unwrap().boxed()
+                let changes = memory.changes(after, Read::Stale);
+                of(&selection("app=1", Shape::Objects)).resumed(&snapshot, after, changes, memory.clone()).boxed()
             };
             let watches: Vec<_> = states.into_iter().map(|(revision, state)| (resume(revision), state)).collect();
             for step in &later {
@@ -172,7 +177,7 @@ fn bookmarks_say_from_where_a_watch_can_be_resumed() {
         let snapshot = memory.now();
         let selection = selection("", Shape::Objects);
         let changes = memory.changes(snapshot.revision(), Read::Stale);
-        let mut told = resumable(&selection, &snapshot, changes, Arc::new(Still), Versions::default()).unwrap().boxed();
+        let mut told = of(&selection).resumable(&snapshot, changes).boxed();
         let mut next = async || match told.next().await {
             Some(Answer::Event { object, .. }) => Err(Object::from_document(&object).unwrap().name().to_owned()),
             Some(Answer::Bookmark(revision)) => Ok(revision),
@@ -192,9 +197,8 @@ fn bookmarks_say_from_where_a_watch_can_be_resumed() {
         }
         assert_eq!(next().await, Ok(memory.now().revision()));
 
-        let mut again = resumed(&selection, &memory.now(), after, memory.clone(), Arc::new(Still), Versions::default())
-            .unwrap()
-            .boxed();
+        let changes = memory.changes(after, Read::Stale);
+        let mut again = of(&selection).resumed(&memory.now(), after, changes, memory.clone()).boxed();
         assert_eq!(again.next().await, Some(Answer::Bookmark(after)), "it says at once that it is heard");
     });
 }
@@ -239,14 +243,8 @@ fn a_watch_that_cannot_go_on_says_why_and_ends() {
         let snapshot = World::new().snapshot;
         let compacted = Refusal::new(Reason::Expired, "the watch ended", "revision 1 is no longer kept");
         for (changes, reason) in [(vec![Err(compacted)], Reason::Expired), (vec![], Reason::Unavailable)] {
-            let told = answers(
-                &selection("", Shape::Objects),
-                &snapshot,
-                stream::iter(changes).boxed(),
-                Arc::new(Still),
-                Versions::default(),
-            );
-            let told: Vec<_> = told.unwrap().collect().await;
+            let told = of(&selection("", Shape::Objects)).answers(&snapshot, stream::iter(changes).boxed());
+            let told: Vec<_> = told.collect().await;
             assert!(matches!(&told[..], [Answer::Refused(refusal)] if refusal.reason == reason), "{told:?}");
         }
     });
@@ -259,7 +257,7 @@ fn ten_thousand_watches_share_one_document_of_each_event_and_each_is_told_its_ow
         let begin = |labels| {
             let (selection, snapshot) = (selection(labels, Shape::Objects), memory.now());
             let changes = memory.changes(snapshot.revision(), Read::Stale);
-            answers(&selection, &snapshot, changes, Arc::new(Still), versions.clone()).unwrap().boxed()
+            Watch::new(&selection, Arc::new(Still), versions.clone()).unwrap().answers(&snapshot, changes).boxed()
         };
         let mut labelled: Vec<_> = (0..5000).map(|_| begin("app=1")).collect();
         let mut all: Vec<_> = (0..5000).map(|_| begin("")).collect();
