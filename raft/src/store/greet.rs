@@ -94,8 +94,7 @@ impl Inner {
         let enough = async {
             // Without a majority there is nothing to take part in.
             let mut greeted = self.greeted.subscribe();
-            let answered =
-                timeout(FARTHEST, greeted.wait_for(|greeted| self.is_majority(&greeted.nodes))).await.is_ok();
+            let answered = timeout(FARTHEST, greeted.wait_for(|greeted| self.is_quorum(&greeted.nodes))).await.is_ok();
             if answered {
                 sleep_until(began + self.timing().election_min.max(began.elapsed() * 2).min(FARTHEST)).await;
             }
@@ -107,11 +106,10 @@ impl Inner {
         }
     }
 
-    /// Whether these nodes and this one are most of the voters.
-    fn is_majority(&self, others: &BTreeSet<NodeId>) -> bool {
+    /// Whether these nodes and this one could agree on something.
+    fn is_quorum(&self, others: &BTreeSet<NodeId>) -> bool {
         let members = Arc::clone(&self.metrics.borrow_watched().membership_config);
-        let there = members.voter_ids().filter(|voter| *voter == self.node || others.contains(voter));
-        there.count() * 2 > members.voter_ids().count()
+        is_quorum(members.membership().get_joint_config(), |voter| voter == self.node || others.contains(&voter))
     }
 
     /// Asks a member until it answers.
@@ -173,5 +171,23 @@ impl Inner {
     /// What this node has of what it promised.
     fn promise(&self) -> Promise {
         (self.kept)().with(self.feed.reached().applied)
+    }
+}
+
+/// Whether most of the voters are there: of both sets while they change.
+fn is_quorum(voters: &[BTreeSet<NodeId>], is_there: impl Fn(NodeId) -> bool) -> bool {
+    !voters.is_empty() && voters.iter().all(|set| set.iter().filter(|voter| is_there(**voter)).count() * 2 > set.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn while_voters_change_most_of_those_before_and_most_of_those_after_are_waited_for() {
+        let voters = [&[1, 2, 3][..], &[1, 2, 3, 4, 5]].map(|set| set.iter().copied().map(NodeId).collect());
+        let are_enough = |there: &[u128]| is_quorum(&voters, |voter| there.contains(&voter.0));
+        assert!(are_enough(&[1, 2, 4]));
+        assert!(!are_enough(&[1, 4, 5]) && !are_enough(&[1, 2]));
     }
 }
