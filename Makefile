@@ -48,7 +48,7 @@ chaos: install ## Faults of real processes on real disks, for MINUTES=5, chosen 
 	$(if $(ETCD),tools/install etcd)
 	tools/chaos --minutes $(MINUTES) --seed $(SEED) $(if $(ONLY),--only $(ONLY)) $(if $(ETCD),--etcd)
 
-bench-store: install ## The store against Debian's etcd, in one run: over an hour, QUICK=1 a few minutes
+bench-store: install ## The store against Debian's etcd, in one run: 45 minutes, QUICK=1 a few minutes
 	@tools/install etcd
 	tools/bench-store $(if $(QUICK),--quick)
 

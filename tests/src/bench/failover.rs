@@ -3,16 +3,20 @@
 //! Invariant: two clients write all the time, each to a node that is not the leader, with a deadline for each write; what counts is the
 //! longest time in which neither had an answer.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use quorate_tests::{
     measure::turns,
-    stores::{Failure, cluster::Cluster, session::key},
+    stores::{
+        Failure,
+        cluster::Cluster,
+        session::{Session, key},
+    },
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::task::TaskTracker;
 
 use crate::{
@@ -28,12 +32,15 @@ const DEADLINE: Duration = Duration::from_millis(200);
 /// After an error.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// How long clients write before, and after.
-const BEFORE: Duration = Duration::from_millis(1500);
-const AFTER: Duration = Duration::from_secs(5);
+/// How long clients write before the leader goes, and after it is gone and the longest time without an answer has ended.
+const BEFORE: Duration = Duration::from_secs(1);
+const AFTER: Duration = Duration::from_secs(1);
+
+/// A cluster that takes no write for so long has failed.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How long a cluster that is whole again is left alone.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE: Duration = Duration::from_secs(1);
 
 /// What happens to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,51 +87,59 @@ pub(crate) async fn compare(both: &mut Both, plan: &Plan, how: How, report: &mut
 struct Acks {
     last: Instant,
     longest: Duration,
+    /// When the longest time without one ended.
+    resumed: Instant,
+}
+
+impl Acks {
+    fn note(&mut self, now: Instant) {
+        if now - self.last > self.longest {
+            (self.longest, self.resumed) = (now - self.last, now);
+        }
+        self.last = now;
+    }
 }
 
 /// The longest time without an acknowledged write when the leader goes, in milliseconds.
 async fn gap(cluster: &mut Cluster, how: How, phase: Duration) -> Result<f64, Failure> {
     let leader = cluster.ready().await?;
-    let acks = Arc::new(Mutex::new(Acks { last: Instant::now(), longest: Duration::ZERO }));
-    let (tasks, until) = (TaskTracker::new(), Instant::now() + BEFORE + phase + AFTER);
+    let began = Instant::now();
+    let (note, mut acks) = watch::channel(Acks { last: began, longest: Duration::ZERO, resumed: began });
+    let clients = TaskTracker::new();
     for node in (0..3).filter(|node| *node != leader) {
-        let (session, acks) = (cluster.session(node).await?, Arc::clone(&acks));
-        tasks.spawn(async move {
-            let mut number = 0;
-            while Instant::now() < until {
-                number += 1;
-                let key = key("failover", number % 100);
-                let put = session.put(&key, &[b'f'; 64]);
-                if matches!(timeout(DEADLINE, put).await, Ok(Ok(()))) {
-                    let now = Instant::now();
-                    let mut acks = acks.lock().unwrap_or_else(PoisonError::into_inner);
-                    acks.longest = acks.longest.max(now - acks.last);
-                    acks.last = now;
-                } else {
-                    sleep(PAUSE).await;
-                }
-            }
-        });
+        clients.spawn(write(cluster.session(node).await?, note.clone()));
     }
     sleep(BEFORE + phase).await;
-    let mut stopping = match how {
-        How::Killed => {
-            cluster.kill(leader)?;
-            None
+    match how {
+        How::Killed => cluster.kill(leader)?,
+        How::Stopped => {
+            if let Some(mut process) = cluster.terminate(leader)? {
+                process.ended().await?;
+            }
         }
-        How::Stopped => cluster.terminate(leader)?,
-    };
-    tasks.close();
-    tasks.wait().await;
-    if let Some(process) = &mut stopping {
-        process.ended().await?;
     }
-    let longest = {
-        let acks = acks.lock().unwrap_or_else(PoisonError::into_inner);
-        acks.longest.max(acks.last.elapsed().saturating_sub(DEADLINE * 2))
+    let gone = Instant::now();
+    let longest = match timeout(PATIENCE, acks.wait_for(|acks| acks.last >= acks.resumed.max(gone) + AFTER)).await {
+        Ok(acks) => acks?.longest,
+        Err(_) => return Err(format!("{} took no write for {} s", cluster.name(), PATIENCE.as_secs()).into()),
     };
+    drop(acks);
+    clients.close();
+    clients.wait().await;
     cluster.restart(leader)?;
     cluster.ready().await?;
     sleep(SETTLE).await;
     Ok(longest.as_secs_f64() * 1e3)
+}
+
+/// Writes for as long as anybody wants to know when that is acknowledged.
+async fn write(session: Session, acks: watch::Sender<Acks>) {
+    for number in (0..100).cycle().take_while(|_| !acks.is_closed()) {
+        let key = key("failover", number);
+        if matches!(timeout(DEADLINE, session.put(&key, &[b'f'; 64])).await, Ok(Ok(()))) {
+            acks.send_modify(|acks| acks.note(Instant::now()));
+        } else {
+            sleep(PAUSE).await;
+        }
+    }
 }

@@ -110,7 +110,7 @@ pub(crate) async fn leg(cluster: &Cluster, load: &Load, plan: &Plan) -> Result<L
     let count = latencies.len().max(1) as f64;
     let (cpu, own_cpu) = (after.cpu.saturating_sub(before.cpu), own_after.cpu.saturating_sub(own.cpu));
     let rate = latencies.len() as f64 / plan.leg.as_secs_f64();
-    let leg = Leg {
+    let mut leg = Leg {
         rate,
         server_cpu: cpu.div_f64(count),
         client_cpu: own_cpu.div_f64(count),
@@ -119,19 +119,20 @@ pub(crate) async fn leg(cluster: &Cluster, load: &Load, plan: &Plan) -> Result<L
         latencies,
         failed,
     };
-    log(cluster.name(), &leg, machine.foreign(cpu + own_cpu)?);
+    log(cluster.name(), &mut leg, machine.foreign(cpu + own_cpu)?);
     if leg.latencies.len() == 0 {
         return Err(format!("{} has done nothing of what it was asked for", cluster.name()).into());
     }
     Ok(leg)
 }
 
-fn log(side: &str, leg: &Leg, foreign: f64) {
+fn log(side: &str, leg: &mut Leg, foreign: f64) {
     let syncs = leg.syncs.map_or_else(|| "?".to_owned(), |syncs| format!("{syncs:.3}"));
     let failed = if leg.failed > 0 { format!(", {} failed", leg.failed) } else { String::new() };
     tell(&format!(
-        "   {side}  {:>8.0}/s  server {:>6.1} µs  client {:>5.1} µs  {:>7.0} B  {syncs} syncs  others used {:.0} %, load {:.1}{failed}",
+        "   {side}  {:>8.0}/s  p50 {:>6.2} ms  server {:>6.1} µs  client {:>5.1} µs  {:>7.0} B  {syncs} syncs  others used {:.0} %, load {:.1}{failed}",
         leg.rate,
+        leg.latencies.quantile(0.5),
         leg.server_cpu.as_secs_f64() * 1e6,
         leg.client_cpu.as_secs_f64() * 1e6,
         leg.written,

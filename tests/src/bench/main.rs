@@ -34,10 +34,12 @@ use quorate_tests::{
     tell::tell,
 };
 
+const PEER: &str = "etcd";
+
 const USAGE: &str = "usage: bench-store [--quick] [--only NAME,NAME...] [--pairs N] [--seconds N] [--directory DIR]
 
-  --quick        a few minutes instead of over an hour
-  --only         some of: puts, large, mixed, gets, watch, idle, memory, kill, stop, soak, start, audit
+  --quick        a few minutes instead of three quarters of an hour
+  --only         some of: idle, kill, stop, puts, mixed, gets, watch, memory, soak, large, start, audit
   --pairs        so many pairs of legs
   --seconds      a leg lasts so long
   --directory    where both sides keep their data: the disk that is measured";
@@ -71,29 +73,38 @@ fn main() -> ExitCode {
 
 async fn run(asked: &Asked) -> Result<(), Failure> {
     let directory = tempfile::Builder::new().prefix("bench-store-").tempdir_in(&asked.directory)?;
-    let mut report = Report::against("etcd");
+    let mut report = Report::against(PEER);
     let mut both = Both::start(directory.path()).await?;
     tell(&both.describe()?);
     for part in asked.plan.parts.chosen() {
         tell(&format!("── {part}"));
-        match part {
-            "idle" => rest::idle(&both, &asked.plan, &mut report).await?,
-            "puts" | "large" | "mixed" | "gets" => {
-                for load in asked.plan.loads(part) {
-                    load::compare(&both, &asked.plan, &load, &mut report).await?;
-                }
-            }
-            "watch" => watching::compare(&both, &asked.plan, &mut report).await?,
-            "memory" => rest::memory(&both, &asked.plan, &mut report).await?,
-            "kill" => failover::compare(&mut both, &asked.plan, failover::How::Killed, &mut report).await?,
-            "stop" => failover::compare(&mut both, &asked.plan, failover::How::Stopped, &mut report).await?,
-            "soak" => soak::compare(&both, &asked.plan, &mut report).await?,
-            "start" => rest::start(directory.path(), &asked.plan, &mut report).await?,
-            "audit" => audit::both(&mut both, &mut report).await?,
-            _ => {}
-        }
+        let measured = measure(part, &mut both, &asked.plan).await?;
+        // At once, so that it is not lost if the run is cut short.
+        tell(&measured.table());
+        report.append(measured);
     }
     both.stop().await?;
+    tell("── all of it");
     tell(&report.table());
     Ok(())
+}
+
+async fn measure(part: &str, both: &mut Both, plan: &Plan) -> Result<Report, Failure> {
+    let mut report = Report::against(PEER);
+    match part {
+        "idle" => rest::idle(both, plan, &mut report).await?,
+        "kill" => failover::compare(both, plan, failover::How::Killed, &mut report).await?,
+        "stop" => failover::compare(both, plan, failover::How::Stopped, &mut report).await?,
+        "watch" => watching::compare(both, plan, &mut report).await?,
+        "memory" => rest::memory(both, plan, &mut report).await?,
+        "soak" => soak::compare(both, plan, &mut report).await?,
+        "start" => rest::start(&both.directory, plan, &mut report).await?,
+        "audit" => audit::both(both, &mut report).await?,
+        _ => {
+            for load in plan.loads(part) {
+                load::compare(both, plan, &load, &mut report).await?;
+            }
+        }
+    }
+    Ok(report)
 }

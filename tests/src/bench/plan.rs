@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use quorate_tests::measure::parts::Parts;
 
-/// All parts, in the order in which they are measured.
+/// All parts, in the order in which they are measured. etcd keeps all that was ever written, and reads it at every start: so leaders come and go
+/// before there is much, and large values come when memory has been looked at.
 const PARTS: [&str; 12] =
-    ["idle", "puts", "large", "mixed", "gets", "watch", "memory", "kill", "stop", "soak", "start", "audit"];
+    ["idle", "kill", "stop", "puts", "mixed", "gets", "watch", "memory", "soak", "large", "start", "audit"];
 
 /// Over how many connections how many clients put.
 const PUTTING: [(usize, usize); 4] = [(1, 1), (8, 64), (64, 512), (100, 1000)];

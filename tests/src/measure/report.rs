@@ -109,6 +109,11 @@ impl Report {
         }
     }
 
+    /// Adds all lines of another report.
+    pub fn append(&mut self, other: Self) {
+        self.lines.extend(other.lines);
+    }
+
     /// All of it.
     #[must_use]
     pub fn table(&self) -> String {
