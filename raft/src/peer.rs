@@ -51,9 +51,13 @@ const BLOCK_DEADLINE: Duration = Duration::from_secs(10);
 /// Installing may take longer than this: then it is asked for again, and nothing is sent twice.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
 
-/// For so long that is held back for which no writer waits: what is committed, in case that entries follow; and entries for a node without which
-/// the majority is quicker. A message costs both sides nearly the same whatever is in it, and takes that from whoever writes next.
+/// For so long it is not told what is committed, in case that entries follow. A message costs both sides nearly the same whatever is in it, and takes
+/// that from whoever writes next.
 const HELD: Duration = Duration::from_millis(1);
+
+/// For so long entries gather for a node without which the majority is quicker. While writes follow each other closely, whoever reads or watches there
+/// is so much later; and when the node is needed after all, one write is.
+const REST: Duration = Duration::from_millis(4);
 
 /// Makes clients.
 pub(crate) struct Peers {
@@ -260,7 +264,7 @@ impl Peer {
                 send.send(frame).await.map_err(failed_pipe)?;
                 if spare && !append.entries.is_empty() {
                     // openraft puts all that is written meanwhile into the next request.
-                    sleep_until(*held.insert(Instant::now() + HELD)).await;
+                    sleep_until(*held.insert(Instant::now() + REST)).await;
                 }
                 next = requests.next().await;
             }
@@ -540,7 +544,7 @@ mod tests {
 
         (0..2).for_each(|index| acknowledge.send(exchange(index).1).unwrap());
         assert_eq!(sent(), 2);
-        tokio::time::advance(HELD).await;
+        tokio::time::advance(REST).await;
         write(3, 1);
         assert_eq!(sent(), 4, "nothing more is committed without it");
 
