@@ -13,10 +13,12 @@ use bytes::Bytes;
 
 use crate::columns::Column;
 
+mod buffered;
 mod disk;
 mod guarded;
 mod memory;
 
+pub(crate) use buffered::Buffered;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use disk::journal;
 pub(crate) use disk::{Disk, database, exists, free, log, remove};
@@ -64,6 +66,11 @@ impl Batch {
         self.size += from.len() + to.len();
         self.ops.push(Op::DeleteRange(column, from, to));
     }
+
+    fn append(&mut self, later: Self) {
+        self.size += later.size;
+        self.ops.extend(later.ops);
+    }
 }
 
 /// A row of the state, as a snapshot carries it.
@@ -99,6 +106,9 @@ pub(crate) trait Engine: Send + Sync + 'static {
 
     /// Changes the state; it is seen at once, and durable after the next [`Engine::settle`].
     fn apply(&self, batch: Batch) -> io::Result<()>;
+
+    /// Whether [`Engine::apply`] may have to wait before long, because the disk is still busy with what was applied before.
+    fn is_busy(&self) -> io::Result<bool>;
 
     /// Makes everything written before durable. An error is final: what reached the disk is not known, so it is never tried again.
     fn sync(&self) -> io::Result<()>;
@@ -137,6 +147,33 @@ pub(crate) fn look<T>(engine: &dyn Engine, mut find: impl FnMut(&dyn View) -> io
         Ok(())
     })?;
     found.ok_or_else(|| io::Error::other("the engine showed nothing"))
+}
+
+/// The same, but only if `find` has a question to the view; it begins anew then, so it must change nothing.
+pub(crate) fn look_if_asked<T>(engine: &dyn Engine, find: impl Fn(&dyn View) -> io::Result<T>) -> io::Result<T> {
+    // Whatever else is wrong shows again, and where a fence sees it.
+    find(&Blind).or_else(|_| look(engine, find))
+}
+
+/// A view that refuses every question, and costs nothing.
+struct Blind;
+
+impl View for Blind {
+    fn get(&self, _: Column, _: &[u8]) -> io::Result<Option<Bytes>> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+
+    fn scan(&self, _: Column, _: &[u8], _: Option<&[u8]>, _: &mut Each<'_>) -> io::Result<()> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+
+    fn version(&self, _: &[u8]) -> io::Result<Option<Bytes>> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+
+    fn sweep(&self, _: Column, _: &mut Each<'_>) -> io::Result<()> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
 }
 
 #[cfg(test)]

@@ -576,6 +576,10 @@ mod tests {
             self.disk.apply(batch)
         }
 
+        fn is_busy(&self) -> io::Result<bool> {
+            self.disk.is_busy()
+        }
+
         fn sync(&self) -> io::Result<()> {
             self.disturb();
             self.disk.sync()

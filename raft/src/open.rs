@@ -21,7 +21,7 @@ use thiserror::Error;
 use crate::{
     columns::Column,
     config::Config,
-    engine::{self, Batch, Disk, Engine, Guarded, Memory, look},
+    engine::{self, Batch, Buffered, Disk, Engine, Guarded, Memory, look},
     fault::{Fence, is_damage},
     format,
     log::{Log, WriterLoop, mark::Mark},
@@ -189,7 +189,8 @@ pub(crate) fn open(config: &Config, storage: Storage) -> Result<Opened, OpenErro
             let killed = running.exists();
             fs::write(&running, []).and_then(|()| File::open(&path)?.sync_all()).map_err(at(&running))?;
             let disk = Arc::new(Disk::open(&path).map_err(at(&path))?);
-            let engine: Arc<dyn Engine> = Arc::new(Guarded::new(disk, fence.clone()));
+            let buffered = Arc::new(Buffered::new(disk, fence.clone()));
+            let engine: Arc<dyn Engine> = Arc::new(Guarded::new(buffered, fence.clone()));
             let (log, writer, meta) = check(config, &engine, Some(mark), &path, killed)?;
             forget_newer(&vault, &meta).map_err(at(&path.join("snapshots")))?;
             Ok(Opened { engine, vault, log, writer, meta, fence, running: Some(running), killed, blocking: true })

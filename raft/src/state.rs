@@ -13,7 +13,7 @@ use openraft::{
 
 use crate::{
     columns::Column,
-    engine::{Batch, Engine, Row, look},
+    engine::{Batch, Engine, Row, View, look, look_if_asked},
     format,
     image::{Image, Images},
     log::Synced,
@@ -27,6 +27,9 @@ use crate::{
 /// Entries are applied in batches of at most so many bytes, and so many entries.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ENTRIES: usize = 512;
+
+/// So many entries are first tried without a look at the engine. Of more, one is likely to need it, and all that was done before is done again.
+const FEW: usize = 16;
 
 /// The state machine.
 pub(crate) struct State {
@@ -63,12 +66,14 @@ impl State {
             None => look(&*self.engine, |view| Cache::load(view, &self.meta))?.sharing(self.present()),
         };
         let previous = self.feed.wants_previous();
-        let (applied, replies) = look(&*self.engine, |view| {
+        let apply = |view: &dyn View| -> io::Result<(Applied, Vec<_>)> {
             let mut applying = Applying::new(view, self.meta.clone()).with(&cache).with_previous(previous);
-            let replies = records.iter().map(|entry| applying.apply(entry)).collect::<io::Result<Vec<_>>>()?;
+            let replies = records.iter().map(|entry| applying.apply(entry)).collect::<io::Result<_>>()?;
             Ok((applying.finish()?, replies))
-        })?;
-        let mut applied: Applied = applied;
+        };
+        let engine = &*self.engine;
+        let (mut applied, replies) =
+            if records.len() <= FEW { look_if_asked(engine, apply)? } else { look(engine, apply)? };
         if mutant::is(Mutant::AppliedOutsideBatch) {
             let mut early = Batch::default();
             applied.meta.store(&mut early)?;

@@ -31,7 +31,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBAccess,
     DBCompressionType, DBPath, DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode,
     DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, MultiThreaded, Options, ReadOptions, SliceTransform,
-    SnapshotWithThreadMode, WriteBatch, WriteOptions,
+    SnapshotWithThreadMode, WriteBatch, WriteOptions, properties,
 };
 
 use super::{Batch, Each, Engine, Op, Row, View};
@@ -318,6 +318,13 @@ impl Engine for Disk {
         open.put(batch, *generation, &unlogged())
     }
 
+    fn is_busy(&self) -> io::Result<bool> {
+        let open = self.get()?;
+        let is_any = |what| open.db.property_int_value(what).map(|count| count != Some(0)).map_err(io_error);
+        // Writes are stopped only behind a flush that has not ended, or after they were slowed down for merges.
+        Ok(is_any(properties::NUM_RUNNING_FLUSHES)? || is_any(properties::ACTUAL_DELAYED_WRITE_RATE)?)
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.get()?.journal.sync()
     }
@@ -588,7 +595,6 @@ mod tests {
     use rocksdb::{
         WaitForCompactOptions,
         perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats},
-        properties,
     };
 
     use quorate_proto::txn::Revision;

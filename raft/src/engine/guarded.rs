@@ -35,6 +35,10 @@ impl Engine for Guarded {
         self.fence.written(self.engine.apply(batch))
     }
 
+    fn is_busy(&self) -> io::Result<bool> {
+        self.engine.is_busy()
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.fence.check()?;
         self.fence.written(self.engine.sync())

@@ -166,6 +166,10 @@ impl Engine for Memory {
         self.planes().change(batch)
     }
 
+    fn is_busy(&self) -> io::Result<bool> {
+        Ok(!self.delay().is_zero())
+    }
+
     fn sync(&self) -> io::Result<()> {
         let mut planes = self.planes();
         planes.flush()?;

@@ -1,19 +1,20 @@
-//! One suite for both engines.
+//! One suite for all engines.
 
 use std::{path::Path, sync::Arc};
 
 use quorate_proto::txn::Revision;
 
 use super::{journal::Journal, *};
-use crate::{columns, record, tests::fixture::copy_tree};
+use crate::{columns, fault::Fence, record, tests::fixture::copy_tree};
 
 fn each_engine(story: impl Fn(&dyn Engine)) {
     let directory = tempfile::tempdir().unwrap();
     story(&Memory::new());
-    story(&Disk::open(directory.path()).unwrap());
+    story(&Disk::open(&directory.path().join("plain")).unwrap());
+    story(&Buffered::new(Arc::new(Disk::open(&directory.path().join("buffered")).unwrap()), Fence::new()));
 }
 
-fn put(column: Column, key: &str, value: &str) -> Batch {
+pub(super) fn put(column: Column, key: &str, value: &str) -> Batch {
     let mut batch = Batch::default();
     batch.put(column, key.as_bytes().to_vec(), Bytes::copy_from_slice(value.as_bytes()));
     batch
@@ -30,7 +31,7 @@ fn all(view: &dyn View, column: Column, from: &str, to: Option<&str>) -> io::Res
 }
 
 /// Adds an entry to the log.
-fn appended(index: u64) -> Batch {
+pub(super) fn appended(index: u64) -> Batch {
     let mut batch = Batch::default();
     batch.put(Column::RaftLog, columns::log_key(index), Bytes::new());
     batch
@@ -49,7 +50,7 @@ fn entries(engine: &dyn Engine) -> Vec<u64> {
     found
 }
 
-fn keys(engine: &dyn Engine, column: Column) -> Vec<String> {
+pub(super) fn keys(engine: &dyn Engine, column: Column) -> Vec<String> {
     let rows = look(engine, |view| all(view, column, "", None)).unwrap();
     rows.into_iter().map(|(key, _)| key).collect()
 }
@@ -101,6 +102,11 @@ fn the_newest_version_of_a_key_is_found_wherever_it_is_kept() {
         scanned.unwrap();
         assert_eq!(rows, 3);
     });
+}
+
+#[test]
+fn an_engine_that_has_nothing_to_do_is_not_busy() {
+    each_engine(|engine| assert!(!engine.is_busy().unwrap()));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use quorate_proto::{
 use thiserror::Error;
 
 use super::{Inner, ProposeError, ReadError, Store, propose::limits};
-use crate::{engine::look, machine};
+use crate::{engine::look_if_asked, machine};
 
 /// So many leases there are at most: every node has all of them in memory. Tests have fewer, to see what becomes of one more.
 pub(crate) const LEASES: usize = if cfg!(test) { 100 } else { 100_000 };
@@ -46,7 +46,8 @@ impl Inner {
             Command::Apply { txn, .. } => limits(txn)?,
             Command::Branch { request, branch } => {
                 branch.check()?;
-                let too_much = || look(&*self.engine, |view| machine::looks_at_too_much(view, *request, branch));
+                let too_much =
+                    || look_if_asked(&*self.engine, |view| machine::looks_at_too_much(view, *request, branch));
                 // A store that cannot be read has a fault, and says so elsewhere.
                 if self.is_leader() && too_much().unwrap_or_default() {
                     return Err(BranchError::LookedAt.into());

@@ -69,6 +69,17 @@ fn a_store_that_takes_long_to_open_holds_up_nobody_else() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_key_that_was_written_lately_is_written_again_without_a_look_at_the_disk() {
+    let cluster = Cluster::of_three(Kind::Memory).await;
+    let leader = cluster.leader().await;
+    let write = async |value| cluster.propose(leader, Txn::new().put(key("web"), document(value))).await.unwrap();
+    write("first").await;
+    cluster.memory(leader).set_trouble(Trouble { unreadable: true, ..Trouble::default() });
+    assert!(matches!(write("second").await, Outcome::Applied(_)));
+    assert!(cluster.store(leader).status().borrow().leading);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_sync_that_failed_is_never_tried_again() {
     let cluster = Cluster::of_three(Kind::Memory).await;
     let broken = cluster.leader().await;
