@@ -52,9 +52,9 @@ deployment.apps/feed created
 daemonset.apps/meter created
 feed/1   n1  Ready
 feed/2   n2  Ready
-meter/1  n3  Ready
-meter/2  n2  Ready
-meter/3  n1  Ready
+meter/1  n2  Ready
+meter/2  n1  Ready
+meter/3  n3  Ready
 night/1  n1  Ready
 night/2  n1  Ready
 night/3  n1  Ready
@@ -64,14 +64,14 @@ night/5  n2  Ready
 quorate get pods -l app=meter -o wide
 ----
 NAME          READY   STATUS    RESTARTS   AGE   IP          NODE
-meter/1       1/1     Running   0          8s    10.99.0.3   n3
-meter/2       1/1     Running   0          8s    10.99.0.2   n2
-meter/3       1/1     Running   0          8s    10.99.0.1   n1
+meter/1       1/1     Running   0          8s    10.99.0.2   n2
+meter/2       1/1     Running   0          8s    10.99.0.1   n1
+meter/3       1/1     Running   0          8s    10.99.0.3   n3
 feed/1   n1  Ready
 feed/2   n2  Ready
-meter/1  n3  Ready
-meter/2  n2  Ready
-meter/3  n1  Ready
+meter/1  n2  Ready
+meter/2  n1  Ready
+meter/3  n3  Ready
 night/1  n1  Ready
 night/2  n1  Ready
 night/3  n1  Ready
@@ -88,9 +88,9 @@ settle
 pod/rival created
 feed/1   n1  Ready
 feed/2   n2  Ready
-meter/1  n3  Ready
-meter/2  n2  Ready
-meter/3  n1  Ready
+meter/1  n2  Ready
+meter/2  n1  Ready
+meter/3  n3  Ready
 night/1  n1  Ready
 night/2  n1  Ready
 night/3  n1  Ready
