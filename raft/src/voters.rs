@@ -218,12 +218,17 @@ impl View {
     }
 
     fn has_majority(&self, set: &BTreeSet<NodeId>) -> bool {
-        self.healthy(set) * 2 > set.len()
+        is_majority(set, |node| self.is_healthy(node))
     }
 
     fn zone(&self, node: NodeId) -> &str {
         self.registered.get(&node).map_or("", |registered| registered.zone.as_str())
     }
+}
+
+/// Whether more than half of these voters are there.
+pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, is_there: impl Fn(NodeId) -> bool) -> bool {
+    voters.iter().filter(|voter| is_there(**voter)).count() * 2 > voters.len()
 }
 
 /// The largest odd number that is not larger; at least 1.

@@ -31,6 +31,7 @@ use crate::{
     promises::Promise,
     record::LogId,
     rpc::{self, Answer, Refused, Request},
+    voters::is_majority,
 };
 
 /// For so long at most a node that starts waits for the others: how slow its links are, it does not know yet.
@@ -176,7 +177,7 @@ impl Inner {
 
 /// Whether most of the voters are there: of both sets while they change.
 fn is_quorum(voters: &[BTreeSet<NodeId>], is_there: impl Fn(NodeId) -> bool) -> bool {
-    !voters.is_empty() && voters.iter().all(|set| set.iter().filter(|voter| is_there(**voter)).count() * 2 > set.len())
+    !voters.is_empty() && voters.iter().all(|set| is_majority(set, &is_there))
 }
 
 #[cfg(test)]
