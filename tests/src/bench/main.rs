@@ -34,8 +34,6 @@ use quorate_tests::{
     tell::tell,
 };
 
-const PEER: &str = "etcd";
-
 const USAGE: &str = "usage: bench-store [--quick] [--only NAME,NAME...] [--pairs N] [--seconds N] [--directory DIR]
 
   --quick        a few minutes instead of three quarters of an hour
@@ -73,15 +71,13 @@ fn main() -> ExitCode {
 
 async fn run(asked: &Asked) -> Result<(), Failure> {
     let directory = tempfile::Builder::new().prefix("bench-store-").tempdir_in(&asked.directory)?;
-    let mut report = Report::against(PEER);
+    let mut report = Report::against("etcd");
     let mut both = Both::start(directory.path()).await?;
     tell(&both.describe()?);
     for part in asked.plan.parts.chosen() {
         tell(&format!("── {part}"));
-        let measured = measure(part, &mut both, &asked.plan).await?;
-        // At once, so that it is not lost if the run is cut short.
-        tell(&measured.table());
-        report.append(measured);
+        measure(part, &mut both, &asked.plan, &mut report).await?;
+        tell(&report.end_part());
     }
     both.stop().await?;
     tell("── all of it");
@@ -89,22 +85,21 @@ async fn run(asked: &Asked) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn measure(part: &str, both: &mut Both, plan: &Plan) -> Result<Report, Failure> {
-    let mut report = Report::against(PEER);
+async fn measure(part: &str, both: &mut Both, plan: &Plan, report: &mut Report) -> Result<(), Failure> {
     match part {
-        "idle" => rest::idle(both, plan, &mut report).await?,
-        "kill" => failover::compare(both, plan, failover::How::Killed, &mut report).await?,
-        "stop" => failover::compare(both, plan, failover::How::Stopped, &mut report).await?,
-        "watch" => watching::compare(both, plan, &mut report).await?,
-        "memory" => rest::memory(both, plan, &mut report).await?,
-        "soak" => soak::compare(both, plan, &mut report).await?,
-        "start" => rest::start(&both.directory, plan, &mut report).await?,
-        "audit" => audit::both(both, &mut report).await?,
+        "idle" => rest::idle(both, plan, report).await?,
+        "kill" => failover::compare(both, plan, failover::How::Killed, report).await?,
+        "stop" => failover::compare(both, plan, failover::How::Stopped, report).await?,
+        "watch" => watching::compare(both, plan, report).await?,
+        "memory" => rest::memory(both, plan, report).await?,
+        "soak" => soak::compare(both, plan, report).await?,
+        "start" => rest::start(&both.directory, plan, report).await?,
+        "audit" => audit::both(both, report).await?,
         _ => {
             for load in plan.loads(part) {
-                load::compare(both, plan, &load, &mut report).await?;
+                load::compare(both, plan, &load, report).await?;
             }
         }
     }
-    Ok(report)
+    Ok(())
 }

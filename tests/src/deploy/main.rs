@@ -79,7 +79,9 @@ async fn run(plan: &Plan) -> Result<(), Failure> {
             "leader" => loss::compare(&hosts, plan.leaders, Lost::Leader, &mut report).await?,
             _ => {}
         }
+        tell(&report.end_part());
     }
+    tell("── all of it");
     tell(&report.table());
     Ok(())
 }

@@ -26,6 +26,8 @@ pub enum Limit {
 pub struct Report {
     peer: &'static str,
     lines: Vec<Line>,
+    /// So many lines are of parts that have ended.
+    ended: usize,
 }
 
 #[derive(Debug)]
@@ -98,7 +100,7 @@ impl Report {
     /// Nothing yet; the peer's name stands above its values.
     #[must_use]
     pub const fn against(peer: &'static str) -> Self {
-        Self { peer, lines: Vec::new() }
+        Self { peer, lines: Vec::new(), ended: 0 }
     }
 
     /// Adds a line, if anything was measured for it.
@@ -109,17 +111,22 @@ impl Report {
         }
     }
 
-    /// Adds all lines of another report.
-    pub fn append(&mut self, other: Self) {
-        self.lines.extend(other.lines);
+    /// Ends a part, and gives its table: what is told at once is not lost if the run is cut short.
+    pub fn end_part(&mut self) -> String {
+        let begun = std::mem::replace(&mut self.ended, self.lines.len());
+        self.table_of(&self.lines[begun..])
     }
 
     /// All of it.
     #[must_use]
     pub fn table(&self) -> String {
+        self.table_of(&self.lines)
+    }
+
+    fn table_of(&self, lines: &[Line]) -> String {
         let mut text = String::new();
         let mut part = "";
-        for line in &self.lines {
+        for line in lines {
             if line.part != part {
                 part = &line.part;
                 let _ = write!(
@@ -186,6 +193,18 @@ mod tests {
         let table = report.table();
         assert!(table.contains("operations/s") && table.contains("1.23×") && table.contains("NOT MET"), "{table}");
         assert!(!table.contains("nothing"));
+    }
+
+    #[test]
+    fn a_part_that_ends_tells_its_own_lines_and_the_whole_table_has_all() {
+        let (mut report, mut pairs) = (Report::against("etcd"), Pairs::default());
+        pairs.push(1.0, 1.0);
+        let parts = ["puts", "gets"].map(|part| {
+            report.add(part, "operations/s", &pairs, Limit::None);
+            report.end_part()
+        });
+        assert!(parts[1].contains("gets") && !parts[1].contains("puts"), "{parts:?}");
+        assert_eq!(report.table(), parts.concat());
     }
 
     #[test]
