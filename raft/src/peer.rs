@@ -27,11 +27,15 @@ use openraft::{
     },
 };
 use quorate_proto::ids::NodeId;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
 
 use crate::{
     delay::{Delays, Outstanding, STALLED},
     image::Image,
+    log::Committed,
     mutant::{self, Mutant},
     network::{Network, NetworkError, Pipe, Urgency},
     promises::{Promise, Promises},
@@ -56,8 +60,11 @@ const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
 const HELD: Duration = Duration::from_millis(1);
 
 /// For so long entries gather for a node without which the majority is quicker. While writes follow each other closely, whoever reads or watches there
-/// is so much later; and when the node is needed after all, one write is.
+/// is so much later; and when the quicker one falters, one write is.
 const REST: Duration = Duration::from_millis(4);
+
+/// A message with so many entries is worth what it costs: the next ones gather only for as long as [`HELD`].
+const MANY: usize = 32;
 
 /// Makes clients.
 pub(crate) struct Peers {
@@ -71,6 +78,8 @@ pub(crate) struct Peers {
     pub(crate) rooms: Arc<Rooms>,
     /// Is told when one is sent the state.
     pub(crate) sending: Arc<Sending>,
+    /// Is asked whether the majority has done without an acknowledgement.
+    pub(crate) committed: Committed,
 }
 
 /// Sends to one node.
@@ -82,6 +91,7 @@ pub(crate) struct Peer {
     promises: Arc<Promises>,
     rooms: Arc<Rooms>,
     sending: Arc<Sending>,
+    committed: Committed,
     /// Whether it sends heartbeats only.
     heartbeats: bool,
 }
@@ -90,8 +100,8 @@ impl Peers {
     fn peer(&self, target: NodeId, heartbeats: bool) -> Peer {
         let (network, delays) = (Arc::clone(&self.network), Arc::clone(&self.delays));
         let (promises, rooms) = (Arc::clone(&self.promises), Arc::clone(&self.rooms));
-        let sending = Arc::clone(&self.sending);
-        Peer { node: self.node, target, network, delays, promises, rooms, sending, heartbeats }
+        let (sending, committed) = (Arc::clone(&self.sending), Arc::clone(&self.committed));
+        Peer { node: self.node, target, network, delays, promises, rooms, sending, committed, heartbeats }
     }
 }
 
@@ -237,6 +247,9 @@ impl Peer {
         // The index of the first entry that is not acknowledged.
         let lacking = Arc::new(AtomicU64::new(0));
         let lacks = Arc::clone(&lacking);
+        // Ends a rest: the node has acknowledged what is not committed yet. Another was slower, and will rest; if both did, writers would wait.
+        let needed = Arc::new(Notify::new());
+        let is_needed = Arc::clone(&needed);
         let sending = async move {
             let mut requests = stream::once(std::future::ready(first)).chain(input).fuse();
             let (mut next, mut held) = (requests.next().await, None);
@@ -264,7 +277,9 @@ impl Peer {
                 send.send(frame).await.map_err(failed_pipe)?;
                 if spare && !append.entries.is_empty() {
                     // openraft puts all that is written meanwhile into the next request.
-                    sleep_until(*held.insert(Instant::now() + REST)).await;
+                    let rest = if append.entries.len() < MANY { REST } else { HELD };
+                    let until = Instant::now() + rest;
+                    held = timeout_at(until, is_needed.notified()).await.is_err().then_some(until);
                 }
                 next = requests.next().await;
             }
@@ -299,8 +314,12 @@ impl Peer {
         });
         let receiving = receiving.inspect(move |acknowledged| {
             if let Ok(Ok(upto)) = acknowledged {
-                self.promised(vote, upto.map(record::LogId::from));
+                let upto = upto.map(record::LogId::from);
+                self.promised(vote, upto);
                 lacking.store(upto.map_or(0, |id| id.index + 1), Ordering::Relaxed);
+                if upto > (self.committed)() {
+                    needed.notify_waiters();
+                }
             }
         });
         Ok(Box::pin(stream::select(receiving, Box::pin(sending))))
@@ -495,9 +514,12 @@ mod tests {
         }
     }
 
+    fn id(index: u64) -> record::LogId {
+        record::LogId { term: 1, node: NodeId(1), index }
+    }
+
     /// A request with one entry, and what answers it.
     fn exchange(index: u64) -> (AppendEntriesRequest<TypeConfig>, Bytes) {
-        let id = |index| record::LogId { term: 1, node: NodeId(1), index };
         let entry = record::Entry { id: id(index), body: record::Body::Blank };
         let request = AppendEntriesRequest {
             vote: record::Vote { term: 1, node: NodeId(1), committed: true }.into(),
@@ -508,7 +530,8 @@ mod tests {
         (request, rpc::encode(&Appended::Upto(Some(id(index)))).unwrap())
     }
 
-    fn peer(acknowledgements: UnboundedReceiver<Bytes>, sent: Arc<AtomicUsize>) -> Peer {
+    /// Of a leader whose log is committed up to an entry.
+    fn peer(acknowledgements: UnboundedReceiver<Bytes>, sent: Arc<AtomicUsize>, committed: u64) -> Peer {
         let peers = Peers {
             node: NodeId(1),
             network: Arc::new(Link(Mutex::new(Some(acknowledgements)), sent)),
@@ -516,6 +539,7 @@ mod tests {
             promises: Arc::default(),
             rooms: Arc::default(),
             sending: Arc::default(),
+            committed: Arc::new(move || Some(id(committed))),
         };
         peers.peer(NodeId(2), false)
     }
@@ -525,11 +549,11 @@ mod tests {
         let (acknowledge, acknowledgements) = unbounded_channel();
         let (append, mut requests) = unbounded_channel();
         let sent = Arc::new(AtomicUsize::new(0));
-        let mut peer = peer(acknowledgements, Arc::clone(&sent));
+        let mut peer = peer(acknowledgements, Arc::clone(&sent), 1);
         let requests = stream::poll_fn(move |context| requests.poll_recv(context));
         let mut answers = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
         let write = |index, committed| {
-            let leader_commit = exchange(committed).0.entries.first().map(|entry| entry.log_id);
+            let leader_commit = Some(id(committed).into());
             append.send(AppendEntriesRequest { leader_commit, ..exchange(index).0 }).unwrap();
         };
         let mut sent = || {
@@ -551,13 +575,26 @@ mod tests {
         write(4, 9);
         write(5, 9);
         assert_eq!(sent(), 6, "it catches up");
+
+        let next = 6 + MANY as u64;
+        let entries = (6..next).flat_map(|index| exchange(index).0.entries).collect();
+        append.send(AppendEntriesRequest { entries, leader_commit: Some(id(6).into()), ..exchange(6).0 }).unwrap();
+        write(next, 6);
+        assert_eq!(sent(), 7);
+        tokio::time::advance(HELD).await;
+        assert_eq!(sent(), 8, "many have gathered without a long rest");
+
+        write(next + 1, 6);
+        assert_eq!(sent(), 8);
+        acknowledge.send(exchange(next).1).unwrap();
+        assert_eq!(sent(), 9, "it was quicker than the others, which are the ones to rest now");
     }
 
     #[tokio::test]
     async fn who_replicates_is_woken_by_an_entry_and_by_its_answer_and_by_nothing_else() {
         let (acknowledge, acknowledgements) = unbounded_channel();
         let (append, mut requests) = unbounded_channel();
-        let mut peer = peer(acknowledgements, Arc::default());
+        let mut peer = peer(acknowledgements, Arc::default(), 0);
         let requests = stream::poll_fn(move |context| requests.poll_recv(context));
         let mut answers = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
         let woken = Arc::new(Woken::default());

@@ -188,6 +188,7 @@ impl Store {
             promises: Arc::clone(&promises),
             rooms: Arc::clone(&others),
             sending: Arc::clone(&sending),
+            committed: log.committed(),
         };
         let starting = Raft::new(config.node, settings, peers, log.clone(), state);
         let pacer = Arc::new(Pacer::new(config.timing));

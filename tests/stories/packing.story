@@ -53,8 +53,8 @@ daemonset.apps/meter created
 feed/1   n1  Ready
 feed/2   n2  Ready
 meter/1  n2  Ready
-meter/2  n1  Ready
-meter/3  n3  Ready
+meter/2  n3  Ready
+meter/3  n1  Ready
 night/1  n1  Ready
 night/2  n1  Ready
 night/3  n1  Ready
@@ -65,13 +65,13 @@ quorate get pods -l app=meter -o wide
 ----
 NAME          READY   STATUS    RESTARTS   AGE   IP          NODE
 meter/1       1/1     Running   0          8s    10.99.0.2   n2
-meter/2       1/1     Running   0          8s    10.99.0.1   n1
-meter/3       1/1     Running   0          8s    10.99.0.3   n3
+meter/2       1/1     Running   0          8s    10.99.0.3   n3
+meter/3       1/1     Running   0          8s    10.99.0.1   n1
 feed/1   n1  Ready
 feed/2   n2  Ready
 meter/1  n2  Ready
-meter/2  n1  Ready
-meter/3  n3  Ready
+meter/2  n3  Ready
+meter/3  n1  Ready
 night/1  n1  Ready
 night/2  n1  Ready
 night/3  n1  Ready
@@ -89,8 +89,8 @@ pod/rival created
 feed/1   n1  Ready
 feed/2   n2  Ready
 meter/1  n2  Ready
-meter/2  n1  Ready
-meter/3  n3  Ready
+meter/2  n3  Ready
+meter/3  n1  Ready
 night/1  n1  Ready
 night/2  n1  Ready
 night/3  n1  Ready
