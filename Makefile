@@ -54,7 +54,7 @@ bench-store: install ## The store against Debian's etcd, in one run: 45 minutes,
 
 bench-schedule: install ## How quickly pods get their nodes, on 100, 1,000 and 5,000 simulated ones
 	@. tools/env
-	cargo run --release -p quorate-bench-schedule
+	cargo run --release -p quorate-bench --bin bench-schedule
 
 bench-deploy: install ## Quorate beside Docker Swarm on three real hosts: at most 40 minutes, QUICK=1 at most 5
 	@tools/bench-deploy $(if $(QUICK),--quick)

@@ -5,7 +5,7 @@
 use std::{env, fs, path::Path, sync::LazyLock};
 
 use libfuzzer_sys::fuzz_target;
-use quorate_raft::fuzz::{TARGETS, Target};
+use quorate_raft::testing::fuzz::{TARGETS, Target};
 
 static CHOSEN: LazyLock<&Target> = LazyLock::new(|| {
     let name = env::var("TARGET").unwrap_or_default();

@@ -5,15 +5,15 @@
 //! Invariant: nothing here acts; what was typed is turned into values, and what makes no sense is refused with exit code 2.
 
 mod backup;
-mod connect;
 mod create;
 mod dev;
 mod drain;
 mod edit;
 mod image;
 mod kv;
-mod read;
+mod parse;
 mod rollout;
+mod streaming;
 mod top;
 mod values;
 mod wait;
@@ -26,11 +26,10 @@ use std::{
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ipnet::Ipv4Net;
-use quorate_node::settings::MAX_VOTERS;
-use quorate_proto::world::Timestamp;
+use quorate_node::cluster_config::MAX_VOTERS;
+use quorate_proto::clock::Timestamp;
 
 pub(crate) use self::backup::{Backup, Cut, Recover, Restore};
-pub(crate) use self::connect::{Attach, Copy, Exec, Listen, PortForward};
 pub(crate) use self::create::{Create, Entries, Making, New, NewSecret, pair};
 pub(crate) use self::dev::{Dev, DevInit, DevUp, DevWhich};
 pub(crate) use self::drain::{Drain, Label, Taint};
@@ -39,12 +38,14 @@ pub(crate) use self::image::{Image, Load};
 pub(crate) use self::kv::{
     Keys, Kv, KvDelete, KvGet, KvLease, KvOutput, KvPut, KvQuery, KvRequest, KvWatch, WatchOutput,
 };
-pub(crate) use self::read::read;
+
+pub(crate) use self::parse::read;
 pub(crate) use self::rollout::{Rollout, RolloutStatus, What};
+pub(crate) use self::streaming::{Attach, Copy, Exec, Listen, PortForward};
 pub(crate) use self::top::{Measured, Top, TopNodes, TopPods};
 use self::values::{dry_run, duration, endpoint, field, output, port, time, voters};
 pub(crate) use self::wait::{Awaited, Wait};
-use crate::jsonpath::JsonPath;
+use crate::output::jsonpath::JsonPath;
 
 /// Where service addresses come from, if nothing is said.
 pub(crate) const SERVICES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 213, 0, 0), 16);

@@ -6,6 +6,12 @@
 //! Invariant: whatever asks again asks the very same request, and gives up when the time is over. That nothing was changed is said only if no
 //! answer was lost on the way, and none is still to come.
 
+pub(crate) mod cert_renewal;
+pub(crate) mod discovery;
+pub(crate) mod endpoints;
+pub(crate) mod transport;
+pub(crate) mod watch;
+
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -13,14 +19,16 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use quorate_mesh::frame::{self, FrameError};
+use quorate_mesh::quic::frame::{self, FrameError};
 use quorate_proto::{
-    connect::{Connect, Input},
+    codec::cap,
+    error::{Reason, Refusal},
     ids::RequestId,
-    refusal::{Reason, Refusal},
-    request::{Answer, Request},
-    wire::cap,
-    world::Random,
+    random::Random,
+    rpc::{
+        Answer, Request,
+        streaming::{Connect, Input},
+    },
 };
 use tokio::{
     io::AsyncWrite,
@@ -284,8 +292,8 @@ pub(crate) mod tests {
 
     use quorate_proto::{
         ids::{ClusterId, NodeId},
-        request::ClusterStatus,
-        txn::Revision,
+        kv::txn::Revision,
+        rpc::ClusterStatus,
     };
     use tokio::{io::DuplexStream, sync::mpsc};
 

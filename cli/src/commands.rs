@@ -6,7 +6,6 @@ pub(crate) mod apply;
 pub(crate) mod attach;
 pub(crate) mod backup;
 pub(crate) mod check;
-pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod copy;
 pub(crate) mod cordon;
@@ -29,6 +28,7 @@ pub(crate) mod leave;
 pub(crate) mod logs;
 pub(crate) mod patch;
 pub(crate) mod port_forward;
+pub(crate) mod recover;
 pub(crate) mod rollout;
 pub(crate) mod scale;
 pub(crate) mod set;
@@ -40,4 +40,4 @@ pub(crate) mod up;
 pub(crate) mod wait;
 
 #[cfg(test)]
-pub(crate) mod messages;
+pub(crate) mod tests;

@@ -14,8 +14,8 @@ use std::{
 
 use nix::unistd::{User, geteuid};
 use quorate_proto::{
+    error::{Reason, Refusal},
     ids::ClusterId,
-    refusal::{Reason, Refusal},
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;

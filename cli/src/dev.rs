@@ -11,25 +11,25 @@ mod cluster;
 mod down;
 mod host;
 pub(crate) mod init;
+mod leftovers;
 mod network;
-mod place;
-mod plan;
 mod processes;
 mod ready;
-mod remains;
 mod shell;
+mod state_dir;
 mod status;
+mod topology;
 mod up;
 
 use std::{path::Path, process::Stdio, time::Duration};
 
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::error::{Reason, Refusal};
 use tokio::time::Instant;
 
-use self::{place::Place, plan::Plan};
+use self::{state_dir::Place, topology::Plan};
 use crate::{
     args::{Dev, DevWhich},
-    failure::Failure,
+    error::Failure,
     output::Console,
 };
 

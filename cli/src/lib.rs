@@ -2,29 +2,18 @@
 //!
 //! Invariant: [`run()`] is for a process of its own; whatever is [`typed()`] reaches only whom it is given, and the files that it names.
 
-mod age;
 mod args;
-mod arriving;
-mod chosen;
 mod client;
 mod commands;
 mod config;
 mod dev;
-mod failure;
-mod jsonpath;
-mod manifests;
+mod dispatch;
+mod error;
+mod in_process;
 mod output;
-mod peers;
-mod pods;
-mod program;
-mod renewal;
+mod resource;
 mod session;
-mod speaking;
-mod targets;
 mod terminal;
-mod transport;
-mod typing;
-mod watching;
 
-pub use program::run;
-pub use typing::{Ask, typed};
+pub use dispatch::run;
+pub use in_process::{Ask, typed};

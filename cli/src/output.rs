@@ -2,22 +2,26 @@
 //!
 //! Invariant: answers go to `out`, talk goes to `err`; nothing is said by colour alone.
 
+pub(crate) mod jsonpath;
+
 use std::{
     borrow::Cow,
     io::{self, Write},
 };
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::Kind,
     object::{Object, ObjectError},
-    refusal::{Reason, Refusal},
-    request::{TableColumn, TableRow},
-    txn::Document,
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    kv::txn::Document,
+    rpc::{TableColumn, TableRow},
 };
 use serde::Serialize as _;
 use serde_json::Value;
 
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// Where a command writes.
 pub(crate) struct Console<'a> {

@@ -5,23 +5,26 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
+use quorate_objects::{kinds::Kind, object::Object, patch::difference};
 use quorate_proto::{
-    key::Key,
-    kinds::Kind,
-    object::Object,
-    patch::difference,
-    refusal::{Reason, Refusal},
-    request::{Answer, ChangeKind, Read, Reference, Request, Selection, Shape, Table},
-    txn::{Document, Revision},
-    world::Clock,
+    clock::Clock,
+    error::{Reason, Refusal},
+    kv::{
+        key::Key,
+        query::Read,
+        txn::{Document, Revision},
+    },
+    rpc::{Answer, ChangeKind, Reference, Request, Selection, Shape, Table},
 };
 use serde_json::Value;
 
 use crate::{
     args::Selectors,
-    client::{Client, unexpected},
+    client::{
+        Client, unexpected,
+        watch::{Told, Watching},
+    },
     output::{self, Console},
-    watching::{Told, Watching},
 };
 
 /// How often an object that others change meanwhile is read again.
@@ -272,13 +275,14 @@ impl Session<'_> {
 pub(crate) mod tests {
     use std::sync::Arc;
 
-    use super::*;
-    use crate::{client::tests::Recorded, failure::Failure};
     use quorate_proto::{
-        refusal::{Reason, Refusal},
-        request::{Answer, TableColumn, TableRow},
-        world::{Instant, Timestamp},
+        clock::{Instant, Timestamp},
+        error::{Reason, Refusal},
+        rpc::{Answer, TableColumn, TableRow},
     };
+
+    use super::*;
+    use crate::{client::tests::Recorded, error::Failure};
 
     /// Noon of the first day of 2027, for ever.
     pub(crate) struct Noon;
@@ -317,7 +321,7 @@ pub(crate) mod tests {
         printed
     }
 
-    pub(crate) fn document(value: &Value) -> quorate_proto::txn::Document {
+    pub(crate) fn document(value: &Value) -> quorate_proto::kv::txn::Document {
         Object::from_value(value.clone()).unwrap().to_document()
     }
 
@@ -342,7 +346,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn why_an_object_waits_is_asked_for_by_its_key() {
         let recorded = Recorded::new([Ok(vec![Answer::Reasons(vec!["0 of 3 nodes fit".to_owned()])])]);
-        let object = quorate_proto::kinds::PODS.key(None, "web").unwrap();
+        let object = quorate_objects::kinds::PODS.key(None, "web").unwrap();
         let asked = object.clone();
         let printed = run(&recorded, async |session| {
             let reasons = session.reasons(object).await?;

@@ -4,6 +4,9 @@
 //!
 //! Invariant: the terminal is given back as it was, however we end: by a return, an error, a signal or a panic.
 
+pub(crate) mod blocking_io;
+pub(crate) mod remote_io;
+
 use std::{
     fs::File,
     io::{self, IsTerminal as _, Read},
@@ -13,7 +16,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use quorate_proto::connect::{MAX_DATA, TerminalSize};
+use quorate_proto::rpc::streaming::{MAX_DATA, TerminalSize};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::{
     signal::unix::{SignalKind, signal},

@@ -14,7 +14,7 @@ use hickory_proto::{
 };
 
 use crate::{
-    settings::Settings,
+    config::Settings,
     shuffle::shuffle,
     zone::{Held, POD_TTL, SERVICE_TTL, Zone},
 };

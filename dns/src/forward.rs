@@ -26,10 +26,13 @@ use hickory_resolver::{
     config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig},
     lookup::Lookup,
 };
-use quorate_proto::{places::Places, throttle::Throttle, world::Instant};
+use quorate_proto::{
+    clock::Instant,
+    limits::{fair_share::Places, log_throttle::Throttle},
+};
 use tokio::time::{self, timeout};
 
-use crate::{answer::Answer, names::Limits};
+use crate::{answer::Answer, responder::Limits};
 
 /// How long one resolver may take.
 const ATTEMPT: Duration = Duration::from_secs(2);

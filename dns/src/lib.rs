@@ -6,21 +6,18 @@
 //! Invariant: a name of the cluster is answered without waiting for anything, and never denied before the zone is known.
 
 pub mod answer;
-pub mod doq;
-pub mod settings;
+pub mod config;
 pub mod zone;
 
+mod error;
 mod forward;
 mod message;
-mod names;
-mod server;
+mod responder;
+pub mod server;
 mod shuffle;
-mod start;
-mod stream;
-mod tcp;
 
-pub use names::{Config, Limits, Names, Transport};
+pub use config::{Settings, SettingsError};
+pub use error::StartError;
+pub use responder::{Config, Limits, Names, Transport};
 pub use server::BindError;
-pub use settings::{Settings, SettingsError};
-pub use start::StartError;
 pub use zone::{Sources, Zone};

@@ -17,7 +17,7 @@ use hickory_server::{
     zone_handler::{MessageResponse, MessageResponseBuilder, Queries},
 };
 
-use crate::{answer::Answer, names::Transport};
+use crate::{answer::Answer, responder::Transport};
 
 /// Bytes of the longest question that is answered. A name has at most 255; the rest is room for EDNS options.
 pub(crate) const MAX_QUESTION: usize = 4096;

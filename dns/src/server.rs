@@ -10,6 +10,10 @@
 //!
 //! Invariant: each socket has one address, so an answer leaves from the address that was asked; all of it stops at the token.
 
+pub mod doq;
+mod framing;
+mod tcp;
+
 use std::{io, net::SocketAddr};
 
 use async_trait::async_trait;
@@ -19,7 +23,7 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo, Server},
     zone_handler::MessageResponseBuilder,
 };
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::error::{Reason, Refusal};
 use socket2::{Domain, SockAddr, Socket, Type};
 use thiserror::Error;
 use tokio::net::{TcpListener, UdpSocket};
@@ -27,8 +31,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     message::{self, Screen},
-    names::{Limits, Names, Transport},
-    tcp,
+    responder::{Limits, Names, Transport},
 };
 
 /// Bytes of questions the kernel may hold for us: what arrives while we are busy with others.

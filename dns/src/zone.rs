@@ -9,9 +9,9 @@ use hickory_proto::rr::{
     LowerName, Name, RData,
     rdata::{CNAME, PTR, SOA, SRV, TXT},
 };
-use quorate_proto::endpoints::{Endpoint, Protocol, ServiceAddress, ServiceEndpoints};
+use quorate_objects::endpoints::{Endpoint, Protocol, ServiceAddress, ServiceEndpoints};
 
-use crate::settings::Settings;
+use crate::config::Settings;
 
 /// Seconds a service's own records may be kept by who asked.
 pub const SERVICE_TTL: u32 = 30;

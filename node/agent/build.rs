@@ -2,10 +2,10 @@
 
 use std::{env, error::Error, path::Path, process::Command};
 
-const SOURCE: &str = "holder/holder.rs";
+const SOURCE: &str = "pause/main.rs";
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=holder");
+    println!("cargo:rerun-if-changed=pause");
     let output = Path::new(&env::var("OUT_DIR")?).join("holder");
     let status = Command::new(env::var("RUSTC")?)
         .args(["--edition", "2024", "--crate-name", "holder", "--target", &env::var("TARGET")?])

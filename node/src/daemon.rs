@@ -22,34 +22,35 @@ use quorate_agent::{
 };
 use quorate_mesh::{ClusterKey, Identity, UserIdentity};
 use quorate_proto::{
+    clock::Clock,
+    error::{Reason, Refusal, chain},
     ids::ClusterId,
-    refusal::{Reason, Refusal, chain},
-    token::Token,
-    world::{Clock, Random},
+    join_token::Token,
+    random::Random,
 };
 use quorate_raft::Fault;
 pub use quorate_raft::GIVEN_UP;
 use tokio_util::sync::CancellationToken;
 
+use self::data_dir::{Home, Record};
 use crate::{
-    addresses, founding,
-    home::{self, Home, Record},
-    probing::ProbeTls,
-    registration,
-    settings::ClusterSettings,
-    world::{SystemClock, SystemRandom},
+    clock::{SystemClock, SystemRandom},
+    cluster_config::ClusterSettings,
+    local::probe_tls::ProbeTls,
+    membership::{bootstrap, registration},
+    peer::local_addresses,
 };
 
-mod ending;
-mod fenced;
-mod first;
-mod full;
-mod joining;
-mod left_behind;
-mod outlived;
-mod renewal;
+mod cert_renewal;
+pub(crate) mod data_dir;
+mod degraded;
+mod initial_state;
+mod join;
+pub mod rlimit;
 mod run;
+mod shutdown;
 mod start;
+pub mod tokio_runtime;
 
 /// What is refused when the daemon does not start.
 const NOT_STARTED: &str = "the daemon did not start";
@@ -114,7 +115,7 @@ pub struct Founded {
 /// Whether a data directory holds a node, or a part of one: nothing is founded over that.
 #[must_use]
 pub fn is_begun(data: &Path) -> bool {
-    !home::parts(data).is_empty()
+    !data_dir::parts(data).is_empty()
 }
 
 /// Whether the node in a data directory, which no daemon uses, has left its cluster: it does not start again.
@@ -159,7 +160,7 @@ pub async fn up(
 /// # Errors
 /// One clear refusal: what, because, hint. Nothing was changed then, unless it says so.
 pub async fn join(settings: Settings, token: &str, fresh: bool, shutdown: CancellationToken) -> Result<(), Refusal> {
-    let token: Token = token.parse().map_err(|error: quorate_proto::token::TokenError| {
+    let token: Token = token.parse().map_err(|error: quorate_proto::join_token::TokenError| {
         Refusal::new(Reason::BadRequest, registration::NOT_JOINED, error.to_string())
             .hint("copy the whole token as `quorate token create` printed it")
     })?;
@@ -196,8 +197,8 @@ struct Daemon {
 impl Daemon {
     fn prepare(settings: Settings) -> Result<Self, Refusal> {
         let home = Home::open(&settings.data).map_err(|error| error.refusal(NOT_STARTED))?;
-        let addresses = addresses::told(settings.listen, &settings.advertise);
-        let name = settings.name.clone().unwrap_or_else(addresses::host_name);
+        let addresses = local_addresses::told(settings.listen, &settings.advertise);
+        let name = settings.name.clone().unwrap_or_else(local_addresses::host_name);
         let daemon = Self {
             home: Arc::new(home),
             name,
@@ -259,7 +260,9 @@ impl Daemon {
     /// Service addresses may be made local to this machine; a simulated node needs none.
     async fn range_is_free(&self, range: Ipv4Net) -> Result<(), Refusal> {
         match self.settings.engine {
-            Engine::Docker(_) => quorate_traffic::route::check(range).await.map_err(|error| error.refusal()),
+            Engine::Docker(_) => {
+                quorate_network::proxy::kernel::local_route::check(range).await.map_err(|error| error.refusal())
+            }
             Engine::Simulated => Ok(()),
         }
     }
@@ -301,8 +304,8 @@ impl Daemon {
             max_voters: self.settings.max_voters,
         };
         registration::check_name(&self.name, NOT_FOUNDED)?;
-        let made = founding::make(settings, &self.name, &self.random, self.clock.wall());
-        let founding::Founding { identity, key, record, administrator } = made.map_err(|error| {
+        let made = bootstrap::make(settings, &self.name, &self.random, self.clock.wall());
+        let bootstrap::Founding { identity, key, record, administrator } = made.map_err(|error| {
             Refusal::new(Reason::Invalid, NOT_FOUNDED, chain(&error)).hint("see --service-range and --pod-range")
         })?;
         self.write_down(&identity, &key, &record)?;

@@ -4,60 +4,23 @@
 //!
 //! Invariant: this crate owns time, tasks and shutdown: parts are built in order and stopped in reverse.
 
-pub mod backup;
+mod backend;
+pub mod clock;
+pub mod cluster_config;
 pub mod daemon;
-pub mod links;
+mod local;
+pub mod membership;
 pub mod node;
-pub mod raft_network;
+pub mod peer;
 pub mod recovery;
-pub mod registration;
-pub mod secrets;
-pub mod serve;
-pub mod settings;
-pub mod voters;
-pub mod world;
+pub mod server;
 
-mod addresses;
-mod admission;
-mod adoption;
-mod bound;
-mod carrier;
-mod cluster;
-mod derived;
-mod desired;
-mod firsthand;
-mod founding;
-mod frames;
-mod gateway;
-mod heard;
-mod heartbeat;
-mod home;
-mod images;
-mod kept;
-mod lan;
-mod leading;
-mod loops;
-mod measuring;
-mod mesh_links;
-mod node_status;
-mod overview;
-mod pods;
-mod probing;
-mod reasons;
-mod receiving;
-mod replacement;
-mod replica;
-mod reporter;
-mod resolvers;
-mod socket;
-mod standing;
+mod cache;
+pub mod leader;
+mod reconcile_loop;
 #[cfg(test)]
 mod testing;
-mod tokens;
-mod usage;
 mod version;
-mod watching;
-mod withdrawal;
 
 pub use self::version::version;
-pub use quorate_api::check;
+pub use quorate_apiserver::validation::offline as check;

@@ -9,50 +9,39 @@ use std::{
 };
 
 use quorate_agent::{Agent, Peers, Presence, Reporter, Runtime, Withdrawal};
-use quorate_api::{Api, Caller, Settings as ApiSettings};
+use quorate_apiserver::{Api, Caller, Settings as ApiSettings};
 use quorate_dns::{Names, Settings as NameSettings};
+use quorate_network::proxy::{Traffic, kernel::redirect::PodNetwork};
+use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
-    ids::NodeId,
-    overview::Standing,
-    refusal::chain,
-    snapshot::Snapshot,
-    txn::Revision,
-    world::{Clock, Random},
+    clock::Clock, error::chain, ids::NodeId, kv::txn::Revision, random::Random, rpc::cluster_status::Standing,
 };
 use quorate_raft::Store;
-use quorate_traffic::{Traffic, capture::PodNetwork};
 use thiserror::Error;
 use tokio::sync::{OnceCell, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    addresses, bound,
-    cluster::Membership,
-    derived::Derived,
-    desired::Agreed,
-    firsthand::Firsthand,
-    frames::Frames,
-    heard::Heard,
-    heartbeat,
-    images::{self, Images},
-    kept::Kept,
-    leading::Leading,
-    links::Links,
-    loops::{Nudge, Snapshots},
-    pods::Pods,
-    reasons::Reasons,
-    receiving::Receiving,
-    registration,
-    replica::{self, Publisher},
-    reporter::{self, ApiReporter},
-    secrets::Vault,
-    serve::Services,
-    settings::ClusterSettings,
-    standing,
-    usage::Gauge,
-    voters::Planner,
-    watching::Watching,
-    withdrawal::{Asking, Routed},
+    backend::{
+        cluster::Membership,
+        images::{self, Images},
+        kv::{Kept, frame_cache::Frames},
+        metrics::Gauge,
+        objects::Agreed,
+    },
+    cache::{self, Publisher, agent_view, local_overlay::Firsthand},
+    cluster_config::ClusterSettings,
+    leader::{Leading, heartbeats::Heard, pending_reasons::Reasons, voters::Planner},
+    local::{
+        endpoint_drain::{Asking, Routed},
+        heartbeat,
+        service_sync::Derived,
+        status_reporter::{self, ApiReporter},
+    },
+    membership::{cluster_secrets::Vault, member_state, registration},
+    peer::{Links, local_addresses},
+    reconcile_loop::{Nudge, Snapshots},
+    server::{Services, memory_limit::Receiving, pod_streams::Pods, watch_limit::Watching},
 };
 
 /// Who a node is.
@@ -103,7 +92,7 @@ pub struct Parts {
 pub enum StartError {
     /// What the store holds cannot be used.
     #[error("the store of this node cannot be used")]
-    Replica(#[from] replica::ReplicaError),
+    Replica(#[from] cache::ReplicaError),
 }
 
 /// A running node. Cheap to clone.
@@ -130,13 +119,13 @@ impl Node {
     /// If what the store holds cannot be used.
     pub fn start(parts: Parts, tasks: &TaskTracker, shutdown: &CancellationToken) -> Result<Self, StartError> {
         let Parts { own, settings, vault, store, links, runtime, .. } = &parts;
-        let first = replica::load(store)?;
+        let first = cache::load(store)?;
         let (reaching, reached) = watch::channel(first.revision());
         let (sender, snapshots) = watch::channel(Arc::new(first));
         let publisher = Publisher { snapshots: sender, reached: reaching };
         let (following, stopping) = (store.clone(), shutdown.clone());
         tasks.spawn(async move {
-            if let Err(error) = replica::follow(following, publisher, stopping.clone()).await {
+            if let Err(error) = cache::follow(following, publisher, stopping.clone()).await {
                 // The watches behind it end, and with them everything that decides on what it showed.
                 tracing::error!(error = %chain(&error), "this node cannot go on");
                 stopping.cancel();
@@ -145,7 +134,7 @@ impl Node {
 
         let (sender, standing) = watch::channel(Standing::Member);
         let (refused, refusals) = watch::channel(false);
-        tasks.spawn(standing::keep(own.node, snapshots.clone(), refusals, sender, shutdown.clone()));
+        tasks.spawn(member_state::keep(own.node, snapshots.clone(), refusals, sender, shutdown.clone()));
         let (clock, random) = (Arc::clone(&parts.clock), Arc::clone(&parts.random));
         let planner = Planner::new(store.clone(), snapshots.clone(), clock, random);
 
@@ -288,7 +277,7 @@ impl Node {
         tasks.spawn(asking.run(shutdown.clone()));
 
         let (sender, shown) = watch::channel(Arc::clone(&snapshots.borrow()));
-        tasks.spawn(bound::keep(own.name.clone(), snapshots.clone(), standing.clone(), sender, shutdown.clone()));
+        tasks.spawn(agent_view::keep(own.name.clone(), snapshots.clone(), standing.clone(), sender, shutdown.clone()));
         let (runtime, withdrawal, peers) = (Arc::clone(runtime), Arc::new(withdrawals), Arc::new(images));
         let running =
             Running { runtime, reporter, withdrawal, peers, agent, shown, presence, uncaptured, tasks: tasks.clone() };
@@ -306,17 +295,17 @@ impl Parts {
         shutdown: &CancellationToken,
     ) -> Option<(Traffic, watch::Receiver<Option<String>>)> {
         let network = self.carries.clone()?;
-        let config = quorate_traffic::Config {
+        let config = quorate_network::proxy::Config {
             node: self.own.name.clone(),
             service_range: self.settings.service_range,
             reserved: vec![std::net::SocketAddrV4::new(self.settings.dns_address(), 53)],
-            limits: quorate_traffic::Limits::default(),
+            limits: quorate_network::proxy::Limits::default(),
         };
-        let carrier = crate::carrier::LinkCarrier::new(Arc::clone(&self.links), snapshots.clone());
+        let carrier = crate::peer::proxy_tunnel::LinkCarrier::new(Arc::clone(&self.links), snapshots.clone());
         let traffic = Traffic::start(config, Arc::new(carrier), Arc::clone(&self.random), tasks, shutdown);
         let open = traffic.clone();
         let publish = move |addresses| open.publish_addresses(addresses);
-        tasks.spawn(addresses::keep_local(addresses::local, publish, shutdown.clone()));
+        tasks.spawn(local_addresses::keep_local(local_addresses::local, publish, shutdown.clone()));
         let uncaptured = traffic.capture(network, tasks);
         Some((traffic, uncaptured))
     }
@@ -371,7 +360,7 @@ impl Running {
         let agent = Agent::start(for_agent, &self.tasks, &shutdown);
         let agent = self.agent.get_or_init(async || agent).await;
         let (own, reporter, clock) = (&parts.own, &*self.reporter, &*parts.clock);
-        reporter::keep_own_status(own, snapshots, agent, self.uncaptured, reporter, clock, &shutdown).await;
+        status_reporter::keep_own_status(own, snapshots, agent, self.uncaptured, reporter, clock, &shutdown).await;
     }
 }
 
@@ -402,7 +391,8 @@ const fn ipv4(address: &SocketAddr) -> Option<Ipv4Addr> {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use quorate_proto::{ids::ClusterId, kinds::NODES, object::Object, txn::Txn};
+    use quorate_objects::{kinds::NODES, object::Object};
+    use quorate_proto::{ids::ClusterId, kv::txn::Txn};
     use serde_json::json;
 
     use super::*;

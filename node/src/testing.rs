@@ -5,26 +5,24 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use quorate_agent::runtime::simulated::{Config as RuntimeConfig, Simulated};
 use quorate_mesh::{ClusterKey, Handler, Handlers, Identity, LinkClass, Mesh, join::Admission};
+use quorate_objects::object::Object;
 use quorate_proto::{
-    hello::Epoch,
+    clock::Clock,
     ids::{ClusterId, NodeId},
-    object::Object,
-    request::{Read, Request, Selection, Shape},
-    txn::Txn,
-    world::{Clock, Random},
+    kv::{query::Read, txn::Txn},
+    random::Random,
+    rpc::{Request, Selection, Shape, handshake::Epoch},
 };
 use quorate_raft::{Config, Memory, Storage, Store, Timing};
 use serde_json::{Value, json};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    links::{Lane, LinkError, Links, Reader, Turn, Writer},
-    mesh_links::Reception,
+    clock::{SystemClock, SystemRandom},
+    cluster_config::{ClusterSettings, MAX_VOTERS},
+    membership::cluster_secrets::Vault,
     node::{Node, Own, Parts},
-    raft_network::RaftNetwork,
-    secrets::Vault,
-    settings::{ClusterSettings, MAX_VOTERS},
-    world::{SystemClock, SystemRandom},
+    peer::{Lane, LinkError, Links, Reader, Turn, Writer, mesh::Reception, raft_transport::RaftNetwork},
 };
 
 /// The node's cluster.
@@ -96,7 +94,7 @@ impl Alone {
     /// Puts an object of the cluster's own into the store, and waits until this node knows it.
     pub(crate) async fn put(&self, object: Value) {
         let object = Object::from_value(object).unwrap();
-        let kind = quorate_proto::kinds::Kind::of(object.api_version(), object.kind()).unwrap();
+        let kind = quorate_objects::kinds::Kind::of(object.api_version(), object.kind()).unwrap();
         let key = kind.key(object.namespace(), object.name()).unwrap();
         let txn = Txn::new().put(key.clone(), object.to_document());
         self.node.services.store.propose(SystemRandom.request_id(), txn).await.unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use quorate_proto::ids::{ClusterId, NodeId};
 
-use crate::{pace::Pace, store::Retention};
+use crate::{consensus::timing_profile::Pace, store::Retention};
 
 /// Who a store is and how it behaves.
 #[derive(Debug, Clone)]

@@ -14,55 +14,29 @@ compile_error!(
     "simulated runs repeat only with `--cfg tokio_unstable`: a RUSTFLAGS variable overrides .cargo/config.toml"
 );
 
-mod alone;
-pub mod backup;
-mod beats;
-mod columns;
 mod config;
-mod delay;
-pub mod durable;
-mod engine;
-mod fault;
-mod format;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzz;
-mod hashes;
-mod heard;
-mod image;
-mod inbound;
-mod log;
-mod machine;
-pub mod mutant;
-mod network;
-mod open;
-mod pace;
-mod peer;
-mod promises;
+mod consensus;
+mod integrity;
+pub mod membership;
+mod mvcc;
 mod record;
-pub mod recover;
-mod redo;
-mod rpc;
-mod runtime;
-mod scrub;
-mod sending;
-mod serve;
+pub mod recovery;
 mod snapshot;
-mod space;
-mod state;
 mod status;
+mod storage;
 mod store;
-mod types;
-pub mod voters;
+pub mod testing;
+mod transport;
 mod watch;
 
 pub use config::{Config, LogLimits, Timing};
-pub use engine::{Memory, Trouble};
-pub use fault::Fault;
-pub use network::{FrameSink, FrameStream, Network, NetworkError, Pipe, Urgency};
-pub use open::{OpenError, Storage, is_store};
-pub use space::{BALLAST, FLOOR, RESERVE, Room, lacks_room};
+pub use integrity::fault::Fault;
 pub use status::{Member, Status};
+pub use storage::disk_space::{BALLAST, FLOOR, RESERVE, Room, lacks_room};
+pub use storage::{Memory, Trouble};
+pub use store::open::{OpenError, Storage, is_store};
 pub use store::{CommandError, GIVEN_UP, ProposeError, ReadError, Retention, StepError, Store};
+pub use transport::{FrameSink, FrameStream, Network, NetworkError, Pipe, Urgency};
 pub use watch::{Delivered, Gathered, RangeWatch, SharedUpdate, Watch, WatchError};
 
 #[cfg(test)]

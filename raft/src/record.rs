@@ -12,13 +12,13 @@ use std::{
 use bytes::Bytes;
 use openraft::EmptyNode;
 use quorate_proto::{
+    codec::{self, WireError, cap},
     ids::NodeId,
-    txn::Command,
-    wire::{self, WireError, cap},
+    kv::txn::Command,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::types::{self, Payload, Proposal};
+use crate::consensus::type_config::{self, Payload, Proposal};
 
 /// Stands where an envelope has its version, and is none: a number follows, and then the envelope.
 const NUMBERED: u8 = 0xff;
@@ -73,32 +73,32 @@ pub(crate) enum Body {
     Membership(Membership),
 }
 
-impl From<types::LogId> for LogId {
-    fn from(id: types::LogId) -> Self {
+impl From<type_config::LogId> for LogId {
+    fn from(id: type_config::LogId) -> Self {
         Self { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
     }
 }
 
-impl From<LogId> for types::LogId {
+impl From<LogId> for type_config::LogId {
     fn from(id: LogId) -> Self {
-        Self::new(types::LeaderId { term: id.term, node_id: id.node }, id.index)
+        Self::new(type_config::LeaderId { term: id.term, node_id: id.node }, id.index)
     }
 }
 
-impl From<types::Vote> for Vote {
-    fn from(vote: types::Vote) -> Self {
+impl From<type_config::Vote> for Vote {
+    fn from(vote: type_config::Vote) -> Self {
         Self { term: vote.leader_id.term, node: vote.leader_id.node_id, committed: vote.committed }
     }
 }
 
-impl From<Vote> for types::Vote {
+impl From<Vote> for type_config::Vote {
     fn from(vote: Vote) -> Self {
-        Self { leader_id: types::LeaderId { term: vote.term, node_id: vote.node }, committed: vote.committed }
+        Self { leader_id: type_config::LeaderId { term: vote.term, node_id: vote.node }, committed: vote.committed }
     }
 }
 
-impl From<&types::Membership> for Membership {
-    fn from(membership: &types::Membership) -> Self {
+impl From<&type_config::Membership> for Membership {
+    fn from(membership: &type_config::Membership) -> Self {
         Self {
             voters: membership.get_joint_config().clone(),
             members: membership.nodes().map(|(node, _)| *node).collect(),
@@ -107,27 +107,27 @@ impl From<&types::Membership> for Membership {
 }
 
 impl Membership {
-    pub(crate) fn restore(self) -> io::Result<types::Membership> {
+    pub(crate) fn restore(self) -> io::Result<type_config::Membership> {
         let nodes: BTreeMap<NodeId, EmptyNode> = self.members.into_iter().map(|node| (node, EmptyNode {})).collect();
-        types::Membership::new(self.voters, nodes)
+        type_config::Membership::new(self.voters, nodes)
             .map_err(|error| damaged(format!("a membership that cannot be: {error}")))
     }
 }
 
-impl From<&types::StoredMembership> for StoredMembership {
-    fn from(stored: &types::StoredMembership) -> Self {
+impl From<&type_config::StoredMembership> for StoredMembership {
+    fn from(stored: &type_config::StoredMembership) -> Self {
         Self { log: stored.log_id().map(LogId::from), membership: stored.membership().into() }
     }
 }
 
 impl StoredMembership {
-    pub(crate) fn restore(self) -> io::Result<types::StoredMembership> {
-        Ok(types::StoredMembership::new(self.log.map(types::LogId::from), self.membership.restore()?))
+    pub(crate) fn restore(self) -> io::Result<type_config::StoredMembership> {
+        Ok(type_config::StoredMembership::new(self.log.map(type_config::LogId::from), self.membership.restore()?))
     }
 }
 
-impl From<&types::Entry> for Entry {
-    fn from(entry: &types::Entry) -> Self {
+impl From<&type_config::Entry> for Entry {
+    fn from(entry: &type_config::Entry) -> Self {
         let body = match &entry.payload {
             Payload::Blank => Body::Blank,
             Payload::Normal(Proposal(command)) => Body::Command(command.clone()),
@@ -138,24 +138,24 @@ impl From<&types::Entry> for Entry {
 }
 
 impl Entry {
-    pub(crate) fn restore(self) -> io::Result<types::Entry> {
+    pub(crate) fn restore(self) -> io::Result<type_config::Entry> {
         let payload = match self.body {
             Body::Blank => Payload::Blank,
             Body::Command(command) => Payload::Normal(Proposal(command)),
             Body::Membership(membership) => Payload::Membership(membership.restore()?),
         };
-        Ok(types::Entry { log_id: self.id.into(), payload })
+        Ok(type_config::Entry { log_id: self.id.into(), payload })
     }
 }
 
 /// Writes a row: its envelope.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Bytes> {
-    wire::encode(value, cap::APPEND).map_err(io::Error::other)
+    codec::encode(value, cap::APPEND).map_err(io::Error::other)
 }
 
 /// Reads a row. One of a version that is not known here is `Unsupported`; whatever else cannot be read is damaged.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    wire::decode(bytes, cap::APPEND).map_err(|error| match error {
+    codec::decode(bytes, cap::APPEND).map_err(|error| match error {
         WireError::Version(_) => io::Error::new(io::ErrorKind::Unsupported, error),
         _ => damaged(error.to_string()),
     })
@@ -168,7 +168,7 @@ pub(crate) fn numbered(number: u64, envelope: &[u8]) -> Bytes {
 
 /// Writes a row behind a number, as [`numbered`] puts it there.
 pub(crate) fn encode_numbered<T: Serialize>(number: u64, value: &T) -> io::Result<Bytes> {
-    wire::encode_behind(value, cap::APPEND, |_| mark(number)).map_err(io::Error::other)
+    codec::encode_behind(value, cap::APPEND, |_| mark(number)).map_err(io::Error::other)
 }
 
 /// What stands before an envelope with a number.
@@ -195,14 +195,14 @@ pub(crate) fn since(answered: u64, command: &[u8]) -> Bytes {
 /// one that is not understood was written by a newer version.
 pub(crate) fn command(bytes: &[u8]) -> io::Result<(Option<u64>, Command)> {
     let (since, envelope) = number(bytes);
-    let command = wire::decode(envelope, cap::APPEND);
+    let command = codec::decode(envelope, cap::APPEND);
     Ok((since, command.map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))?))
 }
 
 /// Writes a row behind a checksum: `crc32 (big endian) | envelope`.
 pub(crate) fn seal<T: Serialize>(value: &T) -> io::Result<Bytes> {
     let checksum = |envelope: &[u8]| crc32fast::hash(envelope).to_be_bytes();
-    wire::encode_behind(value, cap::APPEND, checksum).map_err(io::Error::other)
+    codec::encode_behind(value, cap::APPEND, checksum).map_err(io::Error::other)
 }
 
 /// Reads a row behind a checksum.
@@ -221,7 +221,7 @@ pub(crate) fn damaged(what: String) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::{ids::RequestId, txn::Revision};
+    use quorate_proto::{ids::RequestId, kv::txn::Revision};
 
     use super::*;
 

@@ -7,6 +7,10 @@
 //! Invariant: a snapshot is kept only after it was read back whole; it appears under its name by a rename, or not at all. It is for others,
 //! and the state has all of it: one that cannot be read any more is removed, and that is all.
 
+pub(crate) mod builder;
+pub(crate) mod log_retention;
+pub(crate) mod receiver;
+
 use std::{
     fs::{self, File},
     io::{self, Read, Write},
@@ -17,16 +21,14 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_proto::{key::MAX_KEY, txn::MAX_TXN};
+use quorate_proto::kv::{key::MAX_KEY, txn::MAX_TXN};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tempfile::NamedTempFile;
 
 use crate::{
-    columns::Column,
-    engine::{Memory, Row, View},
-    format, machine,
-    mutant::{self, Mutant},
-    record,
+    mvcc, record,
+    storage::{Memory, Row, View, columns::Column, format},
+    testing::mutants::{self, Mutant},
 };
 
 /// Bytes of a full block.
@@ -377,12 +379,12 @@ impl<S: Sink> Writer<S> {
 
     /// Adds the whole state; the present of each key twice, as release 0.1 looks for it in a column of its own.
     pub(crate) fn state(&mut self, view: &dyn View) -> io::Result<()> {
-        machine::each_present(view, &mut |key, row| {
+        mvcc::each_present(view, &mut |key, row| {
             self.row(Column::Current, key.as_str().as_bytes(), &record::encode(row)?)?;
             Ok(ControlFlow::Continue(()))
         })?;
         for column in Column::STATE {
-            if column == Column::History && mutant::is(Mutant::SnapshotForgetsHistory) {
+            if column == Column::History && mutants::is(Mutant::SnapshotForgetsHistory) {
                 continue;
             }
             view.scan(column, &[], None, &mut |key, value| {
@@ -607,7 +609,7 @@ mod tests {
             draft.push(Bytes::from_static(b"x")).unwrap();
         }
         let error = draft.push(Bytes::from_static(b"x")).unwrap_err();
-        assert!(!crate::fault::is_damage(&error), "{error}");
+        assert!(!crate::integrity::fault::is_damage(&error), "{error}");
     }
 
     #[test]

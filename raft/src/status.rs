@@ -9,7 +9,7 @@ use std::{
 };
 
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, type_config::alias::WatchReceiverOf};
-use quorate_proto::{ids::NodeId, txn::Revision};
+use quorate_proto::{ids::NodeId, kv::txn::Revision};
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -18,17 +18,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::LogLimits,
-    delay::Delays,
-    engine::Engine,
-    fault::{Fault, Fence},
-    heard::Heard,
-    log::Log,
-    runtime::Pacer,
-    sending::Sending,
-    space::{FLOOR, Room, Rooms, Tightest},
+    consensus::{leader_contact::Heard, log_store::Log, runtime::Pacer, sync_latency::Delays, type_config::TypeConfig},
+    integrity::fault::{Fault, Fence},
+    membership::Health,
+    snapshot::log_retention::Sending,
+    storage::{
+        Engine,
+        disk_space::{FLOOR, Room, Rooms, Tightest},
+    },
     store::Raft,
-    types::TypeConfig,
-    voters::Health,
     watch::Progress,
 };
 

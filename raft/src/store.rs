@@ -15,10 +15,10 @@ use openraft::{
     errors::{ForwardToLeader, InitializeError, RaftError},
 };
 use quorate_proto::{
+    codec::cap,
     ids::{ClusterId, NodeId},
-    txn::Revision,
-    wire::cap,
-    world::Random,
+    kv::txn::Revision,
+    random::Random,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -26,45 +26,57 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::{
+    lease::expiry::Beats,
+    open::{OpenError, Opened, Storage},
+};
 use crate::{
-    beats::Beats,
     config::{self, Config, Timing},
-    delay::{Delay, Delays},
-    engine::{Engine, look},
-    fault::{Fault, Fence},
-    heard::Heard,
-    image::Images,
-    inbound::Inbound,
-    log::Kept,
-    machine::{self, Present},
-    network::{Network, NetworkError, Urgency},
-    open::{self, OpenError, Opened, Storage},
-    peer::Peers,
-    promises::Promises,
-    rpc::{self, Answer, Request},
-    runtime::Pacer,
-    scrub,
-    space::{self, Room, Rooms, Tightest, ballast::Ballast},
-    state::{State, progress},
+    consensus::{
+        leader_contact::Heard,
+        log_store::Kept,
+        runtime::Pacer,
+        state_machine::{State, progress},
+        sync_latency::{Delay, Delays},
+        type_config::{Runtime, TypeConfig},
+    },
+    integrity::{
+        ack_history::Promises,
+        fault::{Fault, Fence},
+        scrub,
+    },
+    mvcc::{self, Present},
+    snapshot::{builder::Images, receiver::Inbound},
     status::{HealthLog, Keeper, MetricsReceiver, Status},
-    types::{Runtime, TypeConfig},
+    storage::{
+        Engine,
+        disk_space::{self, Room, Rooms, Tightest, ballast::Ballast},
+        look,
+    },
+    transport::{
+        Network, NetworkError, Urgency,
+        client::Peers,
+        rpc::{self, Answer, Request},
+    },
     watch::Feed,
 };
 
 mod backup;
 mod command;
 mod compaction;
-mod compare;
+mod disk_quota;
 mod forward;
-mod gather;
-mod greet;
-mod lease;
-mod linearize;
-mod members;
-mod pacing;
+mod hash_check;
+mod latency_monitor;
+pub(crate) mod lease;
+mod membership;
+pub(crate) mod open;
+mod proposal_batch;
 mod propose;
 mod read;
-mod room;
+mod read_index;
+mod replay;
+mod rollback_check;
 
 pub use command::CommandError;
 #[cfg(test)]
@@ -72,13 +84,13 @@ pub(crate) use command::LEASES;
 pub use compaction::Retention;
 #[cfg(test)]
 pub(crate) use compaction::Sweep;
+pub(crate) use disk_quota::lacking;
 use forward::Forwarder;
-pub use gather::GIVEN_UP;
-pub use members::StepError;
+pub use membership::StepError;
+pub use proposal_batch::GIVEN_UP;
 pub use propose::ProposeError;
 pub(crate) use propose::Tried;
 pub use read::ReadError;
-pub(crate) use room::lacking;
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, State>;
 
@@ -99,7 +111,7 @@ pub(crate) struct Inner {
     node: NodeId,
     /// How fast elections are, and what that goes by.
     pacer: Arc<Pacer>,
-    pacing: Mutex<pacing::Pacing>,
+    pacing: Mutex<latency_monitor::Pacing>,
     /// Whether the engine waits for a disk.
     blocking: bool,
     pub(crate) engine: Arc<dyn Engine>,
@@ -116,11 +128,11 @@ pub(crate) struct Inner {
     status: watch::Receiver<Status>,
     health: Arc<Mutex<HealthLog>>,
     /// Who is to be in the next piece of the log.
-    gathering: gather::Gathering,
+    gathering: proposal_batch::Gathering,
     forwards: mpsc::Sender<forward::Proposal>,
     /// Counts who waits for a proposal; closed when no more may come.
     proposing: TaskTracker,
-    reads: mpsc::Sender<linearize::Waiting>,
+    reads: mpsc::Sender<read_index::Waiting>,
     beats: Mutex<Beats>,
     /// How long the others take to have entries on their disks, and how long this node does.
     delays: Arc<Delays>,
@@ -128,7 +140,7 @@ pub(crate) struct Inner {
     /// What all nodes have promised each other, what this one has of it, and whom it has asked.
     pub(crate) promises: Arc<Promises>,
     kept: Kept,
-    greeted: watch::Sender<greet::Greeted>,
+    greeted: watch::Sender<rollback_check::Greeted>,
     pub(crate) fence: Fence,
     pub(crate) heard: Arc<Heard>,
     pub(crate) room: watch::Receiver<Room>,
@@ -169,7 +181,7 @@ impl Store {
         } else {
             tasks.spawn(writer);
         }
-        let leases = look(&*engine, |view| machine::leases(view));
+        let leases = look(&*engine, |view| mvcc::leases(view));
         let leases = leases.map_err(|error| OpenError::Raft(error.to_string()))?;
         let feed = Arc::new(Feed::new(progress(&meta), leases.into_iter().collect()));
         let (rooms, room) = watch::channel(Room::Enough);
@@ -198,7 +210,7 @@ impl Store {
             tasks.spawn(scrub::keep(engine, vault, killed, tasks.clone(), shutdown));
         }
         let ballast = Ballast::new(running.as_deref().and_then(Path::parent), config.ballast);
-        tasks.spawn(space::keep(Arc::clone(&engine), ballast, rooms, shutdown.clone()));
+        tasks.spawn(disk_space::keep(Arc::clone(&engine), ballast, rooms, shutdown.clone()));
         let (decides, tightest) = watch::channel(Tightest { node: config.node, room: Room::Enough });
         let health = Arc::new(Mutex::new(HealthLog::default()));
         let heard = Arc::new(Heard::new(Arc::clone(&pacer)));
@@ -225,14 +237,14 @@ impl Store {
         let (forwards, queue) = mpsc::channel(forward::QUEUE);
         let forwarder = Forwarder { queue, network: Arc::clone(&network), raft: raft.clone(), patience: PROPOSE };
         tasks.spawn(forwarder.run(shutdown.clone()));
-        let (reads, waiting) = mpsc::channel(linearize::QUEUE);
-        let (gathering, groups) = gather::Gathering::new();
+        let (reads, waiting) = mpsc::channel(read_index::QUEUE);
+        let (gathering, groups) = proposal_batch::Gathering::new();
         let metrics = raft.metrics();
         let inner = Inner {
             cluster: config.cluster,
             node: config.node,
             pacer,
-            pacing: Mutex::new(pacing::Pacing::new()),
+            pacing: Mutex::new(latency_monitor::Pacing::new()),
             blocking,
             engine,
             feed,
@@ -264,16 +276,16 @@ impl Store {
             running,
         };
         let inner = Arc::new(inner);
-        tasks.spawn(gather::run(Arc::clone(&inner), groups, tasks.clone()));
-        tasks.spawn(greet::keep(Arc::clone(&inner)));
-        tasks.spawn(pacing::keep(Arc::clone(&inner)));
+        tasks.spawn(proposal_batch::run(Arc::clone(&inner), groups, tasks.clone()));
+        tasks.spawn(rollback_check::keep(Arc::clone(&inner)));
+        tasks.spawn(latency_monitor::keep(Arc::clone(&inner)));
         tasks.spawn(lease::keep(Arc::clone(&inner)));
-        tasks.spawn(compare::keep(Arc::clone(&inner)));
+        tasks.spawn(hash_check::keep(Arc::clone(&inner)));
         tasks.spawn(compaction::sweep(Arc::clone(&inner)));
         tasks.spawn(compaction::shorten(Arc::clone(&inner)));
         tasks.spawn(compaction::retain(Arc::clone(&inner), config.retention));
         let store = Self { inner };
-        tasks.spawn(linearize::run(store.clone(), waiting, shutdown));
+        tasks.spawn(read_index::run(store.clone(), waiting, shutdown));
         Ok(store)
     }
 

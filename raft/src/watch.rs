@@ -14,7 +14,7 @@ use std::{
     },
 };
 
-use quorate_proto::{
+use quorate_proto::kv::{
     lease::LeaseId,
     txn::{Change, Revision},
     watch::{Event, Update, WatchFrom, WatchSpec},
@@ -24,20 +24,20 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    alone::LEAP,
-    engine::{Engine, look},
-    hashes::Hashes,
-    machine::{self, Applied, LeaseRow, RECENT, Replay},
-    mutant::{self, Mutant},
+    integrity::state_hash::Hashes,
+    mvcc::{self, Applied, LeaseRow, RECENT, Replay},
     record::LogId,
+    recovery::force_new_cluster::LEAP,
+    storage::{Engine, look},
+    testing::mutants::{self, Mutant},
 };
 
 mod range;
-mod revised;
+mod shared_update;
 
+use self::shared_update::Revised;
 pub use range::{Delivered, RangeWatch};
-use revised::Revised;
-pub use revised::SharedUpdate;
+pub use shared_update::SharedUpdate;
 
 /// A watch takes about so many bytes at a time: one that is not read any more keeps no more than these from being forgotten.
 const PIECE: usize = 128 << 10;
@@ -178,7 +178,7 @@ impl Feed {
 
     /// Forgets what was told: the state was replaced.
     pub(crate) fn reset(&self, progress: Progress, leases: Leases) {
-        if !mutant::is(Mutant::GapAfterSnapshot) {
+        if !mutants::is(Mutant::GapAfterSnapshot) {
             *self.recent.lock().unwrap_or_else(PoisonError::into_inner) = Recent::default();
         }
         self.leases.send_replace(leases);
@@ -219,7 +219,7 @@ impl Feed {
             return None;
         }
         let oldest = recent.revisions.front()?.revision();
-        let skip = after.0.checked_add(u64::from(!mutant::is(Mutant::DuplicateEvent)))?.checked_sub(oldest.0)?;
+        let skip = after.0.checked_add(u64::from(!mutants::is(Mutant::DuplicateEvent)))?.checked_sub(oldest.0)?;
         let newer = recent.revisions.iter().skip(usize::try_from(skip).ok()?);
         let mut bytes = 0;
         let found: VecDeque<_> = newer
@@ -257,15 +257,15 @@ impl Cursor {
         previous: Option<WatchSpec>,
     ) -> Result<Self, WatchError> {
         let wanted = previous.is_some().then(|| Arc::clone(&feed.previous));
-        let meta = look(&*engine, |view| machine::Meta::load(view)).map_err(WatchError::Storage)?;
+        let meta = look(&*engine, |view| mvcc::Meta::load(view)).map_err(WatchError::Storage)?;
         let from = match from {
             // Not as far as was told: what has just been applied may be compacted already.
             WatchFrom::Now => meta.revision,
             WatchFrom::After(revision) => revision,
         };
-        let from = if mutant::is(Mutant::CompactionUnsaid) { from.max(meta.compacted) } else { from };
+        let from = if mutants::is(Mutant::CompactionUnsaid) { from.max(meta.compacted) } else { from };
         if from < meta.compacted {
-            let oldest = if mutant::is(Mutant::CompactionOverstated) { meta.revision } else { meta.compacted };
+            let oldest = if mutants::is(Mutant::CompactionOverstated) { meta.revision } else { meta.compacted };
             return Err(WatchError::Compacted { oldest });
         }
         // One that begins a little later waits, as in etcd. Who has seen a revision so far ahead saw it on another survivor that went on by mistake.
@@ -273,7 +273,7 @@ impl Cursor {
             return Err(WatchError::FutureRevision { asked: from, at: meta.revision });
         }
         let progress = feed.progress();
-        let from = if mutant::is(Mutant::EventsEarly) { from.min(meta.revision) } else { from };
+        let from = if mutants::is(Mutant::EventsEarly) { from.min(meta.revision) } else { from };
         Ok(Self { feed, engine, progress, stopped, previous, _wanted: wanted, delivered: from, ready: VecDeque::new() })
     }
 
@@ -298,12 +298,12 @@ impl Cursor {
             }
         }
         // In one piece: it would else be told the first one again and again, and no simulated time would pass.
-        let again = mutant::is(Mutant::WatchGoesBack).then(|| (self.progress.borrow().compacted, usize::MAX));
+        let again = mutants::is(Mutant::WatchGoesBack).then(|| (self.progress.borrow().compacted, usize::MAX));
         let (after, piece) = again.unwrap_or((delivered, piece));
         self.ready = match self.feed.recent(delivered, piece, self.previous.is_some()) {
             Some(recent) => recent,
-            None if mutant::is(Mutant::WatchStarves) => std::future::pending().await,
-            None => match look(&*self.engine, |view| machine::replay(view, after, piece, self.previous.as_ref())) {
+            None if mutants::is(Mutant::WatchStarves) => std::future::pending().await,
+            None => match look(&*self.engine, |view| mvcc::replay(view, after, piece, self.previous.as_ref())) {
                 Ok(Replay::Updates(updates)) => {
                     updates.into_iter().map(|update| Arc::new(Revised::new(update))).collect()
                 }
@@ -401,7 +401,7 @@ fn weight(update: &Update) -> usize {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_proto::{key::Key, query::Row, txn::Document};
+    use quorate_proto::kv::{key::Key, query::Row, txn::Document};
 
     use super::*;
 

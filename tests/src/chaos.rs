@@ -12,16 +12,16 @@
 //! Invariant: which faults strike, in which order, on whom by role, when and for how long, is chosen by the seed alone.
 
 mod audit;
+mod availability;
 mod client;
-pub mod fault;
+mod cluster;
+mod compaction;
 mod faults;
+mod history;
 mod nodes;
-mod past;
-mod pulse;
-mod record;
 pub mod report;
-mod run;
+pub mod run;
+pub mod schedule;
 mod watcher;
-mod world;
 
 pub use run::{Settings, run};

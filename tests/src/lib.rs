@@ -4,12 +4,11 @@
 //! Invariant: nothing here is part of the product.
 
 pub mod chaos;
-pub mod hosts;
-pub mod measure;
-pub mod processes;
+pub mod e2e;
+pub mod loopback;
 pub mod program;
+pub mod progress;
 pub mod seeds;
 pub mod sim;
 pub mod store_sim;
 pub mod stores;
-pub mod tell;

@@ -5,8 +5,8 @@
 use std::process::ExitCode;
 
 use crate::{
+    progress::tell,
     stores::{Failure, signals},
-    tell::tell,
 };
 
 /// Does what was asked for, on one thread: the clients are to leave the machine to those whom they load.

@@ -8,19 +8,19 @@
 
 #![expect(clippy::expect_used, reason = "a simulation that cannot go on has failed")]
 
-mod ask;
+mod acknowledged;
 mod check;
+mod client;
+pub(crate) mod clock;
+mod convergence;
 mod coverage;
 pub(crate) mod faults;
+pub mod generator;
 mod host;
-pub mod invent;
 mod manifest;
 mod network;
-mod promise;
-mod settle;
-mod show;
-pub mod story;
-pub(crate) mod world;
+mod render;
+pub mod scenario;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,29 +32,32 @@ use std::{
 
 use quorate_agent::runtime::simulated::Behaviour;
 use quorate_node::{
-    registration,
-    settings::{ClusterSettings, MAX_VOTERS},
+    cluster_config::{ClusterSettings, MAX_VOTERS},
+    membership::registration,
 };
-use quorate_proto::{
+use quorate_objects::{
     endpoints,
-    ids::{ClusterId, NodeId},
     kinds::{JOINTOKENS, NODES},
     object::Object,
     snapshot::Snapshot,
-    txn::{Outcome, Txn},
-    world::{Clock as _, Random as _},
+};
+use quorate_proto::{
+    clock::Clock as _,
+    ids::{ClusterId, NodeId},
+    kv::txn::{Outcome, Txn},
+    random::Random as _,
 };
 use serde_json::{Value, json};
 use tokio::{runtime::RngSeed, time::timeout};
 use tokio_util::task::TaskTracker;
 
 use self::{
+    acknowledged::Acknowledged,
     check::Checker,
+    clock::{SimClock, SimRandom, World},
     coverage::Coverage,
     host::Host,
     network::Network,
-    promise::Acknowledged,
-    world::{SimClock, SimRandom, World},
 };
 
 #[cfg(not(tokio_unstable))]
@@ -71,13 +74,13 @@ const TOKEN: &str = "sim";
 pub struct Sim {
     world: World,
     hosts: BTreeMap<String, Host>,
-    indexes: show::Indexes,
+    indexes: render::Indexes,
     acknowledged: Acknowledged,
     coverage: Coverage,
     /// Whom requests go to, while it is on.
     via: Option<String>,
     /// What was asked and not yet answered.
-    pending: Vec<ask::Pending>,
+    pending: Vec<client::Pending>,
     tasks: TaskTracker,
 }
 
@@ -117,7 +120,7 @@ impl Sim {
         Self {
             world,
             hosts: BTreeMap::new(),
-            indexes: show::Indexes::default(),
+            indexes: render::Indexes::default(),
             acknowledged: Acknowledged::default(),
             coverage: Coverage::default(),
             via: None,
@@ -344,7 +347,7 @@ impl Sim {
     /// All pods, by owner and age, with their nodes and how they are.
     pub fn pods(&mut self) -> String {
         let snapshot = self.snapshot();
-        show::pods(&snapshot, &mut self.indexes)
+        render::pods(&snapshot, &mut self.indexes)
     }
 
     /// The containers that really run, whatever the cluster believes.
@@ -353,7 +356,7 @@ impl Sim {
         for host in self.alive() {
             containers.extend(host.containers().await);
         }
-        show::containers(containers, &self.indexes)
+        render::containers(containers, &self.indexes)
     }
 
     /// All services with the pods at which their connections arrive that come in where most is known.
@@ -366,7 +369,7 @@ impl Sim {
                 let there = self.host(&endpoint.node).pod_at(endpoint.address).await;
                 pods.extend(there.and_then(|uid| self.indexes.of(&uid)));
             }
-            text.push_str(&show::service(&service.name, &pods));
+            text.push_str(&render::service(&service.name, &pods));
         }
         text
     }
@@ -374,25 +377,25 @@ impl Sim {
     /// All deployments and stateful sets, and how their rollouts are.
     #[must_use]
     pub fn rollouts(&self) -> String {
-        show::rollouts(&self.snapshot())
+        render::rollouts(&self.snapshot())
     }
 
     /// Pods whose status says why they are as they are.
     #[must_use]
     pub fn reasons(&self) -> String {
-        show::reasons(&self.snapshot(), &self.indexes)
+        render::reasons(&self.snapshot(), &self.indexes)
     }
 
     /// All claims, how they are, and where their data is.
     #[must_use]
     pub fn claims(&self) -> String {
-        show::claims(&self.snapshot())
+        render::claims(&self.snapshot())
     }
 
     /// All nodes, and how they are.
     #[must_use]
     pub fn describe(&self) -> String {
-        show::nodes(&self.snapshot())
+        render::nodes(&self.snapshot())
     }
 
     /// All nodes, and what each host that is on has of the agreed state: for whoever wonders why something is not so.

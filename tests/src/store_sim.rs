@@ -23,42 +23,44 @@ use std::{
 
 use quorate_proto::{
     ids::NodeId,
-    range::KeyRange,
-    txn::Revision,
-    watch::{WatchFrom, WatchSpec},
-    world::Random as _,
+    kv::{
+        range::KeyRange,
+        txn::Revision,
+        watch::{WatchFrom, WatchSpec},
+    },
+    random::Random as _,
 };
 use quorate_raft::{
     LogLimits, Memory, Retention, Status, Timing, Urgency,
-    durable::{Applied, Invariants},
-    voters::{Policy, Registered, plan},
+    membership::{Policy, Registered, plan},
+    testing::durability::{Applied, Invariants},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use self::{
     client::{Client, Recorder},
+    faults::Troubles,
     history::{Followed, Operation, Watched, What, Written},
-    holder::Holder,
     host::Host,
-    observe::Observed,
-    trouble::Troubles,
+    lease_client::Holder,
+    network::{Body, Message, Wire},
+    raft_invariants::Observed,
     watcher::{Audit, Watcher},
-    wire::{Body, Message, Wire},
 };
-use crate::sim::world::SimRandom;
+use crate::sim::clock::SimRandom;
 
 pub mod check;
 mod client;
+mod disk_rollback;
+mod duplicate_identity;
+mod faults;
 pub mod history;
-mod holder;
 mod host;
-mod observe;
-mod outdated;
+mod lease_client;
+mod network;
+mod raft_invariants;
 mod report;
-mod trouble;
-mod twins;
 mod watcher;
-mod wire;
 
 pub use report::Report;
 
@@ -514,7 +516,7 @@ impl World {
             let Some(running) = &self.hosts[node].running else { continue };
             let (store, leased) = (running.store.clone(), Arc::new(AtomicBool::new(false)));
             let told = Arc::clone(&leased);
-            let lease = async move { told.store(holder::lease(&store, number).await, Ordering::Relaxed) };
+            let lease = async move { told.store(lease_client::lease(&store, number).await, Ordering::Relaxed) };
             running.tasks.spawn_on(lease, running.runtime.handle());
             self.wait(&leased);
             if !leased.load(Ordering::Relaxed) {

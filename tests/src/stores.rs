@@ -7,10 +7,10 @@
 pub mod cluster;
 pub mod etcd;
 pub mod grpc;
-pub mod ours;
 pub mod process;
 pub mod protobuf;
 pub mod quic;
+pub mod quorate;
 pub mod session;
 pub mod signals;
 

@@ -6,7 +6,7 @@
 
 use std::env;
 
-use quorate_raft::mutant::{Mutant, choose};
+use quorate_raft::testing::mutants::{Mutant, choose};
 use quorate_tests::{seeds, store_sim};
 
 /// Within so many seeds each must be noticed.

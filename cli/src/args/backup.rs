@@ -5,7 +5,7 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_node::recovery::Summary;
+use quorate_node::recovery::quorum_loss::Summary;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use quorate_proto::lease::LeaseId;
+use quorate_proto::kv::lease::LeaseId;
 
 use super::values::{lease, time_to_live};
 

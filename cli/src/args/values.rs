@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
-use quorate_node::settings::check_voters;
+use quorate_node::cluster_config::check_voters;
 use quorate_proto::{
-    lease::{LeaseId, check_ttl},
-    store::is_users_lease,
-    world::Timestamp,
+    clock::Timestamp,
+    kv::lease::{LeaseId, check_ttl},
+    rpc::kv::is_users_lease,
 };
 
 use super::Output;
-use crate::{jsonpath::JsonPath, transport::local};
+use crate::{client::transport::unix, output::jsonpath::JsonPath};
 
 /// The largest duration: more is a mistake.
 const LONGEST: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -116,10 +116,10 @@ pub(super) fn lease(text: &str) -> Result<LeaseId, String> {
 
 /// Reads where a node is: `HOST:PORT` or `unix:///PATH`.
 pub(super) fn endpoint(text: &str) -> Result<String, String> {
-    let is_endpoint = if text.starts_with(local::SCHEME) { local::path(text).is_some() } else { port(text).is_ok() };
+    let is_endpoint = if text.starts_with(unix::SCHEME) { unix::path(text).is_some() } else { port(text).is_ok() };
     match is_endpoint {
         true => Ok(text.to_owned()),
-        false => Err(format!("`{text}` is no node: write HOST:PORT or {}{}", local::SCHEME, local::SOCKET)),
+        false => Err(format!("`{text}` is no node: write HOST:PORT or {}{}", unix::SCHEME, unix::SOCKET)),
     }
 }
 

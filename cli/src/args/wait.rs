@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::values::duration;
-use crate::jsonpath::JsonPath;
+use crate::output::jsonpath::JsonPath;
 
 #[derive(Debug, Args)]
 pub(crate) struct Wait {

@@ -5,19 +5,17 @@
 
 use std::io::Read;
 
+use quorate_objects::{kinds::Kind, manifest::ManifestObject, object::Object};
 use quorate_proto::{
-    kinds::Kind,
-    manifest::ManifestObject,
-    object::Object,
-    refusal::{Reason, Refusal},
-    request::{ChangeKind, Request},
+    error::{Reason, Refusal},
+    rpc::{ChangeKind, Request},
 };
 
 use crate::{
     args::Apply,
-    failure::Failure,
-    manifests,
+    error::Failure,
     output::object_name,
+    resource::manifests,
     session::{Changed, Session},
 };
 

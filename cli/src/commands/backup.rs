@@ -12,25 +12,27 @@ use std::{
 
 use futures_util::StreamExt as _;
 use quorate_node::{
-    backup::{self, Restoration, Summary, Target},
-    world::{SystemClock, SystemRandom},
+    clock::{SystemClock, SystemRandom},
+    recovery::backup::{self, Restoration, Summary, Target},
 };
 use quorate_proto::{
-    refusal::{Reason, Refusal},
-    request::{Answer, Read, Request},
-    world::{Random, Timestamp},
+    clock::Timestamp,
+    error::{Reason, Refusal},
+    kv::query::Read,
+    random::Random,
+    rpc::{Answer, Request},
 };
 use tempfile::NamedTempFile;
 
 use super::up;
 use crate::{
     args::{Backup, Global, Restore},
-    arriving::{self, Arriving},
     client::unexpected,
     config::{self, Config, ConfigError},
-    failure::Failure,
+    error::Failure,
     output::{Aligned, Console},
     session::Session,
+    terminal::blocking_io::{self, Arriving},
 };
 
 const NOT_SAVED: &str = "no backup was saved";
@@ -96,7 +98,7 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Backup) -> Result<(), F
 async fn receive(session: &mut Session<'_>, read: Read, file: Option<&mut File>) -> Result<Summary, Failure> {
     let request = Request::Backup { read };
     let mut answers = session.client.follow(&request).await?;
-    let (sender, receiver) = arriving::way();
+    let (sender, receiver) = blocking_io::way();
     let check =
         tokio::task::spawn_blocking(move || backup::inspect(Arriving::new(receiver), "what the node sent", NOT_SAVED));
     let sink: &mut dyn Write = match file {

@@ -6,14 +6,10 @@
 use std::io::Read;
 
 use quorate_node::check;
-use quorate_proto::{
-    kinds::NAMESPACES,
-    manifest::Surveyed,
-    object::Object,
-    refusal::{Reason, Refusal},
-};
+use quorate_objects::{kinds::NAMESPACES, manifest::Surveyed, object::Object};
+use quorate_proto::error::{Reason, Refusal};
 
-use crate::{args::Check, failure::Failure, manifests, output::Console};
+use crate::{args::Check, error::Failure, output::Console, resource::manifests};
 
 pub(crate) fn run(arguments: &Check, stdin: &mut dyn Read, console: &mut Console<'_>) -> Result<(), Failure> {
     let objects = manifests::survey(&arguments.files, stdin)?;

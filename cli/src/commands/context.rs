@@ -4,21 +4,23 @@
 
 use std::path::Path;
 
-use quorate_node::world::SystemClock;
+use quorate_node::clock::SystemClock;
 use quorate_proto::{
-    refusal::Refusal,
-    request::{Answer, Request},
-    world::{Clock as _, Timestamp},
+    clock::{Clock as _, Timestamp},
+    error::Refusal,
+    rpc::{Answer, Request},
 };
 
 use crate::{
     args::{Context, Global},
-    client::{Client, unexpected},
+    client::{
+        Client, cert_renewal,
+        transport::{self, unix},
+        unexpected,
+    },
     config::{self, Config},
-    failure::Failure,
+    error::Failure,
     output::{Aligned, Console},
-    renewal,
-    transport::{self, local},
 };
 
 /// What is refused.
@@ -77,7 +79,7 @@ pub(crate) async fn run(
             Ok(())
         }
         Context::Renew => {
-            let own = [format!("{}{}", local::SCHEME, local::SOCKET)];
+            let own = [format!("{}{}", unix::SCHEME, unix::SOCKET)];
             let asked = if global.endpoint.is_empty() { own.as_slice() } else { global.endpoint.as_slice() };
             let client = transport::client(None, asked, global.request_timeout)?;
             renew(&client, path, global.context(), SystemClock::start().wall(), console).await
@@ -93,7 +95,7 @@ async fn renew(
     wall: Timestamp,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let user = renewal::anew(client, wall).await?;
+    let user = cert_renewal::anew(client, wall).await?;
     let endpoints = match client.ask(Request::Endpoints).await? {
         Answer::Endpoints(endpoints) => endpoints,
         answer => return Err(unexpected(&Request::Endpoints, &answer).into()),
@@ -149,7 +151,7 @@ mod tests {
     use super::*;
     use crate::{
         args::{Arguments, Verb},
-        renewal::tests::{Signer, day},
+        client::cert_renewal::tests::{Signer, day},
     };
 
     async fn typed(path: &Path, line: &str) -> String {

@@ -14,11 +14,13 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
+use quorate_objects::object::Object;
 use quorate_proto::{
-    connect::{Connect, Input, Purpose},
-    object::Object,
-    refusal::{Reason, Refusal},
-    request::{Answer, Request},
+    error::{Reason, Refusal},
+    rpc::{
+        Answer, Request,
+        streaming::{Connect, Input, Purpose},
+    },
 };
 
 use self::{
@@ -27,11 +29,11 @@ use self::{
 };
 use crate::{
     args::Copy,
-    arriving::{self, Arriving, Leaving},
     client::unexpected,
-    failure::Failure,
-    pods,
+    error::Failure,
+    resource::pod_selection,
     session::Session,
+    terminal::blocking_io::{self, Arriving, Leaving},
 };
 
 /// How many links are followed to what was named, as in the kernel.
@@ -117,8 +119,8 @@ fn side(text: &str) -> Side {
 /// Copies from a pod, and returns what was left out, and why.
 async fn fetch(session: &mut Session<'_>, mut there: There, path: &str, to: &Path) -> Result<Vec<String>, Failure> {
     if there.container.is_none() {
-        let pod = pods::known(session, &there.pod).await?;
-        there.container = pods::container(session, &pod, None)?;
+        let pod = pod_selection::known(session, &there.pod).await?;
+        there.container = pod_selection::container(session, &pod, None)?;
     }
     let name = Path::new(path).file_name().map(ToOwned::to_owned);
     let mut asked = PathBuf::from(path);
@@ -140,8 +142,8 @@ async fn send(session: &mut Session<'_>, from: &Path, mut there: There, path: &s
         Refusal::new(Reason::Invalid, what, error.to_string())
     };
     let found = from.canonicalize().map_err(|error| failed(pack::at(from, &error)))?;
-    let pod = pods::known(session, &there.pod).await?;
-    there.container = pods::container(session, &pod, there.container.take())?;
+    let pod = pod_selection::known(session, &there.pod).await?;
+    there.container = pod_selection::container(session, &pod, there.container.take())?;
     let owner = owner(&pod, there.container.as_deref());
     let to = Path::new(path);
     let (directory, name) = match (to.file_name(), from.file_name().or_else(|| found.file_name())) {
@@ -159,7 +161,7 @@ async fn send(session: &mut Session<'_>, from: &Path, mut there: There, path: &s
     let connect = there.connect(Purpose::Write { path: directory });
     let request = Request::Connect(connect.clone());
     let (mut speech, mut answers) = session.client.connect(connect).await?;
-    let (sender, mut receiver) = arriving::way();
+    let (sender, mut receiver) = blocking_io::way();
     let name = PathBuf::from(name);
     let packed = tokio::task::spawn_blocking(move || pack::pack(Leaving(sender), &found, &name, owner));
     let mut left_out = Vec::new();
@@ -212,7 +214,7 @@ async fn receive<T: Send + 'static>(
     let request = Request::Connect(connect.clone());
     // Our side stays open: closed, it would say that we have gone.
     let (_speech, mut answers) = session.client.connect(connect).await?;
-    let (sender, receiver) = arriving::way();
+    let (sender, receiver) = blocking_io::way();
     let reading = tokio::task::spawn_blocking(move || read(Arriving::new(receiver)));
     let mut lost = None;
     while let Some(answer) = answers.next().await {
@@ -249,7 +251,7 @@ fn too_many_links(there: &There, path: &str) -> Refusal {
 
 /// To whom files belong that are copied to a container: whom it runs as, if its pod says that.
 fn owner(pod: &Object, container: Option<&str>) -> Owner {
-    let own = pods::specified(pod, container).map(|container| &container["securityContext"]);
+    let own = pod_selection::specified(pod, container).map(|container| &container["securityContext"]);
     let id = |field: &str| {
         let own = own.and_then(|own| own[field].as_u64());
         own.or_else(|| pod.at(&["spec", "securityContext", field])?.as_u64()).unwrap_or_default()

@@ -2,10 +2,11 @@
 //!
 //! Invariant: pods that run there go on.
 
-use quorate_proto::{kinds::NODES, refusal::Refusal, request::ChangeKind};
+use quorate_objects::kinds::NODES;
+use quorate_proto::{error::Refusal, rpc::ChangeKind};
 use serde_json::{Value, json};
 
-use crate::{args::NodeNames, failure::Failure, output::qualified_name, session::Session};
+use crate::{args::NodeNames, error::Failure, output::qualified_name, session::Session};
 
 /// Keeps new pods off nodes.
 pub(crate) async fn cordon(session: &mut Session<'_>, nodes: NodeNames) -> Result<(), Failure> {

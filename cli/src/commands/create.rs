@@ -10,13 +10,15 @@ use std::{
 };
 
 use data_encoding::BASE64;
-use quorate_proto::{
-    job,
+use quorate_objects::{
     kinds::{CRONJOBS, Kind},
     manifest::MAX_BYTES,
     object::Object,
-    refusal::{Reason, Refusal},
-    request::{self, Request},
+    workload::job,
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    rpc::Request,
 };
 use serde_json::{Value, json};
 
@@ -26,10 +28,10 @@ use super::{
 };
 use crate::{
     args::{Create, Entries, Making, New, NewSecret, pair},
-    failure::Failure,
+    error::Failure,
     output::object_name,
+    resource::targets,
     session::Session,
-    targets,
 };
 
 const NOTHING: &str = "nothing was created";
@@ -101,7 +103,7 @@ async fn new_object(session: &Session<'_>, new: New) -> Result<(Value, Making), 
                 let because = format!("jobs are made from cron jobs, not from a {}", kind.singular);
                 return Err(Failure::usage(NOTHING, because, "write --from=cronjob/NAME"));
             }
-            let cron = session.get(kind, &cron, request::Read::Linearizable).await?;
+            let cron = session.get(kind, &cron, quorate_proto::kv::query::Read::Linearizable).await?;
             (run_now(&cron, &name), making)
         }
     })
@@ -169,12 +171,12 @@ fn unreadable(path: &Path, because: &str) -> Refusal {
 mod tests {
     use std::fs;
 
-    use quorate_proto::request::ChangeKind;
+    use quorate_proto::rpc::ChangeKind;
 
     use super::*;
     use crate::{
         client::tests::Recorded,
-        commands::messages::{asked, changed},
+        commands::tests::{asked, changed},
         session::tests::objects,
     };
 

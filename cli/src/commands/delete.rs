@@ -4,11 +4,14 @@
 
 use std::{io::Read, time::Duration};
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{Kind, PODS},
     object::Object,
-    refusal::{Reason, Refusal},
-    request::{Answer, Propagation, Read as Freshness, Reference, Request},
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    kv::query::Read as Freshness,
+    rpc::{Answer, Propagation, Reference, Request},
 };
 use tokio::time::{Instant, sleep};
 
@@ -16,11 +19,10 @@ use super::{apply::in_namespace, get};
 use crate::{
     args::{Cascade, Delete, Files, Selectors},
     client::unexpected,
-    failure::Failure,
-    manifests,
+    error::Failure,
     output::{self, qualified_name},
+    resource::{manifests, targets},
     session::{Changed, Filter, Session},
-    targets,
 };
 
 /// An object that is to go.

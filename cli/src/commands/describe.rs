@@ -9,21 +9,20 @@ mod fields;
 mod node;
 mod pod;
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{EVENTS, Kind, NODES, PERSISTENTVOLUMECLAIMS, PODS, SECRETS},
     object::Object,
-    refusal::Refusal,
-    volume,
-    world::Timestamp,
+    persistent_volume,
 };
+use quorate_proto::{clock::Timestamp, error::Refusal};
 
 use self::fields::Lines;
 use crate::{
     args::Describe,
     commands::{events, get},
-    failure::Failure,
+    error::Failure,
+    resource::targets::{self, Target},
     session::{Filter, Session},
-    targets::{self, Target},
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Describe) -> Result<(), Failure> {
@@ -99,7 +98,7 @@ fn describe(kind: &'static Kind, object: &Object, events: &[Object], pods: &[Obj
     }
     if kind == &PERSISTENTVOLUMECLAIMS {
         let uses = |pod: &&Object| {
-            pod.namespace() == object.namespace() && volume::claims(pod).any(|claim| claim == object.name())
+            pod.namespace() == object.namespace() && persistent_volume::claims(pod).any(|claim| claim == object.name())
         };
         let users: Vec<_> = pods.iter().filter(uses).map(Object::name).collect();
         lines.pair(0, "Used By", &if users.is_empty() { "<none>".to_owned() } else { users.join("\n") });

@@ -5,12 +5,11 @@
 
 use std::io::{self, Read};
 
+use quorate_objects::{kinds::SECRETS, manifest::ManifestObject, object::Object};
 use quorate_proto::{
-    kinds::SECRETS,
-    manifest::ManifestObject,
-    object::Object,
-    refusal::{Reason, Refusal},
-    request::{ChangeKind, Read as Freshness, Reference},
+    error::{Reason, Refusal},
+    kv::query::Read as Freshness,
+    rpc::{ChangeKind, Reference},
 };
 use serde_json::{Map, Value};
 use similar::TextDiff;
@@ -18,9 +17,9 @@ use similar::TextDiff;
 use super::apply::{Way, write};
 use crate::{
     args::Files,
-    failure::Failure,
-    manifests,
+    error::Failure,
     output::{object_name, yaml_text},
+    resource::manifests,
     session::{Changed, Session},
 };
 
@@ -94,7 +93,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        commands::messages::{changed, typed},
+        commands::tests::{changed, typed},
         session::tests::objects,
     };
 

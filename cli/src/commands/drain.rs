@@ -5,27 +5,29 @@
 //! Invariant: nothing is evicted from a node before it is cordoned, and before it is clear that all its pods may go. Budgets are passed over only
 //! if that is asked for.
 
-mod choose;
+mod filter;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{NODES, PODS},
     object::Object,
-    refusal::{Reason, Refusal},
-    request::{Propagation, Reference, Request},
-    world::Timestamp,
+};
+use quorate_proto::{
+    clock::Timestamp,
+    error::{Reason, Refusal},
+    rpc::{Propagation, Reference, Request},
 };
 use tokio::time::{Instant, sleep};
 
-use self::choose::choose;
+use self::filter::choose;
 use super::cordon;
 use crate::{
     args::Drain,
-    failure::Failure,
+    error::Failure,
     output::qualified_name,
     session::{Filter, Session},
 };

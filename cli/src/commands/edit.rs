@@ -5,13 +5,15 @@
 
 use std::{fs, io, path::Path, process::ExitStatus};
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::Kind,
     manifest,
     object::Object,
     patch::{MANAGED, difference},
-    refusal::{Reason, Refusal},
-    request::Read,
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    kv::query::Read,
 };
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
@@ -22,10 +24,11 @@ use tokio::{
 
 use crate::{
     args::Edit,
-    failure::Failure,
+    error::Failure,
     output::{self, qualified_name},
+    resource::targets,
     session::{Changed, Session},
-    targets, terminal,
+    terminal,
 };
 
 /// What stands above the text of an object.
@@ -188,13 +191,13 @@ async fn change(
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
-    use quorate_proto::request::{Answer, ChangeKind, Request};
+    use quorate_proto::rpc::{Answer, ChangeKind, Request};
 
     use super::*;
     use crate::{
         args::{Arguments, Verb},
         client::tests::Recorded,
-        commands::messages::{Answers, changed},
+        commands::tests::{Answers, changed},
         session::tests::{objects, run as run_in},
     };
 

@@ -2,20 +2,18 @@
 //!
 //! Invariant: the order is that of the last time something happened, so the newest is always at the bottom.
 
+use quorate_objects::{kinds::EVENTS, meta::age, object::Object};
 use quorate_proto::{
-    kinds::EVENTS,
-    object::Object,
-    request::{Answer, EventKind, Shape},
-    world::Timestamp,
+    clock::Timestamp,
+    rpc::{Answer, EventKind, Shape},
 };
 
 use crate::{
-    age,
     args::Events,
-    failure::Failure,
+    error::Failure,
     output::{self, Aligned},
+    resource::targets::{self, Target},
     session::{Filter, Session},
-    targets::{self, Target},
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Events) -> Result<(), Failure> {

@@ -5,26 +5,25 @@
 //!
 //! Invariant: what is well is told in one line, and nothing that is to blame is left out without its number.
 
+mod context;
 pub(crate) mod field;
 mod node;
 mod pod;
-mod scene;
 mod service;
 mod workload;
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{Access, CONFIGMAPS, KINDS, Kind, SECRETS},
     object::Object,
-    refusal::Refusal,
-    request::Read,
 };
+use quorate_proto::{error::Refusal, kv::query::Read};
 
-use self::scene::Scene;
+use self::context::Scene;
 use crate::{
     args::{Explain, Story},
-    failure::Failure,
+    error::Failure,
+    resource::targets,
     session::{Filter, Session},
-    targets,
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result<(), Failure> {

@@ -4,27 +4,28 @@
 //!
 //! Invariant: what was found is shown even if something else was not; then the exit code tells.
 
-mod arrange;
+mod sort;
 
 use std::io;
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{KINDS, Kind},
     object::Object,
     patch::MANAGED,
-    refusal::{Reason, Refusal},
-    request::{Answer, Shape, Table},
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    rpc::{Answer, Shape, Table},
 };
 use serde_json::{Value, json};
 
-use self::arrange::Arrangement;
+use self::sort::Arrangement;
 use crate::{
     args::{Get, Output},
-    failure::Failure,
-    jsonpath::JsonPath,
-    output::{self, Aligned, TableStyle},
+    error::Failure,
+    output::{self, Aligned, TableStyle, jsonpath::JsonPath},
+    resource::targets::{self, Target},
     session::{Filter, Session},
-    targets::{self, Target},
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Get) -> Result<(), Failure> {
@@ -279,6 +280,7 @@ async fn watch(
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
+    use quorate_proto::rpc::EventKind;
 
     use super::*;
     use crate::{
@@ -286,7 +288,6 @@ mod tests {
         client::tests::Recorded,
         session::tests::{document, not_found, objects, run as run_in, table},
     };
-    use quorate_proto::request::EventKind;
 
     const PODS: &[&str] = &["NAME", "READY", "STATUS", "RESTARTS", "AGE", "+IP", "+NODE"];
     const WEB_1: &[&str] = &["web-1", "1/1", "Running", "0", "5m", "10.214.1.2", "n1"];

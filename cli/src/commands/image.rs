@@ -14,19 +14,21 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream};
+use quorate_objects::kinds::NODES;
 use quorate_proto::{
+    error::{Reason, Refusal},
     ids::RequestId,
-    image::{ImageAnswer, ImageRequest, LoadedImage, PIECE},
-    kinds::NODES,
-    refusal::{Reason, Refusal},
-    request::{Answer, Request},
+    rpc::{
+        Answer, Request,
+        image::{ImageAnswer, ImageRequest, LoadedImage, PIECE},
+    },
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     args::{Image, Load},
     client::{Client, may_pass, unexpected},
-    failure::Failure,
+    error::Failure,
     output::Aligned,
     session::{Filter, Session},
 };

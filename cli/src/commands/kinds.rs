@@ -2,10 +2,10 @@
 //!
 //! Invariant: it is the registry by which everything is served.
 
-use quorate_proto::{kinds::Kind, schema};
+use quorate_objects::{kinds::Kind, schema};
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     output::{Aligned, Console},
 };
 

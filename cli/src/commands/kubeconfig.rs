@@ -14,10 +14,10 @@ use std::{
 
 use data_encoding::BASE64;
 use quorate_mesh::{ANY_NODE, UserIdentity};
-use quorate_proto::refusal::{Reason, Refusal, chain};
+use quorate_proto::error::{Reason, Refusal, chain};
 use serde_json::Value;
 
-use crate::{args::Global, config::Config, failure::Failure, output::Console, transport::local};
+use crate::{args::Global, client::transport::unix, config::Config, error::Failure, output::Console};
 
 /// What is refused.
 const NOT_PRINTED: &str = "no kubeconfig was printed";
@@ -38,7 +38,7 @@ pub(crate) fn run(global: &Global, path: &Path, output: &impl AsFd, console: &mu
             .hint("`quorate context renew` on a node, as root, makes it anew")
     })?;
     let known = if global.endpoint.is_empty() { &context.endpoints } else { &global.endpoint };
-    let nodes: Vec<&str> = known.iter().map(String::as_str).filter(|node| !node.starts_with(local::SCHEME)).collect();
+    let nodes: Vec<&str> = known.iter().map(String::as_str).filter(|node| !node.starts_with(unix::SCHEME)).collect();
     if nodes.is_empty() {
         let refusal = Refusal::new(Reason::Invalid, NOT_PRINTED, "no node is known by its port");
         return Err(refusal.hint("name one with --endpoint HOST:PORT").into());
@@ -91,7 +91,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::{args::Arguments, config::Context, renewal::tests::Signer};
+    use crate::{args::Arguments, client::cert_renewal::tests::Signer, config::Context};
 
     /// What a command line prints, given one context, and the mode of the file that it was printed to.
     fn printed(line: &str, context: Context) -> (String, u32) {

@@ -2,28 +2,32 @@
 //!
 //! Invariant: what is no key of users' is refused here, with what to write instead, before anybody is asked.
 
-mod change;
 mod get;
 mod lease;
-mod show;
+mod print;
+mod put_delete;
 mod txn;
 mod watch;
 
 use std::io::Read;
 
 use quorate_proto::{
-    key::Key,
-    range::KeyRange,
-    refusal::{Reason, Refusal},
-    request::{Answer, Request},
-    store::{END, StoreAnswer, StoreLimit, StoreRequest, is_users, is_users_range},
-    txn::{Command, CommandOutcome, CommandRefusal, Revision},
+    error::{Reason, Refusal},
+    kv::{
+        key::Key,
+        range::KeyRange,
+        txn::{Command, CommandOutcome, CommandRefusal, Revision},
+    },
+    rpc::{
+        Answer, Request,
+        kv::{END, StoreAnswer, StoreLimit, StoreRequest, is_users, is_users_range},
+    },
 };
 
 use crate::{
     args::{Keys, Kv},
     client::{Client, unexpected},
-    failure::Failure,
+    error::Failure,
     session::Session,
 };
 
@@ -37,8 +41,8 @@ const NOT_WRITTEN: &str = "nothing was written";
 pub(crate) async fn run(session: &mut Session<'_>, verb: Kv, stdin: &mut dyn Read) -> Result<(), Failure> {
     match verb {
         Kv::Get(arguments) => get::run(session, arguments).await,
-        Kv::Put(arguments) => change::put(session, arguments, stdin).await,
-        Kv::Delete(arguments) => change::delete(session, arguments).await,
+        Kv::Put(arguments) => put_delete::put(session, arguments, stdin).await,
+        Kv::Delete(arguments) => put_delete::delete(session, arguments).await,
         Kv::Txn => txn::run(session, stdin).await,
         Kv::Watch(arguments) => watch::run(session, arguments).await,
         Kv::Lease(verb) => lease::run(session, verb).await,

@@ -2,20 +2,20 @@
 //!
 //! Invariant: what has another value is only changed with --overwrite, as with `kubectl`.
 
+use quorate_objects::kinds::Kind;
 use quorate_proto::{
-    kinds::Kind,
-    refusal::{Reason, Refusal},
-    request::Read,
+    error::{Reason, Refusal},
+    kv::query::Read,
 };
 use serde_json::{Value, json};
 
 use super::get;
 use crate::{
     args::Label,
-    failure::Failure,
+    error::Failure,
     output::qualified_name,
+    resource::targets,
     session::{Filter, Session},
-    targets,
 };
 
 /// Which map of an object's metadata is changed.

@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
+use quorate_objects::kinds::NODES;
 use quorate_proto::{
-    kinds::NODES,
-    overview::Overview,
-    refusal::{Reason, Refusal},
-    request::{Answer, Read, Request},
+    error::{Reason, Refusal},
+    kv::query::Read,
+    rpc::{Answer, Request, cluster_status::Overview},
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{args::Leave, failure::Failure, output::qualified_name, session::Session};
+use crate::{args::Leave, error::Failure, output::qualified_name, session::Session};
 
 /// How often to look whether the node is gone.
 const LOOK: Duration = Duration::from_millis(500);

@@ -12,18 +12,17 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _, future,
     stream::{self, BoxStream},
 };
+use quorate_objects::{kinds::PODS, pod::default_container};
 use quorate_proto::{
-    container,
-    kinds::PODS,
-    refusal::Refusal,
-    request::{self, Answer},
+    error::Refusal,
+    rpc::{self, Answer},
 };
 
 use crate::{
     args::Logs,
     client::unexpected,
-    failure::Failure,
-    pods,
+    error::Failure,
+    resource::pod_selection,
     session::{Filter, Session},
 };
 
@@ -96,17 +95,17 @@ async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<Sour
             pods
         }
         (None, Some(word)) => {
-            let target = pods::target(word)?;
+            let target = pod_selection::target(word)?;
             let name = target.name.clone().unwrap_or_default();
             match (target.kind == &PODS, &arguments.container) {
                 // What else the pod has need not be known.
                 (true, Some(named)) => return Ok(vec![Source { pod: name, container: Some(named.clone()) }]),
-                (true, None) => vec![pods::known(session, &name).await?],
+                (true, None) => vec![pod_selection::known(session, &name).await?],
                 (false, _) => {
                     let undone = |what: &str| format!("no log of {what} was read");
                     match arguments.all_pods {
-                        true => pods::all_of(session, &target, undone).await?,
-                        false => vec![pods::one_of(session, &target, undone).await?],
+                        true => pod_selection::all_of(session, &target, undone).await?,
+                        false => vec![pod_selection::one_of(session, &target, undone).await?],
                     }
                 }
             }
@@ -116,10 +115,11 @@ async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<Sour
     let mut sources = Vec::new();
     for pod in &pods {
         let containers: Vec<_> = if arguments.all_containers {
-            let all = ["initContainers", "containers"].into_iter().flat_map(|list| container::listed(pod, list));
+            let all =
+                ["initContainers", "containers"].into_iter().flat_map(|list| default_container::listed(pod, list));
             all.map(|name| Some(name.to_owned())).collect()
         } else {
-            vec![pods::container(session, pod, arguments.container.clone())?]
+            vec![pod_selection::container(session, pod, arguments.container.clone())?]
         };
         sources.extend(containers.into_iter().map(|container| Source { pod: pod.name().to_owned(), container }));
     }
@@ -144,7 +144,7 @@ fn beginning(log: Log, limit: usize) -> Log {
 
 async fn unlimited(session: &Session<'_>, arguments: &Logs, source: &Source) -> Result<Log, Refusal> {
     let default = arguments.selector.as_ref().map_or(-1, |_| TAIL);
-    let logs = request::Logs {
+    let logs = rpc::Logs {
         namespace: session.namespace().to_owned(),
         pod: source.pod.clone(),
         container: source.container.clone(),

@@ -2,22 +2,19 @@
 //!
 //! Invariant: fields and items that a patch does not name stay as they are.
 
+use quorate_objects::{kinds::Kind, manifest, object::Object, patch::strategic};
 use quorate_proto::{
-    kinds::Kind,
-    manifest,
-    object::Object,
-    patch::strategic,
-    refusal::{Reason, Refusal},
-    request::ChangeKind,
+    error::{Reason, Refusal},
+    rpc::ChangeKind,
 };
 use serde_json::Value;
 
 use crate::{
     args::{Patch, PatchType, Trial},
-    failure::Failure,
+    error::Failure,
     output::qualified_name,
+    resource::targets,
     session::Session,
-    targets,
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(), Failure> {
@@ -71,13 +68,13 @@ pub(super) async fn edit_each(
 mod tests {
     use std::sync::Arc;
 
-    use quorate_proto::request::Request;
+    use quorate_proto::rpc::Request;
     use serde_json::json;
 
     use super::*;
     use crate::{
         client::tests::Recorded,
-        commands::messages::{asked, changed, typed},
+        commands::tests::{asked, changed, typed},
         session::tests::objects,
     };
 

@@ -17,13 +17,17 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream, FuturesUnordered},
 };
-use quorate_proto::{
-    connect::{Connect, Input, MAX_DATA, Purpose},
+use quorate_objects::{
     kinds::{PODS, SERVICES},
     object::Object,
-    refusal::{Reason, Refusal},
-    request::{Answer, EventKind, Read, Request, Shape},
-    txn::Revision,
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    kv::{query::Read, txn::Revision},
+    rpc::{
+        Answer, EventKind, Request, Shape,
+        streaming::{Connect, Input, MAX_DATA, Purpose},
+    },
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -34,11 +38,14 @@ use tokio::{
 use self::ports::Ports;
 use crate::{
     args::{Listen, PortForward},
-    client::{Client, unexpected},
-    failure::Failure,
-    output, pods,
+    client::{
+        Client, unexpected,
+        watch::{Told, Watching},
+    },
+    error::Failure,
+    output,
+    resource::pod_selection,
     session::{Filter, Session},
-    watching::{Told, Watching},
 };
 
 /// How long to wait when a connection could not be accepted: this process may have too many.
@@ -49,8 +56,8 @@ type Came = (Ports, io::Result<TcpStream>);
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: PortForward) -> Result<(), Failure> {
     let PortForward { pod: word, ports, address } = arguments;
-    let pod = pods::named(session, &word, |what| format!("no port of {what} was forwarded")).await?;
-    let service = match pods::target(&word)? {
+    let pod = pod_selection::named(session, &word, |what| format!("no port of {what} was forwarded")).await?;
+    let service = match pod_selection::target(&word)? {
         target if target.kind == &SERVICES => {
             Some(session.get(&SERVICES, target.name.as_deref().unwrap_or_default(), Read::Linearizable).await?)
         }
@@ -81,7 +88,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: PortForward) -> Re
                 Ok(connection) => {
                     writeln!(session.console.out, "Handling connection for {}", ports.local)?;
                     session.console.out.flush()?;
-                    let connect = pods::connection(session, &pod, None, Purpose::Port(ports.remote));
+                    let connect = pod_selection::connection(session, &pod, None, Purpose::Port(ports.remote));
                     open.push(carry(&client, connect, connection));
                 }
                 Err(error) => writeln!(session.console.err, "note: a connection was not accepted: {error}")?,

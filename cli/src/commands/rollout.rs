@@ -7,22 +7,25 @@ mod history;
 mod status;
 mod undo;
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, Kind, STATEFULSETS},
     object::Object,
-    refusal::{Reason, Refusal},
-    request::{ChangeKind, Read},
-    world::rfc3339,
+};
+use quorate_proto::{
+    clock::rfc3339,
+    error::{Reason, Refusal},
+    kv::query::Read,
+    rpc::ChangeKind,
 };
 use serde_json::{Value, json};
 
 use super::label;
 use crate::{
     args::{Rollout, What},
-    failure::Failure,
+    error::Failure,
     output::qualified_name,
+    resource::targets,
     session::Session,
-    targets,
 };
 
 /// The annotation of a pod template by which `kubectl` restarts what is made from it.

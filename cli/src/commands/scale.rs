@@ -2,9 +2,9 @@
 //!
 //! Invariant: the replicas are made by the cluster afterwards; this only says how many are wanted.
 
-use quorate_proto::request::Request;
+use quorate_proto::rpc::Request;
 
-use crate::{args::Scale, failure::Failure, output::qualified_name, session::Session, targets};
+use crate::{args::Scale, error::Failure, output::qualified_name, resource::targets, session::Session};
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Scale) -> Result<(), Failure> {
     let mut refusals = Vec::new();

@@ -4,17 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use quorate_proto::{
-    kinds::Kind,
-    object::Object,
-    refusal::{Reason, Refusal},
-};
+use quorate_objects::{kinds::Kind, object::Object};
+use quorate_proto::error::{Reason, Refusal};
 use serde_json::{Value, json};
 
 use super::{label, patch::edit_each};
 use crate::{
     args::{Amount, Set, SetEnv, SetImage, SetResources, Trial},
-    failure::Failure,
+    error::Failure,
     session::Session,
 };
 

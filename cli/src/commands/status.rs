@@ -3,15 +3,17 @@
 //! Invariant: it is answered without a quorum too, so that it can say that there is none.
 
 use quorate_proto::{
-    overview::{Elections, Overview, OverviewMember, Standing},
-    refusal::{Reason, Refusal},
-    request::{Answer, ClusterStatus, Request},
+    error::{Reason, Refusal},
+    rpc::{
+        Answer, ClusterStatus, Request,
+        cluster_status::{Elections, Overview, OverviewMember, Standing},
+    },
 };
 
 use crate::{
     args::StatusOutput,
     client::{Client, unexpected},
-    failure::Failure,
+    error::Failure,
     output::{self, Aligned},
     session::Session,
 };

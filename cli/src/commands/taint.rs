@@ -2,14 +2,11 @@
 //!
 //! Invariant: taints are one list, which the cluster writes too: it is only replaced by whoever has seen it as it is.
 
-use quorate_proto::{
-    kinds::NODES,
-    object::Object,
-    refusal::{Reason, Refusal},
-};
+use quorate_objects::{kinds::NODES, object::Object};
+use quorate_proto::error::{Reason, Refusal};
 use serde_json::{Value, json};
 
-use crate::{args::Taint, failure::Failure, output::qualified_name, session::Session, targets};
+use crate::{args::Taint, error::Failure, output::qualified_name, resource::targets, session::Session};
 
 /// What a taint may do, as in Kubernetes.
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];

@@ -5,14 +5,14 @@
 use std::time::Duration;
 
 use quorate_proto::{
-    refusal::Refusal,
-    request::{Answer, Request},
+    error::Refusal,
+    rpc::{Answer, Request},
 };
 
 use crate::{
     args::Token,
     client::{Client, unexpected},
-    failure::Failure,
+    error::Failure,
     output::Aligned,
     session::Session,
 };

@@ -10,19 +10,23 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{Kind, NODES, PODS},
+    meta::quantity::Quantity,
     object::Object,
-    quantity::Quantity,
-    refusal::{Reason, Refusal},
-    request::{Answer, Request},
-    usage::{Meter, Reading, Used},
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    rpc::{
+        Answer, Request,
+        metrics::{Meter, Reading, Used},
+    },
 };
 
 use crate::{
     args::{Measured, Top, TopNodes, TopPods},
     client::unexpected,
-    failure::Failure,
+    error::Failure,
     output::{self, Aligned},
     session::{Filter, Session},
 };

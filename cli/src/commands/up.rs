@@ -6,24 +6,22 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_node::daemon::{rlimit, tokio_runtime};
 use quorate_node::{
+    cluster_config::MAX_VOTERS,
     daemon::{self, Engine, Founded, Settings},
-    settings::MAX_VOTERS,
 };
-use quorate_proto::refusal::Refusal;
+use quorate_proto::error::Refusal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing_subscriber::{EnvFilter, filter::ParseError};
 
 use crate::{
     args::{Global, Join, Node, Up},
+    client::transport::unix,
     config::{self, Config, Context},
-    failure::Failure,
-    transport::local,
+    error::Failure,
 };
-
-mod files;
-mod threads;
 
 const WHAT: &str = "the daemon did not start";
 const NOT_FOUNDED: &str = "the cluster was not founded";
@@ -77,7 +75,7 @@ fn logged(filter: &str) -> Result<EnvFilter, ParseError> {
 }
 
 fn settings(node: Node) -> Result<Settings, Failure> {
-    let socket = if node.simulated { node.data_dir.join("api.sock") } else { PathBuf::from(local::SOCKET) };
+    let socket = if node.simulated { node.data_dir.join("api.sock") } else { PathBuf::from(unix::SOCKET) };
     let engine = if node.simulated { Engine::Simulated } else { Engine::Docker(engine_socket(&node.docker)?) };
     Ok(Settings {
         data: node.data_dir,
@@ -95,7 +93,7 @@ fn settings(node: Node) -> Result<Settings, Failure> {
 }
 
 fn engine_socket(url: &str) -> Result<PathBuf, Failure> {
-    match local::path(url) {
+    match unix::path(url) {
         Some(path) => Ok(path.to_owned()),
         None => Err(Failure::usage(
             WHAT,
@@ -107,9 +105,9 @@ fn engine_socket(url: &str) -> Result<PathBuf, Failure> {
 
 /// Runs the daemon until it ends or is told to by SIGINT or SIGTERM.
 fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), Refusal>) -> Result<(), Failure> {
-    files::raise();
+    rlimit::raise();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let runtime = threads::runtime(cores)?;
+    let runtime = tokio_runtime::runtime(cores)?;
     let ended: Result<(), Failure> = runtime.block_on(async {
         let shutdown = CancellationToken::new();
         let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
@@ -130,7 +128,7 @@ fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), Refusal>) -> Re
         tasks.wait().await;
         Ok(ended?)
     });
-    threads::end(runtime);
+    tokio_runtime::end(runtime);
     ended
 }
 
@@ -165,7 +163,7 @@ mod tests {
     use quorate_mesh::UserIdentity;
 
     use super::*;
-    use crate::renewal::tests::Signer;
+    use crate::client::cert_renewal::tests::Signer;
 
     #[test]
     fn whoever_stops_waiting_for_a_write_leaves_no_warning_in_the_log() {

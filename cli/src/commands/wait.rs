@@ -3,21 +3,20 @@
 //! Invariant: exit code 0 says that it was so of each of them at some time since the command was given.
 
 use futures_util::future;
+use quorate_objects::{kinds::Kind, object::Object};
 use quorate_proto::{
-    kinds::Kind,
-    object::Object,
-    refusal::{Reason, Refusal},
-    request::{Answer, EventKind, Shape},
+    error::{Reason, Refusal},
+    rpc::{Answer, EventKind, Shape},
 };
 use tokio::time::timeout;
 
 use super::label;
 use crate::{
     args::{Awaited, Wait},
-    failure::Failure,
+    client::watch::{Told, Watching},
+    error::Failure,
     output::{self, qualified_name},
     session::{Filter, Session},
-    watching::{Told, Watching},
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Wait) -> Result<(), Failure> {
@@ -116,11 +115,11 @@ fn has(object: &Object, name: &str, value: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::txn::Revision;
+    use quorate_proto::kv::txn::Revision;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{commands::messages::typed, session::tests::document};
+    use crate::{commands::tests::typed, session::tests::document};
 
     fn job(complete: &str, observed: i64) -> Option<Value> {
         Some(json!({

@@ -4,18 +4,18 @@
 
 use std::{path::Path, time::Duration};
 
+use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
-    kinds::NODES,
-    object::Object,
-    refusal::{Reason, Refusal},
-    request::{Answer, Read, Request, Selection, Shape},
+    error::{Reason, Refusal},
+    kv::query::Read,
+    rpc::{Answer, Request, Selection, Shape},
 };
 
-use super::plan::{Host, Plan};
+use super::topology::{Host, Plan};
 use crate::{
-    client::{Client, unexpected},
+    client::{Client, transport, unexpected},
     config::{Config, Context},
-    output, transport,
+    output,
 };
 
 const WHAT: &str = "the cluster was not asked";

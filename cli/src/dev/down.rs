@@ -7,18 +7,17 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use nix::mount::{MntFlags, umount2};
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::error::{Reason, Refusal};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    network,
-    place::Place,
-    plan::{self, Host},
-    processes,
-    remains::{self, Remains},
+    leftovers::{self, Remains},
+    network, processes,
+    state_dir::Place,
     took,
+    topology::{self, Host},
 };
-use crate::{config::Config, failure::Failure, output::Console};
+use crate::{config::Config, error::Failure, output::Console};
 
 const WHAT: &str = "the cluster was not removed";
 
@@ -29,7 +28,7 @@ pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<
     let begun = Instant::now();
     let place = Place::new(simulated, WHAT)?;
     let found = match simulated {
-        true => Remains { hosts: remains::named(&place.base, ""), ..Remains::default() },
+        true => Remains { hosts: leftovers::named(&place.base, ""), ..Remains::default() },
         false => Remains::find(&place.base).await,
     };
     if !place.base.exists() && found.is_empty() {
@@ -49,7 +48,7 @@ pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<
         remove_control_groups().await?;
         unmount(&place.base)?;
     }
-    forget(contexts, if simulated { plan::SIMULATED_CONTEXT } else { plan::CONTEXT })?;
+    forget(contexts, if simulated { topology::SIMULATED_CONTEXT } else { topology::CONTEXT })?;
     match fs::remove_dir_all(&place.base) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             let because = format!("{}: {error}", place.base.display());
@@ -67,7 +66,7 @@ pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<
 async fn remove_control_groups() -> Result<(), Refusal> {
     let deadline = Instant::now() + UNUSED;
     loop {
-        match remains::remove_control_groups() {
+        match leftovers::remove_control_groups() {
             Ok(()) => return Ok(()),
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(20)).await,
             Err((group, error)) => {
@@ -83,7 +82,7 @@ fn unmount(base: &Path) -> Result<(), Refusal> {
     let failed = |because: String| Refusal::new(Reason::Internal, WHAT, because);
     let table =
         fs::read_to_string("/proc/self/mounts").map_err(|error| failed(format!("/proc/self/mounts: {error}")))?;
-    for mount in remains::mounts_below(base, &table) {
+    for mount in leftovers::mounts_below(base, &table) {
         umount2(&mount, MntFlags::MNT_DETACH).map_err(|error| failed(format!("{}: {error}", mount.display())))?;
     }
     Ok(())
@@ -93,8 +92,8 @@ fn unmount(base: &Path) -> Result<(), Refusal> {
 fn trace(name: &str, place: &Place) -> Host {
     Host {
         name: name.to_owned(),
-        namespace: plan::namespace(name),
-        link: plan::link(name),
+        namespace: topology::namespace(name),
+        link: topology::link(name),
         address: std::net::Ipv4Addr::UNSPECIFIED,
         directory: place.base.join(name),
     }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::error::{Reason, Refusal};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::UnixStream,
@@ -17,8 +17,8 @@ use tokio::{
 };
 
 use super::{
-    plan::{CONTROL_GROUP, Host, Plan},
     processes, shell,
+    topology::{CONTROL_GROUP, Host, Plan},
 };
 
 /// How long a Docker Engine may take to answer.

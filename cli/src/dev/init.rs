@@ -12,7 +12,7 @@ use nix::{
     sys::wait::{WaitPidFlag, WaitStatus, waitpid},
     unistd::sethostname,
 };
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::error::{Reason, Refusal};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::DevInit;

@@ -6,13 +6,13 @@
 
 use std::{path::Path, time::Duration};
 
-use quorate_proto::refusal::Refusal;
+use quorate_proto::error::Refusal;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    plan::{BRIDGE, Host, Plan},
     processes,
     shell::{ip, run},
+    topology::{BRIDGE, Host, Plan},
 };
 
 const WHAT: &str = "the hosts' network was not made";
@@ -126,7 +126,7 @@ pub(crate) async fn seen() -> Vec<String> {
 mod tests {
     use std::cell::Cell;
 
-    use quorate_proto::refusal::Reason;
+    use quorate_proto::error::Reason;
 
     use super::*;
 

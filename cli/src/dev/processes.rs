@@ -15,10 +15,10 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::error::{Reason, Refusal};
 use tokio::time::{Instant, sleep};
 
-use super::plan::{Host, host_of};
+use super::topology::{Host, host_of};
 
 /// How long a killed process may take to end.
 const END: Duration = Duration::from_secs(20);

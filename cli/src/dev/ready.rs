@@ -7,16 +7,20 @@
 use std::{path::Path, time::Duration};
 
 use futures_util::future::join_all;
-use quorate_node::voters;
+use quorate_node::leader::voters;
+use quorate_objects::object::Object;
 use quorate_proto::{
-    object::Object,
-    refusal::{Reason, Refusal},
-    request::ClusterStatus,
+    error::{Reason, Refusal},
+    rpc::ClusterStatus,
 };
 use tokio::time::{Instant, sleep};
 
-use super::{cluster, plan::Host, plan::Plan, processes, shell, took, up::WHAT};
-use crate::{client::Client, commands::status, failure::Failure, output::Console};
+use super::{
+    cluster, processes, shell, took,
+    topology::{Host, Plan},
+    up::WHAT,
+};
+use crate::{client::Client, commands::status, error::Failure, output::Console};
 
 /// How long each step may take: a leader is there, nodes are ready, nodes vote.
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -169,8 +173,8 @@ fn running(plan: &Plan, hosts: &[&Host]) -> Result<(), Refusal> {
 mod tests {
     use quorate_proto::{
         ids::{ClusterId, NodeId},
-        request::Member,
-        txn::Revision,
+        kv::txn::Revision,
+        rpc::Member,
     };
     use serde_json::json;
 

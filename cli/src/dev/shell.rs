@@ -9,7 +9,7 @@ use std::{
     process::Stdio,
 };
 
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::error::{Reason, Refusal};
 use tokio::process::Command;
 
 /// Runs a program and returns what it printed. `what` is what did not happen if it fails.

@@ -5,14 +5,20 @@
 use std::{path::Path, time::Duration};
 
 use quorate_proto::{
-    refusal::{Reason, Refusal},
-    request::ClusterStatus,
+    error::{Reason, Refusal},
+    rpc::ClusterStatus,
 };
 
-use super::{cluster, place::Place, plan::Plan, processes, processes::Process, remains::Remains};
+use super::{
+    cluster,
+    leftovers::Remains,
+    processes::{self, Process},
+    state_dir::Place,
+    topology::Plan,
+};
 use crate::{
     commands,
-    failure::Failure,
+    error::Failure,
     output::{Aligned, Console},
 };
 

@@ -7,17 +7,17 @@
 use std::{path::Path, time::Duration};
 
 use futures_util::future::try_join_all;
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::error::{Reason, Refusal};
 use tokio::time::Instant;
 
 use super::{
     host::{self, Daemon},
-    network,
-    place::Place,
-    plan::{Host, Plan},
-    processes, ready, shell, took,
+    network, processes, ready, shell,
+    state_dir::Place,
+    took,
+    topology::{Host, Plan},
 };
-use crate::{args::DevUp, commands::token, config::Config, failure::Failure, output::Console};
+use crate::{args::DevUp, commands::token, config::Config, error::Failure, output::Console};
 
 pub(super) const WHAT: &str = "the cluster was not made";
 

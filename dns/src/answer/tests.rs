@@ -2,7 +2,9 @@ use std::{net::Ipv4Addr, sync::Arc};
 
 use hickory_proto::rr::RecordType::{self, A, AAAA, ANY, AXFR, CNAME, NS, PTR, SOA, SRV, TXT};
 use ipnet::Ipv4Net;
-use quorate_proto::endpoints::{Endpoint, PodPort, PortEndpoints, Protocol, Routing, ServiceAddress, ServiceEndpoints};
+use quorate_objects::endpoints::{
+    Endpoint, PodPort, PortEndpoints, Protocol, Routing, ServiceAddress, ServiceEndpoints,
+};
 
 use super::*;
 use crate::zone::Sources;

@@ -9,35 +9,37 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
+use quorate_objects::{kinds::PODS, snapshot::Snapshot};
 use quorate_proto::{
-    connect::{Connect, Purpose},
-    kinds::PODS,
-    refusal::{Reason, Refusal},
-    request,
-    snapshot::Snapshot,
-    usage::Counted,
-    world::{Clock, Random, Timestamp},
+    clock::{Clock, Timestamp},
+    error::{Reason, Refusal},
+    random::Random,
+    rpc::{
+        self,
+        metrics::Counted,
+        streaming::{Connect, Purpose},
+    },
 };
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    act::Hands,
     config::Config,
-    devices::Given,
-    images::{Beyond, Images, Peers},
-    inventory::{Inventory, StoredImage},
-    keeper::{self, Keeper},
-    memory, plan,
+    device::Given,
+    eviction::node_pressure::{self, Pressure},
+    image::{
+        Beyond, Images, Peers, gc,
+        inventory::{Inventory, StoredImage},
+    },
     pod::BoundPod,
-    presence::Presence,
-    pressure::{self, Pressure},
-    report::{Outbox, Reporter},
-    room,
     runtime::{Container, Info, LogLines, Role, Runtime, RuntimeError},
-    status,
-    trouble::Trouble,
-    withdrawal::Withdrawal,
+    status::{
+        self,
+        local_endpoints::Presence,
+        reporter::{Outbox, Reporter},
+        runtime_health::Trouble,
+    },
+    sync::{self, Keeper, endpoint_drain::Withdrawal, execute::Hands, plan, pod_state},
 };
 
 /// Messages of actions and probes that wait for the loop.
@@ -133,10 +135,10 @@ impl Agent {
         };
         tasks.spawn(Arc::clone(&outbox).run(reporter, shutdown.clone()));
         let (disk, needs, time) = (Arc::clone(&runtime), snapshots.clone(), Arc::clone(&clock));
-        tasks.spawn(room::keep(disk, peers, needs, time, full, shutdown.clone()));
+        tasks.spawn(gc::keep(disk, peers, needs, time, full, shutdown.clone()));
         tasks.spawn(inventory.keep(Arc::clone(&runtime), shutdown.clone()));
-        tasks.spawn(pressure::keep(Arc::clone(&runtime), Arc::clone(&clock), pressure, shutdown.clone()));
-        tasks.spawn(keeper::follow(Arc::clone(&runtime), Arc::clone(&changed), shutdown.clone()));
+        tasks.spawn(node_pressure::keep(Arc::clone(&runtime), Arc::clone(&clock), pressure, shutdown.clone()));
+        tasks.spawn(sync::follow(Arc::clone(&runtime), Arc::clone(&changed), shutdown.clone()));
         let hands = Hands::new(runtime, images, withdrawal, messages, config.parallel_starts);
         let now = clock.now();
         let keeper = Keeper {
@@ -225,7 +227,7 @@ impl Agent {
     ///
     /// # Errors
     /// If the pod is not on this node, the container is not one of its, or the runtime does not answer.
-    pub async fn logs(&self, logs: &request::Logs) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal> {
+    pub async fn logs(&self, logs: &rpc::Logs) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal> {
         let since = logs.since_seconds.map(|seconds| {
             let wall = self.shared.clock.wall();
             Timestamp::from_second(wall.as_second().saturating_sub(i64::from(seconds))).unwrap_or(wall)
@@ -239,7 +241,7 @@ impl Agent {
     /// As [`Agent::logs`].
     pub async fn logs_since(
         &self,
-        logs: &request::Logs,
+        logs: &rpc::Logs,
         since: Option<Timestamp>,
     ) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal> {
         let what = format!("logs of pod {} were not read", logs.pod);
@@ -256,8 +258,10 @@ impl Agent {
             listed.iter().filter(|container| container.pod.uid == bound.reference.uid).collect();
         let last = status::last_ended(&bound.status, name);
         let found = match logs.previous {
-            true => seen.iter().copied().find(|seen| Some(&*seen.id) == last).or_else(|| memory::previous(&seen, name)),
-            false => memory::current(&seen, name),
+            true => {
+                seen.iter().copied().find(|seen| Some(&*seen.id) == last).or_else(|| pod_state::previous(&seen, name))
+            }
+            false => pod_state::current(&seen, name),
         };
         let container = found.ok_or_else(|| {
             let was_there = status::next_attempt(&bound.status, name) > 0;
@@ -286,7 +290,7 @@ impl Agent {
         let name = connect.container.as_deref().unwrap_or_default();
         let seen: Vec<&Container> = listed.iter().collect();
         let running = matches!(connect.purpose, Purpose::Exec { .. } | Purpose::Attach { .. });
-        let because = match memory::current(&seen, name) {
+        let because = match pod_state::current(&seen, name) {
             Some(container) if !running || container.is_running() => return Ok(container.id.clone()),
             Some(_) => format!("container `{name}` does not run"),
             None => format!("there is no container `{name}` yet"),

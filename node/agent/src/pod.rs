@@ -2,17 +2,23 @@
 //!
 //! Invariant: a fingerprint is made from the stored JSON, not from a typed view, so a newer binary does not restart what an older made.
 
+pub(crate) mod cgroup_limits;
+pub(crate) mod env;
+pub(crate) mod lifecycle_hook;
+pub(crate) mod resize;
+pub(crate) mod run_as;
+pub(crate) mod runtime_spec;
+
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_proto::{
+use quorate_objects::{
     admission::Amounts,
     k8s::api::core::v1::{Container, Pod, PodSpec},
     object::Object,
-    pod::node_name,
-    room::is_more,
+    pod::{node_capacity::is_more, node_name},
     snapshot::Stored,
-    txn::Revision,
 };
+use quorate_proto::kv::txn::Revision;
 use serde_json::{Value, json};
 
 use crate::runtime::PodRef;
@@ -221,7 +227,7 @@ fn fingerprints(container: &Value) -> [String; 2] {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use quorate_proto::txn::{Revision, Versioned};
+    use quorate_proto::kv::txn::{Revision, Versioned};
 
     use super::*;
 
@@ -235,7 +241,7 @@ pub(crate) mod tests {
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop", "uid": format!("uid-{name}")}, "spec": spec, "status": status});
         let mut object = Object::from_value(pod).unwrap();
         object.merge(&json!({ "metadata": metadata }));
-        let key = quorate_proto::kinds::PODS.key(Some("shop"), name).unwrap();
+        let key = quorate_objects::kinds::PODS.key(Some("shop"), name).unwrap();
         let versioned = Versioned { document: object.to_document(), created: Revision(1), modified: Revision(1) };
         Stored::new(key, &versioned).unwrap()
     }

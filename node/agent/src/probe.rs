@@ -5,17 +5,17 @@
 //!
 //! Invariant: one check of a probe is under way at a time; an answer that comes after the container was replaced changes nothing.
 
+pub(crate) mod tls;
+
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_proto::{
-    k8s::{
-        api::core::v1::{self as core, Container},
-        apimachinery::pkg::util::intstr::IntOrString,
-    },
-    world::Instant,
+use quorate_objects::k8s::{
+    api::core::v1::{self as core, Container},
+    apimachinery::pkg::util::intstr::IntOrString,
 };
+use quorate_proto::clock::Instant;
 
-use crate::environment;
+use crate::pod::env;
 
 /// How soon a container that was never ready is checked again at first, where its period is longer: a start is not to wait for a period.
 const IMPATIENCE: Duration = Duration::from_secs(1);
@@ -323,7 +323,7 @@ fn check(container: &Container, probe: &core::Probe) -> Check {
         let written = variables.map(|variable| (variable.name.clone(), variable.value.clone().unwrap_or_default()));
         let written: BTreeMap<String, String> = written.collect();
         let words = exec.command.iter().flatten();
-        return Check::Exec { command: words.map(|word| environment::expand(word, &written)).collect() };
+        return Check::Exec { command: words.map(|word| env::expand(word, &written)).collect() };
     }
     if let Some(get) = &probe.http_get {
         return http(container, get, false);

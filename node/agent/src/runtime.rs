@@ -9,23 +9,23 @@ use std::{collections::BTreeMap, io, net::Ipv4Addr, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quorate_proto::{connect::TerminalSize, refusal, world::Timestamp};
+use quorate_proto::{clock::Timestamp, error, rpc::streaming::TerminalSize};
 use thiserror::Error;
 use tokio::sync::watch;
 
 use crate::{
+    pod::cgroup_limits::Limits,
     probe::{Answer, Check},
-    resources::Limits,
 };
 
-pub use crate::archive::Packed;
+pub use crate::image::archive::Packed;
 
-mod address;
 #[cfg(test)]
 mod conformance;
 pub mod docker;
 #[cfg(test)]
-pub(crate) mod hanging;
+pub(crate) mod faulty;
+mod ipam;
 mod mount;
 mod process;
 pub mod simulated;
@@ -659,13 +659,13 @@ pub enum RuntimeError {
 impl RuntimeError {
     /// As a refusal to a user who wanted `what`.
     #[must_use]
-    pub fn refusal(self, what: impl Into<String>) -> refusal::Refusal {
+    pub fn refusal(self, what: impl Into<String>) -> error::Refusal {
         let because = self.to_string();
         match self {
-            Self::Absent { hint, .. } => refusal::Refusal::new(refusal::Reason::Unavailable, what, because).hint(hint),
-            Self::Timeout { .. } => refusal::Refusal::new(refusal::Reason::Timeout, what, because),
-            Self::NotFound(_) | Self::Unfit { .. } => refusal::Refusal::new(refusal::Reason::NotFound, what, because),
-            Self::Refused(_) | Self::Machine { .. } => refusal::Refusal::new(refusal::Reason::Internal, what, because),
+            Self::Absent { hint, .. } => error::Refusal::new(error::Reason::Unavailable, what, because).hint(hint),
+            Self::Timeout { .. } => error::Refusal::new(error::Reason::Timeout, what, because),
+            Self::NotFound(_) | Self::Unfit { .. } => error::Refusal::new(error::Reason::NotFound, what, because),
+            Self::Refused(_) | Self::Machine { .. } => error::Refusal::new(error::Reason::Internal, what, because),
         }
     }
 }

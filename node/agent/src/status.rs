@@ -3,6 +3,11 @@
 //! Invariant: a status is a merge patch of `status` that says everything the agent is responsible for; equal situations give equal
 //! patches, so that what did not change is neither reported nor made again. A pod that ended keeps its status for ever.
 
+pub(crate) mod event;
+pub(crate) mod local_endpoints;
+pub(crate) mod reporter;
+pub(crate) mod runtime_health;
+
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -10,21 +15,21 @@ use std::{
     sync::Arc,
 };
 
-use quorate_proto::{
-    k8s::api::core::v1 as core,
-    resources::Quality,
-    world::{Timestamp, rfc3339},
-};
+use quorate_objects::{k8s::api::core::v1 as core, pod::resources::Quality};
+use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    interruption,
-    memory::{Ending, Vitals, Waiting, current, previous},
-    plan,
-    pod::{BoundPod, Stage},
-    resize::{self, Resize},
-    resources::{self, Machine},
+    pod::{
+        BoundPod, Stage,
+        cgroup_limits::{self, Machine},
+        resize::{self, Resize},
+    },
     runtime::{Container, State},
+    sync::{
+        interrupted_exit, plan,
+        pod_state::{Ending, Vitals, Waiting, current, previous},
+    },
 };
 
 /// All that a status is made from, but for what was told before and the time of day: these only date what changes.
@@ -131,7 +136,7 @@ fn make(situation: Situation<'_>, before: Option<&Value>, wall: Timestamp) -> Va
         let running = current.is_some_and(Container::is_running);
         let Vitals { starting, started, ready } = *vitals;
         let removed = if current.is_none() && waiting.is_none() { ended(bound, before, name) } else { None };
-        let code = current.and_then(|current| interruption::exit_code(bound, current, seen));
+        let code = current.and_then(|current| interrupted_exit::exit_code(bound, current, seen));
         let code = code.or_else(|| removed.map(|(_, code)| code));
         let ready = match stage {
             Stage::Init => code == Some(0) && waiting.is_none(),
@@ -202,7 +207,7 @@ fn in_effect(
     current: Option<&Container>,
     before: Option<&Value>,
 ) -> Option<Value> {
-    let wanted = resources::limits(&bound.spec, container, machine.memory);
+    let wanted = cgroup_limits::limits(&bound.spec, container, machine.memory);
     if current.is_some_and(|current| resize::of(container, current.limits, wanted) != Resize::Done) {
         return known(bound, before).find_map(|status| told(status, &container.name)?.get("resources").cloned());
     }
@@ -243,7 +248,7 @@ fn terminated(Situation { bound, seen, scheme, .. }: Situation<'_>, container: &
     let State::Exited { started, finished, code: own, out_of_memory, message, words } = &container.state else {
         return None;
     };
-    let code = interruption::exit_code(bound, container, seen).unwrap_or(*own);
+    let code = interrupted_exit::exit_code(bound, container, seen).unwrap_or(*own);
     let reason = match (out_of_memory, code) {
         (true, _) => "OOMKilled",
         (false, 0) => "Completed",
@@ -262,7 +267,7 @@ fn terminated(Situation { bound, seen, scheme, .. }: Situation<'_>, container: &
         terminated["signal"] = json!(code - SIGNALS);
     }
     if code != *own {
-        let why = format!("{}\n{}", words.trim_end(), interruption::WHY);
+        let why = format!("{}\n{}", words.trim_end(), interrupted_exit::WHY);
         terminated["message"] = json!(why.trim_start());
     } else if let Some(said) = [words, message].into_iter().find(|said| !said.is_empty()) {
         terminated["message"] = json!(said);

@@ -10,21 +10,24 @@ use std::{
 };
 
 use async_trait::async_trait;
-use quorate_proto::{
-    image::{TemplateImage, template},
+use quorate_objects::{
+    image::template,
     kinds::{Kind, PERSISTENTVOLUMES, PODS, REPLICASETS},
     object::Object,
-    request::Fact,
     snapshot::Snapshot,
-    txn::{Revision, Txn},
-    world::{Clock, Instant, Random, Timestamp},
+};
+use quorate_proto::{
+    clock::{Clock, Instant, Timestamp},
+    kv::txn::{Revision, Txn},
+    random::Random,
+    rpc::{Fact, image::TemplateImage},
 };
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    Agent, Config, Parts, Peers, Presence, ReportError, Reporter, Runtime, RuntimeError, Withdrawal, images::fit,
+    Agent, Config, Parts, Peers, Presence, ReportError, Reporter, Runtime, RuntimeError, Withdrawal, image::fit,
     runtime::Archive,
 };
 
@@ -158,11 +161,14 @@ impl Store {
         self.change(|snapshot| {
             let pod = snapshot.find(&PODS, Some("shop"), pod);
             let Some(set) = pod.and_then(|pod| template(&pod.object, snapshot)) else { return Txn::new() };
-            if TemplateImage::read(&set.object, container, &image.name).is_some() {
+            if quorate_objects::image::pinned(&set.object, container, &image.name).is_some() {
                 return Txn::new();
             }
             let mut object = set.object.clone();
-            object.set(&["metadata", "annotations", &TemplateImage::annotation(container)], image.to_string());
+            object.set(
+                &["metadata", "annotations", &quorate_objects::image::pin_annotation(container)],
+                image.to_string(),
+            );
             Txn::new().put(set.key.clone(), object.to_document())
         });
     }

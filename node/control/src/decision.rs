@@ -8,20 +8,24 @@ use std::{
     time::Duration,
 };
 
+use quorate_objects::snapshot;
 use quorate_proto::{
-    key::Key,
-    snapshot,
-    txn::{MAX_OPERATIONS, MAX_TXN, Txn},
-    world::{Instant, Random, Timestamp},
+    clock::{Instant, Timestamp},
+    kv::{
+        key::Key,
+        txn::{MAX_OPERATIONS, MAX_TXN, Txn},
+    },
+    random::Random,
 };
 
 use crate::{
-    autoscaler::{self, Recommendations},
-    collect, cronjob, daemonset, deployment, disruption,
-    edit::add_step,
-    evict, evicted, expire, job, namespace, node_lifecycle, quota,
-    readiness::Readiness,
-    replicaset, service, statefulset, volume,
+    controllers::{
+        autoscaler::{self, Recommendations},
+        cronjob, daemonset, deployment, disruption, garbage_collector, job, load_balancer, namespace, node_lifecycle,
+        persistent_volume, pod_gc, replicaset, resource_quota, statefulset, taint_eviction, ttl,
+    },
+    object::edit::add_step,
+    workload::availability::Readiness,
 };
 
 /// What is known when deciding: the agreed objects, and what this leader heard itself.
@@ -134,10 +138,10 @@ pub type Controller = fn(&Snapshot<'_>, &Moment<'_>) -> Decision;
 /// one does, and the later one decides anew on the outcome: what ends objects goes before what makes them, and who owns before what is owned.
 pub const CONTROLLERS: &[(&str, Controller)] = &[
     ("namespace", namespace::end_namespaces),
-    ("collect", collect::collect),
+    ("collect", garbage_collector::collect),
     ("node_lifecycle", node_lifecycle::watch_nodes),
-    ("evict", evict::evict),
-    ("evicted", evicted::forget),
+    ("evict", taint_eviction::evict),
+    ("evicted", pod_gc::forget),
     ("autoscaler", autoscaler::scale),
     ("deployment", deployment::roll_out),
     ("replicaset", replicaset::keep_replicas),
@@ -145,11 +149,11 @@ pub const CONTROLLERS: &[(&str, Controller)] = &[
     ("statefulset", statefulset::keep_stateful),
     ("cronjob", cronjob::run_schedules),
     ("job", job::run_jobs),
-    ("quota", quota::account),
-    ("volume", volume::keep_volumes),
-    ("service", service::tell_addresses),
+    ("quota", resource_quota::account),
+    ("volume", persistent_volume::keep_volumes),
+    ("service", load_balancer::tell_addresses),
     ("disruption", disruption::count_disruptions),
-    ("expire", expire::expire),
+    ("expire", ttl::expire),
 ];
 
 /// Decides about everything but who runs where.

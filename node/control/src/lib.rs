@@ -7,45 +7,18 @@
 //! Invariant: no IO, no async, no clock. Every transaction compares what it was decided on, so that a decision made twice, or by two
 //! leaders, is carried out once; and a decision on the outcome of its own transactions is empty in the end.
 
-mod affinity;
-mod autoscaler;
-mod claim;
-mod collect;
-mod config;
-mod cronjob;
-mod daemonset;
+mod controllers;
 mod decision;
-mod deployment;
-mod disruption;
-mod edit;
-mod event;
-mod evict;
-mod evicted;
-mod expire;
-mod job;
-mod lost;
-mod namespace;
-mod node_lifecycle;
-mod ownership;
-mod pod;
-mod quota;
-mod readiness;
-mod replicaset;
-mod revision;
-mod schedule;
-mod service;
-mod silence;
-mod statefulset;
-mod taint;
-mod template;
-mod volume;
+mod object;
+mod scheduler;
+mod workload;
 
 #[cfg(test)]
-mod cluster;
+mod testing;
 
 pub use self::{
-    autoscaler::Recommendations,
+    controllers::autoscaler::Recommendations,
     decision::{CONTROLLERS, Controller, Decision, Moment, Settings, Snapshot, decide},
-    readiness::Readiness,
-    schedule::Scheduler,
+    scheduler::Scheduler,
+    workload::availability::Readiness,
 };

@@ -5,20 +5,22 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use quorate_proto::{
-    refusal::{Reason, Refusal},
-    world::Clock,
+    clock::Clock,
+    error::{Reason, Refusal},
 };
 use thiserror::Error;
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    alpn::Alpn,
-    epoch,
+    close_reason::stale_epoch,
     error::{Tried, because, list},
-    identity::{Credentials, Identity, IdentityError, UserIdentity},
-    link::Close,
-    outbound::{Failure, Outbound, resolve},
-    stream::Stream,
+    mesh::connection::Close,
+    pki::identity::{Credentials, Identity, IdentityError, UserIdentity},
+    quic::{
+        alpn::Alpn,
+        outbound::{Failure, Outbound, resolve},
+        stream::Stream,
+    },
     tls::Introducer,
 };
 
@@ -165,7 +167,7 @@ impl Client {
     /// The number of the member's epoch, if it closed the connection because we do not belong to it.
     #[must_use]
     pub fn other_epoch(&self) -> Option<u64> {
-        self.outbound.connection.close_reason().as_ref().and_then(epoch::told)
+        self.outbound.connection.close_reason().as_ref().and_then(stale_epoch::told)
     }
 
     /// Closes the connection, and waits until the member was told, at most a fifth of a second.

@@ -5,7 +5,7 @@ use std::{fmt, io, net::SocketAddr};
 use quorate_proto::ids::NodeId;
 use thiserror::Error;
 
-use crate::identity::IdentityError;
+use crate::pki::identity::IdentityError;
 
 /// Why the port is not open.
 #[derive(Debug, Error)]

@@ -10,10 +10,10 @@ use std::{fmt, net::SocketAddr};
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_proto::{
+    codec::{self, WireError, cap},
+    error::Refusal,
     ids::{NodeId, RequestId},
-    refusal::Refusal,
-    token::{Secret, TokenId},
-    wire::{self, WireError, cap},
+    join_token::{Secret, TokenId},
 };
 use ring::{
     digest::{SHA256, digest},
@@ -22,17 +22,17 @@ use ring::{
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
-use crate::{identity::Identity, seal::ClusterKey};
+use crate::pki::{identity::Identity, seal::ClusterKey};
 
-pub(crate) mod accept;
-mod ask;
-mod begun;
-pub mod refuse;
-mod replace;
+mod client;
+pub mod errors;
+mod pending;
+pub(crate) mod rejoin;
+pub(crate) mod server;
 
-pub use ask::{Joiner, join};
-pub use begun::{end, is_begun};
-pub use replace::{ReplaceAttempt, ReplaceWish, replace};
+pub use client::{Joiner, join};
+pub use pending::{end, is_begun};
+pub use rejoin::{ReplaceAttempt, ReplaceWish, replace};
 
 /// The label of the keying material a proof is bound to.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-quorate-join/1";
@@ -147,7 +147,7 @@ impl JoinAttempt {
     /// # Errors
     /// If the bytes are no request.
     pub fn wish(&self) -> Result<Wish, WireError> {
-        let JoinRequest::V1(wish) = wire::decode(&self.request, cap::CONTROL)?;
+        let JoinRequest::V1(wish) = codec::decode(&self.request, cap::CONTROL)?;
         Ok(wish)
     }
 }

@@ -5,49 +5,29 @@
 //!
 //! Invariant: identity is a key and an id, never an address (D5). No type of the QUIC, TLS or certificate libraries leaves this crate.
 
-mod addresses;
-mod alpn;
-mod authority;
-mod certificate;
 mod client;
-mod clocks;
-mod datagrams;
-mod epoch;
+mod close_reason;
 mod error;
-pub mod frame;
-mod https;
-mod identity;
 pub mod join;
-mod later;
-mod limits;
-mod link;
-mod members;
 mod mesh;
-mod outbound;
-mod peers;
-mod port;
-mod seal;
-mod settings;
-mod socket;
-mod stream;
+mod pki;
+pub mod quic;
 #[cfg(test)]
 mod testing;
 mod tls;
-mod twin;
-mod unverified;
 
-pub use alpn::Alpn;
-pub use authority::ClusterAuthority;
-pub use certificate::{ANY_NODE, Subject};
 pub use client::{Client, ClientError};
+pub use close_reason::superseded::LaterStart;
 pub use error::{HttpsError, MeshError, PortError};
-pub use https::{Https, HttpsUser};
-pub use identity::{Credentials, Identity, IdentityError, PrivateKey, UserIdentity};
-pub use later::LaterStart;
+pub use mesh::duplicate_check::twin;
 pub use mesh::{Config, Handlers, Membership, Mesh, PeerState, Peers, WeakMesh};
-pub use port::{Caller, Handler, PortInUse};
-pub use seal::{ClusterKey, SealError};
-pub use settings::LinkClass;
-pub use stream::{ReceiveStream, SendStream, Stream};
-pub use twin::twin;
-pub use unverified::unverified;
+pub use pki::ca::ClusterAuthority;
+pub use pki::certificate::{ANY_NODE, Subject};
+pub use pki::identity::{Credentials, Identity, IdentityError, PrivateKey, UserIdentity};
+pub use pki::seal::{ClusterKey, SealError};
+pub use quic::alpn::Alpn;
+pub use quic::listener::{Caller, Handler, PortInUse};
+pub use quic::stream::{ReceiveStream, SendStream, Stream};
+pub use quic::transport_config::LinkClass;
+pub use tls::https::{Https, HttpsUser};
+pub use tls::insecure::unverified;

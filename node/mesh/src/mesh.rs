@@ -15,11 +15,12 @@ use std::{
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use quorate_proto::{
-    hello::Epoch,
+    clock::Clock,
     ids::{ClusterId, NodeId},
-    places::Places,
-    txn::Revision,
-    world::{Clock, Random},
+    kv::txn::Revision,
+    limits::fair_share::Places,
+    random::Random,
+    rpc::handshake::Epoch,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -27,24 +28,33 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::{
+    address_book::{Addresses, Origin},
+    allow_list::Members,
+    connection::Link,
+};
 use crate::{
-    addresses::{Addresses, Origin},
-    alpn::Alpn,
+    close_reason::superseded::LaterStart,
     error::{MeshError, PortError, Tried},
-    https::Https,
-    identity::Identity,
-    join::{Admission, accept::Acceptor},
-    later::LaterStart,
-    limits::CONNECTIONS_PER_ADDRESS,
-    link::Link,
-    members::Members,
-    outbound::resolve,
-    port::{Door, Handler, Port, PortConfig, PortInUse},
-    settings::{self, MAX_HANDSHAKES},
-    stream::Stream,
+    join::{Admission, server::Acceptor},
+    pki::identity::Identity,
+    quic::{
+        alpn::Alpn,
+        listener::{Door, Handler, Port, PortConfig, PortInUse},
+        outbound::resolve,
+        rate_limit::CONNECTIONS_PER_ADDRESS,
+        stream::Stream,
+        transport_config::{self, MAX_HANDSHAKES},
+    },
+    tls::https::Https,
 };
 
-mod connect;
+pub(crate) mod address_book;
+pub(crate) mod allow_list;
+pub(crate) mod connection;
+mod dial;
+pub(crate) mod duplicate_check;
+mod tie_break;
 
 /// How long [`Mesh::open`] waits for a connection to come up.
 const OPEN: Duration = Duration::from_secs(5);
@@ -65,7 +75,7 @@ pub struct Config {
     /// The version of this binary.
     pub build: String,
     /// What lies between nodes.
-    pub link: settings::LinkClass,
+    pub link: transport_config::LinkClass,
     /// Lets the kernel or the card cut large sends (GSO): three times the speed, and broken on some cards and tunnels.
     pub segmentation_offload: bool,
 }
@@ -250,7 +260,7 @@ impl Mesh {
             members,
             epoch: config.epoch,
             handlers,
-            peers: Arc::new(connect::Accepting(Arc::clone(&inner))),
+            peers: Arc::new(dial::Accepting(Arc::clone(&inner))),
             handshakes: Places::new(MAX_HANDSHAKES),
             strangers: Places::new(MAX_HANDSHAKES).each(CONNECTIONS_PER_ADDRESS),
             known: Places::new(MAX_HANDSHAKES).each(CONNECTIONS_PER_ADDRESS),

@@ -11,10 +11,11 @@ use std::{
 
 use async_trait::async_trait;
 use quorate_proto::{
-    hello::Epoch,
+    clock::{Clock, Instant, Timestamp},
+    codec::cap,
     ids::{ClusterId, NodeId},
-    wire::cap,
-    world::{Clock, Instant, Random, Timestamp},
+    random::Random,
+    rpc::handshake::Epoch,
 };
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -98,9 +99,9 @@ impl Handler for Echo {
 }
 
 /// Says a word and reads the answer.
-pub(crate) async fn ask(stream: &mut Stream, word: &str) -> Result<String, crate::frame::FrameError> {
+pub(crate) async fn ask(stream: &mut Stream, word: &str) -> Result<String, crate::quic::frame::FrameError> {
     stream.write_frame(&word, cap::CONTROL).await?;
-    stream.read_frame(cap::CONTROL).await?.ok_or(crate::frame::FrameError::Ended)
+    stream.read_frame(cap::CONTROL).await?.ok_or(crate::quic::frame::FrameError::Ended)
 }
 
 /// A node of a test's cluster; stops when it is dropped.

@@ -6,13 +6,16 @@
 //! Invariant: every connection is verified by itself. A resumed session would skip the client verifier, so none is ever resumed; and
 //! whatever cannot be verified is refused.
 
+pub(crate) mod https;
+pub(crate) mod insecure;
+
 use std::{
     fmt,
     sync::{Arc, Mutex, PoisonError},
 };
 
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
-use quorate_proto::world::{Clock, Timestamp};
+use quorate_proto::clock::{Clock, Timestamp};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
     client::{
@@ -31,9 +34,11 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, Server
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    alpn::Alpn,
-    certificate::{self, ANY_NODE, Leaf, Subject, server_name},
-    identity::{Credentials, IdentityError},
+    pki::{
+        certificate::{self, ANY_NODE, Leaf, Subject, server_name},
+        identity::{Credentials, IdentityError},
+    },
+    quic::alpn::Alpn,
 };
 
 /// HTTP/1.1 by its ALPN (RFC 7301).

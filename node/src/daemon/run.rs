@@ -10,9 +10,9 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use quorate_mesh::{Identity, LaterStart, join};
 use quorate_proto::{
-    overview::Standing,
-    refusal::{Reason, Refusal, chain},
-    world::Timestamp,
+    clock::Timestamp,
+    error::{Reason, Refusal, chain},
+    rpc::cluster_status::Standing,
 };
 use quorate_raft::{FLOOR, Fault, lacks_room};
 use tokio::sync::watch;
@@ -20,17 +20,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Daemon, NOT_STARTED, Settings,
-    ending::Ending,
-    fenced,
-    full::{self, Patience},
-    gave_up, left_behind, not_started, other_name, outlived,
+    degraded::{
+        corrupt_store,
+        disk_full::{self, Patience},
+        duplicate_identity, stale_epoch,
+    },
+    gave_up, not_started, other_name,
+    shutdown::Ending,
     start::{NotStarted, Started, bind, give_back, start},
 };
 use crate::{
-    addresses, admission,
-    home::{Fenced, Record},
-    secrets::Vault,
-    socket,
+    daemon::data_dir::{Fenced, Record},
+    membership::{cluster_secrets::Vault, join_approval},
+    peer::local_addresses,
+    server::unix_socket,
 };
 
 /// How long a node that has left still answers on this machine.
@@ -63,7 +66,7 @@ pub(super) async fn run(mut daemon: Daemon, mut record: Record, shutdown: Cancel
             ended => return ended,
         };
         let pause = patience.after(daemon.clock.now().since(began));
-        if shutdown.run_until_cancelled(full::pause(&daemon, &because, pause)).await.is_none() {
+        if shutdown.run_until_cancelled(disk_full::pause(&daemon, &because, pause)).await.is_none() {
             return Ok(());
         }
     }
@@ -78,7 +81,7 @@ async fn go_on(daemon: &mut Daemon, record: &mut Record, shutdown: &Cancellation
     loop {
         if let Some(fenced) = daemon.fenced()? {
             if fenced.left_behind.is_some() {
-                outlived::stand_aside(daemon, record, left_behind::refusal(&fenced), shutdown).await;
+                duplicate_identity::stand_aside(daemon, record, stale_epoch::refusal(&fenced), shutdown).await;
                 return Ok(());
             }
             let answering = answer_fenced(daemon, &fenced, record);
@@ -92,12 +95,12 @@ async fn go_on(daemon: &mut Daemon, record: &mut Record, shutdown: &Cancellation
         }
         let original = async {
             room(daemon).await;
-            outlived::original(daemon, record).await
+            duplicate_identity::original(daemon, record).await
         };
         match shutdown.run_until_cancelled(original).await {
             None => return Ok(()),
             Some(Some(address)) => {
-                outlived::stand_aside(daemon, record, outlived::copied(address), shutdown).await;
+                duplicate_identity::stand_aside(daemon, record, duplicate_identity::copied(address), shutdown).await;
                 return Ok(());
             }
             Some(None) => {}
@@ -123,7 +126,7 @@ async fn go_on(daemon: &mut Daemon, record: &mut Record, shutdown: &Cancellation
                 record.incarnation = record.incarnation.max(later.incarnation);
                 daemon.home.remember(record).map_err(|error| error.refusal(NOT_STARTED))?;
                 if later.lives {
-                    outlived::stand_aside(daemon, record, outlived::refusal(), shutdown).await;
+                    duplicate_identity::stand_aside(daemon, record, duplicate_identity::refusal(), shutdown).await;
                     return Ok(());
                 }
                 tracing::warn!("the others remember a later start of this node, and hear nobody else: it starts again");
@@ -134,15 +137,15 @@ async fn go_on(daemon: &mut Daemon, record: &mut Record, shutdown: &Cancellation
 
 /// Waits until there is room to open the store.
 async fn room(daemon: &Daemon) {
-    full::wait(daemon, || lacks_room(&daemon.home.store(), FLOOR)).await;
+    disk_full::wait(daemon, || lacks_room(&daemon.home.store(), FLOOR)).await;
 }
 
 /// Tells whoever asks on this machine that the node is fenced; returns only if it cannot.
 async fn answer_fenced(daemon: &Daemon, fenced: &Fenced, record: &Record) -> Refusal {
     match bind(daemon) {
         Ok(listener) => {
-            let alone = fenced::others(fenced, record).is_empty();
-            socket::refuse(&listener, fenced::refusal(fenced, alone)).await
+            let alone = corrupt_store::others(fenced, record).is_empty();
+            unix_socket::refuse(&listener, corrupt_store::refusal(fenced, alone)).await
         }
         Err(refusal) => refusal,
     }
@@ -151,7 +154,7 @@ async fn answer_fenced(daemon: &Daemon, fenced: &Fenced, record: &Record) -> Ref
 /// Runs the node once.
 async fn live(daemon: &Daemon, record: &mut Record, shutdown: &CancellationToken) -> Result<Ended, Refusal> {
     let identity = Identity::load(daemon.home.path()).map_err(|error| not_started(&error))?;
-    if let Some(lost) = fenced::lost(daemon, record) {
+    if let Some(lost) = corrupt_store::lost(daemon, record) {
         return daemon.fence(&identity, &lost).map(|_| Ended::Fenced);
     }
     record.incarnation = next_start(record.incarnation, daemon.clock.wall());
@@ -202,7 +205,7 @@ async fn watch_over(
     let Started { store, mut snapshots, mut standing, mut later, survivors } = started;
     let mut status = store.status();
     let Settings { listen, advertise, .. } = &daemon.settings;
-    let moved = addresses::moved(&daemon.addresses, || addresses::told(*listen, advertise));
+    let moved = local_addresses::moved(&daemon.addresses, || local_addresses::told(*listen, advertise));
     let left_behind = survivors.followed();
     tokio::pin!(moved, left_behind);
     snapshots.mark_changed();
@@ -217,7 +220,7 @@ async fn watch_over(
                 return Ok(Ended::Stopped);
             }
             epoch = &mut left_behind => {
-                left_behind::fence(daemon, identity, &store, epoch).await?;
+                stale_epoch::fence(daemon, identity, &store, epoch).await?;
                 return Ok(Ended::Fenced);
             }
             () = shutdown.cancelled() => return Ok(Ended::Stopped),
@@ -228,7 +231,7 @@ async fn watch_over(
                 break failed.ok().and_then(|status| status.fault.clone());
             }
             Ok(()) = snapshots.changed() => {
-                let peers = admission::peers(&snapshots.borrow_and_update());
+                let peers = join_approval::peers(&snapshots.borrow_and_update());
                 if !peers.is_empty() && peers != record.peers {
                     record.peers = peers;
                     // Only a node that loses its store needs it.

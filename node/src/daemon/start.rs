@@ -6,14 +6,14 @@ use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::D
 
 use quorate_dns::{Names, Settings as NameSettings};
 use quorate_mesh::{Handlers, Identity, LaterStart, LinkClass, Mesh, WeakMesh};
+use quorate_network::proxy::kernel::redirect::PodNetwork;
+use quorate_objects::kinds::NODES;
 use quorate_proto::{
+    error::{Reason, Refusal, chain},
     ids::NodeId,
-    kinds::NODES,
-    overview::Standing,
-    refusal::{Reason, Refusal, chain},
+    rpc::cluster_status::Standing,
 };
 use quorate_raft::{BALLAST, Config as StoreConfig, Fault, OpenError, Storage, Store, Timing};
-use quorate_traffic::capture::PodNetwork;
 use tokio::{
     net::UnixListener,
     sync::{SetOnce, watch},
@@ -22,25 +22,33 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     BRIDGE, Daemon, Engine, NOT_STARTED,
-    ending::Ending,
-    first::{adopt, found},
+    cert_renewal::Renewal,
+    degraded::stale_epoch::Survivors,
     gave_up,
-    left_behind::Survivors,
+    initial_state::{adopt, found},
     not_started,
-    renewal::Renewal,
+    shutdown::Ending,
 };
 use crate::{
-    admission::{Gate, LateGate},
-    gateway::{self, Gateway},
-    home::Record,
-    lan::Lan,
-    loops::Snapshots,
-    mesh_links::{self, MeshLinks, NamesOverQuic, Reception},
+    daemon::data_dir::Record,
+    local::resolv_conf,
+    membership::{
+        cluster_secrets::Vault,
+        join_approval::{Gate, LateGate},
+        registration,
+    },
     node::{Node, Own, Parts},
-    raft_network::RaftNetwork,
-    registration, resolvers,
-    secrets::Vault,
-    socket, version,
+    peer::{
+        mdns::Lan,
+        mesh::{self, MeshLinks, NamesOverQuic, Reception},
+        raft_transport::RaftNetwork,
+    },
+    reconcile_loop::Snapshots,
+    server::{
+        https::{self, Gateway},
+        unix_socket,
+    },
+    version,
 };
 
 /// A store is usually open by then: whoever asks has waited, and gets an answer.
@@ -50,7 +58,7 @@ const QUICK: Duration = Duration::from_secs(1);
 #[derive(Default, Clone)]
 struct Later {
     mesh: Arc<SetOnce<WeakMesh>>,
-    services: Arc<SetOnce<crate::serve::Services>>,
+    services: Arc<SetOnce<crate::server::Services>>,
     gate: Arc<SetOnce<Gate>>,
     snapshots: Arc<SetOnce<Snapshots>>,
 }
@@ -94,7 +102,7 @@ impl From<OpenError> for NotStarted {
 
 /// Opens the local socket.
 pub(super) fn bind(daemon: &Daemon) -> Result<UnixListener, Refusal> {
-    socket::bind(&daemon.settings.socket).map_err(|error| {
+    unix_socket::bind(&daemon.settings.socket).map_err(|error| {
         let path = daemon.settings.socket.display();
         let hint = match error.kind() {
             std::io::ErrorKind::AddrInUse => {
@@ -110,7 +118,7 @@ pub(super) fn bind(daemon: &Daemon) -> Result<UnixListener, Refusal> {
 /// Tells whoever asks on this machine why this node does nothing.
 pub(super) async fn refuse(daemon: &Daemon, refusal: Refusal) {
     match bind(daemon) {
-        Ok(listener) => drop(socket::refuse(&listener, refusal).await),
+        Ok(listener) => drop(unix_socket::refuse(&listener, refusal).await),
         Err(refusal) => tracing::warn!(because = refusal.because, "nobody can ask this node why"),
     }
 }
@@ -120,7 +128,7 @@ async fn refuse_meanwhile(listener: &UnixListener) -> Refusal {
     tokio::time::sleep(QUICK).await;
     let because = "its node starts, and still reads what it has kept: all of it, if it was not stopped in good order";
     let refusal = Refusal::new(Reason::Unavailable, "the request was not done", because);
-    socket::refuse(listener, refusal.hint("the log of the daemon says how far it has come")).await
+    unix_socket::refuse(listener, refusal.hint("the log of the daemon says how far it has come")).await
 }
 
 /// Waits until the store is open. Nobody who stops the daemon waits for one that takes long: the next start reads it again.
@@ -158,7 +166,7 @@ pub(super) async fn start(
     let (names, name_settings) = names(daemon, record, simulated, tasks, stop).await?;
     let mesh = mesh(daemon, record, identity.clone(), &later, names.clone(), ending)?;
     // Before the services of the cluster, one of which may ask for the same port. Whoever connects already waits, as over QUIC.
-    let tcp = gateway::bind(mesh.local_address());
+    let tcp = https::bind(mesh.local_address());
 
     let links = Arc::new(MeshLinks::new(Arc::clone(&later.mesh)));
     let config = StoreConfig { ballast: BALLAST, ..StoreConfig::new(record.cluster.cluster_id, node, Timing::QUICK) };
@@ -217,10 +225,10 @@ pub(super) async fn start(
         random: Arc::clone(&daemon.random),
     };
     tasks.spawn(renewal.keep(stop.clone()));
-    tasks.spawn(mesh_links::keep_refused(mesh.clone(), running.refused.clone(), stop.clone()));
-    tasks.spawn(mesh_links::greet(mesh.clone(), links, store.clone(), running.snapshots.clone(), stop.clone()));
+    tasks.spawn(mesh::keep_refused(mesh.clone(), running.refused.clone(), stop.clone()));
+    tasks.spawn(mesh::greet(mesh.clone(), links, store.clone(), running.snapshots.clone(), stop.clone()));
     let places = daemon.settings.peers.clone();
-    tasks.spawn(mesh_links::seek(mesh.clone(), places, store.status(), stop.clone()));
+    tasks.spawn(mesh::seek(mesh.clone(), places, store.status(), stop.clone()));
     let (cluster, addresses) = (record.cluster.cluster_id, daemon.addresses.clone());
     let lan = Lan { cluster, addresses, mesh: mesh.clone(), status: store.status() };
     tasks.spawn(lan.keep(stop.clone()));
@@ -232,8 +240,8 @@ pub(super) async fn start(
         let gateway = Gateway::new(mesh.https(), running.services.pods.clone(), services, clock, random);
         tasks.spawn(gateway.serve(tcp, tasks.clone(), stop.clone()));
     }
-    tasks.spawn(mesh_links::keep_addresses(mesh, running.snapshots.clone(), stop.clone()));
-    tasks.spawn(socket::serve(listener, running.services.clone(), tasks.clone(), stop.clone()));
+    tasks.spawn(mesh::keep_addresses(mesh, running.snapshots.clone(), stop.clone()));
+    tasks.spawn(unix_socket::serve(listener, running.services.clone(), tasks.clone(), stop.clone()));
     let gate = Gate::new(running.agreed, vault, record.epoch, Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
     let (snapshots, standing) = (running.snapshots.clone(), running.standing);
     let set = [
@@ -269,11 +277,11 @@ async fn names(
     let listen = if simulated {
         Vec::new()
     } else {
-        quorate_traffic::route::add(service).await.map_err(|error| error.refusal())?;
+        quorate_network::proxy::kernel::local_route::add(service).await.map_err(|error| error.refusal())?;
         vec![SocketAddr::new(server.into(), 53)]
     };
-    let file = Path::new(resolvers::FILE);
-    let upstreams = resolvers::named(file);
+    let file = Path::new(resolv_conf::FILE);
+    let upstreams = resolv_conf::named(file);
     let config = quorate_dns::Config {
         settings: Arc::clone(&settings),
         listen,
@@ -285,7 +293,7 @@ async fn names(
         Refusal::new(Reason::Invalid, NOT_STARTED, chain(&error))
             .hint("another DNS server on port 53 of every address (dnsmasq, bind) must be told to leave this one alone")
     })?;
-    tasks.spawn(resolvers::keep(file, upstreams, names.clone(), stop.clone()));
+    tasks.spawn(resolv_conf::keep(file, upstreams, names.clone(), stop.clone()));
     Ok((names, settings))
 }
 
@@ -294,10 +302,10 @@ pub(super) async fn give_back(daemon: &Daemon, record: &Record) {
     if daemon.settings.engine == Engine::Simulated {
         return;
     }
-    if let Err(error) = quorate_traffic::capture::release(record.cluster.pod_range).await {
+    if let Err(error) = quorate_network::proxy::kernel::redirect::release(record.cluster.pod_range).await {
         tracing::warn!(error = %chain(&error), "connections to pods of other nodes are still captured");
     }
-    if let Err(error) = quorate_traffic::route::remove(record.cluster.service_range).await {
+    if let Err(error) = quorate_network::proxy::kernel::local_route::remove(record.cluster.service_range).await {
         tracing::warn!(error = %chain(&error), "service addresses are still local to this machine");
     }
 }
@@ -365,23 +373,23 @@ fn members(
 #[cfg(test)]
 mod tests {
     use quorate_proto::{
-        request::{Answer, Request},
-        wire::cap,
+        codec::cap,
+        rpc::{Answer, Request},
     };
     use tokio::net::UnixStream;
 
     use super::*;
-    use crate::links;
+    use crate::peer;
 
     #[tokio::test(start_paused = true)]
     async fn whoever_asks_while_the_store_takes_long_to_open_is_told_so() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("api.sock");
-        let listener = socket::bind(&path).unwrap();
+        let listener = unix_socket::bind(&path).unwrap();
         let asked = async {
             let mut stream = UnixStream::connect(&path).await.unwrap();
-            links::send(&mut stream, &Request::Endpoints, cap::API).await.unwrap();
-            links::receive::<Answer>(&mut stream, cap::API).await.unwrap()
+            peer::send(&mut stream, &Request::Endpoints, cap::API).await.unwrap();
+            peer::receive::<Answer>(&mut stream, cap::API).await.unwrap()
         };
         let answer = tokio::select! {
             answer = asked => answer,
@@ -394,7 +402,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn whoever_stops_the_daemon_does_not_wait_for_a_store_that_takes_long_to_open() {
         let directory = tempfile::tempdir().unwrap();
-        let listener = socket::bind(&directory.path().join("api.sock")).unwrap();
+        let listener = unix_socket::bind(&directory.path().join("api.sock")).unwrap();
         let shutdown = CancellationToken::new();
         shutdown.cancel();
         let quick = async {

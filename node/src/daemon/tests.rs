@@ -2,10 +2,10 @@
 
 use std::{cell::Cell, collections::BTreeMap, fs, path::Path};
 
-use quorate_proto::token::{Secret, TokenId, TokenKind};
+use quorate_proto::join_token::{Secret, TokenId, TokenKind};
 
 use super::*;
-use crate::settings::MAX_VOTERS;
+use crate::cluster_config::MAX_VOTERS;
 
 /// What a directory becomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,7 +144,7 @@ async fn a_store_that_is_gone_is_missed() {
     fs::remove_dir_all(data.join("store")).unwrap();
     let daemon = Daemon::prepare(settings(&data)).unwrap();
     let record = daemon.remembered().unwrap().unwrap();
-    assert!(fenced::lost(&daemon, &record).unwrap().ends_with("store is missing"));
+    assert!(crate::daemon::degraded::corrupt_store::lost(&daemon, &record).unwrap().ends_with("store is missing"));
 }
 
 #[tokio::test]
@@ -195,7 +195,7 @@ async fn a_node_that_has_left_keeps_no_secrets_and_makes_room_for_another_cluste
     drop(home);
     let refusal = starts(&data).await.unwrap_err().to_string();
     assert!(refusal.contains("has left cluster") && refusal.contains("data/node.json first"), "{refusal}");
-    assert_eq!(home::parts(&data), ["node.json"]);
+    assert_eq!(data_dir::parts(&data), ["node.json"]);
     let refusal = join(settings(&data), &token, false, stopped()).await.unwrap_err().to_string();
     assert!(refusal.contains("has left cluster"), "{refusal}");
     fs::remove_file(data.join("node.json")).unwrap();
@@ -212,7 +212,7 @@ fn a_node_that_is_given_another_name_says_how_it_would_get_it() {
 #[test]
 fn nobody_is_told_to_set_a_directory_aside_below_which_volumes_may_be_mounted() {
     let path = PathBuf::from("/data/node.json");
-    let damaged = home::HomeError::Damaged { path, because: "its checksum does not fit".to_owned() };
+    let damaged = data_dir::HomeError::Damaged { path, because: "its checksum does not fit".to_owned() };
     for refusal in [damaged.refusal(NOT_STARTED), not_started(&damaged)] {
         let hint = refusal.hint.unwrap();
         assert!(hint.contains("join TOKEN --fresh") && !hint.contains("aside"), "{hint}");

@@ -10,13 +10,13 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
-use quorate_proto::{request::Read, world::Timestamp};
+use quorate_proto::{clock::Timestamp, kv::query::Read};
 use tokio::{runtime::Handle, sync::mpsc};
 
 use super::{ReadError, Store};
 use crate::{
-    backup,
-    engine::{Engine, look},
+    recovery::backup,
+    storage::{Engine, look},
 };
 
 /// Pieces that wait for their reader.

@@ -3,15 +3,17 @@
 //! Invariant: what is beyond a limit is refused before it is proposed, here and by the leader; what comes back refused was not done.
 
 use quorate_proto::{
-    branch::{Branch, BranchError, Branched},
     ids::RequestId,
-    lease::{LeaseId, TtlError, check_ttl},
-    txn::{Command, CommandOutcome, CommandRefusal, MAX_TXN, Revision},
+    kv::{
+        conditional_txn::{Branch, BranchError, Branched},
+        lease::{LeaseId, TtlError, check_ttl},
+        txn::{Command, CommandOutcome, CommandRefusal, MAX_TXN, Revision},
+    },
 };
 use thiserror::Error;
 
 use super::{Inner, ProposeError, ReadError, Store, propose::limits};
-use crate::{engine::look_if_asked, machine};
+use crate::{mvcc, storage::look_if_asked};
 
 /// So many leases there are at most: every node has all of them in memory. Tests have fewer, to see what becomes of one more.
 pub(crate) const LEASES: usize = if cfg!(test) { 100 } else { 100_000 };
@@ -46,8 +48,7 @@ impl Inner {
             Command::Apply { txn, .. } => limits(txn)?,
             Command::Branch { request, branch } => {
                 branch.check()?;
-                let too_much =
-                    || look_if_asked(&*self.engine, |view| machine::looks_at_too_much(view, *request, branch));
+                let too_much = || look_if_asked(&*self.engine, |view| mvcc::looks_at_too_much(view, *request, branch));
                 // A store that cannot be read has a fault, and says so elsewhere.
                 if self.is_leader() && too_much().unwrap_or_default() {
                     return Err(BranchError::LookedAt.into());

@@ -9,26 +9,22 @@ use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use quorate_proto::{
     ids::RequestId,
-    txn::{Command, Revision},
+    kv::txn::{Command, Revision},
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Inner, PROPOSE};
 use crate::{
-    columns::Column,
-    engine::{Engine, look},
-    image::{self, Images},
-    machine, record,
-    space::FLOOR,
+    mvcc, record,
+    snapshot::builder::{self, Images},
+    storage::{Engine, columns::Column, disk_space::FLOOR, look},
 };
 
-mod anew;
-mod brief;
-mod excess;
+mod defrag;
+mod history_size;
+mod low_space;
 
-use anew::Anew;
-use brief::Brief;
-use excess::Excess;
+use self::{defrag::Anew, history_size::Excess, low_space::Brief};
 
 /// A step of a sweep looks at so many operations, and is followed by a rest: whoever reads and writes goes first.
 const STEP: usize = 256;
@@ -196,7 +192,7 @@ impl Sweep {
         if self.installed != *installed {
             *self = Self { installed: *installed, next: Vec::new() };
         }
-        let Some(step) = look(engine, |view| machine::sweep(view, &self.next, STEP))? else { return Ok(false) };
+        let Some(step) = look(engine, |view| mvcc::sweep(view, &self.next, STEP))? else { return Ok(false) };
         engine.apply(step.batch)?;
         self.next = step.next;
         Ok(true)
@@ -272,7 +268,7 @@ impl Inner {
             let mut written = 0;
             for column in Column::STATE {
                 let room = engine.free()?.saturating_sub(FLOOR);
-                let stays = look(&*engine, |view| image::size(view, &[column], room))?;
+                let stays = look(&*engine, |view| builder::size(view, &[column], room))?;
                 if stays > room {
                     let because =
                         format!("what stays is written anew for that, which takes more than {} MiB", room >> 20);

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use quorate_proto::{ids::NodeId, txn::MAX_TXN, wire::cap};
+use quorate_proto::{codec::cap, ids::NodeId, kv::txn::MAX_TXN};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -17,8 +17,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Raft, ask};
-use crate::{
-    network::{Network, NetworkError},
+use crate::transport::{
+    Network, NetworkError,
     rpc::{Answer, Request},
 };
 

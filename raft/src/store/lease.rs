@@ -3,6 +3,8 @@
 //! Invariant: a beat counts only if a majority confirmed, after it was asked for, that this node leads; a lease is ended only after the
 //! same, by a command that names the grant it means; and it is said to have ended only when that is decided, and its keys are gone.
 
+pub(crate) mod expiry;
+
 use std::{
     sync::{Arc, PoisonError},
     time::Duration,
@@ -11,18 +13,20 @@ use std::{
 use futures_util::{StreamExt, stream};
 use quorate_proto::{
     ids::{NodeId, RequestId},
-    lease::{Lease, LeaseId},
-    request::Read,
-    txn::{Command, CommandRefusal},
+    kv::{
+        lease::{Lease, LeaseId},
+        query::Read,
+        txn::{Command, CommandRefusal},
+    },
 };
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{CommandError, Inner, PROPOSE, ProposeError, ReadError, Store, linearize};
+use self::expiry::{Asked, Beats};
+use super::{CommandError, Inner, PROPOSE, ProposeError, ReadError, Store, read_index};
 use crate::{
-    beats::{Asked, Beats},
-    engine::look,
-    machine, record,
-    rpc::{Answer, Left, Request},
+    mvcc, record,
+    storage::look,
+    transport::rpc::{Answer, Left, Request},
 };
 
 /// So many leases are ended at a time.
@@ -45,7 +49,7 @@ impl Store {
     pub async fn lease(&self, lease: LeaseId) -> Result<Lease, CommandError> {
         let left = self.left(lease, false).await?;
         self.read(Read::Linearizable).await?;
-        let keys = look(&*self.inner.engine, |view| machine::attached(view, lease)).map_err(ReadError::Storage)?;
+        let keys = look(&*self.inner.engine, |view| mvcc::attached(view, lease)).map_err(ReadError::Storage)?;
         Ok(Lease { id: lease, ttl_seconds: left.ttl_seconds, remaining_millis: left.remaining_millis, keys })
     }
 
@@ -91,7 +95,7 @@ impl Store {
         // Confirmed by this node's own majority: another leader's would not know of the beat.
         let led = timeout(self.inner.timing().patience(), self.inner.read_index()).await;
         let Ok(Ok(id)) = led else { return Asked::NotLeading };
-        if linearize::caught_up(self, id).await.is_err() {
+        if read_index::caught_up(self, id).await.is_err() {
             return Asked::NotLeading;
         }
         let said = self.inner.noted().ask(Instant::now(), lease, keep_alive.then_some(asked));

@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use openraft::{async_runtime::watch::WatchReceiver as _, errors::ClientWriteError, raft::WriteResult};
 use quorate_proto::{
     ids::{NodeId, RequestId},
-    txn::{Command, CommandOutcome, MAX_OPERATIONS, MAX_TXN, Outcome, Txn},
+    kv::txn::{Command, CommandOutcome, MAX_OPERATIONS, MAX_TXN, Outcome, Txn},
 };
 use thiserror::Error;
 use tokio::{
@@ -19,13 +19,15 @@ use tokio::{
 
 use super::{Inner, PROPOSE, RETRY, Store, forward};
 use crate::{
-    mutant::{self, Mutant},
-    network::NetworkError,
+    consensus::type_config::{Proposal, Reply, TypeConfig},
     record,
-    rpc::{Answer, Refused},
-    space::RESERVE,
     status::{confirmed, is_unconfirmed},
-    types::{Proposal, Reply, TypeConfig},
+    storage::disk_space::RESERVE,
+    testing::mutants::{self, Mutant},
+    transport::{
+        NetworkError,
+        rpc::{Answer, Refused},
+    },
 };
 
 /// Why a proposal has no outcome.
@@ -229,7 +231,7 @@ impl Inner {
             Ok(Ok(Answer::Refused(Refused::Malformed(because)))) => Tried::Refused { node: leader, because },
             Ok(Ok(Answer::Refused(Refused::NotLeader(_) | Refused::Stranger))) => Tried::NotLeader(None),
             Ok(Err(NetworkError::Unreachable(_))) => Tried::NotLeader(None),
-            Ok(_) | Err(_) if mutant::is(Mutant::UnknownSaidNotDone) => Tried::NotLeader(None),
+            Ok(_) | Err(_) if mutants::is(Mutant::UnknownSaidNotDone) => Tried::NotLeader(None),
             Ok(_) | Err(_) => Tried::Unknown,
         }
     }

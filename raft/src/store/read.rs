@@ -8,10 +8,9 @@ use openraft::{
     ReadPolicy,
     errors::{LinearizableReadError, RaftError},
 };
-use quorate_proto::{
+use quorate_proto::kv::{
     key::Key,
-    query::{Page, Query, Select},
-    request::Read,
+    query::{Page, Query, Read, Select},
     txn::{CommandRefusal, Revision, Versioned},
     watch::WatchSpec,
 };
@@ -20,11 +19,11 @@ use tokio::time::timeout;
 
 use super::{Inner, Store};
 use crate::{
-    engine::look,
-    machine::{self, Meta, Outline, Past},
-    mutant::{self, Mutant},
+    mvcc::{self, Meta, Outline, Past},
     record::LogId,
-    rpc::Refused,
+    storage::look,
+    testing::mutants::{self, Mutant},
+    transport::rpc::Refused,
     watch::{RangeWatch, Watch, WatchError},
 };
 
@@ -81,7 +80,7 @@ impl Store {
         let mut progress = self.inner.feed.progress();
         match read {
             Read::Stale => {}
-            Read::Linearizable if mutant::is(Mutant::StaleRead) => {}
+            Read::Linearizable if mutants::is(Mutant::StaleRead) => {}
             Read::AtLeast(wanted) => {
                 let reached = timeout(CATCH_UP, progress.wait_for(|progress| progress.revision >= wanted)).await;
                 match reached {
@@ -100,7 +99,7 @@ impl Store {
     /// # Errors
     /// If the store cannot be read.
     pub fn rows(&self, prefix: &str) -> Result<(Revision, Vec<(Key, Versioned)>), ReadError> {
-        look(&*self.inner.engine, |view| machine::rows(view, prefix)).map_err(ReadError::Storage)
+        look(&*self.inner.engine, |view| mvcc::rows(view, prefix)).map_err(ReadError::Storage)
     }
 
     /// All keys that do not begin with `prefix`, in order, and the revision they are of.
@@ -108,7 +107,7 @@ impl Store {
     /// # Errors
     /// If the store cannot be read.
     pub fn rows_outside(&self, prefix: &str) -> Result<(Revision, Vec<(Key, Versioned)>), ReadError> {
-        look(&*self.inner.engine, |view| machine::rows_outside(view, prefix)).map_err(ReadError::Storage)
+        look(&*self.inner.engine, |view| mvcc::rows_outside(view, prefix)).map_err(ReadError::Storage)
     }
 
     /// What a key held at a revision that this node has applied.
@@ -116,7 +115,7 @@ impl Store {
     /// # Errors
     /// If the revision is no longer kept, or the store cannot be read.
     pub fn at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ReadError> {
-        match look(&*self.inner.engine, |view| machine::at(view, key, revision)).map_err(ReadError::Storage)? {
+        match look(&*self.inner.engine, |view| mvcc::at(view, key, revision)).map_err(ReadError::Storage)? {
             Past::Held(held) => Ok(held),
             Past::Compacted(oldest) => Err(ReadError::Compacted { oldest }),
         }
@@ -132,9 +131,9 @@ impl Store {
             && let Some(key) = query.range.single()
         {
             let (revision, row) = self.inner.held(&key, query).map_err(ReadError::Storage)?;
-            return Ok(machine::page_of_one(revision, row, query, &key));
+            return Ok(mvcc::page_of_one(revision, row, query, &key));
         }
-        match look(&*self.inner.engine, |view| machine::query(view, query)).map_err(ReadError::Storage)? {
+        match look(&*self.inner.engine, |view| mvcc::query(view, query)).map_err(ReadError::Storage)? {
             Ok(page) => Ok(page),
             Err(CommandRefusal::Compacted { oldest }) => Err(ReadError::Compacted { oldest }),
             Err(CommandRefusal::FutureRevision { asked, at }) => Err(ReadError::FutureRevision { asked, at }),
@@ -188,7 +187,7 @@ impl Inner {
             return Ok(held);
         }
         let held =
-            look(&*self.engine, |view| Ok((Meta::revision(view)?, machine::present(view, key)?.map(Outline::from))))?;
+            look(&*self.engine, |view| Ok((Meta::revision(view)?, mvcc::present(view, key)?.map(Outline::from))))?;
         self.present.found(key, &held);
         Ok(held)
     }

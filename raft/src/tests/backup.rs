@@ -5,19 +5,23 @@ use std::{path::Path, time::Duration};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use quorate_proto::{
+    clock::Timestamp,
     ids::{ClusterId, NodeId, RequestId},
-    key::Key,
-    request::Read,
-    txn::{Document, Outcome, Revision, Txn},
-    world::Timestamp,
+    kv::{
+        key::Key,
+        query::Read,
+        txn::{Document, Outcome, Revision, Txn},
+    },
 };
 use tokio::time::timeout;
 
 use super::fixture::{CLUSTER, counted, document, key, open_alone};
 use crate::{
     OpenError, Status, Store, WatchError,
-    alone::leap_of,
-    backup::{Backup, Origin, PIECE, RestoreError, Summary, restore},
+    recovery::{
+        backup::{Backup, Origin, PIECE, RestoreError, Summary, restore},
+        force_new_cluster::leap_of,
+    },
 };
 
 const WRITES: u64 = 30;

@@ -7,9 +7,11 @@ use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_proto::{
     ids::{NodeId, RequestId},
-    lease::LeaseId,
-    request::Read,
-    txn::{Command, CommandOutcome, MAX_OPERATIONS, MAX_TXN, Outcome, Revision, Txn},
+    kv::{
+        lease::LeaseId,
+        query::Read,
+        txn::{Command, CommandOutcome, MAX_OPERATIONS, MAX_TXN, Outcome, Revision, Txn},
+    },
 };
 use tokio::time::{Instant, timeout};
 
@@ -17,7 +19,7 @@ use super::fixture::{Cluster, Kind, changes, counted, document, key, until};
 use crate::{
     CommandError, LogLimits, ProposeError, ReadError, Trouble,
     record::encode,
-    rpc::{self, Answer, Refused, Request},
+    transport::rpc::{self, Answer, Refused, Request},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -252,7 +254,7 @@ async fn a_planned_stop_hands_leadership_over_first() {
     let mut cluster = Cluster::of_three(Kind::Disk).await;
     let leader = cluster.leader().await;
     until("the leader knows its peers are healthy", || async {
-        let view = cluster.store(leader).view([].into(), crate::voters::Policy::default())?;
+        let view = cluster.store(leader).view([].into(), crate::membership::Policy::default())?;
         view.health.values().all(|health| health.healthy_for.is_some()).then_some(())
     })
     .await;
@@ -377,14 +379,14 @@ async fn a_whole_failover_takes_no_time_when_time_is_simulated() {
 async fn a_stranger_is_not_served() {
     let cluster = Cluster::of_three(Kind::Memory).await;
     let leader = cluster.leader().await;
-    let request = crate::rpc::encode(&crate::rpc::Request::ReadIndex).unwrap();
+    let request = crate::transport::rpc::encode(&crate::transport::rpc::Request::ReadIndex).unwrap();
     let answer = cluster.store(leader).answer(NodeId(66), request).await;
-    let answer: crate::rpc::Answer = crate::rpc::decode(&answer).unwrap();
-    assert_eq!(answer, crate::rpc::Answer::Refused(crate::rpc::Refused::Stranger));
+    let answer: crate::transport::rpc::Answer = crate::transport::rpc::decode(&answer).unwrap();
+    assert_eq!(answer, crate::transport::rpc::Answer::Refused(crate::transport::rpc::Refused::Stranger));
     let answer = cluster.store(leader).answer(NodeId(66), bytes::Bytes::from_static(b"nonsense")).await;
     assert!(matches!(
-        crate::rpc::decode(&answer).unwrap(),
-        crate::rpc::Answer::Refused(crate::rpc::Refused::Malformed(_))
+        crate::transport::rpc::decode(&answer).unwrap(),
+        crate::transport::rpc::Answer::Refused(crate::transport::rpc::Refused::Malformed(_))
     ));
 }
 

@@ -15,20 +15,20 @@ use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_proto::{
     ids::{NodeId, RequestId},
-    request::Read,
-    txn::{Document, Outcome, Txn},
-    world::Random as _,
+    kv::{
+        query::Read,
+        txn::{Document, Outcome, Txn},
+    },
+    random::Random as _,
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{CLUSTER, Cluster, Kind, Seeded, document, key, open_alone, open_with, until};
 use crate::{
     BALLAST, Config, FLOOR, Fault, LogLimits, ProposeError, RESERVE, ReadError, Room, Storage, Store, Timing, Trouble,
-    columns::Column,
-    engine::{Batch, Disk, Engine as _},
     lacks_room,
-    space::FULL,
-    voters::Policy,
+    membership::Policy,
+    storage::{Batch, Disk, Engine as _, columns::Column, disk_space::FULL},
 };
 
 mod opening;

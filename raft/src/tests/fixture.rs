@@ -17,9 +17,11 @@ use futures_util::{SinkExt, StreamExt, stream};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_proto::{
     ids::{ClusterId, NodeId, RequestId},
-    key::Key,
-    txn::{Change, Document, Outcome, Revision, Txn},
-    world::Random,
+    kv::{
+        key::Key,
+        txn::{Change, Document, Outcome, Revision, Txn},
+    },
+    random::Random,
 };
 use tempfile::TempDir;
 use tokio::{
@@ -33,10 +35,10 @@ use tokio_util::{
 
 use crate::{
     Config, Memory, Network, NetworkError, OpenError, Pipe, ProposeError, Storage, Store, Timing, Urgency, Watch,
-    engine::look,
-    machine::Meta,
-    scrub,
-    voters::{self, Policy, Registered},
+    integrity::scrub,
+    membership::{self, Policy, Registered},
+    mvcc::Meta,
+    storage::look,
 };
 
 pub(super) const CLUSTER: ClusterId = ClusterId(7);
@@ -316,7 +318,7 @@ impl Cluster {
             let policy = Policy { stable: Duration::ZERO, ..Policy::default() };
             let store = self.store(self.leader().await);
             let view = store.view(registered, policy)?;
-            let step = voters::plan(&view).step.map(|(step, _)| step);
+            let step = membership::plan(&view).step.map(|(step, _)| step);
             if let Some(step) = step {
                 // Refused steps are planned anew.
                 drop(store.step(&view, step).await);

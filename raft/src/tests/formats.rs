@@ -11,25 +11,24 @@ use std::{
 use bytes::Bytes;
 use openraft::RaftSnapshotBuilder as _;
 use quorate_proto::{
-    branch::{Branch, Operation},
     ids::{NodeId, RequestId},
-    lease::LeaseId,
-    query::Query,
-    range::KeyRange,
-    request::Read,
-    txn::{Outcome, Revision, Txn},
+    kv::{
+        conditional_txn::{Branch, Operation},
+        lease::LeaseId,
+        query::{Query, Read},
+        range::KeyRange,
+        txn::{Outcome, Revision, Txn},
+    },
 };
 
 use super::fixture::{CLUSTER, Cluster, Kind, changes, copy_tree, counted, document, key, open_alone};
 use crate::{
-    Memory, Store,
-    format::{self, FORMAT},
-    fuzz::files::snapshot_file,
-    inbound::Inbound,
-    record,
-    recover::survey,
-    rpc::SnapshotId,
-    snapshot::{Header, Sink, Vault, Writer},
+    Memory, Store, record,
+    recovery::quorum_loss::survey,
+    snapshot::{Header, Sink, Vault, Writer, receiver::Inbound},
+    storage::format::{self, FORMAT},
+    testing::fuzz::files::snapshot_file,
+    transport::rpc::SnapshotId,
 };
 
 /// The newest revision of each of them.

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use quorate_proto::{
-    branch::{Branch, Operation},
     ids::RequestId,
-    lease::LeaseId,
-    query::{Query, Select},
-    range::KeyRange,
-    request::Read,
-    txn::{CommandRefusal, Revision},
+    kv::{
+        conditional_txn::{Branch, Operation},
+        lease::LeaseId,
+        query::{Query, Read, Select},
+        range::KeyRange,
+        txn::{CommandRefusal, Revision},
+    },
 };
 use tokio::time::{Instant, sleep, timeout};
 

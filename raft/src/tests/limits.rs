@@ -4,23 +4,25 @@ use std::{collections::BTreeSet, fs};
 
 use bytes::Bytes;
 use quorate_proto::{
-    branch::{Branch, MAX_LOOKED_AT, Operation, Operator, Target},
+    codec::{self, cap},
     ids::{NodeId, RequestId},
-    lease::{LeaseId, MAX_TTL},
-    query::{Query, Select},
-    range::KeyRange,
-    txn::{Command, MAX_OPERATIONS, MAX_TXN, Txn},
-    wire::{self, cap},
+    kv::{
+        conditional_txn::{Branch, MAX_LOOKED_AT, Operation, Operator, Target},
+        lease::{LeaseId, MAX_TTL},
+        query::{Query, Select},
+        range::KeyRange,
+        txn::{Command, MAX_OPERATIONS, MAX_TXN, Txn},
+    },
 };
 
 use super::fixture::{Cluster, Kind, document, key};
 use crate::{
-    backup::Backup,
-    fuzz::files::snapshot_file,
     record,
-    rpc::{self, Answer, Refused, Request, SnapshotId},
+    recovery::backup::Backup,
     snapshot::{MAX_BLOCKS, Vault},
     store::LEASES,
+    testing::fuzz::files::snapshot_file,
+    transport::rpc::{self, Answer, Refused, Request, SnapshotId},
 };
 
 /// What a node answers to another one's request that it does not do.
@@ -58,7 +60,7 @@ async fn whatever_is_beyond_a_limit_is_refused_with_an_error_of_its_own() {
     let said = [
         store.propose(RequestId(1), large).await.unwrap_err().to_string(),
         store.branch(RequestId(2), many).await.unwrap_err().to_string(),
-        wire::length((cap::APPEND as u32 + 1).to_be_bytes(), cap::APPEND).unwrap_err().to_string(),
+        codec::length((cap::APPEND as u32 + 1).to_be_bytes(), cap::APPEND).unwrap_err().to_string(),
         refused(&cluster, &Request::Propose(Bytes::from(unknown))).await,
         store.grant(RequestId(3), lease, 0).await.unwrap_err().to_string(),
         store.grant(RequestId(3), lease, MAX_TTL + 1).await.unwrap_err().to_string(),

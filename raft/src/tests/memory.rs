@@ -9,14 +9,14 @@ use openraft::{
 };
 use quorate_proto::{
     ids::{NodeId, RequestId},
-    txn::{Command, Document, Txn},
+    kv::txn::{Command, Document, Txn},
 };
 use tokio::time::{sleep, timeout};
 
 use super::fixture::{Cluster, Kind, document, key};
 use crate::{
     Memory, Trouble,
-    log::Log,
+    consensus::log_store::Log,
     record::{Body, Entry, LogId},
 };
 

@@ -4,15 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use quorate_proto::{
-    branch::{Branch, Operation, OperationResult, Operator, Target},
+    codec::{self, cap},
     ids::{NodeId, RequestId},
-    key::Key,
-    query::{Query, Select},
-    range::KeyRange,
-    request::Read,
-    txn::{MAX_TXN, Revision, Txn},
-    watch::{Delivery, Update, WatchFrom, WatchSpec},
-    wire::{self, cap},
+    kv::{
+        conditional_txn::{Branch, Operation, OperationResult, Operator, Target},
+        key::Key,
+        query::{Query, Read, Select},
+        range::KeyRange,
+        txn::{MAX_TXN, Revision, Txn},
+        watch::{Delivery, Update, WatchFrom, WatchSpec},
+    },
 };
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -20,9 +21,8 @@ use tokio_util::sync::CancellationToken;
 use super::fixture::{CLUSTER, Cluster, Kind, document, key, open_with, until};
 use crate::{
     Config, Delivered, Memory, RangeWatch, ReadError, Retention, SharedUpdate, Storage, Timing, Trouble, WatchError,
-    alone::LEAP,
-    columns::Column,
-    engine::look,
+    recovery::force_new_cluster::LEAP,
+    storage::{columns::Column, look},
     watch::{Feed, Leases, Progress},
 };
 
@@ -202,7 +202,7 @@ async fn ten_thousand_watches_share_one_encoded_event() {
             assert!(Arc::ptr_eq(&told, &first));
             assert_eq!(told.frame().unwrap().as_ptr(), frame.as_ptr(), "the same bytes");
         }
-        let sent: Delivery = wire::decode(&frame, cap::APPEND).unwrap();
+        let sent: Delivery = codec::decode(&frame, cap::APPEND).unwrap();
         assert_eq!(sent, Delivery::Update(first.update().clone()));
     }
 }

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_proto::{
+use quorate_proto::kv::{
     txn::Revision,
     watch::{MIN_PROGRESS, WatchSpec},
 };
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::{Cursor, Feed, SharedUpdate, WatchError};
-use crate::{engine::Engine, mutant};
+use crate::{storage::Engine, testing::mutants};
 
 /// What a watch of a range is told.
 #[derive(Debug, Clone)]
@@ -80,7 +80,7 @@ impl RangeWatch {
     /// Says how far it has come.
     fn mark(&mut self) -> Delivered {
         self.told = Instant::now();
-        Delivered::Progress(mutant::marked(self.cursor.delivered))
+        Delivered::Progress(mutants::marked(self.cursor.delivered))
     }
 
     /// The last revision that was looked at: there is nothing up to it that was not delivered.

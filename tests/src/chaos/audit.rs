@@ -4,13 +4,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_proto::{
+use quorate_proto::kv::{
     key::Key,
     txn::{Change, Revision, Versioned},
 };
 use tokio::time::timeout;
 
-use super::{record::Record, world::World};
+use super::{cluster::World, history::Record};
 use crate::{
     store_sim::{
         check::{self, Ledger},

@@ -13,18 +13,20 @@ use std::{
 
 use bytes::Bytes;
 use quorate_proto::{
+    error::{Reason, Refusal},
     ids::{NodeId, RequestId},
-    key::Key,
-    refusal::{Reason, Refusal},
-    txn::{Document, Outcome, Revision, Txn},
+    kv::{
+        key::Key,
+        txn::{Document, Outcome, Revision, Txn},
+    },
 };
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 
 use super::{
+    availability::Pulse,
+    history::Record,
     nodes::{Link, Nodes},
-    pulse::Pulse,
-    record::Record,
 };
 use crate::{
     store_sim::history::{Freshness, Operation, Page, What, Written},

@@ -5,19 +5,19 @@
 use std::time::Duration;
 
 use super::{
-    fault::{Kind, Round},
-    world::World,
+    cluster::World,
+    schedule::{Kind, Round},
 };
 use crate::stores::Failure;
 
 mod clock;
-mod damage;
+mod corruption;
 mod disk;
-mod files;
+mod fd_limit;
+mod fsync;
 mod kill;
 mod partition;
 mod pause;
-mod sync;
 
 /// What was done.
 pub(super) struct Done {
@@ -34,10 +34,10 @@ pub(super) async fn strike(world: &mut World, round: &Round) -> Result<Done, Fai
         Kind::Pause => pause::strike(world, round).await,
         Kind::Partition => partition::strike(world, round).await,
         Kind::Disk => disk::strike(world, round).await,
-        Kind::Damage => damage::strike(world, round).await,
-        Kind::Sync => sync::strike(world, round).await,
+        Kind::Damage => corruption::strike(world, round).await,
+        Kind::Sync => fsync::strike(world, round).await,
         Kind::Clock => clock::strike(world, round).await,
-        Kind::Files => files::strike(world, round).await,
+        Kind::Files => fd_limit::strike(world, round).await,
     }
 }
 

@@ -7,13 +7,13 @@ use std::{path::PathBuf, process::ExitCode, time::Duration};
 use quorate_tests::{
     chaos::{
         Settings,
-        fault::Kind,
         report::{Tally, ends_well, table},
         run,
+        schedule::Kind,
     },
     program,
-    stores::{Failure, cluster::Cluster, etcd, ours},
-    tell::tell,
+    progress::tell,
+    stores::{Failure, cluster::Cluster, etcd, quorate},
 };
 
 const USAGE: &str = "usage: chaos [--minutes N] [--only NAME,NAME...] [--seed S] [--directory DIR] [--etcd]
@@ -69,7 +69,7 @@ async fn all(asked: &Asked) -> Result<bool, Failure> {
     let names: Vec<_> = asked.settings.kinds.iter().map(|kind| kind.name()).collect();
     tell(&format!(
         "{}, seed {}, {:.1} minutes of {}, in {}",
-        ours::version()?,
+        quorate::version()?,
         asked.settings.seed,
         asked.settings.lasts.as_secs_f64() / 60.0,
         names.join(", "),
@@ -77,8 +77,9 @@ async fn all(asked: &Asked) -> Result<bool, Failure> {
     ));
     let mut tallies: Vec<Tally> = Vec::new();
     tell("── ours");
-    tallies
-        .push(run(Cluster::Ours(ours::Cluster::start(&directory.path().join("ours")).await?), &asked.settings).await);
+    tallies.push(
+        run(Cluster::Ours(quorate::Cluster::start(&directory.path().join("ours")).await?), &asked.settings).await,
+    );
     if asked.etcd {
         let mut settings = asked.settings.clone();
         settings.kinds.retain(|kind| kind.fits_etcd());

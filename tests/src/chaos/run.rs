@@ -4,13 +4,16 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::AtomicBool, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use quorate_proto::{
     ids::RequestId,
-    txn::{Document, Outcome, Revision, Txn},
+    kv::txn::{Document, Outcome, Revision, Txn},
 };
 use rand::RngExt as _;
 use tokio::{
@@ -22,17 +25,17 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use super::{
     audit::{self, Rows, Wrong},
     client::{Client, Shared, ask},
-    fault::{Kind, Round, random},
-    faults, past,
-    record::Record,
+    cluster::World,
+    compaction, faults,
+    history::Record,
     report::Tally,
+    schedule::{Kind, Round, random},
     watcher,
-    world::World,
 };
 use crate::{
+    progress::tell,
     store_sim::history::{What, Written},
     stores::{Failure, cluster::Cluster, session::key},
-    tell::tell,
 };
 
 /// Clients, four at each node.
@@ -168,10 +171,10 @@ impl Section {
                 AbortOnDropHandle::new(tasks.spawn(watcher::run(Arc::clone(&shared), random, told.clone())))
             })
             .collect();
-        let telling = (0..3).map(|node| tasks.spawn(past::tell(Arc::clone(&shared), node)));
+        let telling = (0..3).map(|node| tasks.spawn(compaction::tell(Arc::clone(&shared), node)));
         let mut past: Vec<_> = telling.map(AbortOnDropHandle::new).collect();
         let random = random(seed.rotate_left(32), number << 8 | 0xff);
-        past.push(AbortOnDropHandle::new(tasks.spawn(past::let_go(Arc::clone(&shared), random))));
+        past.push(AbortOnDropHandle::new(tasks.spawn(compaction::let_go(Arc::clone(&shared), random))));
         Ok(Self { shared, clients, watchers, past, end })
     }
 

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_proto::txn::Revision;
+use quorate_proto::kv::txn::Revision;
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::{
     sync::watch,

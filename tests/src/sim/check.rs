@@ -10,19 +10,21 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{DEPLOYMENTS, NODES, PODS, REPLICASETS},
+    meta::quantity::Quantity,
     object::Object,
     pod::is_finished,
-    quantity::Quantity,
     snapshot::{Snapshot, Stored},
-    txn::Revision,
-    world::{Clock, Instant},
+};
+use quorate_proto::{
+    clock::{Clock, Instant},
+    kv::txn::Revision,
 };
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::world::SimClock;
+use super::clock::SimClock;
 
 /// For how many revisions pods may still be made for a size that was taken back: whoever makes them had not seen it yet.
 const LATE: u64 = 20;

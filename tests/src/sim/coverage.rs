@@ -5,8 +5,8 @@
 use std::{cell::RefCell, collections::BTreeSet};
 
 use quorate_proto::{
-    refusal::{Reason, Refusal},
-    request::Answer,
+    error::{Reason, Refusal},
+    rpc::Answer,
 };
 
 /// A change was acknowledged while something was wrong.

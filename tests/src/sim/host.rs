@@ -9,18 +9,19 @@ use quorate_agent::runtime::{
 };
 use quorate_mesh::ClusterKey;
 use quorate_node::{
+    membership::cluster_secrets::Vault,
     node::{Node, Own, Parts},
-    raft_network::RaftNetwork,
-    secrets::Vault,
-    serve::Services,
+    peer::raft_transport::RaftNetwork,
+    server::Services,
 };
-use quorate_proto::{ids::NodeId, snapshot::Snapshot, world::Random as _};
+use quorate_objects::snapshot::Snapshot;
+use quorate_proto::{ids::NodeId, random::Random as _};
 use quorate_raft::{Config, Memory, Storage, Store, Timing};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
+    clock::{SimClock, SimRandom, World},
     network::SimLinks,
-    world::{SimClock, SimRandom, World},
 };
 
 /// Cores of a simulated host.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a setting that means nothing is refused, so that no story tests less than it says.
 
-use quorate_proto::rollout::{AUTO_ROLLBACK, RESTART_ON_CONFIG_CHANGE};
+use quorate_objects::workload::rollout::{AUTO_ROLLBACK, RESTART_ON_CONFIG_CHANGE};
 use serde_json::{Map, Value, json};
 
 /// A deployment whose pods have one container, `app`.
@@ -18,7 +18,7 @@ pub(super) fn deployment(name: &str, settings: &[&str]) -> Value {
     let mut replicas = 1;
     for setting in settings {
         match setting.split_once('=') {
-            Some(("replicas", count)) => replicas = super::story::number(count),
+            Some(("replicas", count)) => replicas = super::scenario::number(count),
             Some((resource @ ("cpu" | "memory"), amount)) => {
                 container["resources"]["requests"][resource] = amount.into();
             }
@@ -38,7 +38,7 @@ pub(super) fn deployment(name: &str, settings: &[&str]) -> Value {
                 container["readinessProbe"] =
                     json!({"tcpSocket": {"port": 80}, "periodSeconds": 1, "failureThreshold": 2});
             }
-            Some(("deadline", seconds)) => deadline = super::story::number(seconds).into(),
+            Some(("deadline", seconds)) => deadline = super::scenario::number(seconds).into(),
             Some(("failure", "rollback")) => annotations[AUTO_ROLLBACK] = "true".into(),
             Some(("config-change", "restart")) => annotations[RESTART_ON_CONFIG_CHANGE] = "true".into(),
             _ => panic!("a deployment in a story knows no `{setting}`"),
@@ -79,7 +79,7 @@ pub(super) fn stateful_set(name: &str, settings: &[&str]) -> Value {
     }
     for (setting, value) in own.into_iter().filter_map(|setting| setting.split_once('=')) {
         if setting == "partition" {
-            set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = super::story::number(value).into();
+            set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = super::scenario::number(value).into();
         } else {
             set["spec"]["podManagementPolicy"] = value.into();
         }
@@ -107,7 +107,7 @@ pub(super) fn budget(name: &str, setting: &str) -> Value {
     };
     json!({
         "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": name, "namespace": "default"},
-        "spec": {field: super::story::number(amount), "selector": {"matchLabels": {"app": name}}},
+        "spec": {field: super::scenario::number(amount), "selector": {"matchLabels": {"app": name}}},
     })
 }
 
@@ -119,10 +119,10 @@ pub(super) fn autoscaler(name: &str, settings: &[&str]) -> Value {
     let mut spec = json!({"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": name}});
     for setting in settings {
         match setting.split_once('=') {
-            Some(("min", count)) => spec["minReplicas"] = super::story::number(count).into(),
-            Some(("max", count)) => spec["maxReplicas"] = super::story::number(count).into(),
+            Some(("min", count)) => spec["minReplicas"] = super::scenario::number(count).into(),
+            Some(("max", count)) => spec["maxReplicas"] = super::scenario::number(count).into(),
             Some(("cpu", percent)) => {
-                let target = json!({"type": "Utilization", "averageUtilization": super::story::number(percent)});
+                let target = json!({"type": "Utilization", "averageUtilization": super::scenario::number(percent)});
                 spec["metrics"] = json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
             }
             _ => panic!("an autoscaler in a story knows no `{setting}`"),

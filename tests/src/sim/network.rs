@@ -14,8 +14,8 @@ use std::{
 
 use async_trait::async_trait;
 use quorate_node::{
-    links::{Lane, LinkError, Links, Reader, Turn, Writer},
-    serve::Services,
+    peer::{Lane, LinkError, Links, Reader, Turn, Writer},
+    server::Services,
 };
 use quorate_proto::ids::NodeId;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};

@@ -3,15 +3,20 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::BoxStream};
-use quorate_api::Caller;
+use quorate_apiserver::Caller;
 use quorate_proto::{
-    key::Key,
-    range::KeyRange,
-    refusal::{Reason, Refusal},
-    request::{Answer, Read, Request, Selection, Shape},
-    store::{GROUP, PREFIX, StoreAnswer, StoreRequest},
-    txn::{Command, CommandOutcome, Document, Revision, Txn},
-    watch::{WatchFrom, WatchSpec},
+    error::{Reason, Refusal},
+    kv::{
+        key::Key,
+        query::Read,
+        range::KeyRange,
+        txn::{Command, CommandOutcome, Document, Revision, Txn},
+        watch::{WatchFrom, WatchSpec},
+    },
+    rpc::{
+        Answer, Request, Selection, Shape,
+        kv::{GROUP, PREFIX, StoreAnswer, StoreRequest},
+    },
 };
 use tokio::time::timeout;
 

@@ -9,26 +9,28 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_proto::{
     ids::RequestId,
-    key::Key,
-    range::KeyRange,
-    txn::{Change, Document, Outcome, Revision, Txn, Write},
-    watch::Update,
+    kv::{
+        key::Key,
+        range::KeyRange,
+        txn::{Change, Document, Outcome, Revision, Txn, Write},
+        watch::Update,
+    },
 };
 
-use self::model::Model;
+use self::reference::Model;
 use super::history::{Freshness, Operation, What, Written};
 
-mod leases;
-mod linear;
-mod model;
-mod pages;
-mod rows;
+pub(crate) mod leases;
+mod linearizability;
+pub(crate) mod pages;
+mod reference;
+pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
-mod watches;
+pub(crate) mod watches;
 
 pub use leases::{Meanwhile, leases};
-pub use linear::linear;
+pub use linearizability::linear;
 pub use pages::{compacted, pages};
 pub use rows::{replaced, rows};
 pub use watches::{followed, watches};

@@ -14,13 +14,14 @@ use std::{
 
 use bytes::Bytes;
 use quorate_proto::{
-    branch::{Branch, Operation as Do, OperationResult, Operator, Target},
     ids::RequestId,
-    key::Key,
-    query::{Query, Row, Select},
-    range::KeyRange,
-    request::Read,
-    txn::{Document, Outcome, Revision, Txn, Write},
+    kv::{
+        conditional_txn::{Branch, Operation as Do, OperationResult, Operator, Target},
+        key::Key,
+        query::{Query, Read, Row, Select},
+        range::KeyRange,
+        txn::{Document, Outcome, Revision, Txn, Write},
+    },
 };
 use quorate_raft::{CommandError, ProposeError, ReadError, Store};
 use rand::{RngExt as _, rngs::StdRng};

@@ -8,11 +8,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_proto::{
     ids::{NodeId, RequestId},
-    key::Key,
-    lease::LeaseId,
-    query::{self, Query, Row},
-    txn::{Change, Outcome, Revision, Txn, Versioned},
-    watch::{Update, WatchFrom, WatchSpec},
+    kv::{
+        key::Key,
+        lease::LeaseId,
+        query::{self, Query, Row},
+        txn::{Change, Outcome, Revision, Txn, Versioned},
+        watch::{Update, WatchFrom, WatchSpec},
+    },
 };
 
 /// An operation of a client.

@@ -12,8 +12,8 @@ use quorate_raft::{Config, LogLimits, Memory, Retention, Storage, Store, Timing,
 use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::wire::{Body, Message, Port, Wire};
-use crate::sim::world::SimRandom;
+use super::network::{Body, Message, Port, Wire};
+use crate::sim::clock::SimRandom;
 
 /// The cluster that is simulated.
 const CLUSTER: ClusterId = ClusterId(7);
@@ -101,7 +101,7 @@ impl Host {
             tasks.clone(),
             CancellationToken::new(),
         ));
-        let store = store.map_err(|error| quorate_proto::refusal::chain(&error))?;
+        let store = store.map_err(|error| quorate_proto::error::chain(&error))?;
         self.incarnation += 1;
         self.excused = false;
         self.frozen = None;

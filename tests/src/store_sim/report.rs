@@ -7,7 +7,7 @@ use std::{
     hash::{Hash as _, Hasher as _},
 };
 
-use quorate_proto::txn::{Change, Outcome, Revision};
+use quorate_proto::kv::txn::{Change, Outcome, Revision};
 
 use super::{
     STRUCK, World,

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::{
+use quorate_proto::kv::{
     key::Key,
     range::KeyRange,
     txn::Revision,
@@ -245,7 +245,7 @@ pub(super) fn audit(host: &Host, running: &Running, audit: &Arc<Mutex<Audit>>, r
                 }
                 WatchError::Stopped => return,
                 error => {
-                    let error = format!("{node}, after revision {after}: {}", quorate_proto::refusal::chain(&error));
+                    let error = format!("{node}, after revision {after}: {}", quorate_proto::error::chain(&error));
                     return audit.lock().unwrap_or_else(PoisonError::into_inner).wrong.push(error);
                 }
             }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Failure, etcd, ours,
+    Failure, etcd,
     process::Process,
+    quorate,
     session::{Session, key},
 };
 
@@ -21,7 +22,7 @@ pub enum Cluster {
     /// Debian's.
     Etcd(etcd::Cluster),
     /// Our daemons.
-    Ours(ours::Cluster),
+    Ours(quorate::Cluster),
 }
 
 /// What is needed to connect to a node.
@@ -30,7 +31,7 @@ pub enum Door {
     /// Of etcd's.
     Etcd(etcd::Door),
     /// Of ours.
-    Ours(ours::Door),
+    Ours(quorate::Door),
 }
 
 impl Door {
@@ -152,14 +153,14 @@ impl Cluster {
     /// # Errors
     /// If it cannot be started.
     pub fn restart(&mut self, node: usize) -> Result<(), Failure> {
-        self.restart_as(node, &ours::Launch::default())
+        self.restart_as(node, &quorate::Launch::default())
     }
 
     /// Starts a node again in another way; etcd's members have one only.
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn restart_as(&mut self, node: usize, launch: &ours::Launch) -> Result<(), Failure> {
+    pub fn restart_as(&mut self, node: usize, launch: &quorate::Launch) -> Result<(), Failure> {
         match self {
             Self::Etcd(cluster) => cluster.run(node),
             Self::Ours(cluster) => cluster.run(node, None, launch),

@@ -10,7 +10,7 @@ use h2::{
     client::{self, SendRequest},
 };
 use http::Request;
-use quorate_proto::{
+use quorate_proto::kv::{
     key::Key,
     txn::{Change, Document, Outcome, Revision, Txn, Versioned, Write},
 };

@@ -12,19 +12,23 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use quorate_mesh::{Client, Stream, UserIdentity};
-use quorate_node::world::{SystemClock, SystemRandom};
+use quorate_node::clock::{SystemClock, SystemRandom};
 use quorate_proto::{
+    codec::{self, cap},
     ids::RequestId,
-    key::Key,
-    overview::Overview,
-    query::Query,
-    range::KeyRange,
-    request::{Answer, ClusterStatus, Read, Request},
-    store::{MAX_DELIVERY, StoreAnswer, StoreRequest},
-    txn::{Change, Command, CommandOutcome, Document, Outcome, Revision, Txn},
-    watch::{Delivery, WatchFrom, WatchSpec},
-    wire::{self, cap},
-    world::Random as _,
+    kv::{
+        key::Key,
+        query::{Query, Read},
+        range::KeyRange,
+        txn::{Change, Command, CommandOutcome, Document, Outcome, Revision, Txn},
+        watch::{Delivery, WatchFrom, WatchSpec},
+    },
+    random::Random as _,
+    rpc::{
+        Answer, ClusterStatus, Request,
+        cluster_status::Overview,
+        kv::{MAX_DELIVERY, StoreAnswer, StoreRequest},
+    },
 };
 
 use super::{
@@ -269,7 +273,7 @@ impl Watch {
                 }
                 other => return Err(ended(&other)),
             }
-            if let Delivery::Update(update) = wire::decode(&envelope.split(), MAX_DELIVERY)? {
+            if let Delivery::Update(update) = codec::decode(&envelope.split(), MAX_DELIVERY)? {
                 return Ok(update.changes().collect());
             }
         }

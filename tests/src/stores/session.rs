@@ -7,8 +7,10 @@ use std::{fmt, sync::Arc};
 
 use quorate_proto::{
     ids::RequestId,
-    key::Key,
-    txn::{Change, Outcome, Revision, Txn, Versioned},
+    kv::{
+        key::Key,
+        txn::{Change, Outcome, Revision, Txn, Versioned},
+    },
 };
 
 use super::{Failure, grpc, quic};

@@ -1,7 +1,7 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use bytes::Bytes;
-use quorate_node::backup::Left;
+use quorate_node::recovery::backup::Left;
 use quorate_proto::ids::ClusterId;
 
 use super::*;

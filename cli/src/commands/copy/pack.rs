@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use quorate_proto::connect::MAX_DATA;
+use quorate_proto::rpc::streaming::MAX_DATA;
 use tar::{Builder, Header, HeaderMode};
 
 /// To whom the files belong there.

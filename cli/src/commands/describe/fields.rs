@@ -2,11 +2,11 @@
 //!
 //! Invariant: values that belong together stand under each other, and no line ends in a space.
 
-use quorate_proto::{object::Object, world::Timestamp};
+use quorate_objects::{meta::age, object::Object};
+use quorate_proto::clock::Timestamp;
 use serde_json::Value;
 
 use crate::{
-    age,
     commands::events,
     output::{Aligned, harmless},
 };

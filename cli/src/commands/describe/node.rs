@@ -2,10 +2,15 @@
 //!
 //! Invariant: a pod counts with what it requests until it has ended, as it does for the scheduler.
 
-use quorate_proto::{admission::Amounts, object::Object, pod::is_finished, quantity::Quantity, world::Timestamp};
+use quorate_objects::{
+    admission::Amounts,
+    meta::{age, quantity::Quantity},
+    object::Object,
+    pod::is_finished,
+};
+use quorate_proto::clock::Timestamp;
 
 use super::fields::Lines;
-use crate::age;
 
 /// What is shown of each pod, in this order.
 const RESOURCES: [&str; 2] = ["cpu", "memory"];

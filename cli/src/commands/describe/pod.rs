@@ -2,7 +2,8 @@
 //!
 //! Invariant: for every container it says what it is doing now, why, and how it ended before.
 
-use quorate_proto::{k8s::api::core::v1::Pod, object::Object, resources::Quality, rollout, world::Timestamp};
+use quorate_objects::{k8s::api::core::v1::Pod, object::Object, pod::resources::Quality, workload::rollout};
+use quorate_proto::clock::Timestamp;
 use serde_json::Value;
 
 use super::fields::{Lines, scalar};

@@ -1,15 +1,15 @@
 //! What a description looks like.
 
+use quorate_proto::rpc::{Answer, Request};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
     args::Selectors,
     client::tests::Recorded,
-    commands::messages::typed,
+    commands::tests::typed,
     session::tests::{objects, run as run_in},
 };
-use quorate_proto::request::{Answer, Request};
 
 async fn described(what: &[&str], object: Value, events: &[Value]) -> String {
     let recorded = Recorded::new([Ok(vec![objects(&[object])]), Ok(vec![objects(events), Answer::End])]);

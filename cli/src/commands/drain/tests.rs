@@ -1,14 +1,14 @@
 //! What `quorate drain`, `label`, `annotate` and `taint` print, and which pods a drain takes.
 
 use quorate_proto::{
-    refusal::{Reason, Refusal},
-    request::{Answer, ChangeKind, Request},
+    error::{Reason, Refusal},
+    rpc::{Answer, ChangeKind, Request},
 };
 use serde_json::{Value, json};
 
 use crate::{
     client::tests::Recorded,
-    commands::messages::{asked, changed, typed},
+    commands::tests::{asked, changed, typed},
     session::tests::objects,
 };
 

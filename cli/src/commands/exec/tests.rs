@@ -2,9 +2,9 @@ use std::sync::Arc;
 
 use clap::Parser as _;
 use quorate_proto::{
-    connect::Input,
-    refusal::{Reason, Refusal},
-    request::{Answer, Read, Request},
+    error::{Reason, Refusal},
+    kv::query::Read,
+    rpc::{Answer, Request, streaming::Input},
 };
 use serde_json::json;
 

@@ -2,15 +2,13 @@
 //!
 //! Invariant: it is the table by which manifests are checked.
 
-use quorate_proto::{
-    refusal::{Reason, Refusal},
-    schema::{self, Field},
-};
+use quorate_objects::schema::{self, Field};
+use quorate_proto::error::{Reason, Refusal};
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     output::{Aligned, Console},
-    targets,
+    resource::targets,
 };
 
 /// Shows what is in a kind or in one of its fields; of a field with nothing in it, itself.

@@ -2,11 +2,11 @@
 //!
 //! Invariant: a node that is ready and open to everybody is told in one line.
 
-use quorate_proto::object::Object;
+use quorate_objects::{meta::age, object::Object};
 use serde_json::Value;
 
-use super::scene::{Scene, Story, because, leaving};
-use crate::{age, output::object_name};
+use super::context::{Scene, Story, because, leaving};
+use crate::output::object_name;
 
 pub(super) fn is_ready(node: &Object) -> bool {
     node.is_true("Ready") && !node.is_terminating()

@@ -2,12 +2,12 @@
 //!
 //! Invariant: the first thing in its way is told first: a node, then the node's health, then its containers in their order.
 
-use quorate_proto::{kinds::NODES, object::Object};
+use quorate_objects::{kinds::NODES, object::Object};
 use serde_json::Value;
 
 use super::{
+    context::{Scene, Story, because, leaving},
     node,
-    scene::{Scene, Story, because, leaving},
 };
 use crate::output::object_name;
 

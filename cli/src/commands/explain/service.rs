@@ -2,15 +2,15 @@
 //!
 //! Invariant: it is judged by the same endpoints that names and connections follow.
 
-use quorate_proto::{
+use quorate_objects::{
     endpoints::{self, ServiceAddress},
     kinds::PODS,
     object::Object,
 };
 
 use super::{
+    context::{Scene, Story, leaving},
     pod,
-    scene::{Scene, Story, leaving},
 };
 use crate::output::object_name;
 

@@ -1,9 +1,9 @@
 //! Stories as users read them.
 
+use quorate_objects::{kinds::Kind, object::Object};
 use serde_json::{Value, json};
 
-use super::scene::Scene;
-use quorate_proto::{kinds::Kind, object::Object};
+use super::context::Scene;
 
 fn told(about: &Value, others: &[Value]) -> String {
     let mut scene = Scene::new("2027-01-01T12:00:00Z".parse().unwrap());

@@ -2,15 +2,15 @@
 //!
 //! Invariant: of what it owns, only what is not well is told, and of many alike only some, with the number of the others.
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{DEPLOYMENTS, KINDS, PODS},
     object::Object,
 };
 use serde_json::Value;
 
 use super::{
+    context::{Scene, Story, because, leaving},
     pod,
-    scene::{Scene, Story, because, leaving},
 };
 use crate::output::object_name;
 

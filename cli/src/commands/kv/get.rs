@@ -3,17 +3,18 @@
 //! Invariant: whatever is shown is of one revision, however many pages it took.
 
 use quorate_proto::{
-    query::{Page, Query, Select},
-    request::Read,
-    store::{StoreAnswer, StoreRequest},
-    txn::{CommandRefusal, Revision},
+    kv::{
+        query::{Page, Query, Read, Select},
+        txn::{CommandRefusal, Revision},
+    },
+    rpc::kv::{StoreAnswer, StoreRequest},
 };
 
-use super::{NOT_READ, ask, range, refused, show};
+use super::{NOT_READ, ask, print, range, refused};
 use crate::{
     args::{KvGet, KvOutput, KvQuery},
     client::{Client, unexpected},
-    failure::Failure,
+    error::Failure,
     session::Session,
 };
 
@@ -35,15 +36,15 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvGet) -> Result<(
     let found = find(&session.client, read, &query).await?;
     let console = &mut session.console;
     match output {
-        KvOutput::Json => show::json_page(&found, query.select, console.out),
+        KvOutput::Json => print::json_page(&found, query.select, console.out),
         _ if asked.count_only => Ok(writeln!(console.out, "{}", found.count)?),
         _ if found.rows.is_empty() => Ok(writeln!(console.err, "No keys found")?),
         KvOutput::Plain if values_only => {
-            Ok(found.rows.iter().try_for_each(|row| show::value_line(row, console.out))?)
+            Ok(found.rows.iter().try_for_each(|row| print::value_line(row, console.out))?)
         }
-        KvOutput::Plain => Ok(found.rows.iter().try_for_each(|row| show::plain(row, console.out))?),
-        KvOutput::Value => Ok(found.rows.iter().try_for_each(|row| console.out.write_all(show::value(row)))?),
-        KvOutput::Table => Ok(show::table(&found.rows, asked.keys_only, console.out)?),
+        KvOutput::Plain => Ok(found.rows.iter().try_for_each(|row| print::plain(row, console.out))?),
+        KvOutput::Value => Ok(found.rows.iter().try_for_each(|row| console.out.write_all(print::value(row)))?),
+        KvOutput::Table => Ok(print::table(&found.rows, asked.keys_only, console.out)?),
     }
 }
 

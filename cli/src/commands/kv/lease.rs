@@ -5,9 +5,11 @@
 use std::time::Duration;
 
 use quorate_proto::{
-    lease::{Lease, LeaseId},
-    store::{MAX_LEASE, StoreAnswer, StoreRequest},
-    txn::{Command, CommandOutcome, CommandRefusal},
+    kv::{
+        lease::{Lease, LeaseId},
+        txn::{Command, CommandOutcome, CommandRefusal},
+    },
+    rpc::kv::{MAX_LEASE, StoreAnswer, StoreRequest},
 };
 use tokio::time::sleep;
 
@@ -15,7 +17,7 @@ use super::{NOT_READ, ask, execute, refused};
 use crate::{
     args::KvLease,
     client::{Client, may_pass, unexpected},
-    failure::Failure,
+    error::Failure,
     session::Session,
 };
 

@@ -2,22 +2,26 @@
 
 use bytes::Bytes;
 use quorate_proto::{
-    branch::{Branch, Branched, Operation, OperationResult, Operator, Target},
-    key::Key,
-    lease::{Lease, LeaseId},
-    query::{Page, Query, Row, Select},
-    range::KeyRange,
-    refusal::{Reason, Refusal},
-    request::{Answer, Read, Request},
-    store::{StoreAnswer, StoreRequest},
-    txn::{Command, CommandOutcome, CommandRefusal, Document, Revision},
-    watch::{Delivery, Event, Update, WatchFrom},
-    wire::{self, cap},
+    codec::{self, cap},
+    error::{Reason, Refusal},
+    kv::{
+        conditional_txn::{Branch, Branched, Operation, OperationResult, Operator, Target},
+        key::Key,
+        lease::{Lease, LeaseId},
+        query::{Page, Query, Read, Row, Select},
+        range::KeyRange,
+        txn::{Command, CommandOutcome, CommandRefusal, Document, Revision},
+        watch::{Delivery, Event, Update, WatchFrom},
+    },
+    rpc::{
+        Answer, Request,
+        kv::{StoreAnswer, StoreRequest},
+    },
 };
 
 use crate::{
     client::tests::Recorded,
-    commands::messages::{asked, typed},
+    commands::tests::{asked, typed},
 };
 
 fn row(name: &str, value: &'static [u8]) -> Row {
@@ -319,7 +323,7 @@ async fn leases_are_granted_kept_alive_shown_and_ended() {
 fn watched(revision: u64, now: Option<Row>) -> Answer {
     let event = Event { key: greeting().key, now, before: None };
     let update = Update { revision: Revision(revision), events: vec![event] };
-    let bytes = wire::encode(&Delivery::Update(update), cap::APPEND).unwrap();
+    let bytes = codec::encode(&Delivery::Update(update), cap::APPEND).unwrap();
     Answer::Store(StoreAnswer::Watched { bytes, more: false })
 }
 
@@ -380,7 +384,7 @@ async fn a_watch_that_ends_says_from_where_another_can_go_on() {
 #[tokio::test(start_paused = true)]
 async fn a_quiet_watch_tells_how_far_it_has_come_if_it_is_asked_to() {
     let printed = async |flags: &str| {
-        let bytes = wire::encode(&Delivery::Progress(Revision(50)), cap::API).unwrap();
+        let bytes = codec::encode(&Delivery::Progress(Revision(50)), cap::API).unwrap();
         let gone = Answer::Refused(Refusal::new(Reason::Forbidden, "the watch ended", "the user was removed"));
         let answers = vec![watching(6), Answer::Store(StoreAnswer::Watched { bytes, more: false }), gone];
         let printed = typed(&format!("quorate kv watch /kv/shop/_/greeting{flags}"), "", vec![Ok(answers)]).await;

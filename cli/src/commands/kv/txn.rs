@@ -8,15 +8,15 @@
 use std::{io::Read, iter::Zip, ops::RangeFrom, str::Lines};
 
 use clap::Parser as _;
-use quorate_proto::{
-    branch::{Branch, BranchError, Branched, Comparison, MAX_DEPTH, Operation, Operator, Target},
+use quorate_proto::kv::{
+    conditional_txn::{Branch, BranchError, Branched, Comparison, MAX_DEPTH, Operation, Operator, Target},
     lease::LeaseId,
     range::KeyRange,
     txn::{Document, Revision},
 };
 
-use super::{NOT_WRITTEN, change, get, key, range, show};
-use crate::{args::KvRequest, failure::Failure, session::Session};
+use super::{NOT_WRITTEN, get, key, print, put_delete, range};
+use crate::{args::KvRequest, error::Failure, session::Session};
 
 /// What a text looks like, for whoever wrote something else.
 const PARTS: &str = "write compares, an empty line, what to do if they hold, an empty line, what to do if not";
@@ -29,14 +29,14 @@ const COMPARES: &str =
 type Rest<'a> = Zip<RangeFrom<usize>, Lines<'a>>;
 
 pub(super) async fn run(session: &mut Session<'_>, stdin: &mut dyn Read) -> Result<(), Failure> {
-    let text = String::from_utf8(change::value(None, None, stdin)?).map_err(|error| {
+    let text = String::from_utf8(put_delete::value(None, None, stdin)?).map_err(|error| {
         let because = format!("standard input is not UTF-8: {}", error.utf8_error());
         Failure::usage(NOT_WRITTEN, because, "`quorate kv put KEY --file FILE` writes any value")
     })?;
     let branch = read(&text)?;
     let Branched { revision, succeeded, results } =
-        change::decide(&session.client, NOT_WRITTEN, branch.clone()).await?;
-    Ok(show::branch(&branch, succeeded, results.as_deref(), revision, &mut session.console)?)
+        put_delete::decide(&session.client, NOT_WRITTEN, branch.clone()).await?;
+    Ok(print::branch(&branch, succeeded, results.as_deref(), revision, &mut session.console)?)
 }
 
 fn read(text: &str) -> Result<Branch, Failure> {

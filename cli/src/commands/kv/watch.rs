@@ -5,19 +5,23 @@
 use bytes::BytesMut;
 use futures_util::StreamExt as _;
 use quorate_proto::{
-    refusal::{Reason, Refusal, chain},
-    request::{Answer, Request},
-    store::{MAX_DELIVERY, StoreAnswer, StoreRequest},
-    txn::Revision,
-    watch::{Delivery, WatchFrom, WatchSpec},
-    wire,
+    codec,
+    error::{Reason, Refusal, chain},
+    kv::{
+        txn::Revision,
+        watch::{Delivery, WatchFrom, WatchSpec},
+    },
+    rpc::{
+        Answer, Request,
+        kv::{MAX_DELIVERY, StoreAnswer, StoreRequest},
+    },
 };
 
-use super::{range, show};
+use super::{print, range};
 use crate::{
     args::{KvWatch, WatchOutput},
     client::{Answers, Client, Patience, may_pass, unexpected},
-    failure::Failure,
+    error::Failure,
     session::Session,
 };
 
@@ -43,10 +47,10 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvWatch) -> Result
     loop {
         match following.next().await {
             Ok(Delivery::Progress(_)) if !arguments.progress => {}
-            Ok(Delivery::Progress(revision)) => show::progress(revision, arguments.output, session.console.out)?,
+            Ok(Delivery::Progress(revision)) => print::progress(revision, arguments.output, session.console.out)?,
             Ok(Delivery::Update(update)) => match arguments.output {
-                WatchOutput::Plain => show::plain_update(&update, session.console.out)?,
-                WatchOutput::Json => show::json_update(&update, session.console.out)?,
+                WatchOutput::Plain => print::plain_update(&update, session.console.out)?,
+                WatchOutput::Json => print::json_update(&update, session.console.out)?,
             },
             Err(refusal) => {
                 if following.begun
@@ -139,7 +143,7 @@ impl Following {
 
     /// Reads a delivery that has come whole.
     fn delivered(&mut self) -> Result<Option<Delivery>, Refusal> {
-        let delivery: Delivery = wire::decode(&self.envelope.split(), MAX_DELIVERY).map_err(|error| {
+        let delivery: Delivery = codec::decode(&self.envelope.split(), MAX_DELIVERY).map_err(|error| {
             Refusal::new(Reason::Internal, "the answer was not understood", chain(&error))
                 .hint("compare `quorate --version` with the nodes' versions in `quorate nodes`")
         })?;

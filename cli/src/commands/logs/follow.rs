@@ -10,9 +10,9 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use quorate_proto::{
-    refusal::{Reason, Refusal},
-    request::{self, Answer, Request},
-    world::{Clock, Instant, Timestamp},
+    clock::{Clock, Instant, Timestamp},
+    error::{Reason, Refusal},
+    rpc::{self, Answer, Request},
 };
 
 use super::Log;
@@ -28,7 +28,7 @@ const DISORDER_SECONDS: i64 = 1;
 const LONGEST_TIME: usize = 40;
 
 /// A log that goes on, from `since` on if that is given.
-pub(super) fn followed(client: &Client, clock: Arc<dyn Clock>, logs: request::Logs, since: Option<Timestamp>) -> Log {
+pub(super) fn followed(client: &Client, clock: Arc<dyn Clock>, logs: rpc::Logs, since: Option<Timestamp>) -> Log {
     let following = Following {
         client: client.clone(),
         clock,
@@ -58,7 +58,7 @@ struct Following {
     client: Client,
     clock: Arc<dyn Clock>,
     patience: Patience,
-    logs: request::Logs,
+    logs: rpc::Logs,
     since: Option<Timestamp>,
     answers: Option<Answers>,
     lines: Lines,
@@ -134,7 +134,7 @@ impl Following {
     }
 
     fn request(&self) -> Request {
-        let (mut logs, mut since) = (request::Logs { timestamps: true, ..self.logs.clone() }, self.since);
+        let (mut logs, mut since) = (rpc::Logs { timestamps: true, ..self.logs.clone() }, self.since);
         if let Some(Printed { time: Some(time), at, .. }) = self.printed {
             let by_clock = self.clock.wall().duration_since(time).as_secs();
             let passed = self.clock.now().since(at).as_secs();
@@ -241,8 +241,8 @@ mod tests {
     use super::*;
     use crate::{client::tests::Recorded, session::tests::Noon};
 
-    fn logs(timestamps: bool) -> request::Logs {
-        request::Logs {
+    fn logs(timestamps: bool) -> rpc::Logs {
+        rpc::Logs {
             namespace: "default".to_owned(),
             pod: "web-1".to_owned(),
             container: None,

@@ -1,10 +1,7 @@
 use std::sync::Arc;
 
 use clap::Parser as _;
-use quorate_proto::{
-    refusal::Reason,
-    request::{Read, Request},
-};
+use quorate_proto::{error::Reason, kv::query::Read, rpc::Request};
 use serde_json::{Value, json};
 
 use super::*;
@@ -142,7 +139,7 @@ async fn a_pod_is_known_to_a_node_that_is_cut_off_and_to_others_if_the_asked_one
 
 #[tokio::test(start_paused = true)]
 async fn what_of_a_log_is_wanted_is_asked_for() {
-    let wanted = request::Logs {
+    let wanted = rpc::Logs {
         namespace: "default".into(),
         pod: "web-1".into(),
         container: Some("app".into()),
@@ -163,7 +160,7 @@ async fn what_of_a_log_is_wanted_is_asked_for() {
         let follows = if follow { "-f" } else { "--timestamps" };
         asked(&recorded, &format!("quorate logs web-1 app -p {follows} --tail 3 --since-time 2027-01-15T08:00:00Z"))
             .await;
-        let logs = request::Logs { follow, since_seconds: None, ..wanted.clone() };
+        let logs = rpc::Logs { follow, since_seconds: None, ..wanted.clone() };
         assert_eq!(recorded.requests(), [Request::LogsSince { logs, since: 1_800_000_000 }]);
     }
 }

@@ -2,11 +2,8 @@
 //!
 //! Invariant: a port of a service is the one of the pod that it leads to.
 
-use quorate_proto::{
-    endpoints::named_port,
-    object::Object,
-    refusal::{Reason, Refusal},
-};
+use quorate_objects::{endpoints::named_port, object::Object};
+use quorate_proto::error::{Reason, Refusal};
 use serde_json::Value;
 
 /// A port of this machine, 0 for any, and the one of the pod that it leads to.

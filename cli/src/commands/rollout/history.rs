@@ -2,19 +2,21 @@
 //!
 //! Invariant: a revision that is listed can be gone back to.
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::Kind,
     object::Object,
-    refusal::{Reason, Refusal},
-    request::Read,
-    rollout::{self, CHANGE_CAUSE},
+    workload::rollout::{self, CHANGE_CAUSE},
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    kv::query::Read,
 };
 
 use super::{meant, not_done};
 use crate::{
     args::What,
     commands::describe,
-    failure::Failure,
+    error::Failure,
     output::qualified_name,
     session::{Filter, Session},
 };

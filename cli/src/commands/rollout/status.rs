@@ -3,12 +3,15 @@
 //! Invariant: exit code 0 says that all replicas are of the wanted template and available, but for those that a partition leaves alone; a
 //! rollout that was given up is a failure, also when an earlier revision runs well instead.
 
-use quorate_proto::{
+use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, Kind, STATEFULSETS},
     object::Object,
-    refusal::{Reason, Refusal},
-    request::{Answer, EventKind, Read, Shape},
-    rollout::{ROLLED_BACK, revision},
+    workload::rollout::{ROLLED_BACK, revision},
+};
+use quorate_proto::{
+    error::{Reason, Refusal},
+    kv::query::Read,
+    rpc::{Answer, EventKind, Shape},
 };
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
@@ -16,10 +19,10 @@ use tokio::time::{Instant, timeout_at};
 use super::{meant, not_done};
 use crate::{
     args::RolloutStatus,
-    failure::Failure,
+    client::watch::{Told, Watching},
+    error::Failure,
     output::{self, qualified_name},
     session::{Filter, Session},
-    watching::{Told, Watching},
 };
 
 /// How far a rollout is.

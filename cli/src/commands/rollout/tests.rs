@@ -1,15 +1,15 @@
 //! What `quorate rollout` prints.
 
 use quorate_proto::{
-    refusal::Refusal,
-    request::{Answer, ChangeKind, EventKind, Request},
-    txn::Revision,
+    error::Refusal,
+    kv::txn::Revision,
+    rpc::{Answer, ChangeKind, EventKind, Request},
 };
 use serde_json::{Value, json};
 
 use crate::{
     client::tests::Recorded,
-    commands::messages::{asked, changed, typed},
+    commands::tests::{asked, changed, typed},
     session::tests::{document, not_found, objects},
 };
 

@@ -4,17 +4,14 @@
 //!
 //! Invariant: only the template changes, and the annotations that go with a revision, as with `kubectl`.
 
-use quorate_proto::{
-    kinds::Kind,
-    refusal::{Reason, Refusal},
-    rollout::back_to,
-};
+use quorate_objects::{kinds::Kind, workload::rollout::back_to};
+use quorate_proto::error::{Reason, Refusal};
 
 use super::{
     history::{revisions, unknown},
     is_paused, meant, not_done,
 };
-use crate::{args::What, failure::Failure, output::qualified_name, session::Session};
+use crate::{args::What, error::Failure, output::qualified_name, session::Session};
 
 /// What `undo` says that it did.
 const DONE: &str = "rolled back";

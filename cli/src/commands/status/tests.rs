@@ -1,16 +1,18 @@
 //! What a status looks like, and what leaving prints.
 
 use quorate_proto::{
+    error::{Reason, Refusal},
     ids::{ClusterId, NodeId},
-    overview::{Elections, Overview, OverviewMember, Role, Standing},
-    refusal::{Reason, Refusal},
-    request::{Answer, ChangeKind},
-    txn::{Document, Revision},
+    kv::txn::{Document, Revision},
+    rpc::{
+        Answer, ChangeKind,
+        cluster_status::{Elections, Overview, OverviewMember, Role, Standing},
+    },
 };
 use serde_json::json;
 
 use crate::{
-    commands::messages::{Answers, typed},
+    commands::tests::{Answers, typed},
     session::tests::{document, not_found, objects},
 };
 

@@ -1,15 +1,17 @@
 //! What the use of pods and nodes looks like.
 
 use quorate_proto::{
-    refusal::Refusal,
-    request::Answer,
-    txn::Document,
-    usage::{Counted, Reading},
+    error::Refusal,
+    kv::txn::Document,
+    rpc::{
+        Answer,
+        metrics::{Counted, Reading},
+    },
 };
 use serde_json::{Value, json};
 
 use crate::{
-    commands::messages::{Answers, typed},
+    commands::tests::{Answers, typed},
     session::tests::objects,
 };
 

@@ -1,8 +1,8 @@
 use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 
 use quorate_proto::{
-    request::{Fact, Logs},
-    txn::Revision,
+    kv::txn::Revision,
+    rpc::{Fact, Logs},
 };
 use serde_json::json;
 
@@ -16,22 +16,22 @@ use crate::{
     testing::{Running, Store, TestClock, condition, uid},
 };
 
+mod agent_restart;
 mod devices;
-mod earlier;
-mod ending;
 mod engine;
+mod external_removal;
 mod hooks;
 mod images;
+mod invalid_engine_response;
 mod limits;
-mod nonsense;
+mod missing_references;
 mod persistent;
 mod probes;
 mod registry;
-mod removed;
 mod security;
+mod shared_namespaces;
 mod sidecars;
-mod sources;
-mod together;
+mod termination;
 mod volumes;
 
 const SERVE: &str = "trap 'exit 0' TERM; busybox httpd -f -p 8080 -h / & wait";

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
-use quorate_proto::world::Timestamp;
+use quorate_proto::clock::Timestamp;
 use tokio::sync::watch;
 
 use super::{
@@ -15,13 +15,13 @@ use super::{
     simulated::{self, Behaviour, Simulated},
 };
 use crate::{
-    archive,
+    image::archive,
+    pod::cgroup_limits::Limits,
     probe::Check,
-    resources::Limits,
     testing::{TestClock, uid},
 };
 
-mod connect;
+mod streaming;
 
 /// The containers that both runtimes play. Each is an image, and for a real engine also what its shell does.
 struct Cast<'a> {
@@ -330,7 +330,7 @@ async fn conforms(runtime: &dyn Runtime, Cast { runs, fails, stays, grows, speak
     assert_eq!(words, "the disk is full\n", "its last words are kept");
     logs_conform(runtime, &failing, (*started, *finished)).await;
     // While its pod has all that is mounted in it.
-    connect::copies_conform(runtime, &again).await;
+    streaming::copies_conform(runtime, &again).await;
 
     // A persistent volume is the same for every pod that uses it, and is not removed with them.
     let volumes =
@@ -349,15 +349,15 @@ async fn conforms(runtime: &dyn Runtime, Cast { runs, fails, stays, grows, speak
     // Probes reach it, and callers.
     let address = first.address.unwrap();
     checks_conform(runtime, (&again, address), &failing, &speaks).await;
-    connect::commands_conform(runtime, &again, &failing, &speaks).await;
-    connect::ports_conform(runtime, &first.id, address).await;
-    connect::absence_conforms(runtime, address).await;
+    streaming::commands_conform(runtime, &again, &failing, &speaks).await;
+    streaming::ports_conform(runtime, &first.id, address).await;
+    streaming::absence_conforms(runtime, address).await;
 
     // One that does not end when it is asked to is killed after its grace period.
     let stays = ContainerSpec { name: "stays".into(), stdin: true, ..container(stays.0, &first.id, stays.1) };
     let stays = runtime.create(&stays).await.unwrap();
     runtime.start(&stays).await.unwrap();
-    connect::main_processes_conform(runtime, &stays).await;
+    streaming::main_processes_conform(runtime, &stays).await;
     runtime.stop(&stays, Duration::ZERO).await.unwrap();
     let killed = ended(runtime, &stays).await.state;
     assert!(matches!(killed, State::Exited { code: 137, out_of_memory: false, .. }), "{killed:?}");
@@ -373,7 +373,7 @@ async fn conforms(runtime: &dyn Runtime, Cast { runs, fails, stays, grows, speak
     }
     assert!(matches!(ended(runtime, &again).await.state, State::Exited { code: 143, .. }));
     assert_eq!(runtime.any_lives(&[failing, again.clone()]).await, Ok(false));
-    assert_eq!(connect::speak(joined, b"").await.1, None);
+    assert_eq!(streaming::speak(joined, b"").await.1, None);
     assert!(matches!(runtime.consumed(&again).await, Err(RuntimeError::NotFound(_))), "what has ended uses nothing");
 
     // A container can be made whose holder has ended, and does not start.

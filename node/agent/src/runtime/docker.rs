@@ -25,7 +25,7 @@ use bollard::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use ipnet::Ipv4Net;
-use quorate_proto::{connect::TerminalSize, ids::ClusterId};
+use quorate_proto::{ids::ClusterId, rpc::streaming::TerminalSize};
 use tokio::sync::watch;
 
 use super::{
@@ -33,48 +33,22 @@ use super::{
     LogLines, Packed, PodRef, Port, Process, ProcessId, Runtime, RuntimeError, Spare, Usage, Volume, name,
 };
 use crate::{
-    probe::{Answer, Check},
-    resources::Limits,
-    tls::Tls,
+    pod::cgroup_limits::Limits,
+    probe::{Answer, Check, tls::Tls},
 };
 
-mod begun;
-mod bounded;
-mod check;
-mod command;
-mod consumed;
-mod describe;
+mod client;
+mod container;
 mod device;
-mod disk;
-mod ended;
-mod events;
-mod files;
-mod gpu;
-mod holder;
-mod hosts;
 mod image;
-mod layers;
-mod list;
-mod mark;
-mod mounts;
-mod oom;
-mod outgoing;
-mod owned;
-mod ownership;
-mod port;
-mod prepare;
-mod process;
-mod profile;
-mod readonly;
-mod resolver;
-mod spare;
-mod subpath;
-mod version;
-mod view;
+mod node_stats;
+mod probe;
+mod sandbox;
+mod streaming;
 mod volume;
 
 #[cfg(test)]
-pub(crate) use self::prepare::scratch;
+pub(crate) use self::sandbox::setup::scratch;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -121,7 +95,7 @@ pub struct Docker {
     oom_floor: i64,
     client: tokio::sync::Mutex<Option<Client>>,
     /// The containers, as far as they are known.
-    view: Arc<Mutex<view::View>>,
+    view: Arc<Mutex<container::cache::View>>,
     /// The ids of containers that this process has the engine start, until the engine tells that they run.
     starting: Arc<Mutex<BTreeSet<String>>>,
     /// The devices that were found last.
@@ -129,8 +103,8 @@ pub struct Docker {
     /// The directories that the engine fills, since it first answered.
     filled: Mutex<BTreeSet<PathBuf>>,
     /// Whom its containers' root is on the node.
-    root: Mutex<ownership::Root>,
-    holders: holder::Memory,
+    root: Mutex<volume::fs_group::Root>,
+    holders: sandbox::Memory,
 }
 
 impl std::fmt::Debug for Docker {
@@ -145,7 +119,7 @@ impl Docker {
     pub fn new(config: Config, tls: Arc<dyn Tls>) -> Self {
         let (client, view, starting) = (tokio::sync::Mutex::default(), Arc::default(), Arc::default());
         let (devices, filled, root) = (Mutex::default(), Mutex::default(), Mutex::default());
-        let (oom_floor, holders) = (oom::floor(), holder::Memory::default());
+        let (oom_floor, holders) = (container::oom_score::floor(), sandbox::Memory::default());
         Self { config, tls, oom_floor, client, view, starting, devices, filled, root, holders }
     }
 
@@ -193,7 +167,7 @@ impl Docker {
     }
 
     fn filters(&self) -> HashMap<&'static str, Vec<String>> {
-        HashMap::from([("label", vec![format!("{}={}", describe::CLUSTER, self.config.cluster)])])
+        HashMap::from([("label", vec![format!("{}={}", container::convert::CLUSTER, self.config.cluster)])])
     }
 
     /// Makes a container; one of the same name that does not run is replaced.
@@ -223,7 +197,7 @@ impl Docker {
         let present = self.inspect(name).await?;
         let labels = present.config.as_ref().and_then(|config| config.labels.as_ref());
         let cluster = self.config.cluster.to_string();
-        if labels.and_then(|labels| labels.get(describe::CLUSTER)) != Some(&cluster) {
+        if labels.and_then(|labels| labels.get(container::convert::CLUSTER)) != Some(&cluster) {
             return Err(RuntimeError::Refused(format!("{name} exists and is not of this cluster")));
         }
         if present.state.and_then(|state| state.running) == Some(true) {
@@ -308,12 +282,12 @@ impl Runtime for Docker {
         let info =
             self.call("asking the Docker Engine for its state", LOOK_UP, async |client| client.info().await).await?;
         let Config { dir, devices: described, socket, .. } = self.config.clone();
-        *lock(&self.root) = ownership::Root::of(&info);
+        *lock(&self.root) = volume::fs_group::Root::of(&info);
         let (told, devices, filled) = blocking(move || {
-            ownership::check(&info, &socket, &fs::read_to_string("/proc/self/uid_map").unwrap_or_default())?;
+            volume::fs_group::check(&info, &socket, &fs::read_to_string("/proc/self/uid_map").unwrap_or_default())?;
             let devices = device::all(&described, info.cdi_spec_dirs.as_deref().unwrap_or_default());
-            let filled = spare::filled_by(&info, Path::new(image::CONTAINERD));
-            Ok((describe::info(info, disk::size(&dir), &devices), devices, filled))
+            let filled = node_stats::filled_by(&info, Path::new(image::CONTAINERD));
+            Ok((container::convert::info(info, volume::disk_usage::size(&dir), &devices), devices, filled))
         })
         .await?;
         lock(&self.devices).renew(devices);
@@ -370,7 +344,7 @@ impl Runtime for Docker {
     async fn spare(&self) -> Result<Spare, RuntimeError> {
         let (dir, filled) = (self.config.dir.clone(), lock(&self.filled).clone());
         let unknown = || RuntimeError::NotFound("the engine has not said yet where it writes".to_owned());
-        blocking(move || spare::now(&dir, &filled).ok_or_else(unknown)).await
+        blocking(move || node_stats::now(&dir, &filled).ok_or_else(unknown)).await
     }
 
     async fn user(&self, image: &str) -> Result<String, RuntimeError> {
@@ -391,7 +365,7 @@ impl Runtime for Docker {
 
     async fn usage(&self, pod: &PodRef) -> Result<Usage, RuntimeError> {
         let mut filters = self.filters();
-        filters.entry("label").or_default().push(format!("{}={}", describe::POD_UID, pod.uid));
+        filters.entry("label").or_default().push(format!("{}={}", container::convert::POD_UID, pod.uid));
         let options = || ListContainersOptionsBuilder::new().size(true).filters(&filters).build();
         let listed = self
             .call("measuring containers", MAKE, async |client| client.list_containers(Some(options())).await)
@@ -399,15 +373,15 @@ impl Runtime for Docker {
         let wrote = {
             let view = lock(&self.view);
             let log = |id: &String| view.log(id).map(Path::to_owned);
-            describe::written(&listed).map(|(id, name, size)| (name, size, log(id))).collect::<Vec<_>>()
+            container::convert::written(&listed).map(|(id, name, size)| (name, size, log(id))).collect::<Vec<_>>()
         };
         let (dir, uid) = (self.config.dir.clone(), pod.uid.clone());
         blocking(move || {
-            let volumes = disk::of_volumes(&dir, &uid).map_err(|error| RuntimeError::Machine {
+            let volumes = volume::disk_usage::of_volumes(&dir, &uid).map_err(|error| RuntimeError::Machine {
                 what: format!("the volumes of pod {uid} were not measured"),
                 because: error.to_string(),
             })?;
-            let log = |path: Option<PathBuf>| path.map_or(0, |path| disk::of_log(&path));
+            let log = |path: Option<PathBuf>| path.map_or(0, |path| volume::disk_usage::of_log(&path));
             let containers = wrote.into_iter().map(|(name, size, path)| (name, size + log(path))).collect();
             Ok(Usage { volumes, containers })
         })
@@ -436,16 +410,16 @@ impl Runtime for Docker {
         let (dir, profiles, mut container) = (self.config.dir.clone(), self.config.seccomp.clone(), container.clone());
         let root = *lock(&self.root);
         let (container, message, profiles) = blocking(move || {
-            let profiles = profile::options(&container, &profiles)?;
-            subpath::mount(&dir, &mut container, root)?;
-            let message = if speaks { Some(ended::make(&dir, &container)?) } else { None };
+            let profiles = container::security_profile::options(&container, &profiles)?;
+            volume::subpath::mount(&dir, &mut container, root)?;
+            let message = if speaks { Some(container::termination_message::make(&dir, &container)?) } else { None };
             Ok((container, message.map(|path| path.to_string_lossy().into_owned()), profiles))
         })
         .await?;
-        let mut body = describe::creation(&container, &self.config, self.oom_floor, message, profiles);
+        let mut body = container::convert::creation(&container, &self.config, self.oom_floor, message, profiles);
         device::give(&mut body, &container.devices, &lock(&self.devices).offered)?;
         let version = self.client().await?.client_version();
-        readonly::settle(&mut body, version)?;
+        volume::recursive_read_only::settle(&mut body, version)?;
         self.make(&name, body).await
     }
 
@@ -455,12 +429,12 @@ impl Runtime for Docker {
 
     async fn note_begun(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || begun::note(&dir, &uid, &name, &id)).await
+        blocking(move || container::post_start_marker::note(&dir, &uid, &name, &id)).await
     }
 
     async fn has_begun(&self, pod: &PodRef, name: &str, id: &str) -> Result<bool, RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || Ok(begun::is_noted(&dir, &uid, &name, &id))).await
+        blocking(move || Ok(container::post_start_marker::is_noted(&dir, &uid, &name, &id))).await
     }
 
     async fn settle(&self) -> bool {
@@ -468,7 +442,7 @@ impl Runtime for Docker {
     }
 
     async fn limit(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError> {
-        let body = describe::update(*limits);
+        let body = container::convert::update(*limits);
         let done = self
             .call("limiting a container", LOOK_UP, async |client| client.update_container(id, body.clone()).await)
             .await;
@@ -500,13 +474,13 @@ impl Runtime for Docker {
     ) -> Result<Answer, RuntimeError> {
         match check {
             Check::Exec { command } => self.try_command(id, command, timeout).await,
-            check => Ok(check::ask(address, check, timeout, &*self.tls).await),
+            check => Ok(probe::ask(address, check, timeout, &*self.tls).await),
         }
     }
 
     async fn any_lives(&self, ids: &[String]) -> Result<bool, RuntimeError> {
         let ids = ids.to_vec();
-        blocking(move || Ok(consumed::any_lives(&ids))).await
+        blocking(move || Ok(container::stats::any_lives(&ids))).await
     }
 
     async fn consumed(&self, id: &str) -> Result<Consumed, RuntimeError> {
@@ -517,12 +491,12 @@ impl Runtime for Docker {
                 client.stats(id, options()).boxed().next().await.transpose()
             })
             .await?;
-        let consumed = match stats.as_ref().and_then(consumed::told) {
+        let consumed = match stats.as_ref().and_then(container::stats::told) {
             Some(consumed) => Some(consumed),
             None => {
                 let id = id.to_owned();
                 let measure = move || {
-                    consumed::by_processes(&id).map_err(|error| RuntimeError::Machine {
+                    container::stats::by_processes(&id).map_err(|error| RuntimeError::Machine {
                         what: "measuring a container by its processes".to_owned(),
                         because: error.to_string(),
                     })

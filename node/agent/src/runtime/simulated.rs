@@ -22,8 +22,8 @@ use futures_util::{
 };
 use ipnet::Ipv4Net;
 use quorate_proto::{
-    connect::TerminalSize,
-    world::{Clock, Instant},
+    clock::{Clock, Instant},
+    rpc::streaming::TerminalSize,
 };
 use tokio::sync::watch;
 
@@ -36,22 +36,22 @@ use self::{
 use super::{
     Archive, Command, Consumed, Container, ContainerSpec, Credentials, Disk, Fetched, Held, HolderSpec, Image, Info,
     LogLines, Packed, PodRef, Port, Process, ProcessId, Role, Runtime, RuntimeError, Spare, State, Usage, Volume,
-    VolumeSource, address,
+    VolumeSource, ipam,
 };
 use crate::{
+    pod::cgroup_limits::Limits,
     probe::{Answer, Check},
-    resources::Limits,
 };
 
 /// How large a simulated disk is, in bytes.
 const STORAGE: u64 = 100 << 30;
 
 mod behaviour;
+mod config;
 mod container;
 mod files;
 mod image;
 mod process;
-mod settings;
 
 pub use self::{behaviour::Behaviour, image::save};
 
@@ -164,7 +164,7 @@ impl Simulated {
 
     fn free_address(&self, rows: &mut Rows, now: Instant) -> Result<Ipv4Addr, RuntimeError> {
         let taken: BTreeSet<Ipv4Addr> = rows.containers.values().filter_map(|row| row.at(now).address).collect();
-        let free = address::next(self.config.pod_range, rows.last_address, &taken)?;
+        let free = ipam::next(self.config.pod_range, rows.last_address, &taken)?;
         rows.last_address = Some(free);
         Ok(free)
     }

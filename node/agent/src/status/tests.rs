@@ -2,10 +2,12 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    memory::PodMemory,
-    pod::tests::{bound, with_metadata},
-    resources::Limits,
+    pod::{
+        cgroup_limits::Limits,
+        tests::{bound, with_metadata},
+    },
     runtime::{PodRef, Role},
+    sync::pod_state::PodMemory,
 };
 
 fn wall(seconds: i64) -> Timestamp {
@@ -52,7 +54,7 @@ fn spec(policy: &str) -> Value {
 fn made(bound: &BoundPod, seen: &[Container], waiting: Option<Waiting>, last: Option<&Told>, seconds: i64) -> Told {
     let seen: Vec<&Container> = seen.iter().collect();
     let mut memory = PodMemory::default();
-    memory.observe(bound, &seen, quorate_proto::world::Instant::default(), wall(seconds));
+    memory.observe(bound, &seen, quorate_proto::clock::Instant::default(), wall(seconds));
     let (vitals, waiting) =
         (memory.vitals(bound, &seen), waiting.into_iter().map(|waiting| ("web".to_owned(), waiting)).collect());
     let situation = Situation {
@@ -129,7 +131,7 @@ fn a_container_that_was_interrupted_has_not_done_its_work_whatever_its_exit_code
         (&told["phase"], &ended["reason"], &ended["exitCode"]),
         (&json!("Failed"), &json!("Error"), &json!(143))
     );
-    assert_eq!(ended["message"], interruption::WHY);
+    assert_eq!(ended["message"], interrupted_exit::WHY);
     assert_eq!(status(&bound("web", spec("OnFailure")), &seen, None)["phase"], "Running");
 
     let deletion = json!({"deletionTimestamp": "2027-01-15T08:00:00Z"});

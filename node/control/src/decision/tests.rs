@@ -1,11 +1,11 @@
 //! What holds for all controllers together, whatever happens in between.
 
 use proptest::prelude::*;
-use quorate_proto::kinds::{NODES, REPLICASETS};
+use quorate_objects::kinds::{NODES, REPLICASETS};
 use serde_json::json;
 
 use super::*;
-use crate::cluster::{Cluster, deployment};
+use crate::testing::{Cluster, deployment};
 
 #[derive(Debug, Clone)]
 enum Act {

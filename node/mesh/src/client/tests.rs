@@ -1,6 +1,6 @@
 //! The way in, and what a user is told when it is closed.
 
-use quorate_proto::wire::cap;
+use quorate_proto::codec::cap;
 
 use super::*;
 use crate::testing::{Chance, Start, Still, ask, authority, days, identity, wall, within};

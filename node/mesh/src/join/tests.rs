@@ -9,19 +9,17 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use quorate_proto::{
-    refusal::Reason,
-    token::{Token, TokenKind},
-    world::{Clock, Timestamp},
+    clock::{Clock, Timestamp},
+    error::Reason,
+    join_token::{Token, TokenKind},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{begun::Begun, *};
+use super::{pending::Begun, *};
 use crate::{
     Alpn, ClusterAuthority,
-    limits::JOINERS_PER_ADDRESS,
-    link::Close,
-    outbound::Outbound,
-    stream::Stream,
+    mesh::connection::Close,
+    quic::{outbound::Outbound, rate_limit::JOINERS_PER_ADDRESS, stream::Stream},
     testing::{Chance, Node, Start, Still, ask, authority, days, identity, wall, within},
     tls::Introducer,
 };
@@ -45,22 +43,22 @@ struct Desk {
 #[async_trait]
 impl Admission for Desk {
     async fn admit(&self, attempt: JoinAttempt) -> Result<JoinGrantParts, Refusal> {
-        let wish = attempt.wish().map_err(refuse::malformed)?;
+        let wish = attempt.wish().map_err(errors::malformed)?;
         self.seen.lock().unwrap().push(attempt.clone());
         let mut tokens = self.tokens.lock().unwrap();
         let stored = tokens.get_mut(&wish.token).filter(|stored| check_proof(&stored.verifier, &attempt));
-        let stored = stored.ok_or_else(refuse::unknown_token)?;
+        let stored = stored.ok_or_else(errors::unknown_token)?;
         let mut joined = self.joined.lock().unwrap();
         let known = joined.iter().position(|(_, request)| *request == attempt.request);
         if known.is_none() {
             if stored.expires < wall() {
-                return Err(refuse::expired(&stored.expires.to_string()));
+                return Err(errors::expired(&stored.expires.to_string()));
             }
             if stored.uses == 0 {
-                return Err(refuse::spent());
+                return Err(errors::spent());
             }
             if joined.iter().any(|(name, _)| *name == wish.name) {
-                return Err(refuse::name_taken(&wish.name));
+                return Err(errors::name_taken(&wish.name));
             }
             stored.uses -= 1;
             joined.push((wish.name.clone(), attempt.request));
@@ -229,12 +227,12 @@ async fn a_machine_that_is_switched_off_while_it_joins_goes_on_with_the_same_tok
     assert_eq!((again.node, &again.credentials.key), (first.node, &first.credentials.key));
     assert_eq!(desk.joined.lock().unwrap().len(), 2, "it is one node");
     let thief = join_as(&token, "n2", 3).await.unwrap_err();
-    assert_eq!(thief, refuse::spent());
+    assert_eq!(thief, errors::spent());
 
     // The node runs: from now on its id is given to nobody, whoever has the token.
     end(home.path()).unwrap();
     end(home.path()).unwrap();
-    assert_eq!(join_at(home.path(), &token, "n2", 4).await.unwrap_err(), refuse::spent());
+    assert_eq!(join_at(home.path(), &token, "n2", 4).await.unwrap_err(), errors::spent());
 }
 
 /// Decides, but its answer does not arrive.
@@ -243,11 +241,11 @@ struct Unheard(Arc<Desk>);
 #[async_trait]
 impl Admission for Unheard {
     async fn admit(&self, attempt: JoinAttempt) -> Result<JoinGrantParts, Refusal> {
-        self.0.admit(attempt).await.and(Err(refuse::no_decision()))
+        self.0.admit(attempt).await.and(Err(errors::no_decision()))
     }
 
     async fn replace(&self, attempt: ReplaceAttempt) -> Result<JoinGrantParts, Refusal> {
-        self.0.replace(attempt).await.and(Err(refuse::no_decision()))
+        self.0.replace(attempt).await.and(Err(errors::no_decision()))
     }
 }
 
@@ -262,10 +260,10 @@ async fn a_request_is_kept_as_long_as_it_may_have_been_granted_and_no_longer() {
 
     join_at(home.path(), &at("127.0.0.1:9".to_owned()), "n2", 1).await.unwrap_err();
     assert!(!is_begun(home.path()), "nobody was asked");
-    assert_eq!(join_at(home.path(), &token, "n1", 2).await.unwrap_err(), refuse::name_taken("n1"));
+    assert_eq!(join_at(home.path(), &token, "n1", 2).await.unwrap_err(), errors::name_taken("n1"));
     assert!(!is_begun(home.path()), "it was refused for good");
     let refusal = join_at(home.path(), &at(unheard.address().to_string()), "n2", 3).await.unwrap_err();
-    assert_eq!(refusal, refuse::no_decision());
+    assert_eq!(refusal, errors::no_decision());
     assert!(is_begun(home.path()), "it was admitted, and does not know");
     assert_eq!(join_at(home.path(), &token, "n2", 4).await.unwrap().identity.node, NodeId::from(102));
 }
@@ -320,7 +318,7 @@ async fn a_proof_replayed_in_another_session_is_worth_nothing() {
     let replay = Ask::V1 { request: stolen.request.clone(), proof: stolen.proof };
     stream.write_frame(&replay, cap::CONTROL).await.unwrap();
     let answer = within(stream.read_frame::<Answer>(cap::CONTROL)).await.unwrap();
-    assert!(matches!(answer, Some(Answer::Refused(refusal)) if refusal == refuse::unknown_token()));
+    assert!(matches!(answer, Some(Answer::Refused(refusal)) if refusal == errors::unknown_token()));
     assert_eq!(desk.tokens.lock().unwrap()[&token.id].uses, 1, "nothing was spent");
 }
 
@@ -399,7 +397,7 @@ fn whatever_byte_a_stranger_changes_in_its_request_it_is_read_or_refused() {
         addresses: vec!["10.0.0.2:7443".parse().unwrap(), "[fd00::2]:7443".parse().unwrap()],
         build: "0.1.0".to_owned(),
     };
-    let request = wire::encode(&JoinRequest::V1(wish.clone()), cap::CONTROL).unwrap();
+    let request = codec::encode(&JoinRequest::V1(wish.clone()), cap::CONTROL).unwrap();
     let read = |bytes: &[u8]| {
         let source = ([10, 0, 0, 2], 7443).into();
         JoinAttempt { request: Bytes::copy_from_slice(bytes), exporter: [0; 32], proof: [0; 32], source }.wish().ok()

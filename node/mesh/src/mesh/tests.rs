@@ -4,15 +4,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use quorate_proto::{
-    hello::{Hello, Introduction},
-    wire::cap,
+    codec::cap,
+    rpc::handshake::{Hello, Introduction},
 };
 use tokio::{io::AsyncWriteExt as _, sync::Semaphore};
 
 use super::*;
 use crate::{
     Caller,
-    link::Close,
+    mesh::connection::Close,
     testing::{Chance, Node, Start, Still, ask, authority, days, identity, until, within},
 };
 
@@ -595,9 +595,9 @@ async fn the_port_is_free_when_the_mesh_has_ended_although_its_peers_live_on() {
     n1.mesh.introduce(n2.id(), vec![n2.address()]);
     reach(&n1, n2.id(), Alpn::Peer).await;
     let (address, port, weak) = (n1.address(), n1.mesh.port(), n1.mesh.downgrade());
-    assert!(crate::socket::bind(address).is_err());
+    assert!(crate::quic::bind::bind(address).is_err());
     n1.stop().await;
     within(port.freed()).await;
     assert!(weak.upgrade().is_none());
-    crate::socket::bind(address).unwrap();
+    crate::quic::bind::bind(address).unwrap();
 }

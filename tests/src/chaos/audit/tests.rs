@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_proto::{
     ids::{NodeId, RequestId},
-    txn::{Document, Outcome, Txn},
+    kv::txn::{Document, Outcome, Txn},
 };
 
 use super::*;

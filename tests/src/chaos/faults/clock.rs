@@ -10,20 +10,20 @@ use std::{
     time::Duration,
 };
 
-use quorate_node::world::SystemClock;
-use quorate_proto::world::{Clock as _, rfc3339};
+use quorate_node::clock::SystemClock;
+use quorate_proto::clock::{Clock as _, rfc3339};
 use tokio::time::sleep;
 
 use super::Done;
 use crate::{
     chaos::{
-        fault::{Round, Who, targets},
-        world::World,
+        cluster::World,
+        schedule::{Round, Who, targets},
     },
     stores::{
         Failure,
         cluster::Cluster,
-        ours::{self, Launch},
+        quorate::{self, Launch},
     },
 };
 
@@ -125,7 +125,7 @@ async fn has_lead(world: &mut World, node: usize) -> Result<(), Failure> {
 /// What `quorate kv` prints that asks a node.
 fn said(directory: &Path, node: usize, words: &[&str]) -> Result<String, Failure> {
     let socket = format!("unix://{}", directory.join(format!("n{node}/api.sock")).display());
-    let mut command = ours::command(directory, &Launch::default())?;
+    let mut command = quorate::command(directory, &Launch::default())?;
     let output = command.args(["--endpoint", &socket, "kv"]).args(words).output()?;
     match output.status.success() {
         true => Ok(String::from_utf8(output.stdout)?.trim().to_owned()),
@@ -184,7 +184,7 @@ mod tests {
         let date = Command::new("date").args(["-u", "+%F"]).envs(clock.environment()).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&date.stdout), "1970-01-02\n");
         let launch = Launch { environment: clock.environment(), ..Launch::default() };
-        let ours = ours::command(directory.path(), &launch).unwrap().arg("--version").output().unwrap();
+        let ours = quorate::command(directory.path(), &launch).unwrap().arg("--version").output().unwrap();
         assert!(ours.status.success(), "{ours:?}");
     }
 }

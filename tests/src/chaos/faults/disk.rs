@@ -10,19 +10,21 @@ use std::{
 };
 
 use nix::mount::{MntFlags, umount2};
-use quorate_proto::{ids::RequestId, txn::Document};
 use quorate_proto::{
-    key::Key,
-    refusal::{Reason, Refusal},
-    txn::Txn,
+    error::{Reason, Refusal},
+    ids::RequestId,
+    kv::{
+        key::Key,
+        txn::{Document, Txn},
+    },
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Done, named};
 use crate::{
     chaos::{
-        fault::{Round, Who, targets},
-        world::World,
+        cluster::World,
+        schedule::{Round, Who, targets},
     },
     stores::{Failure, cluster::Cluster},
 };

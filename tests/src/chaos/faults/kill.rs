@@ -10,8 +10,8 @@ use tokio::time::sleep;
 use super::{Done, named};
 use crate::{
     chaos::{
-        fault::{Round, targets},
-        world::World,
+        cluster::World,
+        schedule::{Round, targets},
     },
     stores::Failure,
 };

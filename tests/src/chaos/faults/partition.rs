@@ -21,8 +21,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Done;
 use crate::{
     chaos::{
-        fault::{Round, Who, targets},
-        world::World,
+        cluster::World,
+        schedule::{Round, Who, targets},
     },
     stores::{Failure, cluster::Cluster, etcd::GROUPS},
 };

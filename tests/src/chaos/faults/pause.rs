@@ -8,8 +8,8 @@ use tokio::time::sleep;
 use super::{Done, named};
 use crate::{
     chaos::{
-        fault::{Round, Who, targets},
-        world::World,
+        cluster::World,
+        schedule::{Round, Who, targets},
     },
     stores::Failure,
 };

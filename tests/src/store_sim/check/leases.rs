@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_proto::{key::Key, txn::Revision, watch::Event};
+use quorate_proto::kv::{key::Key, txn::Revision, watch::Event};
 
 use super::Updates;
 use crate::store_sim::{
@@ -169,7 +169,7 @@ fn over(held: &Held, told: u64, meanwhile: &Meanwhile) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::{lease::LeaseId, query::Row, watch::Update};
+    use quorate_proto::kv::{lease::LeaseId, query::Row, watch::Update};
     use quorate_raft::Timing;
 
     use super::*;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::{
+use quorate_proto::kv::{
     key::Key,
     query::{Page, Query, Row, Select},
     txn::Revision,
@@ -78,7 +78,7 @@ pub fn compacted(history: &History, itself: Revision) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_proto::{
+    use quorate_proto::kv::{
         lease::LeaseId,
         range::KeyRange,
         txn::Document,

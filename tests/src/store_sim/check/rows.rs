@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::{key::Key, query::Row, watch::Event};
+use quorate_proto::kv::{key::Key, query::Row, watch::Event};
 
 use super::Updates;
 use crate::store_sim::history::Replaced;
@@ -51,7 +51,7 @@ pub fn replaced(replaced: &[Replaced], updates: &Updates) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::{txn::Revision, watch::Update};
+    use quorate_proto::kv::{txn::Revision, watch::Update};
 
     use super::*;
     use crate::store_sim::client::named;

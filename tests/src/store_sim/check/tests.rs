@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_proto::{
     ids::NodeId,
-    txn::{Compare, Versioned},
+    kv::txn::{Compare, Versioned},
 };
 
 use super::*;

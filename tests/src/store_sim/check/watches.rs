@@ -2,7 +2,7 @@
 //!
 //! Invariant: a watch may miss only what it was told to be compacted.
 
-use quorate_proto::{
+use quorate_proto::kv::{
     txn::Revision,
     watch::{Event, Update, WatchSpec},
 };
@@ -107,7 +107,7 @@ fn told_of(spec: &WatchSpec, update: &Update) -> Option<Update> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::{query::Row, range::KeyRange, watch::WatchFrom};
+    use quorate_proto::kv::{query::Row, range::KeyRange, watch::WatchFrom};
 
     use super::*;
     use crate::store_sim::client::named;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::runtime::hanging::Hanging;
+use crate::runtime::faulty::Hanging;
 
 /// The containers of a runtime that run, by pod.
 async fn runs(runtime: &Arc<Simulated>) -> BTreeMap<String, usize> {

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_proto::image::{self, ImageName};
+use quorate_proto::rpc::image::ImageName;
 
 use super::*;
-use crate::archive;
+use crate::image::archive;
 
 fn pod(image: &str, policy: &str) -> serde_json::Value {
     json!({"containers": [{"name": "web", "image": image, "imagePullPolicy": policy}]})
@@ -77,7 +77,7 @@ async fn an_image_that_is_in_no_registry_comes_from_a_node_that_has_it() {
     // A user loads it for the cluster: the pod starts at once, whatever it had waited for before.
     let loaded = tokio::time::Instant::now();
     let name: ImageName = "web:1".parse().unwrap();
-    let key = image::key(&name).unwrap();
+    let key = quorate_objects::image::key(&name).unwrap();
     sim.store.put(json!({"apiVersion": "quorate.dev/v1", "kind": "Image", "metadata": {"name": key.name()},
         "spec": {"name": name.to_string(), "id": id}}));
     sim.store.until_ready("web").await;
@@ -100,7 +100,7 @@ async fn an_image_for_other_machines_is_taken_from_no_node_and_the_pod_says_why(
     let id = other.import(stream::iter([Ok(Bytes::from(archive))]).boxed()).await.unwrap().remove(0).id;
     sim.runtime.lack("web:1", false);
     let name: ImageName = "web:1".parse().unwrap();
-    let key = image::key(&name).unwrap();
+    let key = quorate_objects::image::key(&name).unwrap();
     sim.store.put(json!({"apiVersion": "quorate.dev/v1", "kind": "Image", "metadata": {"name": key.name()},
         "spec": {"name": name.to_string(), "id": id}}));
     sim.store.pod("web", pod("web:1", "IfNotPresent"));

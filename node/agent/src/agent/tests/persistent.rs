@@ -1,6 +1,6 @@
 //! Pods whose data outlives them.
 
-use quorate_proto::volume::{DATA, NODE_UID};
+use quorate_objects::persistent_volume::{DATA, NODE_UID};
 use serde_json::Value;
 
 use super::*;

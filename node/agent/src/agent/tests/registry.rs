@@ -1,6 +1,6 @@
 //! Pods whose images are in a registry that lets in only who has a secret for it.
 
-use quorate_proto::k8s::ByteString;
+use quorate_objects::k8s::ByteString;
 
 use super::*;
 use crate::runtime::docker::tests::registry::Registry;

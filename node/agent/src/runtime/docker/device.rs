@@ -5,6 +5,8 @@
 //!
 //! Invariant: a device that no container could be given is not offered, and its node says why.
 
+pub(crate) mod nvidia;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
@@ -14,9 +16,9 @@ use std::{
 
 use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, Mount, MountType};
 
-use super::{gpu, volume::present};
+use super::volume::present;
 use crate::{
-    cdi::{self, Edits, Spec, kind},
+    device::cdi::{self, Edits, Spec, kind},
     runtime::RuntimeError,
 };
 
@@ -77,10 +79,10 @@ pub(super) fn all(directories: &[PathBuf], engine: &[String]) -> Devices {
             }
         }
     }
-    if !offered.keys().any(|device| kind(device) == gpu::KIND) {
-        match gpu::all() {
-            Ok(gpus) => offered.extend(gpus.into_iter().map(|id| (format!("{}={id}", gpu::KIND), Way::Nvidia))),
-            Err(why) => _ = withheld.insert(gpu::KIND.to_owned(), why),
+    if !offered.keys().any(|device| kind(device) == nvidia::KIND) {
+        match nvidia::all() {
+            Ok(gpus) => offered.extend(gpus.into_iter().map(|id| (format!("{}={id}", nvidia::KIND), Way::Nvidia))),
+            Err(why) => _ = withheld.insert(nvidia::KIND.to_owned(), why),
         }
     }
     withheld.retain(|of, _| !offered.keys().any(|device| kind(device) == of));

@@ -2,6 +2,9 @@
 //!
 //! Invariant: the only names that an engine gets from here are those a registry was asked for, and our marks.
 
+pub(crate) mod ownership_tag;
+mod pull_progress;
+
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
 use bollard::{
@@ -12,16 +15,19 @@ use bollard::{
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use quorate_proto::image::ImageName;
+use quorate_proto::rpc::image::ImageName;
 use tokio::sync::watch;
 use tokio_util::{
     io::{StreamReader, SyncIoBridge},
     task::TaskTracker,
 };
 
-use super::{Docker, LOOK_UP, MAKE, chain, describe, disk, layers::Layers, mark, outgoing, timeout, unless_gone};
+use self::pull_progress::Layers;
+use super::{
+    Docker, LOOK_UP, MAKE, chain, client::upload_stream, container::convert, timeout, unless_gone, volume::disk_usage,
+};
 use crate::{
-    archive::{self, Packed},
+    image::archive::{self, Packed},
     runtime::{Archive, Credentials, Disk, Fetched, Held, Image, MARKS, RuntimeError},
 };
 
@@ -33,7 +39,7 @@ pub(super) const CONTAINERD: &str = "/var/lib/containerd";
 impl Docker {
     /// What the engine tells of an image by a name or an id; also by one that it does not know it by.
     async fn inspect_image(&self, reference: &str) -> Result<Option<ImageInspect>, RuntimeError> {
-        let alias = reference.starts_with("sha256:").then(|| mark::alias(self.config.cluster, reference));
+        let alias = reference.starts_with("sha256:").then(|| ownership_tag::alias(self.config.cluster, reference));
         for reference in [reference].into_iter().chain(alias.as_deref()) {
             let look_up =
                 self.call("looking for an image", LOOK_UP, async |client| client.inspect_image(reference).await).await;
@@ -68,7 +74,7 @@ impl Docker {
         fetched: &watch::Sender<Fetched>,
     ) -> Result<Image, RuntimeError> {
         let before = self.held_images().await?;
-        let by_containerd = self.info_of_images().await.is_ok_and(|info| disk::is_containerds(&info));
+        let by_containerd = self.info_of_images().await.is_ok_and(|info| disk_usage::is_containerds(&info));
         let mut refused = None;
         for credentials in credentials.iter().map(Some).chain([None]) {
             match self.pull_with(reference, credentials, fetched, Layers::new(by_containerd)).await {
@@ -92,9 +98,9 @@ impl Docker {
         fetched: &watch::Sender<Fetched>,
         mut layers: Layers,
     ) -> Result<(), RuntimeError> {
-        let options = CreateImageOptionsBuilder::new().from_image(&describe::tagged(reference)).build();
+        let options = CreateImageOptionsBuilder::new().from_image(&convert::tagged(reference)).build();
         let client = self.client().await?;
-        let mut progress = client.create_image(Some(options), None, credentials.map(describe::login)).boxed();
+        let mut progress = client.create_image(Some(options), None, credentials.map(convert::login)).boxed();
         loop {
             let patience = layers.patience();
             match tokio::time::timeout(patience, progress.next()).await {
@@ -113,7 +119,7 @@ impl Docker {
         let (cluster, name) = (self.config.cluster, name.to_owned());
         let marking = TaskTracker::new().spawn(async move {
             let id = client.inspect_image(&name).await?.id.unwrap_or_default();
-            let Some(tag) = mark::due(&before, cluster, &name, &id) else { return Ok(()) };
+            let Some(tag) = ownership_tag::due(&before, cluster, &name, &id) else { return Ok(()) };
             client.tag_image(&id, Some(TagImageOptionsBuilder::new().repo(MARKS).tag(&tag).build())).await
         });
         match marking.await {
@@ -137,8 +143,8 @@ impl Docker {
     pub(super) async fn import_archive(&self, archive: Archive) -> Result<Vec<Packed>, RuntimeError> {
         // By the archive itself: an engine that has all of it goes on although nobody waits any more, and nobody would know later whose it is.
         let cluster = self.config.cluster;
-        let mark = move |id: &str| mark::alias(cluster, id);
-        let (writer, stripped) = outgoing::pipe();
+        let mark = move |id: &str| ownership_tag::alias(cluster, id);
+        let (writer, stripped) = upload_stream::pipe();
         let incoming = SyncIoBridge::new(StreamReader::new(archive.map_err(io::Error::other)));
         let stripping = tokio::task::spawn_blocking(move || archive::strip(incoming, writer, mark));
         let client = self.client().await?.with_timeout(TAKE_IN);
@@ -176,7 +182,7 @@ impl Docker {
         let images = self.call("listing images", LOOK_UP, async |client| client.list_images(options()).await).await?;
         let held = images.into_iter().map(|image| {
             let (used, size) = (used.contains(&image.id), u64::try_from(image.size).unwrap_or_default());
-            let held = mark::held(image.id, &image.repo_tags, &image.repo_digests, used, self.config.cluster);
+            let held = ownership_tag::held(image.id, &image.repo_tags, &image.repo_digests, used, self.config.cluster);
             Held { size, ..held }
         });
         Ok(held.collect())
@@ -202,8 +208,8 @@ impl Docker {
     pub(super) async fn image_disk(&self) -> Result<Disk, RuntimeError> {
         let info = self.info_of_images().await?;
         super::blocking(move || {
-            let images = disk::of_images(&info, Path::new(CONTAINERD));
-            disk::at(&images).map_err(|error| RuntimeError::Machine {
+            let images = disk_usage::of_images(&info, Path::new(CONTAINERD));
+            disk_usage::at(&images).map_err(|error| RuntimeError::Machine {
                 what: format!("how full the disk of {} is cannot be told", images.display()),
                 because: error.to_string(),
             })

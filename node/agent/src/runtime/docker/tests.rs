@@ -28,20 +28,25 @@ use tokio::{
     sync::watch,
 };
 
-use super::{Config, Docker, consumed, describe, mark, prepare::scratch};
+use super::{
+    Config, Docker,
+    container::{convert, stats},
+    image::ownership_tag,
+    sandbox::setup::scratch,
+};
 use crate::{
-    archive,
+    image::archive,
+    probe::tls::Tls,
     runtime::{Container, ContainerSpec, Credentials, Fetched, MARKS, Port, Runtime as _, State, conformance::holder},
-    tls::Tls,
 };
 
-mod files;
-mod holders;
+mod copy;
 mod labels;
-mod looks;
+mod list_calls;
 mod readonly;
 pub(crate) mod registry;
-mod unstarted;
+mod sandbox;
+mod start_failure;
 
 const SOCKET: &str = "/var/run/docker.sock";
 const BUSYBOX: &str = "/usr/bin/busybox";
@@ -232,8 +237,8 @@ async fn beside<T>(engine: &Config, answers: &[(&str, &str)], what: impl Future<
 async fn nobody_waits_for_what_an_engine_tells_of_a_container_that_it_starts() {
     let dir = tempfile::tempdir().unwrap();
     let config = missing(dir.path());
-    let own = describe::Network::Own([10, 214, 0, 5].into());
-    let labels = describe::holder(&holder("web"), own, &config, 0).labels;
+    let own = convert::Network::Own([10, 214, 0, 5].into());
+    let labels = convert::holder(&holder("web"), own, &config, 0).labels;
     let listed = json!([{"Id": "1f", "ImageID": "sha256:2a", "State": "created", "Labels": labels}]).to_string();
     let answers = [("/version", VERSION), ("/containers/json", &*listed)];
     let shown = beside(&config, &answers, docker(config.clone()).list()).await.unwrap();
@@ -248,7 +253,7 @@ async fn a_container_whose_files_are_damaged_is_shown_as_it_is_listed_and_the_ot
     let config = missing(dir.path());
     let labels = |name: &str| {
         let container = ContainerSpec { name: name.into(), ..ContainerSpec::default() };
-        describe::creation(&container, &config, 0, None, vec![]).labels
+        convert::creation(&container, &config, 0, None, vec![]).labels
     };
     let listed = json!([
         {"Id": "1f", "State": "exited", "Status": "Exited (3) 2 hours ago", "Created": 1_780_000_000, "Labels": labels("damaged")},
@@ -394,7 +399,7 @@ async fn an_image_is_ours_also_if_nobody_waits_any_more_when_its_engine_has_take
         taken = engine => taken,
         done = runtime.import(stream::once(ready(Ok(Bytes::from(web)))).boxed()) => panic!("it was not answered: {done:?}"),
     };
-    let mark = mark::tag(config.cluster, "", &archive::id(b"{}"));
+    let mark = ownership_tag::tag(config.cluster, "", &archive::id(b"{}"));
     assert!(taken.contains(&format!("\"RepoTags\":[\"{MARKS}:{mark}\"]")), "{taken}");
 }
 
@@ -451,7 +456,7 @@ async fn an_image_is_known_by_its_configuration_also_where_containerds_store_has
     let config = missing(dir.path());
     let listener = UnixListener::bind(&config.socket).unwrap();
     let (own, id) = ("sha256:2a", archive::id(b"{}"));
-    let name = mark::alias(config.cluster, &id);
+    let name = ownership_tag::alias(config.cluster, &id);
     let runtime = docker(config);
     let web = archive::pack(&[("{}", &["web:1"])], b"");
     let exchange = async {
@@ -584,8 +589,8 @@ async fn a_holder_of_which_only_the_list_tells_holds_its_pods_network_all_the_sa
 async fn a_holder_whose_network_is_not_ready_does_not_run_for_its_pod() {
     let engine = Engine::start().await;
     let address = engine.config.pod_range.hosts().nth(8).unwrap();
-    let own = describe::Network::Own(address);
-    let mut body = describe::holder(&holder("web"), own, &engine.config, engine.runtime.oom_floor);
+    let own = convert::Network::Own(address);
+    let mut body = convert::holder(&holder("web"), own, &engine.config, engine.runtime.oom_floor);
     body.image = Some(engine.image.clone());
     (body.entrypoint, body.cmd) = (Some(["/bin/busybox", "sleep", "600"].map(str::to_owned).into()), None);
     let id = engine.runtime.make(&format!("quorate-test-unready-{}", std::process::id()), body).await.unwrap();
@@ -613,7 +618,7 @@ async fn what_keeps_the_pods_network_in_use_is_made_anew_where_another_cluster_l
     let name = format!("{}_anchor", engine.config.network);
     let earlier = Config { cluster: ClusterId(1), ..engine.config.clone() };
     let address = engine.config.pod_range.hosts().nth(8).unwrap();
-    let left = engine.runtime.make(&name, describe::anchor(&earlier, address, engine.runtime.oom_floor)).await.unwrap();
+    let left = engine.runtime.make(&name, convert::anchor(&earlier, address, engine.runtime.oom_floor)).await.unwrap();
     engine.runtime.start_holder(&holder("web")).await.unwrap();
     engine.runtime.anchor().await;
     let anchor = engine.client().await.inspect_container(&name, None).await.unwrap();
@@ -665,7 +670,7 @@ async fn a_container_of_the_same_name_that_is_not_ours_is_left_alone() {
     engine.runtime.remove(&foreign).await.unwrap();
     assert_eq!(refused.unwrap_err().to_string(), format!("{name} exists and is not of this cluster"));
     assert!(still_there.is_ok());
-    assert_eq!(describe::CLUSTER, "quorate.io/cluster", "containers of earlier versions are found by this label");
+    assert_eq!(convert::CLUSTER, "quorate.io/cluster", "containers of earlier versions are found by this label");
 }
 
 #[tokio::test]
@@ -677,11 +682,11 @@ async fn what_a_container_uses_is_known_where_the_engine_does_not_tell_it() {
         ..Default::default()
     };
     let id = engine.runtime.make(&format!("quorate-test-busy-{}", std::process::id()), body).await.unwrap();
-    let before = consumed::by_processes(&id).unwrap();
+    let before = stats::by_processes(&id).unwrap();
     engine.runtime.start(&id).await.unwrap();
     let works = async {
         loop {
-            let used = consumed::by_processes(&id).unwrap().unwrap();
+            let used = stats::by_processes(&id).unwrap().unwrap();
             if used.cpu > Duration::from_millis(100) {
                 return used;
             }
@@ -691,5 +696,5 @@ async fn what_a_container_uses_is_known_where_the_engine_does_not_tell_it() {
     let used = tokio::time::timeout(Duration::from_secs(60), works).await;
     engine.runtime.remove(&id).await.unwrap();
     assert!((4096..64 << 20).contains(&used.unwrap().memory), "its shell takes some memory");
-    assert_eq!((before, consumed::by_processes(&id).unwrap()), (None, None), "what does not run uses nothing");
+    assert_eq!((before, stats::by_processes(&id).unwrap()), (None, None), "what does not run uses nothing");
 }

@@ -7,6 +7,12 @@
 //! Invariant: what is secret is written to memory only; with a pod nothing outside of its own directory is removed, and a persistent volume
 //! only by its name. One that is gone is never taken for one that is new.
 
+pub(crate) mod disk_usage;
+pub(crate) mod fs_group;
+pub(crate) mod recursive_read_only;
+mod submounts;
+pub(crate) mod subpath;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
@@ -16,11 +22,7 @@ use std::{
 
 use nix::mount::MsFlags;
 
-use super::{
-    mounts,
-    ownership::{self, May, Root},
-    subpath,
-};
+use self::fs_group::{May, Root};
 use crate::runtime::{File, Group, RuntimeError, Volume, VolumeSource};
 
 /// The link that is swapped.
@@ -63,7 +65,7 @@ pub(super) fn mount(
 pub(super) fn unmount(dir: &Path, uid: &str) -> Result<(), RuntimeError> {
     let clear = || {
         subpath::unmount(dir, uid)?;
-        mounts::remove_around(&pod_dir(dir, uid)?)
+        submounts::remove_around(&pod_dir(dir, uid)?)
     };
     clear().map_err(|error: io::Error| RuntimeError::Machine {
         what: format!("the volumes of pod {uid} were not removed"),
@@ -74,7 +76,7 @@ pub(super) fn unmount(dir: &Path, uid: &str) -> Result<(), RuntimeError> {
 /// Removes a persistent volume and all that is in it.
 pub(super) fn remove(dir: &Path, name: &str) -> Result<(), RuntimeError> {
     let clear = || {
-        mounts::remove_around(&volumes_dir(dir).join(component(name)?))?;
+        submounts::remove_around(&volumes_dir(dir).join(component(name)?))?;
         present(fs::remove_file(note(dir, name))).map(drop)
     };
     clear().map_err(|error: io::Error| RuntimeError::Machine {
@@ -142,7 +144,7 @@ fn give_once(pod: &Path, volume: &Volume, path: &Path) -> io::Result<()> {
     let Some(group) = volume.group else { return Ok(()) };
     let given = pod.join(format!("{GIVEN}{}", component(&volume.name)?));
     if !given.exists() {
-        ownership::give(path, group, May::Write)?;
+        fs_group::give(path, group, May::Write)?;
         fs::create_dir_all(pod)?;
         fs::File::create(given)?;
     }
@@ -182,7 +184,7 @@ fn make(pod: &Path, volume: &Volume, root: Root) -> io::Result<PathBuf> {
             directory(&new, 0o777)?;
             root.own(&new)?;
             if let Some(group) = volume.group {
-                ownership::give(&new, group, May::Write)?;
+                fs_group::give(&new, group, May::Write)?;
             }
             fs::rename(new, &path)?;
         }
@@ -246,7 +248,7 @@ fn write(volume: &Path, files: &BTreeMap<String, File>, group: Option<Group>, ro
             root.own(&path)?;
         }
         if let Some(group) = group {
-            ownership::give(&new, group, May::Read)?;
+            fs_group::give(&new, group, May::Read)?;
         }
         let next = volume.join("..data_next");
         present(fs::remove_file(&next))?;

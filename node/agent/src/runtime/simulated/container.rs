@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::world::{Instant, Timestamp};
+use quorate_proto::clock::{Instant, Timestamp};
 
 use super::{Behaviour, files::Files};
 use crate::runtime::{Container, LogLines, State};

@@ -11,7 +11,7 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    archive::{self, Packed},
+    image::archive::{self, Packed},
     runtime::{Disk, Held, Image, RuntimeError},
 };
 

@@ -6,8 +6,7 @@ use bollard::models::ContainerSummary;
 
 use super::*;
 use crate::{
-    pod::tests::bound,
-    resources::Limits,
+    pod::{cgroup_limits::Limits, tests::bound},
     runtime::{HolderSpec, PodRef, Role},
 };
 
@@ -38,7 +37,7 @@ fn a_container_is_known_by_what_earlier_versions_wrote_on_it() {
         ..ContainerSpec::default()
     };
     let config = missing(Path::new("/"));
-    let labels = describe::creation(&spec, &config, 0, Some("/words".into()), vec![]).labels;
+    let labels = convert::creation(&spec, &config, 0, Some("/words".into()), vec![]).labels;
     let expected = json!({
         "io.kubernetes.container.name": "app",
         "io.kubernetes.pod.name": "web",
@@ -59,7 +58,7 @@ fn a_container_is_known_by_what_earlier_versions_wrote_on_it() {
     assert_eq!(json!(labels), expected);
 
     let listed = ContainerSummary { id: Some("2c3d".into()), labels, ..ContainerSummary::default() };
-    let adopted = describe::made(&listed).unwrap();
+    let adopted = convert::made(&listed).unwrap();
     let role = Role::Container { name: "app".into(), hash: "22c5e954".into(), holder: "0a1b".into() };
     assert_eq!((adopted.pod, adopted.role, adopted.attempt), (spec.pod_ref(), role, 2));
 }
@@ -67,7 +66,7 @@ fn a_container_is_known_by_what_earlier_versions_wrote_on_it() {
 #[test]
 fn a_holder_is_known_by_what_earlier_versions_wrote_on_it() {
     let pod = PodRef { namespace: "shop".into(), name: "web".into(), uid: "uid-web".into() };
-    let network = describe::Network::Own([10, 214, 0, 5].into());
+    let network = convert::Network::Own([10, 214, 0, 5].into());
     let spec = HolderSpec { pod, ..holder("web") };
     let expected = json!({
         "io.kubernetes.container.name": "POD",
@@ -81,5 +80,5 @@ fn a_holder_is_known_by_what_earlier_versions_wrote_on_it() {
         "quorate.io/node": "n1",
         "quorate.io/type": "holder",
     });
-    assert_eq!(json!(describe::holder(&spec, network, &missing(Path::new("/")), 0).labels), expected);
+    assert_eq!(json!(convert::holder(&spec, network, &missing(Path::new("/")), 0).labels), expected);
 }

@@ -1,0 +1,5 @@
+//! Resolution of command-line arguments to objects: manifests, targets and pods.
+
+pub(crate) mod manifests;
+pub(crate) mod pod_selection;
+pub(crate) mod targets;

@@ -1,0 +1,4 @@
+//! Node pressure conditions and eviction of pods that exceed their ephemeral storage.
+
+pub(crate) mod ephemeral_storage;
+pub(crate) mod node_pressure;

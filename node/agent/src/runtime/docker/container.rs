@@ -1,0 +1,10 @@
+//! Docker containers: conversion from specs, listing, statistics and termination state.
+
+pub(crate) mod cache;
+pub(crate) mod convert;
+mod list;
+pub(crate) mod oom_score;
+pub(crate) mod post_start_marker;
+pub(crate) mod security_profile;
+pub(crate) mod stats;
+pub(crate) mod termination_message;

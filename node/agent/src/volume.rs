@@ -1,0 +1,4 @@
+//! Pod volumes: projected files and persistent volumes.
+
+pub(crate) mod persistent;
+pub(crate) mod projected;

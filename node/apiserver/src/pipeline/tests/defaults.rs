@@ -1,0 +1,125 @@
+//! Defaults follow what a manifest says: what they once filled in stands against no later change.
+
+use quorate_proto::rpc::ChangeKind;
+use serde_json::{Value, json};
+
+use crate::testing::{World, cronjob, daemonset, deployment, pod, service};
+
+fn limited_to(memory: &str) -> Value {
+    json!({"limits": {"memory": memory}})
+}
+
+#[test]
+fn a_limit_goes_up_and_down_where_no_request_was_named() {
+    let mut world = World::new();
+    for memory in ["128Mi", "64Mi", "256Mi"] {
+        let mut manifest = deployment("web");
+        manifest["spec"]["template"]["spec"]["containers"][0]["resources"] = limited_to(memory);
+        let stored = world.apply(&manifest).unwrap().object;
+        let container = &stored.items(&["spec", "template", "spec", "containers"])[0];
+        assert_eq!(container["resources"], limited_to(memory), "what its pods ask for is said when they are made");
+    }
+}
+
+#[test]
+fn a_pod_asks_for_its_limits_and_stays_as_it_is_when_it_is_sent_again() {
+    let mut world = World::new();
+    let mut manifest = pod("p");
+    manifest["spec"]["containers"][0]["resources"] = limited_to("64Mi");
+    let stored = world.create(&manifest).unwrap().object;
+    assert_eq!(stored.items(&["spec", "containers"])[0]["resources"]["requests"], json!({"memory": "64Mi"}));
+    assert_eq!(world.replace(&manifest).unwrap().change, ChangeKind::Unchanged);
+}
+
+#[test]
+fn a_daemon_set_can_be_told_to_wait_until_its_pods_are_deleted_and_to_go_on() {
+    let mut world = World::new();
+    let strategy = |world: &mut World, manifest: &Value| {
+        let stored = world.apply(manifest).unwrap().object;
+        stored.at(&["spec", "updateStrategy"]).cloned().unwrap()
+    };
+    let rolling = strategy(&mut world, &daemonset("agent"));
+    let mut waits = daemonset("agent");
+    waits["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
+    assert_eq!(strategy(&mut world, &waits), json!({"type": "OnDelete"}));
+    assert_eq!(strategy(&mut world, &daemonset("agent")), rolling);
+}
+
+#[test]
+fn a_cron_job_that_is_there_can_be_told_to_put_up_with_pods_that_others_end() {
+    let mut world = World::new();
+    let mut manifest = cronjob("nightly");
+    world.apply(&manifest).unwrap();
+    let rules = json!([{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]}]);
+    manifest["spec"]["jobTemplate"]["spec"]["podFailurePolicy"] = json!({ "rules": rules });
+    let stored = world.apply(&manifest).unwrap().object;
+    assert_eq!(stored.text(&["spec", "jobTemplate", "spec", "podReplacementPolicy"]), Some("Failed"));
+    assert_eq!(world.apply(&manifest).unwrap().change, ChangeKind::Unchanged);
+}
+
+#[test]
+fn an_empty_text_or_a_zero_is_as_good_as_none_where_it_means_nothing() {
+    let mut world = World::new();
+    let ports = json!([{"containerPort": 80, "name": "", "protocol": ""}]);
+    let probe = json!({"httpGet": {"port": 80, "path": ""}, "periodSeconds": 0, "timeoutSeconds": 5});
+    let container = json!({"name": "web", "image": "web:1", "imagePullPolicy": "", "terminationMessagePath": "", "ports": ports, "livenessProbe": probe});
+    let mut manifest = deployment("web");
+    manifest["spec"]["strategy"] = json!({"type": "", "rollingUpdate": {"maxSurge": 2}});
+    manifest["spec"]["template"]["spec"] = json!({"restartPolicy": "", "hostname": "", "tolerations": [{"key": "a", "operator": ""}], "containers": [container]});
+    let stored = world.apply(&manifest).unwrap().object;
+    let of_pod = |field: &str| stored.text(&["spec", "template", "spec", field]);
+    assert_eq!((of_pod("restartPolicy"), of_pod("hostname")), (Some("Always"), None));
+    let container = &stored.items(&["spec", "template", "spec", "containers"])[0];
+    assert_eq!(container["imagePullPolicy"], "IfNotPresent");
+    let probe = &container["livenessProbe"];
+    assert_eq!((&probe["periodSeconds"], &probe["timeoutSeconds"]), (&json!(10), &json!(5)));
+    assert_eq!((&probe["httpGet"]["path"], container.get("terminationMessagePath")), (&json!("/"), None));
+    assert_eq!(container["ports"], json!([{"containerPort": 80, "protocol": "TCP"}]));
+    assert_eq!(world.apply(&manifest).unwrap().change, ChangeKind::Unchanged);
+
+    let mut manifest = service("web");
+    manifest["spec"]["type"] = json!("");
+    assert_eq!(world.apply(&manifest).unwrap().object.text(&["spec", "type"]), Some("ClusterIP"));
+
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys"}, "type": ""});
+    assert_eq!(world.apply(&secret).unwrap().object.text(&["type"]), Some("Opaque"));
+}
+
+#[test]
+fn a_node_port_that_is_left_to_the_cluster_stays_when_the_service_changes() {
+    let mut world = World::new();
+    let mut manifest = service("web");
+    manifest["spec"]["type"] = json!("NodePort");
+    manifest["spec"]["ports"][0]["nodePort"] = json!(0);
+    let mut given = |app: &str| {
+        manifest["spec"]["selector"]["app"] = json!(app);
+        world.apply(&manifest).unwrap().object.items(&["spec", "ports"])[0]["nodePort"].as_u64()
+    };
+    let first = given("web");
+    assert!(first.is_some_and(|port| port >= 30_000));
+    assert_eq!(given("other"), first);
+    for name in ["inside", "too"] {
+        let mut manifest = service(name);
+        manifest["spec"]["ports"][0]["nodePort"] = json!(0);
+        world.apply(&manifest).unwrap();
+    }
+}
+
+#[test]
+fn a_node_port_stays_with_its_port_also_under_another_number() {
+    let mut world = World::new();
+    let mut manifest = service("web");
+    manifest["spec"]["type"] = json!("NodePort");
+    let mut given = |ports: Value| {
+        manifest["spec"]["ports"] = ports;
+        let stored = world.apply(&manifest).unwrap().object;
+        stored.items(&["spec", "ports"]).iter().map(|port| port["nodePort"].as_u64()).collect::<Vec<_>>()
+    };
+    let only = given(json!([{"port": 80}]));
+    assert_eq!(given(json!([{"port": 8080}])), only);
+    let two = given(json!([{"name": "http", "port": 8080}, {"name": "admin", "port": 9000}]));
+    assert_eq!(two[0], only[0]);
+    assert_eq!(given(json!([{"name": "admin", "port": 9001}, {"name": "http", "port": 81}])), [two[1], two[0]]);
+    let moved = given(json!([{"name": "http", "port": 82, "nodePort": two[1]}, {"name": "admin", "port": 9002}]));
+    assert!(moved[0] == two[1] && !two.contains(&moved[1]), "{two:?} {moved:?}");
+}

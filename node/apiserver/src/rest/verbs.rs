@@ -1,0 +1,7 @@
+//! REST verbs: each decodes an HTTP request, calls a handler and encodes the response.
+
+mod delete_options;
+pub(crate) mod get;
+pub(crate) mod list;
+pub(crate) mod mutate;
+pub(crate) mod watch;

@@ -1,0 +1,45 @@
+//! What a user of disruption budgets notices.
+
+use quorate_proto::kv::key::Key;
+use serde_json::json;
+
+use crate::testing::{Cluster, daemonset, deployment};
+
+fn allowed(cluster: &Cluster, budget: &Key) -> (i64, String) {
+    let budget = &cluster.get(budget).object;
+    let condition = budget.condition("DisruptionAllowed").unwrap()["reason"].as_str().unwrap().to_owned();
+    (budget.at(&["status", "disruptionsAllowed"]).unwrap().as_i64().unwrap(), condition)
+}
+
+#[test]
+fn a_budget_says_how_many_pods_may_go() {
+    let mut cluster = Cluster::of_nodes(3);
+    let budget = cluster
+        .apply(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"},
+        "spec": {"maxUnavailable": "50%", "selector": {"matchLabels": {"app": "web"}}}}));
+    cluster.settle();
+    assert_eq!(allowed(&cluster, &budget), (0, "InsufficientPods".into()), "there is no pod");
+    let key = cluster.apply(deployment("web", 3, "web:1"));
+    cluster.run();
+    assert_eq!(allowed(&cluster, &budget), (2, "SufficientPods".into()));
+    cluster.cut = vec!["n3".into()];
+    cluster.now = cluster.now + std::time::Duration::from_secs(1);
+    let ready = cluster.active("web")[0].key.clone();
+    cluster.patch(&ready, &json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}, "metadata": {"annotations": {"test/broken": ""}}}));
+    cluster.settle();
+    assert_eq!(allowed(&cluster, &budget).0, 1);
+    cluster.patch(&key, &json!({"spec": {"replicas": 6}}));
+    cluster.settle();
+    assert_eq!(allowed(&cluster, &budget).0, 0, "half of six is more than there are");
+}
+
+#[test]
+fn the_pods_of_a_daemon_set_can_be_budgeted() {
+    let mut cluster = Cluster::of_nodes(4);
+    cluster.apply(daemonset("web", "web:1"));
+    let budget = cluster
+        .apply(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"},
+        "spec": {"minAvailable": "75%", "selector": {}}}));
+    cluster.run();
+    assert_eq!(allowed(&cluster, &budget).0, 1);
+}

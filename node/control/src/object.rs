@@ -1,0 +1,7 @@
+//! Object operations shared by the controllers and the scheduler.
+
+pub(crate) mod edit;
+pub(crate) mod event;
+pub(crate) mod node_affinity;
+pub(crate) mod pod;
+pub(crate) mod taint;

@@ -1,0 +1,8 @@
+//! Logic shared by the workload controllers: ownership, templates, revisions and availability.
+
+pub(crate) mod adoption;
+pub(crate) mod availability;
+pub(crate) mod config_versions;
+pub(crate) mod controller_revision;
+pub(crate) mod owner_index;
+pub(crate) mod pod_template;

@@ -1,0 +1,6 @@
+//! Public key infrastructure: the cluster CA, certificates, identities and sealed secrets.
+
+pub(crate) mod ca;
+pub(crate) mod certificate;
+pub(crate) mod identity;
+pub(crate) mod seal;

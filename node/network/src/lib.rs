@@ -1,0 +1,3 @@
+//! Pod and service networking.
+
+pub mod proxy;

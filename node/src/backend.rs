@@ -1,0 +1,8 @@
+//! Implementations of the API server's backend traits on the Raft store and the cluster's peers.
+
+pub(crate) mod cluster;
+mod cluster_status;
+pub(crate) mod images;
+pub(crate) mod kv;
+pub(crate) mod metrics;
+pub(crate) mod objects;

@@ -1,0 +1,21 @@
+//! Kubernetes objects: kinds, schema, manifests, patches and admission rules.
+//!
+//! The API server, the controllers, the agent and the CLI share this crate. It is pure: it does no
+//! I/O, reads no clock and draws no random numbers.
+
+pub mod admission;
+pub mod endpoints;
+pub mod kinds;
+pub mod manifest;
+pub mod meta;
+pub mod object;
+pub mod patch;
+pub mod persistent_volume;
+pub mod pod;
+pub mod schema;
+pub mod snapshot;
+pub mod workload;
+
+pub mod image;
+
+pub use k8s_openapi as k8s;

@@ -1,0 +1,8 @@
+//! Conventions common to all kinds: selectors, quantities, finalizers, ages and API versions.
+
+pub mod age;
+pub mod finalizers;
+pub mod int_or_percent;
+pub mod quantity;
+pub mod selector;
+pub mod version_conversion;

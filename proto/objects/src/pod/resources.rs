@@ -1,0 +1,143 @@
+//! What containers ask for and may use at most, and how dependable that makes a pod.
+//!
+//! Source: `GetPodQOS` in kubernetes `pkg/apis/core/v1`.
+//!
+//! Invariant: what is no quantity was not let in by the API; from a newer version it counts as not given.
+
+use k8s_openapi::{
+    api::core::v1::{Container, PodSpec},
+    apimachinery::pkg::api::resource::Quantity as Written,
+};
+use serde_json::{Map, Value};
+
+use crate::{meta::quantity::Quantity, object::Object};
+
+/// How dependable a pod's resources are (Kubernetes' quality of service classes).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quality {
+    /// Every container has CPU and memory limits, and requests equal to them.
+    Guaranteed,
+    /// Some container has a request or a limit.
+    Burstable,
+    /// None has any.
+    BestEffort,
+}
+
+impl Quality {
+    /// Of a pod.
+    #[must_use]
+    pub fn of(pod: &PodSpec) -> Self {
+        let containers = || pod.init_containers.iter().flatten().chain(&pod.containers);
+        let some = |container: &Container, resource: &str| {
+            let amounts = [limit(container, resource), request(container, resource)];
+            amounts.into_iter().flatten().any(|amount| amount > Quantity::ZERO)
+        };
+        if !containers().any(|container| some(container, "cpu") || some(container, "memory")) {
+            return Self::BestEffort;
+        }
+        let guaranteed = containers().all(|container| {
+            ["cpu", "memory"].into_iter().all(|resource| match limit(container, resource) {
+                Some(limit) => {
+                    limit > Quantity::ZERO && request(container, resource).is_none_or(|asked| asked == limit)
+                }
+                None => false,
+            })
+        });
+        if guaranteed { Self::Guaranteed } else { Self::Burstable }
+    }
+
+    /// As in `status.qosClass`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Guaranteed => "Guaranteed",
+            Self::Burstable => "Burstable",
+            Self::BestEffort => "BestEffort",
+        }
+    }
+}
+
+/// Whether a pod is of the class [`Quality::BestEffort`], for whoever asks that of many and reads little else of them.
+#[must_use]
+pub fn is_best_effort(pod: &Object) -> bool {
+    let amount = |container: &Value, list: &str, name: &str| {
+        let amount = container.get("resources")?.get(list)?.get(name)?;
+        // A whole number may stand in a manifest without quotes.
+        let quantity = amount.as_str().map_or_else(|| amount.to_string().parse(), str::parse::<Quantity>);
+        quantity.ok().filter(|quantity| *quantity > Quantity::ZERO)
+    };
+    let has_some = |container: &Value| {
+        let named = |list: &str| ["cpu", "memory"].into_iter().any(|name| amount(container, list, name).is_some());
+        named("requests") || named("limits")
+    };
+    !["initContainers", "containers"].into_iter().any(|list| pod.items(&["spec", list]).iter().any(has_some))
+}
+
+/// Has a container that names a limit and no request ask for the limit (`SetDefaults_Pod`).
+pub fn ask_for_limits(container: &mut Map<String, Value>) {
+    let Some(Value::Object(resources)) = container.get_mut("resources") else { return };
+    let Some(Value::Object(limits)) = resources.get("limits").cloned() else { return };
+    if let Value::Object(requests) = resources.entry("requests").or_insert_with(|| Map::new().into()) {
+        for (resource, limit) in limits {
+            requests.entry(resource).or_insert(limit);
+        }
+    }
+}
+
+/// A limit of a container.
+#[must_use]
+pub fn limit(container: &Container, resource: &str) -> Option<Quantity> {
+    amount(container.resources.as_ref()?.limits.as_ref()?.get(resource))
+}
+
+/// A request of a container, as it was written.
+#[must_use]
+pub fn request(container: &Container, resource: &str) -> Option<Quantity> {
+    amount(container.resources.as_ref()?.requests.as_ref()?.get(resource))
+}
+
+fn amount(written: Option<&Written>) -> Option<Quantity> {
+    written?.0.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn quality(resources: &[Value]) -> Quality {
+        let containers: Vec<_> =
+            resources.iter().map(|resources| json!({"name": "c", "resources": resources})).collect();
+        Quality::of(&serde_json::from_value(json!({ "containers": containers })).unwrap())
+    }
+
+    #[test]
+    fn a_pod_is_best_effort_by_its_object_if_it_is_by_its_spec() {
+        for (resources, expected) in [
+            (json!({}), true),
+            (json!({"requests": {"cpu": "0"}, "limits": {"nvidia.com/gpu": "1"}}), true),
+            (json!({"requests": {"memory": "1Mi"}}), false),
+            (json!({"requests": {"cpu": "0"}, "limits": {"cpu": "1"}}), false),
+        ] {
+            for list in ["containers", "initContainers"] {
+                let mut spec = json!({"containers": [{"name": "c"}]});
+                spec[list] = json!([{"name": "c", "resources": resources}]);
+                let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
+                let by_spec = Quality::of(&serde_json::from_value(spec).unwrap()) == Quality::BestEffort;
+                let by_object = is_best_effort(&Object::from_value(pod).unwrap());
+                assert_eq!([by_object, by_spec], [expected; 2], "{list} {resources}");
+            }
+        }
+    }
+
+    #[test]
+    fn one_container_without_limits_makes_the_pod_burstable() {
+        let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
+        assert_eq!(quality(&[full.clone(), full.clone()]), Quality::Guaranteed);
+        assert_eq!(quality(&[full, json!({})]), Quality::Burstable);
+        let less = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}});
+        assert_eq!(quality(&[less]), Quality::Burstable);
+        assert_eq!(quality(&[json!({"requests": {"cpu": "0"}})]), Quality::BestEffort);
+    }
+}

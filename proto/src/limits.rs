@@ -1,0 +1,7 @@
+//! Rate limits and concurrency limits that several crates share.
+//!
+//! They are not part of the protocol. All are pure: the caller passes the time in.
+
+pub mod duty_cycle;
+pub mod fair_share;
+pub mod log_throttle;

@@ -1,0 +1,9 @@
+//! Raft consensus: the adapters that connect openraft to storage, time and the MVCC state machine.
+
+pub(crate) mod leader_contact;
+pub(crate) mod log_store;
+pub(crate) mod runtime;
+pub(crate) mod state_machine;
+pub(crate) mod sync_latency;
+pub(crate) mod timing_profile;
+pub(crate) mod type_config;

@@ -1,0 +1,4 @@
+//! Code shared by the benchmarks.
+
+#[cfg(feature = "daemons")]
+pub mod measure;

@@ -1,0 +1,8 @@
+//! Tests of real daemon processes on loopback, with real disks.
+
+mod address_change;
+mod chaos;
+mod corruption;
+mod dev_simulated;
+mod kv;
+mod recovery;

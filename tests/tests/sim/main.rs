@@ -1,0 +1,6 @@
+//! Deterministic simulations of whole clusters and of the store.
+
+mod membership;
+mod randomized;
+mod scenarios;
+mod store;
