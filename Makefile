@@ -31,7 +31,7 @@ SEEDS ?= 1..200
 sim: install ## Simulated runs with SEEDS=1..200, or as many as you like
 	@. tools/env
 	export SEEDS="$(SEEDS)"
-	cargo test -p quorate-tests --test invented --test store_sim --no-fail-fast -- whatever
+	cargo test -p quorate-tests --test sim -- random_faults
 
 mutants: install ## Stores with known bugs, each of which the simulation must notice
 	@. tools/env

@@ -1,4 +1,4 @@
-//! What libFuzzer calls: the target that `TARGET` names, with bytes that it chose. `tools/fuzz` runs it.
+//! libFuzzer entry point: runs the fuzz target that `TARGET` names. `tools/fuzz` starts it.
 
 #![no_main]
 
@@ -7,17 +7,17 @@ use std::{env, fs, path::Path, sync::LazyLock};
 use libfuzzer_sys::fuzz_target;
 use quorate_raft::testing::fuzz::{TARGETS, Target};
 
-static CHOSEN: LazyLock<&Target> = LazyLock::new(|| {
+static SELECTED_TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = env::var("TARGET").unwrap_or_default();
-    TARGETS.iter().find(|target| target.name == name).expect("TARGET names a target of raft/src/fuzz.rs")
+    TARGETS.iter().find(|target| target.name == name).expect("TARGET must name a target in raft/src/testing/fuzz.rs")
 });
 
-/// Puts what to begin with where libFuzzer looks for it.
-fn sow() {
-    let corpus = env::var_os("CORPUS").expect("CORPUS is a directory");
-    for (number, seed) in (CHOSEN.seeds)().into_iter().enumerate() {
-        fs::write(Path::new(&corpus).join(format!("seed-{number}")), seed).expect("CORPUS can be written to");
+/// Writes the target's seeds to the corpus directory.
+fn write_seed_corpus() {
+    let corpus = env::var_os("CORPUS").expect("CORPUS must name a directory");
+    for (number, seed) in (SELECTED_TARGET.seeds)().into_iter().enumerate() {
+        fs::write(Path::new(&corpus).join(format!("seed-{number}")), seed).expect("CORPUS must be writable");
     }
 }
 
-fuzz_target!(init: sow(), |bytes: &[u8]| (CHOSEN.run)(bytes));
+fuzz_target!(init: write_seed_corpus(), |bytes: &[u8]| (SELECTED_TARGET.run)(bytes));

@@ -1,8 +1,8 @@
-//! The command line: every verb, its arguments, their defaults and their help.
+//! Command-line definition: all verbs with their arguments, defaults and help texts.
 //!
-//! Words and flags are `kubectl`'s where it has them, so that fingers need not learn anew.
+//! Verbs and flags match those of `kubectl` wherever it has an equivalent.
 //!
-//! Invariant: nothing here acts; what was typed is turned into values, and what makes no sense is refused with exit code 2.
+//! This module only parses. Invalid input is rejected with exit code 2.
 
 mod backup;
 mod create;
@@ -30,39 +30,33 @@ use quorate_node::cluster_config::MAX_VOTERS;
 use quorate_proto::clock::Timestamp;
 
 pub(crate) use self::backup::{Backup, Cut, Recover, Restore};
-pub(crate) use self::create::{Create, Entries, Making, New, NewSecret, pair};
-pub(crate) use self::dev::{Dev, DevInit, DevUp, DevWhich};
+pub(crate) use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret, pair};
+pub(crate) use self::dev::{Dev, DevInit, DevTarget, DevUp};
 pub(crate) use self::drain::{Drain, Label, Taint};
-pub(crate) use self::edit::{Amount, Edit, Patch, PatchType, Set, SetEnv, SetImage, SetResources};
+pub(crate) use self::edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources};
 pub(crate) use self::image::{Image, Load};
 pub(crate) use self::kv::{
-    Keys, Kv, KvDelete, KvGet, KvLease, KvOutput, KvPut, KvQuery, KvRequest, KvWatch, WatchOutput,
+    KeySelection, Kv, KvDelete, KvGet, KvLease, KvOutput, KvPut, KvQuery, KvWatch, TxnLine, WatchOutput,
 };
 
-pub(crate) use self::parse::read;
-pub(crate) use self::rollout::{Rollout, RolloutStatus, What};
-pub(crate) use self::streaming::{Attach, Copy, Exec, Listen, PortForward};
-pub(crate) use self::top::{Measured, Top, TopNodes, TopPods};
-use self::values::{dry_run, duration, endpoint, field, output, port, time, voters};
-pub(crate) use self::wait::{Awaited, Wait};
+pub(crate) use self::parse::parse;
+pub(crate) use self::rollout::{Rollout, RolloutStatus, RolloutTarget};
+pub(crate) use self::streaming::{Attach, Copy, Exec, ListenAddress, PortForward};
+pub(crate) use self::top::{SortResource, Top, TopNodes, TopPods};
+use self::values::{dry_run, duration, endpoint, field, host_port, output, time, voters};
+pub(crate) use self::wait::{Wait, WaitCondition};
 use crate::output::jsonpath::JsonPath;
 
-/// Where service addresses come from, if nothing is said.
+/// The default service CIDR.
 pub(crate) const SERVICES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 213, 0, 0), 16);
 
-/// Where pod addresses come from, if nothing is said.
+/// The default pod CIDR.
 pub(crate) const PODS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 214, 0, 0), 16);
 
-/// What `quorate kubeconfig` is good for.
-const KUBECONFIG: &str = "\
-To have kubectl know this cluster, and no other:
+/// Additional help text for `quorate kubeconfig`.
+const KUBECONFIG: &str = "To configure kubectl for this cluster only:\n\n  mkdir -p ~/.kube\n  quorate kubeconfig > ~/.kube/config\n\nThe kubeconfig contains a private key: anyone who can read it has your permissions in the cluster.";
 
-  mkdir -p ~/.kube
-  quorate kubeconfig > ~/.kube/config
-
-It holds a private key: whoever can read it can do in the cluster whatever you can.";
-
-/// Runs containers on a group of equal machines, without masters.
+/// Run containers on a cluster of equal machines, without masters.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version = quorate_node::version(), max_term_width = 120, propagate_version = false, subcommand_required = true)]
 pub(crate) struct Arguments {
@@ -72,26 +66,28 @@ pub(crate) struct Arguments {
     pub(crate) verb: Verb,
 }
 
-/// How to reach the cluster; good for every verb.
+/// Connection options that apply to every verb.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// The context to use, instead of the current one
+    /// Use this context instead of the current one
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_CONTEXT", hide_env = true)]
     context: Option<String>,
-    /// Ask this node, HOST:PORT or unix:///SOCKET, instead of those the context names; may be repeated
+    /// Connect to this node, HOST:PORT or unix:///SOCKET, instead of the context's nodes; may be
+    /// repeated
     #[arg(long, global = true, value_name = "NODE", value_parser = endpoint)]
     pub(crate) endpoint: Vec<String>,
-    /// The namespace [default: the context's, or else `default`]
+    /// Use this namespace [default: the context's, or else `default`]
     #[arg(short, long, global = true, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
-    /// How long to wait for an answer: 500ms, 30s, 5m
+    /// Wait at most this long for a response: 500ms, 30s, 5m
     #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) request_timeout: Duration,
 }
 
 impl Global {
-    /// The context that was named. As a variable of the environment, an empty one is not set.
+    /// Returns the selected context. An empty value counts as unset, as is usual for environment
+    /// variables.
     pub(crate) fn context(&self) -> Option<&str> {
         self.context.as_deref().filter(|name| !name.is_empty())
     }
@@ -99,136 +95,137 @@ impl Global {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Found a cluster on this machine, or start its node again
+    /// Bootstrap a cluster on this machine, or restart its node
     Up(Up),
-    /// Make this machine a node of a cluster
+    /// Join this machine to a cluster as a node
     Join(Join),
-    /// Make, list and revoke the tokens with which nodes join
+    /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(Token),
-    /// Create or change objects to be as their manifests say
+    /// Create or update objects from manifests
     Apply(Apply),
-    /// Create objects that are not there yet; with `generateName`, each time another one
+    /// Create objects that do not exist yet; with `generateName`, create a new one each time
     Create(Create),
-    /// Have objects say what their manifests say, and nothing else
+    /// Replace objects with the contents of their manifests
     Replace(Apply),
-    /// Show what `apply` would change; the exit code is 1 if there is a difference
+    /// Show what `apply` would change; exit with code 1 if there are differences
     Diff(Files),
-    /// Say of manifests what is done with each field, and what is wrong with them, without a cluster
+    /// Validate manifests offline and report which fields are supported
     Check(Check),
-    /// Show objects
+    /// List or show objects
     Get(Get),
-    /// Show objects with all that matters about them, and their events
+    /// Show the details and events of objects
     Describe(Describe),
-    /// Tell why something is as it is, or which fields a kind has
+    /// Diagnose the state of an object, or list the fields of a kind
     Explain(Explain),
-    /// List the kinds of objects, and what they are called
+    /// List the supported kinds and their names
     #[command(alias = "api-resources")]
     Kinds,
     /// Delete objects
     Delete(Delete),
-    /// Wait until objects are there, are gone, or meet a condition
+    /// Wait until objects exist, are deleted or meet a condition
     Wait(Wait),
-    /// Set how many replicas there are to be
+    /// Set the number of replicas
     Scale(Scale),
-    /// Change objects in the editor that the variable EDITOR names
+    /// Edit objects with the editor set in EDITOR
     Edit(Edit),
-    /// Change single fields of objects
+    /// Update individual fields of objects
     Patch(Patch),
-    /// Set images, variables and resources of containers
+    /// Set the images, environment variables and resources of containers
     #[command(subcommand)]
     Set(Set),
-    /// Follow, pause, restart and undo rollouts
+    /// Watch, pause, restart and undo rollouts
     #[command(subcommand)]
     Rollout(Rollout),
-    /// Print what pods wrote
+    /// Print the logs of pods
     Logs(Logs),
     /// Run a command in a container
     Exec(Exec),
-    /// Join the main process of a container
+    /// Attach to the main process of a container
     Attach(Attach),
     /// Copy files and directories to and from containers
     Cp(Copy),
-    /// Reach ports of a pod as ports of this machine
+    /// Forward local ports to a pod
     PortForward(PortForward),
-    /// Show what pods and nodes use now
+    /// Show the current resource usage of pods and nodes
     #[command(subcommand)]
     Top(Top),
-    /// Keep new pods off nodes
+    /// Mark nodes as unschedulable
     Cordon(NodeNames),
-    /// Let new pods on nodes again
+    /// Mark nodes as schedulable
     Uncordon(NodeNames),
-    /// Have the pods of nodes replaced elsewhere, as fast as disruption budgets allow
+    /// Evict the pods of nodes as fast as disruption budgets allow
     Drain(Drain),
     /// Set and remove labels
     Label(Label),
     /// Set and remove annotations
     Annotate(Label),
-    /// Set and remove taints of nodes
+    /// Set and remove node taints
     Taint(Taint),
-    /// Show what happened
+    /// List events
     Events(Events),
-    /// Show the nodes
+    /// List nodes
     Nodes(Nodes),
-    /// Show who belongs to the cluster, who votes, and what may be lost now
+    /// Show the cluster's members, voters and current fault tolerance
     Status {
-        /// How to print
+        /// Set the output format
         #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
         output: StatusOutput,
     },
-    /// What concerns the cluster as a whole
+    /// Inspect or recover the cluster
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Have a node leave the cluster: its vote and its pods go to others, then its daemon stops
+    /// Remove a node gracefully: transfer its vote and pods to other nodes, then stop its daemon
     Leave(Leave),
     /// Save, inspect and restore the state of a cluster
     #[command(subcommand)]
     Backup(Backup),
-    /// Give the cluster images that no registry has
+    /// Load images into the cluster without a registry
     #[command(subcommand)]
     Image(Image),
-    /// Keep keys and values of your own in the cluster's store, as in etcd
+    /// Store your own keys and values in the cluster, as in etcd
     #[command(subcommand)]
     Kv(Kv),
-    /// A cluster of several hosts on this machine, to try and to test
+    /// Run a multi-host cluster on this machine for development and testing
     #[command(subcommand)]
     Dev(Dev),
-    /// List the clusters this user knows, and choose one
+    /// List this user's cluster contexts and select one
     #[command(subcommand, alias = "config")]
     Context(Context),
-    /// Print a kubeconfig, with which kubectl asks any node
+    /// Print a kubeconfig that connects kubectl to any node
     #[command(after_help = KUBECONFIG)]
     Kubeconfig,
-    /// The first process of a host that `quorate dev up` makes
+    /// Run as the init process of a host created by `quorate dev up`
     #[command(hide = true)]
     DevInit(DevInit),
 }
 
-/// What a node is started with.
+/// Options for starting a node.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Node {
-    /// Where the node keeps its state
+    /// Store the node's state in this directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
     pub(crate) data_dir: PathBuf,
-    /// Where this node listens, over UDP and TCP
+    /// Listen on this address, over UDP and TCP
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:7443")]
     pub(crate) listen: SocketAddr,
-    /// Where other nodes reach this one, if not at the addresses of this machine; may be repeated
+    /// Advertise this address to other nodes instead of this machine's addresses; may be repeated
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) advertise: Vec<SocketAddr>,
-    /// Where another node may be, HOST:PORT, if none is found where it was last; may be repeated
-    #[arg(long, value_name = "NODE", value_parser = port)]
+    /// Try this HOST:PORT if no node is found at its last known address; may be repeated
+    #[arg(long, value_name = "NODE", value_parser = host_port)]
     pub(crate) peer: Vec<String>,
-    /// The node's name, which it keeps once it is one [default: the host's]
+    /// Set the node's name, which is fixed once it is a member [default: the hostname]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// The Docker Engine's socket
+    /// Connect to the Docker Engine at this socket
     #[arg(long, value_name = "URL", default_value = "unix:///var/run/docker.sock")]
     pub(crate) docker: String,
-    /// Only pretend to run pods; needs no Docker Engine and no root
+    /// Simulate pods instead of running them; requires neither Docker nor root
     #[arg(long)]
     pub(crate) simulated: bool,
-    /// What is logged to stderr: error, warn, info, debug, trace, or by part: info,quorate_raft=debug
+    /// Set the stderr log filter: error, warn, info, debug, trace, or per module:
+    /// info,quorate_raft=debug
     #[arg(
         long,
         value_name = "FILTER",
@@ -243,23 +240,23 @@ pub(crate) struct Node {
 pub(crate) struct Up {
     #[command(flatten)]
     pub(crate) node: Node,
-    /// Where service addresses come from; only when the cluster is founded
+    /// Allocate service IPs from this range; applies only at cluster bootstrap
     #[arg(long, value_name = "CIDR", default_value_t = SERVICES)]
     pub(crate) service_range: Ipv4Net,
-    /// Where pod addresses come from, a /24 a node; only when the cluster is founded
+    /// Allocate pod IPs from this range, one /24 per node; applies only at cluster bootstrap
     #[arg(long, value_name = "CIDR", default_value_t = PODS)]
     pub(crate) pod_range: Ipv4Net,
-    /// The most nodes that vote, 1, 3, 5 or 7; only when the cluster is founded
+    /// Limit the number of voters to 1, 3, 5 or 7; applies only at cluster bootstrap
     #[arg(long, value_name = "NUMBER", default_value_t = MAX_VOTERS, value_parser = voters)]
     pub(crate) max_voters: usize,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Join {
-    /// What `quorate token create` printed
+    /// Use this join token, as printed by `quorate token create`
     #[arg(env = "QUORATE_TOKEN", hide_env_values = true)]
     pub(crate) token: String,
-    /// Forget which node this machine was: it joins as a new one
+    /// Discard this machine's previous node identity and join as a new node
     #[arg(long)]
     pub(crate) fresh: bool,
     #[command(flatten)]
@@ -268,17 +265,18 @@ pub(crate) struct Join {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// Show who belongs to the cluster, who votes, and what may be lost now
+    /// Show the cluster's members, voters and current fault tolerance
     Status {
-        /// How to print
+        /// Set the output format
         #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
         output: StatusOutput,
     },
-    /// Go on alone with this machine's node, when the quorum is lost for good: shows what it has, changes nothing without --yes
+    /// Recover from permanent quorum loss with only this machine's node; shows its state and
+    /// changes nothing without --yes
     Recover(Recover),
 }
 
-/// How a status is printed.
+/// Output format of `quorate status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum StatusOutput {
     Table,
@@ -287,52 +285,52 @@ pub(crate) enum StatusOutput {
 
 #[derive(Debug, Args)]
 pub(crate) struct Leave {
-    /// The node's name
+    /// Name of the node
     #[arg(value_name = "NODE")]
     pub(crate) name: String,
-    /// Wait until it has left
+    /// Wait until the node has left
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) wait: bool,
-    /// How long to wait; 0s for ever
+    /// Wait at most this long; 0s waits indefinitely
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
-    /// Make a token and print it; it is shown only once
+    /// Create a token and print it; it is shown only once
     Create {
-        /// How long it is good for: 30m, 24h
+        /// Expire the token after this time: 30m, 24h
         #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
         ttl: Duration,
-        /// How many nodes may join with it
+        /// Allow this many nodes to join with the token
         #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
         uses: u32,
     },
     /// List tokens, without their secrets
     List,
-    /// End a token
+    /// Revoke a token
     Revoke {
-        /// Its id, as `quorate token list` shows it
+        /// ID of the token, as shown by `quorate token list`
         id: String,
     },
 }
 
-/// Whether a change is only tried.
+/// The `--dry-run` option.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Trial {
-    /// Check everything, change nothing
+pub(crate) struct DryRunArgs {
+    /// Validate the request without changing anything
     #[arg(long, value_name = "HOW", default_value = "none", hide_default_value = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "server", value_parser = dry_run)]
     pub(crate) dry_run: bool,
 }
 
-/// Where manifests are.
+/// Options that select manifest files.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Files {
-    /// A file, a directory of files, or - for standard input; may be repeated
+    /// Read manifests from a file, a directory, or - for standard input; may be repeated
     #[arg(short, long = "filename", value_name = "FILE", required = true)]
     pub(crate) filename: Vec<PathBuf>,
-    /// Look into the directories below a directory, too
+    /// Read directories recursively
     #[arg(short = 'R', long)]
     pub(crate) recursive: bool,
 }
@@ -342,19 +340,19 @@ pub(crate) struct Apply {
     #[command(flatten)]
     pub(crate) files: Files,
     #[command(flatten)]
-    pub(crate) trial: Trial,
+    pub(crate) trial: DryRunArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Check {
     #[command(flatten)]
     pub(crate) files: Files,
-    /// Tell of every field, of those that are honoured too
+    /// Report every field, including the supported ones
     #[arg(long)]
     pub(crate) all: bool,
 }
 
-/// How objects are printed.
+/// Output format for objects.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Output {
     Table,
@@ -362,62 +360,63 @@ pub(crate) enum Output {
     Json,
     Yaml,
     Name,
-    /// What a template picks out of them.
-    Picked(JsonPath),
-    /// As rows of fields that are named, each with its heading.
+    /// The result of a JSONPath template.
+    Template(JsonPath),
+    /// Custom columns, each with its heading.
     Columns(Vec<(String, JsonPath)>),
 }
 
-/// Which objects of a kind.
+/// Options that select objects of a kind.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Selectors {
-    /// In all namespaces
+    /// Include all namespaces
     #[arg(short = 'A', long)]
     pub(crate) all_namespaces: bool,
-    /// Only those with these labels: app=web,tier!=db
+    /// Filter by labels: app=web,tier!=db
     #[arg(short = 'l', long, value_name = "LABELS", default_value = "", hide_default_value = true)]
     pub(crate) selector: String,
-    /// Only those with these fields: metadata.name=web
+    /// Filter by fields: metadata.name=web
     #[arg(long, value_name = "FIELDS", default_value = "", hide_default_value = true)]
     pub(crate) field_selector: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Get {
-    /// What: pods; pods,services; pod web-1; deploy/web; or all
+    /// Objects to show: pods; pods,services; pod web-1; deploy/web; or all
     #[arg(required = true, value_name = "WHAT")]
     pub(crate) what: Vec<String>,
     #[command(flatten)]
     pub(crate) selectors: Selectors,
-    /// How to print: table, wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADING:FIELD,...
+    /// Set the output format: table, wide, json, yaml, name, jsonpath=TEMPLATE or
+    /// custom-columns=HEADING:FIELD,...
     #[arg(short, long, default_value = "table", value_parser = output)]
     pub(crate) output: Output,
-    /// Only the rows of tables, without their headings
+    /// Omit table headers
     #[arg(long)]
     pub(crate) no_headers: bool,
-    /// In the order of a field: .metadata.creationTimestamp
+    /// Sort by a field: .metadata.creationTimestamp
     #[arg(long, value_name = "FIELD", value_parser = field, conflicts_with = "watch")]
     pub(crate) sort_by: Option<JsonPath>,
-    /// The rows of tables with their labels
+    /// Show labels in tables
     #[arg(long, conflicts_with = "watch")]
     pub(crate) show_labels: bool,
-    /// The rows of tables with these labels, each in a column of its own: app,tier
+    /// Show these labels as table columns: app,tier
     #[arg(short = 'L', long, value_name = "LABELS", value_delimiter = ',', conflicts_with = "watch")]
     pub(crate) label_columns: Vec<String>,
-    /// What is not there is no failure
+    /// Succeed even if an object is not found
     #[arg(long)]
     pub(crate) ignore_not_found: bool,
-    /// Go on and show every change, also when the node that is asked is lost
+    /// Watch for changes, continuing on another node if the connected one is lost
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// Answer from what the asked node has, also when it is cut off
+    /// Read from the connected node's local state, even if it is partitioned
     #[arg(long)]
     pub(crate) stale: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Describe {
-    /// What: pod web-1; deploy/web; or nodes, for all of a kind
+    /// Objects to describe: pod web-1; deploy/web; or nodes, for all of a kind
     #[arg(required = true, value_name = "WHAT")]
     pub(crate) what: Vec<String>,
     #[command(flatten)]
@@ -428,23 +427,23 @@ pub(crate) struct Describe {
 #[command(subcommand_negates_reqs = true)]
 pub(crate) struct Explain {
     #[command(subcommand)]
-    pub(crate) story: Option<Story>,
-    /// A kind or one of its fields, to see what is in it: pods; deploy.spec.strategy
+    pub(crate) story: Option<ExplainCommand>,
+    /// Kind or field to document: pods; deploy.spec.strategy
     #[arg(value_name = "FIELD", required = true)]
     pub(crate) field: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Story {
-    /// Tell why an object waits, restarts or cannot be reached, from what was asked about down to what is to blame
+pub(crate) enum ExplainCommand {
+    /// Explain why an object is waiting, restarting or unreachable, down to the root cause
     Why {
-        /// What: pod web-1; deploy/web; svc/web; node/n1
+        /// Object to diagnose: pod web-1; deploy/web; svc/web; node/n1
         #[arg(required = true, value_name = "WHAT")]
         what: Vec<String>,
     },
 }
 
-/// What becomes of what a deleted object owns.
+/// Propagation policy for the dependents of a deleted object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Cascade {
     Background,
@@ -454,131 +453,134 @@ pub(crate) enum Cascade {
 
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
-    /// What: pod web-1 web-2; deploy/web; or pods, with -l or --all
+    /// Objects to delete: pod web-1 web-2; deploy/web; or pods, with -l or --all
     #[arg(value_name = "WHAT", required_unless_present = "filename", conflicts_with = "filename")]
     pub(crate) what: Vec<String>,
-    /// Delete what these manifests name
+    /// Delete the objects in these manifests
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with_all = ["all", "all_namespaces", "selector", "field_selector"])]
     pub(crate) filename: Vec<PathBuf>,
-    /// Look into the directories below a directory, too
+    /// Read directories recursively
     #[arg(short = 'R', long, requires = "filename")]
     pub(crate) recursive: bool,
-    /// All of the kind
+    /// Delete all objects of the kind
     #[arg(long, conflicts_with_all = ["selector", "field_selector"])]
     pub(crate) all: bool,
     #[command(flatten)]
     pub(crate) selectors: Selectors,
-    /// What is not there is no failure
+    /// Succeed even if an object is not found
     #[arg(long)]
     pub(crate) ignore_not_found: bool,
-    /// Seconds a pod gets to stop, at least one
+    /// Give pods this many seconds to stop, at least one
     #[arg(long, value_name = "SECONDS")]
     pub(crate) grace_period: Option<u32>,
     /// Give pods one second to stop
     #[arg(long, conflicts_with_all = ["grace_period", "force"])]
     pub(crate) now: bool,
-    /// The same, and forget pods whose nodes do not say in time that they stopped: they may run on there
+    /// Act like --now, and also remove pods whose nodes do not confirm termination in time; they
+    /// may keep running there
     #[arg(long)]
     pub(crate) force: bool,
-    /// What becomes of what they own: it goes afterwards, goes first, or stays
+    /// Choose whether dependents are deleted afterwards, deleted first or orphaned
     #[arg(long, value_enum, default_value_t = Cascade::Background)]
     pub(crate) cascade: Cascade,
-    /// Wait until they are gone
+    /// Wait until the objects are deleted
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) wait: bool,
-    /// How long to wait; 0s for ever
+    /// Wait at most this long; 0s waits indefinitely
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Scale {
-    /// What: deploy web; deploy/web
+    /// Objects to scale: deploy web; deploy/web
     #[arg(required = true, value_name = "WHAT")]
     pub(crate) what: Vec<String>,
-    /// How many replicas there are to be
+    /// Scale to this number of replicas
     #[arg(long, value_name = "NUMBER")]
     pub(crate) replicas: u32,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeNames {
-    /// Their names
+    /// Names of the nodes
     #[arg(required = true, value_name = "NODE")]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    /// A pod, by NAME or pod/NAME; or one pod of what has several: deploy/NAME, rs/NAME, svc/NAME
+    /// Pod as NAME or pod/NAME, or one pod of deploy/NAME, rs/NAME or svc/NAME
     #[arg(value_name = "POD", required_unless_present = "selector", conflicts_with = "selector")]
     pub(crate) pod: Option<String>,
-    /// One of its containers, as with -c
+    /// Container of the pod, as with -c
     #[arg(value_name = "CONTAINER", conflicts_with_all = ["container", "all_containers"])]
     pub(crate) inline: Option<String>,
-    /// All pods with these labels: app=web,tier!=db
+    /// Select all pods with these labels: app=web,tier!=db
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub(crate) selector: Option<String>,
-    /// The container [default: as kubectl.kubernetes.io/default-container says, or the first]
+    /// Select this container [default: the one in kubectl.kubernetes.io/default-container, or the
+    /// first]
     #[arg(short, long, value_name = "NAME", conflicts_with = "all_containers")]
     pub(crate) container: Option<String>,
-    /// All containers
+    /// Include all containers
     #[arg(long)]
     pub(crate) all_containers: bool,
-    /// All pods of what has several, with --prefix
+    /// Include all pods of the workload or service; implies --prefix
     #[arg(long)]
     pub(crate) all_pods: bool,
-    /// Each line with its pod and container
+    /// Prefix each line with its pod and container
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Go on until the container ends
+    /// Stream the log until the container exits
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// The container before its last restart
+    /// Print the log of the previous container instance
     #[arg(short, long)]
     pub(crate) previous: bool,
-    /// Only the last lines of each; -1 for all [default: -1, or 10 with -l]
+    /// Print only this many recent lines per container; -1 for all [default: -1, or 10 with -l]
     #[arg(long, value_name = "LINES", allow_negative_numbers = true, value_parser = clap::value_parser!(i64).range(-1..=i64::from(u32::MAX)))]
     pub(crate) tail: Option<i64>,
-    /// Only what was written in the last: 30s, 5m
+    /// Print only lines newer than this duration: 30s, 5m
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) since: Option<Duration>,
-    /// Only what was written since then: 2027-01-15T08:00:00Z
+    /// Print only lines written since this time: 2027-01-15T08:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "since")]
     pub(crate) since_time: Option<Timestamp>,
-    /// Each line with its time
+    /// Prefix each line with its timestamp
     #[arg(long)]
     pub(crate) timestamps: bool,
-    /// Only the first bytes of each; 0 for all
+    /// Print at most this many bytes per container; 0 for all
     #[arg(long, value_name = "BYTES", default_value_t = 0, hide_default_value = true)]
     pub(crate) limit_bytes: usize,
-    /// How many containers may be followed at once
+    /// Follow at most this many containers at once
     #[arg(long, value_name = "NUMBER", default_value_t = 5)]
     pub(crate) max_log_requests: usize,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Events {
-    /// Only those of one object: KIND/NAME
+    /// Show only the events of one object: KIND/NAME
     #[arg(long = "for", value_name = "KIND/NAME")]
     pub(crate) of: Option<String>,
-    /// Only those of these types: Warning; Normal
+    /// Show only events of these types: Warning; Normal
     #[arg(long, value_name = "TYPES", value_delimiter = ',')]
     pub(crate) types: Vec<String>,
-    /// In all namespaces
+    /// Include all namespaces
     #[arg(short = 'A', long)]
     pub(crate) all_namespaces: bool,
-    /// Go on and show new ones
+    /// Watch for new events
     #[arg(short, long)]
     pub(crate) watch: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Nodes {
-    /// How to print: table, wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADING:FIELD,...
+    /// Set the output format: table, wide, json, yaml, name, jsonpath=TEMPLATE or
+    /// custom-columns=HEADING:FIELD,...
     #[arg(short, long, default_value = "wide", value_parser = output)]
     pub(crate) output: Output,
-    /// Go on and show every change
+    /// Watch for changes
     #[arg(short, long)]
     pub(crate) watch: bool,
 }
@@ -588,28 +590,29 @@ pub(crate) enum Context {
     /// List the contexts; * marks the current one
     #[command(alias = "get-contexts")]
     List,
-    /// Make a context the current one
+    /// Switch to another context
     #[command(alias = "use-context")]
     Use {
-        /// Its name
+        /// Name of the context
         name: String,
     },
-    /// Have a context mean the namespace that -n names, wherever none is named
+    /// Set a context's default namespace to the one given with -n
     #[command(alias = "set-context")]
     Set {
-        /// Its name [default: the current one's]
+        /// Name of the context [default: the current one]
         name: Option<String>,
-        /// The current one, as one tells `kubectl`
+        /// Select the current context, for compatibility with `kubectl`
         #[arg(long, hide = true, conflicts_with = "name")]
         current: bool,
     },
-    /// Forget a context; its cluster goes on
+    /// Delete a context without affecting its cluster
     #[command(alias = "delete-context")]
     Delete {
-        /// Its name
+        /// Name of the context
         name: String,
     },
-    /// Have the node of this machine, or of --endpoint unix:///SOCKET, let this user in again: needs no context, but root
+    /// Renew this user's credentials from the local node or --endpoint unix:///SOCKET; requires
+    /// root but no context
     Renew,
 }
 
@@ -620,12 +623,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_makes_sense() {
+    fn clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_dry_run_is_asked_for_as_with_kubectl() {
+    fn dry_run_accepts_kubectl_syntax() {
         let is_dry = |flag: &str| {
             let line = ["quorate", "apply", "-f", "-"].into_iter().chain(flag.split_whitespace());
             match Arguments::try_parse_from(line).ok()?.verb {
@@ -638,9 +641,9 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_dev_exec_is_the_hosts_command_with_its_flags() {
+    fn dev_exec_passes_flags_to_host_command() {
         let arguments = Arguments::try_parse_from(["quorate", "dev", "exec", "n2", "ls", "-l", "--all"]).unwrap();
-        let Verb::Dev(Dev::Exec { host, command }) = arguments.verb else { panic!("another verb") };
+        let Verb::Dev(Dev::Exec { host, command }) = arguments.verb else { panic!("expected `dev exec`") };
         assert_eq!((host.as_str(), command), ("n2", vec!["ls".to_owned(), "-l".to_owned(), "--all".to_owned()]));
     }
 }

@@ -1,10 +1,11 @@
-//! Asks the cluster: one request, its answers; again if there was none.
+//! Cluster client with idempotent retries.
 //!
-//! A request that changes something carries a random id, so asking again after an answer was lost does nothing twice, unless the
-//! cluster has answered 65,536 others meanwhile.
+//! Every write carries a random request ID, and a retry resends the identical request. The write is
+//! therefore applied at most once, unless the cluster has processed 65,536 other requests in
+//! between. Retries stop at the request timeout.
 //!
-//! Invariant: whatever asks again asks the very same request, and gives up when the time is over. That nothing was changed is said only if no
-//! answer was lost on the way, and none is still to come.
+//! Invariant: an error states that nothing changed only if no response was lost and no attempt is
+//! still in flight.
 
 pub(crate) mod cert_renewal;
 pub(crate) mod discovery;
@@ -22,11 +23,11 @@ use futures_util::{
 use quorate_mesh::quic::frame::{self, FrameError};
 use quorate_proto::{
     codec::cap,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::RequestId,
     random::Random,
     rpc::{
-        Answer, Request,
+        Request, Response,
         streaming::{Connect, Input},
     },
 };
@@ -35,252 +36,261 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-/// How long to wait before asking again, the first time; doubled up to [`SLOWEST`].
-const RETRY: Duration = Duration::from_millis(100);
+/// Initial retry delay. It doubles up to [`MAX_RETRY_DELAY`].
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The longest wait before asking again.
-const SLOWEST: Duration = Duration::from_secs(1);
+/// Maximum retry delay.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What is to be known of a request whose answer did not arrive.
-const UNKNOWN: &str = "whether it was done is not known; asking again is safe";
+/// Hint for a request whose response was lost.
+const UNKNOWN_OUTCOME_HINT: &str = "the outcome is unknown; it is safe to retry";
 
-/// The answers to one request.
-pub(crate) type Answers = BoxStream<'static, Result<Answer, Refusal>>;
+/// The stream of responses to one request.
+pub(crate) type ResponseStream = BoxStream<'static, Result<Response, ApiError>>;
 
-/// Carries requests to a node of the cluster.
+/// Delivers requests to a cluster node.
 #[async_trait]
 pub(crate) trait Transport: Send + Sync {
-    /// Sends a request to any node that can be reached, and gives up by itself if there is none. Until it returns, no node has the request.
+    /// Sends a request to any reachable node, and fails on its own if there is none. No node has
+    /// the request until this returns.
     ///
     /// # Errors
-    /// `Unavailable` if nobody could be asked; in the stream, `Timeout` if the connection was lost before all was answered.
-    async fn ask(&self, request: &Request) -> Result<Answers, Refusal>;
+    /// Returns `Unavailable` if no node is reachable. The stream yields `Timeout` if the connection
+    /// is lost before the last response.
+    async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError>;
 
-    /// Sends a request to one node, the one that answered last if it can be reached, and goes on to speak on the same stream. No other
-    /// node is asked if that one is silent: what was begun there is not to be begun twice.
+    /// Sends a request to one node, preferably the last one that responded, and keeps the stream
+    /// open for input. Does not fail over if that node is unresponsive, because the operation must
+    /// not start twice.
     ///
     /// # Errors
-    /// As [`Self::ask`].
-    async fn connect(&self, request: &Request) -> Result<(Speech, Answers), Refusal>;
+    /// See [`Self::send`].
+    async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError>;
 
-    /// Takes in where nodes are, to ask those too if need be. Returns where the one is that answered last.
-    fn learn(&self, endpoints: &[String]) -> Option<String>;
+    /// Adds fallback endpoints. Returns the endpoint that responded last.
+    fn add_endpoints(&self, endpoints: &[String]) -> Option<String>;
 }
 
-/// The caller's side of a connection with a pod. Dropped, it tells that the caller has gone.
-pub(crate) struct Speech(Box<dyn AsyncWrite + Send + Unpin>);
+/// The client's sending half of a pod connection. Dropping it signals that the client disconnected.
+pub(crate) struct InputSender(Box<dyn AsyncWrite + Send + Unpin>);
 
-impl Speech {
+impl InputSender {
     pub(crate) fn new(writer: impl AsyncWrite + Send + Unpin + 'static) -> Self {
         Self(Box::new(writer))
     }
 
-    /// Says something.
+    /// Sends one input frame.
     ///
     /// # Errors
-    /// If nobody listens any more. What the pod still says, and how it ended, is in the answers.
-    pub(crate) async fn say(&mut self, input: Input) -> Result<(), FrameError> {
+    /// Fails if the peer has stopped reading. The response stream still carries the pod's remaining
+    /// output and exit status.
+    pub(crate) async fn send(&mut self, input: Input) -> Result<(), FrameError> {
         frame::write(&mut self.0, &input, cap::CONTROL).await
     }
 }
 
-/// Asks the cluster.
+/// A client for the cluster API.
 #[derive(Clone)]
 pub(crate) struct Client {
     transport: Arc<dyn Transport>,
     random: Arc<dyn Random>,
-    patience: Duration,
+    request_timeout: Duration,
 }
 
 impl Client {
-    pub(crate) fn new(transport: Arc<dyn Transport>, random: Arc<dyn Random>, patience: Duration) -> Self {
-        Self { transport, random, patience }
+    pub(crate) fn new(transport: Arc<dyn Transport>, random: Arc<dyn Random>, request_timeout: Duration) -> Self {
+        Self { transport, random, request_timeout }
     }
 
-    /// An id for a request that changes something.
+    /// Generates the idempotency ID for a write request.
     pub(crate) fn request_id(&self) -> RequestId {
         self.random.request_id()
     }
 
-    /// Asks for something that is answered at once.
+    /// Sends a request that has a single response.
     ///
     /// # Errors
-    /// The refusal, or `Unavailable` if nobody answered in time.
-    pub(crate) async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
-        let answers = self.ask_for_all(request.clone()).await?;
-        answers.into_iter().next().ok_or_else(|| unexpected(&request, &Answer::End))
+    /// Returns the server's error, or `Unavailable` if no node responded in time.
+    pub(crate) async fn request(&self, request: Request) -> Result<Response, ApiError> {
+        let responses = self.request_all(request.clone()).await?;
+        responses.into_iter().next().ok_or_else(|| unexpected(&request, &Response::End))
     }
 
-    /// Asks for something that is answered in several parts, up to `End`, which is left out.
+    /// Sends a request and collects its responses up to, but not including, `End`.
     ///
     /// # Errors
-    /// As [`Self::ask`].
-    pub(crate) async fn ask_for_all(&self, request: Request) -> Result<Vec<Answer>, Refusal> {
-        let deadline = Instant::now() + self.patience;
-        let (mut wait, mut last, mut lost) = (RETRY, None, None);
+    /// See [`Self::request`].
+    pub(crate) async fn request_all(&self, request: Request) -> Result<Vec<Response>, ApiError> {
+        let deadline = Instant::now() + self.request_timeout;
+        let (mut wait, mut last, mut lost) = (INITIAL_RETRY_DELAY, None, None);
         loop {
-            let answers = match timeout_at(deadline, self.transport.ask(&request)).await {
-                Ok(Ok(answers)) => answers,
-                // The transport has tried for as long as makes sense.
-                Ok(Err(refusal)) => return Err(after(lost, refusal)),
-                Err(_) => return Err(after(lost, last.unwrap_or_else(|| self.too_late()))),
+            let responses = match timeout_at(deadline, self.transport.send(&request)).await {
+                Ok(Ok(responses)) => responses,
+                // The transport has already exhausted its own retries.
+                Ok(Err(error)) => return Err(final_error(lost, error)),
+                Err(_) => return Err(final_error(lost, last.unwrap_or_else(|| self.timeout_error()))),
             };
-            let refusal = match timeout_at(deadline, whole(&request, answers)).await {
-                Ok(Ok(answers)) => return Ok(answers),
-                Ok(Err(refusal)) if may_pass(&refusal) => refusal,
-                Ok(Err(refusal)) => return Err(after(lost, refusal)),
-                Err(_) => return Err(last.map_or_else(|| self.too_late(), |last| unanswered(&request, last))),
+            let error = match timeout_at(deadline, collect_responses(&request, responses)).await {
+                Ok(Ok(responses)) => return Ok(responses),
+                Ok(Err(error)) if is_retryable(&error) => error,
+                Ok(Err(error)) => return Err(final_error(lost, error)),
+                Err(_) => return Err(last.map_or_else(|| self.timeout_error(), |last| retry_timed_out(&request, last))),
             };
             if Instant::now() + wait >= deadline {
-                return Err(after(lost, refusal));
+                return Err(final_error(lost, error));
             }
-            if refusal.reason == Reason::Timeout && request.changes() {
-                lost = Some(refusal.clone());
+            if error.reason == Reason::Timeout && request.is_mutating() {
+                lost = Some(error.clone());
             }
-            last = Some(refusal);
+            last = Some(error);
             sleep(wait).await;
-            wait = (wait * 2).min(SLOWEST);
+            wait = (wait * 2).min(MAX_RETRY_DELAY);
         }
     }
 
-    fn too_late(&self) -> Refusal {
-        let because = format!("there was no answer within {:?}", self.patience);
-        Refusal::new(Reason::Timeout, "the cluster did not answer", because)
-            .hint("`quorate status` shows whether there is a leader; --request-timeout waits longer")
+    fn timeout_error(&self) -> ApiError {
+        let because = format!("no response within {:?}", self.request_timeout);
+        ApiError::new(Reason::Timeout, "the request to the cluster timed out", because)
+            .hint("run `quorate status` to check for a leader, or increase --request-timeout")
     }
 
-    /// Takes in where nodes are, and returns where the one is that answered last.
-    pub(crate) fn learn(&self, endpoints: &[String]) -> Option<String> {
-        self.transport.learn(endpoints)
+    /// Adds fallback endpoints. Returns the endpoint that responded last.
+    pub(crate) fn add_endpoints(&self, endpoints: &[String]) -> Option<String> {
+        self.transport.add_endpoints(endpoints)
     }
 
-    /// For something that goes on: how long it may be without an answer.
-    pub(crate) const fn patience(&self) -> Patience {
-        Patience { limit: self.patience, lost: None, wait: RETRY }
+    /// Returns the reconnect backoff for a streaming request, bounded by the request timeout.
+    pub(crate) const fn backoff(&self) -> ReconnectBackoff {
+        ReconnectBackoff { limit: self.request_timeout, failing_since: None, wait: INITIAL_RETRY_DELAY }
     }
 
-    /// Asks for something that goes on: a watch, a log. It is asked once; what ends it early, the stream tells.
+    /// Starts a streaming request, such as a watch or a log, without retries. The stream yields any
+    /// error that ends it early.
     ///
     /// # Errors
-    /// As [`Transport::ask`].
-    pub(crate) async fn follow(&self, request: &Request) -> Result<Answers, Refusal> {
-        let answers = match timeout(self.patience, self.transport.ask(request)).await {
-            Ok(answers) => answers?,
-            Err(_) => return Err(self.too_late()),
+    /// See [`Transport::send`].
+    pub(crate) async fn stream(&self, request: &Request) -> Result<ResponseStream, ApiError> {
+        let responses = match timeout(self.request_timeout, self.transport.send(request)).await {
+            Ok(responses) => responses?,
+            Err(_) => return Err(self.timeout_error()),
         };
-        let told = answers.map(|answer| match answer {
-            Ok(Answer::Refused(refusal)) => Err(refusal),
-            answer => answer,
+        let results = responses.map(|response| match response {
+            Ok(Response::Error(error)) => Err(error),
+            response => response,
         });
-        Ok(told.boxed())
+        Ok(results.boxed())
     }
 
-    /// Connects with a pod. The answers end with what ends a connection, or with a refusal: also if that is only that it was lost.
+    /// Connects to a pod. The response stream ends with a terminal response or an error, including
+    /// when the connection is lost.
     ///
     /// # Errors
-    /// As [`Transport::connect`]. Why the pod was not reached, the answers tell.
-    pub(crate) async fn connect(&self, connect: Connect) -> Result<(Speech, Answers), Refusal> {
-        let what = format!("the connection with pod/{} was lost", connect.pod);
+    /// See [`Transport::connect`]. A failure to reach the pod is reported in the stream.
+    pub(crate) async fn connect(&self, connect: Connect) -> Result<(InputSender, ResponseStream), ApiError> {
+        let what = format!("lost connection to pod/{}", connect.pod);
         let lost = move |because: String| {
-            Refusal::new(Reason::Timeout, what.clone(), because).hint("what was begun there may go on without us")
+            ApiError::new(Reason::Timeout, what.clone(), because).hint("the operation may still be running in the pod")
         };
-        let ended = lost("the node ended it too early".to_owned());
-        let (speech, answers) = match timeout(self.patience, self.transport.connect(&Request::Connect(connect))).await {
-            Ok(connected) => connected?,
-            Err(_) => return Err(self.too_late()),
-        };
-        let told = answers.map(move |answer| match answer {
-            Ok(Answer::Refused(refusal)) => Err(refusal),
-            Ok(answer) => Ok(answer),
-            Err(refusal) => Err(lost(refusal.because)),
+        let ended = lost("the node closed the stream early".to_owned());
+        let (input_sender, responses) =
+            match timeout(self.request_timeout, self.transport.connect(&Request::Connect(connect))).await {
+                Ok(connected) => connected?,
+                Err(_) => return Err(self.timeout_error()),
+            };
+        let results = responses.map(move |response| match response {
+            Ok(Response::Error(error)) => Err(error),
+            Ok(response) => Ok(response),
+            Err(error) => Err(lost(error.because)),
         });
-        Ok((speech, told.chain(stream::iter([Err(ended)])).boxed()))
+        Ok((input_sender, results.chain(stream::iter([Err(ended)])).boxed()))
     }
 }
 
-/// Measures how long something that goes on is without an answer, and waits between tries.
+/// Exponential backoff for a streaming request, with a limit on the time without a response.
 #[derive(Debug)]
-pub(crate) struct Patience {
+pub(crate) struct ReconnectBackoff {
     limit: Duration,
-    /// Since when there is no answer.
-    lost: Option<Instant>,
+    /// The time of the first failure since the last response.
+    failing_since: Option<Instant>,
     wait: Duration,
 }
 
-impl Patience {
-    /// There was an answer.
-    pub(crate) const fn renew(&mut self) {
-        self.lost = None;
-        self.wait = RETRY;
+impl ReconnectBackoff {
+    /// Resets the backoff after a response.
+    pub(crate) const fn reset(&mut self) {
+        self.failing_since = None;
+        self.wait = INITIAL_RETRY_DELAY;
     }
 
-    /// Waits before the next try.
+    /// Sleeps before the next attempt.
     ///
     /// # Errors
-    /// What the last try was refused with, if there was no answer for too long.
-    pub(crate) async fn wait(&mut self, refusal: Refusal) -> Result<(), Refusal> {
-        let lost = *self.lost.get_or_insert_with(Instant::now);
+    /// Returns the last attempt's error if there has been no response for too long.
+    pub(crate) async fn wait(&mut self, error: ApiError) -> Result<(), ApiError> {
+        let lost = *self.failing_since.get_or_insert_with(Instant::now);
         if lost.elapsed() + self.wait >= self.limit {
-            return Err(refusal);
+            return Err(error);
         }
         sleep(self.wait).await;
-        self.wait = (self.wait * 2).min(SLOWEST);
+        self.wait = (self.wait * 2).min(MAX_RETRY_DELAY);
         Ok(())
     }
 }
 
-/// Whether another try may be answered otherwise: there was no quorum, or the answer was lost.
-pub(crate) const fn may_pass(refusal: &Refusal) -> bool {
-    matches!(refusal.reason, Reason::Unavailable | Reason::Timeout)
+/// Returns whether a retry may succeed: there was no quorum, or the response was lost.
+pub(crate) const fn is_retryable(error: &ApiError) -> bool {
+    matches!(error.reason, Reason::Unavailable | Reason::Timeout)
 }
 
-/// What is said of a change in the end, if the answer to an earlier try was `lost`: that try may have done it, although the last one did not.
-fn after(lost: Option<Refusal>, refusal: Refusal) -> Refusal {
+/// Builds the final error of a write. If an earlier response was `lost`, that attempt may have
+/// succeeded even though the last one failed.
+fn final_error(lost: Option<ApiError>, error: ApiError) -> ApiError {
     match lost {
-        Some(lost) if matches!(refusal.reason, Reason::Unavailable | Reason::StorageFull) => {
-            Refusal { because: format!("{}; asked again: {}", lost.because, refusal.because), ..lost }
+        Some(lost) if matches!(error.reason, Reason::Unavailable | Reason::StorageFull) => {
+            ApiError { because: format!("{}; on retry: {}", lost.because, error.because), ..lost }
         }
-        _ => refusal,
+        _ => error,
     }
 }
 
-/// What is said when a request was sent, and its answer did not arrive or not whole.
-pub(crate) fn unheard(because: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::Timeout, "the answer did not arrive", because).hint(UNKNOWN)
+/// Builds the error for a request that was sent but whose response is missing or incomplete.
+pub(crate) fn response_lost(because: impl Into<String>) -> ApiError {
+    ApiError::new(Reason::Timeout, "no response was received", because).hint(UNKNOWN_OUTCOME_HINT)
 }
 
-/// What is said when the time is over while a later try is under way: that one may do what the `last` answer says was not done.
-fn unanswered(request: &Request, last: Refusal) -> Refusal {
-    if !request.changes() {
+/// Builds the error for a timeout while a retry is in flight. The retry may still apply the write
+/// that `last` reported as failed.
+fn retry_timed_out(request: &Request, last: ApiError) -> ApiError {
+    if !request.is_mutating() {
         return last;
     }
-    let because = format!("{}; asked again: there was no answer in time", last.because);
-    unheard(because).hint(format!("{UNKNOWN}. `quorate status` shows whether there is a leader"))
+    let because = format!("{}; on retry: timed out waiting for a response", last.because);
+    response_lost(because).hint(format!("{UNKNOWN_OUTCOME_HINT}. Run `quorate status` to check for a leader"))
 }
 
-/// All answers, without `End`. A list that ends without it is only a part.
-async fn whole(request: &Request, mut stream: Answers) -> Result<Vec<Answer>, Refusal> {
-    let mut answers = Vec::new();
-    while let Some(answer) = stream.try_next().await? {
-        match answer {
-            Answer::Refused(refusal) => return Err(refusal),
-            Answer::End => return Ok(answers),
-            answer => answers.push(answer),
+/// Collects all responses except `End`. A list without `End` is incomplete.
+async fn collect_responses(request: &Request, mut stream: ResponseStream) -> Result<Vec<Response>, ApiError> {
+    let mut responses = Vec::new();
+    while let Some(response) = stream.try_next().await? {
+        match response {
+            Response::Error(error) => return Err(error),
+            Response::End => return Ok(responses),
+            response => responses.push(response),
         }
     }
-    if answers.is_empty() || matches!(request, Request::List(_)) {
-        return Err(unheard("the node ended it too early"));
+    if responses.is_empty() || matches!(request, Request::List(_)) {
+        return Err(response_lost("the node closed the stream early"));
     }
-    Ok(answers)
+    Ok(responses)
 }
 
-/// A node answered something that is no answer to the question: one of the two is another version.
-pub(crate) fn unexpected(request: &dyn Debug, answer: &dyn Debug) -> Refusal {
-    // Only what they are: what is in them may be long, or secret.
+/// Builds the error for a response that does not match the request, which indicates version skew.
+pub(crate) fn unexpected(request: &dyn Debug, response: &dyn Debug) -> ApiError {
+    // Use only the variant names, because the contents may be large or secret.
     let name = |text: String| text.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
-    let because = format!("a node answered {} to {}", name(format!("{answer:?}")), name(format!("{request:?}")));
-    Refusal::new(Reason::Internal, "the answer was not understood", because)
-        .hint("compare `quorate --version` with the nodes' versions in `quorate nodes`")
+    let because = format!("a node returned {} for {}", name(format!("{response:?}")), name(format!("{request:?}")));
+    ApiError::new(Reason::Internal, "unexpected response", because)
+        .hint("compare `quorate --version` with the node versions in `quorate nodes`")
 }
 
 #[cfg(test)]
@@ -308,44 +318,48 @@ pub(crate) mod tests {
         }
     }
 
-    /// Answers from a list, and remembers what it was asked. Whether pods are simulated, which is asked beside what is shown, it says
-    /// by itself.
+    /// A transport that replays scripted responses and records requests. It generates its own
+    /// response to the status request with which commands check for simulated pods.
     #[derive(Default)]
-    pub(crate) struct Recorded {
+    pub(crate) struct MockTransport {
         simulated: AtomicBool,
-        pub(crate) asked: Mutex<Vec<Request>>,
-        answers: Mutex<Vec<Result<Vec<Answer>, Refusal>>>,
-        /// The far ends of connections with pods.
+        pub(crate) received: Mutex<Vec<Request>>,
+        responses: Mutex<Vec<Result<Vec<Response>, ApiError>>>,
+        /// The server ends of pod connections.
         connections: Connections,
     }
 
-    impl Recorded {
-        pub(crate) fn new(answers: impl IntoIterator<Item = Result<Vec<Answer>, Refusal>>) -> Arc<Self> {
-            let mut answers: Vec<_> = answers.into_iter().collect();
-            answers.reverse();
-            Arc::new(Self { answers: Mutex::new(answers), ..Self::default() })
+    impl MockTransport {
+        pub(crate) fn new(responses: impl IntoIterator<Item = Result<Vec<Response>, ApiError>>) -> Arc<Self> {
+            let mut responses: Vec<_> = responses.into_iter().collect();
+            responses.reverse();
+            Arc::new(Self { responses: Mutex::new(responses), ..Self::default() })
         }
 
-        /// The same, of a cluster whose pods are simulated.
+        /// Makes the status response report simulated pods.
         pub(crate) fn simulated(self: Arc<Self>) -> Arc<Self> {
             self.simulated.store(true, Ordering::Relaxed);
             self
         }
 
         pub(crate) fn client(self: &Arc<Self>) -> Client {
-            Client::new(Arc::clone(self) as Arc<dyn Transport>, Arc::new(Counting::default()), Duration::from_secs(5))
+            Client::new(
+                Arc::clone(self) as Arc<dyn Transport>,
+                Arc::new(CountingRandom::default()),
+                Duration::from_secs(5),
+            )
         }
 
         pub(crate) fn requests(&self) -> Vec<Request> {
-            self.asked.lock().unwrap_or_else(PoisonError::into_inner).clone()
+            self.received.lock().unwrap_or_else(PoisonError::into_inner).clone()
         }
     }
 
-    /// Random enough for tests: every draw is another number.
+    /// A deterministic `Random` that returns a different value on every call.
     #[derive(Default)]
-    struct Counting(Mutex<u8>);
+    struct CountingRandom(Mutex<u8>);
 
-    impl Random for Counting {
+    impl Random for CountingRandom {
         fn fill(&self, buffer: &mut [u8]) {
             let mut drawn = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             *drawn += 1;
@@ -354,12 +368,12 @@ pub(crate) mod tests {
     }
 
     #[async_trait]
-    impl Transport for Recorded {
-        async fn ask(&self, request: &Request) -> Result<Answers, Refusal> {
+    impl Transport for MockTransport {
+        async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError> {
             let is_status =
-                |answers: &Result<Vec<Answer>, _>| matches!(answers.as_deref(), Ok([Answer::Status(_), ..]));
-            if request == &Request::Status && !self.answers.lock().unwrap().last().is_some_and(is_status) {
-                let status = Answer::Status(ClusterStatus {
+                |responses: &Result<Vec<Response>, _>| matches!(responses.as_deref(), Ok([Response::Status(_), ..]));
+            if request == &Request::Status && !self.responses.lock().unwrap().last().is_some_and(is_status) {
+                let status = Response::Status(ClusterStatus {
                     cluster: ClusterId::from(7),
                     node: NodeId::from(1),
                     node_name: "n1".to_owned(),
@@ -370,79 +384,79 @@ pub(crate) mod tests {
                 });
                 return Ok(stream::iter([Ok(status)]).boxed());
             }
-            self.asked.lock().unwrap_or_else(PoisonError::into_inner).push(request.clone());
-            self.next(request)
+            self.received.lock().unwrap_or_else(PoisonError::into_inner).push(request.clone());
+            self.next_response(request)
         }
 
-        async fn connect(&self, request: &Request) -> Result<(Speech, Answers), Refusal> {
-            self.asked.lock().unwrap_or_else(PoisonError::into_inner).push(request.clone());
+        async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError> {
+            self.received.lock().unwrap_or_else(PoisonError::into_inner).push(request.clone());
             let (near, far) = tokio::io::duplex(1 << 20);
             self.connections.0.send(far).unwrap();
-            let silent = self.answers.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
-            let answers = if silent { stream::pending().boxed() } else { self.next(request)? };
-            Ok((Speech::new(near), answers))
+            let silent = self.responses.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+            let responses = if silent { stream::pending().boxed() } else { self.next_response(request)? };
+            Ok((InputSender::new(near), responses))
         }
 
-        fn learn(&self, _endpoints: &[String]) -> Option<String> {
+        fn add_endpoints(&self, _endpoints: &[String]) -> Option<String> {
             Some("n1:7443".to_owned())
         }
     }
 
-    impl Recorded {
-        fn next(&self, request: &Request) -> Result<Answers, Refusal> {
-            let next = self.answers.lock().unwrap_or_else(PoisonError::into_inner).pop();
-            match next.unwrap_or_else(|| panic!("nothing is recorded for {request:?}")) {
-                Ok(answers) => Ok(stream::iter(answers.into_iter().map(Ok)).boxed()),
-                Err(refusal) if refusal.reason == Reason::Timeout => Ok(stream::iter([Err(refusal)]).boxed()),
-                Err(refusal) => Err(refusal),
+    impl MockTransport {
+        fn next_response(&self, request: &Request) -> Result<ResponseStream, ApiError> {
+            let next = self.responses.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            match next.unwrap_or_else(|| panic!("no scripted response for {request:?}")) {
+                Ok(responses) => Ok(stream::iter(responses.into_iter().map(Ok)).boxed()),
+                Err(error) if error.reason == Reason::Timeout => Ok(stream::iter([Err(error)]).boxed()),
+                Err(error) => Err(error),
             }
         }
 
-        /// What was said on the last connection with a pod: so many frames, once they are.
-        pub(crate) async fn said(&self, count: usize) -> Vec<Input> {
+        /// Waits for `count` input frames on the latest pod connection and returns them.
+        pub(crate) async fn received_input(&self, count: usize) -> Vec<Input> {
             let mut connection = self.connections.1.lock().await.recv().await.unwrap();
-            let mut said = Vec::new();
-            while said.len() < count {
-                said.push(frame::expect(&mut connection, cap::CONTROL).await.unwrap());
+            let mut inputs = Vec::new();
+            while inputs.len() < count {
+                inputs.push(frame::expect(&mut connection, cap::CONTROL).await.unwrap());
             }
-            said
+            inputs
         }
     }
 
-    fn lost() -> Refusal {
-        Refusal::new(Reason::Timeout, "the answer was lost", "the connection ended")
+    fn lost() -> ApiError {
+        ApiError::new(Reason::Timeout, "the answer was lost", "the connection ended")
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lost_answer_is_asked_for_again_with_the_same_request_id() {
-        let recorded = Recorded::new([Err(lost()), Err(lost()), Ok(vec![Answer::Done])]);
-        let client = recorded.client();
+    async fn retry_after_lost_response_reuses_request_id() {
+        let transport = MockTransport::new([Err(lost()), Err(lost()), Ok(vec![Response::Done])]);
+        let client = transport.client();
         let request = Request::RevokeToken { request: client.request_id(), id: "k".to_owned() };
-        assert_eq!(client.ask(request.clone()).await, Ok(Answer::Done));
-        assert_eq!(recorded.requests(), vec![request; 3]);
+        assert_eq!(client.request(request.clone()).await, Ok(Response::Done));
+        assert_eq!(transport.requests(), vec![request; 3]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_a_change_whose_answer_was_lost_nobody_says_later_that_it_was_not_done() {
-        let no_quorum = Refusal::new(Reason::Unavailable, "nothing was written", "no quorum");
-        let asked = async |request| {
-            let refused = vec![Ok(vec![Answer::Refused(no_quorum.clone())]); 50];
-            Recorded::new([Err(lost())].into_iter().chain(refused)).client().ask(request).await.unwrap_err()
+    async fn write_with_lost_response_reports_unknown_outcome() {
+        let no_quorum = ApiError::new(Reason::Unavailable, "nothing was written", "no quorum");
+        let send_request = async |request| {
+            let refused = vec![Ok(vec![Response::Error(no_quorum.clone())]); 50];
+            MockTransport::new([Err(lost())].into_iter().chain(refused)).client().request(request).await.unwrap_err()
         };
-        let refusal = asked(Request::RevokeToken { request: RequestId(7), id: "k".to_owned() }).await;
-        assert_eq!(refusal, Refusal { because: "the connection ended; asked again: no quorum".to_owned(), ..lost() });
-        assert_eq!(asked(Request::ListTokens).await, no_quorum, "nothing could have been done");
+        let error = send_request(Request::RevokeToken { request: RequestId(7), id: "k".to_owned() }).await;
+        assert_eq!(error, ApiError { because: "the connection ended; on retry: no quorum".to_owned(), ..lost() });
+        assert_eq!(send_request(Request::ListTokens).await, no_quorum, "a read has no unknown outcome");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_is_final_but_no_quorum_is_tried_until_the_time_is_over() {
-        let forbidden = Refusal::new(Reason::Forbidden, "a", "b");
-        let recorded = Recorded::new([Ok(vec![Answer::Refused(forbidden.clone())])]);
-        assert_eq!(recorded.client().ask(Request::ListTokens).await, Err(forbidden));
+    async fn retries_no_quorum_until_timeout_but_not_forbidden() {
+        let forbidden = ApiError::new(Reason::Forbidden, "a", "b");
+        let transport = MockTransport::new([Ok(vec![Response::Error(forbidden.clone())])]);
+        assert_eq!(transport.client().request(Request::ListTokens).await, Err(forbidden));
 
-        let no_quorum = Refusal::new(Reason::Unavailable, "a", "no leader");
-        let recorded = Recorded::new(vec![Ok(vec![Answer::Refused(no_quorum.clone())]); 50]);
-        assert_eq!(recorded.client().ask(Request::ListTokens).await, Err(no_quorum));
-        assert!(recorded.requests().len() > 3);
+        let no_quorum = ApiError::new(Reason::Unavailable, "a", "no leader");
+        let transport = MockTransport::new(vec![Ok(vec![Response::Error(no_quorum.clone())]); 50]);
+        assert_eq!(transport.client().request(Request::ListTokens).await, Err(no_quorum));
+        assert!(transport.requests().len() > 3);
     }
 }

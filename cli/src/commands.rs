@@ -1,6 +1,6 @@
-//! The verbs, a file each.
+//! CLI commands, one module per verb.
 //!
-//! Invariant: a verb that asks the cluster reaches the world only through its [`crate::session::Session`].
+//! Commands that contact the cluster do their I/O through [`crate::session::Session`].
 
 pub(crate) mod apply;
 pub(crate) mod attach;

@@ -1,8 +1,7 @@
-//! The clusters a user knows: contexts, in `~/.config/quorate/config.toml`.
+//! Client configuration: the contexts in `~/.config/quorate/config.toml`.
 //!
-//! A context holds a private key, so the file is the user's alone (0600) and appears whole or not at all.
-//!
-//! Invariant: what this file does not know it refuses; it never drops what another version wrote.
+//! Contexts contain private keys, so the file has mode 0600. It is written atomically. Unknown
+//! fields are rejected, so that data written by another version is never dropped.
 
 use std::{
     collections::BTreeMap,
@@ -14,44 +13,44 @@ use std::{
 
 use nix::unistd::{User, geteuid};
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::ClusterId,
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// The largest file, in bytes: some hundreds of contexts.
-const LARGEST: u64 = 1 << 20;
+/// Maximum file size in bytes, enough for several hundred contexts.
+const MAX_FILE_SIZE: u64 = 1 << 20;
 
-/// What the first context is called, if nobody names it.
-pub(crate) const FIRST: &str = "default";
+/// The default context name.
+pub(crate) const DEFAULT_CONTEXT: &str = "default";
 
-/// How many endpoints a context keeps that the cluster no longer tells of.
-const OTHERS: usize = 4;
+/// Maximum number of endpoints retained that the cluster no longer advertises.
+const MAX_STALE_ENDPOINTS: usize = 4;
 
-/// All contexts.
+/// The contents of the config file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
-    /// The one that is used if none is named.
+    /// The context used if none is specified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) current: Option<String>,
-    /// By name.
+    /// Contexts by name.
     #[serde(default)]
     pub(crate) contexts: BTreeMap<String, Context>,
 }
 
-/// A cluster, and who one is there.
+/// A cluster's endpoints and the user's credentials for it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Context {
-    /// Where nodes were: `host:port`, tried in turn.
+    /// Last known node endpoints (`host:port`), tried in order.
     pub(crate) endpoints: Vec<String>,
-    /// The cluster's id.
+    /// The cluster ID.
     pub(crate) cluster: String,
-    /// The user's private key and certificate, and the cluster's authorities, as PEM.
+    /// The user's private key and certificate, and the cluster's CA certificates, in PEM format.
     pub(crate) identity: String,
-    /// The namespace that is meant if none is named.
+    /// The default namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) namespace: Option<String>,
 }
@@ -66,90 +65,90 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// Why contexts cannot be used.
+/// An error in locating, reading or writing the config file.
 #[derive(Debug, Error)]
 pub(crate) enum ConfigError {
-    /// Neither `XDG_CONFIG_HOME` nor `HOME` says where, and the system knows no home of this user.
+    /// Neither `XDG_CONFIG_HOME` nor `HOME` is set, and the user database has no home directory.
     #[error("neither XDG_CONFIG_HOME nor HOME is set")]
     NoHome,
-    /// Not readable or not writable.
+    /// An I/O error.
     #[error("{path}")]
     File {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Too large.
-    #[error("{path} has {size} bytes, the limit is {LARGEST}")]
+    /// The file exceeds the size limit.
+    #[error("{path} is {size} bytes, which exceeds the limit of {MAX_FILE_SIZE}")]
     TooLarge {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// How large.
+        /// The file's size in bytes.
         size: u64,
     },
-    /// Others may read it.
-    #[error("{path} holds private keys and others may read it (mode {mode:03o})")]
-    Exposed {
-        /// Which file.
+    /// The file is accessible to other users.
+    #[error("{path} contains private keys but is accessible to other users (mode {mode:03o})")]
+    InsecurePermissions {
+        /// The file's path.
         path: String,
-        /// Its mode.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// Not what it should be.
+    /// The file could not be parsed.
     #[error("{path}:{line}: {message}")]
     Malformed {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// The line, counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// Where and why.
+        /// The parser's message.
         message: String,
     },
 }
 
 impl ConfigError {
-    /// As the user sees it.
-    pub(crate) fn refusal(&self, what: &str) -> Refusal {
+    /// Converts this to a user-facing error with the summary `what`.
+    pub(crate) fn to_api_error(&self, what: &str) -> ApiError {
         let because = match self {
             Self::File { path, source } => format!("{path}: {source}"),
             other => other.to_string(),
         };
-        let refusal = Refusal::new(Reason::Invalid, what, because);
+        let error = ApiError::new(Reason::Invalid, what, because);
         match self {
-            Self::NoHome => refusal.hint("set HOME"),
-            Self::Exposed { path, .. } => refusal.hint(format!("chmod 600 {path}")),
+            Self::NoHome => error.hint("set HOME"),
+            Self::InsecurePermissions { path, .. } => error.hint(format!("chmod 600 {path}")),
             Self::Malformed { path, .. } => {
-                refusal.hint(format!("correct it, or move {path} away and make its contexts again"))
+                error.hint(format!("fix the file, or move {path} aside and recreate its contexts"))
             }
-            Self::File { .. } | Self::TooLarge { .. } => refusal,
+            Self::File { .. } | Self::TooLarge { .. } => error,
         }
     }
 }
 
-/// Where the contexts of this user are kept.
+/// Returns the path of the current user's config file.
 ///
 /// # Errors
-/// If neither the environment nor the system tells.
+/// Fails if neither the environment nor the user database gives a home directory.
 pub(crate) fn path() -> Result<PathBuf, ConfigError> {
-    // systemd sets no HOME for a service that names no user.
+    // systemd does not set `HOME` for a service without `User=`.
     let user = User::from_uid(geteuid()).ok().flatten();
-    place(|name| std::env::var(name).ok(), user.map(|user| user.dir))
+    resolve_path(|name| std::env::var(name).ok(), user.map(|user| user.dir))
 }
 
-/// Where they are, given the environment, and the user's home as the system has it.
-fn place(environment: impl Fn(&str) -> Option<String>, home: Option<PathBuf>) -> Result<PathBuf, ConfigError> {
+/// Resolves the path from the environment, falling back to `home` from the user database.
+fn resolve_path(environment: impl Fn(&str) -> Option<String>, home: Option<PathBuf>) -> Result<PathBuf, ConfigError> {
     let set = |name| environment(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let base = set("XDG_CONFIG_HOME").or_else(|| set("HOME").or(home).map(|home| home.join(".config")));
     Ok(base.ok_or(ConfigError::NoHome)?.join("quorate/config.toml"))
 }
 
 impl Config {
-    /// Reads the contexts; a file that does not exist holds none.
+    /// Reads the config file. A missing file gives an empty config.
     ///
     /// # Errors
-    /// If it cannot be read, is beyond the limit, may be read by others, or is not understood.
+    /// Fails if the file is unreadable, too large, accessible to other users, or malformed.
     pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
         let file = |source| ConfigError::File { path: name.clone(), source };
@@ -160,45 +159,46 @@ impl Config {
         };
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
-            return Err(ConfigError::Exposed { path: name, mode });
+            return Err(ConfigError::InsecurePermissions { path: name, mode });
         }
-        if metadata.len() > LARGEST {
+        if metadata.len() > MAX_FILE_SIZE {
             return Err(ConfigError::TooLarge { path: name, size: metadata.len() });
         }
         let text = fs::read_to_string(path).map_err(file)?;
         toml::from_str(&text).map_err(|error| {
-            // The message quotes the line it is about, which may be a key: say only where it is.
+            // The full error quotes the offending line, which may contain a private key. Report
+            // only the line number.
             let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].matches('\n').count() + 1);
             ConfigError::Malformed { path: name, line, message: error.message().to_owned() }
         })
     }
 
-    /// Writes the contexts, whole or not at all, for the user alone.
+    /// Writes the config file atomically with mode 0600.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Fails on an I/O error.
     pub(crate) fn write(&self, path: &Path) -> Result<(), ConfigError> {
         let name = path.display().to_string();
         let file = |source| ConfigError::File { path: name.clone(), source };
         let text = toml::to_string_pretty(self).map_err(|error| file(io::Error::other(error)))?;
         let directory = path.parent().unwrap_or(Path::new("."));
         fs::create_dir_all(directory).map_err(file)?;
-        let mut temporary = tempfile::NamedTempFile::new_in(directory).map_err(file)?; // 0600 from the start
+        let mut temporary = tempfile::NamedTempFile::new_in(directory).map_err(file)?; // Created with mode 0600.
         temporary.write_all(text.as_bytes()).and_then(|()| temporary.as_file().sync_all()).map_err(file)?;
         temporary.persist(path).map_err(|error| file(error.error))?;
         Ok(())
     }
 
-    /// Changes the contexts, alone among all commands of this user; writes nothing if nothing changed.
+    /// Modifies the config under an exclusive lock. Writes the file only if it changed.
     ///
     /// # Errors
-    /// As [`Config::read`] and [`Config::write`].
+    /// See [`Config::read`] and [`Config::write`].
     pub(crate) fn update<T>(path: &Path, change: impl FnOnce(&mut Self) -> T) -> Result<T, ConfigError> {
         let directory = path.parent().unwrap_or(Path::new("."));
         let file = |source| ConfigError::File { path: directory.display().to_string(), source };
         fs::create_dir_all(directory).map_err(file)?;
-        let alone = File::open(directory).map_err(file)?;
-        alone.lock().map_err(file)?; // until it is closed
+        let lock_file = File::open(directory).map_err(file)?;
+        lock_file.lock().map_err(file)?; // Released when the file is closed.
         let mut config = Self::read(path)?;
         let before = config.clone();
         let changed = change(&mut config);
@@ -208,78 +208,96 @@ impl Config {
         Ok(changed)
     }
 
-    /// Adds a context, or puts it in the place of one of the same cluster. It becomes the current one if there is none.
+    /// Adds a context, or replaces one for the same cluster. It becomes current if no context is.
     ///
     /// # Errors
-    /// If the name is that of another cluster's context: `what` was not done then.
-    pub(crate) fn add(&mut self, name: &str, context: Context, what: &str) -> Result<(), Refusal> {
+    /// Fails with the summary `what` if the name belongs to another cluster's context.
+    pub(crate) fn add(&mut self, name: &str, context: Context, what: &str) -> Result<(), ApiError> {
         if let Some(other) = self.contexts.get(name).filter(|other| other.cluster != context.cluster) {
-            let because = format!("the context `{name}` is of the cluster {}", other.cluster);
-            return Err(Refusal::new(Reason::Conflict, what, because).hint("name another with --context NAME"));
+            let because = format!("context `{name}` belongs to cluster {}", other.cluster);
+            return Err(ApiError::new(Reason::Conflict, what, because).hint("choose another name with --context NAME"));
         }
         self.contexts.insert(name.to_owned(), context);
         self.current.get_or_insert_with(|| name.to_owned());
         Ok(())
     }
 
-    /// Adds a context, under a free name if none is named, and makes it the current one. Returns the name.
+    /// Adds a context and makes it current. Picks an unused name if none is given. Returns the
+    /// name.
     ///
     /// # Errors
-    /// As [`Config::add`].
-    pub(crate) fn enter(&mut self, named: Option<&str>, context: Context, what: &str) -> Result<String, Refusal> {
-        let name = named.map_or_else(|| self.free_name(FIRST), str::to_owned);
+    /// See [`Config::add`].
+    pub(crate) fn add_current(
+        &mut self,
+        named: Option<&str>,
+        context: Context,
+        what: &str,
+    ) -> Result<String, ApiError> {
+        let name = named.map_or_else(|| self.unused_name(DEFAULT_CONTEXT), str::to_owned);
         self.add(&name, context, what)?;
         self.current = Some(name.clone());
         Ok(name)
     }
 
-    /// A name that no context has: this one, or else `NAME-2` and so on.
-    fn free_name(&self, name: &str) -> String {
+    /// Returns `name` if it is unused, and otherwise the first unused of `NAME-2`, `NAME-3` and so
+    /// on.
+    fn unused_name(&self, name: &str) -> String {
         let numbered = |number| if number == 1 { name.to_owned() } else { format!("{name}-{number}") };
-        // Of one more name than there are contexts, one is free.
+        // With more candidates than contexts, at least one is unused.
         let mut names = (1..=self.contexts.len() + 1).map(numbered);
         names.find(|name| !self.contexts.contains_key(name)).unwrap_or_default()
     }
 
-    /// The context that is meant.
+    /// Returns the named context, or the current one.
     ///
     /// # Errors
-    /// If there is none, or none of that name.
-    pub(crate) fn choose(&self, named: Option<&str>) -> Result<(&str, &Context), Refusal> {
-        let what = "no cluster was asked";
+    /// Fails if no context is current, or the named one does not exist.
+    pub(crate) fn select(&self, named: Option<&str>) -> Result<(&str, &Context), ApiError> {
+        let what = "failed to select a cluster";
         let Some(name) = named.or(self.current.as_deref()) else {
-            return Err(Refusal::new(Reason::NotFound, what, "no context is chosen")
-                .hint("`quorate dev up` makes a cluster to try, `quorate up` founds one; `quorate context list` shows what there is"));
+            return Err(ApiError::new(Reason::NotFound, what, "no current context is set").hint(
+                "run `quorate dev up` for a local test cluster, or `quorate up` to bootstrap one; `quorate context \
+                 list` shows the contexts",
+            ));
         };
         match self.contexts.get_key_value(name) {
             Some((name, context)) => Ok((name, context)),
-            None => Err(Refusal::new(Reason::NotFound, what, format!("there is no context `{name}`"))
-                .hint("`quorate context list` shows what there is")),
+            None => Err(ApiError::new(Reason::NotFound, what, format!("context `{name}` does not exist"))
+                .hint("`quorate context list` shows the contexts")),
         }
     }
 }
 
 impl Context {
-    /// Takes in where nodes are, as the one at `answered` has told.
+    /// Merges the endpoints that the node at `responder` has `advertised`.
     ///
-    /// What was known before and is not told stays, behind the rest: the way from here may be another than the nodes' own, through a
-    /// tunnel for one. If such a way was the one that led to an answer, it comes first.
-    pub(crate) fn learn(&mut self, answered: &str, told: &[String]) {
-        if told.is_empty() {
+    /// Known endpoints that were not advertised are retained at the end, because the client may
+    /// reach nodes by another route, such as a tunnel. If such an endpoint is the one that
+    /// responded, it goes first.
+    pub(crate) fn merge_endpoints(&mut self, responder: &str, advertised: &[String]) {
+        if advertised.is_empty() {
             return;
         }
-        let others = self.endpoints.iter().filter(|endpoint| !told.contains(endpoint));
-        let (first, last): (Vec<_>, Vec<_>) = others.cloned().partition(|endpoint| endpoint == answered);
-        self.endpoints = first.into_iter().chain(told.iter().cloned()).chain(last.into_iter().take(OTHERS)).collect();
+        let others = self.endpoints.iter().filter(|endpoint| !advertised.contains(endpoint));
+        let (first, last): (Vec<_>, Vec<_>) = others.cloned().partition(|endpoint| endpoint == responder);
+        self.endpoints = first
+            .into_iter()
+            .chain(advertised.iter().cloned())
+            .chain(last.into_iter().take(MAX_STALE_ENDPOINTS))
+            .collect();
     }
 
-    /// The cluster's id.
+    /// Parses the cluster ID.
     ///
     /// # Errors
-    /// If the file holds no id.
-    pub(crate) fn cluster_id(&self) -> Result<ClusterId, Refusal> {
+    /// Fails if the stored value is not a valid ID.
+    pub(crate) fn cluster_id(&self) -> Result<ClusterId, ApiError> {
         self.cluster.parse().map_err(|error| {
-            Refusal::new(Reason::Invalid, "no cluster was asked", format!("the context's `cluster`: {error}"))
+            ApiError::new(
+                Reason::Invalid,
+                "failed to select a cluster",
+                format!("invalid `cluster` in the context: {error}"),
+            )
         })
     }
 }
@@ -299,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn contexts_are_read_back_as_written_and_are_the_users_alone() {
+    fn config_round_trips_with_mode_0600() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("quorate/config.toml");
         assert_eq!(Config::read(&path).unwrap(), Config::default());
@@ -309,32 +327,32 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_used_is_refused_with_a_way_out_and_without_its_keys() {
+    fn invalid_file_is_rejected_without_leaking_keys() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.toml");
-        let said = |text: &str, mode: u32| {
+        let message = |text: &str, mode: u32| {
             fs::write(&path, text).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            let said = Config::read(&path).unwrap_err().refusal("no cluster was asked").to_string();
-            said.replace(&directory.path().display().to_string(), "DIR")
+            let message = Config::read(&path).unwrap_err().to_api_error("failed to select a cluster").to_string();
+            message.replace(&directory.path().display().to_string(), "DIR")
         };
         let all = [
-            said("current = 5", 0o600),
-            said("current = \"a\"\ncolour = \"red\"", 0o600),
-            said("[contexts.dev]\nidentity = \"SECRET\" SECRET", 0o600),
-            said("", 0o644),
-            said(&"#".repeat(2 << 20), 0o600),
+            message("current = 5", 0o600),
+            message("current = \"a\"\ncolour = \"red\"", 0o600),
+            message("[contexts.dev]\nidentity = \"SECRET\" SECRET", 0o600),
+            message("", 0o644),
+            message(&"#".repeat(2 << 20), 0o600),
         ];
-        assert!(all.iter().all(|said| !said.contains("SECRET")));
+        assert!(all.iter().all(|message| !message.contains("SECRET")));
         insta::assert_snapshot!(all.join("\n"));
     }
 
     #[test]
-    fn a_context_is_chosen_by_name_or_is_the_current_one() {
+    fn selects_named_or_current_context() {
         let config = example();
-        assert_eq!(config.choose(None).unwrap().0, "dev");
+        assert_eq!(config.select(None).unwrap().0, "dev");
         insta::assert_snapshot!(
-            [config.choose(Some("prod")).unwrap_err(), Config::default().choose(None).unwrap_err()].map(|refusal| refusal.to_string()).join("\n"),
+            [config.select(Some("prod")).unwrap_err(), Config::default().select(None).unwrap_err()].map(|error| error.to_string()).join("\n"),
             @r"
         error: no cluster was asked
           because: there is no context `prod`
@@ -346,36 +364,36 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_taken_gets_a_number_that_is_free() {
+    fn taken_name_gets_numeric_suffix() {
         let mut config = example();
-        assert_eq!(config.free_name("default"), "default");
+        assert_eq!(config.unused_name("default"), "default");
         for expected in ["dev-2", "dev-3"] {
-            let name = config.free_name("dev");
+            let name = config.unused_name("dev");
             assert_eq!(name, expected);
             config.contexts.insert(name, example().contexts["dev"].clone());
         }
     }
 
     #[test]
-    fn a_context_learns_where_nodes_are_and_keeps_its_own_way_to_them() {
+    fn merge_endpoints_retains_unadvertised_routes() {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-        let learnt = |known: &str, answered: &str, told: &str| {
+        let merged = |known: &str, responder: &str, advertised: &str| {
             let mut context = example().contexts.remove("dev").unwrap();
             context.endpoints = words(known);
-            context.learn(answered, &words(told));
+            context.merge_endpoints(responder, &words(advertised));
             context.endpoints.join(" ")
         };
-        assert_eq!(learnt("n1", "n1", "n1 n2 n3"), "n1 n2 n3");
-        assert_eq!(learnt("n1 n2 n3", "n2", "n1 n2 n3"), "n1 n2 n3");
-        assert_eq!(learnt("n1 n2 n3", "n2", "n2 n4"), "n2 n4 n1 n3", "n1 may come back, and is asked last");
-        assert_eq!(learnt("tunnel", "tunnel", "n1 n2"), "tunnel n1 n2");
-        assert_eq!(learnt("tunnel n1 n2", "n2", "n1 n2"), "n1 n2 tunnel");
-        assert_eq!(learnt("a b c d e f", "n1", "n1"), "n1 a b c d");
-        assert_eq!(learnt("n1", "n1", ""), "n1");
+        assert_eq!(merged("n1", "n1", "n1 n2 n3"), "n1 n2 n3");
+        assert_eq!(merged("n1 n2 n3", "n2", "n1 n2 n3"), "n1 n2 n3");
+        assert_eq!(merged("n1 n2 n3", "n2", "n2 n4"), "n2 n4 n1 n3", "n1 may return, so it is tried last");
+        assert_eq!(merged("tunnel", "tunnel", "n1 n2"), "tunnel n1 n2");
+        assert_eq!(merged("tunnel n1 n2", "n2", "n1 n2"), "n1 n2 tunnel");
+        assert_eq!(merged("a b c d e f", "n1", "n1"), "n1 a b c d");
+        assert_eq!(merged("n1", "n1", ""), "n1");
     }
 
     #[test]
-    fn several_commands_at_once_lose_none_of_their_changes() {
+    fn concurrent_updates_are_not_lost() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.toml");
         example().write(&path).unwrap();
@@ -391,9 +409,9 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_where_the_environment_says_and_for_a_service_without_one_in_its_users_home() {
+    fn path_uses_environment_then_user_database() {
         let with = |xdg: &'static str, home: &'static str, known: Option<&str>| {
-            place(move |name| Some(if name == "HOME" { home } else { xdg }.to_owned()), known.map(PathBuf::from))
+            resolve_path(move |name| Some(if name == "HOME" { home } else { xdg }.to_owned()), known.map(PathBuf::from))
                 .map(|path| path.display().to_string())
         };
         assert_eq!(with("/x", "/h", Some("/root")).unwrap(), "/x/quorate/config.toml");

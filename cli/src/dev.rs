@@ -1,11 +1,11 @@
-//! `quorate dev`: a cluster of several hosts on this machine.
+//! `quorate dev`: a multi-host development cluster on one machine.
 //!
-//! Each host has a network namespace, an address, a name, a Docker Engine and process numbers of its own, and runs this very binary as
-//! any machine would: the first by `quorate up`, the others by `quorate join`. With `--simulated` the hosts are only processes on loopback
-//! and their pods are simulated.
+//! Each host has its own network namespace, address, hostname, Docker Engine and PID namespace. It
+//! runs this binary as a real machine would: `quorate up` on the first host and `quorate join` on
+//! the others. With `--simulated`, hosts are plain processes on loopback and pods are simulated.
 //!
-//! Invariant: everything is found again by its name or by the kernel's own record of it, so that a crash at any moment leaves nothing that
-//! `quorate dev down` would not remove, or a second `quorate dev up` repair.
+//! Every resource is discovered by name or from kernel state. After a crash at any point,
+//! `quorate dev down` can remove what is left and `quorate dev up` can repair it.
 
 mod cluster;
 mod down;
@@ -23,30 +23,31 @@ mod up;
 
 use std::{path::Path, process::Stdio, time::Duration};
 
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use tokio::time::Instant;
 
-use self::{state_dir::Place, topology::Plan};
+use self::{state_dir::StateDir, topology::Topology};
 use crate::{
-    args::{Dev, DevWhich},
-    error::Failure,
+    args::{Dev, DevTarget},
+    error::CliError,
     output::Console,
 };
 
-pub(crate) async fn run(verb: Dev, contexts: &Path, console: &mut Console<'_>) -> Result<(), Failure> {
+pub(crate) async fn run(verb: Dev, contexts: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
     match verb {
         Dev::Up(arguments) => up::run(&arguments, contexts, console).await,
-        Dev::Down(DevWhich { simulated }) => {
-            // Whichever there is goes, also if nobody remembers that it was a simulated one.
-            let simulated = simulated || Place::existing(status::WHAT).await.is_ok_and(|place| place.simulated);
+        Dev::Down(DevTarget { simulated }) => {
+            // Remove whichever cluster exists, even a simulated one without `--simulated`.
+            let simulated =
+                simulated || StateDir::existing(status::STATUS_FAILED).await.is_ok_and(|state_dir| state_dir.simulated);
             down::run(simulated, contexts, console).await
         }
-        Dev::Status(DevWhich { simulated }) => {
-            let place = match simulated {
-                true => Place::new(true, status::WHAT)?,
-                false => Place::existing(status::WHAT).await?,
+        Dev::Status(DevTarget { simulated }) => {
+            let state_dir = match simulated {
+                true => StateDir::new(true, status::STATUS_FAILED)?,
+                false => StateDir::existing(status::STATUS_FAILED).await?,
             };
-            status::run(&place, contexts, console).await
+            status::run(&state_dir, contexts, console).await
         }
         Dev::Load { archives } => load(&archives, console).await,
         Dev::Kill { which, host } => kill(&which, &host, console).await,
@@ -55,71 +56,71 @@ pub(crate) async fn run(verb: Dev, contexts: &Path, console: &mut Console<'_>) -
     }
 }
 
-/// `1.3 s`: how long something took.
-fn took(since: Instant) -> String {
-    seconds(since.elapsed())
+/// Formats the time elapsed since `since`, as in `1.3 s`.
+fn format_elapsed(since: Instant) -> String {
+    format_seconds(since.elapsed())
 }
 
-fn seconds(duration: Duration) -> String {
+fn format_seconds(duration: Duration) -> String {
     format!("{:.1} s", duration.as_secs_f64())
 }
 
-async fn kill(which: &DevWhich, name: &str, console: &mut Console<'_>) -> Result<(), Failure> {
-    let what = format!("{name} was not switched off");
-    let place = Place::new(which.simulated, &what)?;
-    let plan = place.planned(&what)?;
-    let host = place.host(&plan, name, &what)?;
-    let _held = place.hold(&what)?;
-    processes::end(&host, plan.simulated).await?;
-    writeln!(console.out, "{name} is switched off")?;
+async fn kill(which: &DevTarget, name: &str, console: &mut Console<'_>) -> Result<(), CliError> {
+    let what = format!("failed to kill {name}");
+    let state_dir = StateDir::new(which.simulated, &what)?;
+    let topology = state_dir.require_topology(&what)?;
+    let host = state_dir.host(&topology, name, &what)?;
+    let _lock = state_dir.lock(&what)?;
+    processes::kill_host(&host, topology.simulated).await?;
+    writeln!(console.out, "{name} is powered off")?;
     Ok(())
 }
 
-async fn start(which: &DevWhich, name: &str, console: &mut Console<'_>) -> Result<(), Failure> {
-    let what = format!("{name} was not switched on");
-    let place = Place::new(which.simulated, &what)?;
-    let plan = place.planned(&what)?;
-    let host = place.host(&plan, name, &what)?;
-    let _held = place.hold(&what)?;
+async fn start(which: &DevTarget, name: &str, console: &mut Console<'_>) -> Result<(), CliError> {
+    let what = format!("failed to start {name}");
+    let state_dir = StateDir::new(which.simulated, &what)?;
+    let topology = state_dir.require_topology(&what)?;
+    let host = state_dir.host(&topology, name, &what)?;
+    let _lock = state_dir.lock(&what)?;
     if !host::was_member(&host) {
-        return Err(Refusal::new(Reason::Conflict, what, "it was never a node of the cluster")
-            .hint("`quorate dev up` makes it one")
+        return Err(ApiError::new(Reason::Conflict, what, "it has never joined the cluster")
+            .hint("run `quorate dev up` to join it")
             .into());
     }
-    if !plan.simulated {
+    if !topology.simulated {
         network::connect(&host).await?;
-        host::switch_on(&host).await?;
+        host::power_on(&host).await?;
         host::start_engine(&host).await?;
     }
-    host::start_daemon(&host, &plan, host::Daemon::Up)?;
-    writeln!(console.out, "{name} is switched on")?;
+    host::start_daemon(&host, &topology, host::DaemonMode::Up)?;
+    writeln!(console.out, "{name} is powered on")?;
     Ok(())
 }
 
-/// The cluster with real hosts, which is what images and commands are for.
-async fn real(what: &str) -> Result<(Place, Plan), Refusal> {
-    let place = Place::existing(what).await?;
-    if place.simulated {
-        return Err(Refusal::new(
+/// Returns the cluster with real hosts, which `load` and `exec` require.
+async fn real_cluster(what: &str) -> Result<(StateDir, Topology), ApiError> {
+    let state_dir = StateDir::existing(what).await?;
+    if state_dir.simulated {
+        return Err(ApiError::new(
             Reason::BadRequest,
             what,
-            "the cluster's pods are simulated: it has no hosts and needs no images",
+            "the cluster is simulated: it has no hosts and needs no images",
         ));
     }
-    let plan = place.planned(what)?;
-    Ok((place, plan))
+    let topology = state_dir.require_topology(what)?;
+    Ok((state_dir, topology))
 }
 
-async fn load(archives: &[std::path::PathBuf], console: &mut Console<'_>) -> Result<(), Failure> {
-    let what = "no image was loaded";
-    let (place, plan) = real(what).await?;
+async fn load(archives: &[std::path::PathBuf], console: &mut Console<'_>) -> Result<(), CliError> {
+    let what = "failed to load images";
+    let (state_dir, topology) = real_cluster(what).await?;
     for archive in archives {
         let path = archive.display().to_string();
-        for host in plan.hosts(&place.base) {
-            let what = format!("{path} was not loaded on {}", host.name);
+        for host in topology.hosts(&state_dir.base) {
+            let what = format!("failed to load {path} on {}", host.name);
             let engine = format!("unix://{}", host.socket().display());
-            let said = shell::run(&what, "docker", &["--host", &engine, "load", "--quiet", "--input", &path]).await?;
-            for line in said.lines() {
+            let output = shell::run(&what, "docker", &["--host", &engine, "load", "--quiet", "--input", &path]).await?;
+            for line in output.lines() {
                 writeln!(console.out, "{}: {}", host.name, line.trim())?;
             }
         }
@@ -127,13 +128,13 @@ async fn load(archives: &[std::path::PathBuf], console: &mut Console<'_>) -> Res
     Ok(())
 }
 
-async fn exec(name: &str, command: Vec<String>) -> Result<(), Failure> {
-    let what = format!("nothing was run on {name}");
-    let (place, plan) = real(&what).await?;
-    let host = place.host(&plan, name, &what)?;
-    let words = host::enter(&host)?;
-    let (program, rest) = words.split_first().ok_or(Failure::Exit(1))?;
-    // Docker's own client then asks the host's engine.
+async fn exec(name: &str, command: Vec<String>) -> Result<(), CliError> {
+    let what = format!("failed to run the command on {name}");
+    let (state_dir, topology) = real_cluster(&what).await?;
+    let host = state_dir.host(&topology, name, &what)?;
+    let words = host::nsenter_command(&host)?;
+    let (program, rest) = words.split_first().ok_or(CliError::Exit(1))?;
+    // Point the Docker CLI at this host's engine.
     let status = tokio::process::Command::new(program)
         .args(rest)
         .args(&command)
@@ -141,9 +142,9 @@ async fn exec(name: &str, command: Vec<String>) -> Result<(), Failure> {
         .stdin(Stdio::inherit())
         .status()
         .await
-        .map_err(|error| Refusal::new(Reason::Internal, what, error.to_string()))?;
+        .map_err(|error| ApiError::new(Reason::Internal, what, error.to_string()))?;
     match status.code() {
         Some(0) => Ok(()),
-        code => Err(Failure::Exit(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
+        code => Err(CliError::Exit(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
     }
 }

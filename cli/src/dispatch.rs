@@ -1,8 +1,7 @@
-//! What the `quorate` command does with its command line.
+//! Command dispatch: parses the command line and runs the verb.
 //!
-//! Answers go to stdout, talk goes to stderr; `failure.rs` has the exit codes.
-//!
-//! Invariant: every message says what, because of what, and what to do next, and has a snapshot test.
+//! Results go to stdout and diagnostics to stderr. `CliError` defines the exit codes. Error
+//! messages give the operation, the cause and a hint, and are covered by snapshot tests.
 
 use std::{
     io::{self, Read, Write as _},
@@ -12,44 +11,45 @@ use std::{
 };
 
 use quorate_node::clock::SystemClock;
-use quorate_proto::error::Refusal;
+use quorate_proto::error::ApiError;
 
 use crate::{
     args::{self, Arguments, Cluster, Explain, Get, Global, Output, Selectors, Verb},
     client::{
         cert_renewal, discovery,
-        endpoints::{self, Chosen},
+        endpoints::{self, SelectedEndpoints},
         transport::{self, unix},
     },
     commands::{
-        apply::{self, Way},
+        apply::{self, WriteMode},
         attach, backup, check, context, copy, cordon, create, delete, describe, diff, drain, edit, events, exec,
         explain, get, image, kinds, kubeconfig, kv, label, leave, logs, patch, port_forward, recover, rollout, scale,
         set, status, taint, token, top, up, wait,
     },
     config::{self, Config},
     dev,
-    error::Failure,
+    error::CliError,
     output::Console,
     session::Session,
-    terminal::Keyboard,
+    terminal::InputSource,
 };
 
-/// Does what this process was started for.
+/// Runs the command given by the process arguments and returns its exit code.
 #[must_use]
 pub fn run() -> ExitCode {
-    let arguments = match args::read(std::env::args_os()) {
+    let arguments = match args::parse(std::env::args_os()) {
         Ok(arguments) => arguments,
         Err(error) => {
-            // Help and version are answers; everything else is wrong usage. Nothing is left to do if neither can be printed.
+            // clap reports `--help` and `--version` as errors with exit code 0. A failure to print
+            // cannot be reported.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
-    match obey(arguments) {
+    match execute(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            if !failure.is_broken_pipe() && !matches!(failure, Failure::Exit(_)) {
+            if !failure.is_broken_pipe() && !matches!(failure, CliError::Exit(_)) {
                 let _ = writeln!(io::stderr(), "{failure}");
             }
             ExitCode::from(failure.exit_code())
@@ -57,7 +57,7 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn obey(arguments: Arguments) -> Result<(), Failure> {
+fn execute(arguments: Arguments) -> Result<(), CliError> {
     let (mut out, mut err) = (io::stdout().lock(), io::stderr());
     let console = Console { out: &mut out, err: &mut err };
     match arguments.verb {
@@ -68,17 +68,17 @@ fn obey(arguments: Arguments) -> Result<(), Failure> {
     }
 }
 
-/// Runs what a client does. Whoever reads what we print may take its time, and we wait for that: the connections to the cluster have a
-/// thread of their own, or they would be lost meanwhile.
-fn block_on(future: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+/// Runs a client command. Writes to stdout block while the reader is slow, so a separate worker
+/// thread keeps the cluster connections alive.
+fn block_on(future: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     runtime.block_on(future)
 }
 
-async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Result<(), Failure> {
-    let path = config::path().map_err(|error| error.refusal("contexts were not read"))?;
+async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Result<(), CliError> {
+    let path = config::path().map_err(|error| error.to_api_error("failed to read contexts"))?;
     if let Verb::Backup(verb) = &verb
-        && let Some(done) = backup::offline(&global, verb, &mut console)
+        && let Some(done) = backup::run_offline(&global, verb, &mut console)
     {
         return done;
     }
@@ -93,31 +93,35 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         _ => {}
     }
 
-    let config = Config::read(&path).map_err(|error| error.refusal("no cluster was asked"))?;
-    let chosen = endpoints::choose(&global, &config, Path::new(unix::SOCKET).exists())?;
-    let mut session = session(&global, &chosen, console)?;
+    let config = Config::read(&path).map_err(|error| error.to_api_error("failed to select a cluster"))?;
+    let selected = endpoints::select_endpoints(&global, &config, Path::new(unix::SOCKET).exists())?;
+    let mut session = session(&global, &selected, console)?;
     let (client, wall) = (session.client.clone(), session.clock.wall());
-    let learn = async {
-        let (learnt, renewed) = tokio::join!(
-            discovery::learn(&client, &path, chosen.name),
-            cert_renewal::renew(&client, &path, &chosen, wall)
+    let background = async {
+        let (discovered, renewed) = tokio::join!(
+            discovery::discover_endpoints(&client, &path, selected.name),
+            cert_renewal::renew(&client, &path, &selected, wall)
         );
-        let learnt = learnt.map_err(|error| error.refusal("where the nodes are was not written down"));
-        let renewed = renewed.map_err(|error| error.refusal("the context's certificate was not renewed"));
-        for refusal in [learnt, renewed].into_iter().filter_map(Result::err) {
-            // Nothing is left to do if it cannot be said either.
+        let discovered = discovered.map_err(|error| error.to_api_error("failed to save the discovered endpoints"));
+        let renewed = renewed.map_err(|error| error.to_api_error("failed to renew the context's certificate"));
+        for refusal in [discovered, renewed].into_iter().filter_map(Result::err) {
+            // A failure to write to stderr cannot be reported.
             let _ = writeln!(io::stderr(), "{refusal}");
         }
     };
-    discovery::learning(learn, client_command(&mut session, verb, &mut io::stdin())).await
+    discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin())).await
 }
 
-/// A verb that asks the cluster. The others are refused here.
-pub(crate) async fn client_command(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> Result<(), Failure> {
+/// Runs a verb that contacts the cluster. Rejects all other verbs.
+pub(crate) async fn client_command(
+    session: &mut Session<'_>,
+    verb: Verb,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
     match verb {
-        Verb::Apply(arguments) => apply::run(session, Way::Apply, arguments, stdin).await,
+        Verb::Apply(arguments) => apply::run(session, WriteMode::Apply, arguments, stdin).await,
         Verb::Create(arguments) => create::run(session, arguments, stdin).await,
-        Verb::Replace(arguments) => apply::run(session, Way::Replace, arguments, stdin).await,
+        Verb::Replace(arguments) => apply::run(session, WriteMode::Replace, arguments, stdin).await,
         Verb::Diff(files) => diff::run(session, files, stdin).await,
         Verb::Get(arguments) => get::run(session, arguments).await,
         Verb::Describe(arguments) => describe::run(session, arguments).await,
@@ -125,21 +129,21 @@ pub(crate) async fn client_command(session: &mut Session<'_>, verb: Verb, stdin:
         Verb::Delete(arguments) => delete::run(session, arguments, stdin).await,
         Verb::Wait(arguments) => wait::run(session, arguments).await,
         Verb::Scale(arguments) => scale::run(session, arguments).await,
-        Verb::Edit(arguments) => edit::run(session, arguments, &edit::Editor::of_process()).await,
+        Verb::Edit(arguments) => edit::run(session, arguments, &edit::Editor::from_env()).await,
         Verb::Patch(arguments) => patch::run(session, arguments).await,
         Verb::Set(verb) => set::run(session, verb).await,
         Verb::Rollout(verb) => rollout::run(session, verb).await,
         Verb::Logs(arguments) => logs::run(session, arguments).await,
-        Verb::Exec(arguments) => exec::run(session, arguments, Keyboard::of_process()?).await,
-        Verb::Attach(arguments) => attach::run(session, arguments, Keyboard::of_process()?).await,
+        Verb::Exec(arguments) => exec::run(session, arguments, InputSource::stdin()?).await,
+        Verb::Attach(arguments) => attach::run(session, arguments, InputSource::stdin()?).await,
         Verb::Cp(arguments) => copy::run(session, arguments).await,
         Verb::PortForward(arguments) => port_forward::run(session, arguments).await,
         Verb::Top(arguments) => top::run(session, arguments).await,
         Verb::Cordon(nodes) => cordon::cordon(session, nodes).await,
         Verb::Uncordon(nodes) => cordon::uncordon(session, nodes).await,
         Verb::Drain(arguments) => drain::run(session, arguments).await,
-        Verb::Label(arguments) => label::run(session, label::Map::Labels, arguments).await,
-        Verb::Annotate(arguments) => label::run(session, label::Map::Annotations, arguments).await,
+        Verb::Label(arguments) => label::run(session, label::MetadataMap::Labels, arguments).await,
+        Verb::Annotate(arguments) => label::run(session, label::MetadataMap::Annotations, arguments).await,
         Verb::Taint(arguments) => taint::run(session, arguments).await,
         Verb::Events(arguments) => events::run(session, arguments).await,
         Verb::Nodes(arguments) => get::run(session, nodes(arguments.output, arguments.watch)).await,
@@ -158,13 +162,14 @@ pub(crate) async fn client_command(session: &mut Session<'_>, verb: Verb, stdin:
         | Verb::Kubeconfig
         | Verb::Dev(_)
         | Verb::Cluster(_) => {
-            let because = "this command asks no cluster";
-            Err(Failure::usage("nothing was done", because, "run it as a program of its own"))
+            let because = "this command does not use a cluster client";
+            Err(CliError::usage("failed to run the command", because, "run it as a separate process"))
         }
     }
 }
 
-/// `quorate nodes` is `quorate get nodes -o wide`.
+/// Builds the `quorate get nodes` arguments for which `quorate nodes` is shorthand. Its default
+/// output is `-o wide`.
 fn nodes(output: Output, watch: bool) -> Get {
     let selectors = Selectors { all_namespaces: false, selector: String::new(), field_selector: String::new() };
     Get {
@@ -181,11 +186,15 @@ fn nodes(output: Output, watch: bool) -> Get {
     }
 }
 
-/// What verbs work with, for the context that is meant.
-fn session<'a>(global: &Global, chosen: &Chosen<'_>, console: Console<'a>) -> Result<Session<'a>, Refusal> {
-    let namespace = chosen.context.and_then(|context| context.namespace.clone());
+/// Builds the session for the selected context.
+fn session<'a>(
+    global: &Global,
+    selected: &SelectedEndpoints<'_>,
+    console: Console<'a>,
+) -> Result<Session<'a>, ApiError> {
+    let namespace = selected.context.and_then(|context| context.namespace.clone());
     Ok(Session {
-        client: transport::client(chosen.context, &chosen.endpoints, global.request_timeout)?,
+        client: transport::client(selected.context, &selected.endpoints, global.request_timeout)?,
         named_namespace: global.namespace.clone(),
         default_namespace: namespace.unwrap_or_else(|| "default".to_owned()),
         clock: Arc::new(SystemClock::start()),

@@ -1,64 +1,73 @@
-//! Why a command ends without having done what it was asked for, and the exit code that tells it.
+//! CLI errors and exit codes.
 //!
-//! Invariant: 0 done, 1 refused, 2 wrong usage, 3 nobody reachable or no quorum, 4 a node that has left is not started again; a mix of refusals
-//! is the gravest of them, 1 before 3.
+//! | code | meaning |
+//! |---|---|
+//! | 0 | success |
+//! | 1 | the request was rejected |
+//! | 2 | invalid usage |
+//! | 3 | no node is reachable, or there is no quorum |
+//! | 4 | this node has left its cluster and must not be restarted |
+//!
+//! If several requests fail, 1 takes precedence over 3.
 
 use std::io;
 
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use thiserror::Error;
 
-/// A command did not do all that it was asked for.
+/// The reason why a command failed completely or in part.
 #[derive(Debug, Error)]
-pub(crate) enum Failure {
-    /// The command line makes no sense.
+pub(crate) enum CliError {
+    /// The command line is invalid.
     #[error("{0}")]
-    Usage(Refusal),
-    /// One or several things were refused.
+    Usage(ApiError),
+    /// One or more requests failed.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
-    Refused(Vec<Refusal>),
-    /// This machine's node has left its cluster: whatever starts it again and again is to stop that.
+    Api(Vec<ApiError>),
+    /// This node has left its cluster. The service manager must stop restarting it.
     #[error("{0}")]
-    Left(Box<Self>),
-    /// What was run on a host ended with this exit code; it has said why itself.
+    NodeLeft(Box<Self>),
+    /// Exits with this code and no further message, for example because a remote command has
+    /// printed its own error.
     #[error("")]
     Exit(u8),
-    /// The answer could not be written. Whoever reads it may have had enough.
-    #[error("error: the answer was not written\n  because: {0}")]
+    /// Writing the output failed, possibly because the reader closed the pipe.
+    #[error("error: failed to write the output\n  because: {0}")]
     Output(#[from] io::Error),
 }
 
-impl Failure {
-    /// Wrong usage.
+impl CliError {
+    /// Creates a usage error.
     pub(crate) fn usage(what: impl Into<String>, because: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::Usage(Refusal::new(Reason::BadRequest, what, because).hint(hint))
+        Self::Usage(ApiError::new(Reason::BadRequest, what, because).hint(hint))
     }
 
-    /// Fails if there are refusals.
-    pub(crate) fn if_any(refusals: Vec<Refusal>) -> Result<(), Self> {
-        if refusals.is_empty() { Ok(()) } else { Err(Self::Refused(refusals)) }
+    /// Returns an error unless `errors` is empty.
+    pub(crate) fn if_any(errors: Vec<ApiError>) -> Result<(), Self> {
+        if errors.is_empty() { Ok(()) } else { Err(Self::Api(errors)) }
     }
 
-    /// The process' exit code.
+    /// Returns the process exit code.
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::Refused(refusals) => refusals.iter().map(Refusal::exit_code).min().unwrap_or(1),
-            Self::Left(_) => 4,
+            Self::Api(errors) => errors.iter().map(ApiError::exit_code).min().unwrap_or(1),
+            Self::NodeLeft(_) => 4,
             Self::Exit(code) => *code,
             Self::Output(_) => 1,
         }
     }
 
-    /// Whether the reader of our output went away, as `head` does: no reason to complain.
+    /// Returns whether the reader closed stdout, as `head` does. No message is printed in that
+    /// case.
     pub(crate) fn is_broken_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(vec![refusal])
+impl From<ApiError> for CliError {
+    fn from(error: ApiError) -> Self {
+        Self::Api(vec![error])
     }
 }
 
@@ -67,11 +76,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_code_tells_refused_from_unreachable() {
-        let refused = || Refusal::new(Reason::NotFound, "a", "b");
-        let unreachable = || Refusal::new(Reason::Unavailable, "a", "b");
-        assert_eq!(Failure::Refused(vec![unreachable(), unreachable()]).exit_code(), 3);
-        assert_eq!(Failure::Refused(vec![unreachable(), refused()]).exit_code(), 1);
-        assert_eq!(Failure::usage("a", "b", "c").exit_code(), 2);
+    fn exit_code_distinguishes_rejected_from_unreachable() {
+        let rejected = || ApiError::new(Reason::NotFound, "a", "b");
+        let unreachable = || ApiError::new(Reason::Unavailable, "a", "b");
+        assert_eq!(CliError::Api(vec![unreachable(), unreachable()]).exit_code(), 3);
+        assert_eq!(CliError::Api(vec![unreachable(), rejected()]).exit_code(), 1);
+        assert_eq!(CliError::usage("a", "b", "c").exit_code(), 2);
     }
 }

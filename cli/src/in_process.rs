@@ -1,7 +1,7 @@
-//! A command that is typed at no terminal: whom it asks, its time and its chance are given, and all that it prints is kept. For stories of
-//! simulated clusters.
+//! In-process command execution, for scenario tests of simulated clusters.
 //!
-//! Invariant: what is printed is what a person sees who types the same.
+//! The caller supplies the request handler, the clock and the random source. The captured output is
+//! what a user would see for the same command.
 
 use std::{
     cell::RefCell,
@@ -14,52 +14,52 @@ use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     random::Random,
     rpc::{
-        Answer, Request,
-        streaming::{Connect, Purpose},
+        Request, Response,
+        streaming::{Connect, StreamKind},
     },
 };
 
 use crate::{
     args::{self, Arguments},
-    client::{Answers, Client, Speech, Transport},
+    client::{Client, InputSender, ResponseStream, Transport},
     dispatch,
     output::Console,
     session::Session,
 };
 
-/// Carries a request to a node, and its answers back.
-pub type Ask = Box<dyn Fn(Request) -> BoxStream<'static, Answer> + Send + Sync>;
+/// Delivers a request to a node and returns its responses.
+pub type RequestHandler = Box<dyn Fn(Request) -> BoxStream<'static, Response> + Send + Sync>;
 
-struct Given(Ask);
+struct InProcessTransport(RequestHandler);
 
 #[async_trait]
-impl Transport for Given {
-    async fn ask(&self, request: &Request) -> Result<Answers, Refusal> {
+impl Transport for InProcessTransport {
+    async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError> {
         Ok((self.0)(request.clone()).map(Ok).boxed())
     }
 
-    async fn connect(&self, request: &Request) -> Result<(Speech, Answers), Refusal> {
-        let Request::Connect(Connect { purpose: Purpose::Exec { stdin: false, .. }, .. }) = request else {
-            let because = "nobody sits at a keyboard here";
-            return Err(Refusal::new(Reason::BadRequest, "nobody was connected with", because));
+    async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError> {
+        let Request::Connect(Connect { purpose: StreamKind::Exec { stdin: false, .. }, .. }) = request else {
+            let because = "interactive connections are not supported in process";
+            return Err(ApiError::new(Reason::BadRequest, "failed to connect to the pod", because));
         };
-        // A command without input listens to nobody.
-        Ok((Speech::new(tokio::io::sink()), self.ask(request).await?))
+        // The command has no stdin, so input is discarded.
+        Ok((InputSender::new(tokio::io::sink()), self.send(request).await?))
     }
 
-    fn learn(&self, _endpoints: &[String]) -> Option<String> {
+    fn add_endpoints(&self, _endpoints: &[String]) -> Option<String> {
         None
     }
 }
 
-/// Answers and talk, in the order in which they were printed.
+/// Captures stdout and stderr in the order of writing.
 #[derive(Default, Clone)]
-struct Screen(Rc<RefCell<Vec<u8>>>);
+struct CapturedOutput(Rc<RefCell<Vec<u8>>>);
 
-impl Write for Screen {
+impl Write for CapturedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.borrow_mut().write(bytes)
     }
@@ -69,23 +69,29 @@ impl Write for Screen {
     }
 }
 
-/// Runs a command line that asks the cluster, and hands it `input`. Returns what it prints.
-pub async fn typed(line: &str, mut input: &[u8], ask: Ask, clock: Arc<dyn Clock>, random: Arc<dyn Random>) -> String {
-    let Arguments { global, verb } = match args::read(line.split_whitespace()) {
+/// Runs a command line that contacts the cluster, with `input` as its stdin. Returns its output.
+pub async fn run_in_process(
+    line: &str,
+    mut input: &[u8],
+    handler: RequestHandler,
+    clock: Arc<dyn Clock>,
+    random: Arc<dyn Random>,
+) -> String {
+    let Arguments { global, verb } = match args::parse(line.split_whitespace()) {
         Ok(arguments) => arguments,
         Err(error) => return error.to_string(),
     };
-    let screen = Screen::default();
-    let (mut out, mut err) = (screen.clone(), screen.clone());
+    let captured = CapturedOutput::default();
+    let (mut out, mut err) = (captured.clone(), captured.clone());
     let mut session = Session {
-        client: Client::new(Arc::new(Given(ask)), random, global.request_timeout),
+        client: Client::new(Arc::new(InProcessTransport(handler)), random, global.request_timeout),
         named_namespace: global.namespace,
         default_namespace: "default".to_owned(),
         clock,
         console: Console { out: &mut out, err: &mut err },
     };
     let done = Box::pin(dispatch::client_command(&mut session, verb, &mut input)).await;
-    let mut printed = String::from_utf8_lossy(&screen.0.borrow()).into_owned();
+    let mut printed = String::from_utf8_lossy(&captured.0.borrow()).into_owned();
     if let Err(failure) = done {
         printed.push_str(&format!("{failure}\n"));
     }
@@ -102,51 +108,53 @@ mod tests {
     use super::*;
     use crate::session::tests::objects;
 
-    async fn prints(line: &str, input: &str) -> String {
-        let ask: Ask = Box::new(|request: Request| {
-            let answers = match request {
+    async fn run_command(line: &str, input: &str) -> String {
+        let handler: RequestHandler = Box::new(|request: Request| {
+            let responses = match request {
                 Request::Apply { object, .. } => {
-                    vec![Answer::Changed {
+                    vec![Response::Changed {
                         change: ChangeKind::Created,
                         object,
                         warnings: vec!["it is old".to_owned()],
                     }]
                 }
-                Request::List(_) => vec![Answer::Table(Table { columns: Vec::new(), rows: Vec::new() }), Answer::End],
+                Request::List(_) => {
+                    vec![Response::Table(Table { columns: Vec::new(), rows: Vec::new() }), Response::End]
+                }
                 Request::Get { .. } => vec![objects(&[
                     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web-1", "namespace": "default"},
                     "spec": {"containers": [{"name": "app"}]}}),
                 ])],
-                Request::Connect(_) => vec![Answer::Data("Friday\n".into()), Answer::Exited(0)],
-                request => vec![Answer::Refused(Refusal::new(Reason::NotFound, "nothing", format!("{request:?}")))],
+                Request::Connect(_) => vec![Response::Data("Friday\n".into()), Response::Exited(0)],
+                request => vec![Response::Error(ApiError::new(Reason::NotFound, "nothing", format!("{request:?}")))],
             };
-            let late = |answer: Answer| async move {
+            let late = |response: Response| async move {
                 tokio::task::yield_now().await;
-                answer
+                response
             };
-            stream::iter(answers).then(late).boxed()
+            stream::iter(responses).then(late).boxed()
         });
-        typed(line, input.as_bytes(), ask, Arc::new(SystemClock::start()), Arc::new(SystemRandom)).await
+        run_in_process(line, input.as_bytes(), handler, Arc::new(SystemClock::start()), Arc::new(SystemRandom)).await
     }
 
     #[tokio::test]
-    async fn answers_talk_and_refusals_are_printed_as_for_a_person() {
+    async fn captures_stdout_stderr_and_errors_in_order() {
         let map = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n";
-        assert_eq!(prints("quorate apply -f -", map).await, "warning: stdin:1: it is old\nconfigmap/a created\n");
-        assert_eq!(prints("quorate get pods", "").await, "No resources found in default namespace.\n");
-        let refused = prints("quorate delete pod", "").await;
-        assert!(refused.starts_with("error: nothing was deleted\n"), "{refused}");
-        let alone = prints("quorate context list", "").await;
-        assert!(alone.starts_with("error: nothing was done\n"), "{alone}");
-        let unknown = prints("quorate conjure", "").await;
+        assert_eq!(run_command("quorate apply -f -", map).await, "warning: stdin:1: it is old\nconfigmap/a created\n");
+        assert_eq!(run_command("quorate get pods", "").await, "No resources found in default namespace.\n");
+        let rejected = run_command("quorate delete pod", "").await;
+        assert!(rejected.starts_with("error: nothing was deleted\n"), "{rejected}");
+        let unsupported = run_command("quorate context list", "").await;
+        assert!(unsupported.starts_with("error: failed to run the command\n"), "{unsupported}");
+        let unknown = run_command("quorate conjure", "").await;
         assert!(unknown.contains("conjure"), "{unknown}");
     }
 
     #[test]
-    fn a_command_is_run_in_a_pod_also_where_nobody_hears_signals() {
+    fn exec_works_without_a_signal_driver() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        assert_eq!(runtime.block_on(prints("quorate exec web-1 -- date", "")), "Friday\n");
-        let attached = runtime.block_on(prints("quorate attach web-1", ""));
-        assert!(attached.contains("nobody sits at a keyboard here"), "{attached}");
+        assert_eq!(runtime.block_on(run_command("quorate exec web-1 -- date", "")), "Friday\n");
+        let attached = runtime.block_on(run_command("quorate attach web-1", ""));
+        assert!(attached.contains("interactive connections are not supported in process"), "{attached}");
     }
 }

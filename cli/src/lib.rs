@@ -1,6 +1,8 @@
-//! The `quorate` command as a library: its binary runs it, and stories of simulated clusters type it.
+//! The `quorate` command as a library.
 //!
-//! Invariant: [`run()`] is for a process of its own; whatever is [`typed()`] reaches only whom it is given, and the files that it names.
+//! The binary calls [`run()`], which needs a process of its own. Scenario tests of simulated
+//! clusters call [`run_in_process()`], which accesses only the cluster that it is given and the
+//! files named on the command line.
 
 mod args;
 mod client;
@@ -16,4 +18,4 @@ mod session;
 mod terminal;
 
 pub use dispatch::run;
-pub use in_process::{Ask, typed};
+pub use in_process::{RequestHandler, run_in_process};

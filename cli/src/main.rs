@@ -1,10 +1,11 @@
-//! The `quorate` command, and the only binary: it is the daemon too. All that it does is in the library of the same name.
+//! The `quorate` binary, which is both the CLI and the daemon.
 //!
-//! Invariant: nothing is here but what only a process can choose.
+//! It contains only process-wide settings. Everything else is in the library of the same name.
 
 use std::process::ExitCode;
 
-/// Small objects of many sizes are made on one thread and dropped on another, all the time.
+/// mimalloc suits the daemon, which constantly allocates small objects of many sizes on one thread
+/// and frees them on another.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

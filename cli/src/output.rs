@@ -1,6 +1,6 @@
-//! Prints answers: tables as `kubectl` aligns them, JSON, YAML, names.
+//! Output formatting: `kubectl`-style tables, JSON, YAML and object names.
 //!
-//! Invariant: answers go to `out`, talk goes to `err`; nothing is said by colour alone.
+//! Results go to stdout and diagnostics to stderr. No information is conveyed by color alone.
 
 pub(crate) mod jsonpath;
 
@@ -14,43 +14,43 @@ use quorate_objects::{
     object::{Object, ObjectError},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::Document,
     rpc::{TableColumn, TableRow},
 };
 use serde::Serialize as _;
 use serde_json::Value;
 
-use crate::error::Failure;
+use crate::error::CliError;
 
-/// Where a command writes.
+/// A command's output streams.
 pub(crate) struct Console<'a> {
-    /// What was asked for.
+    /// Standard output, for results.
     pub(crate) out: &'a mut dyn Write,
-    /// What else there is to say.
+    /// Standard error, for diagnostics.
     pub(crate) err: &'a mut dyn Write,
 }
 
 /// Spaces between columns.
 const PADDING: usize = 3;
 
-/// The narrowest column with its padding, as `kubectl` has it.
-const NARROWEST: usize = 6;
+/// Minimum column width including padding, as in `kubectl`.
+const MIN_COLUMN_WIDTH: usize = 6;
 
-/// A table that is printed bit by bit: a column gets no narrower than it once was, so that rows of a watch stay aligned.
+/// An incremental table writer. Columns never shrink, so that the rows of a watch stay aligned.
 #[derive(Debug, Default)]
-pub(crate) struct Aligned {
+pub(crate) struct TableWriter {
     widths: Vec<usize>,
 }
 
-impl Aligned {
-    /// Prints rows, aligned with each other and with all before them.
+impl TableWriter {
+    /// Prints rows, using at least the column widths of all earlier rows.
     pub(crate) fn print<Text: AsRef<str>>(&mut self, rows: &[Vec<Text>], out: &mut dyn Write) -> io::Result<()> {
         let rows: Vec<Vec<Cow<'_, str>>> =
-            rows.iter().map(|row| row.iter().map(|cell| harmless(cell.as_ref())).collect()).collect();
+            rows.iter().map(|row| row.iter().map(|cell| escape_control_chars(cell.as_ref())).collect()).collect();
         for row in &rows {
             for (index, cell) in row.iter().enumerate() {
-                let width = (cell.chars().count() + PADDING).max(NARROWEST);
+                let width = (cell.chars().count() + PADDING).max(MIN_COLUMN_WIDTH);
                 match self.widths.get_mut(index) {
                     Some(widest) => *widest = width.max(*widest),
                     None => self.widths.push(width),
@@ -72,16 +72,16 @@ impl Aligned {
     }
 }
 
-/// A line as a terminal may be shown it. Containers write parts of what is printed, such as their last words: what a terminal would obey is
-/// written out.
-pub(crate) fn harmless(line: &str) -> Cow<'_, str> {
-    let is_obeyed = |letter: char| letter.is_control() && letter != '\t';
-    if !line.contains(is_obeyed) {
+/// Escapes control characters other than tab. Containers control some printed text, such as
+/// termination messages, and could otherwise inject terminal escape sequences.
+pub(crate) fn escape_control_chars(line: &str) -> Cow<'_, str> {
+    let needs_escape = |letter: char| letter.is_control() && letter != '\t';
+    if !line.contains(needs_escape) {
         return Cow::Borrowed(line);
     }
     let mut shown = String::new();
     for letter in line.chars() {
-        match is_obeyed(letter) {
+        match needs_escape(letter) {
             true => shown.extend(letter.escape_default()),
             false => shown.push(letter),
         }
@@ -89,25 +89,25 @@ pub(crate) fn harmless(line: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// How the rows of one kind are shown.
+/// Display options for the table of one kind.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TableStyle {
-    /// The namespace first.
+    /// Whether to prepend a `NAMESPACE` column.
     pub(crate) namespaces: bool,
-    /// The columns of `-o wide` too.
+    /// Whether to include the `-o wide` columns.
     pub(crate) wide: bool,
-    /// `deployment.apps/web` instead of `web`: several kinds are shown.
+    /// Set when several kinds are shown, to print `deployment.apps/web` instead of `web`.
     pub(crate) kind: Option<&'static Kind>,
 }
 
 impl TableStyle {
-    /// The headings.
+    /// Returns the header row.
     pub(crate) fn headings(self, columns: &[TableColumn]) -> Vec<String> {
         let shown = columns.iter().filter(|column| self.wide || !column.wide).map(|column| column.name.clone());
         self.namespaces.then(|| "NAMESPACE".to_owned()).into_iter().chain(shown).collect()
     }
 
-    /// The cells of a row.
+    /// Returns the cells of a row.
     pub(crate) fn cells(self, columns: &[TableColumn], row: &TableRow) -> Vec<String> {
         let shown = columns.iter().zip(&row.cells).filter(|(column, _)| self.wide || !column.wide);
         let cells = shown.map(|(column, cell)| match self.kind {
@@ -118,31 +118,31 @@ impl TableStyle {
     }
 }
 
-/// `deployment.apps/web`.
+/// Formats a kind and name as `deployment.apps/web`.
 pub(crate) fn qualified_name(kind: &Kind, name: &str) -> String {
     format!("{}/{name}", kind.qualified())
 }
 
-/// `deployment.apps/web`, by what the object says it is.
+/// Formats an object's own kind and name as `deployment.apps/web`.
 pub(crate) fn object_name(object: &Object) -> String {
-    match Kind::of(object.api_version(), object.kind()) {
+    match Kind::from_type_meta(object.api_version(), object.kind()) {
         Some(kind) => qualified_name(kind, object.name()),
         None => format!("{}/{}", object.kind().to_lowercase(), object.name()),
     }
 }
 
-/// Reads an object that a node sent.
-pub(crate) fn read(document: &Document) -> Result<Object, Refusal> {
-    Object::from_document(document).map_err(|error| not_an_object(&error))
+/// Decodes an object from a response.
+pub(crate) fn decode_object(document: &Document) -> Result<Object, ApiError> {
+    Object::from_document(document).map_err(|error| decode_error(&error))
 }
 
-fn not_an_object(error: &ObjectError) -> Refusal {
-    Refusal::new(Reason::Internal, "the answer was not understood", format!("a node sent what is no object: {error}"))
-        .hint("compare `quorate --version` with the nodes' versions in `quorate nodes`")
+fn decode_error(error: &ObjectError) -> ApiError {
+    ApiError::new(Reason::Internal, "failed to decode the response", format!("a node sent an invalid object: {error}"))
+        .hint("compare `quorate --version` with the node versions in `quorate nodes`")
 }
 
-/// Prints JSON as `kubectl` does: indented by four.
-pub(crate) fn json(value: &Value, out: &mut dyn Write) -> Result<(), Failure> {
+/// Prints JSON with four-space indentation, as `kubectl` does.
+pub(crate) fn json(value: &Value, out: &mut dyn Write) -> Result<(), CliError> {
     let mut serializer =
         serde_json::Serializer::with_formatter(&mut *out, serde_json::ser::PrettyFormatter::with_indent(b"    "));
     value.serialize(&mut serializer).map_err(io::Error::from)?;
@@ -151,11 +151,11 @@ pub(crate) fn json(value: &Value, out: &mut dyn Write) -> Result<(), Failure> {
 }
 
 /// Prints YAML.
-pub(crate) fn yaml(value: &Value, out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) fn yaml(value: &Value, out: &mut dyn Write) -> Result<(), CliError> {
     Ok(out.write_all(yaml_text(value)?.as_bytes())?)
 }
 
-/// The same, as text.
+/// Serializes a value as YAML.
 pub(crate) fn yaml_text(value: &Value) -> io::Result<String> {
     let text = serde_saphyr::to_string(value).map_err(io::Error::other)?;
     Ok(format!("{}\n", text.trim_end()))
@@ -168,9 +168,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_three_spaces_apart_and_never_get_narrower() {
+    fn columns_are_padded_and_never_shrink() {
         let mut out = Vec::new();
-        let mut table = Aligned::default();
+        let mut table = TableWriter::default();
         table.print(&[vec!["NAME", "A", "AGE"], vec!["web-1", "", "5s"]], &mut out).unwrap();
         table.print(&[vec!["a-longer-name", "x", "6s"]], &mut out).unwrap();
         table.print(&[vec!["web-2", "é", "7s"]], &mut out).unwrap();
@@ -183,14 +183,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_container_writes_moves_no_cursor_and_looks_like_no_other_row() {
+    fn control_characters_in_cells_are_escaped() {
         let mut out = Vec::new();
-        Aligned::default().print(&[vec!["web-1", "\u{1b}[2Jgone\nweb-2\tü"]], &mut out).unwrap();
+        TableWriter::default().print(&[vec!["web-1", "\u{1b}[2Jgone\nweb-2\tü"]], &mut out).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "web-1   \\u{1b}[2Jgone\\nweb-2\tü\n");
     }
 
     #[test]
-    fn json_and_yaml_look_as_kubectl_prints_them() {
+    fn json_and_yaml_match_kubectl_output() {
         let value = json!({"kind": "Pod", "metadata": {"labels": {"a": "1", "on": "true"}, "name": "web"}, "spec": {"args": ["-c", "echo hi\nls"], "list": [], "n": 3}});
         let mut out = Vec::new();
         json(&value, &mut out).unwrap();

@@ -1,6 +1,6 @@
-//! What every verb that asks the cluster works with: a client, a namespace, the time, and where to write.
+//! The session of a command: its client, namespace, clock and output streams.
 //!
-//! Invariant: a verb reaches the world only through its session, so that tests hand it a recorded one.
+//! Commands do their I/O through the session, so that tests can substitute a mock transport.
 
 use std::{io, sync::Arc};
 
@@ -8,13 +8,13 @@ use bytes::Bytes;
 use quorate_objects::{kinds::Kind, object::Object, patch::difference};
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::{
         key::Key,
-        query::Read,
+        query::ReadConsistency,
         txn::{Document, Revision},
     },
-    rpc::{Answer, ChangeKind, Reference, Request, Selection, Shape, Table},
+    rpc::{ChangeKind, OutputFormat, Reference, Request, Response, Selection, Table},
 };
 use serde_json::Value;
 
@@ -22,49 +22,49 @@ use crate::{
     args::Selectors,
     client::{
         Client, unexpected,
-        watch::{Told, Watching},
+        watch::{ObjectWatcher, WatchUpdate},
     },
     output::{self, Console},
 };
 
-/// How often an object that others change meanwhile is read again.
-const TRIES: usize = 8;
+/// Maximum number of retries after a write conflict.
+const MAX_CONFLICT_RETRIES: usize = 8;
 
-/// See the module.
+/// The environment in which a command that contacts the cluster runs.
 pub(crate) struct Session<'a> {
-    /// Asks the cluster.
+    /// The cluster client.
     pub(crate) client: Client,
-    /// The namespace that was named on the command line.
+    /// The namespace given on the command line.
     pub(crate) named_namespace: Option<String>,
-    /// The namespace that is meant if none is named.
+    /// The namespace used if none is given.
     pub(crate) default_namespace: String,
-    /// Tells the time.
+    /// The time source.
     pub(crate) clock: Arc<dyn Clock>,
-    /// Where to write.
+    /// The output streams.
     pub(crate) console: Console<'a>,
 }
 
-/// Which objects of a kind are meant.
+/// Criteria for listing the objects of a kind.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Filter {
-    /// In all namespaces.
+    /// Whether to list across all namespaces.
     pub(crate) all_namespaces: bool,
-    /// By label.
+    /// The label selector.
     pub(crate) labels: String,
-    /// By field.
+    /// The field selector.
     pub(crate) fields: String,
-    /// Only from what the asked node has.
+    /// Whether to read the contacted node's local state.
     pub(crate) stale: bool,
 }
 
-/// What became of a change.
+/// The result of a write.
 #[derive(Debug)]
-pub(crate) struct Changed {
-    /// What was done.
+pub(crate) struct WriteResult {
+    /// The kind of change.
     pub(crate) change: ChangeKind,
-    /// The object as it is now.
+    /// The object after the write.
     pub(crate) object: Object,
-    /// What was accepted and is not honoured.
+    /// Warnings about fields that were accepted but have no effect.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -80,7 +80,7 @@ impl From<Selectors> for Filter {
 }
 
 impl Filter {
-    /// The objects of one name.
+    /// Restricts the filter to objects called `name`.
     pub(crate) fn named(&self, name: &str) -> Self {
         let fields = [self.fields.as_str(), &format!("metadata.name={name}")];
         Self {
@@ -89,18 +89,18 @@ impl Filter {
         }
     }
 
-    pub(crate) const fn read(&self) -> Read {
-        if self.stale { Read::Stale } else { Read::Linearizable }
+    pub(crate) const fn consistency(&self) -> ReadConsistency {
+        if self.stale { ReadConsistency::Stale } else { ReadConsistency::Linearizable }
     }
 }
 
 impl Session<'_> {
-    /// The namespace that is meant.
+    /// Returns the effective namespace.
     pub(crate) fn namespace(&self) -> &str {
         self.named_namespace.as_deref().unwrap_or(&self.default_namespace)
     }
 
-    /// The name of an object, in the namespace that is meant if its kind has one.
+    /// Builds an object reference, in the effective namespace if the kind is namespaced.
     pub(crate) fn reference(&self, kind: &Kind, name: &str) -> Reference {
         Reference {
             kind: kind.qualified(),
@@ -109,165 +109,169 @@ impl Session<'_> {
         }
     }
 
-    /// The objects of a kind.
-    pub(crate) fn selection(&self, kind: &Kind, filter: &Filter, shape: Shape) -> Selection {
+    /// Builds the selection for a list or watch request.
+    pub(crate) fn selection(&self, kind: &Kind, filter: &Filter, format: OutputFormat) -> Selection {
         Selection {
             kind: kind.qualified(),
             namespace: (kind.namespaced && !filter.all_namespaces).then(|| self.namespace().to_owned()),
             labels: filter.labels.clone(),
             fields: filter.fields.clone(),
-            shape,
-            read: filter.read(),
+            format,
+            read: filter.consistency(),
         }
     }
 
-    /// Asks for one object of the namespace that is meant.
-    pub(crate) async fn get(&self, kind: &Kind, name: &str, read: Read) -> Result<Object, Refusal> {
-        self.read(self.reference(kind, name), read).await
+    /// Gets an object in the effective namespace.
+    pub(crate) async fn get(&self, kind: &Kind, name: &str, read: ReadConsistency) -> Result<Object, ApiError> {
+        self.get_by_reference(self.reference(kind, name), read).await
     }
 
-    /// Asks for one object, wherever it is.
-    pub(crate) async fn read(&self, object: Reference, read: Read) -> Result<Object, Refusal> {
+    /// Gets an object by its full reference.
+    pub(crate) async fn get_by_reference(&self, object: Reference, read: ReadConsistency) -> Result<Object, ApiError> {
         let request = Request::Get { object, read };
-        match self.client.ask(request.clone()).await? {
-            Answer::Objects { objects, .. } if !objects.is_empty() => output::read(&objects[0]),
-            answer => Err(unexpected(&request, &answer)),
+        match self.client.request(request.clone()).await? {
+            Response::Objects { objects, .. } if !objects.is_empty() => output::decode_object(&objects[0]),
+            response => Err(unexpected(&request, &response)),
         }
     }
 
-    /// Asks the leader why an object waits: a sentence each; none if it does not.
-    pub(crate) async fn reasons(&self, object: Key) -> Result<Vec<String>, Refusal> {
+    /// Queries the leader for the reasons why an object is pending. Returns none if it is not
+    /// pending.
+    pub(crate) async fn pending_reasons(&self, object: Key) -> Result<Vec<String>, ApiError> {
         let request = Request::Reasons { object, forwarded: false };
-        match self.client.ask(request.clone()).await? {
-            Answer::Reasons(reasons) => Ok(reasons),
-            answer => Err(unexpected(&request, &answer)),
+        match self.client.request(request.clone()).await? {
+            Response::Reasons(reasons) => Ok(reasons),
+            response => Err(unexpected(&request, &response)),
         }
     }
 
-    /// Asks for a change.
-    pub(crate) async fn change(&self, request: Request) -> Result<Changed, Refusal> {
-        match self.client.ask(request.clone()).await? {
-            Answer::Changed { change, object, warnings } => {
-                Ok(Changed { change, object: output::read(&object)?, warnings })
+    /// Sends a write request.
+    pub(crate) async fn write(&self, request: Request) -> Result<WriteResult, ApiError> {
+        match self.client.request(request.clone()).await? {
+            Response::Changed { change, object, warnings } => {
+                Ok(WriteResult { change, object: output::decode_object(&object)?, warnings })
             }
-            answer => Err(unexpected(&request, &answer)),
+            response => Err(unexpected(&request, &response)),
         }
     }
 
-    /// Passes on what the cluster said of a change that it made.
+    /// Prints the warnings returned by a write.
     pub(crate) fn warn(&mut self, warnings: &[String]) -> io::Result<()> {
         warnings.iter().try_for_each(|warning| writeln!(self.console.err, "warning: {warning}"))
     }
 
-    /// Asks for a change of one object by a merge patch.
+    /// Applies a JSON merge patch to one object.
     pub(crate) async fn patch(
         &self,
         kind: &Kind,
         name: &str,
         patch: &Value,
         dry_run: bool,
-    ) -> Result<Changed, Refusal> {
+    ) -> Result<WriteResult, ApiError> {
         let request = self.client.request_id();
         let patch = Document(Bytes::from(patch.to_string()));
-        self.change(Request::Patch { request, object: self.reference(kind, name), patch, dry_run }).await
+        self.write(Request::Patch { request, object: self.reference(kind, name), patch, dry_run }).await
     }
 
-    /// Has an object become what `change` makes of it as it is now. Lists are replaced as a whole, so nobody else may have changed it.
+    /// Updates an object with a read-modify-write, retrying on conflict. A merge patch replaces
+    /// whole lists, so it carries a `resourceVersion` precondition.
     pub(crate) async fn edit(
         &self,
         kind: &Kind,
         name: &str,
         dry_run: bool,
-        change: impl Fn(&Object) -> Result<Object, Refusal>,
-    ) -> Result<Changed, Refusal> {
-        let mut tries = 0;
+        change: impl Fn(&Object) -> Result<Object, ApiError>,
+    ) -> Result<WriteResult, ApiError> {
+        let mut retries = 0;
         loop {
-            let object = self.get(kind, name, Read::Linearizable).await?;
-            let wanted = change(&object)?.into_value();
-            let seen = object.at(&["metadata", "resourceVersion"]).cloned().unwrap_or_default();
-            let mut patch = difference(&object.into_value(), &wanted);
-            patch["metadata"]["resourceVersion"] = seen;
+            let object = self.get(kind, name, ReadConsistency::Linearizable).await?;
+            let desired = change(&object)?.into_value();
+            let resource_version = object.at(&["metadata", "resourceVersion"]).cloned().unwrap_or_default();
+            let mut patch = difference(&object.into_value(), &desired);
+            patch["metadata"]["resourceVersion"] = resource_version;
             match self.patch(kind, name, &patch, dry_run).await {
-                Err(refusal) if refusal.reason == Reason::Conflict && tries < TRIES => tries += 1,
+                Err(error) if error.reason == Reason::Conflict && retries < MAX_CONFLICT_RETRIES => retries += 1,
                 done => return done,
             }
         }
     }
 
-    /// Asks for what is to be shown and, at the same time, whether pods are simulated. That is said first: what is shown must not pass
-    /// for more than it is.
-    pub(crate) async fn show<T>(&mut self, question: impl AsyncFnOnce(&Session<'_>) -> T) -> io::Result<T> {
-        let (answer, status) = tokio::join!(question(self), self.client.ask(Request::Status));
-        // Whoever cannot answer this, from memory, has not answered the question either.
-        if matches!(status, Ok(Answer::Status(status)) if status.simulated) {
-            self.note_simulated()?;
+    /// Runs `query` and concurrently checks whether pods are simulated. The note about simulation
+    /// is printed first, so that the output is not mistaken for real pods.
+    pub(crate) async fn query_for_display<T>(&mut self, query: impl AsyncFnOnce(&Session<'_>) -> T) -> io::Result<T> {
+        let (response, status) = tokio::join!(query(self), self.client.request(Request::Status));
+        // Ignore a status error. The status is served from memory, so the query has failed too.
+        if matches!(status, Ok(Response::Status(status)) if status.simulated) {
+            self.print_simulated_note()?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Follows the objects of a kind. What the session shows is shown as [`Self::show`] has it.
+    /// Starts a watch and returns its first update. Prints the simulation note as
+    /// [`Self::query_for_display`] does.
     pub(crate) async fn watch(
         &mut self,
         selection: Selection,
-    ) -> io::Result<(Watching, Result<Option<Told>, Refusal>)> {
-        let mut watching = Watching::new(&self.client, selection);
-        let first = self.show(async |_| watching.next().await).await?;
-        Ok((watching, first))
+    ) -> io::Result<(ObjectWatcher, Result<Option<WatchUpdate>, ApiError>)> {
+        let mut watcher = ObjectWatcher::new(&self.client, selection);
+        let first = self.query_for_display(async |_| watcher.next().await).await?;
+        Ok((watcher, first))
     }
 
-    /// What was told in a watch. Says so where changes are missing: all that there is now follows.
-    pub(crate) fn changes(&mut self, told: Told) -> io::Result<Vec<Answer>> {
-        match told {
-            Told::Changes(answers) => Ok(answers),
-            Told::Compacted => {
-                writeln!(self.console.err, "note: what changed meanwhile is compacted; this is what there is now")?;
+    /// Unwraps a watch update. After a compaction, prints a note that changes were missed and a
+    /// relist follows.
+    pub(crate) fn changes(&mut self, update: WatchUpdate) -> io::Result<Vec<Response>> {
+        match update {
+            WatchUpdate::Changes(responses) => Ok(responses),
+            WatchUpdate::Compacted => {
+                writeln!(self.console.err, "note: the missed changes were compacted; showing the current state")?;
                 Ok(Vec::new())
             }
         }
     }
 
-    /// Says that nothing was found: in the namespace that is meant, if what was looked for is in one.
-    pub(crate) fn note_nothing(&mut self, in_namespace: bool) -> io::Result<()> {
+    /// Prints `No resources found`, with the effective namespace if `in_namespace` is set.
+    pub(crate) fn print_no_resources(&mut self, in_namespace: bool) -> io::Result<()> {
         let namespace = self.namespace().to_owned();
-        let place = if in_namespace { format!(" in {namespace} namespace.") } else { String::new() };
-        writeln!(self.console.err, "No resources found{place}")
+        let suffix = if in_namespace { format!(" in {namespace} namespace.") } else { String::new() };
+        writeln!(self.console.err, "No resources found{suffix}")
     }
 
-    /// Says that pods are simulated.
-    pub(crate) fn note_simulated(&mut self) -> io::Result<()> {
+    /// Prints a note that pods are simulated.
+    pub(crate) fn print_simulated_note(&mut self) -> io::Result<()> {
         writeln!(self.console.err, "note: pods of this cluster are simulated")
     }
 
-    /// Asks for the objects of a kind.
-    pub(crate) async fn list(&self, kind: &Kind, filter: &Filter) -> Result<(Revision, Vec<Object>), Refusal> {
-        let request = Request::List(self.selection(kind, filter, Shape::Objects));
+    /// Lists the objects of a kind.
+    pub(crate) async fn list(&self, kind: &Kind, filter: &Filter) -> Result<(Revision, Vec<Object>), ApiError> {
+        let request = Request::List(self.selection(kind, filter, OutputFormat::Objects));
         let (mut at, mut all) = (Revision(0), Vec::new());
-        for answer in self.client.ask_for_all(request.clone()).await? {
-            let Answer::Objects { revision, objects } = answer else {
-                return Err(unexpected(&request, &answer));
+        for response in self.client.request_all(request.clone()).await? {
+            let Response::Objects { revision, objects } = response else {
+                return Err(unexpected(&request, &response));
             };
             at = revision;
             for document in &objects {
-                all.push(output::read(document)?);
+                all.push(output::decode_object(document)?);
             }
         }
         Ok((at, all))
     }
 
-    /// Asks for the table of a kind.
-    pub(crate) async fn table(&self, kind: &Kind, filter: &Filter) -> Result<Table, Refusal> {
-        let request = Request::List(self.selection(kind, filter, Shape::Table));
-        let mut whole = Table { columns: Vec::new(), rows: Vec::new() };
-        for answer in self.client.ask_for_all(request.clone()).await? {
-            let Answer::Table(part) = answer else {
-                return Err(unexpected(&request, &answer));
+    /// Lists the objects of a kind as a server-side table.
+    pub(crate) async fn table(&self, kind: &Kind, filter: &Filter) -> Result<Table, ApiError> {
+        let request = Request::List(self.selection(kind, filter, OutputFormat::Table));
+        let mut merged = Table { columns: Vec::new(), rows: Vec::new() };
+        for response in self.client.request_all(request.clone()).await? {
+            let Response::Table(part) = response else {
+                return Err(unexpected(&request, &response));
             };
-            if whole.columns.is_empty() {
-                whole.columns = part.columns;
+            if merged.columns.is_empty() {
+                merged.columns = part.columns;
             }
-            whole.rows.extend(part.rows);
+            merged.rows.extend(part.rows);
         }
-        Ok(whole)
+        Ok(merged)
     }
 }
 
@@ -277,17 +281,17 @@ pub(crate) mod tests {
 
     use quorate_proto::{
         clock::{Instant, Timestamp},
-        error::{Reason, Refusal},
-        rpc::{Answer, TableColumn, TableRow},
+        error::{ApiError, Reason},
+        rpc::{Response, TableColumn, TableRow},
     };
 
     use super::*;
-    use crate::{client::tests::Recorded, error::Failure};
+    use crate::{client::tests::MockTransport, error::CliError};
 
-    /// Noon of the first day of 2027, for ever.
-    pub(crate) struct Noon;
+    /// A clock fixed at 2027-01-01T12:00:00Z.
+    pub(crate) struct FixedClock;
 
-    impl Clock for Noon {
+    impl Clock for FixedClock {
         fn now(&self) -> Instant {
             Instant::default()
         }
@@ -297,17 +301,17 @@ pub(crate) mod tests {
         }
     }
 
-    /// What a command printed, as a person sees it: answers, then talk, then why it failed and the exit code.
+    /// Runs a command and returns its stdout, then its stderr, then its error and exit code.
     pub(crate) async fn run(
-        recorded: &Arc<Recorded>,
-        command: impl AsyncFnOnce(&mut Session<'_>) -> Result<(), Failure>,
+        transport: &Arc<MockTransport>,
+        command: impl AsyncFnOnce(&mut Session<'_>) -> Result<(), CliError>,
     ) -> String {
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let mut session = Session {
-            client: recorded.client(),
+            client: transport.client(),
             named_namespace: None,
             default_namespace: "default".to_owned(),
-            clock: Arc::new(Noon),
+            clock: Arc::new(FixedClock),
             console: Console { out: &mut out, err: &mut err },
         };
         let result = command(&mut session).await;
@@ -325,12 +329,12 @@ pub(crate) mod tests {
         Object::from_value(value.clone()).unwrap().to_document()
     }
 
-    pub(crate) fn objects(values: &[Value]) -> Answer {
-        Answer::Objects { revision: Revision(42), objects: values.iter().map(document).collect() }
+    pub(crate) fn objects(values: &[Value]) -> Response {
+        Response::Objects { revision: Revision(42), objects: values.iter().map(document).collect() }
     }
 
-    /// A table; columns that begin with `+` are only shown by `-o wide`.
-    pub(crate) fn table(columns: &[&str], rows: &[&[&str]]) -> Answer {
+    /// Builds a table response. Columns that start with `+` are shown only with `-o wide`.
+    pub(crate) fn table(columns: &[&str], rows: &[&[&str]]) -> Response {
         let columns: Vec<_> = columns
             .iter()
             .map(|name| TableColumn { name: name.trim_start_matches('+').to_owned(), wide: name.starts_with('+') })
@@ -340,23 +344,23 @@ pub(crate) mod tests {
             name: cells[0].to_owned(),
             cells: cells.iter().map(|cell| (*cell).to_owned()).collect(),
         });
-        Answer::Table(Table { columns, rows: rows.collect() })
+        Response::Table(Table { columns, rows: rows.collect() })
     }
 
     #[tokio::test]
-    async fn why_an_object_waits_is_asked_for_by_its_key() {
-        let recorded = Recorded::new([Ok(vec![Answer::Reasons(vec!["0 of 3 nodes fit".to_owned()])])]);
+    async fn pending_reasons_are_requested_by_key() {
+        let transport = MockTransport::new([Ok(vec![Response::Reasons(vec!["0 of 3 nodes fit".to_owned()])])]);
         let object = quorate_objects::kinds::PODS.key(None, "web").unwrap();
-        let asked = object.clone();
-        let printed = run(&recorded, async |session| {
-            let reasons = session.reasons(object).await?;
+        let expected = object.clone();
+        let printed = run(&transport, async |session| {
+            let reasons = session.pending_reasons(object).await?;
             Ok(writeln!(session.console.out, "{reasons:?}")?)
         });
         assert_eq!(printed.await, "[\"0 of 3 nodes fit\"]\n");
-        assert_eq!(recorded.requests(), [Request::Reasons { object: asked, forwarded: false }]);
+        assert_eq!(transport.requests(), [Request::Reasons { object: expected, forwarded: false }]);
     }
 
-    pub(crate) fn not_found(what: &str) -> Refusal {
-        Refusal::new(Reason::NotFound, format!("{what} was not found"), "there is no such object")
+    pub(crate) fn not_found(what: &str) -> ApiError {
+        ApiError::new(Reason::NotFound, format!("{what} was not found"), "there is no such object")
     }
 }

@@ -1,8 +1,10 @@
-//! What a person types, and the terminal it is typed at.
+//! Terminal handling: standard input, window size and raw mode.
 //!
-//! A terminal that belongs to a command elsewhere passes every key on and shows nothing by itself ([`Raw`]).
+//! While a remote command controls the terminal, [`RawModeGuard`] disables line editing and local
+//! echo.
 //!
-//! Invariant: the terminal is given back as it was, however we end: by a return, an error, a signal or a panic.
+//! Invariant: the terminal's settings are restored on every exit path: return, error, signal or
+//! panic.
 
 pub(crate) mod blocking_io;
 pub(crate) mod remote_io;
@@ -23,18 +25,18 @@ use tokio::{
     sync::mpsc,
 };
 
-/// What is typed, or what a pipe brings.
-pub(crate) struct Keyboard {
+/// Standard input, from a terminal or a pipe.
+pub(crate) struct InputSource {
     input: Box<dyn Read + Send>,
-    /// The terminal, if it is one.
+    /// The terminal, if the input is one.
     terminal: Option<OwnedFd>,
 }
 
-impl Keyboard {
-    /// The standard input of this process.
-    pub(crate) fn of_process() -> io::Result<Self> {
+impl InputSource {
+    /// Opens this process's standard input.
+    pub(crate) fn stdin() -> io::Result<Self> {
         let stdin = io::stdin();
-        // Read past the standard library's buffer, which would hold back what was typed.
+        // Bypass the standard library's buffer, which would delay input.
         let input = File::from(stdin.as_fd().try_clone_to_owned()?);
         let terminal = stdin.is_terminal().then(|| stdin.as_fd().try_clone_to_owned()).transpose()?;
         Ok(Self { input: Box::new(input), terminal })
@@ -49,11 +51,11 @@ impl Keyboard {
         self.terminal.as_ref()
     }
 
-    /// What is typed from now on, as it comes; an error is the last.
-    pub(crate) fn typed(self) -> mpsc::Receiver<io::Result<Bytes>> {
+    /// Streams the input in chunks as it arrives. An error ends the stream.
+    pub(crate) fn into_chunks(self) -> mpsc::Receiver<io::Result<Bytes>> {
         let (sender, receiver) = mpsc::channel(1);
         let mut input = self.input;
-        // Nothing ends a read of a terminal: the thread ends with the process.
+        // A terminal read cannot be cancelled, so the thread lives until the process exits.
         std::thread::spawn(move || {
             loop {
                 let mut bytes = BytesMut::zeroed(MAX_DATA);
@@ -73,17 +75,17 @@ impl Keyboard {
     }
 }
 
-/// The size of a terminal; `None` if it does not know.
+/// Returns a terminal's size, or `None` if it is unknown.
 pub(crate) fn size(terminal: &OwnedFd) -> Option<TerminalSize> {
     let size = tcgetwinsize(terminal).ok()?;
     (size.ws_col > 0 && size.ws_row > 0).then_some(TerminalSize { columns: size.ws_col, rows: size.ws_row })
 }
 
-/// Waits for a signal that asks us to end, and returns the exit code that says so.
-pub(crate) async fn told_to_end() -> io::Result<u8> {
+/// Waits for SIGINT, SIGTERM or SIGHUP, and returns the corresponding exit code.
+pub(crate) async fn wait_for_termination_signal() -> io::Result<u8> {
     let [mut interrupt, mut terminate, mut hang_up] =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
-    // 128 and the signal's number, as a shell tells it.
+    // 128 plus the signal number, as shells report it.
     Ok(tokio::select! {
         _ = interrupt.recv() => 130,
         _ = terminate.recv() => 143,
@@ -91,44 +93,44 @@ pub(crate) async fn told_to_end() -> io::Result<u8> {
     })
 }
 
-/// The terminal that is to be given back, and how it was.
-static TAKEN: Mutex<Option<(OwnedFd, Termios)>> = Mutex::new(None);
+/// The terminal in raw mode, with the settings to restore.
+static SAVED_TERMINAL: Mutex<Option<(OwnedFd, Termios)>> = Mutex::new(None);
 
-/// A terminal whose keys are passed on as they are pressed, until this is dropped.
+/// Keeps a terminal in raw mode until dropped.
 #[derive(Debug)]
-pub(crate) struct Raw(());
+pub(crate) struct RawModeGuard(());
 
-impl Raw {
-    /// Takes a terminal; there is one at a time.
-    pub(crate) fn take(terminal: &OwnedFd) -> io::Result<Self> {
+impl RawModeGuard {
+    /// Switches a terminal to raw mode. Only one terminal at a time is supported.
+    pub(crate) fn enable(terminal: &OwnedFd) -> io::Result<Self> {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {
-            // A panic may end the process before anything is dropped.
+            // A panic may abort the process without running destructors.
             let report = panic::take_hook();
             panic::set_hook(Box::new(move |panicked| {
-                give_back();
+                restore_terminal();
                 report(panicked);
             }));
         });
         let before = tcgetattr(terminal)?;
         let mut raw = before.clone();
         raw.make_raw();
-        *TAKEN.lock().unwrap_or_else(PoisonError::into_inner) = Some((terminal.try_clone()?, before));
-        let taken = Self(());
+        *SAVED_TERMINAL.lock().unwrap_or_else(PoisonError::into_inner) = Some((terminal.try_clone()?, before));
+        let guard = Self(());
         tcsetattr(terminal, OptionalActions::Now, &raw)?;
-        Ok(taken)
+        Ok(guard)
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
-        give_back();
+        restore_terminal();
     }
 }
 
-fn give_back() {
-    if let Some((terminal, before)) = TAKEN.lock().unwrap_or_else(PoisonError::into_inner).take() {
-        // It fails only for a terminal that is gone.
+fn restore_terminal() {
+    if let Some((terminal, before)) = SAVED_TERMINAL.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        // This fails only if the terminal no longer exists.
         let _ = tcsetattr(&terminal, OptionalActions::Now, &before);
     }
 }
@@ -140,30 +142,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_terminal_is_given_back_as_it_was_also_after_a_panic() {
-        // The near end of a new terminal; settings made here are those of its far end.
+    fn terminal_is_restored_on_drop_and_on_panic() {
+        // The master side of a new pty. Its settings also apply to the slave side.
         let terminal: OwnedFd = File::options().read(true).write(true).open("/dev/ptmx").unwrap().into();
-        let waits_for_lines = || tcgetattr(&terminal).unwrap().local_modes.contains(LocalModes::ICANON);
-        assert!(waits_for_lines());
+        let is_canonical = || tcgetattr(&terminal).unwrap().local_modes.contains(LocalModes::ICANON);
+        assert!(is_canonical());
         {
-            let _raw = Raw::take(&terminal).unwrap();
-            assert!(!waits_for_lines());
+            let _raw = RawModeGuard::enable(&terminal).unwrap();
+            assert!(!is_canonical());
         }
-        assert!(waits_for_lines());
-        let raw = Raw::take(&terminal).unwrap();
+        assert!(is_canonical());
+        let raw = RawModeGuard::enable(&terminal).unwrap();
         std::thread::spawn(|| panic!("on purpose")).join().unwrap_err();
-        assert!(waits_for_lines(), "the process might have ended there");
+        assert!(is_canonical(), "the panic hook restores the terminal");
         drop(raw);
-        assert!(waits_for_lines());
+        assert!(is_canonical());
     }
 
     #[tokio::test]
-    async fn what_a_pipe_brings_is_passed_on_byte_by_byte() {
+    async fn piped_input_is_forwarded_unchanged() {
         let bytes: Vec<u8> = (0..=255).cycle().take(3 * MAX_DATA + 1).collect();
-        let mut typed = Keyboard::pipe(bytes.clone().leak()).typed();
+        let mut chunks = InputSource::pipe(bytes.clone().leak()).into_chunks();
         let mut all = Vec::new();
-        while let Some(piece) = typed.recv().await {
-            all.extend_from_slice(&piece.unwrap());
+        while let Some(chunk) = chunks.recv().await {
+            all.extend_from_slice(&chunk.unwrap());
         }
         assert_eq!(all, bytes);
     }

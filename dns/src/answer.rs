@@ -1,9 +1,10 @@
-//! What a question gets: pure, from a zone and a source of order.
+//! Authoritative query resolution, as a pure function of a zone and a source of randomness.
 //!
-//! A name without the type asked for is "nothing of that type", with the start of authority, never "no such name": musl takes one such
-//! denial as final. Before the first zone is known, a name of the cluster is a failure that passes, never a denial.
+//! A name that exists without the requested type gets NODATA with the SOA record, never NXDOMAIN,
+//! because musl treats a single NXDOMAIN as final. Until the first zone is loaded, cluster names
+//! get SERVFAIL, never NXDOMAIN.
 //!
-//! Invariant: what is not ours is `Outside`; nothing here waits.
+//! Names outside the cluster's zones resolve to `External`. Nothing in this module blocks.
 
 use hickory_proto::{
     op::{Query, ResponseCode},
@@ -16,154 +17,162 @@ use hickory_proto::{
 use crate::{
     config::Settings,
     shuffle::shuffle,
-    zone::{Held, POD_TTL, SERVICE_TTL, Zone},
+    zone::{DnsRecord, POD_TTL, SERVICE_TTL, Zone},
 };
 
-/// How many names one answer may lead through.
+/// Maximum length of a CNAME chain.
 pub const MAX_ALIASES: usize = 8;
-/// How many addresses ride along with an answer that names hosts.
+/// Maximum number of address records in the additional section.
 const MAX_ADDITIONAL: usize = 20;
 
-/// The sections of an answer.
+/// The response code and record sections of a DNS response.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Answer {
-    /// How it went.
+pub struct ResponseSections {
+    /// The response code (RCODE).
     pub code: ResponseCode,
-    /// Whether we are the ones who decide about this name.
+    /// Whether this server is authoritative for the name.
     pub authoritative: bool,
-    /// What was asked for.
+    /// The answer section.
     pub answers: Vec<Record>,
-    /// Who decides, where there is nothing.
+    /// The authority section, which holds the SOA record of a negative response.
     pub authorities: Vec<Record>,
-    /// What the asker would ask next.
+    /// The additional section: records that the client is likely to query next.
     pub additionals: Vec<Record>,
 }
 
-impl Answer {
-    /// An answer without records.
+impl ResponseSections {
+    /// Returns a response without records.
     #[must_use]
     pub fn empty(code: ResponseCode) -> Self {
         Self { code, ..Self::default() }
     }
 }
 
-/// What is to be done with a question.
+/// The result of resolving a query against the zone.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Verdict {
-    /// Answer it so.
-    Answer(Answer),
-    /// It is not ours: others know.
-    Outside,
-    /// The answer so far leads to a name that others know.
-    Alias(Answer, Name),
+pub enum Resolution {
+    /// The response is complete.
+    Complete(ResponseSections),
+    /// The name is outside the cluster, so the query must be forwarded.
+    External,
+    /// The partial response ends in a CNAME to an external name.
+    Alias(ResponseSections, Name),
 }
 
-/// Decides what a question gets. `number` draws random numbers: the order among equals.
-pub fn answer(settings: &Settings, zone: Option<&Zone>, question: &Query, mut number: impl FnMut() -> u64) -> Verdict {
+/// Resolves a query. `number` supplies random numbers for shuffling equivalent records.
+pub fn resolve_query(
+    settings: &Settings,
+    zone: Option<&Zone>,
+    question: &Query,
+    mut number: impl FnMut() -> u64,
+) -> Resolution {
     if question.query_class != DNSClass::IN {
-        return Verdict::Answer(Answer::empty(ResponseCode::Refused));
+        return Resolution::Complete(ResponseSections::empty(ResponseCode::Refused));
     }
     let kind = question.query_type;
     if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
-        return Verdict::Answer(Answer::empty(ResponseCode::NotImp));
+        return Resolution::Complete(ResponseSections::empty(ResponseCode::NotImp));
     }
-    let mut answer = Answer { authoritative: true, ..Answer::default() };
+    let mut response = ResponseSections { authoritative: true, ..ResponseSections::default() };
     let mut name = question.name.clone();
     for _ in 0..MAX_ALIASES {
-        let lower = full(settings, zone, &name);
+        let lower = qualify(settings, zone, &name);
         let Some(apex) = settings.apex(&lower) else {
-            return if answer.answers.is_empty() { Verdict::Outside } else { Verdict::Alias(answer, name) };
+            return if response.answers.is_empty() { Resolution::External } else { Resolution::Alias(response, name) };
         };
         let Some(zone) = zone else {
-            return Verdict::Answer(Answer::empty(ResponseCode::ServFail));
+            return Resolution::Complete(ResponseSections::empty(ResponseCode::ServFail));
         };
-        match step(zone, &apex, &name, &lower, kind, &mut number) {
-            Step::Records(records) => {
-                answer.additionals = additionals(zone, &records);
-                answer.answers.extend(records);
-                return Verdict::Answer(answer);
+        match lookup_step(zone, &apex, &name, &lower, kind, &mut number) {
+            LookupStep::Records(records) => {
+                response.additionals = additionals(zone, &records);
+                response.answers.extend(records);
+                return Resolution::Complete(response);
             }
-            Step::Alias(record, target) => {
-                answer.answers.push(*record);
+            LookupStep::Alias(record, target) => {
+                response.answers.push(*record);
                 name = target;
             }
-            Step::Nothing(code) => {
-                answer.code = code;
-                answer.authorities.push(Record::from_rdata(apex.into(), POD_TTL, zone.authority()));
-                return Verdict::Answer(answer);
+            LookupStep::Negative(code) => {
+                response.code = code;
+                response.authorities.push(Record::from_rdata(apex.into(), POD_TTL, zone.soa()));
+                return Resolution::Complete(response);
             }
         }
     }
-    Verdict::Answer(Answer::empty(ResponseCode::ServFail))
+    Resolution::Complete(ResponseSections::empty(ResponseCode::ServFail))
 }
 
-/// The name that is looked up for this one. Some resolvers, musl's among them, search no domains for a name with many dots, and ask for
-/// `web.shop.svc` as it is.
-fn full(settings: &Settings, zone: Option<&Zone>, name: &Name) -> LowerName {
+/// Returns the name to look up for `name`. Some resolvers, including musl's, skip the search list
+/// for names with many dots and query `web.shop.svc` verbatim.
+fn qualify(settings: &Settings, zone: Option<&Zone>, name: &Name) -> LowerName {
     let is_short = name.iter().next_back().is_some_and(|label| label.eq_ignore_ascii_case(b"svc"));
     let full = if is_short { name.clone().append_domain(&settings.origin).ok() } else { None };
-    // What the cluster does not have may be in a domain `svc` of others.
+    // A name that the cluster does not have may exist in an external `svc` domain.
     full.map(|full| LowerName::new(&full))
         .filter(|full| zone.is_none_or(|zone| zone.find(full).is_some()))
         .unwrap_or_else(|| LowerName::new(name))
 }
 
-enum Step {
+enum LookupStep {
     Records(Vec<Record>),
     Alias(Box<Record>, Name),
-    Nothing(ResponseCode),
+    Negative(ResponseCode),
 }
 
-fn step(
+fn lookup_step(
     zone: &Zone,
     apex: &LowerName,
     name: &Name,
     lower: &LowerName,
     kind: RecordType,
     number: &mut impl FnMut() -> u64,
-) -> Step {
+) -> LookupStep {
     let is_apex = apex == lower;
-    let held = match zone.find(lower) {
-        Some(held) => held,
+    let stored = match zone.find(lower) {
+        Some(stored) => stored,
         None if is_apex => &[],
-        None => return Step::Nothing(ResponseCode::NXDomain),
+        None => return LookupStep::Negative(ResponseCode::NXDomain),
     };
     let record = |data, ttl| Record::from_rdata(name.clone(), ttl, data);
     let records = match (kind, zone.name_server()) {
-        // A name's every record is more than anyone needs who asks for `ANY` (RFC 8482, 4.2).
+        // `ANY` gets a minimal response instead of all records (RFC 8482 §4.2).
         (RecordType::ANY, _) => {
             vec![record(RData::HINFO(HINFO::new("RFC8482".to_owned(), String::new())), SERVICE_TTL)]
         }
-        (RecordType::SOA, _) if is_apex => vec![record(zone.authority(), POD_TTL)],
+        (RecordType::SOA, _) if is_apex => vec![record(zone.soa(), POD_TTL)],
         (RecordType::NS, Some(server)) if is_apex => vec![record(RData::NS(NS(server)), SERVICE_TTL)],
-        _ => in_order(held.iter().filter(|held| held.data.record_type() == kind), number)
+        _ => local_first(stored.iter().filter(|stored| stored.data.record_type() == kind), number)
             .into_iter()
-            .map(|held| record(held.data.clone(), held.ttl))
+            .map(|stored| record(stored.data.clone(), stored.ttl))
             .collect(),
     };
     if !records.is_empty() {
-        return Step::Records(records);
+        return LookupStep::Records(records);
     }
-    let alias = held.iter().find_map(|held| match &held.data {
-        RData::CNAME(target) => Some((Box::new(record(held.data.clone(), held.ttl)), target.0.clone())),
+    let alias = stored.iter().find_map(|stored| match &stored.data {
+        RData::CNAME(target) => Some((Box::new(record(stored.data.clone(), stored.ttl)), target.0.clone())),
         _ => None,
     });
     match alias {
-        Some((record, target)) => Step::Alias(record, target),
-        None => Step::Nothing(ResponseCode::NoError),
+        Some((record, target)) => LookupStep::Alias(record, target),
+        None => LookupStep::Negative(ResponseCode::NoError),
     }
 }
 
-/// What leads to this node first, shuffled; then the rest, shuffled.
-fn in_order<'a>(held: impl Iterator<Item = &'a Held>, number: &mut impl FnMut() -> u64) -> Vec<&'a Held> {
-    let (mut here, mut rest): (Vec<&Held>, Vec<&Held>) = held.partition(|held| held.here);
-    shuffle(&mut here, &mut *number);
+/// Orders records with node-local targets first. Both groups are shuffled.
+fn local_first<'a>(
+    stored: impl Iterator<Item = &'a DnsRecord>,
+    number: &mut impl FnMut() -> u64,
+) -> Vec<&'a DnsRecord> {
+    let (mut local, mut rest): (Vec<&DnsRecord>, Vec<&DnsRecord>) = stored.partition(|stored| stored.is_local);
+    shuffle(&mut local, &mut *number);
     shuffle(&mut rest, number);
-    here.append(&mut rest);
-    here
+    local.append(&mut rest);
+    local
 }
 
-/// The addresses of the hosts that the records name.
+/// Returns the address records of the hosts that `records` point to.
 fn additionals(zone: &Zone, records: &[Record]) -> Vec<Record> {
     let targets = records.iter().filter_map(|record| match &record.data {
         RData::SRV(target) => Some(&target.target),
@@ -171,10 +180,11 @@ fn additionals(zone: &Zone, records: &[Record]) -> Vec<Record> {
         _ => None,
     });
     let addresses = targets.flat_map(|target| {
-        let held = zone.find(&LowerName::new(target)).unwrap_or_default();
-        held.iter()
-            .filter(|held| matches!(held.data, RData::A(_)))
-            .map(|held| Record::from_rdata(target.clone(), held.ttl, held.data.clone()))
+        let stored = zone.find(&LowerName::new(target)).unwrap_or_default();
+        stored
+            .iter()
+            .filter(|stored| matches!(stored.data, RData::A(_)))
+            .map(|stored| Record::from_rdata(target.clone(), stored.ttl, stored.data.clone()))
     });
     let mut found: Vec<Record> = Vec::new();
     for address in addresses {

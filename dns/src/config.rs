@@ -1,8 +1,10 @@
-//! What is the cluster's to answer: its zone, and the reverse zones of its two address ranges.
+//! Authoritative zones: the cluster domain and the reverse zones of the service and pod ranges.
 //!
-//! Both ranges' reverse zones are ours whole, so that a question about a private address of the cluster never leaves it.
+//! The server is authoritative for both reverse zones in full, so queries about the cluster's
+//! private addresses are never forwarded.
 //!
-//! Invariant: every name belongs to exactly one of our zones, or to none; which one needs no records to tell.
+//! Invariant: every name belongs to at most one of these zones, and the settings alone determine
+//! which.
 
 use std::net::Ipv4Addr;
 
@@ -13,7 +15,7 @@ use hickory_proto::{
 use ipnet::Ipv4Net;
 use thiserror::Error;
 
-/// What all answers are made with.
+/// The cluster's DNS settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub(crate) origin: Name,
@@ -24,32 +26,32 @@ pub struct Settings {
     pub(crate) node: String,
 }
 
-/// Why settings cannot be used.
+/// Invalid DNS settings.
 #[derive(Debug, Error)]
 pub enum SettingsError {
-    /// The zone is no name.
+    /// The zone is not a valid domain name.
     #[error("the cluster zone {zone:?} is not a domain name")]
     Zone {
-        /// What was given.
+        /// The configured value.
         zone: String,
-        /// Why not.
+        /// The parse error.
         #[source]
         source: ProtoError,
     },
-    /// A name of one label at least is needed: the root belongs to others.
-    #[error("the cluster zone is empty: the root zone is not ours to answer")]
+    /// The zone needs at least one label, because the server cannot be authoritative for the root.
+    #[error("the cluster zone must not be empty or the root zone")]
     Root,
-    /// A range too wide for a reverse zone of its own.
-    #[error("{0} is too wide a range: its addresses must have at least 8 bits in common")]
+    /// The range is too large to have its own reverse zone.
+    #[error("range {0} is too large: the prefix length must be at least 8")]
     Range(Ipv4Net),
 }
 
 impl Settings {
-    /// Settings for a cluster as one node sees it: the zone (`cluster.local`), the two ranges, the address names are answered on, and
-    /// the node's own name, whose pods come first in its answers.
+    /// Creates the settings for one node from the zone (`cluster.local`), the two ranges, the DNS
+    /// server address and the node's name. That node's pods are listed first in responses.
     ///
     /// # Errors
-    /// If the zone is no domain name, or a range is too wide.
+    /// Fails if the zone is not a domain name or a range is too large.
     pub fn new(
         zone: &str,
         service_range: Ipv4Net,
@@ -71,7 +73,8 @@ impl Settings {
         Ok(Self { apex: LowerName::new(&origin), origin, service_range, pod_range, server, node: node.to_owned() })
     }
 
-    /// The apex of our zone the name is in; `None` if it is a name of others.
+    /// Returns the apex of the authoritative zone that contains `name`, or `None` for an external
+    /// name.
     #[must_use]
     pub fn apex(&self, name: &LowerName) -> Option<LowerName> {
         if self.apex.zone_of(name) {
@@ -80,7 +83,7 @@ impl Settings {
         let network = name.parse_arpa_name().ok()?;
         let std::net::IpAddr::V4(address) = network.addr() else { return None };
         let range = [self.service_range, self.pod_range].into_iter().find(|range| range.contains(&address))?;
-        // Reverse zones are cut at whole octets.
+        // Reverse zones are delegated at octet boundaries.
         let octets = range.prefix_len().div_ceil(8);
         (network.prefix_len() >= octets * 8).then(|| LowerName::new(&name.trim_to(2 + usize::from(octets))))
     }

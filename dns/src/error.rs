@@ -1,16 +1,16 @@
-//! Why answering names does not begin.
+//! DNS server startup errors.
 //!
-//! Invariant: every cause is named; nothing is listened on after an error.
+//! Invariant: no socket stays bound after an error.
 
 use crate::server::BindError;
 
-/// Why answering names could not begin.
+/// Failure to start the DNS server.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// An address could not be listened on.
+    /// A listen address could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The resolvers for other names could not be set up.
-    #[error("the resolvers for names outside the cluster cannot be used")]
+    /// The upstream servers could not be configured.
+    #[error("failed to configure the upstream DNS servers")]
     Upstream(#[source] hickory_net::NetError),
 }

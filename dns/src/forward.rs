@@ -1,11 +1,12 @@
-//! Names of others: asked of the host's resolvers, cached.
+//! Caching forwarder for external names, using the host's upstream DNS servers.
 //!
-//! The resolvers are asked in order, as glibc does: the first may know names of a private network that the others deny. The next one is asked
-//! only if one does not answer or fails, and one that is silent is passed over for a while.
+//! Servers are queried in order, as in glibc, because the first may know private names that the
+//! others deny. The next server is queried only after a timeout or failure, and an unresponsive
+//! server is skipped for a while.
 //!
-//! Invariant: a name is asked as it was given, with no search list of the host's behind it; no question is passed to ourselves; and
-//! beyond the limits of questions under way the answer is a failure at once, so that slow resolvers do not fill the memory, and who asks for
-//! many names that nobody answers keeps no others from theirs.
+//! Names are forwarded verbatim, without the host's search list, and never to this server itself.
+//! Queries beyond the in-flight limits get SERVFAIL immediately. This bounds memory when upstreams
+//! are slow, and stops one client's unresolvable queries from starving other clients.
 
 use std::{
     future::poll_fn,
@@ -28,31 +29,31 @@ use hickory_resolver::{
 };
 use quorate_proto::{
     clock::Instant,
-    limits::{fair_share::Places, log_throttle::Throttle},
+    limits::{fair_share::FairShareLimiter, log_throttle::Throttle},
 };
 use tokio::time::{self, timeout};
 
-use crate::{answer::Answer, responder::Limits};
+use crate::{answer::ResponseSections, responder::Limits};
 
-/// How long one resolver may take.
-const ATTEMPT: Duration = Duration::from_secs(2);
-/// How long a question may take in all: clients of ours ask again after 2 s, and give up after 4.
-const DEADLINE: Duration = Duration::from_secs(5);
-/// For how many seconds after a question without an answer a resolver is passed over.
-const PASSED_OVER: u64 = 15;
-/// How long "no such name" is believed, whatever its zone says.
+/// Timeout for one upstream server.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Total timeout for a query. Pods retry after 2 s and give up after 4 s.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of seconds for which a server is skipped after it fails to respond.
+const SKIP_SECONDS: u64 = 15;
+/// Maximum time to cache NXDOMAIN, regardless of the zone's SOA record.
 const NEGATIVE_TTL: Duration = Duration::from_secs(30);
 
-/// One of the resolvers.
-struct Server {
+/// One upstream DNS server.
+struct UpstreamServer {
     resolver: TokioResolver,
-    /// How many questions it answered.
-    answered: AtomicU64,
-    /// Until when it is passed over: seconds since [`Upstream`] began.
-    silent_until: AtomicU64,
+    /// Number of responses received from this server.
+    responses: AtomicU64,
+    /// Time until which the server is skipped, in seconds since the [`Forwarder`] was created.
+    skip_until: AtomicU64,
 }
 
-impl Server {
+impl UpstreamServer {
     fn new(at: SocketAddr, limits: Limits) -> Result<Self, NetError> {
         let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
             connection.port = at.port();
@@ -62,33 +63,34 @@ impl Server {
         let config = ResolverConfig::from_name_servers(vec![server]);
         let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
         let options = builder.options_mut();
-        options.timeout = ATTEMPT;
+        options.timeout = ATTEMPT_TIMEOUT;
         options.attempts = 1;
         options.cache_size = limits.cache;
         options.negative_max_ttl = Some(NEGATIVE_TTL);
         options.try_tcp_on_error = true;
-        // The host's own file is the host's: a pod gets its own.
+        // Ignore the host's `/etc/hosts`. Pods have their own.
         options.use_hosts_file = ResolveHosts::Never;
-        Ok(Self { resolver: builder.build()?, answered: AtomicU64::new(0), silent_until: AtomicU64::new(0) })
+        Ok(Self { resolver: builder.build()?, responses: AtomicU64::new(0), skip_until: AtomicU64::new(0) })
     }
 
-    /// Asks it, at this second.
-    async fn look_up(&self, name: &Name, kind: RecordType, patience: Duration, now: u64) -> Result<Lookup, NetError> {
-        let answered = self.answered.load(Ordering::Relaxed);
-        let mut asked = pin!(self.resolver.lookup(name.clone(), kind));
-        // What is there at once comes from the cache, and does not tell whether the resolver still answers.
-        if let Poll::Ready(cached) = poll_fn(|context| Poll::Ready(asked.as_mut().poll(context))).await {
+    /// Queries this server. `now` is in seconds since the forwarder was created.
+    async fn lookup(&self, name: &Name, kind: RecordType, time_limit: Duration, now: u64) -> Result<Lookup, NetError> {
+        let responses_before = self.responses.load(Ordering::Relaxed);
+        let mut pending = pin!(self.resolver.lookup(name.clone(), kind));
+        // An immediate result comes from the cache and is no evidence that the server is still up.
+        if let Poll::Ready(cached) = poll_fn(|context| Poll::Ready(pending.as_mut().poll(context))).await {
             return cached;
         }
-        let result = timeout(patience, asked).await.unwrap_or(Err(NetError::Timeout));
+        let result = timeout(time_limit, pending).await.unwrap_or(Err(NetError::Timeout));
         match &result {
             Ok(_) | Err(NetError::Dns(_)) => {
-                self.answered.fetch_add(1, Ordering::Relaxed);
+                self.responses.fetch_add(1, Ordering::Relaxed);
             }
             Err(NetError::Busy) => {}
-            // Whoever answered others meanwhile is not dead: only this name takes long.
-            Err(_) if self.answered.load(Ordering::Relaxed) == answered => {
-                self.silent_until.store(now + PASSED_OVER, Ordering::Relaxed);
+            // A server that responded to other queries in the meantime is up. Only this name is
+            // slow.
+            Err(_) if self.responses.load(Ordering::Relaxed) == responses_before => {
+                self.skip_until.store(now + SKIP_SECONDS, Ordering::Relaxed);
             }
             Err(_) => {}
         }
@@ -96,69 +98,69 @@ impl Server {
     }
 }
 
-/// The resolvers to ask.
-pub(crate) struct Upstream {
-    /// In the host's order.
-    servers: Vec<Server>,
-    under_way: Places,
-    /// Of warnings that there are too many.
+/// Forwards queries to the upstream servers.
+pub(crate) struct Forwarder {
+    /// Servers in the order of the host's configuration.
+    servers: Vec<UpstreamServer>,
+    in_flight: FairShareLimiter,
+    /// Rate limit for the overload warning.
     throttle: Throttle,
-    /// What the throttle's time is counted from.
-    began: time::Instant,
+    /// Time origin for `throttle`.
+    started_at: time::Instant,
 }
 
-impl Upstream {
-    /// Sets up asking these resolvers; `None` if there are none.
+impl Forwarder {
+    /// Creates a forwarder for `resolvers`, or returns `None` if the list is empty.
     pub(crate) fn new(resolvers: &[SocketAddr], limits: Limits) -> Result<Option<Self>, NetError> {
         if resolvers.is_empty() {
             return Ok(None);
         }
-        let servers = resolvers.iter().map(|at| Server::new(*at, limits)).collect::<Result<_, _>>()?;
-        let under_way = Places::new(limits.forwards).each(limits.forwards_each);
-        let (throttle, began) = (Throttle::default(), time::Instant::now());
-        Ok(Some(Self { servers, under_way, throttle, began }))
+        let servers = resolvers.iter().map(|at| UpstreamServer::new(*at, limits)).collect::<Result<_, _>>()?;
+        let in_flight = FairShareLimiter::new(limits.forwards).with_max_per_address(limits.forwards_per_client);
+        let (throttle, started_at) = (Throttle::default(), time::Instant::now());
+        Ok(Some(Self { servers, in_flight, throttle, started_at }))
     }
 
-    /// Asks for records of one type under a name, for whoever is at `source`.
-    pub(crate) async fn ask(&self, name: &Name, kind: RecordType, source: IpAddr) -> Answer {
-        let Some(_place) = self.under_way.take(source) else {
-            if self.throttle.allows(Instant(self.began.elapsed())) {
-                tracing::warn!(%name, from = %source, "too many names outside the cluster are being resolved at once");
+    /// Resolves records of one type on behalf of the client at `source`.
+    pub(crate) async fn forward(&self, name: &Name, kind: RecordType, source: IpAddr) -> ResponseSections {
+        let Some(_permit) = self.in_flight.try_acquire(source) else {
+            if self.throttle.allows(Instant(self.started_at.elapsed())) {
+                tracing::warn!(%name, from = %source, "too many concurrent upstream DNS queries");
             }
-            return Answer::empty(ResponseCode::ServFail);
+            return ResponseSections::empty(ResponseCode::ServFail);
         };
         let mut name = name.clone();
         name.set_fqdn(true);
-        match timeout(DEADLINE, self.look_up(&name, kind)).await {
-            Ok(Ok(found)) => Answer { answers: found.answers().to_vec(), ..Answer::default() },
-            Ok(Err(NetError::Dns(DnsError::NoRecordsFound(nothing)))) => Answer {
-                code: nothing.response_code,
-                authorities: nothing.soa.into_iter().map(|soa| Record::into_record_of_rdata(*soa)).collect(),
-                ..Answer::default()
+        match timeout(QUERY_TIMEOUT, self.lookup(&name, kind)).await {
+            Ok(Ok(found)) => ResponseSections { answers: found.answers().to_vec(), ..ResponseSections::default() },
+            Ok(Err(NetError::Dns(DnsError::NoRecordsFound(negative)))) => ResponseSections {
+                code: negative.response_code,
+                authorities: negative.soa.into_iter().map(|soa| Record::into_record_of_rdata(*soa)).collect(),
+                ..ResponseSections::default()
             },
             Ok(Err(error)) => {
-                tracing::debug!(%name, %kind, %error, "a name outside the cluster was not resolved");
-                Answer::empty(ResponseCode::ServFail)
+                tracing::debug!(%name, %kind, %error, "upstream DNS query failed");
+                ResponseSections::empty(ResponseCode::ServFail)
             }
             Err(_) => {
-                tracing::debug!(%name, %kind, "a name outside the cluster was not resolved in {DEADLINE:?}");
-                Answer::empty(ResponseCode::ServFail)
+                tracing::debug!(%name, %kind, "upstream DNS query timed out after {QUERY_TIMEOUT:?}");
+                ResponseSections::empty(ResponseCode::ServFail)
             }
         }
     }
 
-    /// What the first resolver says that neither is silent nor fails.
-    async fn look_up(&self, name: &Name, kind: RecordType) -> Result<Lookup, NetError> {
-        let now = self.began.elapsed().as_secs();
-        let (mut servers, silent): (Vec<&Server>, Vec<&Server>) =
-            self.servers.iter().partition(|server| server.silent_until.load(Ordering::Relaxed) <= now);
+    /// Returns the result of the first server that neither times out nor fails.
+    async fn lookup(&self, name: &Name, kind: RecordType) -> Result<Lookup, NetError> {
+        let now = self.started_at.elapsed().as_secs();
+        let (mut servers, silent): (Vec<&UpstreamServer>, Vec<&UpstreamServer>) =
+            self.servers.iter().partition(|server| server.skip_until.load(Ordering::Relaxed) <= now);
         if servers.is_empty() {
             servers = silent;
         }
-        let patience = if servers.len() == 1 { DEADLINE } else { ATTEMPT };
+        let time_limit = if servers.len() == 1 { QUERY_TIMEOUT } else { ATTEMPT_TIMEOUT };
         let mut result = Err(NetError::NoConnections);
         for server in servers {
-            result = server.look_up(name, kind, patience, now).await;
+            result = server.lookup(name, kind, time_limit, now).await;
             if matches!(result, Ok(_) | Err(NetError::Dns(DnsError::NoRecordsFound(_)))) {
                 break;
             }

@@ -1,9 +1,12 @@
-//! Answers names: those of the cluster from memory, all others by asking the host's resolvers.
+//! Cluster DNS server: serves cluster names from memory and forwards other queries to the host's
+//! upstream servers.
 //!
-//! What is in the zone and what a question gets are plain functions ([`zone`], [`answer`]); [`Names`] holds the newest zone and answers
-//! one message, whichever way it came: UDP, TCP, or a stream of DNS over QUIC that the daemon hands in ([`doq`]).
+//! Zone construction and query resolution are pure functions ([`zone`], [`answer`]). [`Responder`]
+//! holds the current zone and handles one message from any transport: UDP, TCP, or a DNS over QUIC
+//! stream passed in by the daemon ([`doq`]).
 //!
-//! Invariant: a name of the cluster is answered without waiting for anything, and never denied before the zone is known.
+//! Invariant: cluster names resolve without blocking, and never get NXDOMAIN before the zone is
+//! loaded.
 
 pub mod answer;
 pub mod config;
@@ -18,6 +21,6 @@ mod shuffle;
 
 pub use config::{Settings, SettingsError};
 pub use error::StartError;
-pub use responder::{Config, Limits, Names, Transport};
+pub use responder::{Config, Limits, Responder, Transport};
 pub use server::BindError;
 pub use zone::{Sources, Zone};

@@ -1,6 +1,7 @@
-//! The part that answers names: holds the newest zone, and answers one message whichever way it came.
+//! The DNS responder: holds the current zone and handles messages from any transport.
 //!
-//! Invariant: what is asked after [`Names::publish`] returns is answered from the new zone.
+//! Invariant: queries that arrive after [`Responder::publish`] returns are resolved against the new
+//! zone.
 
 use std::{
     fmt,
@@ -19,59 +20,59 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     StartError,
-    answer::{self, Answer, Verdict},
+    answer::{self, Resolution, ResponseSections},
     config::Settings,
-    forward::Upstream,
-    message::{self, Response, Screen},
+    forward::Forwarder,
+    message::{self, HeaderCheck, Response},
     server,
-    shuffle::Shuffle,
+    shuffle::ShuffleRng,
     zone::Zone,
 };
 
-/// Addresses behind a carrier's NAT: private in all but name (RFC 6598).
-const SHARED: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(100, 64, 0, 0), 10);
+/// Shared address space for carrier-grade NAT (RFC 6598), treated as private.
+const CGNAT_RANGE: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(100, 64, 0, 0), 10);
 
-/// What answering names needs to know.
+/// Configuration of the DNS server.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Whose names these are.
+    /// The zone and address ranges that the server is authoritative for.
     pub settings: Arc<Settings>,
-    /// Addresses to answer on over UDP and TCP: single ones, never the wildcard, or answers would leave from another address than was
-    /// asked. Port 0 takes a free one.
+    /// Addresses to listen on over UDP and TCP. Do not use the wildcard address, or responses may
+    /// leave from a different address than the one queried. Port 0 selects a free port.
     pub listen: Vec<SocketAddr>,
-    /// Resolvers for names outside the cluster, as the host has them. Those that are ourselves are left out.
+    /// The host's upstream servers for external names. This server's own addresses are ignored.
     pub upstreams: Vec<SocketAddr>,
-    /// Public networks that may ask, too. Private ones always may.
+    /// Public networks that may query the server. Private networks are always allowed.
     pub clients: Vec<Ipv4Net>,
-    /// Bounds.
+    /// Resource limits.
     pub limits: Limits,
 }
 
-/// Bounds on what askers can make us hold.
+/// Limits on the resources that clients can consume.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Questions about names outside the cluster under way at once; beyond, they fail at once.
+    /// Maximum forwarded queries in flight. Further queries fail immediately.
     pub forwards: usize,
-    /// Of these, those that one address asked.
-    pub forwards_each: usize,
-    /// Answers about names outside the cluster that are kept, of each resolver.
+    /// Maximum forwarded queries in flight per client address.
+    pub forwards_per_client: usize,
+    /// Number of cached responses per upstream server.
     pub cache: u64,
-    /// TCP connections open at once on an address of ours; beyond, they are closed at once.
+    /// Maximum open TCP connections per listen address. Further connections are closed immediately.
     pub connections: usize,
-    /// Of these, those that come from one address.
-    pub connections_each: usize,
+    /// Maximum open TCP connections per client address.
+    pub connections_per_client: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { forwards: 1024, forwards_each: 256, cache: 8192, connections: 256, connections_each: 16 }
+        Self { forwards: 1024, forwards_per_client: 256, cache: 8192, connections: 256, connections_per_client: 16 }
     }
 }
 
-/// How a question came.
+/// The transport on which a query arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// A datagram: the answer may have to be cut.
+    /// A UDP datagram. The response may be truncated.
     Udp,
     /// A TCP connection.
     Tcp,
@@ -79,9 +80,9 @@ pub enum Transport {
     Quic,
 }
 
-/// Answers names. Cheap to clone.
+/// The DNS responder. Cheap to clone.
 #[derive(Clone)]
-pub struct Names {
+pub struct Responder {
     inner: Arc<Inner>,
 }
 
@@ -89,17 +90,17 @@ struct Inner {
     settings: Arc<Settings>,
     clients: Vec<Ipv4Net>,
     zone: ArcSwapOption<Zone>,
-    upstream: ArcSwapOption<Upstream>,
+    upstream: ArcSwapOption<Forwarder>,
     limits: Limits,
-    shuffle: Shuffle,
+    shuffle: ShuffleRng,
     listening: Vec<SocketAddr>,
 }
 
-impl Names {
-    /// Begins to answer. Until the first [`Names::publish`], names of the cluster fail (`SERVFAIL`): they are not known yet.
+impl Responder {
+    /// Starts the server. Cluster names get `SERVFAIL` until the first [`Responder::publish`].
     ///
     /// # Errors
-    /// If an address cannot be listened on, or the resolvers cannot be used.
+    /// Fails if an address cannot be bound or the upstream servers cannot be configured.
     pub fn start(
         config: Config,
         random: &dyn Random,
@@ -107,20 +108,20 @@ impl Names {
         shutdown: &CancellationToken,
     ) -> Result<Self, StartError> {
         let sockets = server::bind(&config.listen)?;
-        let names = Self {
+        let responder = Self {
             inner: Arc::new(Inner {
                 settings: config.settings,
                 clients: config.clients,
                 zone: ArcSwapOption::empty(),
                 upstream: ArcSwapOption::empty(),
                 limits: config.limits,
-                shuffle: Shuffle::new(random.number()),
+                shuffle: ShuffleRng::new(random.number()),
                 listening: sockets.iter().map(|socket| socket.address).collect(),
             }),
         };
-        names.forward_to(&config.upstreams)?;
-        server::serve(&names, sockets, config.limits, tasks, shutdown);
-        Ok(names)
+        responder.set_upstreams(&config.upstreams)?;
+        server::serve(&responder, sockets, config.limits, tasks, shutdown);
+        Ok(responder)
     }
 
     /// Replaces the zone.
@@ -128,69 +129,74 @@ impl Names {
         self.inner.zone.store(Some(zone));
     }
 
-    /// Replaces the resolvers for names outside the cluster, and forgets what the earlier ones said. Those that are ourselves are left out.
+    /// Replaces the upstream servers and clears the cache. This server's own addresses are ignored.
     ///
     /// # Errors
-    /// If they cannot be used; the earlier ones are asked on then.
-    pub fn forward_to(&self, resolvers: &[SocketAddr]) -> Result<(), StartError> {
+    /// Fails if the servers cannot be configured. The previous ones then stay in use.
+    pub fn set_upstreams(&self, resolvers: &[SocketAddr]) -> Result<(), StartError> {
         let Inner { settings, upstream, limits, listening, .. } = &*self.inner;
-        let ourselves = |at: &SocketAddr| at.ip() == IpAddr::V4(settings.server) || listening.contains(at);
-        let others: Vec<SocketAddr> = resolvers.iter().copied().filter(|at| !ourselves(at)).collect();
-        let next = Upstream::new(&others, *limits).map_err(StartError::Upstream)?;
+        let is_local = |at: &SocketAddr| at.ip() == IpAddr::V4(settings.server) || listening.contains(at);
+        let others: Vec<SocketAddr> = resolvers.iter().copied().filter(|at| !is_local(at)).collect();
+        let next = Forwarder::new(&others, *limits).map_err(StartError::Upstream)?;
         upstream.store(next.map(Arc::new));
         Ok(())
     }
 
-    /// The zone answers are made from; `None` before the first.
+    /// Returns the current zone, or `None` before the first one is published.
     #[must_use]
     pub fn zone(&self) -> Option<Arc<Zone>> {
         self.inner.zone.load_full()
     }
 
-    /// The addresses that are listened on, over UDP and TCP both.
+    /// Returns the listen addresses, each bound for both UDP and TCP.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.inner.listening
     }
 
-    /// Answers a message; `None` for what must not be answered. Names of the cluster take no waiting; others may take seconds.
-    pub async fn answer(&self, message: &[u8], transport: Transport, source: SocketAddr) -> Option<Bytes> {
-        match message::screen(message) {
-            Screen::Silence => None,
-            Screen::Error(asked, code) => Some(message::bare(&asked, code)),
-            // hickory has no word for QUIC without its own listener; what is written depends on our `transport` alone.
-            Screen::Question(asked) => match Request::from_bytes(message.to_vec(), source, Protocol::Tcp) {
+    /// Handles a message. Returns `None` if it must be dropped. Cluster names resolve immediately,
+    /// and external names may take seconds.
+    pub async fn handle_message(&self, message: &[u8], transport: Transport, source: SocketAddr) -> Option<Bytes> {
+        match message::check_header(message) {
+            HeaderCheck::Ignore => None,
+            HeaderCheck::Error(header, code) => Some(message::header_only(&header, code)),
+            // hickory has no QUIC protocol variant without its own listener. The encoding depends
+            // only on `transport`.
+            HeaderCheck::Query(header) => match Request::from_bytes(message.to_vec(), source, Protocol::Tcp) {
                 Ok(request) => Some(self.respond(&request, transport).await.bytes()),
-                Err(_) => Some(message::bare(&asked, ResponseCode::FormErr)),
+                Err(_) => Some(message::header_only(&header, ResponseCode::FormErr)),
             },
         }
     }
 
-    /// What a request gets that passed [`message::screen`].
+    /// Builds the response to a request that passed [`message::check_header`].
     pub(crate) async fn respond<'a>(&self, request: &'a Request, transport: Transport) -> Response<'a> {
-        let answer = match request.request_info() {
-            Ok(_) if request.version() > 0 => Answer::empty(ResponseCode::BADVERS),
-            Ok(info) => self.decide(info.query.original(), info.src.ip()).await,
-            Err(_) => Answer::empty(ResponseCode::FormErr),
+        let response = match request.request_info() {
+            Ok(_) if request.version() > 0 => ResponseSections::empty(ResponseCode::BADVERS),
+            Ok(info) => self.resolve(info.query.original(), info.src.ip()).await,
+            Err(_) => ResponseSections::empty(ResponseCode::FormErr),
         };
-        Response::new(request, answer, self.inner.upstream.load().is_some(), transport)
+        Response::new(request, response, self.inner.upstream.load().is_some(), transport)
     }
 
-    /// What a question gets: from the zone at once, or from others after a while.
-    async fn decide(&self, question: &Query, source: IpAddr) -> Answer {
-        if !self.may_ask(source) {
-            return Answer::empty(ResponseCode::Refused);
+    /// Resolves a query from the zone, or by forwarding it upstream.
+    async fn resolve(&self, question: &Query, source: IpAddr) -> ResponseSections {
+        if !self.is_allowed_client(source) {
+            return ResponseSections::empty(ResponseCode::Refused);
         }
         let Inner { settings, zone, upstream, shuffle, .. } = &*self.inner;
-        let verdict = answer::answer(settings, zone.load().as_deref(), question, || shuffle.number());
+        let resolution = answer::resolve_query(settings, zone.load().as_deref(), question, || shuffle.next_u64());
         let upstream = upstream.load_full();
-        match (verdict, upstream.as_deref()) {
-            (Verdict::Answer(answer), _) | (Verdict::Alias(answer, _), None) => answer,
-            (Verdict::Outside, Some(upstream)) => upstream.ask(&question.name, question.query_type, source).await,
-            // Without resolvers we know of no other names, and do not claim to.
-            (Verdict::Outside, None) => Answer::empty(ResponseCode::Refused),
-            (Verdict::Alias(mut ours, target), Some(upstream)) => {
-                let theirs = upstream.ask(&target, question.query_type, source).await;
+        match (resolution, upstream.as_deref()) {
+            (Resolution::Complete(response), _) | (Resolution::Alias(response, _), None) => response,
+            (Resolution::External, Some(upstream)) => {
+                upstream.forward(&question.name, question.query_type, source).await
+            }
+            // Without upstream servers, refuse external names instead of claiming that they do not
+            // exist.
+            (Resolution::External, None) => ResponseSections::empty(ResponseCode::Refused),
+            (Resolution::Alias(mut ours, target), Some(upstream)) => {
+                let theirs = upstream.forward(&target, question.query_type, source).await;
                 ours.code = theirs.code;
                 ours.answers.extend(theirs.answers);
                 ours.authorities = theirs.authorities;
@@ -199,27 +205,28 @@ impl Names {
         }
     }
 
-    /// Private, shared and link-local networks, loopback, and those that were named. Anyone else could use us to flood a third party.
-    fn may_ask(&self, source: IpAddr) -> bool {
+    /// Allows private, CGNAT, link-local, loopback and configured networks. An open resolver could
+    /// be used for amplification attacks.
+    fn is_allowed_client(&self, source: IpAddr) -> bool {
         match source {
             IpAddr::V4(address) => {
-                let ranges = [SHARED, self.inner.settings.service_range, self.inner.settings.pod_range];
+                let ranges = [CGNAT_RANGE, self.inner.settings.service_range, self.inner.settings.pod_range];
                 address.is_private()
                     || address.is_loopback()
                     || address.is_link_local()
                     || ranges.iter().chain(&self.inner.clients).any(|range| range.contains(&address))
             }
             IpAddr::V6(address) => match address.to_ipv4_mapped() {
-                Some(mapped) => self.may_ask(mapped.into()),
+                Some(mapped) => self.is_allowed_client(mapped.into()),
                 None => address.is_loopback() || address.is_unique_local() || address.is_unicast_link_local(),
             },
         }
     }
 }
 
-impl fmt::Debug for Names {
+impl fmt::Debug for Responder {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Names").field("listening", &self.inner.listening).finish_non_exhaustive()
+        formatter.debug_struct("Responder").field("listening", &self.inner.listening).finish_non_exhaustive()
     }
 }
 

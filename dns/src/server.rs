@@ -1,14 +1,19 @@
-//! The sockets of an address. Over UDP hickory's server reads and sends, and [`Names`] decides; TCP has a file of its own (`tcp`).
+//! DNS listeners. For UDP, hickory's server does the I/O and [`Responder`] resolves the queries.
+//! TCP is in the `tcp` module.
 //!
-//! What hickory bounds: a message's bytes (4096). What it does not: how many datagrams are being answered (names of the cluster take no
-//! waiting, those of others have their limit), and the space it sets aside for as many questions as a header claims. A message it cannot
-//! read gets a bare `FORMERR` from it, whoever sent it, and even one that says it is an answer. There is no counting these, since hickory
-//! asks nobody; they are harmless: twelve bytes for at least twelve, so nobody is flooded with more than was spent, and the `FORMERR` is
-//! itself an answer that can be read and so gets none: two servers of this kind make no loop.
+//! hickory limits a message to 4096 bytes. It does not limit the number of datagrams in progress
+//! (cluster names never block, and forwarding has its own limit), or the memory it reserves for the
+//! question count that a header claims. It responds to an unparsable message with a bare `FORMERR`,
+//! regardless of the sender and even if the message is marked as a response. These cannot be
+//! counted, because hickory does not call the handler, but they are harmless. A 12-byte response to
+//! at least 12 bytes allows no amplification. The `FORMERR` is itself a parsable response and is
+//! dropped, so two such servers cannot form a loop.
 //!
-//! hickory logs two lines per question at `info`, under `hickory_server`: filter that target at `warn`, or they are most of the work.
+//! hickory logs two `info` lines per query under the target `hickory_server`. Filter that target at
+//! `warn`, or logging dominates the cost of a query.
 //!
-//! Invariant: each socket has one address, so an answer leaves from the address that was asked; all of it stops at the token.
+//! Invariant: each socket is bound to one address, so a response leaves from the address that was
+//! queried. All tasks stop on shutdown.
 
 pub mod doq;
 mod framing;
@@ -23,61 +28,61 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo, Server},
     zone_handler::MessageResponseBuilder,
 };
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use socket2::{Domain, SockAddr, Socket, Type};
 use thiserror::Error;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    message::{self, Screen},
-    responder::{Limits, Names, Transport},
+    message::{self, HeaderCheck},
+    responder::{Limits, Responder, Transport},
 };
 
-/// Bytes of questions the kernel may hold for us: what arrives while we are busy with others.
+/// Size of the kernel receive buffer, which queues queries while the server is busy.
 const RECEIVE_BUFFER: usize = 4 << 20;
 
-/// An address could not be listened on.
+/// Failure to bind a listen address.
 #[derive(Debug, Error)]
-#[error("names cannot be answered on {address} over {transport}")]
+#[error("failed to bind the DNS server to {address} over {transport}")]
 pub struct BindError {
     /// The address.
     pub address: SocketAddr,
     /// `UDP` or `TCP`.
     pub transport: &'static str,
-    /// Why.
+    /// The underlying I/O error.
     #[source]
     pub source: io::Error,
 }
 
 impl BindError {
-    /// The same for a person, with what to do about it.
+    /// Converts the error into a user-facing error with a hint.
     #[must_use]
-    pub fn refusal(&self) -> Refusal {
-        let refusal = Refusal::new(Reason::Unavailable, self.to_string(), self.source.to_string());
+    pub fn to_api_error(&self) -> ApiError {
+        let error = ApiError::new(Reason::Unavailable, self.to_string(), self.source.to_string());
         let port = self.address.port();
         match self.source.kind() {
-            io::ErrorKind::AddrInUse => refusal.hint(format!(
-                "another server listens on port {port} of all addresses; `ss -lnup sport = {port}` names it: let it listen on \
-                 its own addresses only (dnsmasq: `bind-dynamic`, bind: `listen-on`)"
+            io::ErrorKind::AddrInUse => error.hint(format!(
+                "another server is listening on port {port} of all addresses: find it with `ss -lnup sport = \
+                 {port}` and restrict it to its own addresses (dnsmasq: `bind-dynamic`, bind: `listen-on`)"
             )),
             io::ErrorKind::AddrNotAvailable => {
-                refusal.hint("the address is not local to this node: the route of the service range is missing")
+                error.hint("the address is not local to this node: the route for the service range is missing")
             }
-            io::ErrorKind::PermissionDenied => refusal.hint("ports below 1024 need root, or CAP_NET_BIND_SERVICE"),
-            _ => refusal,
+            io::ErrorKind::PermissionDenied => error.hint("ports below 1024 require root or CAP_NET_BIND_SERVICE"),
+            _ => error,
         }
     }
 }
 
-/// The two sockets of an address.
+/// The UDP and TCP sockets of one listen address.
 pub(crate) struct Sockets {
     pub(crate) address: SocketAddr,
     udp: UdpSocket,
     tcp: TcpListener,
 }
 
-/// Listens on all addresses, or on none.
+/// Binds all addresses, or none if any of them fails.
 pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<Vec<Sockets>, BindError> {
     addresses.iter().map(|address| bind_one(*address)).collect()
 }
@@ -85,7 +90,7 @@ pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<Vec<Sockets>, BindError> 
 fn bind_one(address: SocketAddr) -> Result<Sockets, BindError> {
     let failed = |transport| move |source| BindError { address, transport, source };
     let udp = bind_udp(address).map_err(failed("UDP"))?;
-    // A port of 0 was replaced by the kernel, and TCP has to have the same.
+    // If the port was 0, the kernel has chosen one, and TCP must use the same.
     let address = udp.local_addr().map_err(failed("UDP"))?;
     let tcp = bind_tcp(address).map_err(failed("TCP"))?;
     Ok(Sockets { address, udp, tcp })
@@ -93,7 +98,8 @@ fn bind_one(address: SocketAddr) -> Result<Sockets, BindError> {
 
 fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
-    // The kernel gives what it allows; less than asked for only loses questions sooner under a flood.
+    // The kernel may grant less than requested, which only means that queries are dropped sooner
+    // under a flood.
     socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
     socket.set_nonblocking(true)?;
     socket.bind(&SockAddr::from(address))?;
@@ -104,7 +110,8 @@ fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     const BACKLOG: i32 = 1024;
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
-    // Connections inherit it: an answer is not held back until the last one was acknowledged.
+    // Accepted connections inherit `TCP_NODELAY`, so a response does not wait for the previous one
+    // to be acknowledged.
     socket.set_tcp_nodelay(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&SockAddr::from(address))?;
@@ -112,19 +119,20 @@ fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Answers on all sockets until the token stops it. Each has a server of its own, so that the end of one is noticed.
+/// Serves all sockets until `shutdown` is cancelled. Each socket has its own server, so that the
+/// exit of any one is detected.
 pub(crate) fn serve(
-    names: &Names,
+    responder: &Responder,
     sockets: Vec<Sockets>,
     limits: Limits,
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) {
     for Sockets { address, udp, tcp } in sockets {
-        let mut over_udp = Server::new(Handler(names.clone()));
+        let mut over_udp = Server::new(Handler(responder.clone()));
         over_udp.register_socket(udp);
         tasks.spawn(run(over_udp, address, shutdown.clone()));
-        tasks.spawn(tcp::serve(names.clone(), tcp, limits, tasks.clone(), shutdown.clone()));
+        tasks.spawn(tcp::serve(responder.clone(), tcp, limits, tasks.clone(), shutdown.clone()));
     }
 }
 
@@ -132,41 +140,41 @@ async fn run(mut server: Server<Handler>, address: SocketAddr, shutdown: Cancell
     match shutdown.run_until_cancelled(server.block_until_done()).await {
         Some(ended) => {
             let error = ended.err().map(tracing::field::display);
-            tracing::error!(%address, error, "names are no longer answered over UDP here");
+            tracing::error!(%address, error, "DNS server stopped serving UDP");
         }
         None => {
             if let Err(error) = server.shutdown_gracefully().await {
-                tracing::debug!(%address, %error, "answering names ended with an error");
+                tracing::debug!(%address, %error, "DNS server shutdown failed");
             }
         }
     }
 }
 
-/// What hickory asks for every message it could read.
-struct Handler(Names);
+/// Handles each message that hickory has parsed.
+struct Handler(Responder);
 
 #[async_trait]
 impl RequestHandler for Handler {
-    async fn handle_request<R: ResponseHandler, T: Time>(&self, request: &Request, mut asker: R) -> ResponseInfo {
-        let sent = match message::screen(request.as_slice()) {
-            Screen::Silence => return unsent(request.metadata),
-            Screen::Error(asked, code) => {
+    async fn handle_request<R: ResponseHandler, T: Time>(&self, request: &Request, mut client: R) -> ResponseInfo {
+        let sent = match message::check_header(request.as_slice()) {
+            HeaderCheck::Ignore => return unsent(request.metadata),
+            HeaderCheck::Error(header, code) => {
                 let builder = MessageResponseBuilder::from_message_request(request);
-                asker.send_response(builder.error_msg(&asked, code)).await
+                client.send_response(builder.error_msg(&header, code)).await
             }
-            Screen::Question(_) => {
+            HeaderCheck::Query(_) => {
                 let response = self.0.respond(request, Transport::Udp).await;
-                asker.send_response(response.message()).await
+                client.send_response(response.message()).await
             }
         };
         sent.unwrap_or_else(|error| {
-            tracing::debug!(to = %request.src(), %error, "an answer could not be sent");
+            tracing::debug!(to = %request.src(), %error, "failed to send DNS response");
             unsent(request.metadata)
         })
     }
 }
 
-/// hickory wants to be told what was sent: nothing.
+/// Returns the `ResponseInfo` that hickory requires when no response was sent.
 fn unsent(metadata: Metadata) -> ResponseInfo {
     Header { metadata, counts: HeaderCounts::default() }.into()
 }

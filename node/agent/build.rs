@@ -1,4 +1,7 @@
-//! Compiles the holder: a static program of its own, embedded in the agent and imported into the engine as an image.
+//! Build script for the pause program.
+//!
+//! Compiles it as a standalone static binary, which the agent embeds and imports into the engine as
+//! the pod sandbox image.
 
 use std::{env, error::Error, path::Path, process::Command};
 
@@ -14,5 +17,5 @@ fn main() -> Result<(), Box<dyn Error>> {
         .arg(&output)
         .arg(SOURCE)
         .status()?;
-    if status.success() { Ok(()) } else { Err(format!("{SOURCE} does not compile: {status}").into()) }
+    if status.success() { Ok(()) } else { Err(format!("failed to compile {SOURCE}: {status}").into()) }
 }

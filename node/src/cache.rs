@@ -1,11 +1,13 @@
-//! Keeps the newest snapshot of this node: what the store held at first, then every change, in order.
+//! Object cache: the node's shared informer.
 //!
-//! Everything on the node that reads or decides takes its snapshots from here: one watch on the store, one copy in memory.
+//! Loads the store's contents once, then applies every change in order. Everything on the node that
+//! reads objects uses these snapshots, so there is one store watch and one copy in memory.
 //!
-//! What users keep by the store's own verbs is no object and in no snapshot. A revision that did nothing else moves the snapshot's
-//! revision and wakes nobody but those who wait for that.
+//! User key-value data is not part of any snapshot. A revision that changes only such data advances
+//! the snapshot's revision and wakes only the tasks that wait for a revision.
 //!
-//! Invariant: a published snapshot is the state at exactly its revision; revisions only rise.
+//! Invariant: a published snapshot is the state at exactly its revision, and revisions only
+//! increase.
 
 pub(crate) mod agent_view;
 pub(crate) mod local_overlay;
@@ -19,56 +21,56 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Why there are no more snapshots.
+/// An error that stops the object cache.
 #[derive(Debug, Error)]
-pub enum ReplicaError {
+pub enum CacheError {
     /// The store cannot be read.
-    #[error("the store cannot be read")]
+    #[error("failed to read the store")]
     Read(#[source] quorate_raft::ReadError),
     /// The store cannot be watched.
-    #[error("the store cannot be watched")]
+    #[error("failed to watch the store")]
     Watch(#[source] WatchError),
-    /// The store holds what is no object.
+    /// The store contains an invalid object.
     #[error(transparent)]
     Object(#[from] SnapshotError),
 }
 
-/// Reads what the store holds now.
+/// Loads a snapshot of the store's current objects.
 ///
 /// # Errors
-/// If it cannot be read, or holds what is no object.
-pub(crate) fn load(store: &Store) -> Result<Snapshot, ReplicaError> {
-    let (revision, rows) = store.rows_outside(PREFIX).map_err(ReplicaError::Read)?;
+/// Fails if the store cannot be read or contains an invalid object.
+pub(crate) fn load(store: &Store) -> Result<Snapshot, CacheError> {
+    let (revision, rows) = store.rows_outside(PREFIX).map_err(CacheError::Read)?;
     Ok(Snapshot::load(revision, rows)?)
 }
 
-/// Where snapshots are published.
-pub(crate) struct Publisher {
-    /// The newest; whoever waits for it is woken when an object changed.
+/// The channels on which snapshots are published.
+pub(crate) struct SnapshotPublisher {
+    /// The latest snapshot. Receivers are woken when an object changes.
     pub(crate) snapshots: watch::Sender<Arc<Snapshot>>,
-    /// Its revision; whoever waits for it is woken whenever that rises.
-    pub(crate) reached: watch::Sender<Revision>,
+    /// The latest revision. Receivers are woken whenever it advances.
+    pub(crate) revision: watch::Sender<Revision>,
 }
 
-impl Publisher {
+impl SnapshotPublisher {
     fn publish(&self, snapshot: &Snapshot, changed: bool) {
         self.snapshots.send_if_modified(|published| {
             *published = Arc::new(snapshot.clone());
             changed
         });
-        self.reached.send_replace(snapshot.revision());
+        self.revision.send_replace(snapshot.revision());
     }
 }
 
-/// Publishes every newer state until the node stops.
+/// Applies store changes and publishes each new snapshot until the node stops.
 ///
 /// # Errors
-/// If the store cannot be read any more: the node cannot go on.
-pub(crate) async fn follow(
+/// Fails if the store can no longer be read, which is fatal for the node.
+pub(crate) async fn run(
     store: Store,
-    publisher: Publisher,
+    publisher: SnapshotPublisher,
     shutdown: CancellationToken,
-) -> Result<(), ReplicaError> {
+) -> Result<(), CacheError> {
     let mut snapshot = Snapshot::clone(&publisher.snapshots.borrow());
     loop {
         let mut changes = match store.watch(snapshot.revision()) {
@@ -83,25 +85,26 @@ pub(crate) async fn follow(
             }
             Err(WatchError::Stopped) => return Ok(()),
             Err(_) if is_fenced(&store) => {
-                // Whoever runs pods, answers names or carries connections goes on with what was known last.
+                // The agent, DNS and the proxy continue with the last known state.
                 shutdown.cancelled().await;
                 return Ok(());
             }
-            Err(error) => return Err(ReplicaError::Watch(error)),
+            Err(error) => return Err(CacheError::Watch(error)),
         };
-        // Until its revision is compacted: after a Raft snapshot was installed, the changes before it are gone.
-        while let Some(gathered) = shutdown.run_until_cancelled(changes.gather_outside(PREFIX)).await {
-            let gathered = match gathered {
-                Ok(gathered) => gathered,
-                // Asking it again would be answered at once, for ever.
+        // Runs until the watch's revision is compacted. Installing a Raft snapshot discards the
+        // earlier changes.
+        while let Some(batch) = shutdown.run_until_cancelled(changes.next_batch_outside(PREFIX)).await {
+            let batch = match batch {
+                Ok(batch) => batch,
+                // Retrying would fail immediately and spin forever.
                 Err(WatchError::Stopped) => return Ok(()),
                 Err(_) => break,
             };
-            for change in gathered.revisions.iter().flat_map(|revision| revision.iter()) {
+            for change in batch.revisions.iter().flat_map(|revision| revision.iter()) {
                 snapshot.apply(change)?;
             }
-            snapshot.advance(gathered.upto);
-            publisher.publish(&snapshot, !gathered.revisions.is_empty());
+            snapshot.advance(batch.upto);
+            publisher.publish(&snapshot, !batch.revisions.is_empty());
         }
         if shutdown.is_cancelled() {
             return Ok(());
@@ -109,7 +112,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// Whether the store was fenced, which it tells by itself.
+/// Returns whether the store is fenced. The store reports that fault itself.
 fn is_fenced(store: &Store) -> bool {
     store.fault().is_some()
 }

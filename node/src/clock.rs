@@ -1,8 +1,7 @@
-//! The real clock and the real randomness, read nowhere else.
+//! The system clock and system randomness. No other module reads them directly.
 //!
-//! Monotonic time is tokio's, so that whoever pauses tokio's clock (the simulator, a test) moves this one too.
-//!
-//! Invariant: the randomness is the operating system's, good enough for keys.
+//! Monotonic time comes from tokio, so pausing tokio's clock in the simulator or a test also
+//! controls this one. Randomness comes from the operating system and is suitable for keys.
 
 use std::time::SystemTime;
 
@@ -12,14 +11,14 @@ use quorate_proto::{
 };
 use rand::{TryRng as _, rngs::SysRng};
 
-/// The machine's clock.
+/// The system clock.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemClock {
     start: tokio::time::Instant,
 }
 
 impl SystemClock {
-    /// Starts counting now.
+    /// Creates a clock whose monotonic time starts now.
     #[must_use]
     pub fn start() -> Self {
         Self { start: tokio::time::Instant::now() }
@@ -31,20 +30,20 @@ impl Clock for SystemClock {
         Instant(self.start.elapsed())
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the seam the ban points to")]
+    #[expect(clippy::disallowed_methods, reason = "this is the `Clock` implementation that the ban refers callers to")]
     fn wall(&self) -> Timestamp {
         Timestamp::try_from(SystemTime::now()).unwrap_or(Timestamp::UNIX_EPOCH)
     }
 }
 
-/// The operating system's randomness.
+/// The operating system's random number generator.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemRandom;
 
 impl Random for SystemRandom {
     fn fill(&self, buffer: &mut [u8]) {
         if SysRng.try_fill_bytes(buffer).is_err() {
-            // Every id and key would be guessable; nothing this process could still do would be safe.
+            // Every ID and key would be predictable, so the process cannot continue safely.
             std::process::abort();
         }
     }

@@ -1,8 +1,10 @@
-//! What the whole cluster has agreed on: its ranges, its zone, its certificate authority.
+//! Cluster-wide configuration: address ranges, DNS zone and voter limit.
 //!
-//! They are chosen at `quorate up`, stored as the one object of the kind `Cluster`, and handed to every node that joins.
+//! The settings are chosen at `quorate up`, stored with the certificate authority in the singleton
+//! `Cluster` object, and sent to every joining node.
 //!
-//! Invariant: ranges never overlap each other, and never change once nodes and services have addresses from them.
+//! Invariant: the ranges never overlap, and never change once addresses have been allocated from
+//! them.
 
 use std::net::Ipv4Addr;
 
@@ -13,38 +15,38 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use thiserror::Error;
 
-/// The name of the one `Cluster` object.
+/// Name of the singleton `Cluster` object.
 pub const CLUSTER: &str = "cluster";
 
-/// The most nodes that vote, if nothing else is said: two of them may be lost.
+/// Default maximum number of voters, which tolerates two failures.
 pub const MAX_VOTERS: usize = 5;
 
-/// How many addresses a node's part of the pod range has: a /24.
+/// Prefix length of each node's share of the pod range.
 pub const NODE_PREFIX: u8 = 24;
 
 /// The cluster's settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSettings {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster_id: ClusterId,
-    /// Where service addresses come from; local on every node.
+    /// Range of service addresses. These are local on every node.
     pub service_range: Ipv4Net,
-    /// Where pod addresses come from; a /24 for each node.
+    /// Range of pod addresses. Each node gets a /24.
     pub pod_range: Ipv4Net,
-    /// What cluster names end in.
+    /// DNS suffix of cluster names.
     pub zone: String,
-    /// The most nodes that vote: 1, 3, 5 or 7.
+    /// Maximum number of voters: 1, 3, 5 or 7.
     #[serde(default = "max_voters")]
     pub max_voters: usize,
 }
 
-/// What a cluster has that was founded before this could be chosen.
+/// The default for clusters that were bootstrapped without this setting.
 const fn max_voters() -> usize {
     MAX_VOTERS
 }
 
-/// Settings no cluster can have.
+/// An invalid cluster configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SettingsError {
     /// The ranges overlap.
@@ -62,21 +64,22 @@ pub enum SettingsError {
         name: &'static str,
         /// The range.
         range: Ipv4Net,
-        /// The smallest range, by its longest prefix.
+        /// The longest allowed prefix.
         smallest: u8,
-        /// The largest range, by its shortest prefix.
+        /// The shortest allowed prefix.
         largest: u8,
     },
-    /// An even number would tolerate no more failures than the odd one before it.
-    #[error("at most 1, 3, 5 or 7 nodes vote, not {0}")]
+    /// The voter limit is invalid. An even number tolerates no more failures than the odd number
+    /// below it.
+    #[error("the maximum number of voters must be 1, 3, 5 or 7, not {0}")]
     Voters(usize),
 }
 
 impl ClusterSettings {
-    /// Checks that a cluster can have them.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// If the ranges overlap, or hold too few or too many addresses, or nobody can plan for so many voters.
+    /// Fails if the ranges overlap or have an invalid size, or if the voter limit is unsupported.
     pub fn check(&self) -> Result<(), SettingsError> {
         check_voters(self.max_voters)?;
         let (service, pods) = (self.service_range, self.pod_range);
@@ -91,18 +94,19 @@ impl ClusterSettings {
         Ok(())
     }
 
-    /// Where cluster DNS answers: the tenth address of the service range.
+    /// Returns the cluster DNS address, which is at offset 10 of the service range.
     #[must_use]
     pub fn dns_address(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.service_range.network().to_bits() + 10)
     }
 
-    /// The parts of the pod range that nodes get, lowest first. The first part stays free, so that a node's number is its part's.
+    /// Returns the per-node pod ranges in ascending order. The first subnet is skipped so that a
+    /// node's number matches its subnet's.
     pub fn node_ranges(&self) -> impl Iterator<Item = Ipv4Net> + use<> {
         self.pod_range.subnets(NODE_PREFIX).into_iter().flatten().skip(1)
     }
 
-    /// The `Cluster` object that holds them, with what else is to be kept in its spec.
+    /// Builds the `Cluster` object, with `rest` merged into its spec.
     #[must_use]
     pub fn to_object(&self, rest: &Value) -> Option<Object> {
         let mut object = Object::from_value(json!({
@@ -113,7 +117,7 @@ impl ClusterSettings {
         Some(object)
     }
 
-    /// Reads them from a snapshot; `None` before the cluster is founded.
+    /// Reads the settings from a snapshot. Returns `None` before the cluster is bootstrapped.
     #[must_use]
     pub fn read(snapshot: &Snapshot) -> Option<Self> {
         let stored = snapshot.find(&CLUSTERS, None, CLUSTER)?;
@@ -121,14 +125,14 @@ impl ClusterSettings {
     }
 }
 
-/// Checks how many nodes may vote at most.
+/// Validates the maximum number of voters.
 ///
 /// # Errors
-/// If it is another number than 1, 3, 5 or 7.
-pub const fn check_voters(most: usize) -> Result<(), SettingsError> {
-    match most {
+/// Fails unless it is 1, 3, 5 or 7.
+pub const fn check_voters(count: usize) -> Result<(), SettingsError> {
+    match count {
         1 | 3 | 5 | 7 => Ok(()),
-        most => Err(SettingsError::Voters(most)),
+        count => Err(SettingsError::Voters(count)),
     }
 }
 
@@ -147,23 +151,23 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_overlap_or_are_too_small_are_refused_with_the_reason() {
+    fn invalid_settings_are_rejected_with_reason() {
         assert_eq!(settings("10.213.0.0/16", "10.214.0.0/16").check(), Ok(()));
-        let said = |service, pods| settings(service, pods).check().unwrap_err().to_string();
+        let error_for = |service, pods| settings(service, pods).check().unwrap_err().to_string();
         assert_eq!(
-            said("10.0.0.0/12", "10.14.0.0/16"),
+            error_for("10.0.0.0/12", "10.14.0.0/16"),
             "the service range 10.0.0.0/12 and the pod range 10.14.0.0/16 overlap"
         );
         assert_eq!(
-            said("10.213.0.0/28", "10.214.0.0/16"),
+            error_for("10.213.0.0/28", "10.214.0.0/16"),
             "the service range 10.213.0.0/28 is a /28: it must be between /24 and /12"
         );
         let even = ClusterSettings { max_voters: 4, ..settings("10.213.0.0/16", "10.214.0.0/16") };
-        assert_eq!(even.check().unwrap_err().to_string(), "at most 1, 3, 5 or 7 nodes vote, not 4");
+        assert_eq!(even.check().unwrap_err().to_string(), "the maximum number of voters must be 1, 3, 5 or 7, not 4");
     }
 
     #[test]
-    fn nodes_get_a_part_each_and_names_the_tenth_address() {
+    fn node_ranges_and_dns_address_follow_from_ranges() {
         let settings = settings("10.213.0.0/16", "10.214.0.0/16");
         let ranges: Vec<_> = settings.node_ranges().take(2).map(|range| range.to_string()).collect();
         assert_eq!(ranges, ["10.214.1.0/24", "10.214.2.0/24"]);
@@ -171,14 +175,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_was_founded_before_voters_could_be_chosen_has_as_many_as_ever() {
+    fn missing_max_voters_defaults_to_five() {
         let mut stored = serde_json::to_value(settings("10.213.0.0/16", "10.214.0.0/16")).unwrap();
         stored.as_object_mut().unwrap().remove("maxVoters").unwrap();
         assert_eq!(serde_json::from_value::<ClusterSettings>(stored).unwrap().max_voters, 5);
     }
 
     #[test]
-    fn what_is_stored_is_read_back_whatever_else_the_object_holds() {
+    fn settings_round_trip_with_extra_spec_fields() {
         let settings = settings("10.213.0.0/16", "10.214.0.0/16");
         let object = settings.to_object(&json!({"authority": {"certificate": "…"}})).unwrap();
         let mut snapshot = Snapshot::default();

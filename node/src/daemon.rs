@@ -1,9 +1,11 @@
-//! The daemon: one process, one data directory, one port. Builds the parts in order and stops them in reverse.
+//! The daemon: one process, one data directory and one port. It starts its components in order and
+//! stops them in reverse.
 //!
-//! [`up`] founds a cluster on an empty data directory, or goes on where the last run stopped; [`join`] makes this machine a member first.
+//! [`up`] bootstraps a cluster in an empty data directory, or resumes an existing node. [`join`]
+//! first makes this machine a member of an existing cluster.
 //!
-//! Invariant: whatever can refuse (the engine, the port, the ranges) is asked before anything is written, so that a refused start
-//! leaves nothing behind but an empty directory.
+//! Invariant: all preflight checks (the engine, the port, the address ranges) run before anything
+//! is written, so a failed start leaves only an empty directory.
 
 use std::{
     io,
@@ -23,16 +25,16 @@ use quorate_agent::{
 use quorate_mesh::{ClusterKey, Identity, UserIdentity};
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     ids::ClusterId,
     join_token::Token,
     random::Random,
 };
 use quorate_raft::Fault;
-pub use quorate_raft::GIVEN_UP;
+pub use quorate_raft::OPENRAFT_LOG_FILTER;
 use tokio_util::sync::CancellationToken;
 
-use self::data_dir::{Home, Record};
+use self::data_dir::{DataDir, NodeRecord};
 use crate::{
     clock::{SystemClock, SystemRandom},
     cluster_config::ClusterSettings,
@@ -52,100 +54,106 @@ mod shutdown;
 mod start;
 pub mod tokio_runtime;
 
-/// What is refused when the daemon does not start.
-const NOT_STARTED: &str = "the daemon did not start";
+/// The summary line of startup errors.
+const NOT_STARTED: &str = "failed to start the daemon";
 
-/// What is refused when there is no cluster afterwards.
-const NOT_FOUNDED: &str = "the cluster was not founded";
+/// The summary line of bootstrap errors.
+const NOT_BOOTSTRAPPED: &str = "failed to bootstrap the cluster";
 
-/// The pods' network on the Docker Engine, and its bridge.
+/// Names of the Docker network for pods and of its bridge.
 const NETWORK: &str = "quorate";
 const BRIDGE: &str = "quorate0";
 
-/// How much memory a simulated node says it has, in bytes.
+/// Memory capacity that a simulated node reports, in bytes.
 const SIMULATED_MEMORY: u64 = 16 << 30;
 
-/// What runs this node's containers.
+/// The container runtime of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Engine {
     /// A Docker Engine, by the path of its socket.
     Docker(PathBuf),
-    /// Nothing: pods are simulated, and every table says so.
+    /// No runtime. Pods are simulated, and every table marks them as such.
     Simulated,
 }
 
-/// Every setting of a daemon.
+/// The daemon's configuration.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Where everything is kept. Default `/var/lib/quorate`.
+    /// The data directory. Default `/var/lib/quorate`.
     pub data: PathBuf,
-    /// The one port: UDP, and TCP for `kubectl`. Default `0.0.0.0:7443`.
+    /// The listen address, for UDP and for `kubectl` over TCP. Default `0.0.0.0:7443`.
     pub listen: SocketAddr,
-    /// Where others can dial it; empty: this machine's addresses.
+    /// The addresses to advertise to other nodes. If empty, this machine's addresses are used.
     pub advertise: Vec<SocketAddr>,
-    /// Where others may be, `host:port`, when they are not where they were.
+    /// Additional `host:port` addresses to try when peers are not at their last known addresses.
     pub peers: Vec<String>,
-    /// The node's name; default: the host's.
+    /// The node name. Defaults to the host name.
     pub name: Option<String>,
-    /// What runs containers.
+    /// The container runtime.
     pub engine: Engine,
-    /// Where service addresses come from, when a cluster is founded. Default `10.213.0.0/16`.
+    /// The service CIDR, used at bootstrap. Default `10.213.0.0/16`.
     pub service_range: Ipv4Net,
-    /// Where pod addresses come from, when a cluster is founded. Default `10.214.0.0/16`.
+    /// The pod CIDR, used at bootstrap. Default `10.214.0.0/16`.
     pub pod_range: Ipv4Net,
-    /// What cluster names end in, when a cluster is founded. Default `cluster.local`.
+    /// The cluster's DNS domain, used at bootstrap. Default `cluster.local`.
     pub zone: String,
-    /// The most nodes that vote, when a cluster is founded: 1, 3, 5 or 7. Default 5.
+    /// The maximum number of voters, used at bootstrap: 1, 3, 5 or 7. Default 5.
     pub max_voters: usize,
-    /// The local socket for root's commands on this machine.
+    /// The Unix socket for root's commands on this machine.
     pub socket: PathBuf,
 }
 
-/// What the founder of a cluster gets, once: the way in as an administrator.
+/// The administrator's credentials for a new cluster. They are handed out only once.
 #[derive(Debug)]
-pub struct Founded {
+pub struct BootstrapCredentials {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Where it can be reached.
+    /// The cluster's endpoints.
     pub endpoints: Vec<SocketAddr>,
-    /// Who the administrator is.
+    /// The administrator's identity.
     pub administrator: UserIdentity,
 }
 
-/// Whether a data directory holds a node, or a part of one: nothing is founded over that.
+/// Returns whether a data directory contains a node or part of one. No cluster is bootstrapped over
+/// it.
 #[must_use]
-pub fn is_begun(data: &Path) -> bool {
-    !data_dir::parts(data).is_empty()
+pub fn contains_node(data: &Path) -> bool {
+    !data_dir::existing_files(data).is_empty()
 }
 
-/// Whether the node in a data directory, which no daemon uses, has left its cluster: it does not start again.
+/// Returns whether the node in an unused data directory has left its cluster. Such a node does not
+/// start again.
 #[must_use]
 pub fn has_left(data: &Path) -> bool {
-    let record = Home::open(data).and_then(|home| home.record());
+    let record = DataDir::open(data).and_then(|data_dir| data_dir.record());
     record.is_ok_and(|record| record.is_some_and(|record| record.left))
 }
 
-/// Founds a cluster if this machine is in none, and runs its node until `shutdown` is cancelled. `founded` is called once, before the
-/// node serves anybody; if it fails, nothing was founded.
+/// Runs this machine's node until `shutdown` is cancelled, bootstrapping a cluster first if it is
+/// not in one.
+///
+/// `on_bootstrap` is called once, before the node serves requests. If it fails, the bootstrap is
+/// undone.
 ///
 /// # Errors
-/// One clear refusal: what, because, hint.
+/// Returns one error with a summary, a cause and a hint.
 pub async fn up(
     settings: Settings,
-    founded: impl FnOnce(Founded) -> Result<(), Refusal>,
+    on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
     shutdown: CancellationToken,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let daemon = Daemon::prepare(settings)?;
-    let record = match daemon.remembered()? {
-        Some(record) => daemon.not_left(record)?,
+    let record = match daemon.load_record()? {
+        Some(record) => daemon.ensure_not_left(record)?,
         None => {
-            daemon.engine_answers().await?;
-            daemon.range_is_free(daemon.settings.service_range).await?;
-            let (record, administrator) = daemon.found()?;
+            daemon.check_engine().await?;
+            daemon.check_service_range(daemon.settings.service_range).await?;
+            let (record, administrator) = daemon.bootstrap()?;
             let (cluster, endpoints) = (record.cluster.cluster_id, daemon.addresses.clone());
-            if let Err(refusal) = founded(Founded { cluster, endpoints, administrator }) {
-                // The next start would go on with a cluster into which nobody was given a way.
-                daemon.home.forget().map_err(|error| error.refusal(NOT_STARTED))?;
+            if let Err(refusal) = on_bootstrap(BootstrapCredentials { cluster, endpoints, administrator }) {
+                // Otherwise the next start would resume a cluster for which no administrator has
+                // credentials.
+                daemon.data_dir.remove_node().map_err(|error| error.to_api_error(NOT_STARTED))?;
                 return Err(refusal);
             }
             record
@@ -154,40 +162,45 @@ pub async fn up(
     run::run(daemon, record, shutdown).await
 }
 
-/// Joins the cluster of a token if this machine is in none, and runs its node until `shutdown` is cancelled. With `fresh` it joins
-/// whatever it was before: what it was is forgotten once it is admitted. A join that was interrupted goes on with the same token.
+/// Runs this machine's node until `shutdown` is cancelled, joining the token's cluster first if it
+/// is not in one.
+///
+/// With `fresh`, the machine joins regardless of its previous state, which is discarded once the
+/// join is approved. An interrupted join resumes with the same token.
 ///
 /// # Errors
-/// One clear refusal: what, because, hint. Nothing was changed then, unless it says so.
-pub async fn join(settings: Settings, token: &str, fresh: bool, shutdown: CancellationToken) -> Result<(), Refusal> {
+/// Returns one error with a summary, a cause and a hint. Nothing has been changed unless the error
+/// states otherwise.
+pub async fn join(settings: Settings, token: &str, fresh: bool, shutdown: CancellationToken) -> Result<(), ApiError> {
     let token: Token = token.parse().map_err(|error: quorate_proto::join_token::TokenError| {
-        Refusal::new(Reason::BadRequest, registration::NOT_JOINED, error.to_string())
-            .hint("copy the whole token as `quorate token create` printed it")
+        ApiError::new(Reason::BadRequest, registration::JOIN_FAILED, error.to_string())
+            .hint("copy the entire token exactly as `quorate token create` printed it")
     })?;
     let daemon = Daemon::prepare(settings)?;
-    let remembered = if fresh { None } else { daemon.joined()? };
-    let record = match remembered {
+    let existing = if fresh { None } else { daemon.load_joined_record()? };
+    let record = match existing {
         Some(record) => {
-            // One that has left has no identity any more that could be compared.
-            let record = daemon.not_left(record)?;
+            // Check this first, because a node that has left has no identity to compare.
+            let record = daemon.ensure_not_left(record)?;
             daemon.check_same_cluster(&token)?;
             record
         }
         None => {
-            daemon.engine_answers().await?;
+            daemon.check_engine().await?;
             let record = daemon.join(&token, fresh, &shutdown).await?;
-            // Only the cluster says which range that is. From its next start on, the node lives by it.
-            daemon.range_is_free(record.cluster.service_range).await?;
+            // The service range is known only after the join. From its next start on, the node uses
+            // the stored range.
+            daemon.check_service_range(record.cluster.service_range).await?;
             record
         }
     };
     run::run(daemon, record, shutdown).await
 }
 
-/// What is there before it is known whose node this is.
+/// The daemon's state before its node identity is known.
 struct Daemon {
     settings: Settings,
-    home: Arc<Home>,
+    data_dir: Arc<DataDir>,
     name: String,
     addresses: Vec<SocketAddr>,
     clock: Arc<dyn Clock>,
@@ -195,73 +208,78 @@ struct Daemon {
 }
 
 impl Daemon {
-    fn prepare(settings: Settings) -> Result<Self, Refusal> {
-        let home = Home::open(&settings.data).map_err(|error| error.refusal(NOT_STARTED))?;
-        let addresses = local_addresses::told(settings.listen, &settings.advertise);
+    fn prepare(settings: Settings) -> Result<Self, ApiError> {
+        let data_dir = DataDir::open(&settings.data).map_err(|error| error.to_api_error(NOT_STARTED))?;
+        let addresses = local_addresses::to_advertise(settings.listen, &settings.advertise);
         let name = settings.name.clone().unwrap_or_else(local_addresses::host_name);
         let daemon = Self {
-            home: Arc::new(home),
+            data_dir: Arc::new(data_dir),
             name,
             addresses,
             clock: Arc::new(SystemClock::start()),
             random: Arc::new(SystemRandom),
             settings,
         };
-        daemon.port_is_free()?;
+        daemon.check_port()?;
         Ok(daemon)
     }
 
-    /// Asks for the port before anything is spent or written.
-    fn port_is_free(&self) -> Result<(), Refusal> {
+    /// Checks that the port is free, before a token is consumed or anything is written.
+    fn check_port(&self) -> Result<(), ApiError> {
         let listen = self.settings.listen;
         UdpSocket::bind(listen).map(drop).map_err(|error| {
             let hint = match error.kind() {
-                io::ErrorKind::AddrInUse => "is another daemon running? else choose another port with --listen",
+                io::ErrorKind::AddrInUse => {
+                    "check whether another daemon is running, or choose another port with --listen"
+                }
                 io::ErrorKind::AddrNotAvailable => {
                     "choose an address of this machine with --listen, or 0.0.0.0 for all"
                 }
                 io::ErrorKind::PermissionDenied => "run it as root, or choose a port above 1023 with --listen",
                 _ => "choose another address with --listen",
             };
-            Refusal::new(Reason::Invalid, NOT_STARTED, format!("UDP port {listen} cannot be opened: {error}"))
-                .hint(hint)
+            ApiError::new(Reason::Invalid, NOT_STARTED, format!("failed to bind UDP port {listen}: {error}")).hint(hint)
         })
     }
 
-    fn remembered(&self) -> Result<Option<Record>, Refusal> {
-        self.home.startable().map_err(|error| error.refusal(NOT_STARTED))
+    fn load_record(&self) -> Result<Option<NodeRecord>, ApiError> {
+        self.data_dir.load_for_start().map_err(|error| error.to_api_error(NOT_STARTED))
     }
 
-    /// A node that has left its cluster does not come back as what it was: its vote and its name are others'.
-    fn not_left(&self, record: Record) -> Result<Record, Refusal> {
+    /// Fails if the node has left its cluster. It cannot return under its old identity, because its
+    /// vote and name may have been reassigned.
+    fn ensure_not_left(&self, record: NodeRecord) -> Result<NodeRecord, ApiError> {
         if !record.left {
             return Ok(record);
         }
-        // Its end may have been cut short.
-        self.home.forget_secrets().map_err(|error| error.refusal(NOT_STARTED))?;
+        // Its final shutdown may have been interrupted before the secrets were removed.
+        self.data_dir.remove_secrets().map_err(|error| error.to_api_error(NOT_STARTED))?;
         let because = format!("node {} has left cluster {}", record.name, record.cluster.cluster_id);
         let hint = format!(
-            "to become a node again: `quorate join TOKEN --fresh`; to found another cluster, remove {} first",
+            "to rejoin, run `quorate join TOKEN --fresh`; to bootstrap another cluster, remove {} first",
             self.settings.data.join("node.json").display()
         );
-        Err(Refusal::new(Reason::Conflict, NOT_STARTED, because).hint(hint))
+        Err(ApiError::new(Reason::Conflict, NOT_STARTED, because).hint(hint))
     }
 
-    /// A runtime for this node's pods; on a machine that is to become a member it must answer.
-    async fn engine_answers(&self) -> Result<(), Refusal> {
+    /// Checks that the container runtime responds, which is required before a machine becomes a
+    /// member.
+    async fn check_engine(&self) -> Result<(), ApiError> {
         let probe = self.runtime(ClusterId(0), "", self.settings.pod_range);
         probe.info().await.map(drop).map_err(|error| {
-            let Refusal { because, hint, .. } = error.refusal(NOT_STARTED);
+            let ApiError { because, hint, .. } = error.into_api_error(NOT_STARTED);
             let hint = hint.map_or_else(String::new, |hint| format!("{hint}; "));
-            Refusal::new(Reason::Invalid, NOT_STARTED, because).hint(format!("{hint}see also --docker and --simulated"))
+            ApiError::new(Reason::Invalid, NOT_STARTED, because)
+                .hint(format!("{hint}see also --docker and --simulated"))
         })
     }
 
-    /// Service addresses may be made local to this machine; a simulated node needs none.
-    async fn range_is_free(&self, range: Ipv4Net) -> Result<(), Refusal> {
+    /// Checks that the service range can be routed locally on this machine. A simulated node needs
+    /// no route.
+    async fn check_service_range(&self, range: Ipv4Net) -> Result<(), ApiError> {
         match self.settings.engine {
             Engine::Docker(_) => {
-                quorate_network::proxy::kernel::local_route::check(range).await.map_err(|error| error.refusal())
+                quorate_network::proxy::kernel::local_route::check(range).await.map_err(|error| error.to_api_error())
             }
             Engine::Simulated => Ok(()),
         }
@@ -275,12 +293,12 @@ impl Daemon {
                     socket: socket.clone(),
                     cluster,
                     node,
-                    dir: self.home.pods(),
+                    dir: self.data_dir.pods(),
                     network: NETWORK.to_owned(),
                     bridge: BRIDGE.to_owned(),
                     pod_range,
-                    devices: docker::Config::DEVICES.map(PathBuf::from).into(),
-                    seccomp: self.home.seccomp(),
+                    devices: docker::Config::CDI_DIRS.map(PathBuf::from).into(),
+                    seccomp: self.data_dir.seccomp(),
                 };
                 Arc::new(Docker::new(config, Arc::new(ProbeTls(Arc::clone(&self.clock)))))
             }
@@ -294,8 +312,9 @@ impl Daemon {
         }
     }
 
-    /// Makes a cluster and writes down what this node is in it; the store gets the rest when it is there.
-    fn found(&self) -> Result<(Record, UserIdentity), Refusal> {
+    /// Bootstraps a cluster and saves this node's identity and record. The rest is written to the
+    /// store once it is open.
+    fn bootstrap(&self) -> Result<(NodeRecord, UserIdentity), ApiError> {
         let settings = ClusterSettings {
             cluster_id: ClusterId(self.random.id()),
             service_range: self.settings.service_range,
@@ -303,54 +322,58 @@ impl Daemon {
             zone: self.settings.zone.clone(),
             max_voters: self.settings.max_voters,
         };
-        registration::check_name(&self.name, NOT_FOUNDED)?;
-        let made = bootstrap::make(settings, &self.name, &self.random, self.clock.wall());
-        let bootstrap::Founding { identity, key, record, administrator } = made.map_err(|error| {
-            Refusal::new(Reason::Invalid, NOT_FOUNDED, chain(&error)).hint("see --service-range and --pod-range")
+        registration::check_name(&self.name, NOT_BOOTSTRAPPED)?;
+        let created = bootstrap::generate(settings, &self.name, &self.random, self.clock.wall());
+        let bootstrap::NewCluster { identity, key, record, administrator } = created.map_err(|error| {
+            ApiError::new(Reason::Invalid, NOT_BOOTSTRAPPED, chain(&error)).hint("see --service-range and --pod-range")
         })?;
-        self.write_down(&identity, &key, &record)?;
+        self.save_node_files(&identity, &key, &record)?;
         Ok((record, administrator))
     }
 
-    /// The record comes first: it says whether a cluster was being founded, if the rest does not follow.
-    fn write_down(&self, identity: &Identity, key: &ClusterKey, record: &Record) -> Result<(), Refusal> {
-        self.home.remember(record).map_err(|error| error.refusal(NOT_STARTED))?;
-        self.home.keep_cluster_key(key).map_err(|error| error.refusal(NOT_STARTED))?;
-        identity.store(self.home.path()).map_err(|error| not_started(&error))
+    /// Saves the node's files. The record is written first, because it shows that a bootstrap was
+    /// in progress if the rest is missing.
+    fn save_node_files(&self, identity: &Identity, key: &ClusterKey, record: &NodeRecord) -> Result<(), ApiError> {
+        self.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
+        self.data_dir.save_cluster_key(key).map_err(|error| error.to_api_error(NOT_STARTED))?;
+        identity.store(self.data_dir.path()).map_err(|error| startup_error(&error))
     }
 
-    /// A member that is told to join goes on if it is its own cluster's token, and is refused otherwise.
-    fn check_same_cluster(&self, token: &Token) -> Result<(), Refusal> {
-        let identity = Identity::load(self.home.path()).map_err(|error| not_started(&error))?;
-        let pins = identity.pins().map_err(|error| not_started(&error))?;
+    /// Checks that the token belongs to this member's own cluster. Joining another cluster is
+    /// rejected.
+    fn check_same_cluster(&self, token: &Token) -> Result<(), ApiError> {
+        let identity = Identity::load(self.data_dir.path()).map_err(|error| startup_error(&error))?;
+        let pins = identity.pins().map_err(|error| startup_error(&error))?;
         if pins.contains(&token.pin) {
             return Ok(());
         }
         let because = format!("its data directory belongs to a node of cluster {}", identity.cluster);
-        Err(Refusal::new(Reason::Conflict, registration::NOT_JOINED, because)
-            .hint("run `quorate up` to go on in that cluster, or add --fresh to join another as a new node"))
+        Err(ApiError::new(Reason::Conflict, registration::JOIN_FAILED, because)
+            .hint("run `quorate up` to stay in that cluster, or add --fresh to join another as a new node"))
     }
 }
 
-/// What to do for another name than the one that a node keeps, if another was asked for.
-fn other_name(asked: Option<&str>, name: &str) -> Option<String> {
-    let asked = asked.filter(|asked| *asked != name)?;
-    Some(format!("for another name: `quorate leave {name}`, then `quorate join TOKEN --fresh --name {asked}`"))
+/// Returns a hint on renaming the node, if the requested name differs from its current one.
+fn rename_hint(requested: Option<&str>, name: &str) -> Option<String> {
+    let requested = requested.filter(|requested| *requested != name)?;
+    Some(format!(
+        "to rename the node, run `quorate leave {name}`, then `quorate join TOKEN --fresh --name {requested}`"
+    ))
 }
 
-fn not_started(error: &dyn std::error::Error) -> Refusal {
+fn startup_error(error: &dyn std::error::Error) -> ApiError {
     let because = chain(error);
-    let (reason, hint) = if Fault::tells_of_no_room(&because) {
-        (Reason::StorageFull, "make room on the disk of --data-dir, and start it again")
+    let (reason, hint) = if Fault::is_disk_full_message(&because) {
+        (Reason::StorageFull, "free up space on the disk of --data-dir, then start the daemon again")
     } else {
         (Reason::Internal, "check --data-dir, or join as a new node: `quorate join TOKEN --fresh`")
     };
-    Refusal::new(reason, NOT_STARTED, because).hint(hint)
+    ApiError::new(reason, NOT_STARTED, because).hint(hint)
 }
 
-fn gave_up(because: &str) -> Refusal {
-    Refusal::new(Reason::Internal, "the daemon cannot go on", because)
-        .hint("its containers go on; check the disk, then start it again with `quorate up`")
+fn fatal_error(because: &str) -> ApiError {
+    ApiError::new(Reason::Internal, "the daemon stopped after a fatal error", because)
+        .hint("containers continue to run; check the disk, then start the daemon again with `quorate up`")
 }
 
 #[cfg(test)]

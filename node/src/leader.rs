@@ -1,8 +1,10 @@
-//! What the leader does while it leads: decides what should be next and proposes it; keeps the voters in order.
+//! Leader tasks: the controllers, the scheduler, metrics collection and voter planning.
 //!
-//! Losing the lead ends both. What was decided under an older lead is refused by its compares.
+//! All of them stop when the node loses leadership. A decision from an earlier term fails its
+//! transaction's compares.
 //!
-//! Invariant: nothing is decided before the store is known to be led by this node and this node's snapshot has caught up with that.
+//! Invariant: no decision is made until leadership is confirmed and the local snapshot has caught
+//! up.
 
 mod autoscaler_metrics;
 pub(crate) mod heartbeats;
@@ -12,15 +14,15 @@ pub mod voters;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use quorate_apiserver::Desired as _;
-use quorate_control::{Decision, Moment, Readiness, Recommendations, Scheduler, Settings};
+use quorate_apiserver::ObjectStore as _;
+use quorate_control::{Decision, ReadinessTracker, Recommendations, ReconcileContext, Scheduler, Settings};
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     clock::{Clock, Instant},
-    error::{Refusal, chain},
+    error::{ApiError, chain},
     ids::NodeId,
     kv::{
-        query::Read,
+        query::ReadConsistency,
         txn::{Outcome, Txn},
     },
     random::Random,
@@ -30,224 +32,229 @@ use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
-    autoscaler_metrics::Measuring,
-    heartbeats::Heard,
-    pending_reasons::{Decider, Reasons},
-    voters::Planner,
+    autoscaler_metrics::AutoscalerMetrics,
+    heartbeats::NodeHeartbeats,
+    pending_reasons::{DecisionSource, PendingReasons},
+    voters::VoterPlanner,
 };
 use crate::{
-    backend::{metrics::Gauge, objects::Agreed},
+    backend::{metrics::MetricsReader, objects::RaftObjectStore},
     membership::registration,
-    reconcile_loop::{self, Nudge, Snapshots},
+    reconcile_loop::{self, Snapshots, Trigger},
 };
 
-/// How long until a decision that could not be proposed is made anew.
-const RETRY: Duration = Duration::from_millis(500);
+/// Delay before reconciling again after a failed proposal.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A node that is heard, and lacks something and yet takes in nothing for so long, does not only catch up.
-const STUCK: Duration = Duration::from_secs(60);
+/// A reachable follower that lags and makes no progress for this long counts as stuck.
+const STUCK_THRESHOLD: Duration = Duration::from_secs(60);
 
-/// How many proposals are under way at once. They share fsyncs.
-const IN_FLIGHT: usize = 64;
+/// Maximum number of proposals in flight. Concurrent proposals share fsyncs.
+const MAX_IN_FLIGHT: usize = 64;
 
-/// What leading needs.
+/// The leader's tasks and their dependencies.
 #[derive(Clone)]
-pub(crate) struct Leading {
-    /// The agreed state.
+pub(crate) struct LeaderTasks {
+    /// The Raft store.
     pub store: Store,
-    /// This node's view of it.
-    pub agreed: Agreed,
-    /// The newest of it.
+    /// This node's object view of the store.
+    pub objects: RaftObjectStore,
+    /// The latest object snapshot.
     pub snapshots: Snapshots,
-    /// Who lives.
-    pub heard: Arc<Heard>,
-    /// The last other node that led, and when it last answered this one.
-    pub led_before: watch::Receiver<Option<(NodeId, Instant)>>,
-    /// Is nudged when there is news that no snapshot shows: a node is heard again, or pods were measured.
-    pub news: Nudge,
-    /// Reads what containers use.
-    pub gauge: Gauge,
-    /// Why what waits is waiting.
-    pub reasons: Arc<Reasons>,
-    /// Plans who votes.
-    pub planner: Planner,
-    /// Time.
+    /// Node heartbeats.
+    pub heartbeats: Arc<NodeHeartbeats>,
+    /// The previous leader, and when it last responded to this node.
+    pub previous_leader: watch::Receiver<Option<(NodeId, Instant)>>,
+    /// Fires on changes that no snapshot shows: a node resumes its heartbeats, or new pod metrics
+    /// arrive.
+    pub trigger: Trigger,
+    /// Reads container resource usage.
+    pub gauge: MetricsReader,
+    /// The reasons why objects are pending.
+    pub reasons: Arc<PendingReasons>,
+    /// Plans the voter set.
+    pub planner: VoterPlanner,
+    /// Time source.
     pub clock: Arc<dyn Clock>,
-    /// Names and uids.
+    /// Source of generated names and UIDs.
     pub random: Arc<dyn Random>,
 }
 
-impl Leading {
-    /// Leads whenever the store says that this node does, until the token is cancelled.
-    pub(crate) async fn keep(self, shutdown: CancellationToken) {
+impl LeaderTasks {
+    /// Runs the leader tasks whenever this node is the leader, until `shutdown` is cancelled.
+    pub(crate) async fn run(self, shutdown: CancellationToken) {
         let mut status = self.store.status();
         loop {
-            if !becomes(&mut status, true, &shutdown).await {
+            if !wait_for_role(&mut status, true, &shutdown).await {
                 return;
             }
             let end = shutdown.child_token();
-            let terms = TaskTracker::new();
+            let tasks = TaskTracker::new();
             let (recommending, recommended) = watch::channel(Arc::default());
-            terms.spawn(self.measuring(recommending).keep(end.clone()));
-            terms.spawn(self.clone().decide(recommended, end.clone()));
-            terms.spawn(self.clone().schedule(end.clone()));
-            terms.spawn(self.planner.clone().keep(end.clone()));
-            terms.close();
-            let lost = becomes(&mut status, false, &shutdown).await;
+            tasks.spawn(self.metrics_task(recommending).run(end.clone()));
+            tasks.spawn(self.clone().run_controllers(recommended, end.clone()));
+            tasks.spawn(self.clone().run_scheduler(end.clone()));
+            tasks.spawn(self.planner.clone().run(end.clone()));
+            tasks.close();
+            let lost = wait_for_role(&mut status, false, &shutdown).await;
             end.cancel();
-            terms.wait().await;
-            self.reasons.forget();
+            tasks.wait().await;
+            self.reasons.clear();
             if !lost {
                 return;
             }
-            tracing::info!("this node no longer leads");
+            tracing::info!("lost leadership");
         }
     }
 
-    fn measuring(&self, recommended: watch::Sender<Arc<Recommendations>>) -> Measuring {
-        Measuring {
+    fn metrics_task(&self, recommended: watch::Sender<Arc<Recommendations>>) -> AutoscalerMetrics {
+        AutoscalerMetrics {
             gauge: self.gauge.clone(),
             snapshots: self.snapshots.clone(),
             recommended,
-            nudge: self.news.clone(),
+            trigger: self.trigger.clone(),
             clock: Arc::clone(&self.clock),
         }
     }
 
-    async fn decide(self, recommended: watch::Receiver<Arc<Recommendations>>, end: CancellationToken) {
+    async fn run_controllers(self, recommended: watch::Receiver<Arc<Recommendations>>, end: CancellationToken) {
         let since = self.clock.now();
-        if !self.begins(&end).await {
+        if !self.confirm_leadership(&end).await {
             return;
         }
-        tracing::info!("this node leads");
-        self.complete().await;
-        let (snapshots, news, clock) = (self.snapshots.clone(), self.news.listen(), Arc::clone(&self.clock));
+        tracing::info!("became leader");
+        self.create_missing_objects().await;
+        let (snapshots, news, clock) = (self.snapshots.clone(), self.trigger.subscribe(), Arc::clone(&self.clock));
         let leading = Arc::new(self);
-        let mut readiness = Readiness::default();
+        let mut readiness = ReadinessTracker::default();
         let pass = move |snapshot: Arc<Snapshot>| {
             let (leading, recommended) = (Arc::clone(&leading), Arc::clone(&recommended.borrow()));
-            readiness.follow(&snapshot, leading.clock.now(), leading.clock.wall());
-            let decision = leading.decision(&snapshot, &recommended, &readiness, since);
-            async move { leading.carry_out(Decider::Controllers, decision).await }
+            readiness.observe(&snapshot, leading.clock.now(), leading.clock.wall());
+            let decision = leading.reconcile(&snapshot, &recommended, &readiness, since);
+            async move { leading.apply_decision(DecisionSource::Controllers, decision).await }
         };
         reconcile_loop::run(snapshots, news, clock, end, pass).await;
     }
 
-    async fn schedule(self, end: CancellationToken) {
-        if !self.begins(&end).await {
+    async fn run_scheduler(self, end: CancellationToken) {
+        if !self.confirm_leadership(&end).await {
             return;
         }
         let (snapshots, clock) = (self.snapshots.clone(), Arc::clone(&self.clock));
-        let nobody = Nudge::new();
+        let idle_trigger = Trigger::new();
         let leading = Arc::new(self);
         let mut scheduler = Scheduler::default();
         let ends = end.clone();
         let pass = move |snapshot: Arc<Snapshot>| {
             let (leading, end) = (Arc::clone(&leading), ends.clone());
-            let decision = scheduler.decide(&snapshot, &leading.moment());
+            let decision = scheduler.decide(&snapshot, &leading.reconcile_context());
             async move {
                 let idle = decision.operations.is_empty();
-                let wake_at = leading.carry_out(Decider::Scheduler, decision).await;
+                let wake_at = leading.apply_decision(DecisionSource::Scheduler, decision).await;
                 if idle {
                     return None;
                 }
-                // Whatever became of it: otherwise room that was just given away could look free.
-                leading.caught_up(&end).await.ok().and(wake_at)
+                // Catch up regardless of the outcome. Otherwise, capacity that was just allocated
+                // could appear free.
+                leading.catch_up(&end).await.ok().and(wake_at)
             }
         };
-        reconcile_loop::run(snapshots, nobody.listen(), clock, end, pass).await;
+        reconcile_loop::run(snapshots, idle_trigger.subscribe(), clock, end, pass).await;
     }
 
-    /// Makes what a cluster of an earlier version lacks.
-    async fn complete(&self) {
-        let Ok(snapshot) = self.agreed.snapshot(Read::Stale).await else { return };
-        let moment = registration::Moment { wall: self.clock.wall(), random: &*self.random };
-        if let Ok(txn) = registration::complete(&snapshot, &moment)
+    /// Creates the built-in objects that a cluster from an earlier version lacks.
+    async fn create_missing_objects(&self) {
+        let Ok(snapshot) = self.objects.snapshot(ReadConsistency::Stale).await else { return };
+        let moment = registration::CreationContext { wall: self.clock.wall(), random: &*self.random };
+        if let Ok(txn) = registration::create_missing_classes(&snapshot, &moment)
             && !txn.writes.is_empty()
         {
             self.propose(txn).await;
         }
     }
 
-    /// Waits until this node may decide; `false` if it may not.
-    async fn begins(&self, end: &CancellationToken) -> bool {
-        let caught_up = self.caught_up(end).await;
-        if let Err(refusal) = &caught_up {
+    /// Waits until this node may act as leader. Returns `false` if the term ends first.
+    async fn confirm_leadership(&self, end: &CancellationToken) -> bool {
+        let caught_up = self.catch_up(end).await;
+        if let Err(error) = &caught_up {
             tracing::warn!(
-                because = refusal.because,
-                "leading could not begin; it is tried again when the lead is confirmed"
+                because = error.because,
+                "failed to start leader tasks; retrying when leadership is confirmed"
             );
         }
         caught_up.is_ok()
     }
 
-    /// Waits until this node's snapshot holds everything that was agreed before it began to lead.
-    async fn caught_up(&self, end: &CancellationToken) -> Result<(), Refusal> {
+    /// Waits until the local snapshot contains everything committed before this term.
+    async fn catch_up(&self, end: &CancellationToken) -> Result<(), ApiError> {
         loop {
-            match self.agreed.snapshot(Read::Linearizable).await {
+            match self.objects.snapshot(ReadConsistency::Linearizable).await {
                 Ok(_) => return Ok(()),
-                Err(refusal) if end.is_cancelled() => return Err(refusal),
-                Err(refusal) => tracing::debug!(because = refusal.because, "the lead is not confirmed yet"),
+                Err(error) if end.is_cancelled() => return Err(error),
+                Err(error) => tracing::debug!(because = error.because, "leadership not confirmed yet"),
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    fn moment(&self) -> Moment<'_> {
-        Moment { now: self.clock.now(), wall: self.clock.wall(), random: &*self.random }
+    fn reconcile_context(&self) -> ReconcileContext<'_> {
+        ReconcileContext { now: self.clock.now(), wall: self.clock.wall(), random: &*self.random }
     }
 
-    fn decision(
+    fn reconcile(
         &self,
         snapshot: &Snapshot,
-        recommended: &Recommendations,
-        ready: &Readiness,
+        recommendations: &Recommendations,
+        ready: &ReadinessTracker,
         since: Instant,
     ) -> Decision {
-        let (heard, returned, last) = (self.heard.last(), self.heard.returned(), *self.led_before.borrow());
+        let (heard, returned, last) =
+            (self.heartbeats.last(), self.heartbeats.returned(), *self.previous_leader.borrow());
         let last = last.and_then(|(leader, at)| Some((registration::name_of(snapshot, leader)?, at)));
-        let has_had_time = |name: &String| returned.get(name).is_none_or(|at| self.clock.now().since(*at) >= STUCK);
-        let stuck = self.store.stuck(STUCK).into_iter();
+        let has_had_time =
+            |name: &String| returned.get(name).is_none_or(|at| self.clock.now().since(*at) >= STUCK_THRESHOLD);
+        let stuck = self.store.stuck(STUCK_THRESHOLD).into_iter();
         let stuck = stuck.filter_map(|node| registration::name_of(snapshot, node)).filter(has_had_time).collect();
         let known = quorate_control::Snapshot {
             objects: snapshot,
-            heard: &heard,
-            returned: &returned,
+            last_heartbeat: &heard,
+            reconnected_at: &returned,
             stuck: &stuck,
             leading_since: since,
-            led_before: last.as_ref().map(|(leader, at)| (leader.as_str(), *at)),
-            settings: &Settings { unknown_after: self.heard.unknown_after(), ..Settings::default() },
-            recommended,
+            previous_leader: last.as_ref().map(|(leader, at)| (leader.as_str(), *at)),
+            settings: &Settings { unknown_after: self.heartbeats.unknown_after(), ..Settings::default() },
+            recommendations,
             ready,
         };
-        quorate_control::decide(&known, &self.moment())
+        quorate_control::decide(&known, &self.reconcile_context())
     }
 
-    /// Proposes what was decided; when to decide again even if nothing changes.
-    async fn carry_out(&self, decider: Decider, decision: Decision) -> Option<Instant> {
+    /// Proposes a decision's operations. Returns when to reconcile again even if nothing changes.
+    async fn apply_decision(&self, decider: DecisionSource, decision: Decision) -> Option<Instant> {
         let Decision { operations, wake_at, reasons } = decision;
         for (key, reason) in &reasons {
-            tracing::debug!(%key, reason, "waits");
+            tracing::debug!(%key, reason, "object is pending");
         }
-        self.reasons.keep(decider, reasons);
+        self.reasons.record(decider, reasons);
         if operations.is_empty() {
             return wake_at;
         }
         let all_proposed = stream::iter(operations)
             .map(|txn| self.propose(txn))
-            .buffer_unordered(IN_FLIGHT)
+            .buffer_unordered(MAX_IN_FLIGHT)
             .fold(true, async |all, proposed| all && proposed)
             .await;
-        if all_proposed { wake_at } else { Some(self.clock.now() + RETRY) }
+        if all_proposed { wake_at } else { Some(self.clock.now() + RETRY_DELAY) }
     }
 
-    /// Proposes one operation; a stale one is no failure: what made it so is a change, and wakes the loop.
+    /// Proposes one transaction. A stale transaction is not a failure: the conflicting change wakes
+    /// the loop again.
     async fn propose(&self, txn: Txn) -> bool {
         match self.store.propose(self.random.request_id(), txn).await {
-            Ok(Outcome::Applied(revision)) => tracing::debug!(%revision, "decided"),
-            Ok(Outcome::Stale(key)) => tracing::debug!(%key, "a decision was stale"),
+            Ok(Outcome::Applied(revision)) => tracing::debug!(%revision, "applied decision"),
+            Ok(Outcome::Stale(key)) => tracing::debug!(%key, "decision was stale"),
             Err(error) => {
-                tracing::debug!(error = %chain(&error), "a decision could not be proposed");
+                tracing::debug!(error = %chain(&error), "failed to propose decision");
                 return false;
             }
         }
@@ -255,8 +262,8 @@ impl Leading {
     }
 }
 
-/// Waits until this node leads, or no longer does; `false` if it stops before.
-async fn becomes(status: &mut watch::Receiver<Status>, leading: bool, shutdown: &CancellationToken) -> bool {
+/// Waits until this node's leadership state equals `leading`. Returns `false` on shutdown.
+async fn wait_for_role(status: &mut watch::Receiver<Status>, leading: bool, shutdown: &CancellationToken) -> bool {
     let change = status.wait_for(|status| status.leading == leading);
     matches!(shutdown.run_until_cancelled(change).await, Some(Ok(_)))
 }

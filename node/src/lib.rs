@@ -1,8 +1,10 @@
-//! The daemon: builds the parts and introduces them to each other.
+//! The node daemon: constructs the subsystems and wires them together.
 //!
-//! Siblings (store, mesh, API, control, agent, names, traffic) know nothing of each other; every seam between two of them is a file here.
+//! The subsystems (store, mesh, API server, controllers, agent, DNS and proxy) do not depend on
+//! each other. Every adapter between two of them lives in this crate.
 //!
-//! Invariant: this crate owns time, tasks and shutdown: parts are built in order and stopped in reverse.
+//! This crate owns time, tasks and shutdown. Subsystems start in dependency order and stop in
+//! reverse.
 
 mod backend;
 pub mod clock;

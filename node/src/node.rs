@@ -1,20 +1,22 @@
-//! A node: its parts, introduced to each other. The daemon gives it the real world, the simulator another.
+//! Node assembly: builds the subsystems and wires them together. The daemon supplies real
+//! dependencies, and the simulator supplies simulated ones.
 //!
-//! Invariant: nothing runs pods before this node's snapshot holds its own node object, under its present id: so neither an empty store nor one
-//! that is only being filled, and shows what once was, is taken for an order to stop everything.
+//! Invariant: the agent does not start until the local snapshot contains this node's Node object
+//! with its current ID. An empty store, or one that is still catching up and shows old state, is
+//! therefore never read as an instruction to stop all pods.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
 
-use quorate_agent::{Agent, Peers, Presence, Reporter, Runtime, Withdrawal};
-use quorate_apiserver::{Api, Caller, Settings as ApiSettings};
-use quorate_dns::{Names, Settings as NameSettings};
-use quorate_network::proxy::{Traffic, kernel::redirect::PodNetwork};
+use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, Reporter, Runtime};
+use quorate_apiserver::{Api, ApiSettings, Caller};
+use quorate_dns::{Responder, Settings as NameSettings};
+use quorate_network::proxy::{Proxy, kernel::redirect::PodNetwork};
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
-    clock::Clock, error::chain, ids::NodeId, kv::txn::Revision, random::Random, rpc::cluster_status::Standing,
+    clock::Clock, error::chain, ids::NodeId, kv::txn::Revision, random::Random, rpc::cluster_status::MemberState,
 };
 use quorate_raft::Store;
 use thiserror::Error;
@@ -23,138 +25,140 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     backend::{
-        cluster::Membership,
-        images::{self, Images},
-        kv::{Kept, frame_cache::Frames},
-        metrics::Gauge,
-        objects::Agreed,
+        cluster::NodeClusterBackend,
+        images::{self, ImageService},
+        kv::{KvBackend, frame_cache::FrameCache},
+        metrics::MetricsReader,
+        objects::RaftObjectStore,
     },
-    cache::{self, Publisher, agent_view, local_overlay::Firsthand},
+    cache::{self, SnapshotPublisher, agent_view, local_overlay::LocalOverlay},
     cluster_config::ClusterSettings,
-    leader::{Leading, heartbeats::Heard, pending_reasons::Reasons, voters::Planner},
+    leader::{LeaderTasks, heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
     local::{
-        endpoint_drain::{Asking, Routed},
+        endpoint_drain::{DrainCoordinator, RouteProgress},
         heartbeat,
-        service_sync::Derived,
+        service_sync::ServiceSync,
         status_reporter::{self, ApiReporter},
     },
-    membership::{cluster_secrets::Vault, member_state, registration},
-    peer::{Links, local_addresses},
-    reconcile_loop::{Nudge, Snapshots},
-    server::{Services, memory_limit::Receiving, pod_streams::Pods, watch_limit::Watching},
+    membership::{cluster_secrets::SecretSealer, member_state, registration},
+    peer::{PeerTransport, local_addresses},
+    reconcile_loop::{Snapshots, Trigger},
+    server::{Services, memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter},
 };
 
-/// Who a node is.
+/// Identity and addresses of the local node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Own {
-    /// Its id.
+pub struct LocalNode {
+    /// The node ID.
     pub node: NodeId,
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// Counts its starts.
+    /// Number of times the node has started.
     pub incarnation: u64,
-    /// Where it can be reached, best first.
+    /// The node's addresses, best first.
     pub addresses: Vec<SocketAddr>,
-    /// Its version and build, as [`crate::version()`] has them.
+    /// Version and build, as returned by [`crate::version()`].
     pub version: &'static str,
 }
 
-/// What a node is made of.
-pub struct Parts {
-    /// Who it is.
-    pub own: Own,
-    /// What the cluster agreed on.
+/// Dependencies of a [`Node`].
+pub struct NodeDeps {
+    /// The local node's identity.
+    pub local: LocalNode,
+    /// Cluster-wide settings.
     pub settings: ClusterSettings,
     /// Seals and opens secrets.
-    pub vault: Vault,
-    /// The agreed state.
+    pub sealer: SecretSealer,
+    /// The Raft store.
     pub store: Store,
-    /// The way to other nodes.
-    pub links: Arc<dyn Links>,
-    /// What runs containers.
+    /// Transport to other nodes.
+    pub links: Arc<dyn PeerTransport>,
+    /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// Whether that is only simulated.
+    /// Whether the runtime is simulated.
     pub simulated: bool,
-    /// How many cores it has: with more of them, more containers are started at the same time.
+    /// Number of CPU cores. More cores allow more concurrent container starts.
     pub cores: usize,
-    /// What answers names, and how; a simulated cluster in one process has none.
-    pub names: Option<(Names, Arc<NameSettings>)>,
-    /// The network of this node's pods, if connections are carried to them: simulated ones have none.
-    pub carries: Option<PodNetwork>,
-    /// Time.
+    /// The DNS responder and its settings. `None` in a single-process simulated cluster.
+    pub dns: Option<(Responder, Arc<NameSettings>)>,
+    /// The pod network that connections are proxied to. `None` for simulated pods.
+    pub pod_network: Option<PodNetwork>,
+    /// Time source.
     pub clock: Arc<dyn Clock>,
-    /// Ids, names, secrets.
+    /// Source of IDs, names and secrets.
     pub random: Arc<dyn Random>,
 }
 
-/// Why a node does not start.
+/// A node startup error.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// What the store holds cannot be used.
-    #[error("the store of this node cannot be used")]
-    Replica(#[from] cache::ReplicaError),
+    /// The store's contents cannot be loaded.
+    #[error("failed to load this node's store")]
+    Replica(#[from] cache::CacheError),
 }
 
 /// A running node. Cheap to clone.
 #[derive(Clone)]
 pub struct Node {
-    /// Serves the streams that others open.
+    /// Serves incoming streams.
     pub services: Services,
-    /// This node's newest snapshots.
+    /// The latest object snapshot.
     pub snapshots: Snapshots,
-    /// What its names and routes go by.
-    pub firsthand: Firsthand,
-    /// What gates joins.
-    pub agreed: Agreed,
-    /// What this node is to its cluster.
-    pub standing: watch::Receiver<Standing>,
-    /// Is told whether all peers that answer refuse this node, as one that is no member.
-    pub refused: watch::Sender<bool>,
+    /// The state from which DNS records and routes are derived.
+    pub overlay: LocalOverlay,
+    /// The object store, used to admit joining nodes.
+    pub objects: RaftObjectStore,
+    /// This node's membership state.
+    pub member_state: watch::Receiver<MemberState>,
+    /// Set to `true` when all reachable peers reject this node as a non-member.
+    pub rejected: watch::Sender<bool>,
 }
 
 impl Node {
-    /// Builds the parts and introduces them. They stop when `shutdown` is cancelled; `tasks` then run out.
+    /// Builds and starts the subsystems. They stop when `shutdown` is cancelled, after which
+    /// `tasks` drains.
     ///
     /// # Errors
-    /// If what the store holds cannot be used.
-    pub fn start(parts: Parts, tasks: &TaskTracker, shutdown: &CancellationToken) -> Result<Self, StartError> {
-        let Parts { own, settings, vault, store, links, runtime, .. } = &parts;
+    /// Fails if the store's contents cannot be loaded.
+    pub fn start(parts: NodeDeps, tasks: &TaskTracker, shutdown: &CancellationToken) -> Result<Self, StartError> {
+        let NodeDeps { local, settings, sealer, store, links, runtime, .. } = &parts;
         let first = cache::load(store)?;
         let (reaching, reached) = watch::channel(first.revision());
         let (sender, snapshots) = watch::channel(Arc::new(first));
-        let publisher = Publisher { snapshots: sender, reached: reaching };
+        let publisher = SnapshotPublisher { snapshots: sender, revision: reaching };
         let (following, stopping) = (store.clone(), shutdown.clone());
         tasks.spawn(async move {
-            if let Err(error) = cache::follow(following, publisher, stopping.clone()).await {
-                // The watches behind it end, and with them everything that decides on what it showed.
-                tracing::error!(error = %chain(&error), "this node cannot go on");
+            if let Err(error) = cache::run(following, publisher, stopping.clone()).await {
+                // The downstream watches close, which stops everything that acts on the snapshots.
+                tracing::error!(error = %chain(&error), "object cache failed; shutting down");
                 stopping.cancel();
             }
         });
 
-        let (sender, standing) = watch::channel(Standing::Member);
-        let (refused, refusals) = watch::channel(false);
-        tasks.spawn(member_state::keep(own.node, snapshots.clone(), refusals, sender, shutdown.clone()));
+        let (sender, member_state) = watch::channel(MemberState::Member);
+        let (rejected, rejections) = watch::channel(false);
+        tasks.spawn(member_state::run(local.node, snapshots.clone(), rejections, sender, shutdown.clone()));
         let (clock, random) = (Arc::clone(&parts.clock), Arc::clone(&parts.random));
-        let planner = Planner::new(store.clone(), snapshots.clone(), clock, random);
+        let planner = VoterPlanner::new(store.clone(), snapshots.clone(), clock, random);
 
-        let returned = Nudge::new();
-        let paced = store.clone();
-        let heard = Arc::new(Heard::new(move || heartbeat::lost_after(paced.timing()), returned.clone()));
-        let agreed = Agreed::new(store.clone(), snapshots.clone(), reached);
+        let returned = Trigger::new();
+        let timing_source = store.clone();
+        let heartbeats =
+            Arc::new(NodeHeartbeats::new(move || heartbeat::lost_after(timing_source.timing()), returned.clone()));
+        let objects = RaftObjectStore::new(store.clone(), snapshots.clone(), reached);
         let agent = Arc::new(OnceCell::new());
-        let gauge = Gauge {
-            own: own.clone(),
+        let gauge = MetricsReader {
+            local: local.clone(),
             agent: Arc::clone(&agent),
             snapshots: snapshots.clone(),
             links: Arc::clone(links),
         };
-        let reasons = Arc::new(Reasons::default());
-        let images = Images::new(
-            images::Parts {
-                own: own.node,
-                name: own.name.clone(),
-                agreed: agreed.clone(),
+        let reasons = Arc::new(PendingReasons::default());
+        let images = ImageService::new(
+            images::ImageServiceDeps {
+                local_id: local.node,
+                name: local.name.clone(),
+                objects: objects.clone(),
                 snapshots: snapshots.clone(),
                 links: Arc::clone(links),
                 agent: Arc::clone(&agent),
@@ -164,20 +168,20 @@ impl Node {
             tasks,
             shutdown,
         );
-        let membership = Membership {
+        let membership = NodeClusterBackend {
             cluster: settings.cluster_id,
-            own: own.node,
-            name: own.name.clone(),
-            addresses: own.addresses.clone(),
+            own: local.node,
+            name: local.name.clone(),
+            addresses: local.addresses.clone(),
             simulated: parts.simulated,
-            agreed: agreed.clone(),
+            objects: objects.clone(),
             store: store.clone(),
             snapshots: snapshots.clone(),
-            heard: Arc::clone(&heard),
+            heartbeats: Arc::clone(&heartbeats),
             links: Arc::clone(links),
-            vault: vault.clone(),
+            sealer: sealer.clone(),
             planner: planner.clone(),
-            standing: standing.clone(),
+            member_state: member_state.clone(),
             agent: Arc::clone(&agent),
             gauge: gauge.clone(),
             reasons: Arc::clone(&reasons),
@@ -186,9 +190,9 @@ impl Node {
             random: Arc::clone(&parts.random),
         };
         let api = Api::new(
-            Arc::new(agreed.clone()),
+            Arc::new(objects.clone()),
             Arc::new(membership),
-            Arc::new(Kept::new(store.clone())),
+            Arc::new(KvBackend::new(store.clone())),
             Arc::clone(&parts.clock),
             Arc::clone(&parts.random),
             ApiSettings {
@@ -198,32 +202,32 @@ impl Node {
         );
         let reporter: Arc<dyn Reporter> = Arc::new(ApiReporter::new(
             api.clone(),
-            Caller::Node { id: own.node, name: Some(own.name.clone()) },
+            Caller::Node { id: local.node, name: Some(local.name.clone()) },
             Arc::clone(&parts.random),
         ));
 
-        let (answering, led_before) = watch::channel(None);
-        let leading = Leading {
+        let (leader_contact, previous_leader) = watch::channel(None);
+        let leading = LeaderTasks {
             store: store.clone(),
-            agreed: agreed.clone(),
+            objects: objects.clone(),
             snapshots: snapshots.clone(),
-            heard: Arc::clone(&heard),
-            led_before,
-            news: returned,
+            heartbeats: Arc::clone(&heartbeats),
+            previous_leader,
+            trigger: returned,
             gauge,
             reasons,
             planner,
             clock: Arc::clone(&parts.clock),
             random: Arc::clone(&parts.random),
         };
-        tasks.spawn(leading.keep(shutdown.clone()));
+        tasks.spawn(leading.run(shutdown.clone()));
 
-        let (traffic, uncaptured) = parts.traffic(&snapshots, tasks, shutdown).unzip();
+        let (proxy, capture_error) = parts.start_proxy(&snapshots, tasks, shutdown).unzip();
         let (route, revision) = watch::channel(Revision(0));
-        let routed = Routed { revision, traffic: traffic.clone() };
-        let pods = Pods {
+        let routed = RouteProgress { revision, proxy: proxy.clone() };
+        let pods = PodStreams {
             api: api.clone(),
-            name: own.name.clone(),
+            name: local.name.clone(),
             agent: Arc::clone(&agent),
             links: Arc::clone(links),
             snapshots: snapshots.clone(),
@@ -233,123 +237,139 @@ impl Node {
             links: Arc::clone(links),
             pods,
             store: store.clone(),
-            traffic: traffic.clone(),
+            proxy: proxy.clone(),
             snapshots: snapshots.clone(),
-            routed: routed.clone(),
+            route_progress: routed.clone(),
             images: images.clone(),
-            heard: Arc::clone(&heard),
+            heartbeats: Arc::clone(&heartbeats),
             clock: Arc::clone(&parts.clock),
-            receiving: Receiving::default(),
-            watching: Watching::default(),
-            frames: Frames::default(),
+            receiver: RequestReceiver::default(),
+            watch_limiter: WatchLimiter::default(),
+            frames: FrameCache::default(),
         };
 
-        let (clock, name) = (Arc::clone(&parts.clock), own.name.clone());
-        let hear = move || heard.hear(&name, clock.now());
+        let (clock, name) = (Arc::clone(&parts.clock), local.name.clone());
+        let record_heartbeat = move || heartbeats.record_heartbeat(&name, clock.now());
         let clock = Arc::clone(&parts.clock);
-        let answered = move |leader| {
-            answering.send_replace(Some((leader, clock.now())));
+        let on_leader_response = move |leader| {
+            leader_contact.send_replace(Some((leader, clock.now())));
         };
-        let beats = heartbeat::keep(
+        let heartbeat_task = heartbeat::run(
             store.clone(),
             Arc::clone(links),
-            own.node,
-            own.incarnation,
-            hear,
-            answered,
+            local.node,
+            local.incarnation,
+            record_heartbeat,
+            on_leader_response,
             shutdown.clone(),
         );
-        tasks.spawn(beats);
+        tasks.spawn(heartbeat_task);
 
         let (presence, seen) = watch::channel(Vec::new());
-        let firsthand = Firsthand::new(snapshots.clone(), seen);
-        match parts.names.clone() {
-            Some((names, settings)) => {
-                let (node, clock) = (own.name.clone(), Arc::clone(&parts.clock));
-                let derived = Derived { node, names, settings, traffic, routed: route, clock };
-                let known = known(own.node, snapshots.clone());
-                tasks.spawn(derived.keep(firsthand.clone(), known, shutdown.clone()));
+        let overlay = LocalOverlay::new(snapshots.clone(), seen);
+        match parts.dns.clone() {
+            Some((responder, settings)) => {
+                let (node, clock) = (local.name.clone(), Arc::clone(&parts.clock));
+                let derived = ServiceSync { node, responder, settings, proxy, routed: route, clock };
+                let known = wait_until_registered(local.node, snapshots.clone());
+                tasks.spawn(derived.run(overlay.clone(), known, shutdown.clone()));
             }
-            // A node without names and routes is as far as it has heard.
-            None => drop(tasks.spawn(follow(snapshots.clone(), route, shutdown.clone()))),
+            // Without DNS and routes, the routed revision is simply the snapshot's revision.
+            None => drop(tasks.spawn(publish_revisions(snapshots.clone(), route, shutdown.clone()))),
         }
-        let (asking, withdrawals) = Asking::new(own.node, routed, Arc::clone(links), snapshots.clone());
+        let (asking, withdrawals) = DrainCoordinator::new(local.node, routed, Arc::clone(links), snapshots.clone());
         tasks.spawn(asking.run(shutdown.clone()));
 
-        let (sender, shown) = watch::channel(Arc::clone(&snapshots.borrow()));
-        tasks.spawn(agent_view::keep(own.name.clone(), snapshots.clone(), standing.clone(), sender, shutdown.clone()));
+        let (sender, agent_snapshots) = watch::channel(Arc::clone(&snapshots.borrow()));
+        tasks.spawn(agent_view::run(
+            local.name.clone(),
+            snapshots.clone(),
+            member_state.clone(),
+            sender,
+            shutdown.clone(),
+        ));
         let (runtime, withdrawal, peers) = (Arc::clone(runtime), Arc::new(withdrawals), Arc::new(images));
-        let running =
-            Running { runtime, reporter, withdrawal, peers, agent, shown, presence, uncaptured, tasks: tasks.clone() };
-        tasks.spawn(running.pods(parts, snapshots.clone(), shutdown.clone()));
-        Ok(Self { services, snapshots, firsthand, agreed, standing, refused })
+        let running = AgentTask {
+            runtime,
+            reporter,
+            withdrawal,
+            peers,
+            agent,
+            agent_snapshots,
+            presence,
+            capture_error,
+            tasks: tasks.clone(),
+        };
+        tasks.spawn(running.run(parts, snapshots.clone(), shutdown.clone()));
+        Ok(Self { services, snapshots, overlay, objects, member_state, rejected })
     }
 }
 
-impl Parts {
-    /// What carries connections, and what tells why it captures none to pods of other nodes, if it does not.
-    fn traffic(
+impl NodeDeps {
+    /// Starts the proxy. Also returns a channel with the reason, if any, why connections to remote
+    /// pods are not captured.
+    fn start_proxy(
         &self,
         snapshots: &Snapshots,
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
-    ) -> Option<(Traffic, watch::Receiver<Option<String>>)> {
-        let network = self.carries.clone()?;
+    ) -> Option<(Proxy, watch::Receiver<Option<String>>)> {
+        let network = self.pod_network.clone()?;
         let config = quorate_network::proxy::Config {
-            node: self.own.name.clone(),
+            node: self.local.name.clone(),
             service_range: self.settings.service_range,
             reserved: vec![std::net::SocketAddrV4::new(self.settings.dns_address(), 53)],
             limits: quorate_network::proxy::Limits::default(),
         };
-        let carrier = crate::peer::proxy_tunnel::LinkCarrier::new(Arc::clone(&self.links), snapshots.clone());
-        let traffic = Traffic::start(config, Arc::new(carrier), Arc::clone(&self.random), tasks, shutdown);
+        let carrier = crate::peer::proxy_tunnel::LinkTunnel::new(Arc::clone(&self.links), snapshots.clone());
+        let traffic = Proxy::start(config, Arc::new(carrier), Arc::clone(&self.random), tasks, shutdown);
         let open = traffic.clone();
         let publish = move |addresses| open.publish_addresses(addresses);
-        tasks.spawn(local_addresses::keep_local(local_addresses::local, publish, shutdown.clone()));
-        let uncaptured = traffic.capture(network, tasks);
+        tasks.spawn(local_addresses::watch_local(local_addresses::local, publish, shutdown.clone()));
+        let uncaptured = traffic.start_redirect(network, tasks);
         Some((traffic, uncaptured))
     }
 
     fn agent_config(&self) -> quorate_agent::Config {
         quorate_agent::Config {
             cluster: self.settings.cluster_id,
-            node: self.own.name.clone(),
-            host_address: self.own.addresses.iter().find_map(ipv4).unwrap_or(Ipv4Addr::LOCALHOST),
+            node: self.local.name.clone(),
+            host_address: self.local.addresses.iter().find_map(ipv4).unwrap_or(Ipv4Addr::LOCALHOST),
             dns: self.settings.dns_address(),
             zone: self.settings.zone.clone(),
-            drain: quorate_agent::Config::DRAIN,
+            drain: quorate_agent::Config::DRAIN_TIMEOUT,
             parallel_starts: quorate_agent::Config::parallel_starts(self.cores),
         }
     }
 }
 
-/// What runs the pods of this node.
-struct Running {
+/// Dependencies of the agent task.
+struct AgentTask {
     runtime: Arc<dyn Runtime>,
     reporter: Arc<dyn Reporter>,
-    withdrawal: Arc<dyn Withdrawal>,
-    peers: Arc<dyn Peers>,
+    withdrawal: Arc<dyn EndpointDrain>,
+    peers: Arc<dyn ImagePeers>,
     agent: Arc<OnceCell<Agent>>,
-    /// What the agent is shown of the agreed state.
-    shown: Snapshots,
-    /// Where the agent shows how its pods are.
-    presence: watch::Sender<Vec<Presence>>,
-    /// Why pods of other nodes are not reached by their own addresses from here, if they are not.
-    uncaptured: Option<watch::Receiver<Option<String>>>,
+    /// The agent's view of the cluster state.
+    agent_snapshots: Snapshots,
+    /// Channel on which the agent publishes the state of its pods.
+    presence: watch::Sender<Vec<LocalEndpoint>>,
+    /// The reason, if any, why pods on other nodes are unreachable by pod IP from this node.
+    capture_error: Option<watch::Receiver<Option<String>>>,
     tasks: TaskTracker,
 }
 
-impl Running {
-    /// Waits until this node is known, then runs its pods and tells how it is.
-    async fn pods(self, parts: Parts, snapshots: Snapshots, shutdown: CancellationToken) {
-        let known = known(parts.own.node, self.shown.clone());
+impl AgentTask {
+    /// Waits until this node is registered, then runs the agent and reports the node's status.
+    async fn run(self, parts: NodeDeps, snapshots: Snapshots, shutdown: CancellationToken) {
+        let known = wait_until_registered(parts.local.node, self.agent_snapshots.clone());
         if shutdown.run_until_cancelled(known).await != Some(true) {
             return;
         }
-        let for_agent = quorate_agent::Parts {
+        let for_agent = quorate_agent::AgentDependencies {
             config: parts.agent_config(),
             runtime: self.runtime,
-            snapshots: self.shown,
+            snapshots: self.agent_snapshots,
             reporter: Arc::clone(&self.reporter),
             withdrawal: self.withdrawal,
             peers: self.peers,
@@ -359,13 +379,13 @@ impl Running {
         };
         let agent = Agent::start(for_agent, &self.tasks, &shutdown);
         let agent = self.agent.get_or_init(async || agent).await;
-        let (own, reporter, clock) = (&parts.own, &*self.reporter, &*parts.clock);
-        status_reporter::keep_own_status(own, snapshots, agent, self.uncaptured, reporter, clock, &shutdown).await;
+        let (own, reporter, clock) = (&parts.local, &*self.reporter, &*parts.clock);
+        status_reporter::sync_node_status(own, snapshots, agent, self.capture_error, reporter, clock, &shutdown).await;
     }
 }
 
-/// Tells the revision of every newer snapshot.
-async fn follow(mut snapshots: Snapshots, revision: watch::Sender<Revision>, shutdown: CancellationToken) {
+/// Publishes the revision of each new snapshot.
+async fn publish_revisions(mut snapshots: Snapshots, revision: watch::Sender<Revision>, shutdown: CancellationToken) {
     loop {
         revision.send_replace(snapshots.borrow_and_update().revision());
         if !matches!(shutdown.run_until_cancelled(snapshots.changed()).await, Some(Ok(()))) {
@@ -374,9 +394,10 @@ async fn follow(mut snapshots: Snapshots, revision: watch::Sender<Revision>, shu
     }
 }
 
-/// Waits until the snapshots hold this node's object; `false` if they end before. Its name alone may be there long before: that of who it was until
-/// it lost its data, or of another machine.
-async fn known(own: NodeId, mut snapshots: Snapshots) -> bool {
+/// Waits until a snapshot contains this node's Node object. Returns `false` if the channel closes
+/// first. Matches by ID, because the name may still belong to this node's identity from before a
+/// data loss, or to another machine.
+async fn wait_until_registered(own: NodeId, mut snapshots: Snapshots) -> bool {
     let has_own = |snapshot: &Arc<Snapshot>| registration::name_of(snapshot, own).is_some();
     snapshots.wait_for(has_own).await.is_ok()
 }
@@ -398,7 +419,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_that_is_filled_anew_is_not_known_by_what_once_had_its_name() {
+    async fn registration_is_matched_by_id_not_by_name() {
         let shown = |id| {
             let spec = json!({"providerID": registration::provider_id(ClusterId(7), NodeId(id))});
             let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "spec": spec});
@@ -408,8 +429,8 @@ mod tests {
             Arc::new(snapshot)
         };
         let (sender, snapshots) = watch::channel(shown(2));
-        assert_eq!(known(NodeId(9), snapshots.clone()).now_or_never(), None);
+        assert_eq!(wait_until_registered(NodeId(9), snapshots.clone()).now_or_never(), None);
         sender.send_replace(shown(9));
-        assert!(known(NodeId(9), snapshots).await);
+        assert!(wait_until_registered(NodeId(9), snapshots).await);
     }
 }

@@ -1,9 +1,10 @@
-//! The seam to other nodes: streams between them, opened by node id.
+//! Peer transport interface: framed streams between nodes, opened by node ID.
 //!
-//! The daemon implements it over the mesh, the simulator in memory. On every stream the first frame says what it is for ([`Opening`]);
-//! who may open what is decided where it is accepted.
+//! The daemon implements it over the QUIC mesh, and the simulator implements it in memory. The
+//! first frame of every stream is a [`StreamHeader`] that states its purpose. The accepting node
+//! authorizes the stream.
 //!
-//! Invariant: nothing above this file goes by an address.
+//! Invariant: callers identify peers by node ID, never by address.
 
 pub(crate) mod local_addresses;
 pub(crate) mod mdns;
@@ -29,158 +30,173 @@ pub type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 /// The receiving half of a stream.
 pub type Reader = Box<dyn AsyncRead + Send + Unpin>;
 
-/// How much of a frame is allocated before more of it has arrived.
-const STEP: usize = 64 << 10;
+/// Maximum number of bytes allocated for a frame ahead of the data received.
+const ALLOC_STEP: usize = 64 << 10;
 
-/// Which connection of a pair of nodes a stream takes, so that bulk never stands before agreement.
+/// Selects which of the connections between two nodes carries a stream, so that bulk data never
+/// delays consensus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lane {
-    /// Agreement, requests, heartbeats.
+pub enum ConnectionClass {
+    /// Consensus, API requests and heartbeats.
     Peer,
-    /// Carried connections, and those with pods.
+    /// Tunnelled connections and pod streams.
     Data,
 }
 
-/// Which of a lane's streams goes first when its connection cannot carry them all at once.
+/// Send priority of a stream when its connection is congested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Turn {
-    /// May take what the others leave: blocks of a Raft snapshot.
-    Last,
-    /// Entries, requests, and everything else.
-    Usual,
-    /// Costs an election when it is late: heartbeats and votes.
-    First,
+pub enum StreamPriority {
+    /// Uses only spare bandwidth: Raft snapshot blocks.
+    Low,
+    /// Log entries, requests and everything else.
+    Normal,
+    /// Heartbeats and votes, which cause an election if they are late.
+    High,
 }
 
-/// What a stream between nodes is for: its first frame. Sent, so variants are only ever added at the end.
+/// The first frame of a peer stream, which states its purpose. This is a wire type, so append new
+/// variants only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Opening {
-    /// One message of the Raft group and its answer.
+pub enum StreamHeader {
+    /// One Raft RPC and its response.
     RaftCall,
-    /// A pipe of messages of the Raft group.
+    /// A pipelined stream of Raft messages.
     RaftPipe,
-    /// A request as clients make it, asked by a node.
-    Ask,
-    /// A connection carried to a pod of the accepting node.
-    Carry,
-    /// A revision, and whether the accepting node's routes have come as far.
+    /// An API request from a node, in the format that clients use.
+    ApiRequest,
+    /// A connection tunnelled to a pod on the accepting node.
+    Tunnel,
+    /// Queries whether the accepting node's routes have reached a revision.
     Withdrawal,
-    /// The id of an image and a revision, and whether the accepting node gives it; then its archive.
+    /// Requests an image by ID and revision. The response is an offer, followed by the archive.
     Image,
-    /// Nodes that are looked for, and where the accepting node has found them.
-    Whereabouts,
+    /// Queries the accepting node for the addresses of other nodes.
+    AddressLookup,
 }
 
-/// Nodes, and where each of them is, what worked last first.
-pub type Whereabouts = Vec<(NodeId, Vec<SocketAddr>)>;
+/// Nodes and their addresses, most recently working address first.
+pub type PeerAddresses = Vec<(NodeId, Vec<SocketAddr>)>;
 
 /// Opens streams to other nodes.
 #[async_trait]
-pub trait Links: Send + Sync + 'static {
-    /// Opens a stream to a node, wherever it may be now.
+pub trait PeerTransport: Send + Sync + 'static {
+    /// Opens a stream to a node at its current address.
     ///
     /// # Errors
-    /// If the node cannot be reached.
-    async fn open(&self, to: NodeId, lane: Lane, turn: Turn) -> Result<(Writer, Reader), LinkError>;
+    /// Fails if the node is unreachable.
+    async fn open(
+        &self,
+        to: NodeId,
+        class: ConnectionClass,
+        priority: StreamPriority,
+    ) -> Result<(Writer, Reader), LinkError>;
 
-    /// Where those of some nodes are that this one is connected with now, for others that look for them. A world without addresses has none.
-    fn whereabouts(&self, _sought: &[NodeId]) -> Whereabouts {
+    /// Returns the addresses of the given nodes that are currently connected, for peers that cannot
+    /// find them. A transport without addresses returns none.
+    fn peer_addresses(&self, _sought: &[NodeId]) -> PeerAddresses {
         Vec::new()
     }
 
-    /// The members whose clocks are so far from this node's that one refuses the other, and by how many seconds each is ahead, or behind if there are
-    /// fewer than none. In a world with one clock there are none.
-    fn clocks(&self) -> Vec<(NodeId, i64)> {
+    /// Returns the members whose clock skew is so large that one side rejects the other. Each
+    /// offset is in seconds, and is negative if the member is behind. A transport with a single
+    /// clock returns none.
+    fn clock_skews(&self) -> Vec<(NodeId, i64)> {
         Vec::new()
     }
 }
 
-/// A stream failed.
+/// A peer stream error.
 #[derive(Debug, Error)]
 pub enum LinkError {
     /// The node could not be reached.
-    #[error("node {to} cannot be reached: {because}")]
+    #[error("node {to} is unreachable: {because}")]
     Unreachable {
         /// The node.
         to: NodeId,
-        /// What was tried and how it failed.
+        /// The connection attempts and their errors.
         because: String,
     },
-    /// The stream broke.
-    #[error("the stream broke")]
+    /// An I/O error occurred on the stream.
+    #[error("stream I/O failed")]
     Broken(#[source] std::io::Error),
-    /// What came was no frame, or what was to go does not fit one.
-    #[error("a malformed frame")]
+    /// A received frame is invalid, or an outgoing value does not fit in a frame.
+    #[error("malformed frame")]
     Malformed(#[source] WireError),
-    /// The other side ended the stream between two frames.
-    #[error("the other side ended the stream")]
+    /// The peer closed the stream at a frame boundary.
+    #[error("stream closed by peer")]
     Ended,
 }
 
-/// Opens a stream and says what it is for.
+/// Opens a stream and sends its header.
 ///
 /// # Errors
-/// If the node cannot be reached or the stream breaks at once.
-pub async fn open(links: &dyn Links, to: NodeId, lane: Lane, opening: Opening) -> Result<(Writer, Reader), LinkError> {
-    let (mut writer, reader) = links.open(to, lane, Turn::Usual).await?;
-    send(&mut writer, &opening, codec::cap::CONTROL).await?;
+/// Fails if the node is unreachable or the header cannot be sent.
+pub async fn open(
+    links: &dyn PeerTransport,
+    to: NodeId,
+    class: ConnectionClass,
+    stream_header: StreamHeader,
+) -> Result<(Writer, Reader), LinkError> {
+    let (mut writer, reader) = links.open(to, class, StreamPriority::Normal).await?;
+    send(&mut writer, &stream_header, codec::cap::CONTROL).await?;
     Ok((writer, reader))
 }
 
-/// Makes a request on a stream of its own, which stays open for what follows from both sides.
+/// Sends an API request on a new stream, which stays open in both directions.
 ///
 /// # Errors
-/// As [`open`], or if the request is too large.
-pub(crate) async fn begin(
-    links: &dyn Links,
+/// Fails like [`open`], or if the request is too large.
+pub(crate) async fn open_request(
+    links: &dyn PeerTransport,
     to: NodeId,
-    lane: Lane,
+    class: ConnectionClass,
     request: &Request,
 ) -> Result<(Writer, Reader), LinkError> {
-    let (mut writer, reader) = open(links, to, lane, Opening::Ask).await?;
+    let (mut writer, reader) = open(links, to, class, StreamHeader::ApiRequest).await?;
     send(&mut writer, request, codec::cap::API).await?;
     Ok((writer, reader))
 }
 
-/// Asks one question on a stream of its own, and waits for its answer.
+/// Sends one request on a new stream and waits for the response.
 ///
 /// # Errors
-/// If the node cannot be reached, the stream breaks, or either is beyond the cap.
-pub async fn ask<Q: Serialize + Sync, A: DeserializeOwned>(
-    links: &dyn Links,
+/// Fails if the node is unreachable, the stream breaks, or either message exceeds `cap`.
+pub async fn call<Q: Serialize + Sync, A: DeserializeOwned>(
+    links: &dyn PeerTransport,
     to: NodeId,
-    opening: Opening,
-    question: &Q,
+    stream_header: StreamHeader,
+    request: &Q,
     cap: usize,
 ) -> Result<A, LinkError> {
-    let frame = codec::frame(question, cap).map_err(LinkError::Malformed)?;
-    let (writer, mut reader) = links.open(to, Lane::Peer, Turn::Usual).await?;
-    put(writer, opening, &[&frame]).await?;
+    let frame = codec::frame(request, cap).map_err(LinkError::Malformed)?;
+    let (writer, mut reader) = links.open(to, ConnectionClass::Peer, StreamPriority::Normal).await?;
+    write_request(writer, stream_header, &[&frame]).await?;
     receive(&mut reader, cap).await
 }
 
-/// As [`ask`], with bytes that are no values of ours, and in their turn.
+/// Like [`call`], but with opaque bytes and an explicit priority.
 ///
 /// # Errors
-/// As [`ask`].
-pub async fn ask_bytes(
-    links: &dyn Links,
+/// Fails like [`call`].
+pub async fn call_bytes(
+    links: &dyn PeerTransport,
     to: NodeId,
-    (opening, turn): (Opening, Turn),
-    question: &[u8],
+    (stream_header, priority): (StreamHeader, StreamPriority),
+    request: &[u8],
     cap: usize,
 ) -> Result<Bytes, LinkError> {
-    let length = length(question, cap)?;
-    let (writer, mut reader) = links.open(to, Lane::Peer, turn).await?;
-    put(writer, opening, &[&length, question]).await?;
+    let length = length_prefix(request, cap)?;
+    let (writer, mut reader) = links.open(to, ConnectionClass::Peer, priority).await?;
+    write_request(writer, stream_header, &[&length, request]).await?;
     receive_bytes(&mut reader, cap).await
 }
 
-/// Says what a stream is for, what is asked on it, and that nothing follows: at once, so that all of it fits into one packet.
-async fn put(mut writer: Writer, opening: Opening, question: &[&[u8]]) -> Result<(), LinkError> {
-    let opening = codec::frame(&opening, codec::cap::CONTROL).map_err(LinkError::Malformed)?;
-    writer.write_all(&opening).await.map_err(LinkError::Broken)?;
-    for part in question {
+/// Writes the header and the request and finishes the stream without a flush in between, so that
+/// they fit in one packet.
+async fn write_request(mut writer: Writer, stream_header: StreamHeader, request: &[&[u8]]) -> Result<(), LinkError> {
+    let stream_header = codec::frame(&stream_header, codec::cap::CONTROL).map_err(LinkError::Malformed)?;
+    writer.write_all(&stream_header).await.map_err(LinkError::Broken)?;
+    for part in request {
         writer.write_all(part).await.map_err(LinkError::Broken)?;
     }
     writer.shutdown().await.map_err(LinkError::Broken)
@@ -189,7 +205,7 @@ async fn put(mut writer: Writer, opening: Opening, question: &[&[u8]]) -> Result
 /// Sends a value as a frame.
 ///
 /// # Errors
-/// If it is beyond the cap or the stream breaks.
+/// Fails if the value exceeds `cap` or the stream breaks.
 pub async fn send<T: Serialize>(
     writer: &mut (impl AsyncWrite + Unpin + ?Sized),
     value: &T,
@@ -198,40 +214,41 @@ pub async fn send<T: Serialize>(
     send_frame(writer, &codec::frame(value, cap).map_err(LinkError::Malformed)?).await
 }
 
-/// Sends what is a frame already.
+/// Sends an already encoded frame.
 ///
 /// # Errors
-/// If the stream breaks.
+/// Fails if the stream breaks.
 pub(crate) async fn send_frame(writer: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &[u8]) -> Result<(), LinkError> {
     writer.write_all(frame).await.map_err(LinkError::Broken)?;
     writer.flush().await.map_err(LinkError::Broken)
 }
 
-/// Sends bytes that are no value of ours as a frame: a length and the bytes.
+/// Sends opaque bytes as a length-prefixed frame.
 ///
 /// # Errors
-/// If they are beyond the cap or the stream breaks.
+/// Fails if the bytes exceed `cap` or the stream breaks.
 pub async fn send_bytes(
     writer: &mut (impl AsyncWrite + Unpin + ?Sized),
     bytes: &[u8],
     cap: usize,
 ) -> Result<(), LinkError> {
-    writer.write_all(&length(bytes, cap)?).await.map_err(LinkError::Broken)?;
+    writer.write_all(&length_prefix(bytes, cap)?).await.map_err(LinkError::Broken)?;
     writer.write_all(bytes).await.map_err(LinkError::Broken)?;
     writer.flush().await.map_err(LinkError::Broken)
 }
 
-/// The header of bytes that are sent as a frame.
-fn length(bytes: &[u8], cap: usize) -> Result<[u8; codec::HEADER], LinkError> {
+/// Returns the length prefix for `bytes`.
+fn length_prefix(bytes: &[u8], cap: usize) -> Result<[u8; codec::HEADER], LinkError> {
     let too_large = || LinkError::Malformed(WireError::TooLarge { length: bytes.len(), cap });
     let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= cap).ok_or_else(too_large)?;
     Ok(length.to_be_bytes())
 }
 
-/// Receives a value.
+/// Receives and decodes one frame.
 ///
 /// # Errors
-/// [`LinkError::Ended`] if the stream ended before a frame began; otherwise if it broke or the frame is malformed or beyond the cap.
+/// Returns [`LinkError::Ended`] if the stream ends before a frame starts. Also fails if the stream
+/// breaks, or if the frame is malformed or exceeds `cap`.
 pub async fn receive<T: DeserializeOwned>(
     reader: &mut (impl AsyncRead + Unpin + ?Sized),
     cap: usize,
@@ -248,10 +265,10 @@ pub async fn receive_bytes(reader: &mut (impl AsyncRead + Unpin + ?Sized), cap: 
     receive_body(reader, length).await
 }
 
-/// Receives the length of a frame, whose bytes follow.
+/// Receives a frame's length prefix.
 ///
 /// # Errors
-/// As [`receive`].
+/// Fails like [`receive`].
 pub(crate) async fn receive_length(
     reader: &mut (impl AsyncRead + Unpin + ?Sized),
     cap: usize,
@@ -264,10 +281,10 @@ pub(crate) async fn receive_length(
     codec::length(header, cap).map_err(LinkError::Malformed)
 }
 
-/// Receives the bytes of a frame whose length is known.
+/// Receives a frame body of known length.
 ///
 /// # Errors
-/// If the stream breaks.
+/// Fails if the stream breaks.
 pub(crate) async fn receive_body(
     reader: &mut (impl AsyncRead + Unpin + ?Sized),
     length: usize,
@@ -275,22 +292,22 @@ pub(crate) async fn receive_body(
     let mut bytes = BytesMut::new();
     while bytes.len() < length {
         let start = bytes.len();
-        bytes.resize(length.min(start + STEP), 0);
+        bytes.resize(length.min(start + ALLOC_STEP), 0);
         reader.read_exact(&mut bytes[start..]).await.map_err(LinkError::Broken)?;
     }
     Ok(bytes.freeze())
 }
 
-/// Passes over the bytes of a frame whose length is known.
+/// Discards a frame body of known length.
 ///
 /// # Errors
-/// If the stream breaks.
+/// Fails if the stream breaks.
 pub(crate) async fn skip_body(reader: &mut (impl AsyncRead + Unpin + ?Sized), length: usize) -> Result<(), LinkError> {
     let mut body = reader.take(length as u64);
     copy(&mut body, &mut sink()).await.map(drop).map_err(LinkError::Broken)
 }
 
-impl fmt::Display for Lane {
+impl fmt::Display for ConnectionClass {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Peer => "peer",
@@ -304,28 +321,28 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_value_and_bytes_pass_a_stream_as_they_were() {
+    async fn values_and_bytes_round_trip() {
         let (mut near, mut far) = tokio::io::duplex(64);
-        let bytes = vec![7; 3 * STEP];
+        let bytes = vec![7; 3 * ALLOC_STEP];
         let sent = bytes.clone();
         let sender = async move {
-            send(&mut near, &Opening::Carry, codec::cap::CONTROL).await.unwrap();
+            send(&mut near, &StreamHeader::Tunnel, codec::cap::CONTROL).await.unwrap();
             send_bytes(&mut near, &sent, codec::cap::API).await.unwrap();
         };
         let receiver = async {
-            assert_eq!(receive::<Opening>(&mut far, codec::cap::CONTROL).await.unwrap(), Opening::Carry);
+            assert_eq!(receive::<StreamHeader>(&mut far, codec::cap::CONTROL).await.unwrap(), StreamHeader::Tunnel);
             assert_eq!(receive_bytes(&mut far, codec::cap::API).await.unwrap(), bytes);
             assert!(matches!(receive_bytes(&mut far, codec::cap::API).await, Err(LinkError::Ended)));
         };
         tokio::join!(sender, receiver);
     }
 
-    /// Links to one node that is at the far end of each stream.
-    struct Wires(tokio::sync::mpsc::UnboundedSender<tokio::io::DuplexStream>);
+    /// A transport that hands the remote end of each stream to the test.
+    struct DuplexTransport(tokio::sync::mpsc::UnboundedSender<tokio::io::DuplexStream>);
 
     #[async_trait]
-    impl Links for Wires {
-        async fn open(&self, _: NodeId, _: Lane, _: Turn) -> Result<(Writer, Reader), LinkError> {
+    impl PeerTransport for DuplexTransport {
+        async fn open(&self, _: NodeId, _: ConnectionClass, _: StreamPriority) -> Result<(Writer, Reader), LinkError> {
             let (near, far) = tokio::io::duplex(256);
             self.0.send(far).unwrap();
             let (reader, writer) = tokio::io::split(near);
@@ -334,31 +351,44 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_question_is_whole_before_its_answer_is_waited_for() {
+    async fn request_is_finished_before_awaiting_response() {
         let (sender, mut opened) = tokio::sync::mpsc::unbounded_channel::<tokio::io::DuplexStream>();
-        let answering = async {
+        let server = async {
             let mut far = opened.recv().await.unwrap();
-            let mut heard = Vec::new();
-            far.read_to_end(&mut heard).await.unwrap();
-            assert_eq!(heard, [&[0, 0, 0, 2, 1, 0], &[0, 0, 0, 3][..], b"who"].concat());
+            let mut received = Vec::new();
+            far.read_to_end(&mut received).await.unwrap();
+            assert_eq!(received, [&[0, 0, 0, 2, 1, 0], &[0, 0, 0, 3][..], b"who"].concat());
             send_bytes(&mut far, b"me", codec::cap::API).await.unwrap();
         };
-        let wires = Wires(sender);
-        let asked = ask_bytes(&wires, NodeId(1), (Opening::RaftCall, Turn::Usual), b"who", codec::cap::API);
-        let (answer, ()) = tokio::join!(asked, answering);
-        assert_eq!(answer.unwrap(), "me");
+        let transport = DuplexTransport(sender);
+        let outcome = call_bytes(
+            &transport,
+            NodeId(1),
+            (StreamHeader::RaftCall, StreamPriority::Normal),
+            b"who",
+            codec::cap::API,
+        );
+        let (response, ()) = tokio::join!(outcome, server);
+        assert_eq!(response.unwrap(), "me");
     }
 
     #[tokio::test]
-    async fn a_question_beyond_its_cap_reaches_nobody() {
+    async fn oversized_request_opens_no_stream() {
         let (sender, mut opened) = tokio::sync::mpsc::unbounded_channel();
-        let asked = ask_bytes(&Wires(sender), NodeId(1), (Opening::RaftCall, Turn::Usual), b"long", 3).await;
-        assert!(matches!(asked, Err(LinkError::Malformed(WireError::TooLarge { length: 4, cap: 3 }))));
+        let outcome = call_bytes(
+            &DuplexTransport(sender),
+            NodeId(1),
+            (StreamHeader::RaftCall, StreamPriority::Normal),
+            b"long",
+            3,
+        )
+        .await;
+        assert!(matches!(outcome, Err(LinkError::Malformed(WireError::TooLarge { length: 4, cap: 3 }))));
         assert!(opened.recv().await.is_none());
     }
 
     #[tokio::test]
-    async fn a_frame_beyond_its_cap_is_refused_by_its_length() {
+    async fn oversized_frame_is_rejected_by_length_prefix() {
         let (mut near, mut far) = tokio::io::duplex(64);
         near.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
         let error = receive_bytes(&mut far, codec::cap::CONTROL).await.unwrap_err();
@@ -366,7 +396,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_ends_inside_a_frame_is_broken_not_ended() {
+    async fn truncated_frame_is_broken_not_ended() {
         let (mut near, mut far) = tokio::io::duplex(64);
         near.write_all(&[0, 0]).await.unwrap();
         drop(near);

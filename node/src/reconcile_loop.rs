@@ -1,10 +1,12 @@
-//! The one shape of every loop around a decision: wait for a change, a nudge, a deadline or the end; take the newest snapshot; act.
+//! The shared reconcile loop: wait for a change, trigger or deadline, then run a pass on the latest
+//! snapshot.
 //!
-//! Start-up and failover take the everyday path: the first pass runs at once, on whatever the snapshot is. A pass is not told what
-//! changed; it returns when it wants to run again even if nothing changes.
+//! The loop is level-triggered. Startup and failover take the normal path: the first pass runs
+//! immediately on the current snapshot. A pass does not learn what changed. It returns the time at
+//! which to run again even if nothing changes. Under heavy churn, the loop backs off between passes
+//! (see [`DutyCycle`]).
 //!
-//! Invariant: passes of one loop never overlap, and a change that arrives during a pass causes another. Where much changes, a loop rests
-//! between them: see [`DutyCycle`].
+//! Invariant: passes of one loop never overlap, and a change during a pass causes another pass.
 
 use std::{future::Future, sync::Arc};
 
@@ -16,42 +18,42 @@ use quorate_proto::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The newest snapshot of this node, as it is replaced.
+/// Receiver for this node's latest snapshot.
 pub(crate) type Snapshots = watch::Receiver<Arc<Snapshot>>;
 
-/// What wakes a loop besides snapshots: a counter that is raised.
+/// Wakes reconcile loops on events that no snapshot shows. Implemented as a counter.
 #[derive(Debug, Clone)]
-pub(crate) struct Nudge(watch::Sender<u64>);
+pub(crate) struct Trigger(watch::Sender<u64>);
 
-impl Nudge {
-    /// Nobody is nudged yet.
+impl Trigger {
+    /// Creates a trigger that has not fired.
     #[must_use]
     pub(crate) fn new() -> Self {
         Self(watch::Sender::new(0))
     }
 
-    /// Wakes every loop that listens.
-    pub(crate) fn nudge(&self) {
+    /// Wakes every subscribed loop.
+    pub(crate) fn fire(&self) {
         self.0.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// Listens from now on.
+    /// Subscribes to future firings.
     #[must_use]
-    pub(crate) fn listen(&self) -> watch::Receiver<u64> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.0.subscribe()
     }
 }
 
-impl Default for Nudge {
+impl Default for Trigger {
     fn default() -> Self {
         Self::new()
     }
 }
 
-/// Runs passes until the token is cancelled or the snapshots end.
+/// Runs passes until `shutdown` is cancelled or the snapshot channel closes.
 pub(crate) async fn run<Pass>(
     mut snapshots: Snapshots,
-    mut nudges: watch::Receiver<u64>,
+    mut triggers: watch::Receiver<u64>,
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
     mut pass: impl FnMut(Arc<Snapshot>) -> Pass,
@@ -64,16 +66,16 @@ pub(crate) async fn run<Pass>(
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = snapshots.changed() => if changed.is_err() { return },
-            changed = nudges.changed() => if changed.is_err() { return },
+            changed = triggers.changed() => if changed.is_err() { return },
             () = sleep_until(&*clock, wake_at) => {}
         }
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
-        let begun = clock.now();
-        let carried_out = pass(snapshot);
-        let next = duty.worked(begun, clock.now());
+        let started = clock.now();
+        let applying = pass(snapshot);
+        let next = duty.record_work(started, clock.now());
         tokio::select! {
             () = shutdown.cancelled() => return,
-            wake = carried_out => wake_at = wake,
+            wake = applying => wake_at = wake,
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -82,7 +84,7 @@ pub(crate) async fn run<Pass>(
     }
 }
 
-/// Sleeps until a deadline on the process' own clock; for ever without one.
+/// Sleeps until `deadline` on `clock`, or forever if there is none.
 pub(crate) async fn sleep_until(clock: &dyn Clock, deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep(deadline.since(clock.now())).await,
@@ -98,9 +100,9 @@ mod tests {
     use crate::clock::SystemClock;
 
     #[tokio::test(start_paused = true)]
-    async fn a_loop_runs_at_once_then_on_changes_nudges_and_deadlines() {
+    async fn runs_at_start_and_on_change_trigger_and_deadline() {
         let (sender, snapshots) = watch::channel(Arc::new(Snapshot::default()));
-        let (nudge, shutdown, clock) = (Nudge::new(), CancellationToken::new(), Arc::new(SystemClock::start()));
+        let (trigger, shutdown, clock) = (Trigger::new(), CancellationToken::new(), Arc::new(SystemClock::start()));
         let passes = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&passes);
         let at = Arc::clone(&clock);
@@ -109,12 +111,12 @@ mod tests {
             seen.lock().unwrap().push(now.0.as_secs());
             async move { Some(now + Duration::from_secs(10)) }
         };
-        let running = run(snapshots, nudge.listen(), clock, shutdown.clone(), pass);
+        let running = run(snapshots, trigger.subscribe(), clock, shutdown.clone(), pass);
         let script = async {
             tokio::time::sleep(Duration::from_secs(3)).await;
             sender.send_replace(Arc::new(Snapshot::default()));
             tokio::time::sleep(Duration::from_secs(4)).await;
-            nudge.nudge();
+            trigger.fire();
             tokio::time::sleep(Duration::from_secs(15)).await;
             shutdown.cancel();
         };

@@ -1,9 +1,10 @@
-//! Serves one stream that somebody opened: says what it is for, and hands it to the part that answers.
+//! Stream server: reads the header of an incoming stream and dispatches it to the matching service.
 //!
-//! Whoever is asked stops when nobody waits for the answer any more: a watch that is quiet would otherwise never notice.
+//! A handler is cancelled as soon as its caller disconnects. An idle watch would otherwise never
+//! notice.
 //!
-//! Invariant: a stream that is malformed or not allowed gets one clear answer where its caller can read one, and ends; it never harms
-//! another stream.
+//! Invariant: a malformed or unauthorized stream gets one error response, if its caller can read
+//! one, and is closed. It never affects another stream.
 
 pub(crate) mod https;
 pub(crate) mod memory_limit;
@@ -15,56 +16,56 @@ use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::StreamExt as _;
 use quorate_apiserver::{Api, Caller};
-use quorate_network::proxy::Traffic;
+use quorate_network::proxy::Proxy;
 use quorate_proto::{
     clock::Clock,
     codec::cap,
-    error::{Refusal, chain},
+    error::{ApiError, chain},
     ids::NodeId,
-    rpc::{Answer, Request},
+    rpc::{Request, Response},
 };
 use quorate_raft::Store;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use self::{memory_limit::Receiving, pod_streams::Pods, watch_limit::Watching};
+use self::{memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter};
 use crate::{
-    backend::{images::Images, kv::frame_cache::Frames},
-    leader::heartbeats::Heard,
-    local::endpoint_drain::{self, Routed},
+    backend::{images::ImageService, kv::frame_cache::FrameCache},
+    leader::heartbeats::NodeHeartbeats,
+    local::endpoint_drain::{self, RouteProgress},
     membership::registration,
-    peer::{self, Lane, LinkError, Links, Opening, Reader, Writer, raft_transport},
+    peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, Writer, raft_transport},
     reconcile_loop::Snapshots,
 };
 
-/// The parts that answer streams.
+/// The services that handle incoming streams.
 #[derive(Clone)]
 pub struct Services {
-    /// Requests.
+    /// Handles API requests.
     pub api: Api,
-    /// The Raft group's messages.
+    /// Handles Raft messages.
     pub store: Store,
-    /// Where other nodes are.
-    pub(crate) links: Arc<dyn Links>,
-    /// Connections with pods.
-    pub(crate) pods: Pods,
-    /// Carried connections; a simulated node has none.
-    pub traffic: Option<Traffic>,
-    /// Who is who.
+    /// Serves peer address lookups.
+    pub(crate) links: Arc<dyn PeerTransport>,
+    /// Handles streaming connections to pods.
+    pub(crate) pods: PodStreams,
+    /// Handles tunnelled connections. `None` on a simulated node.
+    pub proxy: Option<Proxy>,
+    /// Resolves node IDs to names.
     pub snapshots: Snapshots,
-    /// How far this node's routes have come.
-    pub(crate) routed: Routed,
-    /// This node's images, as others get them.
-    pub(crate) images: Images,
-    /// Who lives.
-    pub(crate) heard: Arc<Heard>,
-    /// Since when.
+    /// The revision that this node's routes have reached.
+    pub(crate) route_progress: RouteProgress,
+    /// Serves local images to peers.
+    pub(crate) images: ImageService,
+    /// Node heartbeats.
+    pub(crate) heartbeats: Arc<NodeHeartbeats>,
+    /// Time source for heartbeats.
     pub(crate) clock: Arc<dyn Clock>,
-    /// How much of large requests it has at a time.
-    pub(crate) receiving: Receiving,
-    /// How much clients watch.
-    pub(crate) watching: Watching,
-    /// What watches are told, encoded.
-    pub(crate) frames: Frames,
+    /// Enforces the memory limit for large requests.
+    pub(crate) receiver: RequestReceiver,
+    /// Enforces the per-client watch limit.
+    pub(crate) watch_limiter: WatchLimiter,
+    /// Cache of encoded watch events.
+    pub(crate) frames: FrameCache,
 }
 
 impl Services {
@@ -72,111 +73,115 @@ impl Services {
         registration::name_of(&self.snapshots.borrow(), node)
     }
 
-    /// Serves a stream that another node opened. `gone` ends when that node wants no answer any more, whatever it still has to say.
+    /// Serves a stream opened by another node. `cancelled` completes when that node no longer wants
+    /// a response, even if it still has data to send.
     ///
     /// # Errors
-    /// If the stream broke, or its first frame made no sense.
-    pub async fn node(
+    /// Fails if the stream breaks or its header is invalid.
+    pub async fn serve_peer(
         &self,
         from: NodeId,
-        lane: Lane,
+        lane: ConnectionClass,
         mut writer: Writer,
         mut reader: Reader,
-        gone: impl Future<Output = ()> + Send,
+        cancelled: impl Future<Output = ()> + Send,
     ) -> Result<(), LinkError> {
-        let opening = peer::receive::<Opening>(&mut reader, cap::CONTROL).await?;
-        // Whoever speaks lives. What it says next may be that it is well: that must not be answered with "not heard". But who looks for
-        // others hears no leader: it does nothing of what is agreed on, and its pods are to run elsewhere before long.
-        if lane == Lane::Peer
-            && opening != Opening::Whereabouts
+        let opening = peer::receive::<StreamHeader>(&mut reader, cap::CONTROL).await?;
+        // Any peer stream counts as a heartbeat. Record it first, so that a following Ready report
+        // is not rejected for a missing heartbeat. Address lookups do not count: their sender has
+        // no leader and does not act on committed state, so its pods should be rescheduled soon.
+        if lane == ConnectionClass::Peer
+            && opening != StreamHeader::AddressLookup
             && let Some(name) = self.name_of(from)
         {
-            self.heard.hear(&name, self.clock.now());
+            self.heartbeats.record_heartbeat(&name, self.clock.now());
         }
         match (lane, opening) {
-            (Lane::Peer, Opening::RaftCall) => {
+            (ConnectionClass::Peer, StreamHeader::RaftCall) => {
                 let request = peer::receive_bytes(&mut reader, cap::APPEND).await?;
-                let answer = self.store.answer(from, request).await;
-                peer::send_bytes(&mut writer, &answer, cap::APPEND).await?;
+                let response = self.store.handle_rpc(from, request).await;
+                peer::send_bytes(&mut writer, &response, cap::APPEND).await?;
                 writer.shutdown().await.map_err(LinkError::Broken)
             }
-            (Lane::Peer, Opening::RaftPipe) => {
+            (ConnectionClass::Peer, StreamHeader::RaftPipe) => {
                 self.store.accept(from, raft_transport::pipe(writer, reader)).await;
                 Ok(())
             }
-            (_, Opening::Ask) => {
+            (_, StreamHeader::ApiRequest) => {
                 let name = self.name_of(from);
-                while_wanted(self.request(Caller::Node { id: from, name }, None, writer, reader), gone).await
+                until_cancelled(self.serve_request(Caller::Node { id: from, name }, None, writer, reader), cancelled)
+                    .await
             }
-            (Lane::Peer, Opening::Withdrawal) => {
-                endpoint_drain::answer(&self.routed, &mut writer, &mut reader).await?;
+            (ConnectionClass::Peer, StreamHeader::Withdrawal) => {
+                endpoint_drain::serve(&self.route_progress, &mut writer, &mut reader).await?;
                 writer.shutdown().await.map_err(LinkError::Broken)
             }
-            (Lane::Peer, Opening::Whereabouts) => {
+            (ConnectionClass::Peer, StreamHeader::AddressLookup) => {
                 let sought = peer::receive::<Vec<NodeId>>(&mut reader, cap::API).await?;
-                peer::send(&mut writer, &self.links.whereabouts(&sought), cap::API).await?;
+                peer::send(&mut writer, &self.links.peer_addresses(&sought), cap::API).await?;
                 writer.shutdown().await.map_err(LinkError::Broken)
             }
-            (Lane::Data, Opening::Carry) => {
+            (ConnectionClass::Data, StreamHeader::Tunnel) => {
                 let caller = self.name_of(from).unwrap_or_else(|| from.to_string());
-                if let Some(traffic) = &self.traffic
+                if let Some(traffic) = &self.proxy
                     && let Err(error) = traffic.accept(&caller, writer, reader).await
                 {
-                    tracing::debug!(error = %chain(&error), "a connection was not carried to its end");
+                    tracing::debug!(error = %chain(&error), "tunnelled connection failed");
                 }
                 Ok(())
             }
-            (Lane::Data, Opening::Image) => self.images.give(from, writer, reader).await,
+            (ConnectionClass::Data, StreamHeader::Image) => self.images.serve_peer(from, writer, reader).await,
             (lane, opening) => {
-                tracing::warn!(%from, %lane, ?opening, "a stream on the wrong lane was refused");
+                tracing::warn!(%from, %lane, ?opening, "rejected a stream on the wrong connection class");
                 Ok(())
             }
         }
     }
 
-    /// Serves a stream that carries one request, and what follows one for a connection with a pod. `connection` is where a client's
-    /// connection comes from.
+    /// Serves a stream that carries one request, plus the frames that follow a pod `Connect`
+    /// request. `connection` is the client's remote address.
     ///
     /// # Errors
-    /// If the stream broke.
-    pub async fn request(
+    /// Fails if the stream breaks.
+    pub async fn serve_request(
         &self,
         caller: Caller,
         connection: Option<SocketAddr>,
         mut writer: Writer,
         mut reader: Reader,
     ) -> Result<(), LinkError> {
-        let (request, mut room) = match self.receiving.receive(&mut reader).await? {
+        let (request, mut permit) = match self.receiver.receive(&mut reader).await? {
             Ok(received) => received,
-            Err(refusal) => return refuse(writer, refusal).await,
+            Err(error) => return send_error(writer, error).await,
         };
         if let Request::Connect(connect) = request {
-            drop(room);
-            // Boxed: the future of every request need not be as large.
+            drop(permit);
+            // Box this future so that it does not enlarge the future of every other request.
             return Box::pin(self.pods.serve(&caller, connect, writer, reader)).await;
         }
-        let _counted = match self.watching.begin(connection, &request) {
+        let _counted = match self.watch_limiter.acquire(connection, &request) {
             Ok(counted) => counted,
-            Err(refusal) => return refuse(writer, refusal).await,
+            Err(error) => return send_error(writer, error).await,
         };
-        let mut answers = self.api.handle(caller, request);
+        let mut responses = self.api.handle(caller, request);
         let (mut listening, mut byte) = (true, [0; 1]);
         loop {
-            let answer = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                // Whoever asks sends nothing more. Its end is polite, a reset means that it wants no answer any more. The end is nearly always here when
-                // the answer is not: looked at first, it is found before that is waited for.
+                // The caller sends nothing after its request. EOF is normal, and a reset cancels
+                // the request. EOF almost always arrives before the response, so poll for it first,
+                // before waiting for the response.
                 read = reader.read(&mut byte), if listening => match read {
                     Ok(0) => { listening = false; continue }
                     _ => return Ok(()),
                 },
-                answer = answers.next() => answer,
+                response = responses.next() => response,
             };
-            match answer {
-                Some(answer) => {
-                    // What goes on after its first answer has no more use for what was asked.
-                    drop(room.take());
-                    let frame = self.frames.of(&answer).map_err(LinkError::Malformed)?;
+            match response {
+                Some(response) => {
+                    // A streaming handler no longer needs the request after its first response.
+                    drop(permit.take());
+                    let frame = self.frames.encode(&response).map_err(LinkError::Malformed)?;
                     peer::send_frame(&mut writer, &frame).await?;
                 }
                 None => return writer.shutdown().await.map_err(LinkError::Broken),
@@ -185,23 +190,23 @@ impl Services {
     }
 }
 
-/// Answers that something is not done.
-async fn refuse(mut writer: Writer, refusal: Refusal) -> Result<(), LinkError> {
-    peer::send(&mut writer, &Answer::Refused(refusal), cap::API).await?;
+/// Sends an error response and finishes the stream.
+async fn send_error(mut writer: Writer, error: ApiError) -> Result<(), LinkError> {
+    peer::send(&mut writer, &Response::Error(error), cap::API).await?;
     writer.shutdown().await.map_err(LinkError::Broken)
 }
 
-/// Serves as long as somebody waits for the answer; `gone` ends when nobody does.
+/// Runs `served` until it completes or the caller cancels.
 ///
 /// # Errors
-/// If the stream broke.
-pub(crate) async fn while_wanted(
+/// Fails if the stream breaks.
+pub(crate) async fn until_cancelled(
     served: impl Future<Output = Result<(), LinkError>>,
-    gone: impl Future<Output = ()>,
+    cancelled: impl Future<Output = ()>,
 ) -> Result<(), LinkError> {
     tokio::select! {
         served = served => served,
-        () = gone => Ok(()),
+        () = cancelled => Ok(()),
     }
 }
 

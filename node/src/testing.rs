@@ -1,58 +1,67 @@
-//! A node of one for tests: real parts on a disk in memory, simulated containers, nobody else to reach. And a port for who wants to reach one.
+//! Test fixtures: a single node with real subsystems, an in-memory store, simulated containers and
+//! no peers, and a QUIC endpoint for clients.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use quorate_agent::runtime::simulated::{Config as RuntimeConfig, Simulated};
-use quorate_mesh::{ClusterKey, Handler, Handlers, Identity, LinkClass, Mesh, join::Admission};
+use quorate_mesh::{ClusterKey, Handler, Handlers, Identity, LinkClass, Mesh, join::JoinAdmission};
 use quorate_objects::object::Object;
 use quorate_proto::{
     clock::Clock,
     ids::{ClusterId, NodeId},
-    kv::{query::Read, txn::Txn},
+    kv::{query::ReadConsistency, txn::Txn},
     random::Random,
-    rpc::{Request, Selection, Shape, handshake::Epoch},
+    rpc::{OutputFormat, Request, Selection, handshake::Epoch},
 };
-use quorate_raft::{Config, Memory, Storage, Store, Timing};
+use quorate_raft::{Config, MemoryEngine, Storage, Store, Timing};
 use serde_json::{Value, json};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     clock::{SystemClock, SystemRandom},
     cluster_config::{ClusterSettings, MAX_VOTERS},
-    membership::cluster_secrets::Vault,
-    node::{Node, Own, Parts},
-    peer::{Lane, LinkError, Links, Reader, Turn, Writer, mesh::Reception, raft_transport::RaftNetwork},
+    membership::cluster_secrets::SecretSealer,
+    node::{LocalNode, Node, NodeDeps},
+    peer::{
+        ConnectionClass, LinkError, PeerTransport, Reader, StreamPriority, Writer, mesh::StreamAcceptor,
+        raft_transport::RaftNetwork,
+    },
 };
 
-/// The node's cluster.
+/// The test cluster's ID.
 pub(crate) const CLUSTER: ClusterId = ClusterId(1);
 
-struct Nobody;
+struct NoPeers;
 
 #[async_trait]
-impl Links for Nobody {
-    async fn open(&self, to: NodeId, _lane: Lane, _turn: Turn) -> Result<(Writer, Reader), LinkError> {
-        Err(LinkError::Unreachable { to, because: "there is nobody else".to_owned() })
+impl PeerTransport for NoPeers {
+    async fn open(
+        &self,
+        to: NodeId,
+        _lane: ConnectionClass,
+        _turn: StreamPriority,
+    ) -> Result<(Writer, Reader), LinkError> {
+        Err(LinkError::Unreachable { to, because: "the test node has no peers".to_owned() })
     }
 }
 
-/// A node that leads itself; stops when it is dropped.
-pub(crate) struct Alone {
+/// A single-node cluster. It stops on drop.
+pub(crate) struct SingleNode {
     pub(crate) node: Node,
     pub(crate) shutdown: CancellationToken,
 }
 
-impl Alone {
+impl SingleNode {
     pub(crate) async fn start() -> Self {
         let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
         let random: Arc<dyn Random> = Arc::new(SystemRandom);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
         let id = NodeId(1);
-        let links: Arc<dyn Links> = Arc::new(Nobody);
+        let links: Arc<dyn PeerTransport> = Arc::new(NoPeers);
         let store = Store::open(
             Config::new(CLUSTER, id, Timing::SIMULATED),
-            Storage::Memory(Memory::new()),
+            Storage::Memory(MemoryEngine::new()),
             Arc::new(RaftNetwork::new(Arc::clone(&links))),
             Arc::clone(&random),
             tasks.clone(),
@@ -62,8 +71,8 @@ impl Alone {
         store.initialize().await.unwrap();
         let pod_range = "10.214.1.0/24".parse().unwrap();
         let runtime = RuntimeConfig { node: "n1".to_owned(), pod_range, cpus: 1, memory: 1 << 30 };
-        let parts = Parts {
-            own: Own {
+        let parts = NodeDeps {
+            local: LocalNode {
                 node: id,
                 name: "n1".to_owned(),
                 incarnation: 1,
@@ -77,24 +86,24 @@ impl Alone {
                 zone: "cluster.local".to_owned(),
                 max_voters: MAX_VOTERS,
             },
-            vault: Vault::new(ClusterKey::from_bytes([7; 32]), Arc::clone(&random)),
+            sealer: SecretSealer::new(ClusterKey::from_bytes([7; 32]), Arc::clone(&random)),
             store,
             links,
             runtime: Arc::new(Arc::new(Simulated::new(runtime, Arc::clone(&clock)))),
             simulated: true,
             cores: 1,
-            names: None,
-            carries: None,
+            dns: None,
+            pod_network: None,
             clock,
             random,
         };
         Self { node: Node::start(parts, &tasks, &shutdown).unwrap(), shutdown }
     }
 
-    /// Puts an object of the cluster's own into the store, and waits until this node knows it.
+    /// Writes an object directly to the store and waits until it appears in the snapshot.
     pub(crate) async fn put(&self, object: Value) {
         let object = Object::from_value(object).unwrap();
-        let kind = quorate_objects::kinds::Kind::of(object.api_version(), object.kind()).unwrap();
+        let kind = quorate_objects::kinds::Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
         let key = kind.key(object.namespace(), object.name()).unwrap();
         let txn = Txn::new().put(key.clone(), object.to_document());
         self.node.services.store.propose(SystemRandom.request_id(), txn).await.unwrap();
@@ -102,17 +111,18 @@ impl Alone {
     }
 }
 
-impl Drop for Alone {
+impl Drop for SingleNode {
     fn drop(&mut self) {
         self.shutdown.cancel();
     }
 }
 
-/// A port at which a node answers that is alone in its cluster, until it is told to stop: one handler has all streams, and a gate lets machines join.
-pub(crate) fn answering(
+/// Starts a mesh endpoint for a single-node cluster, which runs until `stop` is cancelled.
+/// `handler` serves all streams, and `gate` admits joining machines.
+pub(crate) fn start_mesh(
     identity: Identity,
     handler: Arc<dyn Handler>,
-    gate: Option<Arc<dyn Admission>>,
+    gate: Option<Arc<dyn JoinAdmission>>,
     clock: Arc<dyn Clock>,
     stop: &CancellationToken,
 ) -> Mesh {
@@ -132,39 +142,40 @@ pub(crate) fn answering(
     Mesh::start(config, handlers, members, clock, random, TaskTracker::new(), stop.clone()).unwrap()
 }
 
-/// Who serves nobody: streams wait.
-pub(crate) fn nobody() -> Arc<dyn Handler> {
-    Arc::new(Reception::new(Arc::default()))
+/// Returns a handler whose streams wait forever.
+pub(crate) fn pending_handler() -> Arc<dyn Handler> {
+    Arc::new(StreamAcceptor::new(Arc::default()))
 }
 
-/// A deadline for what must come, however slow the machine.
+/// Awaits a future with a deadline that is generous even on a slow machine.
 pub(crate) async fn within<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), what).await.expect("it did not come within 30 s")
+    tokio::time::timeout(Duration::from_secs(30), what).await.expect("timed out after 30 s")
 }
 
-/// Waits until something is so.
-pub(crate) async fn until(so: impl Fn() -> bool) {
+/// Polls until `condition` holds.
+pub(crate) async fn wait_until(condition: impl Fn() -> bool) {
     within(async {
-        while !so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
     .await;
 }
 
-/// A watch of all namespaces; its first answer, the headings of a table, comes at once.
+/// Returns a request that watches all namespaces. Its first response, the table header, arrives
+/// immediately.
 pub(crate) fn watch() -> Request {
     Request::Watch(Selection {
         kind: "namespaces".to_owned(),
         namespace: None,
         labels: String::new(),
         fields: String::new(),
-        shape: Shape::Table,
-        read: Read::Stale,
+        format: OutputFormat::Table,
+        read: ReadConsistency::Stale,
     })
 }
 
-/// A namespace, for a watch to tell.
+/// Returns a Namespace manifest, for triggering a watch event.
 pub(crate) fn namespace(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "uid": format!("uid-{name}")}})
 }

@@ -1,8 +1,10 @@
-//! The seam to time and randomness: traits, no implementation.
+//! Traits for time and randomness.
 //!
-//! The daemon implements them once (`node/src/world.rs`), the simulator once more; nothing else reads a clock or draws a number.
+//! The daemon (`node/src/clock.rs`) and the simulator each implement them. No other code reads a
+//! clock or generates random numbers.
 //!
-//! Invariant: an [`Instant`] is compared only with instants of the same process; wall time is only for people and certificates.
+//! Invariant: an [`Instant`] is compared only with instants from the same process. Wall time is
+//! used only for display, metadata and certificates.
 
 use std::{
     ops::{Add, Sub},
@@ -11,12 +13,12 @@ use std::{
 
 pub use jiff::Timestamp;
 
-/// A point of monotonic time: what has passed since this process' own beginning.
+/// A monotonic time, measured from the start of this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(pub Duration);
 
 impl Instant {
-    /// What has passed since `earlier`; zero if that is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
@@ -39,11 +41,11 @@ impl Sub<Duration> for Instant {
     }
 }
 
-/// Tells time.
+/// A source of monotonic and wall time.
 pub trait Clock: Send + Sync + 'static {
-    /// Monotonic time: for deadlines, leases, silence.
+    /// Returns monotonic time, for deadlines, leases and timeouts.
     fn now(&self) -> Instant;
-    /// Wall time: for metadata, certificates and people. It may jump.
+    /// Returns wall time, for metadata, certificates and display. It may jump.
     fn wall(&self) -> Timestamp;
 }
 
@@ -58,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_in_metadata_have_whole_seconds() {
+    fn rfc3339_truncates_to_seconds() {
         let time = Timestamp::new(1_800_000_000, 123_456_789).unwrap();
         assert_eq!(rfc3339(time), "2027-01-15T08:00:00Z");
     }

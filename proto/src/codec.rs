@@ -1,9 +1,12 @@
-//! Frames and envelopes: how values become bytes. The one file that names bincode (D7).
+//! The wire codec: frames and envelopes.
 //!
-//! A frame is `u32 length (big endian) | version byte | bincode`, where the length counts the version byte and the body. An envelope,
-//! which is stored, is the same without the length. Types may only grow at the end of their enums; golden bytes are in `tests/golden`.
+//! This is the only file that uses bincode, so the encoding can be replaced in one place. A frame
+//! is `u32 length (big endian) | version byte | bincode`, where the length covers the version byte
+//! and the body. An envelope, used for stored values, omits the length. Types may only be extended
+//! by appending enum variants. Golden encodings are in `tests/golden`.
 //!
-//! Invariant: a length is compared with the cap of its type before anything is allocated for it, and no byte is left over.
+//! Invariant: a length is checked against its limit before any allocation, and trailing bytes are
+//! an error.
 
 pub(crate) mod bounded_vec;
 
@@ -14,47 +17,47 @@ use bytes::{BufMut, Bytes};
 use serde::{Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
-/// The version all frames and envelopes have today.
+/// The current version of all frames and envelopes.
 pub const VERSION: u8 = 1;
 
-/// Bytes of a frame's length.
+/// Size of a frame's length prefix in bytes.
 pub const HEADER: usize = 4;
 
-/// The largest buffer that a thread keeps for what it encodes next, in bytes.
-const KEPT: usize = 64 << 10;
+/// Maximum capacity of the per-thread encoding buffer that is retained for reuse, in bytes.
+const MAX_SCRATCH_CAPACITY: usize = 64 << 10;
 
-/// Caps on frames, by what they carry, in bytes.
+/// Frame size limits in bytes, by content.
 pub mod cap {
     /// Hello, join, heartbeats, votes, stream headers.
     pub const CONTROL: usize = 64 << 10;
-    /// Requests and replies: one object or transaction, and what surrounds it. A list is sent in several frames.
+    /// Requests and responses: one object or transaction plus overhead. Lists span several frames.
     pub const API: usize = (3 << 19) + (64 << 10);
-    /// What stores say to each other, and their rows: log entries, at least one of the largest.
+    /// Raft messages and stored rows. It fits at least one log entry of the maximum size.
     pub const APPEND: usize = 4 << 20;
 }
 
-/// Why bytes are no frame or envelope.
+/// An error while encoding or decoding a frame or envelope.
 #[derive(Debug, Error)]
 pub enum WireError {
-    /// The length is beyond the cap.
-    #[error("a frame of {length} bytes is beyond the limit of {cap}")]
+    /// The length exceeds the limit.
+    #[error("frame is {length} bytes, exceeding the limit of {cap}")]
     TooLarge {
-        /// What the frame claims or has.
+        /// The declared or actual length.
         length: usize,
-        /// What its type allows.
+        /// The limit for this type.
         cap: usize,
     },
     /// The frame is empty.
-    #[error("a frame without a version byte")]
+    #[error("empty frame: missing version byte")]
     Empty,
     /// Written by another version.
-    #[error("version {0} is not known here (this node knows {VERSION}): one of the two needs an upgrade")]
+    #[error("unsupported wire version {0} (this node supports {VERSION}): upgrade the older side")]
     Version(u8),
-    /// Not what its type says.
+    /// The body does not match its type.
     #[error("malformed: {0}")]
     Malformed(String),
     /// More bytes than the value needs.
-    #[error("{0} bytes too many")]
+    #[error("{0} unexpected trailing bytes")]
     Trailing(usize),
 }
 
@@ -66,11 +69,11 @@ pub fn encode<T: Serialize>(value: &T, cap: usize) -> Result<Bytes, WireError> {
     scratch(|bytes| put(value, cap, bytes))
 }
 
-/// Writes an envelope behind a few bytes that depend on it, as its checksum does.
+/// Encodes an envelope after an `N`-byte prefix that is computed from it, such as a checksum.
 ///
 /// # Errors
-/// As [`encode`].
-pub fn encode_behind<const N: usize, T: Serialize>(
+/// Same as [`encode`].
+pub fn encode_with_prefix<const N: usize, T: Serialize>(
     value: &T,
     cap: usize,
     before: impl FnOnce(&[u8]) -> [u8; N],
@@ -108,25 +111,26 @@ fn put<T: Serialize>(value: &T, cap: usize, bytes: &mut Vec<u8>) -> Result<(), W
     if length > cap { Err(WireError::TooLarge { length, cap }) } else { Ok(()) }
 }
 
-/// Has bytes written where there is room already, and returns as many as were: a buffer that grows is moved again and again.
+/// Encodes into a reused thread-local buffer and returns an exact-size copy, which avoids repeated
+/// reallocation.
 fn scratch(write: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>) -> Result<Bytes, WireError> {
     thread_local! {
         static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     }
-    // Whatever encodes while something is encoded finds an empty one, and is slower for it.
+    // A nested call finds an empty buffer, which is slower but correct.
     let mut bytes = SCRATCH.take();
     bytes.clear();
     let written = write(&mut bytes).map(|()| Bytes::copy_from_slice(&bytes));
-    if bytes.capacity() <= KEPT {
+    if bytes.capacity() <= MAX_SCRATCH_CAPACITY {
         SCRATCH.set(bytes);
     }
     written
 }
 
-/// Reads a frame's length, before its body is read.
+/// Parses a frame's length prefix before its body is read.
 ///
 /// # Errors
-/// If it is beyond the cap, or zero.
+/// Fails if the length is zero or exceeds `cap`.
 pub const fn length(header: [u8; HEADER], cap: usize) -> Result<usize, WireError> {
     let length = u32::from_be_bytes(header) as usize;
     if length > cap {
@@ -138,10 +142,10 @@ pub const fn length(header: [u8; HEADER], cap: usize) -> Result<usize, WireError
     }
 }
 
-/// Reads an envelope, or the part of a frame behind its length.
+/// Decodes an envelope, or a frame without its length prefix.
 ///
 /// # Errors
-/// If it is beyond the cap, of another version, malformed, or has bytes left over.
+/// Fails if the input exceeds `cap`, has another version, is malformed or has trailing bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], cap: usize) -> Result<T, WireError> {
     if bytes.len() > cap {
         return Err(WireError::TooLarge { length: bytes.len(), cap });
@@ -150,22 +154,22 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], cap: usize) -> Result<T, WireEr
     if *version != VERSION {
         return Err(WireError::Version(*version));
     }
-    // From borrowed bytes, a text is made into what it is for without being a `String` before that: nearly all are keys.
+    // Borrowed decoding avoids an intermediate `String` for text, nearly all of which is keys.
     let read = bincode::serde::borrow_decode_from_slice(body, bounded());
-    let (value, read) = read.map_err(|error| WireError::Malformed(told(error)))?;
+    let (value, read) = read.map_err(|error| WireError::Malformed(describe_error(error)))?;
     if read == body.len() { Ok(value) } else { Err(WireError::Trailing(body.len() - read)) }
 }
 
-/// What is wrong with a body, in the words of whoever found it: bincode shows errors as code does.
-fn told(error: DecodeError) -> String {
+/// Formats a decoding error for users. bincode's own `Display` prints the `Debug` form.
+fn describe_error(error: DecodeError) -> String {
     match error {
-        DecodeError::OtherString(said) => said,
-        DecodeError::LimitExceeded => format!("a length in it is beyond the limit of {}", cap::APPEND),
+        DecodeError::OtherString(message) => message,
+        DecodeError::LimitExceeded => format!("an embedded length exceeds the limit of {}", cap::APPEND),
         error => error.to_string(),
     }
 }
 
-/// bincode's own limit: no length inside a body makes it allocate more than the largest body could fill.
+/// Returns a bincode configuration that limits allocations to the largest possible body.
 const fn bounded() -> bincode::config::Configuration<
     bincode::config::LittleEndian,
     bincode::config::Varint,
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_reads_back_as_it_was_written() {
+    fn frame_round_trips() {
         let frame = frame(&command(), cap::API).unwrap();
         let header = frame[..HEADER].try_into().unwrap();
         assert_eq!(length(header, cap::API).unwrap(), frame.len() - HEADER);
@@ -202,38 +206,38 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_before_an_envelope_is_made_of_it_and_does_not_count() {
+    fn prefix_is_computed_from_envelope_and_not_capped() {
         let envelope = encode(&command(), cap::API).unwrap();
         let length = |envelope: &[u8]| [envelope.len() as u8, 7];
-        let behind = encode_behind(&command(), envelope.len(), length).unwrap();
+        let behind = encode_with_prefix(&command(), envelope.len(), length).unwrap();
         assert_eq!(behind, [&[envelope.len() as u8, 7][..], &envelope[..]].concat());
-        assert!(matches!(encode_behind(&command(), envelope.len() - 1, length), Err(WireError::TooLarge { .. })));
+        assert!(matches!(encode_with_prefix(&command(), envelope.len() - 1, length), Err(WireError::TooLarge { .. })));
     }
 
     #[test]
-    fn a_length_beyond_the_cap_is_refused_before_its_body_is_read() {
+    fn oversized_length_is_rejected_before_body() {
         let error = length(u32::MAX.to_be_bytes(), cap::CONTROL).unwrap_err();
-        assert_eq!(error.to_string(), "a frame of 4294967295 bytes is beyond the limit of 65536");
+        assert_eq!(error.to_string(), "frame is 4294967295 bytes, exceeding the limit of 65536");
         assert!(matches!(length([0; 4], cap::CONTROL), Err(WireError::Empty)));
     }
 
     #[test]
-    fn a_length_inside_a_body_does_not_make_it_allocate() {
+    fn embedded_length_does_not_cause_allocation() {
         let mut bytes = vec![VERSION, 253];
         bytes.extend(u64::MAX.to_le_bytes());
         assert!(matches!(decode::<Vec<u8>>(&bytes, cap::CONTROL), Err(WireError::Malformed(_))));
         let error = decode::<String>(&bytes, cap::CONTROL).unwrap_err();
-        assert_eq!(error.to_string(), "malformed: a length in it is beyond the limit of 4194304");
+        assert_eq!(error.to_string(), "malformed: an embedded length exceeds the limit of 4194304");
     }
 
     #[test]
-    fn what_cannot_be_is_said_in_the_words_of_its_type() {
+    fn invalid_value_reports_its_types_error() {
         let error = decode::<Key>(&encode(&"web", cap::CONTROL).unwrap(), cap::CONTROL).unwrap_err();
-        assert_eq!(error.to_string(), "malformed: a key is `/group/resource/namespace/name`, not `web`");
+        assert_eq!(error.to_string(), "malformed: invalid key `web`: expected `/group/resource/namespace/name`");
     }
 
     #[test]
-    fn other_versions_and_left_over_bytes_are_refused() {
+    fn unknown_version_and_trailing_bytes_are_rejected() {
         let envelope = encode(&command(), cap::API).unwrap();
         let mut other = envelope.to_vec();
         other[0] = 9;
@@ -245,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_beyond_the_cap_is_not_written() {
+    fn oversized_value_is_not_encoded() {
         assert!(matches!(frame(&vec![0_u8; cap::CONTROL], cap::CONTROL), Err(WireError::TooLarge { .. })));
     }
 }

@@ -1,71 +1,76 @@
-//! What a user gets when something was not done: what happened, because of what, and a hint.
+//! API errors: the failed operation, its cause and a hint.
 //!
-//! Invariant: every refusal carries all a person needs to act; `because` is never empty. Whoever prints it adds nothing.
+//! An error carries everything that a user needs to act on it, so callers print it without
+//! additions.
+//!
+//! Invariant: `because` is never empty.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a request was refused, in Kubernetes' words where it has one. Sent between nodes: variants are only ever added at the end.
+/// The category of an [`ApiError`], named as in Kubernetes where possible. It is part of the wire
+/// format, so new variants must be appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reason {
-    /// The request makes no sense.
+    /// The request is malformed.
     BadRequest,
-    /// The object is not acceptable.
+    /// The object failed validation.
     Invalid,
-    /// There is no such object.
+    /// The object does not exist.
     NotFound,
-    /// There is such an object already.
+    /// The object already exists.
     AlreadyExists,
-    /// It was changed by someone else meanwhile.
+    /// The object was modified concurrently.
     Conflict,
-    /// The caller may not do this.
+    /// The caller is not authorised.
     Forbidden,
-    /// The caller is not known.
+    /// The caller is not authenticated.
     Unauthorized,
-    /// Beyond a limit.
+    /// The request exceeds a size limit.
     TooLarge,
-    /// Too much at once: try again later.
+    /// The server is overloaded. The client should retry later.
     TooManyRequests,
-    /// The revision to watch or read from is no longer kept.
+    /// The requested revision has been compacted.
     Expired,
-    /// No quorum, or no leader: nothing was done, try again.
+    /// There is no quorum or no leader. The request had no effect and can be retried.
     Unavailable,
-    /// No answer in time: whether it was done is not known. A retry with the same request id is safe.
+    /// The request timed out and its outcome is unknown. A retry with the same request ID is safe.
     Timeout,
-    /// A fault of ours.
+    /// An internal error in Quorate.
     Internal,
-    /// The disk has no room for it; what makes room is still done.
+    /// The disk is full. Requests that free space are still accepted.
     StorageFull,
 }
 
-/// A request was refused.
+/// The error returned for a failed request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
-    /// The kind of refusal; decides the exit code.
+pub struct ApiError {
+    /// The category, which determines the exit code.
     pub reason: Reason,
-    /// What did not happen: `deployment.apps/web was not applied`.
+    /// The failed operation and its object, such as `deployment.apps/web was not applied`.
     pub what: String,
-    /// Because of what, with file, line and field where there is one.
+    /// The cause, with file, line and field where available.
     pub because: String,
-    /// What to do next, where we know.
+    /// A suggested next step, if one is known.
     pub hint: Option<String>,
 }
 
-impl Refusal {
-    /// A refusal without a hint.
+impl ApiError {
+    /// Creates an error without a hint.
     pub fn new(reason: Reason, what: impl Into<String>, because: impl Into<String>) -> Self {
         Self { reason, what: what.into(), because: because.into(), hint: None }
     }
 
-    /// Adds what to do next.
+    /// Sets the hint.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The process exit code that tells it: 1 refused, 3 no quorum or nobody reachable, so try again.
+    /// Returns the process exit code: 3 if the cluster is unavailable or unreachable and the
+    /// request can be retried, otherwise 1.
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self.reason {
@@ -75,7 +80,7 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ApiError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "error: {}\n  because: {}", self.what, self.because)?;
         if let Some(hint) = &self.hint {
@@ -85,9 +90,9 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for ApiError {}
 
-/// An error and what caused it, in one line: what becomes a [`Refusal::because`].
+/// Formats an error and its source chain on one line, for use as [`ApiError::because`].
 #[must_use]
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
@@ -109,16 +114,16 @@ mod tests {
     struct Outer(#[source] std::io::Error);
 
     #[test]
-    fn an_error_is_told_with_what_caused_it() {
+    fn chain_includes_error_sources() {
         let error = Outer(std::io::Error::other("the disk is gone"));
         assert_eq!(chain(&error), "the file was not read: the disk is gone");
     }
 
     #[test]
-    fn a_refusal_says_what_happened_because_of_what_and_what_next() {
-        let refusal = Refusal::new(Reason::Unavailable, "nothing was written", "no quorum").hint("try again");
-        assert_eq!(refusal.to_string(), "error: nothing was written\n  because: no quorum\n  hint: try again");
-        assert_eq!(refusal.exit_code(), 3);
-        assert_eq!(Refusal::new(Reason::NotFound, "a", "b").exit_code(), 1);
+    fn display_shows_what_because_and_hint() {
+        let error = ApiError::new(Reason::Unavailable, "nothing was written", "no quorum").hint("try again");
+        assert_eq!(error.to_string(), "error: nothing was written\n  because: no quorum\n  hint: try again");
+        assert_eq!(error.exit_code(), 3);
+        assert_eq!(ApiError::new(Reason::NotFound, "a", "b").exit_code(), 1);
     }
 }

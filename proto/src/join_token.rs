@@ -1,9 +1,11 @@
-//! The join token in text form: `QRT1.<kind>.<pin>.<id>.<secret>.<check>[@host:port,…]`, its parts in base32 (RFC 4648, no padding).
+//! The join token format: `QRT1.<kind>.<pin>.<id>.<secret>.<check>[@host:port,…]`.
 //!
-//! The pin is the SHA-256 of the cluster CA's public key (SPKI), so that a joiner knows whom to trust; the secret is what it proves to
-//! know, and is never sent; the check is a CRC-32 against typing. Addresses are hints only. The prefix lets scanners find leaked tokens.
+//! The parts are base32 (RFC 4648, no padding). The pin is the SHA-256 of the cluster CA's public
+//! key (SPKI) and lets the joining node authenticate the cluster. The joining node proves that it
+//! knows the secret without sending it. The check is a CRC-32 that detects typos. Addresses are
+//! only hints. The prefix lets secret scanners find leaked tokens.
 //!
-//! Invariant: neither `Debug` nor an error shows the secret; only [`Token::reveal`] does.
+//! Invariant: only [`Token::reveal`] exposes the secret. `Debug` output and errors never do.
 
 use std::{fmt, str::FromStr};
 
@@ -12,16 +14,16 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use zeroize::Zeroize;
 
-/// What every token begins with.
+/// The prefix of every token.
 pub const PREFIX: &str = "QRT1";
 
-/// The longest token that is read, in bytes.
+/// Maximum length of a token in bytes.
 pub const MAX_LENGTH: usize = 4096;
 
-/// The most addresses a token carries.
+/// Maximum number of addresses in a token.
 pub const MAX_ADDRESSES: usize = 16;
 
-/// What a token is good for.
+/// The purpose of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TokenKind {
     /// Joining as a node.
@@ -39,7 +41,7 @@ impl TokenKind {
     }
 }
 
-/// The part of a token that may be shown: 40 bits, by which the cluster finds the token.
+/// The public 40-bit ID by which the cluster looks up a token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TokenId(pub [u8; 5]);
 
@@ -63,7 +65,7 @@ impl FromStr for TokenId {
     }
 }
 
-/// 128 random bits, known to whoever was given the token. Overwritten when dropped.
+/// A token's secret of 128 random bits. Zeroised on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub [u8; 16]);
 
@@ -82,52 +84,52 @@ impl fmt::Debug for Secret {
 /// A join token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
-    /// What it is good for.
+    /// The token's purpose.
     pub kind: TokenKind,
     /// SHA-256 of the cluster CA's public key (SPKI).
     pub pin: [u8; 32],
-    /// Which token it is.
+    /// The token's public ID.
     pub id: TokenId,
-    /// What the holder proves to know.
+    /// The secret that the client proves knowledge of.
     pub secret: Secret,
-    /// Where a member of the cluster may be, as `host:port`.
+    /// Possible addresses of cluster members, as `host:port`.
     pub addresses: Vec<String>,
 }
 
-/// Why a text is no token. No variant carries a part of the secret.
+/// The reason a token is invalid. No variant contains any part of the secret.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TokenError {
-    /// It begins otherwise.
-    #[error("a join token begins with `{PREFIX}.`")]
+    /// The prefix is missing.
+    #[error("join token must start with `{PREFIX}.`")]
     Prefix,
-    /// It is longer than any token.
-    #[error("a join token has at most {MAX_LENGTH} characters, not {0}")]
+    /// The token is too long.
+    #[error("join token has {0} characters, exceeding the limit of {MAX_LENGTH}")]
     TooLong(usize),
-    /// Parts are missing or too many.
-    #[error("a join token has 6 parts separated by `.`, not {0}: was it copied whole?")]
+    /// The token has the wrong number of parts.
+    #[error("join token has {0} `.`-separated parts, expected 6: was it copied completely?")]
     Parts(usize),
-    /// It is good for nothing we know.
-    #[error("a join token is of kind `n` (node) or `u` (user)")]
+    /// The token kind is unknown.
+    #[error("join token kind must be `n` (node) or `u` (user)")]
     Kind,
     /// A part has the wrong length or characters.
-    #[error("the {0} of the join token is damaged: was it copied whole?")]
+    #[error("join token has a malformed {0}: was it copied completely?")]
     Part(&'static str),
-    /// The check does not fit the rest.
-    #[error("the join token is mistyped: its check does not fit")]
+    /// The checksum does not match.
+    #[error("join token checksum mismatch: check the token for typos")]
     Check,
     /// All bits of the secret are zero.
     #[error("the join token has an empty secret")]
     EmptySecret,
     /// An address is not `host:port`.
-    #[error("`{0}` in the join token is not an address like `10.0.0.1:7443`")]
+    #[error("invalid address `{0}` in join token: expected an address like `10.0.0.1:7443`")]
     Address(String),
     /// More addresses than allowed.
-    #[error("a join token carries at most {MAX_ADDRESSES} addresses, not {0}")]
+    #[error("join token has {0} addresses, exceeding the limit of {MAX_ADDRESSES}")]
     Addresses(usize),
 }
 
 impl Token {
-    /// The whole token as text, secret included: for whoever is to join, and for nobody's log.
+    /// Formats the complete token, including the secret. The result must never be logged.
     #[must_use]
     pub fn reveal(&self) -> String {
         let mut text = format!(
@@ -136,7 +138,7 @@ impl Token {
             encode(&self.pin),
             self.id,
             encode(&self.secret.0),
-            encode(&self.check())
+            encode(&self.checksum())
         );
         if !self.addresses.is_empty() {
             text.push('@');
@@ -145,8 +147,9 @@ impl Token {
         text
     }
 
-    /// Covers what must be right for a join to succeed; a wrong address shows by itself.
-    fn check(&self) -> [u8; 4] {
+    /// Computes the checksum. It excludes the addresses, because a wrong address is obvious when
+    /// connecting.
+    fn checksum(&self) -> [u8; 4] {
         let mut digest = crc32fast::Hasher::new();
         digest.update(PREFIX.as_bytes());
         digest.update(&[self.kind as u8]);
@@ -191,7 +194,7 @@ impl FromStr for Token {
             secret: Secret(decode("secret", secret)?),
             addresses: addresses.into_iter().map(address).collect::<Result<_, _>>()?,
         };
-        if token.check() != decode::<4>("check", check)? {
+        if token.checksum() != decode::<4>("check", check)? {
             return Err(TokenError::Check);
         }
         if token.secret.0 == [0; 16] {
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_reads_back_as_it_was_written() {
+    fn token_round_trips_through_text() {
         let text = token().reveal();
         assert!(text.starts_with("QRT1.n."), "{text}");
         assert_eq!(text.parse(), Ok(token()));
@@ -246,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_letter_anywhere_is_noticed() {
+    fn any_single_typo_is_detected() {
         let text = Token { addresses: Vec::new(), ..token() }.reveal();
         for at in PREFIX.len() + 3..text.len() {
             let mut typed = text.clone().into_bytes();
@@ -261,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damage_is_called_by_its_name() {
+    fn each_malformation_has_its_own_error() {
         let text = token().reveal();
         let parts: Vec<&str> = text.split('.').collect();
         let empty = Token { secret: Secret([0; 16]), addresses: Vec::new(), ..token() }.reveal();
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_secret_is_in_no_debug_output() {
+    fn debug_output_hides_secret() {
         let shown = format!("{:?}", token());
         assert!(!shown.contains("115") && !shown.contains(&encode(b"sixteen secrets!")), "{shown}");
     }

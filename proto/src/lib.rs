@@ -1,8 +1,8 @@
-//! The words of Quorate and their rules: objects, kinds, transactions, requests, frames.
+//! Shared protocol types of Quorate: keys, transactions, requests, errors and the wire format.
 //!
-//! Every other part speaks in these words, so this crate knows none of them.
+//! The other crates communicate through these types, so this crate depends on none of them.
 //!
-//! Invariant: no IO, no async, no clock, no randomness; whatever depends on the time or on chance gets it passed in.
+//! Invariant: no I/O, async, clock or randomness. Callers pass in time and random values.
 
 pub mod clock;
 pub mod codec;

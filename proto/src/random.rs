@@ -4,7 +4,7 @@
 
 use crate::ids::RequestId;
 
-/// Draws random bytes, good enough for keys.
+/// A cryptographically secure source of random bytes.
 pub trait Random: Send + Sync + 'static {
     /// Fills the buffer.
     fn fill(&self, buffer: &mut [u8]);
@@ -35,7 +35,7 @@ pub trait Random: Send + Sync + 'static {
         format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
     }
 
-    /// What `generateName` appends: characters that spell no words, as Kubernetes chooses them.
+    /// Returns a `generateName` suffix from Kubernetes' alphabet, which cannot spell words.
     fn suffix(&self, length: usize) -> String {
         const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
         let mut bytes = vec![0; length];
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uid_is_a_version_4_uuid() {
+    fn uid_is_uuid_v4() {
         assert_eq!(Ones.uid(), "ffffffff-ffff-4fff-bfff-ffffffffffff");
     }
 }

@@ -1,9 +1,11 @@
-//! What clients and nodes ask of a node, and what they are answered.
+//! RPC requests and responses for clients and nodes.
 //!
-//! A stream carries one [`Request`] frame, then [`Answer`] frames: one for most requests, many for lists, watches and logs. All are
-//! sent as frames of [`crate::wire`]; variants and fields are only ever added at the end, as new variants.
+//! A stream carries one [`Request`] frame followed by [`Response`] frames: one for most requests,
+//! and several for lists, watches and logs. All use the framing of [`crate::wire`]. The protocol is
+//! extended only by appending new variants, including for new fields.
 //!
-//! Invariant: who may ask what is decided by `node/api` for every variant; a variant without an entry in its table does not compile.
+//! Invariant: the API server's authorisation table covers every variant. A variant without an entry
+//! does not compile.
 
 pub mod cluster_status;
 pub mod handshake;
@@ -16,205 +18,217 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::{
-    image::{ImageAnswer, ImageRequest, TemplateImage},
-    kv::{StoreAnswer, StoreRequest},
+    image::{ImageRequest, ImageResponse, TemplateImage},
+    kv::{KvRequest, KvResponse},
     streaming::Connect,
 };
 use crate::{
     clock::Timestamp,
     codec::bounded_vec,
-    error::Refusal,
+    error::ApiError,
     ids::{ClusterId, NodeId, RequestId},
-    kv::query::Read,
+    kv::query::ReadConsistency,
     kv::{
         key::Key,
         txn::{Document, Revision},
     },
 };
 
-/// Asked of any node by a client, or of the leader by a node.
+/// A request from a client to any node, or from a node to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// One object. Answer: `Objects` with one document.
+    /// Gets one object. Response: `Objects` with one document.
     Get {
-        /// Which.
+        /// The object to get.
         object: Reference,
-        /// How fresh.
-        read: Read,
+        /// The required consistency.
+        read: ReadConsistency,
     },
-    /// The objects of a kind. Answer: `Objects` or `Table`, several if they are many, then `End`.
+    /// Lists the objects of a kind. Responses: one or more `Objects` or `Table`, then `End`.
     List(Selection),
-    /// Changes of the objects of a kind: those that exist, then whatever happens. Answer: `Event` or `Table`, until either side ends it.
+    /// Watches the objects of a kind, starting with the existing ones. Responses: `Event` or
+    /// `Table` until either side closes the stream.
     Watch(Selection),
-    /// Creates or changes an object to be as its manifest says (three-way, as `kubectl apply`). Answer: `Changed`.
+    /// Creates or updates an object by three-way merge, as `kubectl apply` does. Response:
+    /// `Changed`.
     Apply {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
         /// The object, as JSON.
         object: Document,
-        /// Stops before anything is written.
+        /// Whether to validate the request without persisting it.
         dry_run: bool,
     },
-    /// Creates an object. Answer: `Changed`.
+    /// Creates an object. Response: `Changed`.
     Create {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
         /// The object, as JSON.
         object: Document,
-        /// Stops before anything is written.
+        /// Whether to validate the request without persisting it.
         dry_run: bool,
     },
-    /// Replaces an object; with `metadata.resourceVersion`, only if it was last written then. Answer: `Changed`.
+    /// Replaces an object. A `metadata.resourceVersion` in the object is a precondition. Response:
+    /// `Changed`.
     Replace {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
         /// The object, as JSON.
         object: Document,
-        /// Stops before anything is written.
+        /// Whether to validate the request without persisting it.
         dry_run: bool,
     },
-    /// Changes an object by a merge patch (RFC 7386). Answer: `Changed`.
+    /// Applies a JSON merge patch (RFC 7386) to an object. Response: `Changed`.
     Patch {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
-        /// Which.
+        /// The object to patch.
         object: Reference,
         /// The patch, as JSON.
         patch: Document,
-        /// Stops before anything is written.
+        /// Whether to validate the request without persisting it.
         dry_run: bool,
     },
-    /// Deletes an object. Answer: `Changed`.
+    /// Deletes an object. Response: `Changed`.
     Delete {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
-        /// Which.
+        /// The object to delete.
         object: Reference,
-        /// Seconds a pod gets to stop, instead of its own `terminationGracePeriodSeconds`. With 0 it is one second, and a pod whose node is not
-        /// heard, or has let its time pass, is removed although it may still run.
+        /// Overrides a pod's `terminationGracePeriodSeconds`. 0 means one second and forces
+        /// deletion: if the node is unreachable or misses the deadline, the pod is removed even
+        /// though it may still be running.
         grace_seconds: Option<u32>,
-        /// What becomes of what it owns.
+        /// The deletion policy for dependents.
         propagation: Propagation,
     },
-    /// Sets how many replicas there are to be. Answer: `Changed`.
+    /// Sets the replica count. Response: `Changed`.
     Scale {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
-        /// Which.
+        /// The object to scale.
         object: Reference,
-        /// How many.
+        /// The desired number of replicas.
         replicas: u32,
     },
-    /// What a pod wrote. Passed on once, to the node that runs the pod. Answer: `Data`, then `End`.
+    /// Reads a pod's logs. Forwarded once, to the pod's node. Responses: `Data`, then `End`.
     Logs(Logs),
-    /// Members, leader, revision. Answer: `Status`.
+    /// Gets the members, leader and revision. Response: `Status`.
     Status,
-    /// Makes a join token. Answer: `Token`.
+    /// Creates a join token. Response: `Token`.
     CreateToken {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
-        /// How long it is good for, in seconds.
+        /// The token's lifetime in seconds.
         lifetime_seconds: u64,
-        /// How many nodes may join with it.
+        /// The number of nodes that may join with the token.
         uses: u32,
     },
-    /// All join tokens, without their secrets. Answer: `Tokens`.
+    /// Lists all join tokens without their secrets. Response: `Tokens`.
     ListTokens,
-    /// Ends a join token. Answer: `Done`.
+    /// Revokes a join token. Response: `Done`.
     RevokeToken {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
         /// The token's id.
         id: String,
     },
-    /// From a node to the leader: it lives. Never stored. Answer: `Done`.
+    /// A node's heartbeat to the leader. It is never stored. Response: `Done`.
     Heartbeat {
-        /// Counts the node's starts.
+        /// The sender's incarnation, which counts its starts.
         incarnation: u64,
     },
-    /// From a node to any node: what it saw of what it runs. Answer: `Done`.
+    /// Reports status updates from a node to any node. Response: `Done`.
     Report {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
-        /// What changed.
+        /// The status updates.
         #[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")]
-        facts: Vec<Fact>,
+        updates: Vec<StatusUpdate>,
     },
-    /// As `Watch`, and to be resumed on any node. Answer: as `Watch`, and a `Bookmark` after what exists, after the changes of each
-    /// revision, and from time to time, until either side ends it.
+    /// A `Watch` that can be resumed on any node. Responses: as for `Watch`, plus a `Bookmark`
+    /// after the initial objects, after each revision's changes and periodically.
     WatchFrom {
-        /// Which objects.
+        /// The objects to watch.
         selection: Selection,
-        /// Only what happened after this revision, as a Kubernetes watch from this `resourceVersion`; `None`: what exists first.
+        /// The revision to resume after, like `resourceVersion` in a Kubernetes watch. With `None`,
+        /// the existing objects are sent first.
         after: Option<Revision>,
     },
-    /// Where nodes can be asked. Answer: `Endpoints`.
+    /// Lists the API endpoints of nodes. Response: `Endpoints`.
     Endpoints,
-    /// The cluster at a glance. Passed on once, to the leader, for what only that one knows. Answer: `Overview`.
+    /// Gets the cluster's health. Forwarded once, to the leader, for the data that only the leader
+    /// has. Response: `Overview`.
     Overview {
-        /// Set by the node that passes the request on, so that it is passed on once.
+        /// Set by the forwarding node to prevent further forwarding.
         forwarded: bool,
     },
-    /// Has a node leave the cluster: it stops voting, its pods end, its object goes, its daemon stops. Answer: `Changed`, at once.
+    /// Makes a node leave the cluster: it stops voting, its pods terminate, its Node object is
+    /// deleted and its daemon exits. Response: `Changed`, sent immediately.
     Leave {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
         /// The node's name.
         node: String,
     },
-    /// The whole state at one revision, as the bytes of a backup. Answer: `Data`, then `End`.
+    /// Streams a backup of the complete state at one revision. Responses: `Data`, then `End`.
     Backup {
-        /// How fresh it must be.
-        read: Read,
+        /// The required consistency.
+        read: ReadConsistency,
     },
-    /// One of the store's own verbs, on the keys that users keep. Answer: `Store`, of a watch several.
-    Store(StoreRequest),
-    /// Deletes a pod, unless a disruption budget forbids that now: then it is refused with `TooManyRequests`. Answer: `Changed`.
+    /// A key-value request on user keys. Response: `Store`, or several for a watch.
+    Store(KvRequest),
+    /// Evicts a pod. Fails with `TooManyRequests` if a disruption budget currently forbids it.
+    /// Response: `Changed`.
     Evict {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
-        /// Which pod.
+        /// The pod to evict.
         object: Reference,
-        /// Seconds the pod gets to stop, instead of its own `terminationGracePeriodSeconds`.
+        /// Overrides the pod's `terminationGracePeriodSeconds`.
         grace_seconds: Option<u32>,
-        /// Stops before anything is written.
+        /// Whether to validate the request without persisting it.
         dry_run: bool,
     },
-    /// A connection with a pod: the caller goes on to speak on the same stream, see [`crate::connect`]. Passed on once, to the node that
-    /// runs the pod. Answer: see [`crate::connect::Purpose`].
+    /// Opens a bidirectional stream to a pod (see [`crate::connect`]). Forwarded once, to the pod's
+    /// node. Responses: see [`crate::connect::StreamKind`].
     Connect(Connect),
-    /// What containers use. Passed on once, to every node. Answer: `Usage`, one a node.
+    /// Gets container resource metrics. Forwarded once, to every node. Responses: one `Usage` per
+    /// node.
     Usage {
-        /// Set by the node that passes the request on, so that it is passed on once.
+        /// Set by the forwarding node to prevent further forwarding.
         forwarded: bool,
     },
-    /// Why an object waits, as far as the leader decides about it. Passed on once, to the leader. Answer: `Reasons`.
+    /// Gets the leader's reasons why an object is pending. Forwarded once, to the leader. Response:
+    /// `Reasons`.
     Reasons {
-        /// Which.
+        /// The object's key.
         object: Key,
-        /// Set by the node that passes the request on, so that it is passed on once.
+        /// Set by the forwarding node to prevent further forwarding.
         forwarded: bool,
     },
-    /// About images. Answer: `Image`, of what lasts several.
+    /// An image request. Response: `Image`, or several for a long-running operation.
     Image(ImageRequest),
-    /// Names the user who asks in a new certificate. Answer: `Certified`.
+    /// Issues a new certificate for the requesting user. Response: `Certified`.
     Certify {
-        /// A signing request (PKCS #10, DER); only its public key counts.
+        /// A certificate signing request (PKCS #10, DER). Only its public key is used.
         signing_request: Bytes,
     },
-    /// As `Logs`, and only what was written from a time on, by the clock of the node that runs the pod. Answer: as `Logs`.
+    /// Like `Logs`, but only from a given time on the clock of the pod's node. Responses: as for
+    /// `Logs`.
     LogsSince {
-        /// Which lines; their `since_seconds` does not count.
+        /// The log options. Their `since_seconds` is ignored.
         logs: Logs,
-        /// That time, in seconds since the Unix epoch.
+        /// The start time as a Unix timestamp.
         since: i64,
     },
 }
 
 impl Request {
-    /// Whether it is to change something: if the answer to it is lost, nobody knows whether it has.
+    /// Returns whether the request mutates state, so that a lost response leaves its outcome
+    /// unknown.
     #[must_use]
-    pub const fn changes(&self) -> bool {
+    pub const fn is_mutating(&self) -> bool {
         match self {
             Self::Apply { dry_run, .. }
             | Self::Create { dry_run, .. }
@@ -227,7 +241,7 @@ impl Request {
             | Self::RevokeToken { .. }
             | Self::Report { .. }
             | Self::Leave { .. } => true,
-            Self::Store(request) => matches!(request, StoreRequest::Execute(_)),
+            Self::Store(request) => matches!(request, KvRequest::Execute(_)),
             Self::Image(request) => !matches!(request, ImageRequest::List),
             Self::Get { .. }
             | Self::List(_)
@@ -252,7 +266,7 @@ impl Request {
 /// An object, by kind and name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reference {
-    /// Any name the kind goes by: `deploy`, `pods`, `deployment.apps`.
+    /// Any name of the kind, such as `deploy`, `pods` or `deployment.apps`.
     pub kind: String,
     /// `None`: `default`, or cluster-scoped.
     pub namespace: Option<String>,
@@ -260,22 +274,22 @@ pub struct Reference {
     pub name: String,
 }
 
-/// What becomes of what a deleted object owns (`propagationPolicy`).
+/// The deletion policy for an object's dependents (`propagationPolicy`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Propagation {
-    /// It is deleted afterwards.
+    /// Dependents are deleted after the owner.
     #[default]
     Background,
-    /// It is deleted first; the object goes when nothing that blocks it is left.
+    /// Dependents are deleted first. The owner is deleted once no blocking dependents remain.
     Foreground,
-    /// It stays, and belongs to nobody.
+    /// Dependents are retained without an owner.
     Orphan,
 }
 
-/// Which objects, and how they are shown.
+/// The objects to list or watch, and their output format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
-    /// Any name the kind goes by.
+    /// Any name of the kind.
     pub kind: String,
     /// `None`: all namespaces.
     pub namespace: Option<String>,
@@ -283,74 +297,76 @@ pub struct Selection {
     pub labels: String,
     /// `metadata.name=web`; empty selects all.
     pub fields: String,
-    /// As objects, or as rows of a table.
-    pub shape: Shape,
-    /// How fresh.
-    pub read: Read,
+    /// The output format.
+    pub format: OutputFormat,
+    /// The required consistency.
+    pub read: ReadConsistency,
 }
 
-/// How objects are shown.
+/// The format in which objects are returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Shape {
-    /// Whole.
+pub enum OutputFormat {
+    /// Complete objects.
     Objects,
-    /// As rows, made by the node: [`Table`].
+    /// [`Table`] rows rendered by the server.
     Table,
-    /// Both: before some objects, or an event, comes the table with their rows.
+    /// Both. Each batch of objects and each event is preceded by a table with its rows.
     Both,
 }
 
-/// Which lines a pod wrote.
+/// The options of a log request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Logs {
     /// The pod's namespace.
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
-    /// The container. Without one [the pod's default](crate::container) is meant, which older versions refuse to choose of several.
+    /// The container. `None` selects [the default container](crate::container), but older versions
+    /// reject it for pods with several containers.
     pub container: Option<String>,
-    /// Goes on until the container ends.
+    /// Whether to stream until the container exits.
     pub follow: bool,
-    /// The container before its last restart.
+    /// Whether to read the container's previous instance.
     pub previous: bool,
-    /// Only the last lines.
+    /// Limits the output to this many trailing lines.
     pub tail: Option<u32>,
-    /// Only what was written in the last seconds.
+    /// Limits the output to this many recent seconds.
     pub since_seconds: Option<u32>,
-    /// Each line with its time.
+    /// Whether to prefix each line with its timestamp.
     pub timestamps: bool,
-    /// Set by the node that passes the request on, so that it is passed on once.
+    /// Set by the forwarding node to prevent further forwarding.
     pub forwarded: bool,
 }
 
 impl Logs {
-    /// Asks for these lines, or for those among them that were written since a time: whole seconds count.
+    /// Builds the request, optionally limited to lines written since `since`, truncated to whole
+    /// seconds.
     #[must_use]
     pub fn request(self, since: Option<Timestamp>) -> Request {
         match since {
-            // Older nodes know it, too.
+            // Older nodes understand this variant too.
             None => Request::Logs(self),
             Some(since) => Request::LogsSince { logs: self, since: since.as_second() },
         }
     }
 }
 
-/// Something a node saw.
+/// A status update that a node reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fact {
+pub enum StatusUpdate {
     /// The status of a pod bound to the node: a merge patch of `status`.
     Pod {
-        /// Namespace and name.
+        /// The pod's namespace.
         namespace: String,
         /// The pod's name.
         name: String,
-        /// A pod of the same name with another uid is another pod.
+        /// The pod's UID, which distinguishes it from other pods with the same name.
         uid: String,
         /// The patch, as JSON.
         status: Document,
     },
-    /// A pod that was to be deleted has no containers any more.
-    Gone {
+    /// A terminating pod has no containers left.
+    PodTerminated {
         /// The pod's namespace.
         namespace: String,
         /// The pod's name.
@@ -363,19 +379,20 @@ pub enum Fact {
         /// The patch, as JSON.
         status: Document,
     },
-    /// Something that happened, worth telling: a whole `v1` Event without name and times.
+    /// An event to record: a complete `v1` Event without name and timestamps.
     Event {
         /// The event, as JSON.
         event: Document,
     },
-    /// The data of a persistent volume that was to be deleted is gone from the node.
-    Removed {
+    /// The data of a deleted persistent volume has been removed from the node.
+    VolumeRemoved {
         /// The volume's name.
         volume: String,
         /// The volume's uid.
         uid: String,
     },
-    /// The image that a pod's container is to be made from: the first one that is told counts for all pods of the same template.
+    /// The image that a pod's container resolved to. The first report pins the image for all pods
+    /// of the template.
     Image {
         /// The pod's namespace.
         namespace: String,
@@ -390,14 +407,14 @@ pub enum Fact {
     },
 }
 
-/// One frame of an answer.
+/// One frame of a response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
-    /// Not done; nothing follows.
-    Refused(Refusal),
-    /// Done; nothing to say.
+pub enum Response {
+    /// The request failed. This is the last frame.
+    Error(ApiError),
+    /// The request succeeded and has no result.
     Done,
-    /// Objects, whole, and the revision of the list.
+    /// Complete objects and the revision of the list.
     Objects {
         /// The revision they were read at.
         revision: Revision,
@@ -409,14 +426,14 @@ pub enum Answer {
     Table(Table),
     /// One change in a watch.
     Event {
-        /// What happened.
+        /// The type of change.
         kind: EventKind,
-        /// The object afterwards; as it last was if it was deleted.
+        /// The object after the change, or its last state if it was deleted.
         object: Document,
     },
-    /// What became of a change.
+    /// The result of a write.
     Changed {
-        /// What was done.
+        /// The effect of the write.
         change: ChangeKind,
         /// The object as it is now.
         object: Document,
@@ -424,71 +441,72 @@ pub enum Answer {
         #[serde(deserialize_with = "bounded_vec::at_most::<100_000, _, _>")]
         warnings: Vec<String>,
     },
-    /// Bytes of a log, of a backup, or of what a pod says.
+    /// A chunk of a log, a backup or a pod stream.
     Data(Bytes),
-    /// Nothing follows.
+    /// The end of the response stream.
     End,
-    /// The cluster as the answering node sees it.
+    /// The responding node's view of the cluster.
     Status(ClusterStatus),
     /// A new join token: shown once.
     Token(String),
     /// Join tokens without their secrets.
     Tokens(#[serde(deserialize_with = "bounded_vec::at_most::<100_000, _, _>")] Vec<TokenInfo>),
-    /// In a watch that can be resumed: everything up to this revision was told.
+    /// In a resumable watch, confirms that all events up to this revision have been sent.
     Bookmark(Revision),
-    /// Where nodes of the cluster can be asked, `host:port`: those of [`MAX_ENDPOINTS`] of them at most.
+    /// The API endpoints (`host:port`) of at most [`MAX_ENDPOINTS`] nodes.
     Endpoints(#[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")] Vec<String>),
-    /// The cluster at a glance: a [`crate::overview::Overview`] as JSON.
+    /// A [`crate::overview::ClusterHealth`] as JSON.
     Overview(Document),
-    /// What the store says itself.
-    Store(StoreAnswer),
-    /// What a command wrote to its standard error.
+    /// A response from the key-value store.
+    Store(KvResponse),
+    /// A chunk of a command's standard error.
     Stderr(Bytes),
-    /// A command ended with this exit code; nothing follows.
+    /// The exit code of a command. This is the last frame.
     Exited(i32),
-    /// What the containers of one node have used: a [`crate::usage::Reading`] as JSON.
+    /// The container metrics of one node: a [`crate::usage::MetricsSample`] as JSON.
     Usage(Document),
-    /// Why an object waits: a sentence each; none if it does not.
+    /// The reasons why an object is pending, one sentence each. Empty if it is not pending.
     Reasons(#[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")] Vec<String>),
-    /// About images.
-    Image(ImageAnswer),
+    /// A response to an image request.
+    Image(ImageResponse),
     /// A new certificate.
     Certified {
         /// The certificate, in DER.
         leaf: Bytes,
-        /// That of the authority that signed it, in DER.
+        /// The certificate of the issuing CA, in DER.
         authority: Bytes,
     },
 }
 
-/// The most endpoints that are told: enough that one of them answers, whatever becomes of the others.
+/// Maximum number of nodes whose endpoints are returned. It is large enough that one of them stays
+/// reachable.
 pub const MAX_ENDPOINTS: usize = 16;
 
-/// What happened to an object.
+/// The type of a watch event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
-    /// It appeared, or came to be selected.
+    /// The object was created or started to match the selector.
     Added,
-    /// It changed.
+    /// The object was modified.
     Modified,
-    /// It was deleted, or is no longer selected.
+    /// The object was deleted or no longer matches the selector.
     Deleted,
 }
 
-/// What was done to an object.
+/// The effect of a write on an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeKind {
-    /// It is new.
+    /// The object was created.
     Created,
-    /// It was changed.
+    /// The object was updated.
     Configured,
-    /// It was as asked for already.
+    /// The object was already in the requested state.
     Unchanged,
-    /// It was deleted, or is being deleted.
+    /// The object was deleted or is terminating.
     Deleted,
 }
 
-/// A table, made by the node that answers.
+/// A table rendered by the server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     /// The headings; empty in all but the first table of an answer.
@@ -502,7 +520,7 @@ pub struct Table {
 /// A heading.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableColumn {
-    /// In capitals.
+    /// The heading in uppercase.
     pub name: String,
     /// Only with `-o wide`.
     pub wide: bool,
@@ -515,7 +533,7 @@ pub struct TableRow {
     pub namespace: String,
     /// The object's name.
     pub name: String,
-    /// One text a column.
+    /// One value per column.
     #[serde(deserialize_with = "bounded_vec::at_most::<50, _, _>")]
     pub cells: Vec<String>,
 }
@@ -525,7 +543,7 @@ pub struct TableRow {
 pub struct ClusterStatus {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The node that answers.
+    /// The responding node.
     pub node: NodeId,
     /// Its name.
     pub node_name: String,
@@ -556,8 +574,8 @@ pub struct Member {
 pub struct TokenInfo {
     /// Its id: the part of the token that may be shown.
     pub id: String,
-    /// How many nodes may still join with it.
+    /// The number of nodes that may still join with the token.
     pub uses_left: u32,
-    /// Until when, as RFC 3339.
+    /// The expiry time in RFC 3339 format.
     pub expires: String,
 }

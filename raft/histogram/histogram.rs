@@ -1,48 +1,49 @@
-//! Stands in for the crate of this name, with which openraft counts how large its batches are: here, nothing is counted.
+//! No-op replacement for the histogram crate that openraft uses to record batch sizes.
 //!
-//! Without its feature `runtime-stats` openraft tells these figures to nobody, but keeps them all the same, and the real crate computes tables for
-//! sixteen precisions as soon as there is one histogram: 25 MiB in each daemon, two fifths of what an idle one had.
+//! Without its `runtime-stats` feature, openraft never reports these statistics but still records
+//! them. The real crate builds tables for sixteen precisions as soon as one histogram exists, which
+//! costs 25 MiB per daemon, or 40% of an idle daemon's memory.
 //!
-//! Invariant: there is what openraft names, and it takes no memory.
+//! This crate provides only the items that openraft uses, and allocates nothing.
 
 use std::fmt;
 
-/// Forgets whatever it is told.
+/// A histogram that discards all values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(T);
 
 impl Histogram {
-    /// One that has forgotten nothing yet.
+    /// Creates an empty histogram.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A value was seen.
+    /// Discards a value.
     pub fn record(&mut self, _value: u64) {}
 
-    /// A value was seen so many times.
+    /// Discards a value that was seen several times.
     pub fn record_n(&mut self, _value: u64, _count: u64) {}
 
-    /// What there is to tell of all values.
+    /// Returns empty statistics.
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
 }
 
-/// What is told of no values.
+/// Percentile statistics, always zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PercentileStats {
-    /// How many there were.
+    /// Number of samples.
     pub samples: u64,
-    /// The middle one.
+    /// The median.
     pub p50: u64,
-    /// Nine of ten are not above it.
+    /// The 90th percentile.
     pub p90: u64,
-    /// Of a hundred, 99 are not above it.
+    /// The 99th percentile.
     pub p99: u64,
-    /// Of a thousand, 999 are not above it.
+    /// The 99.9th percentile.
     pub p99_9: u64,
 }
 
@@ -52,18 +53,18 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// A picture of histograms: an empty one.
+/// A chart of histograms, always empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty one.
+    /// Creates an empty chart.
     #[must_use]
     pub fn new() -> Self {
         Self
     }
 
-    /// The same, with a histogram.
+    /// Returns the chart unchanged.
     #[must_use]
     pub fn add(self, _name: &str, _histogram: Histogram) -> Self {
         self

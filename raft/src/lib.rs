@@ -1,17 +1,22 @@
-//! Agreement: an etcd-like store (revisions, transactions, watches) on openraft and RocksDB.
+//! Consensus and storage: an etcd-like MVCC store (revisions, transactions, watches) on openraft
+//! and RocksDB.
 //!
 //! ```text
 //! Store ─ propose, read, watch ─► openraft ─► log (one writer thread, group commit) ─┐
-//!   ▲                                 │                                              ├─► engine: log files and RocksDB, or memory
-//!   └── answer, accept ◄── Network    └─► state ─► machine (pure) ─► feed ─► watches ┘
+//!   ▲                                 │                                              ├─► engine
+//!   └── RPCs ◄── Network              └─► state ─► MVCC (pure) ─► feed ─► watches ───┘
+//!
+//! engine: WAL and RocksDB, or memory
 //! ```
 //!
-//! Invariant: this is the only crate that names openraft and RocksDB. A write that was acknowledged is on a majority's disks; reads never
-//! go back in time; an idle store writes nothing.
+//! This is the only crate that depends on openraft and RocksDB.
+//!
+//! Invariant: an acknowledged write is durable on a majority, reads are monotonic, and an idle
+//! store writes nothing.
 
 #[cfg(not(tokio_unstable))]
 compile_error!(
-    "simulated runs repeat only with `--cfg tokio_unstable`: a RUSTFLAGS variable overrides .cargo/config.toml"
+    "deterministic simulation requires `--cfg tokio_unstable`: a RUSTFLAGS variable overrides .cargo/config.toml"
 );
 
 mod config;
@@ -32,12 +37,12 @@ mod watch;
 pub use config::{Config, LogLimits, Timing};
 pub use integrity::fault::Fault;
 pub use status::{Member, Status};
-pub use storage::disk_space::{BALLAST, FLOOR, RESERVE, Room, lacks_room};
-pub use storage::{Memory, Trouble};
+pub use storage::disk_space::{BALLAST, DiskSpace, FLOOR, RESERVE, check_free_space};
+pub use storage::{DiskFault, MemoryEngine};
 pub use store::open::{OpenError, Storage, is_store};
-pub use store::{CommandError, GIVEN_UP, ProposeError, ReadError, Retention, StepError, Store};
-pub use transport::{FrameSink, FrameStream, Network, NetworkError, Pipe, Urgency};
-pub use watch::{Delivered, Gathered, RangeWatch, SharedUpdate, Watch, WatchError};
+pub use store::{CommandError, OPENRAFT_LOG_FILTER, ProposeError, ReadError, Retention, StepError, Store};
+pub use transport::{FrameSink, FrameStream, MessagePriority, Network, NetworkError, Pipe};
+pub use watch::{ChangeBatch, RangeWatch, RangeWatchEvent, SharedUpdate, Watch, WatchError};
 
 #[cfg(test)]
 mod tests;

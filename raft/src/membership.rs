@@ -1,11 +1,16 @@
-//! Plans who votes (D4): 1, 3, 5 or 7 of the nodes, never 2.
+//! Membership planner: keeps 1, 3, 5 or 7 voters, never an even number.
 //!
-//! The leader asks again and again, and takes one step at a time. Each step carries what it was decided on, so that two leaders who plan
-//! at once do no harm. Who votes changes only by an order (a node was deleted, leaves, or is labelled so) or for the better (another can
-//! take the place of one that is silent, or of one in a crowded zone); a cordon is no such order, since whoever is cordoned comes back.
+//! An even voter count needs a larger quorum without tolerating more failures. The leader plans
+//! repeatedly and executes one step at a time. Each step is conditional on the state that it was
+//! planned with, so two leaders that plan concurrently do no harm.
 //!
-//! Invariant: no step leaves an even number of voters, and none is taken unless a majority of the voters before and of those after is
-//! healthy now. Voters are never taken away because they are silent: they are replaced, or they stay.
+//! Voters change only on request (a node is deleted, leaves, or is labelled as a non-voter) or for
+//! an improvement (replacing an unresponsive voter, or one in an overrepresented zone). A cordon is
+//! not such a request, because a cordoned node is expected to return.
+//!
+//! Invariant: no step leaves an even number of voters, and a step requires a healthy majority of
+//! both the old and the new voters. An unresponsive voter is either replaced or retained, never
+//! just removed.
 
 mod choose;
 mod reason;
@@ -19,110 +24,113 @@ use std::{
 use quorate_proto::ids::NodeId;
 
 pub use self::{reason::Reason, tolerance::Tolerance};
-use crate::{config::Timing, storage::disk_space::Room};
+use crate::{config::Timing, storage::disk_space::DiskSpace};
 
-/// How the leader judges a node.
+/// Thresholds for the membership planner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// The most voters: 1, 3, 5 or 7. Even numbers count as the next smaller odd one.
+    /// Maximum number of voters: 1, 3, 5 or 7. An even number is rounded down.
     pub max_voters: usize,
-    /// A node must have been healthy for so long before it becomes a voter.
-    pub stable: Duration,
-    /// A voter that was not healthy for so long is replaced.
-    pub silent: Duration,
+    /// Time for which a node must be healthy before it becomes a voter.
+    pub promote_after: Duration,
+    /// Time for which a voter must be unhealthy before it is replaced.
+    pub replace_after: Duration,
 }
 
 impl Default for Policy {
     fn default() -> Self {
-        Self { max_voters: 5, stable: Duration::from_secs(30), silent: Duration::from_secs(300) }
+        Self { max_voters: 5, promote_after: Duration::from_secs(30), replace_after: Duration::from_secs(300) }
     }
 }
 
 impl Policy {
-    /// For a leader with such elections. Where they are as slow as at the edge, links are down for a while and come back: a vote that moved each
-    /// time would leave the site that it is there for.
+    /// Returns the policy for a leader with the given election timing. With edge timing, links go
+    /// down for long periods and then return. Replacement then waits longer, or each outage would
+    /// move a vote away from the site that it represents.
     #[must_use]
-    pub fn at(elections: Timing) -> Self {
+    pub fn for_timing(elections: Timing) -> Self {
         let usual = Self::default();
-        let patience = if elections.election_max < Timing::EDGE.election_max { 1 } else { 6 };
-        Self { silent: usual.silent * patience, ..usual }
+        let factor = if elections.election_max < Timing::EDGE.election_max { 1 } else { 6 };
+        Self { replace_after: usual.replace_after * factor, ..usual }
     }
 
-    /// How many voters there will be when all of so many nodes may vote and are healthy.
+    /// Returns the voter count for a cluster of `nodes` healthy, eligible nodes.
     #[must_use]
     pub fn voters(&self, nodes: usize) -> usize {
-        odd(self.max_voters.min(nodes).max(1))
+        round_down_to_odd(self.max_voters.min(nodes).max(1))
     }
 }
 
-/// What the leader knows of another member.
+/// The leader's view of another member's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Health {
-    /// Since when it is healthy: heard lately, and its log not far behind. `None`: it is not.
+    /// Time for which the member has been healthy, meaning recently reached and not lagging far.
+    /// `None` if it is unhealthy.
     pub healthy_for: Option<Duration>,
-    /// For how long it was not healthy, whether it was heard or not.
+    /// Time for which the member has been unhealthy, whether or not it is reachable.
     pub unhealthy_for: Duration,
-    /// For how long it was not heard.
+    /// Time since the last contact.
     pub silent_for: Duration,
-    /// By how many entries its log is behind the leader's.
+    /// Number of entries by which its log is behind the leader's.
     pub lag: u64,
-    /// How long it takes, of late, until it has entries on its disk and says so; `None`: not measured.
+    /// Recent time to persist and acknowledge entries, or `None` if not measured.
     pub delay: Option<Duration>,
-    /// How much room its disk has, as it said last.
-    pub room: Room,
+    /// The disk space level that it last reported.
+    pub disk_space: DiskSpace,
 }
 
-/// A node that belongs to the cluster, by its node object.
+/// A node that is registered in the cluster with a Node object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Registered {
-    /// Whether it may vote: not while it leaves, or is labelled otherwise.
+pub struct RegisteredNode {
+    /// Whether the node is eligible to vote. False while it is leaving or is labelled as a
+    /// non-voter.
     pub may_vote: bool,
-    /// Its zone: voters are spread over them. Empty if it has none.
+    /// The node's zone, or empty if it has none. Voters are spread across zones.
     pub zone: String,
 }
 
-/// What a plan is made from.
+/// The input of the membership planner.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct View {
-    /// The leader, who plans.
+pub struct MembershipView {
+    /// The leader, which runs the planner.
     pub leader: NodeId,
-    /// The voters: one set, or two while they change.
+    /// The voters: one set, or two during joint consensus.
     pub voters: Vec<BTreeSet<NodeId>>,
     /// Members that do not vote.
     pub learners: BTreeSet<NodeId>,
-    /// What is known of the other members.
+    /// The health of the other members.
     pub health: BTreeMap<NodeId, Health>,
-    /// How long the leader itself takes, of late, until entries are on its disk; `None`: not measured.
+    /// The leader's own recent time to persist entries, or `None` if not measured.
     pub delay: Option<Duration>,
-    /// How much room the leader's own disk has.
-    pub room: Room,
+    /// The leader's own disk space level.
+    pub disk_space: DiskSpace,
     /// All nodes of the cluster.
-    pub registered: BTreeMap<NodeId, Registered>,
-    /// How to judge them.
+    pub registered: BTreeMap<NodeId, RegisteredNode>,
+    /// The planner's thresholds.
     pub policy: Policy,
 }
 
-/// One change of the membership.
+/// One membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Ends a change that was begun.
+    /// Completes a voter change that is in joint consensus.
     Finish,
-    /// A node receives the log, without a vote.
+    /// Adds a node as a learner, which receives the log but does not vote.
     AddLearner(NodeId),
-    /// These vote from now on; who no longer does becomes a learner.
+    /// Sets the voters. Former voters become learners.
     SetVoters(BTreeSet<NodeId>),
-    /// Learners leave the cluster.
+    /// Removes learners from the cluster.
     Remove(BTreeSet<NodeId>),
-    /// Another voter is to lead.
+    /// Transfers leadership to another voter.
     Transfer(NodeId),
 }
 
-/// What is to be done, and why what is not done waits.
+/// The next step, and the reasons why other changes are deferred.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
     /// The next step, and the reasons for it.
     pub step: Option<(Step, Vec<Reason>)>,
-    /// What waits, and for what.
+    /// The reasons for deferred changes.
     pub waits: Vec<Reason>,
 }
 
@@ -132,76 +140,80 @@ impl Plan {
     }
 }
 
-/// The next step, if there is one to take.
+/// Plans the next membership step, if any.
 #[must_use]
-pub fn plan(view: &View) -> Plan {
+pub fn plan(view: &MembershipView) -> Plan {
     let [voters] = view.voters.as_slice() else { return Plan::step(Step::Finish, Reason::Unfinished) };
     let member = |node: &NodeId| voters.contains(node) || view.learners.contains(node);
     if let Some(node) = view.registered.keys().find(|node| !member(node)) {
         return Plan::step(Step::AddLearner(*node), Reason::Joined(*node));
     }
-    let plan = relieve(view).unwrap_or_else(|| choose::choose(view, voters));
-    let gone: BTreeSet<NodeId> =
+    let plan = plan_disk_transfer(view).unwrap_or_else(|| choose::choose(view, voters));
+    let deleted: BTreeSet<NodeId> =
         view.learners.iter().filter(|node| !view.registered.contains_key(node)).copied().collect();
-    if plan.step.is_some() || gone.is_empty() {
+    if plan.step.is_some() || deleted.is_empty() {
         return plan;
     }
-    let reasons = gone.iter().copied().map(Reason::Deleted).collect();
-    Plan { step: Some((Step::Remove(gone), reasons)), waits: plan.waits }
+    let reasons = deleted.iter().copied().map(Reason::Deleted).collect();
+    Plan { step: Some((Step::Remove(deleted), reasons)), waits: plan.waits }
 }
 
-/// A leader's disk is slow if entries take so long, and several times as long as with the voter that could lead instead.
-const SLOW: Duration = Duration::from_millis(100);
-const TIMES_SLOWER: u32 = 8;
+/// A leader's disk is slow if persisting entries takes at least this long, and several times as
+/// long as on the transfer target.
+const SLOW_DISK_LATENCY: Duration = Duration::from_millis(100);
+const SLOW_DISK_FACTOR: u32 = 8;
 
-/// Hands leadership over if the leader's own disk is full or slow, and another's is not. It does not come back by itself: room counts more
-/// than speed, and the two bounds of speed lie far apart.
-fn relieve(view: &View) -> Option<Plan> {
-    let heir = heir(view).filter(|heir| view.may_vote(*heir))?;
-    let its = view.health(heir);
-    let reason = match (view.room.short(), its.room.short()) {
-        (Some(free), None) => Reason::FullDisk { node: view.leader, free, heir },
+/// Plans a leadership transfer if the leader's disk is full or slow and another voter's is not.
+/// Leadership does not flap, because disk space outranks speed and the latency thresholds are far
+/// apart.
+fn plan_disk_transfer(view: &MembershipView) -> Option<Plan> {
+    let target = best_successor(view).filter(|target| view.may_vote(*target))?;
+    let target_latency = view.health(target);
+    let reason = match (view.disk_space.shortage(), target_latency.disk_space.shortage()) {
+        (Some(free), None) => Reason::FullDisk { node: view.leader, free, target },
         (None, Some(_)) => return None,
         _ => {
-            let own = view.delay.filter(|delay| *delay >= SLOW)?;
-            let its = its.delay.filter(|its| own >= *its * TIMES_SLOWER)?;
-            Reason::SlowDisk { node: view.leader, own, heir, its }
+            let leader_latency = view.delay.filter(|delay| *delay >= SLOW_DISK_LATENCY)?;
+            let target_latency =
+                target_latency.delay.filter(|target_latency| leader_latency >= *target_latency * SLOW_DISK_FACTOR)?;
+            Reason::SlowDisk { node: view.leader, leader_latency, target, target_latency }
         }
     };
-    Some(Plan::step(Step::Transfer(heir), reason))
+    Some(Plan::step(Step::Transfer(target), reason))
 }
 
-/// The voter that is to lead instead of the leader: one whose disk has room, if there is any; of those the one whose log is the least
-/// behind, and the quickest. `None`: nobody can.
+/// Returns the best voter to take over leadership, or `None` if no voter can. Prefers free disk
+/// space, then the least lag, then the lowest latency.
 #[must_use]
-pub fn heir(view: &View) -> Option<NodeId> {
+pub fn best_successor(view: &MembershipView) -> Option<NodeId> {
     let mut sets = view.voters.iter();
     let everywhere = sets.next()?.iter().copied().filter(|node| view.voters.iter().all(|set| set.contains(node)));
-    heir_among(view, everywhere)
+    best_successor_among(view, everywhere)
 }
 
-fn heir_among(view: &View, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+fn best_successor_among(view: &MembershipView, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
     let able = nodes.filter(|node| *node != view.leader && view.is_healthy(*node));
     let rank = |node: &NodeId| {
         let health = view.health(*node);
-        // Lengths of logs that differ by less change while one looks.
-        (health.room.short().is_some(), health.lag / 32, slowness(health), *node)
+        // Smaller differences in lag are noise.
+        (health.disk_space.shortage().is_some(), health.lag / 32, latency_rank(health), *node)
     };
     able.min_by_key(rank)
 }
 
-/// For an order by speed: who was not measured comes last. Delays that differ by a few milliseconds are the same.
-fn slowness(health: Health) -> u128 {
+/// Returns a sort key for latency. Unmeasured nodes sort last, and differences of a few
+/// milliseconds are ignored.
+fn latency_rank(health: Health) -> u128 {
     health.delay.map_or(u128::MAX, |delay| delay.as_millis() / 8)
 }
 
-impl View {
+impl MembershipView {
     fn health(&self, node: NodeId) -> Health {
         self.health.get(&node).copied().unwrap_or_default()
     }
 
-    fn room(&self, node: NodeId) -> Room {
-        if node == self.leader { self.room } else { self.health(node).room }
+    fn disk_space_of(&self, node: NodeId) -> DiskSpace {
+        if node == self.leader { self.disk_space } else { self.health(node).disk_space }
     }
 
     fn may_vote(&self, node: NodeId) -> bool {
@@ -212,8 +224,8 @@ impl View {
         node == self.leader || self.health(node).healthy_for.is_some()
     }
 
-    /// How many of a set are healthy.
-    fn healthy(&self, set: &BTreeSet<NodeId>) -> usize {
+    /// Counts the healthy nodes of a set.
+    fn healthy_count(&self, set: &BTreeSet<NodeId>) -> usize {
         set.iter().filter(|node| self.is_healthy(**node)).count()
     }
 
@@ -226,13 +238,13 @@ impl View {
     }
 }
 
-/// Whether more than half of these voters are there.
-pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, is_there: impl Fn(NodeId) -> bool) -> bool {
-    voters.iter().filter(|voter| is_there(**voter)).count() * 2 > voters.len()
+/// Returns whether more than half of the voters are present.
+pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, is_present: impl Fn(NodeId) -> bool) -> bool {
+    voters.iter().filter(|voter| is_present(**voter)).count() * 2 > voters.len()
 }
 
-/// The largest odd number that is not larger; at least 1.
-const fn odd(number: usize) -> usize {
+/// Rounds down to an odd number. Callers pass at least 1.
+const fn round_down_to_odd(number: usize) -> usize {
     if number.is_multiple_of(2) { number.saturating_sub(1) } else { number }
 }
 

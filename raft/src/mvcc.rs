@@ -1,7 +1,9 @@
-//! The state machine: transactions over a key space of many versions, as in etcd.
+//! The MVCC state machine: transactions over a multi-version key space, as in etcd.
 //!
-//! Invariant: every node applies the same commands in the same order and ends up equal, so nothing here reads a clock, draws a random
-//! number, depends on hash order or knows a kind (D2). What is applied, with which entry and under which membership, is one batch.
+//! Invariant: all nodes apply the same commands in the same order and reach the same state. This
+//! module therefore uses no clock, randomness or hash iteration order, and knows nothing about
+//! resource kinds. State changes, the applied log ID and the membership are written in one atomic
+//! batch.
 
 use std::{collections::BTreeMap, io};
 
@@ -12,7 +14,7 @@ use quorate_proto::{
         key::Key,
         lease::LeaseId,
         query::Row,
-        txn::{Command, CommandOutcome, CommandRefusal, Document, Outcome, Revision, Txn, Versioned, Write},
+        txn::{Command, CommandOutcome, CommandRejection, Document, Outcome, Revision, Txn, Versioned, Write},
         watch::{Event, Update},
     },
 };
@@ -37,45 +39,48 @@ mod meta;
 mod read;
 mod write_set;
 
-use self::write_set::{Before, Change, Draft};
+use self::write_set::{KeyChange, PreviousState, WriteSet};
 
-use self::dedup::{Answered, Known};
-pub(crate) use cache::{Cache, Present};
-pub(crate) use compaction::sweep;
-pub(crate) use conditional_txn::looks_at_too_much;
-pub(crate) use dedup::ANSWERS;
-pub(crate) use key_count::Count;
-pub(crate) use key_meta::Outline;
-pub(crate) use leases::{LeaseChange, LeaseRow, attached, leases};
+use self::dedup::{DedupIndex, DedupUpdate};
+pub(crate) use cache::{ApplyCache, KeyCache};
+pub(crate) use compaction::compaction_step;
+pub(crate) use conditional_txn::exceeds_scan_limit;
+pub(crate) use dedup::MAX_OUTCOMES;
+pub(crate) use key_count::KeyCounter;
+pub(crate) use key_meta::KeyMeta;
+pub(crate) use leases::{LeaseChange, LeaseRow, attached_keys, leases};
 pub(crate) use meta::Meta;
-pub(crate) use read::{Past, Replay, at, check, each_present, page_of_one, present, query, replay, rows, rows_outside};
+pub(crate) use read::{
+    HistoricalRead, Replay, check, current_version, for_each_current, query, read_at, replay, rows, rows_outside,
+    single_key_page,
+};
 
-/// The newest changes are kept in memory, for watches, until they come to so many bytes.
-pub(crate) const RECENT: usize = 4 << 20;
+/// Size limit for the recent changes held in memory for watches, in bytes.
+pub(crate) const MAX_RECENT_BYTES: usize = 4 << 20;
 
-/// What a key holds as of one of its versions, in `kv_hist`; nothing as of a deletion.
+/// One version of a key, as stored in `kv_hist`. A deletion is stored as `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Current {
+pub(crate) struct KeyVersion {
     pub(crate) created: Revision,
     pub(crate) modified: Revision,
-    /// How often it was written since it was created; 1 at first.
+    /// Number of writes since the key was created, starting at 1.
     pub(crate) version: u64,
-    /// The lease it is attached to; 0 for none.
+    /// The attached lease, or 0 for none.
     pub(crate) lease: u64,
     pub(crate) value: Bytes,
 }
 
-impl Current {
+impl KeyVersion {
     pub(crate) fn versioned(&self) -> Versioned {
         Versioned { document: Document(self.value.clone()), created: self.created, modified: self.modified }
     }
 
     pub(crate) fn row(&self, key: &Key) -> Row {
-        Outline::from(self.clone()).into_row(key)
+        KeyMeta::from(self.clone()).into_row(key)
     }
 
-    /// What a whole row was made of.
-    fn of(row: &Row) -> Self {
+    /// Converts a row that includes its document.
+    fn from_row(row: &Row) -> Self {
         Self {
             created: row.created,
             modified: row.modified,
@@ -86,82 +91,85 @@ impl Current {
     }
 }
 
-/// What one operation of a revision did, in `kv_rev`. The document is in `kv_hist`.
+/// One operation of a revision, as stored in `kv_rev`. The document is in `kv_hist`.
 ///
-/// Before it stands which revision had written what was there before, so that nobody has to look for that: 0 if nothing was.
+/// The row is prefixed with the revision of the replaced version, or 0 if there was none, which
+/// saves a lookup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Operation {
+struct RevisionOp {
     key: Key,
     deleted: bool,
 }
 
-impl Operation {
-    /// Reads a row, and what stands before it; `None` in the first two formats.
+impl RevisionOp {
+    /// Decodes a row and its previous revision, which is `None` in formats 1 and 2.
     fn read(row: &[u8]) -> io::Result<(Self, Option<Revision>)> {
-        let (before, envelope) = record::number(row);
+        let (before, envelope) = record::split_number(row);
         Ok((record::decode(envelope)?, before.map(Revision)))
     }
 }
 
-/// Entries that are being applied: a view of the state, and what they change on top of it.
-pub(crate) struct Applying<'a> {
+/// A batch of log entries being applied: a view of the state plus their pending changes.
+pub(crate) struct ApplyBatch<'a> {
     view: &'a dyn View,
-    /// The newest revision in the view: what is newer is in `updates`.
+    /// The newest revision in the view. Later ones are in `updates`.
     base: Revision,
     meta: Meta,
     batch: Batch,
-    rows: BTreeMap<Key, Option<Current>>,
-    /// Where in `answered` requests of these entries are.
-    answers: BTreeMap<RequestId, usize>,
+    rows: BTreeMap<Key, Option<KeyVersion>>,
+    /// Index into `outcomes` for each request in this batch.
+    outcome_index: BTreeMap<RequestId, usize>,
     updates: Vec<Update>,
-    /// So many of them, the oldest, are more than is kept for watches, and do not say what was there before.
-    left_out: usize,
-    /// What the others weigh.
+    /// Number of leading updates that exceed the watch buffer. Their previous values are dropped.
+    overflowed: usize,
+    /// Size of the remaining updates.
     weight: usize,
-    /// Whether a watch here wants to know what was there before, however large it is.
-    previous: bool,
-    /// The newest revision that does not say it for that.
-    untold: Revision,
+    /// Whether a local watch needs previous values, regardless of their size.
+    needs_previous: bool,
+    /// The newest revision whose previous value was omitted because of its size.
+    previous_omitted_until: Revision,
     leases: BTreeMap<LeaseId, Option<LeaseRow>>,
     attached: BTreeMap<(LeaseId, Key), bool>,
     granted: Vec<LeaseChange>,
     hashes: Vec<(Revision, u32)>,
     limit: u64,
-    /// What the state knew about itself in the view.
+    /// The metadata as stored in the view.
     stored: Meta,
-    /// What of the view is in memory; whoever only reads does without.
-    cache: Option<&'a Cache>,
-    /// The answers that come in, in order.
-    answered: Vec<(RequestId, CommandOutcome)>,
-    /// Bytes of values that were replaced or deleted.
-    outdated: u64,
+    /// Cache of recently used keys and of the deduplication index. `None` for read-only use.
+    cache: Option<&'a ApplyCache>,
+    /// The outcomes of this batch's requests, in order.
+    outcomes: Vec<(RequestId, CommandOutcome)>,
+    /// Total size of the values that were replaced or deleted, in bytes.
+    superseded_bytes: u64,
 }
 
-/// What applying some entries comes to.
-pub(crate) struct Applied {
-    /// To be written whole.
+/// The result of applying a batch of entries.
+pub(crate) struct ApplyResult {
+    /// The changes, to be written atomically.
     pub(crate) batch: Batch,
-    /// What the batch makes of `sm_meta`.
+    /// The contents of `sm_meta` after the batch.
     pub(crate) meta: Meta,
-    /// What happened, by revision, with what was there before.
+    /// The events of each revision, with previous values.
     pub(crate) updates: Vec<Update>,
-    /// Whether more happened before that, which watches have to read in the store.
-    pub(crate) left_out: bool,
-    /// Up to this revision, updates may lack what was there before: who wants to know that has to read it in the store.
-    pub(crate) untold: Revision,
-    /// Which leases were granted or have ended, in order.
+    /// Whether earlier updates were omitted, which watches must read from the store.
+    pub(crate) overflowed: bool,
+    /// Updates up to this revision may lack previous values. A watch that needs them must read the
+    /// store.
+    pub(crate) previous_omitted_until: Revision,
+    /// Lease grants and revocations, in order.
     pub(crate) leases: Vec<LeaseChange>,
     /// The hash at each revision.
     pub(crate) hashes: Vec<(Revision, u32)>,
-    /// Bytes of values that were replaced or deleted: so much more of the past there is.
-    pub(crate) outdated: u64,
-    /// What becomes of the answers that are kept.
-    answered: Answered,
-    /// The present of each key that was written.
-    rows: Vec<(Key, Option<Current>)>,
+    /// Total size of the values that were replaced or deleted, which is the growth of the MVCC
+    /// history.
+    pub(crate) superseded_bytes: u64,
+    /// The changes to the deduplication index.
+    dedup_update: DedupUpdate,
+    /// The current version of each written key.
+    rows: Vec<(Key, Option<KeyVersion>)>,
 }
 
-impl<'a> Applying<'a> {
+impl<'a> ApplyBatch<'a> {
     pub(crate) fn new(view: &'a dyn View, meta: Meta) -> Self {
         Self {
             view,
@@ -170,39 +178,41 @@ impl<'a> Applying<'a> {
             meta,
             batch: Batch::default(),
             rows: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            outcome_index: BTreeMap::new(),
             updates: Vec::new(),
-            left_out: 0,
+            overflowed: 0,
             weight: 0,
-            previous: false,
-            untold: Revision(0),
+            needs_previous: false,
+            previous_omitted_until: Revision(0),
             leases: BTreeMap::new(),
             attached: BTreeMap::new(),
             granted: Vec::new(),
             hashes: Vec::new(),
-            limit: ANSWERS,
+            limit: MAX_OUTCOMES,
             cache: None,
-            answered: Vec::new(),
-            outdated: 0,
+            outcomes: Vec::new(),
+            superseded_bytes: 0,
         }
     }
 
-    /// Takes from here what of the view is in memory: without it, no commands can be applied.
-    pub(crate) const fn with(mut self, cache: &'a Cache) -> Self {
+    /// Attaches the cache, which is required for applying commands.
+    pub(crate) const fn with_cache(mut self, cache: &'a ApplyCache) -> Self {
         self.cache = Some(cache);
         self
     }
 
-    /// Has updates say what was there before even if that has to be read for it.
-    pub(crate) const fn with_previous(mut self, wanted: bool) -> Self {
-        self.previous = wanted;
+    /// Includes previous values in updates, even if they must be read from the store.
+    pub(crate) const fn with_previous(mut self, enabled: bool) -> Self {
+        self.needs_previous = enabled;
         self
     }
 
-    /// Applies one entry. Commands have an outcome, but for one that may have been done so long ago that its answer is no longer kept.
+    /// Applies one entry. Returns the outcome of a command, unless it may have run so long ago that
+    /// its outcome has been evicted.
     ///
     /// # Errors
-    /// If the state cannot be read, or the command was written by a newer version: this node cannot go on without an upgrade.
+    /// Fails if the state cannot be read, or if a newer version wrote the command, in which case
+    /// this node needs an upgrade.
     pub(crate) fn apply(&mut self, entry: &record::Entry) -> io::Result<Option<CommandOutcome>> {
         self.meta.applied = Some(entry.id);
         match &entry.body {
@@ -212,109 +222,116 @@ impl<'a> Applying<'a> {
                 Ok(None)
             }
             Body::Command(command) => {
-                let (since, command) = record::command(command)?;
-                self.once(&command, since, entry.id.index)
+                let (since, command) = record::decode_command(command)?;
+                self.execute_once(&command, since, entry.id.index)
             }
         }
     }
 
-    /// Does what a command says, whoever asked for it and however often.
+    /// Executes a command without deduplication.
     fn execute(&mut self, command: &Command, index: u64) -> io::Result<CommandOutcome> {
         match command {
             Command::Apply { txn, .. } => self.transact(txn).map(CommandOutcome::from),
-            Command::Branch { branch, .. } => self.branch(branch),
+            Command::Conditional { branch, .. } => self.conditional_txn(branch),
             Command::Compact { revision, .. } => Ok(self.compact(*revision)),
             Command::Grant { lease, ttl_seconds, .. } => self.grant(*lease, *ttl_seconds, index),
             Command::Revoke { lease, granted, .. } => self.revoke(*lease, *granted),
         }
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<Applied> {
+    pub(crate) fn finish(mut self) -> io::Result<ApplyResult> {
         let rows: Vec<_> = std::mem::take(&mut self.rows).into_iter().collect();
-        let answered = self.store_answers()?;
+        let dedup_update = self.store_outcomes()?;
         self.store_leases()?;
         self.meta.store_since(&self.stored, &mut self.batch)?;
-        Ok(Applied {
+        Ok(ApplyResult {
             batch: self.batch,
             meta: self.meta,
-            updates: self.updates.into_iter().skip(self.left_out).collect(),
-            left_out: self.left_out > 0,
-            untold: self.untold,
+            updates: self.updates.into_iter().skip(self.overflowed).collect(),
+            overflowed: self.overflowed > 0,
+            previous_omitted_until: self.previous_omitted_until,
             leases: self.granted,
             hashes: self.hashes,
-            outdated: self.outdated,
-            answered,
+            superseded_bytes: self.superseded_bytes,
+            dedup_update,
             rows,
         })
     }
 
     fn transact(&mut self, txn: &Txn) -> io::Result<Outcome> {
         for compare in &txn.compares {
-            if self.outline(&compare.key)?.map(|row| row.modified) != compare.seen {
+            if self.key_meta(&compare.key)?.map(|row| row.modified) != compare.seen {
                 return Ok(Outcome::Stale(compare.key.clone()));
             }
         }
         let revision = self.next_revision();
         if let [write] = txn.writes.as_slice() {
-            // Most transactions write one key: no other write of theirs is to be seen before they are done.
+            // Fast path: most transactions write one key, so there are no earlier writes of their
+            // own to consider.
             let key = write.key().clone();
-            let before = self.outline(&key)?;
+            let before = self.key_meta(&key)?;
             let next = match write {
-                Write::Put(_, document) => Some(Current::written(before.as_ref(), revision, document, None)),
+                Write::Put(_, document) => Some(KeyVersion::after_put(before.as_ref(), revision, document, None)),
                 Write::Delete(_) => None,
             };
-            let change = Change { key, before: Before::Known(before), next };
-            return self.revise(revision, std::iter::once(change)).map(Outcome::Applied);
+            let change = KeyChange { key, before: PreviousState::Known(before), next };
+            return self.commit_changes(revision, std::iter::once(change)).map(Outcome::Applied);
         }
-        let mut draft = Draft::new(revision);
+        let mut write_set = WriteSet::new(revision);
         for write in &txn.writes {
             match write {
-                Write::Put(key, document) => draft.put(self, key, document, None)?,
-                Write::Delete(key) => draft.delete(self, key)?,
+                Write::Put(key, document) => write_set.put(self, key, document, None)?,
+                Write::Delete(key) => write_set.delete(self, key)?,
             }
         }
-        self.commit(draft).map(Outcome::Applied)
+        self.commit(write_set).map(Outcome::Applied)
     }
 
-    /// What revision the next transaction that writes takes.
+    /// Returns the revision of the next writing transaction.
     const fn next_revision(&self) -> Revision {
         Revision(self.meta.revision.0 + 1)
     }
 
-    /// Lets go of what was before a revision. What that frees is swept away later, by every node for itself.
+    /// Compacts the history before a revision. Each node removes the rows later, by physical
+    /// compaction.
     fn compact(&mut self, revision: Revision) -> CommandOutcome {
-        let (oldest, at) = (self.meta.compacted, self.meta.revision);
+        let (oldest, current) = (self.meta.compacted, self.meta.revision);
         if revision <= oldest {
-            return CommandOutcome::Refused(CommandRefusal::Compacted { oldest });
+            return CommandOutcome::Rejected(CommandRejection::Compacted { oldest });
         }
-        if revision > at {
-            return CommandOutcome::Refused(CommandRefusal::FutureRevision { asked: revision, at });
+        if revision > current {
+            return CommandOutcome::Rejected(CommandRejection::FutureRevision { requested: revision, current });
         }
         self.meta.compacted = revision;
         CommandOutcome::Compacted(revision)
     }
 
-    /// Takes what a transaction came to. The newest revision then.
-    fn commit(&mut self, draft: Draft) -> io::Result<Revision> {
-        let (revision, changed) = draft.changed();
-        self.revise(revision, changed.into_iter())
+    /// Commits a write set and returns the resulting revision.
+    fn commit(&mut self, write_set: WriteSet) -> io::Result<Revision> {
+        let (revision, changed) = write_set.into_changes();
+        self.commit_changes(revision, changed.into_iter())
     }
 
-    /// Makes the next revision of changes, unless they change nothing. The newest revision then.
-    fn revise(&mut self, revision: Revision, changed: impl ExactSizeIterator<Item = Change>) -> io::Result<Revision> {
+    /// Commits `changed` as the next revision, unless it changes nothing. Returns the resulting
+    /// revision.
+    fn commit_changes(
+        &mut self,
+        revision: Revision,
+        changed: impl ExactSizeIterator<Item = KeyChange>,
+    ) -> io::Result<Revision> {
         let mut events = Vec::with_capacity(changed.len());
-        for Change { key, before, next } in changed {
+        for KeyChange { key, before, next } in changed {
             let before = match before {
-                Before::Known(before) => before,
-                Before::Unread => self.outline(&key)?,
+                PreviousState::Known(before) => before,
+                PreviousState::Unread => self.key_meta(&key)?,
             };
-            // A key that was made and deleted within one transaction was never there.
+            // A key that is created and deleted in the same transaction leaves no trace.
             if before.is_some() || next.is_some() {
-                let event = self.change(revision, key, before, next, events.len())?;
+                let event = self.record_change(revision, key, before, next, events.len())?;
                 self.weight += event.weight();
                 events.push(event);
-                if self.weight > RECENT {
-                    self.leave_out(&mut events);
+                if self.weight > MAX_RECENT_BYTES {
+                    self.overflow_updates(&mut events);
                 }
             }
         }
@@ -326,82 +343,84 @@ impl<'a> Applying<'a> {
         Ok(self.meta.revision)
     }
 
-    /// Leaves it to watches to read in the store what has happened so far, up to this revision. A deletion is small, but what was there before
-    /// may be more than there is memory.
-    fn leave_out(&mut self, events: &mut [Event]) {
-        for update in self.updates.iter_mut().skip(self.left_out.saturating_sub(1)) {
+    /// Drops the previous values of all updates so far, including this revision, and makes watches
+    /// read them from the store. A deletion is small, but the deleted values may not fit in memory.
+    fn overflow_updates(&mut self, events: &mut [Event]) {
+        for update in self.updates.iter_mut().skip(self.overflowed.saturating_sub(1)) {
             update.events.iter_mut().for_each(|event| event.before = None);
         }
         events.iter_mut().for_each(|event| event.before = None);
-        self.left_out = self.updates.len() + 1;
+        self.overflowed = self.updates.len() + 1;
         self.weight = 0;
     }
 
-    fn change(
+    fn record_change(
         &mut self,
         revision: Revision,
         key: Key,
-        before: Option<Outline>,
-        next: Option<Current>,
-        place: usize,
+        before: Option<KeyMeta>,
+        next: Option<KeyVersion>,
+        position: usize,
     ) -> io::Result<Event> {
-        self.outdated += before.as_ref().map_or(0, |row| row.size as u64);
+        self.superseded_bytes += before.as_ref().map_or(0, |row| row.size as u64);
         let [was, is] = [before.is_some(), next.is_some()].map(u64::from);
         self.meta.keys = self.meta.keys.map(|keys| keys.wrapping_add(is).wrapping_sub(was));
         let history = record::encode(&next)?;
         let replaced = before.as_ref().map_or(0, |row| row.modified.0);
-        let operation = Operation { key, deleted: next.is_none() };
+        let operation = RevisionOp { key, deleted: next.is_none() };
         let done = record::encode_numbered(replaced, &operation)?;
         let key = operation.key;
-        self.meta.hash = hash(self.meta.hash, revision, record::number(&done).1, &history);
-        let place = u32::try_from(place).map_err(io::Error::other)?;
+        self.meta.hash = hash(self.meta.hash, revision, record::split_number(&done).1, &history);
+        let position = u32::try_from(position).map_err(io::Error::other)?;
         self.batch.put(Column::History, columns::history_key(key.as_str(), revision), history);
-        self.batch.put(Column::Revisions, columns::revision_key(revision, place), done);
+        self.batch.put(Column::Revisions, columns::revision_key(revision, position), done);
         let left = before.as_ref().and_then(|row| LeaseId::new(row.lease));
         self.attach(&key, left, next.as_ref().and_then(|row| LeaseId::new(row.lease)))?;
         let event = Event {
             now: next.as_ref().map(|row| row.row(&key)),
-            before: self.told(revision, &key, before)?,
+            before: self.previous_row(revision, &key, before)?,
             key: key.clone(),
         };
         self.rows.insert(key, next);
         Ok(event)
     }
 
-    /// What watches are told of what was there before a revision, which is not among `rows` yet.
-    fn told(&mut self, revision: Revision, key: &Key, before: Option<Outline>) -> io::Result<Option<Row>> {
+    /// Returns the previous value for a watch event. Must be called before the change is added to
+    /// `rows`.
+    fn previous_row(&mut self, revision: Revision, key: &Key, before: Option<KeyMeta>) -> io::Result<Option<Row>> {
         match before {
-            Some(row) if !row.is_whole() => {
-                if self.previous {
+            Some(row) if !row.has_value() => {
+                if self.needs_previous {
                     return Ok(self.current(key)?.map(|row| row.row(key)));
                 }
-                self.untold = revision;
+                self.previous_omitted_until = revision;
                 Ok(None)
             }
             before => Ok(before.map(|row| row.into_row(key))),
         }
     }
 
-    /// What a key holds, with its value: that may have to be read.
-    fn current(&self, key: &Key) -> io::Result<Option<Current>> {
-        let Some(row) = self.outline(key)? else { return Ok(None) };
-        // What these entries wrote is whole, so what is not is in the view as it was remembered.
-        row.whole().map_or_else(|| present(self.view, key), |row| Ok(Some(row)))
+    /// Returns a key's current version with its value, reading it from the store if necessary.
+    fn current(&self, key: &Key) -> io::Result<Option<KeyVersion>> {
+        let Some(row) = self.key_meta(key)? else { return Ok(None) };
+        // Keys written by this batch always have their values, so a missing value is unchanged in
+        // the view.
+        row.into_version().map_or_else(|| current_version(self.view, key), |row| Ok(Some(row)))
     }
 
-    /// What a key holds, without its value if that is not in memory.
-    fn outline(&self, key: &Key) -> io::Result<Option<Outline>> {
+    /// Returns a key's current metadata, with the value only if it is in memory.
+    fn key_meta(&self, key: &Key) -> io::Result<Option<KeyMeta>> {
         if let Some(row) = self.rows.get(key) {
-            return Ok(row.clone().map(Outline::from));
+            return Ok(row.clone().map(KeyMeta::from));
         }
         match self.cache.and_then(|cache| cache.row(key)) {
             Some(row) => Ok(row),
-            None => Ok(present(self.view, key)?.map(Outline::from)),
+            None => Ok(current_version(self.view, key)?.map(KeyMeta::from)),
         }
     }
 }
 
-/// Folds a change into the hash of the state, which is equal on all nodes at equal revisions.
+/// Folds a change into the state hash, which is equal on all nodes at the same revision.
 fn hash(before: u32, revision: Revision, operation: &[u8], history: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&before.to_be_bytes());
@@ -411,16 +430,17 @@ fn hash(before: u32, revision: Revision, operation: &[u8], history: &[u8]) -> u3
     hasher.finalize()
 }
 
-/// Reads a row of `kv_rev`: which key it is about, whether that was deleted, and the revision of what was there before, if the row says it.
-pub(crate) fn operation(row: &[u8]) -> io::Result<(Key, bool, Option<Revision>)> {
-    let (Operation { key, deleted }, before) = Operation::read(row)?;
+/// Decodes a `kv_rev` row into the key, whether it was deleted, and the previous revision if the
+/// row has one.
+pub(crate) fn decode_operation(row: &[u8]) -> io::Result<(Key, bool, Option<Revision>)> {
+    let (RevisionOp { key, deleted }, before) = RevisionOp::read(row)?;
     Ok((key, deleted, before))
 }
 
-/// Reads a key as it was written down.
+/// Parses a stored key.
 pub(crate) fn stored_key(key: &[u8]) -> io::Result<Key> {
-    let text = std::str::from_utf8(key).map_err(|error| record::damaged(error.to_string()))?;
-    Key::parse(text).map_err(|error| record::damaged(error.to_string()))
+    let text = std::str::from_utf8(key).map_err(|error| record::corruption_error(error.to_string()))?;
+    Key::parse(text).map_err(|error| record::corruption_error(error.to_string()))
 }
 
 #[cfg(any(test, feature = "fuzz"))]

@@ -1,8 +1,9 @@
-//! What this crate stores and sends about agreement, in types of its own, and their conversions from and to openraft's.
+//! Stored and wire representations of Raft records, with conversions to and from openraft's types.
 //!
-//! Each is kept inside an envelope of `proto::wire`, behind its version byte.
+//! Each record is wrapped in a `proto::wire` envelope, which starts with a version byte.
 //!
-//! Invariant: fields and variants are only ever added at the end, as new variants; a value survives the way there and back unchanged.
+//! Invariant: the formats are extended only by appending new variants, and every value round-trips
+//! unchanged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,10 +21,11 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::consensus::type_config::{self, Payload, Proposal};
 
-/// Stands where an envelope has its version, and is none: a number follows, and then the envelope.
-const NUMBERED: u8 = 0xff;
+/// Tag in place of an envelope's version byte. It is not a valid version, and is followed by a
+/// number and then the envelope.
+const NUMBER_TAG: u8 = 0xff;
 
-/// Where an entry is in the log, and who wrote it.
+/// The position of a log entry, and the leader that wrote it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LogId {
     pub(crate) term: u64,
@@ -31,7 +33,7 @@ pub(crate) struct LogId {
     pub(crate) index: u64,
 }
 
-/// A vote: for whom, in which term, and whether a majority gave it.
+/// A vote: the term, the candidate, and whether a quorum granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Vote {
     pub(crate) term: u64,
@@ -39,37 +41,38 @@ pub(crate) struct Vote {
     pub(crate) committed: bool,
 }
 
-/// Who votes, and who belongs to the cluster at all.
+/// The voters and members of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Membership {
-    /// One set, or two while voters change.
+    /// One set, or two during joint consensus.
     pub(crate) voters: Vec<BTreeSet<NodeId>>,
     /// Voters and learners.
     pub(crate) members: BTreeSet<NodeId>,
 }
 
-/// A membership and the entry that brought it.
+/// A membership and the ID of the log entry that introduced it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredMembership {
     pub(crate) log: Option<LogId>,
     pub(crate) membership: Membership,
 }
 
-/// An entry of the log.
+/// A log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) id: LogId,
     pub(crate) body: Body,
 }
 
-/// What an entry carries.
+/// The payload of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Body {
     /// A new leader's first entry.
     Blank,
-    /// The envelope of a `proto::txn::Command`, perhaps behind what [`since`] says of it.
+    /// The envelope of a `proto::txn::Command`, optionally with the prefix added by
+    /// [`with_dedup_position`].
     Command(Bytes),
-    /// A change of membership.
+    /// A membership change.
     Membership(Membership),
 }
 
@@ -107,10 +110,10 @@ impl From<&type_config::Membership> for Membership {
 }
 
 impl Membership {
-    pub(crate) fn restore(self) -> io::Result<type_config::Membership> {
+    pub(crate) fn into_openraft(self) -> io::Result<type_config::Membership> {
         let nodes: BTreeMap<NodeId, EmptyNode> = self.members.into_iter().map(|node| (node, EmptyNode {})).collect();
         type_config::Membership::new(self.voters, nodes)
-            .map_err(|error| damaged(format!("a membership that cannot be: {error}")))
+            .map_err(|error| corruption_error(format!("invalid membership: {error}")))
     }
 }
 
@@ -121,8 +124,8 @@ impl From<&type_config::StoredMembership> for StoredMembership {
 }
 
 impl StoredMembership {
-    pub(crate) fn restore(self) -> io::Result<type_config::StoredMembership> {
-        Ok(type_config::StoredMembership::new(self.log.map(type_config::LogId::from), self.membership.restore()?))
+    pub(crate) fn into_openraft(self) -> io::Result<type_config::StoredMembership> {
+        Ok(type_config::StoredMembership::new(self.log.map(type_config::LogId::from), self.membership.into_openraft()?))
     }
 }
 
@@ -138,84 +141,87 @@ impl From<&type_config::Entry> for Entry {
 }
 
 impl Entry {
-    pub(crate) fn restore(self) -> io::Result<type_config::Entry> {
+    pub(crate) fn into_openraft(self) -> io::Result<type_config::Entry> {
         let payload = match self.body {
             Body::Blank => Payload::Blank,
             Body::Command(command) => Payload::Normal(Proposal(command)),
-            Body::Membership(membership) => Payload::Membership(membership.restore()?),
+            Body::Membership(membership) => Payload::Membership(membership.into_openraft()?),
         };
         Ok(type_config::Entry { log_id: self.id.into(), payload })
     }
 }
 
-/// Writes a row: its envelope.
+/// Encodes a row as an envelope.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Bytes> {
     codec::encode(value, cap::APPEND).map_err(io::Error::other)
 }
 
-/// Reads a row. One of a version that is not known here is `Unsupported`; whatever else cannot be read is damaged.
+/// Decodes a row. An unknown version yields `Unsupported`. Any other failure is reported as
+/// corruption.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     codec::decode(bytes, cap::APPEND).map_err(|error| match error {
         WireError::Version(_) => io::Error::new(io::ErrorKind::Unsupported, error),
-        _ => damaged(error.to_string()),
+        _ => corruption_error(error.to_string()),
     })
 }
 
-/// Puts a number before an envelope: `ff | number (big endian) | envelope`.
-pub(crate) fn numbered(number: u64, envelope: &[u8]) -> Bytes {
-    [&mark(number)[..], envelope].concat().into()
+/// Prefixes an envelope with a number: `ff | number (big endian) | envelope`.
+pub(crate) fn with_number(number: u64, envelope: &[u8]) -> Bytes {
+    [&number_prefix(number)[..], envelope].concat().into()
 }
 
-/// Writes a row behind a number, as [`numbered`] puts it there.
+/// Encodes a row with a number prefix, in the format of [`with_number`].
 pub(crate) fn encode_numbered<T: Serialize>(number: u64, value: &T) -> io::Result<Bytes> {
-    codec::encode_behind(value, cap::APPEND, |_| mark(number)).map_err(io::Error::other)
+    codec::encode_with_prefix(value, cap::APPEND, |_| number_prefix(number)).map_err(io::Error::other)
 }
 
-/// What stands before an envelope with a number.
-fn mark(number: u64) -> [u8; 9] {
-    let mut mark = [NUMBERED; 9];
+/// Returns the prefix that encodes `number`.
+fn number_prefix(number: u64) -> [u8; 9] {
+    let mut mark = [NUMBER_TAG; 9];
     mark[1..].copy_from_slice(&number.to_be_bytes());
     mark
 }
 
-/// The number before an envelope, if there is one, and the envelope.
-pub(crate) fn number(bytes: &[u8]) -> (Option<u64>, &[u8]) {
+/// Splits bytes into the optional number prefix and the envelope.
+pub(crate) fn split_number(bytes: &[u8]) -> (Option<u64>, &[u8]) {
     match bytes.split_first_chunk::<9>() {
-        Some(([NUMBERED, number @ ..], envelope)) => (Some(u64::from_be_bytes(*number)), envelope),
+        Some(([NUMBER_TAG, number @ ..], envelope)) => (Some(u64::from_be_bytes(*number)), envelope),
         _ => (None, bytes),
     }
 }
 
-/// Adds to the envelope of a command how many requests had been answered when it was tried first.
-pub(crate) fn since(answered: u64, command: &[u8]) -> Bytes {
-    numbered(answered, command)
+/// Prefixes a command's envelope with the number of requests that had completed at its first
+/// attempt.
+pub(crate) fn with_dedup_position(completed: u64, command: &[u8]) -> Bytes {
+    with_number(completed, command)
 }
 
-/// Reads a command of the log, and how many requests had been answered when it was tried first, if it says so. Its checksum has held, so
-/// one that is not understood was written by a newer version.
-pub(crate) fn command(bytes: &[u8]) -> io::Result<(Option<u64>, Command)> {
-    let (since, envelope) = number(bytes);
+/// Decodes a logged command and, if present, the number of requests that had completed at its first
+/// attempt. The checksum has already been verified, so an undecodable command was written by a
+/// newer version.
+pub(crate) fn decode_command(bytes: &[u8]) -> io::Result<(Option<u64>, Command)> {
+    let (since, envelope) = split_number(bytes);
     let command = codec::decode(envelope, cap::APPEND);
     Ok((since, command.map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))?))
 }
 
-/// Writes a row behind a checksum: `crc32 (big endian) | envelope`.
-pub(crate) fn seal<T: Serialize>(value: &T) -> io::Result<Bytes> {
+/// Encodes a row with a checksum: `crc32 (big endian) | envelope`.
+pub(crate) fn encode_checksummed<T: Serialize>(value: &T) -> io::Result<Bytes> {
     let checksum = |envelope: &[u8]| crc32fast::hash(envelope).to_be_bytes();
-    codec::encode_behind(value, cap::APPEND, checksum).map_err(io::Error::other)
+    codec::encode_with_prefix(value, cap::APPEND, checksum).map_err(io::Error::other)
 }
 
-/// Reads a row behind a checksum.
-pub(crate) fn unseal<T: DeserializeOwned>(row: &[u8]) -> io::Result<T> {
+/// Verifies the checksum of a row and decodes it.
+pub(crate) fn decode_checksummed<T: DeserializeOwned>(row: &[u8]) -> io::Result<T> {
     match row.split_first_chunk::<4>() {
         Some((crc, body)) if crc32fast::hash(body) == u32::from_be_bytes(*crc) => decode(body),
-        Some(_) => Err(damaged("its checksum does not fit".to_owned())),
-        None => Err(damaged("it is too short for a checksum".to_owned())),
+        Some(_) => Err(corruption_error("checksum mismatch".to_owned())),
+        None => Err(corruption_error("record is too short to contain a checksum".to_owned())),
     }
 }
 
-/// Stored bytes that are not what was written.
-pub(crate) fn damaged(what: String) -> io::Error {
+/// Returns the error for corrupt stored data.
+pub(crate) fn corruption_error(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
@@ -230,40 +236,45 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_survives_the_way_to_disk_and_back() {
+    fn entry_round_trips_through_encoding() {
         let membership =
             Membership { voters: vec![[NodeId(1)].into(), [NodeId(2)].into()], members: [NodeId(1), NodeId(2)].into() };
         for body in [Body::Blank, Body::Command(Bytes::from_static(b"x")), Body::Membership(membership)] {
             let entry = Entry { id: id(3, 9), body };
-            let read: Entry = unseal(&seal(&entry).unwrap()).unwrap();
-            assert_eq!(Entry::from(&read.clone().restore().unwrap()), entry);
+            let read: Entry = decode_checksummed(&encode_checksummed(&entry).unwrap()).unwrap();
+            assert_eq!(Entry::from(&read.clone().into_openraft().unwrap()), entry);
             assert_eq!(read, entry);
         }
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed_wherever_it_is() {
-        let row = seal(&Entry { id: id(1, 2), body: Body::Command(Bytes::from_static(b"hello")) }).unwrap();
+    fn checksum_detects_every_single_bit_flip() {
+        let row =
+            encode_checksummed(&Entry { id: id(1, 2), body: Body::Command(Bytes::from_static(b"hello")) }).unwrap();
         for bit in 0..row.len() * 8 {
             let mut torn = row.to_vec();
             torn[bit / 8] ^= 1 << (bit % 8);
-            assert!(unseal::<Entry>(&torn).is_err(), "bit {bit}");
+            assert!(decode_checksummed::<Entry>(&torn).is_err(), "bit {bit}");
         }
     }
 
     #[test]
-    fn a_command_says_when_it_was_tried_first_or_nothing_as_once_all_did() {
+    fn command_decodes_with_or_without_dedup_position() {
         let command = Command::Compact { request: RequestId(7), revision: Revision(5) };
         let plain = encode(&command).unwrap();
-        let told = since(300, &plain);
-        assert_eq!((&plain[..], &told[..]), (&[1, 2, 7, 5][..], &[255, 0, 0, 0, 0, 0, 0, 1, 44, 1, 2, 7, 5][..]));
-        assert_eq!(super::command(&plain).unwrap(), (None, command.clone()));
-        assert_eq!(super::command(&told).unwrap(), (Some(300), command));
-        assert_eq!(super::command(&since(1, &told)).unwrap_err().kind(), io::ErrorKind::Unsupported, "once is enough");
+        let prefixed = with_dedup_position(300, &plain);
+        assert_eq!((&plain[..], &prefixed[..]), (&[1, 2, 7, 5][..], &[255, 0, 0, 0, 0, 0, 0, 1, 44, 1, 2, 7, 5][..]));
+        assert_eq!(super::decode_command(&plain).unwrap(), (None, command.clone()));
+        assert_eq!(super::decode_command(&prefixed).unwrap(), (Some(300), command));
+        assert_eq!(
+            super::decode_command(&with_dedup_position(1, &prefixed)).unwrap_err().kind(),
+            io::ErrorKind::Unsupported,
+            "only one prefix is allowed"
+        );
     }
 
     #[test]
-    fn log_ids_compare_as_raft_compares_them() {
+    fn log_ids_order_by_term_then_index() {
         assert!(id(2, 1) > id(1, 9) && id(1, 2) > id(1, 1));
     }
 }

@@ -1,11 +1,12 @@
-//! Raft snapshots: the whole state as a file of checked blocks.
+//! Raft snapshot files: the entire state as a sequence of checksummed blocks.
 //!
-//! A file is a row of blocks, each `length | crc32 | bytes` (big endian, all but the last full), so that any can be read and sent by
-//! itself. Together the blocks are a header and then the rows, `column | key length | value length | key | value`, ended by the number
-//! `0xff` and their count.
+//! Each block is `length | crc32 | bytes` (big endian), and all but the last are full, so any block
+//! can be read and sent independently. The concatenated blocks contain a header, then rows of the
+//! form `column | key length | value length | key | value`, then the byte `0xff` and the row count.
 //!
-//! Invariant: a snapshot is kept only after it was read back whole; it appears under its name by a rename, or not at all. It is for others,
-//! and the state has all of it: one that cannot be read any more is removed, and that is all.
+//! Invariant: a snapshot is saved only after it has been read back and verified, and it is
+//! published by an atomic rename. Snapshots exist only for other nodes and duplicate the state, so
+//! an unreadable one is simply removed.
 
 pub(crate) mod builder;
 pub(crate) mod log_retention;
@@ -27,52 +28,53 @@ use tempfile::NamedTempFile;
 
 use crate::{
     mvcc, record,
-    storage::{Memory, Row, View, columns::Column, format},
+    storage::{MemoryEngine, Row, View, columns::Column, format},
     testing::mutants::{self, Mutant},
 };
 
-/// Bytes of a full block.
+/// Size of a full block in bytes.
 pub(crate) const BLOCK: usize = 256 << 10;
 
-/// Bytes before each block: its length and its checksum.
+/// Size of a block header, which holds the length and the checksum.
 pub(crate) const BLOCK_HEADER: usize = 8;
 
-/// The largest snapshot that is accepted, in blocks: 16 GiB.
+/// Maximum snapshot size in blocks (16 GiB).
 pub(crate) const MAX_BLOCKS: u64 = 65_536;
 
-/// The same in bytes.
+/// Maximum snapshot size in bytes.
 pub(crate) const MAX_BYTES: u64 = MAX_BLOCKS * BLOCK as u64;
 
-/// Bytes before the key and the value of each row.
+/// Size of a row header, which precedes the key and the value.
 pub(crate) const ROW_HEADER: usize = 9;
 
-/// The longest key of a row: an escaped user key, and what is around it.
+/// Maximum size of a row key: an escaped user key plus overhead.
 const MAX_ROW_KEY: usize = 2 * MAX_KEY + 64;
 
-/// The longest value of a row: a document, and what is around it.
+/// Maximum size of a row value: a document plus overhead.
 const MAX_ROW_VALUE: usize = MAX_TXN + (64 << 10);
 
 /// Marks the end of the rows.
 const END: u8 = 0xff;
 
-/// What a snapshot is of.
+/// Snapshot metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Header {
-    /// The last entry that is in it.
+    /// The last log entry that the snapshot includes.
     pub(crate) last: Option<record::LogId>,
-    /// The membership as of then.
+    /// The membership at that entry.
     pub(crate) membership: record::StoredMembership,
-    /// The rows of `sm_meta`, which are written last of all, and one that says of which format all rows are.
+    /// The rows of `sm_meta`, which installation writes last, and one row with the format version
+    /// of all rows.
     pub(crate) meta: Vec<(Vec<u8>, Bytes)>,
 }
 
-/// A finished snapshot, kept readable while anyone holds it.
+/// A complete snapshot. It stays readable while a handle to it exists.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     data: Data,
     blocks: u64,
-    /// Where it is kept, if that is a file.
-    kept: Option<PathBuf>,
+    /// The path of the saved snapshot, if it is on disk.
+    path: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone)]
@@ -81,24 +83,24 @@ enum Data {
     Memory(Arc<Vec<Bytes>>),
 }
 
-/// Where snapshots are kept: the newest, and those that are being written. Clones are the same vault.
+/// Storage for the latest snapshot and for partial ones. Clones share the same storage.
 #[derive(Clone)]
-pub(crate) struct Vault {
-    place: Place,
-    /// Held while a snapshot becomes the newest.
-    keeping: Arc<Mutex<()>>,
+pub(crate) struct SnapshotStore {
+    location: Location,
+    /// Held while the latest snapshot is replaced.
+    save_lock: Arc<Mutex<()>>,
 }
 
 #[derive(Clone)]
-enum Place {
-    /// In a directory, as the file `current`.
+enum Location {
+    /// A directory, in which the latest snapshot is the file `current`.
     Disk(PathBuf),
-    /// With the rows.
-    Memory(Memory),
+    /// The in-memory engine that also holds the rows.
+    Memory(MemoryEngine),
 }
 
 /// A snapshot that is being written, block by block.
-pub(crate) struct Draft {
+pub(crate) struct PartialSnapshot {
     target: Target,
     blocks: u64,
 }
@@ -108,37 +110,37 @@ enum Target {
     Memory(Vec<Bytes>),
 }
 
-impl Vault {
-    /// A directory of this vault alone. It is made with the first snapshot.
+impl SnapshotStore {
+    /// Uses a dedicated directory, which is created with the first snapshot.
     pub(crate) fn disk(directory: PathBuf) -> Self {
-        Self { place: Place::Disk(directory), keeping: Arc::default() }
+        Self { location: Location::Disk(directory), save_lock: Arc::default() }
     }
 
-    /// Beside the rows of a store in memory.
-    pub(crate) fn memory(memory: Memory) -> Self {
-        Self { place: Place::Memory(memory), keeping: Arc::default() }
+    /// Stores snapshots in an in-memory engine.
+    pub(crate) fn memory(memory: MemoryEngine) -> Self {
+        Self { location: Location::Memory(memory), save_lock: Arc::default() }
     }
 
-    /// Whether writing a snapshot waits for a disk.
-    pub(crate) const fn waits(&self) -> bool {
-        matches!(self.place, Place::Disk(_))
+    /// Returns whether writing a snapshot blocks on disk I/O.
+    pub(crate) const fn is_blocking(&self) -> bool {
+        matches!(self.location, Location::Disk(_))
     }
 
-    /// Begins a snapshot.
-    pub(crate) fn draft(&self) -> io::Result<Draft> {
-        let target = match &self.place {
-            Place::Disk(directory) => {
+    /// Starts a new snapshot.
+    pub(crate) fn begin(&self) -> io::Result<PartialSnapshot> {
+        let target = match &self.location {
+            Location::Disk(directory) => {
                 fs::create_dir_all(directory)?;
                 Target::Disk(tempfile::Builder::new().prefix("partial-").tempfile_in(directory)?)
             }
-            Place::Memory(_) => Target::Memory(Vec::new()),
+            Location::Memory(_) => Target::Memory(Vec::new()),
         };
-        Ok(Draft { target, blocks: 0 })
+        Ok(PartialSnapshot { target, blocks: 0 })
     }
 
-    /// Checks a finished draft and makes it the newest snapshot, unless there is a newer one already.
-    pub(crate) fn keep(&self, draft: Draft) -> io::Result<SnapshotFile> {
-        let Draft { target, blocks } = draft;
+    /// Verifies a fully written snapshot and saves it as the latest, unless a newer one exists.
+    pub(crate) fn save(&self, partial: PartialSnapshot) -> io::Result<SnapshotFile> {
+        let PartialSnapshot { target, blocks } = partial;
         let data = match &target {
             Target::Disk(file) => {
                 file.as_file().sync_all()?;
@@ -146,53 +148,54 @@ impl Vault {
             }
             Target::Memory(bytes) => Data::Memory(Arc::new(bytes.clone())),
         };
-        let mut snapshot = SnapshotFile { data, blocks, kept: None };
+        let mut snapshot = SnapshotFile { data, blocks, path: None };
         let header = snapshot.verify()?;
-        // One that is built and one that is received may be finished at once: the older must not take the newer's place in between.
-        let _one_at_a_time = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
+        // A local build and a transfer can finish concurrently. The lock prevents the older
+        // snapshot from replacing the newer one.
+        let _one_at_a_time = self.save_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(current) = self.current()?
-            && let Ok((kept, _)) = current.read()
-            && kept.last > header.last
+            && let Ok((saved, _)) = current.read()
+            && saved.last > header.last
         {
             return Ok(current);
         }
-        match (&self.place, target) {
-            (Place::Disk(directory), Target::Disk(file)) => {
+        match (&self.location, target) {
+            (Location::Disk(directory), Target::Disk(file)) => {
                 let path = directory.join("current");
                 file.persist(&path).map_err(|error| error.error)?;
                 File::open(directory)?.sync_all()?;
-                snapshot.kept = Some(path);
+                snapshot.path = Some(path);
             }
-            (Place::Memory(memory), Target::Memory(_)) => memory.keep(Some(snapshot.clone())),
-            _ => return Err(io::Error::other("a snapshot is kept where it was begun")),
+            (Location::Memory(memory), Target::Memory(_)) => memory.set_snapshot(Some(snapshot.clone())),
+            _ => return Err(io::Error::other("a snapshot must be saved in the store that created it")),
         }
         Ok(snapshot)
     }
 
-    /// The newest snapshot.
+    /// Returns the latest snapshot.
     pub(crate) fn current(&self) -> io::Result<Option<SnapshotFile>> {
-        match &self.place {
-            Place::Disk(directory) => {
+        match &self.location {
+            Location::Disk(directory) => {
                 let path = directory.join("current");
                 match File::open(&path) {
                     Ok(file) => {
                         let blocks = file.metadata()?.len().div_ceil((BLOCK + BLOCK_HEADER) as u64);
-                        Ok(Some(SnapshotFile { data: Data::Disk(Arc::new(file)), blocks, kept: Some(path) }))
+                        Ok(Some(SnapshotFile { data: Data::Disk(Arc::new(file)), blocks, path: Some(path) }))
                     }
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
                     Err(error) => Err(error),
                 }
             }
-            Place::Memory(memory) => Ok(memory.kept()),
+            Location::Memory(memory) => Ok(memory.stored_snapshot()),
         }
     }
 
-    /// Forgets the newest snapshot, durably: it is of a past that does not count any more.
+    /// Durably deletes the latest snapshot, for use when its history is no longer valid.
     pub(crate) fn discard(&self) -> io::Result<()> {
-        let directory = match &self.place {
-            Place::Disk(directory) => directory,
-            Place::Memory(memory) => {
-                memory.keep(None);
+        let directory = match &self.location {
+            Location::Disk(directory) => directory,
+            Location::Memory(memory) => {
+                memory.set_snapshot(None);
                 return Ok(());
             }
         };
@@ -203,9 +206,9 @@ impl Vault {
         }
     }
 
-    /// Removes what an interrupted build or transfer left behind.
-    pub(crate) fn clean(&self) -> io::Result<()> {
-        let Place::Disk(directory) = &self.place else { return Ok(()) };
+    /// Removes partial files left by an interrupted build or transfer.
+    pub(crate) fn remove_partial_files(&self) -> io::Result<()> {
+        let Location::Disk(directory) = &self.location else { return Ok(()) };
         if !directory.exists() {
             return Ok(());
         }
@@ -220,22 +223,24 @@ impl Vault {
     }
 }
 
-impl Draft {
-    /// How many blocks it has so far.
+impl PartialSnapshot {
+    /// Returns the number of blocks written so far.
     pub(crate) const fn blocks(&self) -> u64 {
         self.blocks
     }
 }
 
-impl Sink for Draft {
+impl BlockSink for PartialSnapshot {
     fn push(&mut self, block: Bytes) -> io::Result<()> {
         if block.is_empty() || block.len() > BLOCK {
             let (index, length) = (self.blocks, block.len());
-            return Err(record::damaged(format!("block {index} of a snapshot has {length} bytes, not 1 to {BLOCK}")));
+            return Err(record::corruption_error(format!(
+                "snapshot block {index} has {length} bytes, expected 1 to {BLOCK}"
+            )));
         }
-        // That is no damage: whoever writes the state into it goes on with the state.
+        // This is not corruption. The node that builds the snapshot can continue to use its state.
         if self.blocks >= MAX_BLOCKS {
-            let because = format!("a snapshot has at most {MAX_BLOCKS} blocks");
+            let because = format!("snapshot exceeds the limit of {MAX_BLOCKS} blocks");
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, because));
         }
         self.blocks += 1;
@@ -255,12 +260,13 @@ impl Sink for Draft {
 }
 
 impl SnapshotFile {
-    /// How many blocks there are.
+    /// Returns the number of blocks.
     pub(crate) const fn blocks(&self) -> u64 {
         self.blocks
     }
 
-    /// A checksum over the checksums of all blocks: tells two snapshots of the same state apart, and is quickly read.
+    /// Returns a checksum of all block checksums. It is cheap to compute and distinguishes two
+    /// snapshots of the same state.
     pub(crate) fn digest(&self) -> io::Result<u32> {
         let mut digest = crc32fast::Hasher::new();
         match &self.data {
@@ -271,7 +277,7 @@ impl SnapshotFile {
                 for index in 0..self.blocks {
                     let mut checksum = [0; 4];
                     let at = index * (BLOCK + BLOCK_HEADER) as u64 + 4;
-                    self.or_removed(file.read_exact_at(&mut checksum, at))?;
+                    self.remove_on_error(file.read_exact_at(&mut checksum, at))?;
                     digest.update(&checksum);
                 }
             }
@@ -279,25 +285,26 @@ impl SnapshotFile {
         Ok(digest.finalize())
     }
 
-    /// Reads one block and checks it.
+    /// Reads and verifies one block.
     pub(crate) fn block(&self, index: u64) -> io::Result<Bytes> {
-        self.or_removed(self.checked(index))
+        self.remove_on_error(self.read_verified_block(index))
     }
 
-    /// Removes the snapshot if something of it could not be read: whoever needs one next gets another.
-    fn or_removed<T>(&self, read: io::Result<T>) -> io::Result<T> {
+    /// Removes the snapshot file if `read` failed, so that a new one is built when it is next
+    /// needed.
+    fn remove_on_error<T>(&self, read: io::Result<T>) -> io::Result<T> {
         read.inspect_err(|error| {
-            if let Some(path) = &self.kept
+            if let Some(path) = &self.path
                 && fs::remove_file(path).is_ok()
             {
                 let path = path.display();
-                tracing::warn!(%error, %path, "the file of a Raft snapshot is damaged and was removed: the state is not");
+                tracing::warn!(%error, %path, "removed corrupt Raft snapshot file; the state is unaffected");
             }
         })
     }
 
-    fn checked(&self, index: u64) -> io::Result<Bytes> {
-        let torn = || record::damaged(format!("block {index} of a snapshot is damaged"));
+    fn read_verified_block(&self, index: u64) -> io::Result<Bytes> {
+        let torn = || record::corruption_error(format!("snapshot block {index} is corrupt"));
         match &self.data {
             Data::Memory(blocks) => {
                 let index = usize::try_from(index).map_err(io::Error::other)?;
@@ -307,7 +314,7 @@ impl SnapshotFile {
                 let at = index * (BLOCK + BLOCK_HEADER) as u64;
                 let cut = |error: io::Error| match error.kind() {
                     io::ErrorKind::UnexpectedEof => {
-                        record::damaged(format!("block {index} of a snapshot is cut short"))
+                        record::corruption_error(format!("snapshot block {index} is cut short"))
                     }
                     _ => error,
                 };
@@ -329,58 +336,60 @@ impl SnapshotFile {
         }
     }
 
-    /// Its header, and its rows behind it; an error if a newer version wrote them.
+    /// Returns the header and an iterator over the rows. Fails if a newer version wrote the
+    /// snapshot.
     pub(crate) fn read(&self) -> io::Result<(Header, Rows)> {
-        let blocks = Blocks { snapshot: self.clone(), next: 0, block: Bytes::new() };
-        let (header, rows) = self.or_removed(read::<Header, _>(blocks))?;
+        let blocks = BlockReader { snapshot: self.clone(), next: 0, block: Bytes::new() };
+        let (header, rows) = self.remove_on_error(read::<Header, _>(blocks))?;
         format::check_snapshot(&header.meta)?;
         Ok((header, rows))
     }
 
-    /// Reads it whole; an error if anything is damaged or missing.
+    /// Reads the entire snapshot. Fails if any part is corrupt or missing.
     pub(crate) fn verify(&self) -> io::Result<Header> {
         let (header, mut rows) = self.read()?;
-        self.or_removed(rows.try_for_each(|row| row.map(drop)))?;
+        self.remove_on_error(rows.try_for_each(|row| row.map(drop)))?;
         Ok(header)
     }
 }
 
-/// Takes blocks: each full, but for the last.
-pub(crate) trait Sink {
+/// Destination for blocks. All blocks but the last are full.
+pub(crate) trait BlockSink {
     fn push(&mut self, block: Bytes) -> io::Result<()>;
 }
 
-/// Writes a header and rows into blocks: of a draft, or of whatever else takes them.
-pub(crate) struct Writer<S = Draft> {
+/// Encodes a header and rows as blocks, into a [`PartialSnapshot`] or any other [`BlockSink`].
+pub(crate) struct SnapshotWriter<S = PartialSnapshot> {
     sink: S,
     buffer: BytesMut,
     count: u64,
 }
 
-impl<S: Sink> Writer<S> {
+impl<S: BlockSink> SnapshotWriter<S> {
     pub(crate) fn new(sink: S, header: &impl Serialize) -> io::Result<Self> {
         let mut writer = Self { sink, buffer: BytesMut::with_capacity(BLOCK * 2), count: 0 };
         let header = record::encode(header)?;
         writer.buffer.put_u32(u32::try_from(header.len()).map_err(io::Error::other)?);
         writer.buffer.extend_from_slice(&header);
-        writer.spill()?;
+        writer.flush_full_blocks()?;
         Ok(writer)
     }
 
-    pub(crate) fn row(&mut self, column: Column, key: &[u8], value: &[u8]) -> io::Result<()> {
+    pub(crate) fn write_row(&mut self, column: Column, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.buffer.put_u8(column.number());
         self.buffer.put_u32(u32::try_from(key.len()).map_err(io::Error::other)?);
         self.buffer.put_u32(u32::try_from(value.len()).map_err(io::Error::other)?);
         self.buffer.extend_from_slice(key);
         self.buffer.extend_from_slice(value);
         self.count += 1;
-        self.spill()
+        self.flush_full_blocks()
     }
 
-    /// Adds the whole state; the present of each key twice, as release 0.1 looks for it in a column of its own.
-    pub(crate) fn state(&mut self, view: &dyn View) -> io::Result<()> {
-        mvcc::each_present(view, &mut |key, row| {
-            self.row(Column::Current, key.as_str().as_bytes(), &record::encode(row)?)?;
+    /// Writes the entire state. The current version of each key is written twice, because release
+    /// 0.1 expects it in a separate column family.
+    pub(crate) fn write_state(&mut self, view: &dyn View) -> io::Result<()> {
+        mvcc::for_each_current(view, &mut |key, row| {
+            self.write_row(Column::Current, key.as_str().as_bytes(), &record::encode(row)?)?;
             Ok(ControlFlow::Continue(()))
         })?;
         for column in Column::STATE {
@@ -388,7 +397,7 @@ impl<S: Sink> Writer<S> {
                 continue;
             }
             view.scan(column, &[], None, &mut |key, value| {
-                self.row(column, key, value)?;
+                self.write_row(column, key, value)?;
                 Ok(ControlFlow::Continue(()))
             })?;
         }
@@ -398,14 +407,14 @@ impl<S: Sink> Writer<S> {
     pub(crate) fn finish(mut self) -> io::Result<S> {
         self.buffer.put_u8(END);
         self.buffer.put_u64(self.count);
-        self.spill()?;
+        self.flush_full_blocks()?;
         if !self.buffer.is_empty() {
             self.sink.push(self.buffer.split().freeze())?;
         }
         Ok(self.sink)
     }
 
-    fn spill(&mut self) -> io::Result<()> {
+    fn flush_full_blocks(&mut self) -> io::Result<()> {
         while self.buffer.len() >= BLOCK {
             self.sink.push(self.buffer.split_to(BLOCK).freeze())?;
         }
@@ -413,35 +422,35 @@ impl<S: Sink> Writer<S> {
     }
 }
 
-/// Reads a header, and the rows behind it, from what the blocks hold together.
+/// Reads the header from the concatenated blocks and returns it with an iterator over the rows.
 pub(crate) fn read<H: DeserializeOwned, R: Read>(mut blocks: R) -> io::Result<(H, Rows<R>)> {
-    let length = length(&mut blocks)?;
+    let length = read_length(&mut blocks)?;
     let mut header = vec![0; bounded("header", length, MAX_ROW_VALUE)?];
     blocks.read_exact(&mut header)?;
     Ok((record::decode(&header)?, Rows { blocks, count: 0, done: false }))
 }
 
-/// The rows of a snapshot, in order; ends with an error if any is missing.
-pub(crate) struct Rows<R = Blocks> {
+/// Iterator over the rows of a snapshot. It ends with an error if rows are missing.
+pub(crate) struct Rows<R = BlockReader> {
     blocks: R,
     count: u64,
     done: bool,
 }
 
-/// What the blocks of a snapshot hold together.
-pub(crate) struct Blocks {
+/// Reader over the concatenated blocks of a snapshot.
+pub(crate) struct BlockReader {
     snapshot: SnapshotFile,
     next: u64,
     block: Bytes,
 }
 
-fn length(source: &mut impl Read) -> io::Result<u32> {
+fn read_length(source: &mut impl Read) -> io::Result<u32> {
     let mut bytes = [0; 4];
     source.read_exact(&mut bytes)?;
     Ok(u32::from_be_bytes(bytes))
 }
 
-impl Read for Blocks {
+impl Read for BlockReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.block.is_empty() && self.next < self.snapshot.blocks {
             self.block = self.snapshot.block(self.next)?;
@@ -454,24 +463,28 @@ impl Read for Blocks {
 }
 
 impl<R: Read> Rows<R> {
-    /// What they were read from.
+    /// Returns the underlying reader.
     pub(crate) fn into_blocks(self) -> R {
         self.blocks
     }
 
-    fn row(&mut self) -> io::Result<Option<Row>> {
+    fn read_row(&mut self) -> io::Result<Option<Row>> {
         let mut number = [0];
         self.blocks.read_exact(&mut number)?;
         if number == [END] {
             let mut count = [0; 8];
             self.blocks.read_exact(&mut count)?;
             let missing = u64::from_be_bytes(count) != self.count || self.blocks.read(&mut [0])? != 0;
-            return if missing { Err(record::damaged("rows of a snapshot are missing".to_owned())) } else { Ok(None) };
+            return if missing {
+                Err(record::corruption_error("snapshot is missing rows".to_owned()))
+            } else {
+                Ok(None)
+            };
         }
         let column = Column::from_number(number[0])
             .filter(|column| Column::STATE.contains(column) || *column == Column::Current)
-            .ok_or_else(|| record::damaged(format!("a snapshot with column {}, which is not known here", number[0])))?;
-        let (key, value) = (length(&mut self.blocks)?, length(&mut self.blocks)?);
+            .ok_or_else(|| record::corruption_error(format!("snapshot contains unknown column {}", number[0])))?;
+        let (key, value) = (read_length(&mut self.blocks)?, read_length(&mut self.blocks)?);
         let mut key = vec![0; bounded("key", key, MAX_ROW_KEY)?];
         let mut value = vec![0; bounded("value", value, MAX_ROW_VALUE)?];
         self.blocks.read_exact(&mut key)?;
@@ -481,8 +494,9 @@ impl<R: Read> Rows<R> {
     }
 }
 
-/// Whether a row that was read is for the store: the present of keys is in its history, too.
-pub(crate) const fn is_kept(row: &io::Result<Row>) -> bool {
+/// Returns whether a row must be installed. Rows of `Column::Current` are skipped, because the
+/// history also contains them.
+pub(crate) const fn should_install(row: &io::Result<Row>) -> bool {
     !matches!(row, Ok(Row { column: Column::Current, .. }))
 }
 
@@ -493,7 +507,7 @@ impl<R: Read> Iterator for Rows<R> {
         if self.done {
             return None;
         }
-        let row = self.row();
+        let row = self.read_row();
         self.done = !matches!(row, Ok(Some(_)));
         row.transpose()
     }
@@ -504,7 +518,7 @@ fn bounded(what: &str, length: u32, limit: usize) -> io::Result<usize> {
     if length <= limit {
         return Ok(length);
     }
-    Err(record::damaged(format!("a {what} of {length} bytes in a snapshot is beyond the limit of {limit}")))
+    Err(record::corruption_error(format!("snapshot {what} of {length} bytes exceeds the limit of {limit}")))
 }
 
 #[cfg(test)]
@@ -524,20 +538,22 @@ mod tests {
         Header { last, membership: record::StoredMembership { log: None, membership }, meta: Vec::new() }
     }
 
-    fn written(vault: &Vault, rows: u32) -> SnapshotFile {
-        let mut writer = Writer::new(vault.draft().unwrap(), &header()).unwrap();
+    fn write_snapshot(snapshots: &SnapshotStore, rows: u32) -> SnapshotFile {
+        let mut writer = SnapshotWriter::new(snapshots.begin().unwrap(), &header()).unwrap();
         for row in 0..rows {
-            writer.row(Column::Current, &row.to_be_bytes(), &[7; 100_000]).unwrap();
+            writer.write_row(Column::Current, &row.to_be_bytes(), &[7; 100_000]).unwrap();
         }
-        vault.keep(writer.finish().unwrap()).unwrap()
+        snapshots.save(writer.finish().unwrap()).unwrap()
     }
 
     #[test]
-    fn a_snapshot_gives_back_its_rows_also_after_a_restart() {
+    fn saved_snapshot_returns_header_and_rows() {
         let directory = tempfile::tempdir().unwrap();
-        for vault in [Vault::disk(directory.path().join("snapshots")), Vault::memory(Memory::new())] {
-            written(&vault, 20);
-            let current = vault.current().unwrap().unwrap();
+        for snapshots in
+            [SnapshotStore::disk(directory.path().join("snapshots")), SnapshotStore::memory(MemoryEngine::new())]
+        {
+            write_snapshot(&snapshots, 20);
+            let current = snapshots.current().unwrap().unwrap();
             assert!(current.blocks() > 5);
             let (read, rows) = current.read().unwrap();
             assert_eq!(read, header());
@@ -547,35 +563,40 @@ mod tests {
     }
 
     #[test]
-    fn of_snapshots_that_are_finished_at_once_the_newest_stays() {
+    fn newest_snapshot_wins_concurrent_saves() {
         let directory = tempfile::tempdir().unwrap();
-        let vaults = [(Vault::disk(directory.path().to_path_buf()), 20_u64), (Vault::memory(Memory::new()), 2_000)];
-        for (vault, rounds) in vaults {
+        let stores = [
+            (SnapshotStore::disk(directory.path().to_path_buf()), 20_u64),
+            (SnapshotStore::memory(MemoryEngine::new()), 2_000),
+        ];
+        for (snapshots, rounds) in stores {
             for round in 0..rounds {
                 let last = |step| Some(record::LogId { term: 1, node: NodeId(1), index: round * 10 + step });
                 let begin = std::sync::Barrier::new(4);
                 std::thread::scope(|scope| {
                     for step in 0..4 {
-                        let (vault, begin) = (&vault, &begin);
-                        let draft =
-                            Writer::new(vault.draft().unwrap(), &header_at(last(step))).unwrap().finish().unwrap();
+                        let (snapshots, begin) = (&snapshots, &begin);
+                        let partial = SnapshotWriter::new(snapshots.begin().unwrap(), &header_at(last(step)))
+                            .unwrap()
+                            .finish()
+                            .unwrap();
                         scope.spawn(move || {
                             begin.wait();
-                            vault.keep(draft).unwrap();
+                            snapshots.save(partial).unwrap();
                         });
                     }
                 });
-                let (kept, _) = vault.current().unwrap().unwrap().read().unwrap();
-                assert_eq!(kept.last, last(3), "an older one took its place");
+                let (saved, _) = snapshots.current().unwrap().unwrap().read().unwrap();
+                assert_eq!(saved.last, last(3), "an older snapshot replaced the newest");
             }
         }
     }
 
     #[test]
-    fn a_snapshot_that_is_damaged_or_cut_short_is_not_read_and_not_kept() {
+    fn corrupt_or_truncated_snapshot_is_removed() {
         let directory = tempfile::tempdir().unwrap();
-        let vault = Vault::disk(directory.path().join("snapshots"));
-        written(&vault, 20);
+        let snapshots = SnapshotStore::disk(directory.path().join("snapshots"));
+        write_snapshot(&snapshots, 20);
         let path = directory.path().join("snapshots/current");
         let intact = fs::read(&path).unwrap();
         for step in 0..16 {
@@ -584,41 +605,42 @@ mod tests {
             flipped[at] ^= 1;
             for (what, bytes) in [("flipped", flipped), ("cut", intact[..at].to_vec())] {
                 fs::write(&path, bytes).unwrap();
-                assert!(vault.current().unwrap().unwrap().verify().is_err(), "{what} at {at}");
-                assert!(vault.current().unwrap().is_none(), "{what} at {at}: it is still kept");
+                assert!(snapshots.current().unwrap().unwrap().verify().is_err(), "{what} at {at}");
+                assert!(snapshots.current().unwrap().is_none(), "{what} at {at}: the snapshot was not removed");
             }
         }
     }
 
     #[test]
-    fn what_claims_to_be_too_long_is_refused_with_the_limit_before_there_is_memory_for_it() {
+    fn oversized_length_is_rejected_before_allocation() {
         let longest = u32::MAX.to_be_bytes();
         let error = read::<Header, _>(&longest[..]).err().unwrap();
-        assert_eq!(error.to_string(), "a header of 4294967295 bytes in a snapshot is beyond the limit of 1638400");
+        assert_eq!(error.to_string(), "snapshot header of 4294967295 bytes exceeds the limit of 1638400");
         let row = [&[Column::Current.number()][..], &longest, &longest].concat();
         let error = Rows { blocks: row.as_slice(), count: 0, done: false }.next().unwrap().unwrap_err();
-        assert_eq!(error.to_string(), "a key of 4294967295 bytes in a snapshot is beyond the limit of 2096");
-        let error = Vault::memory(Memory::new()).draft().unwrap().push(vec![0; BLOCK + 1].into()).unwrap_err();
-        assert_eq!(error.to_string(), "block 0 of a snapshot has 262145 bytes, not 1 to 262144");
+        assert_eq!(error.to_string(), "snapshot key of 4294967295 bytes exceeds the limit of 2096");
+        let error =
+            SnapshotStore::memory(MemoryEngine::new()).begin().unwrap().push(vec![0; BLOCK + 1].into()).unwrap_err();
+        assert_eq!(error.to_string(), "snapshot block 0 has 262145 bytes, expected 1 to 262144");
     }
 
     #[test]
-    fn a_state_that_is_too_large_for_a_snapshot_is_not_taken_for_damaged() {
-        let mut draft = Vault::memory(Memory::new()).draft().unwrap();
+    fn oversized_state_is_not_reported_as_corruption() {
+        let mut partial = SnapshotStore::memory(MemoryEngine::new()).begin().unwrap();
         for _ in 0..MAX_BLOCKS {
-            draft.push(Bytes::from_static(b"x")).unwrap();
+            partial.push(Bytes::from_static(b"x")).unwrap();
         }
-        let error = draft.push(Bytes::from_static(b"x")).unwrap_err();
-        assert!(!crate::integrity::fault::is_damage(&error), "{error}");
+        let error = partial.push(Bytes::from_static(b"x")).unwrap_err();
+        assert!(!crate::integrity::fault::is_corruption(&error), "{error}");
     }
 
     #[test]
-    fn what_an_interrupted_transfer_left_is_removed() {
+    fn partial_files_are_removed() {
         let directory = tempfile::tempdir().unwrap();
-        let vault = Vault::disk(directory.path().to_path_buf());
+        let snapshots = SnapshotStore::disk(directory.path().to_path_buf());
         fs::write(directory.path().join("partial-x"), b"half").unwrap();
-        written(&vault, 1);
-        vault.clean().unwrap();
+        write_snapshot(&snapshots, 1);
+        snapshots.remove_partial_files().unwrap();
         let files: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
         assert_eq!(files, ["current"]);
     }

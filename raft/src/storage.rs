@@ -1,11 +1,13 @@
-//! Ordered rows in columns, on disk or in memory: all that log and state machine need of a storage engine.
+//! Storage engine interface: ordered rows in columns, on disk or in memory, for the log store and
+//! the state machine.
 //!
-//! What is *written* is the log: entries, votes. What is *applied* is in no log of its own: it comes from entries that are durable already, so it
-//! is applied again to whatever state a crash leaves.
+//! `write` is for the log: entries and votes. `apply` is for the state and bypasses the WAL. State
+//! changes come from entries that are already durable, so they are replayed onto whatever state a
+//! crash leaves.
 //!
-//! Invariant: a batch is there whole or not at all. What was written survives a crash in its order (a later batch never without an earlier
-//! one), and all of it that was written before a returned `sync`. The state that survives is the one of some moment since the last returned
-//! `settle`, whatever survives of the log.
+//! Invariant: batches are atomic. After a crash, the written batches that survive form a prefix
+//! that includes everything before the last successful `sync`. The surviving state is a consistent
+//! one from some point since the last successful `persist_state`, independently of the log.
 
 use std::{io, ops::ControlFlow, time::Duration};
 
@@ -22,18 +24,18 @@ mod memory;
 pub(crate) mod wal;
 mod write_buffer;
 
-pub(crate) use disk::{Disk, database, exists, free, log, remove};
-pub(crate) use fenced::Guarded;
-pub use memory::{Memory, Trouble};
+pub(crate) use disk::{DiskEngine, database, exists, free_space, log, remove};
+pub(crate) use fenced::FencedEngine;
+pub use memory::{DiskFault, MemoryEngine};
 #[cfg(any(test, feature = "fuzz"))]
-pub(crate) use write_buffer::Buffered;
+pub(crate) use write_buffer::BufferedEngine;
 
 /// One change of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Op {
     Put(Column, Vec<u8>, Bytes),
     Delete(Column, Vec<u8>),
-    /// From the first key, up to the second, which stays.
+    /// Deletes the half-open range from the first key to the second.
     DeleteRange(Column, Vec<u8>, Vec<u8>),
 }
 
@@ -46,11 +48,11 @@ impl Op {
     }
 }
 
-/// Changes that are written together.
+/// A set of changes that is written atomically.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Batch {
     pub(crate) ops: Vec<Op>,
-    /// Bytes of keys and values.
+    /// Total size of the keys and values, in bytes.
     pub(crate) size: usize,
 }
 
@@ -76,7 +78,7 @@ impl Batch {
     }
 }
 
-/// A row of the state, as a snapshot carries it.
+/// A row of the state, as it appears in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) column: Column,
@@ -84,89 +86,98 @@ pub(crate) struct Row {
     pub(crate) value: Bytes,
 }
 
-/// What a scan calls for each row; `Break` ends the scan.
-pub(crate) type Each<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<ControlFlow<()>> + 'a;
+/// Callback for each row of a scan. `Break` ends the scan.
+pub(crate) type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<ControlFlow<()>> + 'a;
 
-/// One consistent state of all columns.
+/// A consistent snapshot of all columns.
 pub(crate) trait View {
     fn get(&self, column: Column, key: &[u8]) -> io::Result<Option<Bytes>>;
-    /// The rows from `from` up to `to` (which is left out; `None`: to the end), in order.
-    fn scan(&self, column: Column, from: &[u8], to: Option<&[u8]>, each: &mut Each<'_>) -> io::Result<()>;
-    /// The newest version of a user's key that is no newer than the one whose key in `kv_hist` this is: found at once, however many there are.
+    /// Visits the rows in `from..to` in order. `None` scans to the end.
+    fn scan(&self, column: Column, from: &[u8], to: Option<&[u8]>, each: &mut RowVisitor<'_>) -> io::Result<()>;
+    /// Returns the newest version of a user key at or before the given `kv_hist` key. This takes a
+    /// single seek, however many versions exist.
     fn version(&self, key: &[u8]) -> io::Result<Option<Bytes>>;
-    /// All rows, in order, each read from where it is kept and checked there; what is cached stays so.
-    fn sweep(&self, column: Column, each: &mut Each<'_>) -> io::Result<()>;
+    /// Visits all rows in order, reading them from storage and verifying checksums, without
+    /// changing the cache.
+    fn scan_verified(&self, column: Column, each: &mut RowVisitor<'_>) -> io::Result<()>;
 }
 
 /// A storage engine.
 pub(crate) trait Engine: Send + Sync + 'static {
-    /// Shows one consistent state. The view sees nothing that is written after it began.
-    fn view(&self, look: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()>;
+    /// Calls `visit` with a consistent view, which does not see later writes.
+    fn view(&self, visit: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()>;
 
-    /// Writes a batch; it is seen at once, and durable after the next [`Engine::sync`]. It may change the state only while all that was
-    /// applied is settled: a crash would keep the one and lose the other.
+    /// Writes a batch. It is visible immediately, and durable after the next [`Engine::sync`]. It
+    /// may change the state only if all applied changes are persisted, because a crash could
+    /// otherwise retain this batch and lose those.
     fn write(&self, batch: Batch) -> io::Result<()>;
 
-    /// Changes the state; it is seen at once, and durable after the next [`Engine::settle`].
+    /// Changes the state. The change is visible immediately, and durable after the next
+    /// [`Engine::persist_state`].
     fn apply(&self, batch: Batch) -> io::Result<()>;
 
-    /// Whether [`Engine::apply`] may have to wait before long, because the disk is still busy with what was applied before.
+    /// Returns `true` if [`Engine::apply`] may soon block, because the disk is still processing
+    /// earlier changes.
     fn is_busy(&self) -> io::Result<bool>;
 
-    /// Makes everything written before durable. An error is final: what reached the disk is not known, so it is never tried again.
+    /// Makes all previous writes durable. An error is fatal and never retried, because the data
+    /// that reached the disk is unknown.
     fn sync(&self) -> io::Result<()>;
 
-    /// Makes the state durable as it is.
-    fn settle(&self) -> io::Result<()>;
+    /// Makes the current state durable.
+    fn persist_state(&self) -> io::Result<()>;
 
-    /// Lets go of what was deleted from the log, once that is durable.
+    /// Releases the storage of purged log entries, once the purge is durable.
     fn trim(&self) -> io::Result<()>;
 
-    /// Has no disk keep what was deleted from a column. What is left of the state there is written anew for that: it takes as much room once more
-    /// until then, and the next [`Engine::settle`] says if there was none. The log takes none.
+    /// Frees the disk space of rows deleted from a column. For a state column this rewrites the
+    /// remaining rows, which temporarily needs as much space again. The next
+    /// [`Engine::persist_state`] reports if that space was lacking. The log needs no extra space.
     fn reclaim(&self, column: Column) -> io::Result<()>;
 
-    /// How long the disk takes for the next sync, where that is simulated; a real one takes its time in [`Engine::sync`].
+    /// Returns the simulated latency of the next sync. A real disk spends that time in
+    /// [`Engine::sync`].
     fn delay(&self) -> Duration;
 
-    /// Replaces all columns of the state by these rows, and writes `meta`: both or neither, whatever happens. Durable on return.
+    /// Atomically replaces all state columns with `rows` and writes `meta`. Durable on return.
     fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<Row>>, meta: Batch) -> io::Result<()>;
 
-    /// How much room is left for more, in bytes.
-    fn free(&self) -> io::Result<u64>;
+    /// Returns the free disk space in bytes.
+    fn free_space(&self) -> io::Result<u64>;
 
-    /// Lets go of files and threads. Whatever comes after is refused.
+    /// Releases files and threads. All later calls fail.
     fn close(&self);
 
-    /// Whether all files are closed.
-    fn closed(&self) -> bool;
+    /// Returns `true` once all files are closed.
+    fn is_closed(&self) -> bool;
 }
 
-/// Looks at one consistent state and returns what was found.
-pub(crate) fn look<T>(engine: &dyn Engine, mut find: impl FnMut(&dyn View) -> io::Result<T>) -> io::Result<T> {
+/// Runs `find` on a consistent view and returns its result.
+pub(crate) fn with_view<T>(engine: &dyn Engine, mut find: impl FnMut(&dyn View) -> io::Result<T>) -> io::Result<T> {
     let mut found = None;
     engine.view(&mut |view| {
         found = Some(find(view)?);
         Ok(())
     })?;
-    found.ok_or_else(|| io::Error::other("the engine showed nothing"))
+    found.ok_or_else(|| io::Error::other("the storage engine provided no view"))
 }
 
-/// The same, but only if `find` has a question to the view; it begins anew then, so it must change nothing.
-pub(crate) fn look_if_asked<T>(engine: &dyn Engine, find: impl Fn(&dyn View) -> io::Result<T>) -> io::Result<T> {
-    // Whatever else is wrong shows again, and where a fence sees it.
-    find(&Blind).or_else(|_| look(engine, find))
+/// Like [`with_view`], but opens a view only if `find` reads from it. `find` then runs a second
+/// time, so it must have no side effects.
+pub(crate) fn with_lazy_view<T>(engine: &dyn Engine, find: impl Fn(&dyn View) -> io::Result<T>) -> io::Result<T> {
+    // Any other error recurs in the second run, where the fence sees it.
+    find(&NullView).or_else(|_| with_view(engine, find))
 }
 
-/// A view that refuses every question, and costs nothing.
-struct Blind;
+/// A zero-cost view that fails every read.
+struct NullView;
 
-impl View for Blind {
+impl View for NullView {
     fn get(&self, _: Column, _: &[u8]) -> io::Result<Option<Bytes>> {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    fn scan(&self, _: Column, _: &[u8], _: Option<&[u8]>, _: &mut Each<'_>) -> io::Result<()> {
+    fn scan(&self, _: Column, _: &[u8], _: Option<&[u8]>, _: &mut RowVisitor<'_>) -> io::Result<()> {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
@@ -174,7 +185,7 @@ impl View for Blind {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    fn sweep(&self, _: Column, _: &mut Each<'_>) -> io::Result<()> {
+    fn scan_verified(&self, _: Column, _: &mut RowVisitor<'_>) -> io::Result<()> {
         Err(io::ErrorKind::WouldBlock.into())
     }
 }

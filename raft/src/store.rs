@@ -1,6 +1,6 @@
-//! The store: what the rest of Quorate sees of agreement.
+//! The replicated key-value store: the public interface to Raft consensus.
 //!
-//! Invariant: whatever is asked of a store that has stopped is answered with `Stopped`, never left waiting.
+//! Invariant: every call to a stopped store returns `Stopped` instead of hanging.
 
 use std::{
     collections::BTreeMap,
@@ -27,36 +27,36 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
-    lease::expiry::Beats,
-    open::{OpenError, Opened, Storage},
+    lease::expiry::LeaseExpiry,
+    open::{OpenError, OpenedStorage, Storage},
 };
 use crate::{
     config::{self, Config, Timing},
     consensus::{
-        leader_contact::Heard,
-        log_store::Kept,
-        runtime::Pacer,
-        state_machine::{State, progress},
-        sync_latency::{Delay, Delays},
+        leader_contact::LeaderContact,
+        log_store::AckedStateReader,
+        runtime::TimeScaler,
+        state_machine::{StateMachine, progress},
+        sync_latency::{LocalLatency, PeerLatencies},
         type_config::{Runtime, TypeConfig},
     },
     integrity::{
-        ack_history::Promises,
+        ack_history::AckHistory,
         fault::{Fault, Fence},
         scrub,
     },
-    mvcc::{self, Present},
-    snapshot::{builder::Images, receiver::Inbound},
-    status::{HealthLog, Keeper, MetricsReceiver, Status},
+    mvcc::{self, KeyCache},
+    snapshot::{builder::SnapshotBuilder, receiver::SnapshotReceiver},
+    status::{MetricsReceiver, PeerHealthTracker, Status, StatusTracker},
     storage::{
         Engine,
-        disk_space::{self, Room, Rooms, Tightest, ballast::Ballast},
-        look,
+        disk_space::{self, DiskSpace, LimitingDisk, PeerDiskSpace, ballast::Ballast},
+        with_view,
     },
     transport::{
-        Network, NetworkError, Urgency,
-        client::Peers,
-        rpc::{self, Answer, Request},
+        MessagePriority, Network, NetworkError,
+        client::PeerClientFactory,
+        rpc::{self, RpcRequest, RpcResponse},
     },
     watch::Feed,
 };
@@ -80,27 +80,27 @@ mod rollback_check;
 
 pub use command::CommandError;
 #[cfg(test)]
-pub(crate) use command::LEASES;
-pub use compaction::Retention;
+pub(crate) use command::MAX_LEASES;
 #[cfg(test)]
-pub(crate) use compaction::Sweep;
-pub(crate) use disk_quota::lacking;
+pub(crate) use compaction::CompactionCursor;
+pub use compaction::Retention;
+pub(crate) use disk_quota::follower_shortage;
 use forward::Forwarder;
 pub use membership::StepError;
-pub use proposal_batch::GIVEN_UP;
+pub use proposal_batch::OPENRAFT_LOG_FILTER;
+pub(crate) use propose::ProposalAttempt;
 pub use propose::ProposeError;
-pub(crate) use propose::Tried;
 pub use read::ReadError;
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, State>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// A proposal is given up after this time; whether it was done is then unknown.
-const PROPOSE: Duration = Duration::from_secs(10);
+/// Timeout for a proposal. After it, the outcome is unknown.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between two tries to reach a leader.
-const RETRY: Duration = Duration::from_millis(25);
+/// Delay between attempts to reach the leader.
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// A replicated, versioned key-value store. Clones are the same store.
+/// A replicated, versioned key-value store. Clones share the same store.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) inner: Arc<Inner>,
@@ -109,56 +109,60 @@ pub struct Store {
 pub(crate) struct Inner {
     cluster: ClusterId,
     node: NodeId,
-    /// How fast elections are, and what that goes by.
-    pacer: Arc<Pacer>,
-    pacing: Mutex<latency_monitor::Pacing>,
-    /// Whether the engine waits for a disk.
+    /// The current timing profile, and the measurements that determine it.
+    scaler: Arc<TimeScaler>,
+    latency_monitor: Mutex<latency_monitor::LatencyMonitor>,
+    /// Whether the engine blocks on disk I/O.
     blocking: bool,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) feed: Arc<Feed>,
-    /// What keys hold, as far as it is in memory.
-    present: Arc<Present>,
+    /// Cache of current key values.
+    present: Arc<KeyCache>,
     network: Arc<dyn Network>,
     pub(crate) raft: Raft,
     pub(crate) metrics: MetricsReceiver,
-    pub(crate) images: Images,
-    pub(crate) inbound: Mutex<Inbound>,
+    pub(crate) images: SnapshotBuilder,
+    pub(crate) inbound: Mutex<SnapshotReceiver>,
     pub(crate) random: Arc<dyn Random>,
     pub(crate) shutdown: CancellationToken,
     status: watch::Receiver<Status>,
-    health: Arc<Mutex<HealthLog>>,
-    /// Who is to be in the next piece of the log.
-    gathering: proposal_batch::Gathering,
-    forwards: mpsc::Sender<forward::Proposal>,
-    /// Counts who waits for a proposal; closed when no more may come.
+    health: Arc<Mutex<PeerHealthTracker>>,
+    /// Proposals waiting for the next log batch.
+    batcher: proposal_batch::ProposalBatcher,
+    forwards: mpsc::Sender<forward::ForwardedProposal>,
+    /// Tracks proposals in flight. Closed when the store accepts no more.
     proposing: TaskTracker,
-    reads: mpsc::Sender<read_index::Waiting>,
-    beats: Mutex<Beats>,
-    /// How long the others take to have entries on their disks, and how long this node does.
-    delays: Arc<Delays>,
-    own_delay: Arc<Delay>,
-    /// What all nodes have promised each other, what this one has of it, and whom it has asked.
-    pub(crate) promises: Arc<Promises>,
-    kept: Kept,
-    greeted: watch::Sender<rollback_check::Greeted>,
+    reads: mpsc::Sender<read_index::PendingRead>,
+    lease_expiry: Mutex<LeaseExpiry>,
+    /// The time that peers and this node take to persist entries.
+    delays: Arc<PeerLatencies>,
+    own_delay: Arc<LocalLatency>,
+    /// The acknowledgement history of all nodes, this node's own durable state, and the progress of
+    /// the rollback check.
+    pub(crate) ack_history: Arc<AckHistory>,
+    durable_state: AckedStateReader,
+    rollback_check: watch::Sender<rollback_check::RollbackCheck>,
     pub(crate) fence: Fence,
-    pub(crate) heard: Arc<Heard>,
-    pub(crate) room: watch::Receiver<Room>,
-    /// How much room the others have, and which disk decides how much may be written.
-    rooms: Arc<Rooms>,
-    tightest: watch::Receiver<Tightest>,
-    /// The file that says that a process uses the directory.
+    pub(crate) leader_contact: Arc<LeaderContact>,
+    pub(crate) disk_space: watch::Receiver<DiskSpace>,
+    /// The disk space of peers, and the disk that limits writes.
+    peer_space: Arc<PeerDiskSpace>,
+    limiting_disk: watch::Receiver<LimitingDisk>,
+    /// Path of the marker file that shows that a process uses the directory.
     running: Option<PathBuf>,
 }
 
 impl Store {
-    /// Opens a store and takes part in agreement. A new store waits until it is initialized, or added by a leader.
+    /// Opens a store and starts participating in consensus. A new store is idle until it is
+    /// initialized or a leader adds it.
     ///
-    /// Returns when the storage is open, which may take minutes after a power cut. All tasks are spawned on `tasks` and end at `shutdown`;
-    /// openraft's own end with [`Store::shutdown`].
+    /// Returns once the storage is open, which can take minutes after a power failure. Background
+    /// tasks are spawned on `tasks` and stop when `shutdown` is cancelled. openraft's own tasks
+    /// stop in [`Store::shutdown`].
     ///
     /// # Errors
-    /// If the storage cannot be used, is another store's, or has lost something: see [`OpenError`].
+    /// Fails if the storage is unusable, belongs to another store or has lost data. See
+    /// [`OpenError`].
     pub async fn open(
         config: Config,
         storage: Storage,
@@ -167,13 +171,13 @@ impl Store {
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Result<Self, OpenError> {
-        // Stopping the store must not stop whoever opened it.
+        // Stopping the store must not cancel the caller's token.
         let shutdown = shutdown.child_token();
         let settings = Arc::new(config::openraft(&config).map_err(OpenError::Timing)?);
-        let Opened { engine, vault, log, writer, meta, fence, running, killed, blocking } =
+        let OpenedStorage { engine, snapshots, log, writer, meta, fence, running, unclean_shutdown, blocking } =
             open::open_on_thread(config.clone(), storage).await?;
         if blocking {
-            // Syncs wait for the disk: on a thread of their own they hold up nothing else.
+            // Syncs block on the disk, so the writer gets its own thread.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
             let runtime = runtime.map_err(|error| OpenError::Raft(error.to_string()))?;
             let thread = std::thread::Builder::new().name("raft-log".to_owned());
@@ -181,45 +185,46 @@ impl Store {
         } else {
             tasks.spawn(writer);
         }
-        let leases = look(&*engine, |view| mvcc::leases(view));
+        let leases = with_view(&*engine, |view| mvcc::leases(view));
         let leases = leases.map_err(|error| OpenError::Raft(error.to_string()))?;
         let feed = Arc::new(Feed::new(progress(&meta), leases.into_iter().collect()));
-        let (rooms, room) = watch::channel(Room::Enough);
-        let images = Images::new(Arc::clone(&engine), vault.clone(), tasks.clone(), log.purged(), &meta);
-        let images = images.with(room.clone());
-        let state = State::new(Arc::clone(&engine), images.clone(), Arc::clone(&feed), log.synced(), meta);
+        let (space_sender, disk_space) = watch::channel(DiskSpace::Enough);
+        let images = SnapshotBuilder::new(Arc::clone(&engine), snapshots.clone(), tasks.clone(), log.purged(), &meta);
+        let images = images.with_disk_space(disk_space.clone());
+        let state = StateMachine::new(Arc::clone(&engine), images.clone(), Arc::clone(&feed), log.sync_waiter(), meta);
         let present = state.present();
-        let delays = Arc::new(Delays::default());
-        let promises = Arc::new(Promises::default());
-        let others = Arc::new(Rooms::default());
-        let sending = Arc::default();
-        let peers = Peers {
+        let delays = Arc::new(PeerLatencies::default());
+        let ack_history = Arc::new(AckHistory::default());
+        let peer_space = Arc::new(PeerDiskSpace::default());
+        let transfers = Arc::default();
+        let peers = PeerClientFactory {
             node: config.node,
             network: Arc::clone(&network),
             delays: Arc::clone(&delays),
-            promises: Arc::clone(&promises),
-            rooms: Arc::clone(&others),
-            sending: Arc::clone(&sending),
+            ack_history: Arc::clone(&ack_history),
+            peer_space: Arc::clone(&peer_space),
+            transfers: Arc::clone(&transfers),
             committed: log.committed(),
         };
         let starting = Raft::new(config.node, settings, peers, log.clone(), state);
-        let pacer = Arc::new(Pacer::new(config.timing));
-        let raft = Runtime::scope(random.number(), Arc::clone(&pacer), starting).await?;
+        let scaler = Arc::new(TimeScaler::new(config.timing));
+        let raft = Runtime::scope(random.number(), Arc::clone(&scaler), starting).await?;
         if blocking {
-            let (engine, vault, shutdown) = (Arc::clone(&engine), vault.clone(), shutdown.clone());
-            tasks.spawn(scrub::keep(engine, vault, killed, tasks.clone(), shutdown));
+            let (engine, snapshots, shutdown) = (Arc::clone(&engine), snapshots.clone(), shutdown.clone());
+            tasks.spawn(scrub::run(engine, snapshots, unclean_shutdown, tasks.clone(), shutdown));
         }
         let ballast = Ballast::new(running.as_deref().and_then(Path::parent), config.ballast);
-        tasks.spawn(disk_space::keep(Arc::clone(&engine), ballast, rooms, shutdown.clone()));
-        let (decides, tightest) = watch::channel(Tightest { node: config.node, room: Room::Enough });
-        let health = Arc::new(Mutex::new(HealthLog::default()));
-        let heard = Arc::new(Heard::new(Arc::clone(&pacer)));
-        let (own_delay, kept, leases) = (log.delay(), log.kept(), feed.leases());
+        tasks.spawn(disk_space::run(Arc::clone(&engine), ballast, space_sender, shutdown.clone()));
+        let (limiting_sender, limiting_disk) =
+            watch::channel(LimitingDisk { node: config.node, disk_space: DiskSpace::Enough });
+        let health = Arc::new(Mutex::new(PeerHealthTracker::default()));
+        let leader_contact = Arc::new(LeaderContact::new(Arc::clone(&scaler)));
+        let (own_delay, durable_state, leases) = (log.latency(), log.acked_state_reader(), feed.leases());
         let (sender, status) = watch::channel(Status::default());
-        let keeper = Keeper {
+        let tracker = StatusTracker {
             node: config.node,
             engine: Arc::clone(&engine),
-            pacer: Arc::clone(&pacer),
+            scaler: Arc::clone(&scaler),
             limits: config.log,
             raft: raft.clone(),
             log,
@@ -227,24 +232,25 @@ impl Store {
             status: sender,
             health: Arc::clone(&health),
             fence: fence.clone(),
-            heard: Arc::clone(&heard),
-            room: room.clone(),
-            rooms: Arc::clone(&others),
-            tightest: decides,
-            sending,
+            leader_contact: Arc::clone(&leader_contact),
+            disk_space: disk_space.clone(),
+            peer_space: Arc::clone(&peer_space),
+            limiting_disk: limiting_sender,
+            transfers,
         };
-        tasks.spawn(keeper.run(shutdown.clone()));
-        let (forwards, queue) = mpsc::channel(forward::QUEUE);
-        let forwarder = Forwarder { queue, network: Arc::clone(&network), raft: raft.clone(), patience: PROPOSE };
+        tasks.spawn(tracker.run(shutdown.clone()));
+        let (forwards, queue) = mpsc::channel(forward::QUEUE_CAPACITY);
+        let forwarder =
+            Forwarder { queue, network: Arc::clone(&network), raft: raft.clone(), timeout: PROPOSE_TIMEOUT };
         tasks.spawn(forwarder.run(shutdown.clone()));
-        let (reads, waiting) = mpsc::channel(read_index::QUEUE);
-        let (gathering, groups) = proposal_batch::Gathering::new();
+        let (reads, waiting) = mpsc::channel(read_index::QUEUE_CAPACITY);
+        let (batcher, groups) = proposal_batch::ProposalBatcher::new();
         let metrics = raft.metrics();
         let inner = Inner {
             cluster: config.cluster,
             node: config.node,
-            pacer,
-            pacing: Mutex::new(latency_monitor::Pacing::new()),
+            scaler,
+            latency_monitor: Mutex::new(latency_monitor::LatencyMonitor::new()),
             blocking,
             engine,
             feed,
@@ -253,108 +259,115 @@ impl Store {
             raft,
             metrics,
             images,
-            inbound: Mutex::new(Inbound::new(vault)),
+            inbound: Mutex::new(SnapshotReceiver::new(snapshots)),
             random,
             shutdown: shutdown.clone(),
             status,
             health,
-            gathering,
+            batcher,
             forwards,
             proposing: TaskTracker::new(),
             reads,
-            beats: Mutex::new(Beats::new(leases)),
+            lease_expiry: Mutex::new(LeaseExpiry::new(leases)),
             delays,
             own_delay,
-            promises,
-            kept,
-            greeted: watch::Sender::default(),
+            ack_history,
+            durable_state,
+            rollback_check: watch::Sender::default(),
             fence,
-            heard,
-            room,
-            rooms: others,
-            tightest,
+            leader_contact,
+            disk_space,
+            peer_space,
+            limiting_disk,
             running,
         };
         let inner = Arc::new(inner);
         tasks.spawn(proposal_batch::run(Arc::clone(&inner), groups, tasks.clone()));
-        tasks.spawn(rollback_check::keep(Arc::clone(&inner)));
-        tasks.spawn(latency_monitor::keep(Arc::clone(&inner)));
-        tasks.spawn(lease::keep(Arc::clone(&inner)));
-        tasks.spawn(hash_check::keep(Arc::clone(&inner)));
-        tasks.spawn(compaction::sweep(Arc::clone(&inner)));
-        tasks.spawn(compaction::shorten(Arc::clone(&inner)));
-        tasks.spawn(compaction::retain(Arc::clone(&inner), config.retention));
+        tasks.spawn(rollback_check::run(Arc::clone(&inner)));
+        tasks.spawn(latency_monitor::run(Arc::clone(&inner)));
+        tasks.spawn(lease::run(Arc::clone(&inner)));
+        tasks.spawn(hash_check::run(Arc::clone(&inner)));
+        tasks.spawn(compaction::run_physical_compaction(Arc::clone(&inner)));
+        tasks.spawn(compaction::run_space_reclamation(Arc::clone(&inner)));
+        tasks.spawn(compaction::run_auto_compaction(Arc::clone(&inner), config.retention));
         let store = Self { inner };
         tasks.spawn(read_index::run(store.clone(), waiting, shutdown));
         Ok(store)
     }
 
-    /// Begins a cluster with this node as its only voter: on exactly one node, once. Returns when its first entry is applied. On a store
-    /// that was initialized before it does nothing but wait.
+    /// Bootstraps a cluster with this node as its only voter. Call it once, on exactly one node.
+    /// Returns when the leader's first entry is applied. On an initialized store it only waits.
     ///
     /// # Errors
-    /// [`ProposeError::NoLeader`] if it does not come to lead in time, [`ProposeError::Stopped`] if the store has stopped.
+    /// [`ProposeError::NoLeader`] if the node does not become leader in time, and
+    /// [`ProposeError::Stopped`] if the store has stopped.
     pub async fn initialize(&self) -> Result<(), ProposeError> {
         match self.inner.raft.initialize(BTreeMap::from([(self.inner.node, EmptyNode {})])).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(_) => return Err(ProposeError::Stopped),
         }
         let mut progress = self.inner.feed.progress();
-        // The first entry is the membership, the second the leader's own: with it, the store can change.
+        // Entry 0 is the membership and entry 1 is the leader's blank entry. Once that is applied,
+        // the store accepts writes.
         let applied = progress.wait_for(|progress| progress.applied.is_some_and(|id| id.index >= 1));
-        match timeout(self.inner.timing().patience() + PROPOSE, applied).await {
+        match timeout(self.inner.timing().leader_wait_timeout() + PROPOSE_TIMEOUT, applied).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ProposeError::Stopped),
             Err(_) => Err(ProposeError::NoLeader),
         }
     }
 
-    /// The cluster as this node sees it, whenever that changes.
+    /// Subscribes to this node's view of the cluster.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
         self.inner.status.clone()
     }
 
-    /// Heartbeats and elections, as they are now: they follow what disks and links are measured to take.
+    /// Returns the current heartbeat and election timing, which adapts to measured disk and network
+    /// latency.
     #[must_use]
     pub fn timing(&self) -> Timing {
         self.inner.timing()
     }
 
-    /// Stops taking part: hands leadership over if it can, lets proposals end that have begun, stops openraft, closes all files. Other clones of the
-    /// store answer `Stopped`.
+    /// Shuts down gracefully: transfers leadership if possible, drains proposals in flight, stops
+    /// openraft and closes all files. Other clones of the store then return `Stopped`.
     pub async fn shutdown(&self) {
-        if let Some(heir) = self.heir().await
-            && let Err(error) = self.transfer(heir).await
+        if let Some(target) = self.transfer_target().await
+            && let Err(error) = self.transfer(target).await
         {
-            tracing::info!(%error, "stops without having handed leadership over");
+            tracing::info!(%error, "stopping without a leadership transfer");
         }
-        // Whoever waits learns from the next leader what became of it, if there is one; whoever comes now asks another node.
+        // Proposals in flight get their outcome from the next leader, if there is one. New callers
+        // must use another node.
         self.inner.proposing.close();
         drop(timeout(self.inner.timing().heartbeat, self.inner.proposing.wait()).await);
         self.inner.shutdown.cancel();
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(%error, "agreement did not stop in good order");
+            tracing::warn!(%error, "Raft did not shut down cleanly");
         }
         self.inner.engine.close();
-        while !self.inner.engine.closed() {
+        while !self.inner.engine.is_closed() {
             sleep(Duration::from_millis(5)).await;
         }
-        // A store that was fenced is not whole: whoever opens it next looks at all of it.
+        // A fenced store may be corrupt. Leave the marker, so that the next start verifies
+        // everything.
         if let (Some(running), None) = (&self.inner.running, self.inner.fence.fault())
             && let Err(error) = std::fs::remove_file(running)
         {
-            tracing::debug!(%error, path = %running.display(), "the next start checks the whole store");
+            tracing::debug!(%error, path = %running.display(), "failed to remove the running marker; the next start verifies the entire store");
         }
     }
 
-    /// Why this store takes no part any more, if it was fenced. [`Status::fault`] follows, and knows of more.
+    /// Returns the fault if the store has been fenced. [`Status::fault`] is updated slightly later
+    /// and covers more causes.
     #[must_use]
     pub fn fault(&self) -> Option<Fault> {
         self.inner.fence.fault()
     }
 
-    /// Takes no part any more, because of this: nothing is read, written, voted or answered from now on. See [`Status::fault`].
+    /// Fences the store because of `fault`. From now on it does not read, write, vote or respond.
+    /// See [`Status::fault`].
     pub fn fence(&self, fault: Fault) {
         self.inner.fence.raise(fault);
     }
@@ -362,25 +375,26 @@ impl Store {
 
 impl Inner {
     fn timing(&self) -> Timing {
-        self.pacer.timing()
+        self.scaler.timing()
     }
 
-    /// For calls of openraft that spawn tasks or wait by themselves: they need this store's seed and pace.
+    /// Runs an openraft call with this store's RNG seed and time scale. Required for calls that
+    /// spawn tasks or sleep.
     pub(crate) fn scoped<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
-        Runtime::scope(self.random.number(), Arc::clone(&self.pacer), call)
+        Runtime::scope(self.random.number(), Arc::clone(&self.scaler), call)
     }
 
     fn revision(&self) -> Revision {
-        self.feed.reached().revision
+        self.feed.current_progress().revision
     }
 
-    /// How many requests have been answered, as far as this node knows.
-    fn answered(&self) -> u64 {
-        self.feed.reached().answered
+    /// Returns the number of completed requests that this node has applied.
+    fn completed_requests(&self) -> u64 {
+        self.feed.current_progress().completed_requests
     }
 
-    /// Whether an id is this node's.
-    pub(crate) fn is_this(&self, node: NodeId) -> bool {
+    /// Returns whether `node` is this node.
+    pub(crate) fn is_local(&self, node: NodeId) -> bool {
         node == self.node
     }
 
@@ -388,41 +402,49 @@ impl Inner {
         self.metrics.borrow_watched().state == ServerState::Leader
     }
 
-    /// All members but this node.
-    fn others(&self) -> Vec<NodeId> {
+    /// Returns all members except this node.
+    fn other_members(&self) -> Vec<NodeId> {
         let members = Arc::clone(&self.metrics.borrow_watched().membership_config);
         members.nodes().map(|(node, _)| *node).filter(|node| *node != self.node).collect()
     }
 
-    /// The leader that a refusal names, unless that is this node.
-    fn other(&self, forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
+    /// Returns the leader named in a redirect, unless it is this node.
+    fn redirect_target(&self, forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
         forward.leader_id.filter(|leader| *leader != self.node)
     }
 
-    /// Asks the leader, until another one is known.
-    async fn ask(&self, leader: NodeId, request: &Request, until: Instant) -> Result<Answer, NetworkError> {
-        ask(&*self.network, &self.raft, leader, request, until).await
+    /// Sends a request to the leader. Aborts if another leader is elected.
+    async fn call_leader(
+        &self,
+        leader: NodeId,
+        request: &RpcRequest,
+        until: Instant,
+    ) -> Result<RpcResponse, NetworkError> {
+        call_leader(&*self.network, &self.raft, leader, request, until).await
     }
 
-    /// A moment before the next try: until the leader changes, or a little while.
-    async fn pause(&self) {
+    /// Waits before a retry, until the status changes or [`RETRY_DELAY`] elapses.
+    async fn wait_before_retry(&self) {
         let mut status = self.status.clone();
         status.mark_unchanged();
         let changed = async {
-            // Nobody tells the status of a store that is stopping: that is no change, and no reason to try at once for ever.
+            // The status channel closes while the store stops. Treating that as a change would
+            // cause a busy loop.
             if status.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         };
-        // Whichever comes first: both mean the same.
-        drop(timeout(RETRY, changed).await);
+        // A change and a timeout both lead to a retry.
+        drop(timeout(RETRY_DELAY, changed).await);
     }
 
-    /// Waits until another node leads than `before`, which may be so already; but no longer than this.
-    async fn successor(&self, before: Option<NodeId>, at_most: Duration) {
+    /// Waits up to `at_most` for a leader other than `before`. Returns immediately if there already
+    /// is one.
+    async fn wait_for_new_leader(&self, before: Option<NodeId>, at_most: Duration) {
         let another = async {
-            // A store that is stopping hears of no other: that is no reason to try at once for ever.
-            if !another_leads(&self.raft, before).await {
+            // A stopping store learns of no new leader. Returning immediately would cause a busy
+            // loop.
+            if !leader_changed(&self.raft, before).await {
                 std::future::pending::<()>().await;
             }
         };
@@ -430,9 +452,9 @@ impl Inner {
     }
 }
 
-/// Waits until openraft knows of a leader other than `than`. `false`: it has stopped, and will know of none.
-async fn another_leads(raft: &Raft, than: Option<NodeId>) -> bool {
-    // What changes seldom, and as soon as a new leader is heard.
+/// Waits until openraft knows of a leader other than `than`. Returns false if openraft has stopped.
+async fn leader_changed(raft: &Raft, than: Option<NodeId>) -> bool {
+    // Server metrics change rarely, but are updated as soon as a new leader makes contact.
     let mut metrics = raft.server_metrics();
     loop {
         let leader = metrics.borrow_watched().current_leader;
@@ -445,21 +467,22 @@ async fn another_leads(raft: &Raft, than: Option<NodeId>) -> bool {
     }
 }
 
-/// Asks the leader, until another one is known: a leader that died would not answer before the deadline.
-async fn ask(
+/// Sends a request to the leader. Aborts if another leader is elected, because a dead leader would
+/// block the call until its deadline.
+async fn call_leader(
     network: &dyn Network,
     raft: &Raft,
     leader: NodeId,
-    request: &Request,
+    request: &RpcRequest,
     until: Instant,
-) -> Result<Answer, NetworkError> {
+) -> Result<RpcResponse, NetworkError> {
     let failed = |error: &dyn std::error::Error| NetworkError::Failed(error.to_string());
     let request = rpc::encode(request).map_err(|error| failed(&error))?;
-    debug_assert!(request.len() <= cap::APPEND, "encoding has checked it");
+    debug_assert!(request.len() <= cap::APPEND, "encode enforces the size limit");
     let deadline = until.saturating_duration_since(Instant::now());
-    let answer = tokio::select! {
-        answer = network.call(leader, request, Urgency::Normal, deadline) => answer?,
-        _ = another_leads(raft, Some(leader)) => return Err(NetworkError::Failed("another node leads by now".to_owned())),
+    let response = tokio::select! {
+        response = network.call(leader, request, MessagePriority::Normal, deadline) => response?,
+        _ = leader_changed(raft, Some(leader)) => return Err(NetworkError::Failed("leader changed".to_owned())),
     };
-    rpc::decode(&answer).map_err(|error| failed(&error))
+    rpc::decode(&response).map_err(|error| failed(&error))
 }

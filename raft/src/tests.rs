@@ -1,4 +1,4 @@
-//! Stories about stores: alone, in threes, after crashes and damage.
+//! Store tests: single nodes, three-node clusters, crashes and corruption.
 
 mod backup;
 mod cluster;

@@ -1,8 +1,10 @@
-//! The seam to the network: what agreement needs of it, and no more.
+//! Transport interface for Raft consensus.
 //!
-//! `node` implements it over the mesh, the simulator in memory. Peers are authenticated there: a caller's id is its proven identity.
+//! `node` implements it over the mesh, and the simulator implements it in memory. The
+//! implementation authenticates peers, so a caller's node ID can be trusted.
 //!
-//! Invariant: an answer belongs to its request, and the frames of a pipe arrive whole, in order and once, or the pipe fails.
+//! Invariant: every response matches its request, and a pipe either delivers its frames intact, in
+//! order and exactly once, or fails.
 
 pub(crate) mod client;
 pub(crate) mod rpc;
@@ -16,60 +18,65 @@ use futures_util::{Sink, Stream};
 use quorate_proto::ids::NodeId;
 use thiserror::Error;
 
-/// How much a message hurries.
+/// Priority of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Urgency {
-    /// Blocks of a snapshot: may take what the others leave.
+pub enum MessagePriority {
+    /// Snapshot blocks, which use the bandwidth that other traffic leaves.
     Bulk,
     /// Forwarded proposals and reads.
     Normal,
-    /// Heartbeats and votes: late ones cost an election.
+    /// Heartbeats and votes. A delay can trigger an election.
     Urgent,
 }
 
-/// Why a message got no answer.
+/// The reason why a request received no response.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NetworkError {
-    /// Refused, no route, no handshake: trying again at once makes no sense.
-    #[error("the peer cannot be reached: {0}")]
+    /// The connection was refused, there is no route, or the handshake failed. An immediate retry
+    /// will not help.
+    #[error("peer is unreachable: {0}")]
     Unreachable(String),
-    /// It was reached, and the exchange failed.
-    #[error("the exchange with the peer failed: {0}")]
+    /// The peer was reached, but the request failed.
+    #[error("request to peer failed: {0}")]
     Failed(String),
-    /// No answer before the deadline. The peer may have acted.
-    #[error("the peer did not answer in time")]
+    /// No response arrived before the deadline. The peer may have processed the request.
+    #[error("request to peer timed out")]
     TimedOut,
 }
 
-/// Sends frames. Ready for the next one only when there is room: that is the back-pressure of replication.
+/// Sink for outgoing frames. It is ready only when it has buffer space, which provides backpressure
+/// for replication.
 pub type FrameSink = Pin<Box<dyn Sink<Bytes, Error = NetworkError> + Send>>;
 
-/// Receives frames, each at most `proto::wire::cap::APPEND` bytes; the end of the stream is the peer's end of sending.
+/// Stream of incoming frames, each at most `proto::wire::cap::APPEND` bytes. It ends when the peer
+/// finishes sending.
 pub type FrameStream = Pin<Box<dyn Stream<Item = Result<Bytes, NetworkError>> + Send>>;
 
-/// A long-lived pair of ordered streams of frames.
+/// A long-lived, ordered, bidirectional stream of frames.
 pub struct Pipe {
-    /// To the peer. Closing it ends the peer's `receive`.
+    /// Frames to the peer. Closing the sink ends the peer's `receive` stream.
     pub send: FrameSink,
-    /// From the peer.
+    /// Frames from the peer.
     pub receive: FrameStream,
 }
 
-/// Reaches other nodes by their ids.
+/// Transport to other nodes, addressed by node ID.
 #[async_trait]
 pub trait Network: Send + Sync + 'static {
-    /// One request and its answer, on a stream of its own: neither comes twice, so that a refusal means that nothing was or will be done.
-    /// Requests and answers have at most `proto::wire::cap::APPEND` bytes.
+    /// Sends one request on a dedicated stream and returns the response.
     ///
-    /// The other side hands the request to its [`Store::answer`](crate::Store::answer).
+    /// Neither message is delivered twice, so a rejection means that the request has had no effect
+    /// and never will. Both are at most `proto::wire::cap::APPEND` bytes.
+    ///
+    /// The peer passes the request to [`Store::handle_rpc`](crate::Store::handle_rpc).
     async fn call(
         &self,
         to: NodeId,
         request: Bytes,
-        urgency: Urgency,
+        urgency: MessagePriority,
         deadline: Duration,
     ) -> Result<Bytes, NetworkError>;
 
-    /// Opens a pipe; the other side hands it to its [`Store::accept`](crate::Store::accept).
+    /// Opens a pipe. The peer passes its end to [`Store::accept`](crate::Store::accept).
     async fn open(&self, to: NodeId) -> Result<Pipe, NetworkError>;
 }

@@ -1,9 +1,11 @@
-//! Watches: every change, in order, from any revision that is still kept.
+//! Watches: deliver every change in order, from any revision that has not been compacted.
 //!
-//! A watch pulls: it knows the last revision it delivered and reads on from there, from the newest changes in memory or else from the
-//! store. So a slow watch costs nothing and loses nothing; if it falls behind what is kept, it ends and says where to begin again.
+//! Watches are pull-based. Each remembers the last revision that it delivered and continues from
+//! there, using the in-memory buffer of recent changes or else the MVCC history. A slow watch
+//! therefore costs nothing and misses nothing. If it falls behind the compaction point, it ends and
+//! reports the revision to restart from.
 //!
-//! Invariant: a revision is delivered whole, once, and only after all before it.
+//! Invariant: each revision is delivered atomically, exactly once and in order.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,83 +26,86 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    integrity::state_hash::Hashes,
-    mvcc::{self, Applied, LeaseRow, RECENT, Replay},
+    integrity::state_hash::HashHistory,
+    mvcc::{self, ApplyResult, LeaseRow, MAX_RECENT_BYTES, Replay},
     record::LogId,
-    recovery::force_new_cluster::LEAP,
-    storage::{Engine, look},
+    recovery::force_new_cluster::MIN_REVISION_BUMP,
+    storage::{Engine, with_view},
     testing::mutants::{self, Mutant},
 };
 
 mod range;
 mod shared_update;
 
-use self::shared_update::Revised;
-pub use range::{Delivered, RangeWatch};
+use self::shared_update::SharedRevision;
+pub use range::{RangeWatch, RangeWatchEvent};
 pub use shared_update::SharedUpdate;
 
-/// A watch takes about so many bytes at a time: one that is not read any more keeps no more than these from being forgotten.
-const PIECE: usize = 128 << 10;
+/// Approximate bytes that a watch fetches at a time. An abandoned watch pins no more memory than
+/// this.
+const FETCH_BYTES: usize = 128 << 10;
 
-/// How far this node's state has come.
+/// The apply progress of this node's state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Progress {
     pub(crate) applied: Option<LogId>,
     pub(crate) revision: Revision,
     pub(crate) hash: u32,
-    /// The oldest revision that can be read.
+    /// The oldest readable revision.
     pub(crate) compacted: Revision,
-    /// How many requests have been answered.
-    pub(crate) answered: u64,
+    /// The number of completed requests.
+    pub(crate) completed_requests: u64,
 }
 
-/// Why a watch ended.
+/// An error that ends a watch.
 #[derive(Debug, Error)]
 pub enum WatchError {
-    /// What it wants is no longer kept. Read the present state, and watch from its revision.
+    /// The requested revision has been compacted. Relist, and watch from the revision of the list.
     #[error("revisions up to {oldest} are compacted")]
     Compacted {
         /// The oldest revision to watch from.
         oldest: Revision,
     },
-    /// It is to begin after a revision that nobody can have seen here: it would be told nothing, for ever.
-    #[error("revision {asked} is yet to come, and too far ahead: the store is at {at}")]
+    /// The start revision is too far ahead to come from this store, so the watch would never
+    /// deliver anything.
+    #[error("revision {asked} is too far in the future: the store is at {at}")]
     FutureRevision {
-        /// Which.
+        /// The requested revision.
         asked: Revision,
-        /// The newest.
+        /// The latest revision.
         at: Revision,
     },
     /// The store was shut down.
     #[error("the store has stopped")]
     Stopped,
-    /// The store cannot be read.
-    #[error("the store cannot be read")]
+    /// Reading from storage failed.
+    #[error("failed to read the store")]
     Storage(#[source] io::Error),
 }
 
-/// Where the state machine tells what it applied.
+/// Publishes the changes that the state machine has applied to watches and other subscribers.
 pub(crate) struct Feed {
-    recent: Mutex<Recent>,
+    recent: Mutex<RecentRevisions>,
     leases: watch::Sender<Leases>,
-    hashes: Mutex<Hashes>,
+    hashes: Mutex<HashHistory>,
     outdated: AtomicU64,
-    /// Shared by each watch that wants to know what was there before.
+    /// Cloned by each watch that wants previous values, so its reference count shows whether any
+    /// does.
     previous: Arc<()>,
     progress: watch::Sender<Progress>,
-    /// What of the progress changes seldom, so that not every write wakes who waits for that.
+    /// A separate channel for the compaction revision, so that writes do not wake its subscribers.
     compacted: watch::Sender<Revision>,
 }
 
-/// All leases there are.
+/// All leases, by ID.
 pub(crate) type Leases = BTreeMap<LeaseId, LeaseRow>;
 
 #[derive(Default)]
-struct Recent {
-    revisions: VecDeque<Arc<Revised>>,
+struct RecentRevisions {
+    revisions: VecDeque<Arc<SharedRevision>>,
     bytes: usize,
-    /// Up to this revision, they may lack what was there before.
-    untold: Revision,
+    /// Buffered revisions up to this one may lack previous values.
+    without_previous: Revision,
 }
 
 impl Feed {
@@ -108,7 +113,7 @@ impl Feed {
         Self {
             recent: Mutex::default(),
             leases: watch::Sender::new(leases),
-            hashes: Mutex::new(Hashes::found(progress.revision, progress.hash)),
+            hashes: Mutex::new(HashHistory::starting_at(progress.revision, progress.hash)),
             outdated: AtomicU64::new(0),
             previous: Arc::default(),
             progress: watch::Sender::new(progress),
@@ -116,46 +121,47 @@ impl Feed {
         }
     }
 
-    /// How far the state has come; a change of it wakes whoever waits.
+    /// Subscribes to the apply progress.
     pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
 
-    /// How far it has come now.
-    pub(crate) fn reached(&self) -> Progress {
+    /// Returns the current apply progress.
+    pub(crate) fn current_progress(&self) -> Progress {
         *self.progress.borrow()
     }
 
-    /// The oldest revision that can be read; only a change of that wakes whoever waits.
+    /// Subscribes to the oldest readable revision. Only a compaction wakes the subscriber.
     pub(crate) fn compacted(&self) -> watch::Receiver<Revision> {
         self.compacted.subscribe()
     }
 
-    /// All leases there are, no older than the progress that was seen before.
+    /// Subscribes to the leases. They are at least as recent as any progress observed earlier.
     pub(crate) fn leases(&self) -> watch::Receiver<Leases> {
         self.leases.subscribe()
     }
 
-    /// Whether a watch wants to know what was there before. One that begins later reads in the store what it was not told.
+    /// Returns whether any watch wants previous values. A watch that starts later reads the missing
+    /// ones from the store.
     pub(crate) fn wants_previous(&self) -> bool {
         Arc::strong_count(&self.previous) > 1
     }
 
-    /// Adds what was applied. It is in the store already.
-    pub(crate) fn publish(&self, applied: Applied, progress: Progress) {
+    /// Publishes a batch that has already been written to the store.
+    pub(crate) fn publish(&self, applied: ApplyResult, progress: Progress) {
         {
             let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-            if applied.left_out {
-                // There must be no gap.
-                *recent = Recent::default();
+            if applied.overflowed {
+                // The buffer must not have gaps.
+                *recent = RecentRevisions::default();
             }
-            recent.untold = recent.untold.max(applied.untold);
+            recent.without_previous = recent.without_previous.max(applied.previous_omitted_until);
             for update in applied.updates {
-                let revised = Revised::new(update);
-                recent.bytes += revised.weight();
-                recent.revisions.push_back(Arc::new(revised));
+                let shared = SharedRevision::new(update);
+                recent.bytes += shared.weight();
+                recent.revisions.push_back(Arc::new(shared));
             }
-            while recent.bytes > RECENT
+            while recent.bytes > MAX_RECENT_BYTES
                 && let Some(oldest) = recent.revisions.pop_front()
             {
                 recent.bytes -= oldest.weight();
@@ -172,50 +178,50 @@ impl Feed {
             });
         }
         self.hashes().add(applied.hashes);
-        self.outdated.fetch_add(applied.outdated, Ordering::Relaxed);
-        self.tell(progress);
+        self.outdated.fetch_add(applied.superseded_bytes, Ordering::Relaxed);
+        self.send_progress(progress);
     }
 
-    /// Forgets what was told: the state was replaced.
+    /// Clears the buffer after a snapshot has replaced the state.
     pub(crate) fn reset(&self, progress: Progress, leases: Leases) {
         if !mutants::is(Mutant::GapAfterSnapshot) {
-            *self.recent.lock().unwrap_or_else(PoisonError::into_inner) = Recent::default();
+            *self.recent.lock().unwrap_or_else(PoisonError::into_inner) = RecentRevisions::default();
         }
         self.leases.send_replace(leases);
-        *self.hashes() = Hashes::found(progress.revision, progress.hash);
-        self.tell(progress);
+        *self.hashes() = HashHistory::starting_at(progress.revision, progress.hash);
+        self.send_progress(progress);
     }
 
-    fn tell(&self, progress: Progress) {
+    fn send_progress(&self, progress: Progress) {
         self.progress.send_replace(progress);
         let compacted = progress.compacted;
         self.compacted.send_if_modified(|before| std::mem::replace(before, compacted) != compacted);
     }
 
-    /// Bytes of values that were replaced or deleted since the store was opened.
+    /// Returns the bytes of values that were replaced or deleted since the store was opened.
     pub(crate) fn outdated(&self) -> u64 {
         self.outdated.load(Ordering::Relaxed)
     }
 
-    /// The newest revision, and the hash of the state then.
+    /// Returns the latest revision and the state hash at that revision.
     pub(crate) fn newest_hash(&self) -> Option<(Revision, u32)> {
         self.hashes().newest()
     }
 
-    /// The hash of the state at a revision, if it is not too long ago.
+    /// Returns the state hash at a revision, if it is recent enough.
     pub(crate) fn hash_at(&self, revision: Revision) -> Option<u32> {
         self.hashes().at(revision)
     }
 
-    fn hashes(&self) -> MutexGuard<'_, Hashes> {
+    fn hashes(&self) -> MutexGuard<'_, HashHistory> {
         self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What comes after a revision, if it is in memory, with what was there before if that is wanted: about so many bytes, and at least one
-    /// revision.
-    fn recent(&self, after: Revision, piece: usize, previous: bool) -> Option<VecDeque<Arc<Revised>>> {
+    /// Returns about `max_bytes` of revisions after `after`, and at least one revision. Returns
+    /// `None` if they are not buffered, or lack the previous values that `previous` requests.
+    fn recent(&self, after: Revision, max_bytes: usize, previous: bool) -> Option<VecDeque<Arc<SharedRevision>>> {
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if previous && after < recent.untold {
+        if previous && after < recent.without_previous {
             return None;
         }
         let oldest = recent.revisions.front()?.revision();
@@ -223,9 +229,9 @@ impl Feed {
         let newer = recent.revisions.iter().skip(usize::try_from(skip).ok()?);
         let mut bytes = 0;
         let found: VecDeque<_> = newer
-            .take_while(|revised| {
-                let more = bytes == 0 || bytes < piece;
-                bytes += revised.weight();
+            .take_while(|shared| {
+                let more = bytes == 0 || bytes < max_bytes;
+                bytes += shared.weight();
                 more
             })
             .cloned()
@@ -234,18 +240,19 @@ impl Feed {
     }
 }
 
-/// Reads on, revision by revision.
+/// Iterates over revisions in order.
 struct Cursor {
     feed: Arc<Feed>,
     engine: Arc<dyn Engine>,
     progress: watch::Receiver<Progress>,
     stopped: CancellationToken,
-    /// Who wants to know what was there before, if that is wanted.
+    /// The watch's spec, if it wants previous values.
     previous: Option<WatchSpec>,
-    /// Has the state machine tell it from the next entries on, so that a compaction does not take it away first.
-    _wanted: Option<Arc<()>>,
+    /// Makes the state machine publish previous values from the next entries on, so that a
+    /// compaction cannot remove them first.
+    _previous_guard: Option<Arc<()>>,
     delivered: Revision,
-    ready: VecDeque<Arc<Revised>>,
+    ready: VecDeque<Arc<SharedRevision>>,
 }
 
 impl Cursor {
@@ -256,10 +263,10 @@ impl Cursor {
         from: WatchFrom,
         previous: Option<WatchSpec>,
     ) -> Result<Self, WatchError> {
-        let wanted = previous.is_some().then(|| Arc::clone(&feed.previous));
-        let meta = look(&*engine, |view| mvcc::Meta::load(view)).map_err(WatchError::Storage)?;
+        let previous_guard = previous.is_some().then(|| Arc::clone(&feed.previous));
+        let meta = with_view(&*engine, |view| mvcc::Meta::load(view)).map_err(WatchError::Storage)?;
         let from = match from {
-            // Not as far as was told: what has just been applied may be compacted already.
+            // Use the stored revision, not the published one, which may already be compacted.
             WatchFrom::Now => meta.revision,
             WatchFrom::After(revision) => revision,
         };
@@ -268,27 +275,37 @@ impl Cursor {
             let oldest = if mutants::is(Mutant::CompactionOverstated) { meta.revision } else { meta.compacted };
             return Err(WatchError::Compacted { oldest });
         }
-        // One that begins a little later waits, as in etcd. Who has seen a revision so far ahead saw it on another survivor that went on by mistake.
-        if from.0.saturating_sub(meta.revision.0) > LEAP {
+        // A watch that starts slightly ahead waits, as in etcd. A revision this far ahead comes
+        // from another survivor that was recovered by mistake.
+        if from.0.saturating_sub(meta.revision.0) > MIN_REVISION_BUMP {
             return Err(WatchError::FutureRevision { asked: from, at: meta.revision });
         }
         let progress = feed.progress();
         let from = if mutants::is(Mutant::EventsEarly) { from.min(meta.revision) } else { from };
-        Ok(Self { feed, engine, progress, stopped, previous, _wanted: wanted, delivered: from, ready: VecDeque::new() })
+        Ok(Self {
+            feed,
+            engine,
+            progress,
+            stopped,
+            previous,
+            _previous_guard: previous_guard,
+            delivered: from,
+            ready: VecDeque::new(),
+        })
     }
 
-    async fn next(&mut self) -> Result<Arc<Revised>, WatchError> {
+    async fn next(&mut self) -> Result<Arc<SharedRevision>, WatchError> {
         loop {
-            if let Some(revised) = self.ready.pop_front() {
-                self.delivered = revised.revision();
-                return Ok(revised);
+            if let Some(shared) = self.ready.pop_front() {
+                self.delivered = shared.revision();
+                return Ok(shared);
             }
-            self.fill(PIECE).await?;
+            self.fill(FETCH_BYTES).await?;
         }
     }
 
-    /// Waits until something is ready, and takes about so many bytes of it.
-    async fn fill(&mut self, piece: usize) -> Result<(), WatchError> {
+    /// Waits for new revisions and fetches about `max_bytes` of them.
+    async fn fill(&mut self, max_bytes: usize) -> Result<(), WatchError> {
         let delivered = self.delivered;
         tokio::select! {
             biased;
@@ -297,36 +314,39 @@ impl Cursor {
                 behind.map_err(|_| WatchError::Stopped)?;
             }
         }
-        // In one piece: it would else be told the first one again and again, and no simulated time would pass.
+        // The mutant fetches everything at once. Otherwise it would repeat the first revision
+        // forever, and simulated time would not advance.
         let again = mutants::is(Mutant::WatchGoesBack).then(|| (self.progress.borrow().compacted, usize::MAX));
-        let (after, piece) = again.unwrap_or((delivered, piece));
-        self.ready = match self.feed.recent(delivered, piece, self.previous.is_some()) {
+        let (after, max_bytes) = again.unwrap_or((delivered, max_bytes));
+        self.ready = match self.feed.recent(delivered, max_bytes, self.previous.is_some()) {
             Some(recent) => recent,
             None if mutants::is(Mutant::WatchStarves) => std::future::pending().await,
-            None => match look(&*self.engine, |view| mvcc::replay(view, after, piece, self.previous.as_ref())) {
+            None => match with_view(&*self.engine, |view| mvcc::replay(view, after, max_bytes, self.previous.as_ref()))
+            {
                 Ok(Replay::Updates(updates)) => {
-                    updates.into_iter().map(|update| Arc::new(Revised::new(update))).collect()
+                    updates.into_iter().map(|update| Arc::new(SharedRevision::new(update))).collect()
                 }
                 Ok(Replay::Compacted(oldest)) => return Err(WatchError::Compacted { oldest }),
                 Err(error) => return Err(WatchError::Storage(error)),
             },
         };
         if self.ready.is_empty() {
-            return Err(WatchError::Storage(crate::record::damaged(format!("no revision after {delivered}"))));
+            return Err(WatchError::Storage(crate::record::corruption_error(format!("no revision after {delivered}"))));
         }
         Ok(())
     }
 }
 
-/// Delivers changes. It can be dropped and begun again, here or on another node, from the last revision it delivered.
+/// A stream of changes. It can be dropped and resumed from its last delivered revision, on any
+/// node.
 pub struct Watch(Cursor);
 
-/// What has happened since a watch was last asked.
+/// The changes since a watch was last polled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Gathered {
-    /// What each revision did; those that did nothing to be told of are left out.
+pub struct ChangeBatch {
+    /// The changes of each revision. Revisions without matching changes are omitted.
     pub revisions: Vec<Arc<[Change]>>,
-    /// Everything up to this revision was told.
+    /// The last revision that the batch covers.
     pub upto: Revision,
 }
 
@@ -340,60 +360,62 @@ impl Watch {
         Cursor::new(feed, engine, stopped, WatchFrom::After(from), None).map(Self)
     }
 
-    /// The changes of the next revision, in the order of its transaction; at least one. Waits until there is one.
+    /// Waits for the next revision and returns its changes in transaction order. There is at least
+    /// one.
     ///
-    /// May be dropped while it waits: nothing is lost.
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// See [`WatchError`]; afterwards the watch is of no more use.
+    /// See [`WatchError`]. The watch is unusable after an error.
     pub async fn next(&mut self) -> Result<Arc<[Change]>, WatchError> {
-        self.0.next().await.map(|revised| revised.changes())
+        self.0.next().await.map(|shared| shared.changes())
     }
 
-    /// As [`Watch::next`], of the next revision that changed a key that does not begin with `prefix`; but one at or behind `from`
-    /// is told in any case, so that whoever watches learns how far the store is.
+    /// Like [`Watch::next`], but skips revisions that change only keys under `prefix`. Revisions
+    /// from `from` on are always returned, so that the caller learns the store's progress.
     ///
     /// # Errors
-    /// As [`Watch::next`].
+    /// See [`Watch::next`].
     pub async fn next_outside(&mut self, prefix: &str, from: Revision) -> Result<Arc<[Change]>, WatchError> {
         loop {
-            let revised = self.0.next().await?;
-            if let Some(changes) = revised.changes_outside(prefix) {
+            let shared = self.0.next().await?;
+            if let Some(changes) = shared.changes_outside(prefix) {
                 return Ok(changes);
             }
-            if revised.revision() >= from {
-                return Ok(revised.changes());
+            if shared.revision() >= from {
+                return Ok(shared.changes());
             }
         }
     }
 
-    /// The changes, of keys that do not begin with `prefix`, of all that has happened by now. Waits until something has, whatever it is.
+    /// Waits for any new revision, then returns all pending changes to keys that do not start with
+    /// `prefix`.
     ///
-    /// May be dropped while it waits: nothing is lost.
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// As [`Watch::next`].
-    pub async fn gather_outside(&mut self, prefix: &str) -> Result<Gathered, WatchError> {
+    /// See [`Watch::next`].
+    pub async fn next_batch_outside(&mut self, prefix: &str) -> Result<ChangeBatch, WatchError> {
         if self.0.ready.is_empty() {
-            // It is taken in at once.
-            self.0.fill(RECENT).await?;
+            // The batch is consumed immediately, so it can be as large as the buffer.
+            self.0.fill(MAX_RECENT_BYTES).await?;
         }
         let mut revisions = Vec::new();
-        while let Some(revised) = self.0.ready.pop_front() {
-            self.0.delivered = revised.revision();
-            revisions.extend(revised.changes_outside(prefix));
+        while let Some(shared) = self.0.ready.pop_front() {
+            self.0.delivered = shared.revision();
+            revisions.extend(shared.changes_outside(prefix));
         }
-        Ok(Gathered { revisions, upto: self.0.delivered })
+        Ok(ChangeBatch { revisions, upto: self.0.delivered })
     }
 
-    /// The last revision that was delivered: where another watch may go on.
+    /// Returns the last delivered revision, from which another watch can resume.
     #[must_use]
     pub const fn delivered(&self) -> Revision {
         self.0.delivered
     }
 }
 
-/// What an update weighs in memory, in bytes.
+/// Returns the memory size of an update in bytes.
 fn weight(update: &Update) -> usize {
     update.events.iter().map(Event::weight).sum()
 }
@@ -405,36 +427,40 @@ mod tests {
 
     use super::*;
 
-    /// A revision that writes one document.
-    fn revised(revision: u64) -> Arc<Revised> {
+    /// Builds a revision that writes one document.
+    fn shared_revision(revision: u64) -> Arc<SharedRevision> {
         let (key, revision) = (Key::new("", "pods", Some("default"), "web").unwrap(), Revision(revision));
         let document = Some(Document(Bytes::from(vec![b'x'; 10_000])));
         let now = Row { key: key.clone(), created: revision, modified: revision, version: 1, lease: None, document };
-        Arc::new(Revised::new(Update { revision, events: vec![Event { key, now: Some(now), before: None }] }))
+        Arc::new(SharedRevision::new(Update { revision, events: vec![Event { key, now: Some(now), before: None }] }))
     }
 
     #[test]
-    fn a_watch_takes_what_is_new_in_pieces_and_leaves_nothing_out() {
+    fn buffer_is_fetched_in_bounded_chunks_without_gaps() {
         let feed = Feed::new(Progress::default(), Leases::new());
-        feed.recent.lock().unwrap().revisions.extend((1..=100).map(revised));
-        let mut told = Vec::new();
-        while let Some(piece) = feed.recent(Revision(told.len() as u64), PIECE, false) {
-            let bytes: usize = piece.iter().map(|revised| revised.weight()).sum();
-            assert!(bytes < PIECE + 11_000, "{bytes} bytes are kept for a watch that may never be read");
-            told.extend(piece.iter().map(|revised| revised.revision().0));
+        feed.recent.lock().unwrap().revisions.extend((1..=100).map(shared_revision));
+        let mut delivered = Vec::new();
+        while let Some(max_bytes) = feed.recent(Revision(delivered.len() as u64), FETCH_BYTES, false) {
+            let bytes: usize = max_bytes.iter().map(|shared| shared.weight()).sum();
+            assert!(bytes < FETCH_BYTES + 11_000, "{bytes} bytes are pinned by a watch that may never be read");
+            delivered.extend(max_bytes.iter().map(|shared| shared.revision().0));
         }
-        assert_eq!(told, (1..=100).collect::<Vec<_>>());
-        assert_eq!(feed.recent(Revision(99), 0, false).unwrap().len(), 1, "one revision is told however large it is");
+        assert_eq!(delivered, (1..=100).collect::<Vec<_>>());
+        assert_eq!(
+            feed.recent(Revision(99), 0, false).unwrap().len(),
+            1,
+            "at least one revision is returned regardless of its size"
+        );
     }
 
     #[test]
-    fn who_waits_for_a_compaction_is_woken_by_no_write() {
+    fn writes_do_not_wake_compaction_subscribers() {
         let feed = Feed::new(Progress::default(), Leases::new());
         let compacted = feed.compacted();
         let written = Progress { revision: Revision(7), ..Progress::default() };
-        feed.tell(written);
+        feed.send_progress(written);
         assert!(!compacted.has_changed().unwrap());
-        feed.tell(Progress { compacted: Revision(5), ..written });
+        feed.send_progress(Progress { compacted: Revision(5), ..written });
         assert!(compacted.has_changed().unwrap());
     }
 }

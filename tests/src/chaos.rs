@@ -1,15 +1,19 @@
-//! Faults of real processes on real disks, and whether the store keeps its promises under them.
+//! Chaos testing: injects faults into real processes on real disks and checks the store's
+//! guarantees.
 //!
 //! ```text
-//! clients, watchers ──► three nodes (processes, RocksDB, fsync) ◄── a fault a round, chosen by a seed
-//!         └── what each was told ──► the checkers of the simulated store ◄── what every node says was decided
+//! clients, watchers ──► three nodes (processes, RocksDB, fsync) ◄── one fault per round, from a seed
+//!         └── observed history ──► checkers of the store simulator ◄── each node's committed changes
 //! ```
 //!
-//! Rounds are gathered to sections. A section has keys of its own; at its end everything is mended, every node tells all that was decided
-//! about those keys, and the checkers hold what clients and watches were told against it. At the very end every node must still have
-//! what all sections left. Meanwhile the past is let go of all the time: what goes was told by every node before.
+//! Rounds are grouped into sections, each with its own keys. At the end of a section, all faults
+//! are healed and every node reports its committed changes to those keys. The checkers compare them
+//! with what clients and watches observed. At the end of the run, every node must still hold the
+//! final state of all sections. Compaction runs throughout, but only of revisions that every node
+//! has already reported.
 //!
-//! Invariant: which faults strike, in which order, on whom by role, when and for how long, is chosen by the seed alone.
+//! Invariant: the seed alone determines the faults, their order, their targets by role, their
+//! timing and their duration.
 
 mod audit;
 mod availability;
@@ -24,4 +28,4 @@ pub mod run;
 pub mod schedule;
 mod watcher;
 
-pub use run::{Settings, run};
+pub use run::{ChaosSettings, run};

@@ -1,8 +1,10 @@
-//! Real hosts: what `quorate dev` makes, driven by the real binary as a person drives it, and looked at from outside as the kernel shows it.
+//! End-to-end test harness on the hosts that `quorate dev` creates.
 //!
-//! Every story begins without a cluster and ends without one, also when it fails, so stories wait for each other.
+//! Tests drive the real binary as a user would and observe the hosts through the kernel. Every test
+//! starts and ends without a cluster, even on failure, so tests run one at a time.
 //!
-//! Invariant: nothing of the product is called here; what is known about the cluster was told by the binary, the kernel or the engines.
+//! Invariant: the harness calls no product code. It learns about the cluster only from the binary,
+//! the kernel and the Docker engines.
 
 pub mod cluster;
 pub mod dns;

@@ -1,7 +1,7 @@
-//! What tests share: a simulated cluster, simulated stores, real daemons on loopback, stores and their faults for programs that load them,
-//! what benchmarks measure with, and a cluster of real hosts.
+//! Shared test infrastructure: the cluster simulator, the store simulator, real daemons on
+//! loopback, store drivers and fault injection, and the end-to-end harness.
 //!
-//! Invariant: nothing here is part of the product.
+//! Nothing in this crate is part of the product.
 
 pub mod chaos;
 pub mod e2e;

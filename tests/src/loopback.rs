@@ -1,8 +1,10 @@
-//! Real daemons on loopback: real RocksDB, real files; only the pods are simulated.
+//! Loopback test cluster: real daemons with real RocksDB and files, and simulated pods.
 //!
-//! Invariant: nothing but the binary's own words and the files it makes is looked at, and no process outlives its story.
+//! Tests observe only the binary's output and the files that it creates.
+//!
+//! Invariant: no process outlives its test.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     collections::BTreeMap,
@@ -21,50 +23,50 @@ use tempfile::TempDir;
 
 use crate::e2e::{
     machine,
-    output::Said,
-    wait::{so, until},
+    output::CommandOutput,
+    wait::{ensure, wait_for},
 };
 
 mod delay_proxy;
 
-use self::delay_proxy::Far;
+use self::delay_proxy::DelayProxy;
 
-/// Long enough for the busiest machine; nothing waits for it unless it fails.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+/// Timeout for waits, sufficient for a heavily loaded machine. Only a failing test waits this long.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Daemons on this machine, each at a port of its own, known by name.
-pub struct Machines {
+/// Named daemons on this machine, each on its own port.
+pub struct LoopbackCluster {
     directory: TempDir,
     running: BTreeMap<String, Child>,
     ports: BTreeMap<String, u16>,
-    /// The ways to those that are far away.
-    far: BTreeMap<String, Far>,
+    /// Delay proxies of the daemons that have added latency.
+    proxies: BTreeMap<String, DelayProxy>,
 }
 
-impl Machines {
-    /// None yet.
+impl LoopbackCluster {
+    /// Creates a cluster without daemons.
     ///
     /// # Panics
-    /// If there is no room for their files.
+    /// If the temporary directory cannot be created.
     #[must_use]
     pub fn new() -> Self {
         Self {
             directory: tempfile::tempdir().unwrap(),
             running: BTreeMap::new(),
             ports: BTreeMap::new(),
-            far: BTreeMap::new(),
+            proxies: BTreeMap::new(),
         }
     }
 
-    /// A directory that goes with them.
+    /// Returns a temporary directory that is removed with the cluster.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    /// The data directory of a daemon.
+    /// Returns the data directory of a daemon.
     #[must_use]
-    pub fn data(&self, name: &str) -> PathBuf {
+    pub fn data_dir(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
@@ -88,19 +90,19 @@ impl Machines {
         }
     }
 
-    /// Starts a daemon by these words.
+    /// Starts a daemon with the given subcommand and arguments.
     ///
     /// # Panics
     /// If it cannot be started.
     pub fn start_with(&mut self, name: &str, verb: &[&str]) {
         let port = self.port(name);
         let mut command = self.command();
-        command.args(verb).arg("--simulated").arg("--data-dir").arg(self.data(name));
+        command.args(verb).arg("--simulated").arg("--data-dir").arg(self.data_dir(name));
         command.args(["--listen", &format!("127.0.0.1:{port}"), "--name", name.split('-').next().unwrap()]);
-        if let Some(far) = self.far.get(name) {
-            command.args(["--advertise", &far.address.to_string()]);
+        if let Some(proxy) = self.proxies.get(name) {
+            command.args(["--advertise", &proxy.address.to_string()]);
         }
-        let log = File::options().create(true).append(true).open(self.log(name)).unwrap();
+        let log = File::options().create(true).append(true).open(self.log_path(name)).unwrap();
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         self.running.insert(name.to_owned(), child);
     }
@@ -110,13 +112,14 @@ impl Machines {
         *self.ports.entry(name.to_owned()).or_insert_with(free)
     }
 
-    /// Has a daemon that is yet to be started stand so far from all others that the way there and back takes this long.
-    pub fn place_far_away(&mut self, name: &str, round_trip: Duration) {
-        let far = Far::to(([127, 0, 0, 1], self.port(name)).into(), round_trip);
-        self.far.insert(name.to_owned(), far);
+    /// Adds a round-trip time between a daemon and all others. Call this before starting the
+    /// daemon.
+    pub fn add_latency(&mut self, name: &str, round_trip: Duration) {
+        let proxy = DelayProxy::start(([127, 0, 0, 1], self.port(name)).into(), round_trip);
+        self.proxies.insert(name.to_owned(), proxy);
     }
 
-    /// Where a daemon listens.
+    /// Returns the listen address of a daemon.
     ///
     /// # Panics
     /// If it was never started.
@@ -125,53 +128,53 @@ impl Machines {
         format!("127.0.0.1:{}", self.ports[name])
     }
 
-    /// Has a daemon that is stopped listen elsewhere when it starts again.
-    pub fn relocate(&mut self, name: &str) {
+    /// Makes a stopped daemon listen on a different port after its next start.
+    pub fn change_port(&mut self, name: &str) {
         self.ports.remove(name);
     }
 
-    fn log(&self, name: &str) -> PathBuf {
+    fn log_path(&self, name: &str) -> PathBuf {
         self.directory.path().join(format!("{name}.log"))
     }
 
-    /// What a daemon has logged.
+    /// Returns the contents of a daemon's log.
     #[must_use]
-    pub fn logged(&self, name: &str) -> String {
-        fs::read_to_string(self.log(name)).unwrap_or_default()
+    pub fn read_log(&self, name: &str) -> String {
+        fs::read_to_string(self.log_path(name)).unwrap_or_default()
     }
 
-    /// Switches a machine off.
+    /// Kills a daemon with `SIGKILL`.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If it is not running.
     pub fn kill(&mut self, name: &str) {
         let mut child = self.running.remove(name).unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Stops a daemon in good order.
+    /// Shuts a daemon down gracefully.
     ///
     /// # Panics
-    /// If it does not run, or does not end well.
+    /// If it is not running or exits with an error.
     pub fn stop(&mut self, name: &str) {
         self.signal(name, Signal::SIGTERM);
         let mut child = self.running.remove(name).unwrap();
-        assert!(child.wait().unwrap().success(), "{}", self.logged(name));
+        assert!(child.wait().unwrap().success(), "{}", self.read_log(name));
     }
 
-    /// Has a daemon stand still until [`Self::thaw`], as if its machine were out of reach.
+    /// Suspends a daemon until [`Self::thaw`], which makes it appear unreachable.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If it is not running.
     pub fn freeze(&self, name: &str) {
         self.signal(name, Signal::SIGSTOP);
     }
 
-    /// Has a daemon go on where it stood still.
+    /// Resumes a suspended daemon.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If it is not running.
     pub fn thaw(&self, name: &str) {
         self.signal(name, Signal::SIGCONT);
     }
@@ -180,64 +183,64 @@ impl Machines {
         kill(Pid::from_raw(i32::try_from(self.running[name].id()).unwrap()), signal).unwrap();
     }
 
-    /// Runs a command that asks the node of this name.
+    /// Runs a CLI command against `node`.
     #[must_use]
-    pub fn ask(&self, node: &str, line: &str) -> Said {
-        self.tell(node, line, "")
+    pub fn run_on(&self, node: &str, line: &str) -> CommandOutput {
+        self.run_with_stdin(node, line, "")
     }
 
-    /// The same, with something to read for the command.
+    /// Runs a CLI command against `node` with `input` on stdin.
     #[must_use]
-    pub fn tell(&self, node: &str, line: &str, input: &str) -> Said {
-        let socket = format!("unix://{}", self.data(node).join("api.sock").display());
-        Said::by(self.command().args(["--endpoint", &socket]).args(line.split(' ')), input.as_bytes())
+    pub fn run_with_stdin(&self, node: &str, line: &str, input: &str) -> CommandOutput {
+        let socket = format!("unix://{}", self.data_dir(node).join("api.sock").display());
+        CommandOutput::capture(self.command().args(["--endpoint", &socket]).args(line.split(' ')), input.as_bytes())
     }
 
-    /// Runs a command that asks nobody.
+    /// Runs a CLI command without an `--endpoint`.
     #[must_use]
-    pub fn run(&self, arguments: &[&str]) -> Said {
-        Said::by(self.command().args(arguments), b"")
+    pub fn run(&self, arguments: &[&str]) -> CommandOutput {
+        CommandOutput::capture(self.command().args(arguments), b"")
     }
 
-    /// Waits until a node's answer to a command is as it should be.
+    /// Repeats a command against `node` until it succeeds and its stdout satisfies `predicate`.
     ///
     /// # Panics
-    /// If that never is so.
-    pub fn until(&self, node: &str, line: &str, wanted: impl Fn(&str) -> bool) -> String {
-        until(&format!("`{line}` on {node}"), PATIENCE, || {
-            let said = self.ask(node, line);
-            so(said.code == Some(0) && wanted(&said.out), format!("{said}\n{}", self.logged(node)))?;
-            Ok(said.out)
+    /// If that does not happen in time.
+    pub fn wait_for_output(&self, node: &str, line: &str, predicate: impl Fn(&str) -> bool) -> String {
+        wait_for(&format!("`{line}` on {node}"), WAIT_TIMEOUT, || {
+            let output = self.run_on(node, line);
+            ensure(output.code == Some(0) && predicate(&output.stdout), format!("{output}\n{}", self.read_log(node)))?;
+            Ok(output.stdout)
         })
     }
 
-    /// A token for five machines.
+    /// Creates a join token with five uses.
     ///
     /// # Panics
-    /// If none is made.
+    /// If no token is created in time.
     #[must_use]
     pub fn token(&self, node: &str) -> String {
-        self.until(node, "token create --uses 5", |token| token.starts_with("QRT1")).trim().to_owned()
+        self.wait_for_output(node, "token create --uses 5", |token| token.starts_with("QRT1")).trim().to_owned()
     }
 
-    /// Founds a cluster of three that all vote.
+    /// Bootstraps a cluster of three voters.
     ///
     /// # Panics
-    /// If that fails.
-    pub fn found(&mut self) {
+    /// If the cluster does not come up.
+    pub fn bootstrap(&mut self) {
         self.start("n1", None);
         let token = self.token("n1");
         self.start("n2", Some(&token));
         self.start("n3", Some(&token));
-        self.vote("n1", 3);
+        self.wait_for_voters("n1", 3);
     }
 
-    /// Waits until so many members vote, and are all there are.
+    /// Waits until the cluster has exactly `count` members and all are voters.
     ///
     /// # Panics
-    /// If that never is so.
-    pub fn vote(&self, node: &str, count: usize) {
-        self.until(node, "status", |status| {
+    /// If that does not happen in time.
+    pub fn wait_for_voters(&self, node: &str, count: usize) {
+        self.wait_for_output(node, "status", |status| {
             let members = status.lines().skip_while(|line| !line.starts_with("NAME")).skip(1);
             let votes: Vec<_> =
                 members.map(|line| matches!(line.split_whitespace().nth(1), Some("leader" | "voter"))).collect();
@@ -245,34 +248,34 @@ impl Machines {
         });
     }
 
-    /// Applies a manifest by a node.
+    /// Applies a manifest through `node`.
     ///
     /// # Panics
-    /// If it is never accepted.
+    /// If it is not accepted in time.
     pub fn apply(&self, node: &str, name: &str, manifest: &str) {
         let file = self.directory.path().join(format!("{name}.yaml"));
         fs::write(&file, manifest).unwrap();
-        let _ = self.until(node, &format!("apply -f {}", file.display()), |_| true);
+        let _ = self.wait_for_output(node, &format!("apply -f {}", file.display()), |_| true);
     }
 }
 
-impl Default for Machines {
+impl Default for LoopbackCluster {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Drop for Machines {
+impl Drop for LoopbackCluster {
     fn drop(&mut self) {
         for child in self.running.values_mut() {
-            // It may have ended already.
+            // The daemon may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// A ConfigMap that says hello.
+/// Returns a ConfigMap with `greeting: hello`.
 #[must_use]
 pub fn config_map(name: &str) -> String {
     format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\ndata:\n  greeting: hello\n")

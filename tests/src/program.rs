@@ -1,38 +1,40 @@
-//! How programs begin and end that load or measure stores and hosts.
+//! Shared `main` of the load test and benchmark programs.
 //!
-//! Invariant: whatever a program started is let go of, also when it is told to stop.
+//! Invariant: a program releases everything that it started, even when a signal stops it.
 
 use std::process::ExitCode;
 
 use crate::{
-    progress::tell,
-    stores::{Failure, signals},
+    progress::print_progress,
+    stores::{BoxError, signals},
 };
 
-/// Does what was asked for, on one thread: the clients are to leave the machine to those whom they load.
+/// Runs `body` with the parsed options. It uses a single thread, so that the clients leave the CPUs
+/// to the system under test.
 ///
-/// Ends with 0 if all was as it should be, with 1 if not or if `what` came to no end, and with 2 if the words were not understood.
+/// The exit code is 0 on success, 1 if a check failed or the run named `name` was aborted, and 2
+/// for invalid arguments.
 pub fn run<A>(
-    asked: Result<A, String>,
+    options: Result<A, String>,
     usage: &str,
-    what: &str,
-    done: impl AsyncFnOnce(&A) -> Result<bool, Failure>,
+    name: &str,
+    body: impl AsyncFnOnce(&A) -> Result<bool, BoxError>,
 ) -> ExitCode {
-    let asked = match asked {
-        Ok(asked) => asked,
+    let options = match options {
+        Ok(options) => options,
         Err(error) => {
-            tell(&format!("{error}\n{usage}"));
+            print_progress(&format!("{error}\n{usage}"));
             return ExitCode::from(2);
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let ended =
-        runtime.map_err(Failure::from).and_then(|runtime| runtime.block_on(signals::unless_told_to_stop(done(&asked))));
-    match ended {
+    let result =
+        runtime.map_err(BoxError::from).and_then(|runtime| runtime.block_on(signals::run_until_signal(body(&options))));
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            tell(&format!("error: {what} did not come to its end\n  because: {error}"));
+            print_progress(&format!("error: failed to complete {name}\n  because: {error}"));
             ExitCode::FAILURE
         }
     }

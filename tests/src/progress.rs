@@ -1,12 +1,12 @@
-//! What a program says to whoever watches it.
+//! Progress output of the test programs.
 //!
-//! Invariant: a line is there as soon as it was said, also in a file.
+//! Every line is flushed immediately, even when stdout is a file.
 
 use std::io::{self, Write as _};
 
-/// Says something.
-pub fn tell(text: &str) {
+/// Prints a line to stdout and flushes it.
+pub fn print_progress(text: &str) {
     let mut out = io::stdout().lock();
-    // Whoever closed the pipe wants to hear no more.
+    // Ignore errors, because the reader may have closed the pipe.
     writeln!(out, "{text}").and_then(|()| out.flush()).unwrap_or_default();
 }

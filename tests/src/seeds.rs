@@ -1,10 +1,10 @@
-//! Runs the same thing from many seeds, on all cores, and says which seeds failed and how to see one again.
+//! Runs a test for many seeds on all cores, and collects the result of each seed.
 //!
-//! `SEEDS=1..200` (both included) or `SEED=7` in the environment take the place of the seeds a test brings.
+//! `SEEDS=1..200` (inclusive) or `SEED=7` in the environment overrides a test's default seeds.
 //!
-//! Invariant: what a run is depends on its seed alone: not on its thread, nor on the runs beside it.
+//! Invariant: a run depends only on its seed, not on its thread or on concurrent runs.
 
-#![expect(clippy::expect_used, reason = "seeds that are no numbers are a mistake of whoever asked for them")]
+#![expect(clippy::expect_used, reason = "a malformed seed is a usage error")]
 
 use std::{
     any::Any,
@@ -16,24 +16,24 @@ use std::{
 
 use tracing_subscriber::EnvFilter;
 
-/// The seeds that were asked for, or else these.
+/// Returns the seeds from `SEED` or `SEEDS`, or `default` if neither is set.
 ///
 /// # Panics
-/// If what was asked for is no seed and no range of them.
+/// If the variable is not a valid seed or range.
 #[must_use]
-pub fn chosen(usual: RangeInclusive<u64>) -> Vec<u64> {
-    let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a number");
+pub fn from_env_or(default: RangeInclusive<u64>) -> Vec<u64> {
+    let number = |text: &str| text.trim().parse::<u64>().expect("a seed must be a number");
     match (env::var("SEED"), env::var("SEEDS")) {
         (Ok(seed), _) => vec![number(&seed)],
         (_, Ok(seeds)) => {
-            let (from, to) = seeds.split_once("..").expect("seeds are written 1..200");
+            let (from, to) = seeds.split_once("..").expect("SEEDS must have the form 1..200");
             (number(from)..=number(to)).collect()
         }
-        _ => usual.collect(),
+        _ => default.collect(),
     }
 }
 
-/// What each seed came to: what the run returned, or what it said when it panicked.
+/// Runs `run` for each seed and returns its result or its panic message.
 #[must_use]
 pub fn run<T: Send>(seeds: Vec<u64>, run: impl Fn(u64) -> T + Sync) -> Vec<(u64, Result<T, String>)> {
     let (next, done) = (Mutex::new(seeds.into_iter()), Mutex::new(Vec::new()));
@@ -43,7 +43,7 @@ pub fn run<T: Send>(seeds: Vec<u64>, run: impl Fn(u64) -> T + Sync) -> Vec<(u64,
                 loop {
                     let seed = next.lock().unwrap_or_else(PoisonError::into_inner).next();
                     let Some(seed) = seed else { return };
-                    let result = catch_unwind(AssertUnwindSafe(|| run(seed))).map_err(|panic| said(&*panic));
+                    let result = catch_unwind(AssertUnwindSafe(|| run(seed))).map_err(|panic| panic_message(&*panic));
                     done.lock().unwrap_or_else(PoisonError::into_inner).push((seed, result));
                 }
             });
@@ -54,17 +54,17 @@ pub fn run<T: Send>(seeds: Vec<u64>, run: impl Fn(u64) -> T + Sync) -> Vec<(u64,
     done
 }
 
-/// What was said by a panic.
+/// Extracts the message from a panic payload.
 #[must_use]
-pub fn said(panic: &(dyn Any + Send)) -> String {
+pub fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("it panicked").to_owned()
+    text.unwrap_or("panic without a message").to_owned()
 }
 
-/// Shows what `RUST_LOG` asks for, in the order in which it happens.
-pub fn log() {
+/// Enables logging as configured by `RUST_LOG`.
+pub fn init_logging() {
     if env::var_os("RUST_LOG").is_some() {
-        // A second run in the same process finds it set.
+        // A second run in the same process finds the subscriber already set.
         drop(tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env()).with_test_writer().try_init());
     }
 }

@@ -1,12 +1,16 @@
-//! A whole cluster in one thread, from one seed, in virtual time: real agreement, API, controllers and agents; simulated hosts, network
-//! and containers.
+//! Deterministic cluster simulator.
 //!
-//! Every node is a [`quorate_node::node::Node`] as the daemon builds it; only what touches the world is another implementation of the
-//! same seam: storage in memory, links in memory, the simulated runtime, a clock that jumps to the next deadline.
+//! Runs a whole cluster on one thread, from one seed, in virtual time. Consensus, the API, the
+//! controllers and the agents are real. The hosts, the network and the containers are simulated.
 //!
-//! Invariant: one seed is one run: whatever is drawn comes from it, and whatever waits waits in virtual time.
+//! Every node is a [`quorate_node::node::Node`], built as the daemon builds it. Only the I/O traits
+//! have other implementations: in-memory storage, in-memory links, the simulated container runtime,
+//! and a clock that jumps to the next deadline.
+//!
+//! Invariant: a seed determines a run. All randomness derives from the seed, and all waits use
+//! virtual time.
 
-#![expect(clippy::expect_used, reason = "a simulation that cannot go on has failed")]
+#![expect(clippy::expect_used, reason = "a panic fails the simulation")]
 
 mod acknowledged;
 mod check;
@@ -52,9 +56,9 @@ use tokio::{runtime::RngSeed, time::timeout};
 use tokio_util::task::TaskTracker;
 
 use self::{
-    acknowledged::Acknowledged,
-    check::Checker,
-    clock::{SimClock, SimRandom, World},
+    acknowledged::AcknowledgedWrites,
+    check::InvariantChecker,
+    clock::{SimClock, SimEnvironment, SimRandom},
     coverage::Coverage,
     host::Host,
     network::Network,
@@ -62,40 +66,41 @@ use self::{
 
 #[cfg(not(tokio_unstable))]
 compile_error!(
-    "simulated runs repeat only with `--cfg tokio_unstable`: a RUSTFLAGS variable overrides .cargo/config.toml"
+    "deterministic simulation requires `--cfg tokio_unstable`; note that a RUSTFLAGS variable overrides \
+     .cargo/config.toml"
 );
 
-/// How long a cluster may take to settle.
-const PATIENCE: Duration = Duration::from_secs(180);
-/// The id of the token with which simulated hosts join.
-const TOKEN: &str = "sim";
+/// Virtual time allowed for a cluster to converge.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
+/// ID of the join token that simulated hosts use.
+const JOIN_TOKEN_ID: &str = "sim";
 
 /// A simulated cluster.
 pub struct Sim {
-    world: World,
+    world: SimEnvironment,
     hosts: BTreeMap<String, Host>,
-    indexes: render::Indexes,
-    acknowledged: Acknowledged,
+    indexes: render::PodIndexes,
+    acknowledged: AcknowledgedWrites,
     coverage: Coverage,
-    /// Whom requests go to, while it is on.
+    /// The host that receives client requests while it is powered on.
     via: Option<String>,
-    /// What was asked and not yet answered.
-    pending: Vec<client::Pending>,
+    /// Background requests whose responses have not been awaited.
+    pending: Vec<client::PendingRequest>,
     tasks: TaskTracker,
 }
 
-/// Runs a script on a new simulated world.
+/// Runs a script in a new simulation.
 ///
 /// # Panics
 /// If the runtime cannot be built.
 pub fn run<F: Future>(seed: u64, script: impl FnOnce(Sim) -> F) -> F::Output {
-    crate::seeds::log();
+    crate::seeds::init_logging();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
-        .expect("a runtime for one thread");
+        .expect("failed to build the single-threaded runtime");
     runtime.block_on(async move { script(Sim::new(seed)).await })
 }
 
@@ -103,13 +108,13 @@ impl Sim {
     fn new(seed: u64) -> Self {
         let random = Arc::new(SimRandom::new(seed));
         let clock = Arc::new(SimClock::start());
-        let checker = Arc::new(Checker::new(&clock));
-        let world = World {
+        let checker = Arc::new(InvariantChecker::new(&clock));
+        let world = SimEnvironment {
             network: Arc::new(Network::new(random.number(), &checker)),
             settings: ClusterSettings {
                 cluster_id: ClusterId(random.id()),
-                service_range: "10.213.0.0/16".parse().expect("a range"),
-                pod_range: "10.214.0.0/16".parse().expect("a range"),
+                service_range: "10.213.0.0/16".parse().expect("valid CIDR"),
+                pod_range: "10.214.0.0/16".parse().expect("valid CIDR"),
                 zone: "cluster.local".to_owned(),
                 max_voters: MAX_VOTERS,
             },
@@ -120,8 +125,8 @@ impl Sim {
         Self {
             world,
             hosts: BTreeMap::new(),
-            indexes: render::Indexes::default(),
-            acknowledged: Acknowledged::default(),
+            indexes: render::PodIndexes::default(),
+            acknowledged: AcknowledgedWrites::default(),
             coverage: Coverage::default(),
             via: None,
             pending: Vec::new(),
@@ -129,25 +134,29 @@ impl Sim {
         }
     }
 
-    /// Founds a cluster on `n1` and has `n2` and so on join it; returns when all are ready and vote as they should.
+    /// Bootstraps a cluster on `n1` and joins `n2` and the following nodes. Returns once all nodes
+    /// are ready and the voter count is as expected.
     ///
     /// # Panics
     /// If the cluster does not come up.
-    pub async fn nodes(&mut self, count: usize) {
+    pub async fn bootstrap(&mut self, count: usize) {
         let first = NodeId(self.world.random.id());
-        let moment = registration::Moment { wall: self.world.clock.wall(), random: &*self.world.random };
-        let founded =
-            registration::found(&self.world.settings, &json!({}), first, "n1", &moment).expect("a first node");
-        let mut host = Host::new(first, "n1", founded.pod_range, &self.world.clock);
+        let context = registration::CreationContext { wall: self.world.clock.wall(), random: &*self.world.random };
+        let initial = registration::bootstrap(&self.world.settings, &json!({}), first, "n1", &context)
+            .expect("failed to register the first node");
+        let mut host = Host::new(first, "n1", initial.pod_range, &self.world.clock);
         host.start(&self.world).await;
-        host.store().initialize().await.expect("a new store");
-        host.store().propose(self.world.random.request_id(), founded.txn).await.expect("the first objects");
+        host.store().initialize().await.expect("failed to initialise the store");
+        host.store()
+            .propose(self.world.random.request_id(), initial.txn)
+            .await
+            .expect("failed to store the initial objects");
         self.hosts.insert("n1".to_owned(), host);
         for index in 2..=count {
             self.join(&format!("n{index}")).await;
         }
         let voters = if count < 3 { 1 } else { count - (count + 1) % 2 };
-        self.until("all nodes are ready and vote", |sim| {
+        self.wait_until("all nodes are ready and the voters are promoted", |sim| {
             let snapshot = sim.snapshot();
             let ready = snapshot.list(&NODES).filter(|stored| stored.object.is_true("Ready")).count();
             let voting = sim.alive().map(|host| host.voters()).min().unwrap_or_default();
@@ -156,15 +165,15 @@ impl Sim {
         .await;
     }
 
-    /// A fault strikes a host that is on: it counts.
-    fn note_fault(&self, name: &str, how: &str) {
+    /// Records a fault for coverage if the host is powered on.
+    fn record_fault(&self, name: &str, how: &str) {
         if self.host(name).is_on() {
-            let leads = self.leader().as_deref() == Some(name);
-            self.coverage.note(&format!("a {} was {how}", if leads { "leader" } else { "follower" }));
+            let is_leader = self.leader().as_deref() == Some(name);
+            self.coverage.record(&format!("a {} was {how}", if is_leader { "leader" } else { "follower" }));
         }
     }
 
-    /// What happened so far that makes a run worth something.
+    /// Returns the coverage points that this run has reached.
     #[must_use]
     pub fn coverage(&self) -> BTreeSet<String> {
         self.coverage.all()
@@ -172,185 +181,200 @@ impl Sim {
 
     async fn join(&mut self, name: &str) {
         let expires = "2028-01-01T00:00:00Z";
-        let token = json!({"apiVersion": "quorate.dev/v1", "kind": "JoinToken", "metadata": {"name": TOKEN},
+        let token = json!({"apiVersion": "quorate.dev/v1", "kind": "JoinToken", "metadata": {"name": JOIN_TOKEN_ID},
             "spec": {"usesLeft": 1, "expires": expires}});
-        let token = Object::from_value(token).expect("a token");
-        let key = JOINTOKENS.key(None, TOKEN).expect("a key");
-        let store = self.any().store().clone();
+        let token = Object::from_value(token).expect("valid join token");
+        let key = JOINTOKENS.key(None, JOIN_TOKEN_ID).expect("valid key");
+        let store = self.any_host().store().clone();
         store
             .propose(self.world.random.request_id(), Txn::new().put(key, token.to_document()))
             .await
-            .expect("a token that is stored");
-        self.until("the token is known", |sim| {
+            .expect("failed to store the join token");
+        self.wait_until("the join token is visible", |sim| {
             sim.snapshot()
-                .find(&JOINTOKENS, None, TOKEN)
+                .find(&JOINTOKENS, None, JOIN_TOKEN_ID)
                 .is_some_and(|token| token.object.at(&["spec", "usesLeft"]) == Some(&Value::from(1)))
         })
         .await;
         let node = NodeId(self.world.random.id());
-        let candidate =
-            registration::Candidate { node, wanted_name: name, token: TOKEN, request: name, addresses: &[] };
-        let moment = registration::Moment { wall: self.world.clock.wall(), random: &*self.world.random };
+        let candidate = registration::JoinCandidate {
+            node,
+            requested_name: name,
+            token: JOIN_TOKEN_ID,
+            request: name,
+            addresses: &[],
+        };
+        let context = registration::CreationContext { wall: self.world.clock.wall(), random: &*self.world.random };
         let snapshot = self.snapshot();
-        let place = registration::register(&snapshot, &self.world.settings, &candidate, &moment).expect("a place");
-        let outcome =
-            store.propose(self.world.random.request_id(), place.txn).await.expect("a registration that is stored");
+        let registered = registration::register(&snapshot, &self.world.settings, &candidate, &context)
+            .expect("failed to register the node");
+        let outcome = store
+            .propose(self.world.random.request_id(), registered.txn)
+            .await
+            .expect("failed to store the registration");
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
-        let mut host = Host::new(node, name, place.pod_range, &self.world.clock);
+        let mut host = Host::new(node, name, registered.pod_range, &self.world.clock);
         host.start(&self.world).await;
         self.hosts.insert(name.to_owned(), host);
     }
 
-    /// Cuts a host off from all others. It goes on by itself.
+    /// Partitions a host from all others. The host keeps running.
     pub fn cut(&self, name: &str) {
-        self.note_fault(name, "cut off");
-        self.world.network.change(|faults| faults.cut(self.host(name).id()));
+        self.record_fault(name, "cut off");
+        self.world.network.update_faults(|faults| faults.cut(self.host(name).id()));
     }
 
-    /// Lets nothing in or out of a host, and nobody hear why, as if its processes were stopped for a while.
+    /// Silently drops all traffic to and from a host, as if its processes were suspended.
     pub fn freeze(&self, name: &str) {
-        self.note_fault(name, "frozen");
-        self.world.network.change(|faults| faults.freeze(self.host(name).id()));
+        self.record_fault(name, "frozen");
+        self.world.network.update_faults(|faults| faults.freeze(self.host(name).id()));
     }
 
-    /// What one host sends no longer reaches the other.
+    /// Drops the traffic from `from` to `to`.
     pub fn block(&self, from: &str, to: &str) {
-        self.note_fault(from, "not heard by another");
+        self.record_fault(from, "blocked in one direction");
         let (from, to) = (self.host(from).id(), self.host(to).id());
-        self.world.network.change(|faults| faults.block(from, to));
+        self.world.network.update_faults(|faults| faults.block(from, to));
     }
 
-    /// Two hosts no longer reach each other; others still reach both.
-    pub fn part(&self, one: &str, other: &str) {
-        self.note_fault(one, "parted from another");
+    /// Partitions two hosts from each other. Other hosts still reach both.
+    pub fn partition(&self, one: &str, other: &str) {
+        self.record_fault(one, "partitioned from one peer");
         let (one, other) = (self.host(one).id(), self.host(other).id());
-        self.world.network.change(|faults| faults.part(&[one], &[other]));
+        self.world.network.update_faults(|faults| faults.partition(&[one], &[other]));
     }
 
-    /// So many of a hundred packets are lost everywhere.
-    pub fn lose(&self, percent: u32) {
+    /// Sets the packet loss on all links, in percent.
+    pub fn set_packet_loss(&self, percent: u32) {
         if percent > 0 {
-            self.coverage.note("packets lost");
+            self.coverage.record("packets lost");
         }
-        self.world.network.change(|faults| faults.lose(percent));
+        self.world.network.update_faults(|faults| faults.set_packet_loss(percent));
     }
 
-    /// Ends what [`Sim::cut`], [`Sim::freeze`], [`Sim::block`] and [`Sim::part`] began.
+    /// Reverts [`Sim::cut`], [`Sim::freeze`], [`Sim::block`] and [`Sim::partition`] for a host.
     pub fn heal(&self, name: &str) {
-        self.world.network.change(|faults| faults.heal(self.host(name).id()));
+        self.world.network.update_faults(|faults| faults.heal(self.host(name).id()));
     }
 
-    /// Cuts a host's power: daemon and containers are gone, and of its disk what was not synced.
+    /// Cuts a host's power. Its daemon, its containers and its unsynced disk writes are lost.
     pub async fn kill(&mut self, name: &str) {
-        self.note_fault(name, "killed");
-        let host = self.hosts.get_mut(name).expect("a host of this name");
+        self.record_fault(name, "killed");
+        let host = self.hosts.get_mut(name).expect("unknown host");
         self.world.network.remove(host.id());
         host.kill().await;
     }
 
-    /// Restarts a host's daemon. Its containers go on.
+    /// Restarts a host's daemon. Its containers keep running.
     pub async fn restart(&mut self, name: &str) {
-        self.note_fault(name, "restarted");
-        let host = self.hosts.get_mut(name).expect("a host of this name");
+        self.record_fault(name, "restarted");
+        let host = self.hosts.get_mut(name).expect("unknown host");
         self.world.network.remove(host.id());
         host.stop().await;
         host.start(&self.world).await;
     }
 
-    /// Switches a killed host on again; one that is on stays on.
+    /// Powers on a killed host. Does nothing if the host is on.
     pub async fn start(&mut self, name: &str) {
-        let host = self.hosts.get_mut(name).expect("a host of this name");
+        let host = self.hosts.get_mut(name).expect("unknown host");
         if !host.is_on() {
             host.start(&self.world).await;
         }
     }
 
-    /// The name of the node that leads, as the majority sees it.
+    /// Returns the name of the leader among the reachable hosts.
     #[must_use]
     pub fn leader(&self) -> Option<String> {
         let leading = self.reachable().find(|host| host.store().status().borrow().leading)?;
         Some(leading.name().to_owned())
     }
 
-    /// The host of a name.
+    /// Returns the host called `name`.
     ///
     /// # Panics
     /// If there is none.
     #[must_use]
     pub fn host(&self, name: &str) -> &Host {
-        self.hosts.get(name).expect("a host of this name")
+        self.hosts.get(name).expect("unknown host")
     }
 
-    /// Lets virtual time pass.
-    pub async fn pass(&self, time: Duration) {
+    /// Advances virtual time.
+    pub async fn advance(&self, time: Duration) {
         tokio::time::sleep(time).await;
     }
 
-    /// What was wrong so far: see [`Checker`].
+    /// Returns the invariant violations found so far. See [`InvariantChecker`].
     #[must_use]
-    pub fn wrong(&self) -> Vec<String> {
-        self.world.checker.wrong()
+    pub fn violations(&self) -> Vec<String> {
+        self.world.checker.violations()
     }
 
-    /// A number that two runs have in common if all that happened in them is the same, and at the same times.
+    /// Returns a digest of the run. Two runs have the same digest if they had the same events at
+    /// the same times.
     #[must_use]
     pub fn trace(&self) -> u64 {
         self.world.checker.digest()
     }
 
-    /// From now on so many pods of a deployment must be ready at every revision.
-    pub fn never_below(&self, deployment: &str, ready: usize) {
-        self.world.checker.never_below(deployment, ready);
+    /// Requires that at least `ready` pods of a Deployment are ready at every later revision.
+    pub fn require_min_ready(&self, deployment: &str, ready: usize) {
+        self.world.checker.require_min_ready(deployment, ready);
     }
 
-    /// Sets what containers of an image do from their next start on, wherever they run, and whether those that run are well.
-    pub fn behave(&self, image: &str, behaviour: &Behaviour) {
-        self.hosts.values().for_each(|host| host.behave(image, behaviour));
+    /// Sets how containers of an image behave on all hosts from their next start, and whether the
+    /// running ones are healthy.
+    pub fn set_behaviour(&self, image: &str, behaviour: &Behaviour) {
+        self.hosts.values().for_each(|host| host.set_behaviour(image, behaviour));
     }
 
-    /// Takes an image from all hosts; their registry has it or not.
-    pub fn take_image(&self, image: &str, in_registry: bool) {
-        self.hosts.values().for_each(|host| host.runtime().lack(image, in_registry));
+    /// Removes an image from all hosts, and sets whether the registry has it.
+    pub fn remove_image(&self, image: &str, in_registry: bool) {
+        self.hosts.values().for_each(|host| host.runtime().set_image_missing(image, in_registry));
     }
 
-    /// From now on a name means another version of its image in the registry. Hosts that have one keep it.
+    /// Points an image tag at another version in the registry. Hosts that already have the image
+    /// retain their version.
     pub fn move_image(&self, image: &str, version: &str) {
         self.hosts.values().for_each(|host| host.runtime().publish(image, version));
     }
 
-    /// The names of all hosts.
+    /// Returns the names of all hosts.
     #[must_use]
-    pub fn names(&self) -> Vec<String> {
+    pub fn host_names(&self) -> Vec<String> {
         self.hosts.keys().cloned().collect()
     }
 
-    /// Lets time pass until something is so.
+    /// Advances virtual time until `condition` holds.
     ///
     /// # Panics
-    /// If it does not become so.
-    pub async fn until(&self, what: &str, so: impl Fn(&Self) -> bool) {
+    /// If it does not hold within the timeout.
+    pub async fn wait_until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
         let wait = async {
-            while !so(self) {
+            while !condition(self) {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        assert!(timeout(PATIENCE, wait).await.is_ok(), "it never came to be that {what}:\n{}", self.account());
+        assert!(
+            timeout(CONVERGENCE_TIMEOUT, wait).await.is_ok(),
+            "timed out waiting until {description}:\n{}",
+            self.diagnostics()
+        );
     }
 
-    /// The newest state, as the leader or else the most advanced node that is on has it.
+    /// Returns the newest snapshot among the reachable hosts, which is normally the leader's.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         let newest = self.reachable().map(Host::snapshot).max_by_key(|snapshot| snapshot.revision());
         newest.unwrap_or_default()
     }
 
-    /// All pods, by owner and age, with their nodes and how they are.
+    /// Renders all pods by owner and age, with their nodes and statuses.
     pub fn pods(&mut self) -> String {
         let snapshot = self.snapshot();
         render::pods(&snapshot, &mut self.indexes)
     }
 
-    /// The containers that really run, whatever the cluster believes.
+    /// Renders the containers that are actually running, regardless of the cluster state.
     pub async fn containers(&mut self) -> String {
         let mut containers = Vec::new();
         for host in self.alive() {
@@ -359,52 +383,53 @@ impl Sim {
         render::containers(containers, &self.indexes)
     }
 
-    /// All services with the pods at which their connections arrive that come in where most is known.
+    /// Renders all Services with the pods that their connections reach from the most up-to-date
+    /// host.
     pub async fn services(&self) -> String {
         let Some(host) = self.reachable().max_by_key(|host| host.snapshot().revision()) else { return String::new() };
         let mut text = String::new();
-        for service in endpoints::derive(&host.firsthand()) {
+        for service in endpoints::derive(&host.overlay_snapshot()) {
             let mut pods = BTreeSet::new();
             for endpoint in service.pods.iter().filter(|endpoint| endpoint.ready) {
-                let there = self.host(&endpoint.node).pod_at(endpoint.address).await;
-                pods.extend(there.and_then(|uid| self.indexes.of(&uid)));
+                let occupant = self.host(&endpoint.node).pod_at(endpoint.address).await;
+                pods.extend(occupant.and_then(|uid| self.indexes.display_name(&uid)));
             }
             text.push_str(&render::service(&service.name, &pods));
         }
         text
     }
 
-    /// All deployments and stateful sets, and how their rollouts are.
+    /// Renders the rollout status of all Deployments and StatefulSets.
     #[must_use]
     pub fn rollouts(&self) -> String {
         render::rollouts(&self.snapshot())
     }
 
-    /// Pods whose status says why they are as they are.
+    /// Renders the pods whose status gives a reason for their state.
     #[must_use]
     pub fn reasons(&self) -> String {
         render::reasons(&self.snapshot(), &self.indexes)
     }
 
-    /// All claims, how they are, and where their data is.
+    /// Renders all PersistentVolumeClaims with their phase and the location of their data.
     #[must_use]
     pub fn claims(&self) -> String {
         render::claims(&self.snapshot())
     }
 
-    /// All nodes, and how they are.
+    /// Renders all nodes with their statuses.
     #[must_use]
     pub fn describe(&self) -> String {
         render::nodes(&self.snapshot())
     }
 
-    /// All nodes, and what each host that is on has of the agreed state: for whoever wonders why something is not so.
-    fn account(&self) -> String {
+    /// Renders all nodes and each running host's view of the committed state, for failure messages.
+    fn diagnostics(&self) -> String {
         let mut text = self.describe();
         for host in self.alive() {
             let (leading, voters) = (host.store().status().borrow().leading, host.voters());
             let revision = host.snapshot().revision();
-            _ = writeln!(text, "{} at revision {revision}, sees {voters} voters, leads: {leading}", host.name());
+            _ = writeln!(text, "{} at revision {revision}, sees {voters} voters, is leader: {leading}", host.name());
         }
         text
     }
@@ -417,8 +442,8 @@ impl Sim {
         self.alive().filter(|host| !self.world.network.is_cut(host.id()))
     }
 
-    fn any(&self) -> &Host {
-        self.reachable().next().or_else(|| self.alive().next()).expect("a host that is on")
+    fn any_host(&self) -> &Host {
+        self.reachable().next().or_else(|| self.alive().next()).expect("no host is powered on")
     }
 }
 

@@ -1,15 +1,18 @@
-//! The store's own simulation: several stores, each on a host with a clock and a disk of its own, in one thread, from one seed.
+//! Deterministic simulator for the store.
 //!
-//! Concurrent clients write, read and watch; faults of network, disks, clocks, processes and membership strike at any time. Then all is
-//! mended, and what everybody was told is checked against what was decided.
+//! Runs several stores on one thread from one seed. Each store has a host with its own clock and
+//! disk. Concurrent clients write, read and watch while network, disk, clock, process and
+//! membership faults are injected at random times. The simulator then heals all faults and checks
+//! every response against the committed history.
 //!
 //! ```text
-//! tick: faults strike ─► messages arrive ─► clients and watchers ask ─► every host runs for a tick ─► every status is looked at
+//! tick: inject faults ─► deliver messages ─► step clients and watchers ─► run hosts ─► check statuses
 //! ```
 //!
-//! Invariant: one seed is one run, whatever the process: hosts run one after the other, and all chance comes from the seed.
+//! Invariant: a seed produces the same run in every process, because hosts run sequentially and all
+//! randomness derives from the seed.
 
-#![expect(clippy::expect_used, reason = "a simulation that cannot go on has failed")]
+#![expect(clippy::expect_used, reason = "a panic fails the simulation")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,20 +34,20 @@ use quorate_proto::{
     random::Random as _,
 };
 use quorate_raft::{
-    LogLimits, Memory, Retention, Status, Timing, Urgency,
-    membership::{Policy, Registered, plan},
-    testing::durability::{Applied, Invariants},
+    LogLimits, MemoryEngine, MessagePriority, Retention, Status, Timing,
+    membership::{Policy, RegisteredNode, plan},
+    testing::durability::{AppliedEntry, Invariants},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use self::{
     client::{Client, Recorder},
-    faults::Troubles,
-    history::{Followed, Operation, Watched, What, Written},
-    host::Host,
-    lease_client::Holder,
-    network::{Body, Message, Wire},
-    raft_invariants::Observed,
+    faults::FaultInjector,
+    history::{ClientAction, Operation, RangeWatchHistory, WatchHistory, WriteResult},
+    host::StoreHost,
+    lease_client::LeaseClient,
+    network::{Body, Message, StoreNetwork},
+    raft_invariants::StatusObserver,
     watcher::{Audit, Watcher},
 };
 use crate::sim::clock::SimRandom;
@@ -62,100 +65,104 @@ mod raft_invariants;
 mod report;
 mod watcher;
 
-pub use report::Report;
+pub use report::SimReport;
 
-/// Milliseconds of a tick.
-const TICK: u64 = 5;
-/// For how many ticks faults strike: thirty seconds.
-const STRIKE: u64 = 6_000;
-/// Within how many ticks after all is mended the stores must agree and serve: fifteen seconds, at the quickest pace.
-const HEALED: u64 = 3_000;
-/// Within how many ticks after that the leader knows of all disks how much room they have: they are looked at every second.
-const ROOM: u64 = 300;
-/// How many clients there are.
+/// Length of a tick, in milliseconds.
+const TICK_MILLIS: u64 = 5;
+/// Length of the fault injection phase: 30 seconds.
+const FAULT_TICKS: u64 = 6_000;
+/// Time allowed for the stores to converge and serve after all faults are healed: 15 seconds with
+/// the fastest timing profile.
+const RECOVERY_TICKS: u64 = 3_000;
+/// Time for the leader to learn the free space of all disks after healing. Disks are polled every
+/// second.
+const DISK_REPORT_TICKS: u64 = 300;
+/// Number of read and write clients.
 const CLIENTS: usize = 5;
-/// How many clients hold leases.
-const HOLDERS: u64 = 2;
-/// How often the voters are planned, in ticks.
-const PLAN: u64 = 60;
-/// How often it is looked at what would survive, in ticks.
-const DURABLE: u64 = 7;
-/// What every run must have seen beside a write.
-const STRUCK: &str = "a fault took effect";
+/// Number of lease clients.
+const LEASE_CLIENTS: u64 = 2;
+/// Interval between runs of the membership planner.
+const PLAN_INTERVAL_TICKS: u64 = 60;
+/// Interval between durability checks.
+const DURABILITY_CHECK_TICKS: u64 = 7;
+/// Coverage point that every run must reach, in addition to a write.
+const FAULT_TOOK_EFFECT: &str = "a fault took effect";
 
-/// All hosts, and what goes on between them.
-struct World {
+/// The hosts, the network and the recorded state of one run.
+struct StoreSim {
     random: StdRng,
     seeds: SimRandom,
-    wire: Arc<Wire>,
-    hosts: BTreeMap<NodeId, Host>,
-    /// The nodes that are to be members.
+    network: Arc<StoreNetwork>,
+    hosts: BTreeMap<NodeId, StoreHost>,
+    /// The desired members of the cluster.
     registered: BTreeSet<NodeId>,
-    /// Whether a step of the planner is under way.
+    /// Whether a membership change is in flight.
     planning: Arc<AtomicBool>,
     recorder: Recorder,
     audit: Arc<Mutex<Audit>>,
-    observed: Observed,
+    observed: StatusObserver,
     invariants: Invariants,
-    /// What was seen to be applied, by its number in the log.
-    applied: BTreeMap<u64, Applied>,
-    happened: BTreeSet<&'static str>,
-    wrong: Vec<String>,
+    /// The applied entries observed so far, by log index.
+    applied: BTreeMap<u64, AppliedEntry>,
+    coverage: BTreeSet<&'static str>,
+    violations: Vec<String>,
     limits: LogLimits,
     retention: Retention,
     nodes: u64,
     /// Nodes whose disk was lost.
     lost: BTreeSet<NodeId>,
-    /// Whether two hosts say that they are the same node, or did a moment ago: whose disk counts is not known then.
-    doubled: bool,
-    /// So many times as long as at the quickest pace elections have taken on some node, at most.
-    stretch: u64,
+    /// Whether two hosts have the same node ID, or did until recently. It is then undefined which
+    /// disk belongs to the node.
+    duplicate_identity: bool,
+    /// Largest factor by which any node has slowed its election timing relative to the fastest
+    /// profile.
+    timing_factor: u64,
 }
 
-/// Runs the stores from a seed.
+/// Runs the simulation for one seed.
 ///
 /// # Panics
-/// If the simulation itself cannot go on.
+/// If the simulator itself fails.
 #[must_use]
-pub fn run(seed: u64) -> Report {
-    crate::seeds::log();
-    let mut world = World::new(seed);
-    world.found();
-    let mut asking = Asking::new(&mut world);
-    let mut troubles = Troubles::new(seed, world.now(), &mut world.random);
-    let end = world.now() + STRIKE;
-    while (world.now() < end || troubles.must_go_on(world.now()))
-        && world.wrong.is_empty()
-        && world.observed.wrong.is_empty()
+pub fn run(seed: u64) -> SimReport {
+    crate::seeds::init_logging();
+    let mut world = StoreSim::new(seed);
+    world.bootstrap();
+    let mut workload = Workload::new(&mut world);
+    let mut faults = FaultInjector::new(seed, world.now(), &mut world.random);
+    let end = world.now() + FAULT_TICKS;
+    while (world.now() < end || faults.must_continue(world.now()))
+        && world.violations.is_empty()
+        && world.observed.violations.is_empty()
     {
-        troubles.step(&mut world);
-        world.ask(&mut asking, true);
+        faults.step(&mut world);
+        world.step_clients(&mut workload, true);
         world.tick();
     }
-    troubles.end(&mut world);
-    world.heal(&mut asking);
-    if asking.watchers.iter().any(|watcher| watcher.taken_up > 3) {
-        world.happened.insert("a watch went on on other nodes");
+    faults.heal_all(&mut world);
+    world.check_recovery(&mut workload);
+    if workload.watchers.iter().any(|watcher| watcher.resumptions > 3) {
+        world.coverage.insert("a watch was resumed on other nodes");
     }
     world.report()
 }
 
-/// Everybody who asks the stores for something.
-struct Asking {
+/// All clients of the stores.
+struct Workload {
     clients: Vec<Client>,
-    holders: Vec<Holder>,
+    lease_clients: Vec<LeaseClient>,
     watchers: Vec<Watcher>,
 }
 
-impl Asking {
-    fn new(world: &mut World) -> Self {
+impl Workload {
+    fn new(world: &mut StoreSim) -> Self {
         let recorder = &world.recorder;
         let mut watchers = vec![Watcher::new(Revision(0), recorder), Watcher::new(Revision(25), recorder)];
         for _ in 0..3 {
             let range = match world.random.random_range(0..3) {
                 0 => KeyRange::all(),
-                1 => KeyRange::prefix(client::PREFIX).expect("a range"),
-                _ => KeyRange::key(&client::key(&mut world.random)),
+                1 => KeyRange::prefix(client::PREFIX).expect("valid key range"),
+                _ => KeyRange::key(&client::random_key(&mut world.random)),
             };
             let from = match world.random.random_range(0..4) {
                 0 => WatchFrom::Now,
@@ -173,19 +180,19 @@ impl Asking {
         }
         Self {
             clients: (0..CLIENTS).map(Client::new).collect(),
-            holders: (0..HOLDERS).map(Holder::new).collect(),
+            lease_clients: (0..LEASE_CLIENTS).map(LeaseClient::new).collect(),
             watchers,
         }
     }
 }
 
-impl World {
+impl StoreSim {
     fn new(seed: u64) -> Self {
         let seeds = SimRandom::new(seed);
         let mut random = StdRng::seed_from_u64(seeds.number());
         let limits = match random.random_range(0..3) {
-            0 => LogLimits { bytes: u64::MAX, entries: 30, keep: 3 },
-            1 => LogLimits { bytes: 20_000, entries: 400, keep: 40 },
+            0 => LogLimits { bytes: u64::MAX, entries: 30, retained_entries: 3 },
+            1 => LogLimits { bytes: 20_000, entries: 400, retained_entries: 40 },
             _ => LogLimits::default(),
         };
         let retention = match random.random_range(0..3) {
@@ -197,7 +204,7 @@ impl World {
             _ => Retention::default(),
         };
         Self {
-            wire: Arc::new(Wire::new(seeds.number())),
+            network: Arc::new(StoreNetwork::new(seeds.number())),
             random,
             seeds,
             hosts: BTreeMap::new(),
@@ -205,17 +212,17 @@ impl World {
             planning: Arc::default(),
             recorder: Recorder { history: Arc::default(), tick: Arc::new(AtomicU64::new(1)) },
             audit: Arc::default(),
-            observed: Observed::default(),
+            observed: StatusObserver::default(),
             invariants: Invariants::default(),
             applied: BTreeMap::new(),
-            happened: BTreeSet::new(),
-            wrong: Vec::new(),
+            coverage: BTreeSet::new(),
+            violations: Vec::new(),
             limits,
             retention,
             nodes: 0,
             lost: BTreeSet::new(),
-            doubled: false,
-            stretch: 1,
+            duplicate_identity: false,
+            timing_factor: 1,
         }
     }
 
@@ -223,75 +230,81 @@ impl World {
         self.recorder.now()
     }
 
-    /// Something happens that is worth something, and of which the log tells.
-    fn note(&mut self, what: &'static str, node: NodeId) {
-        tracing::info!(tick = self.now(), %node, "{what}");
-        self.happened.insert(what);
+    /// Logs an event and records it as a coverage point.
+    fn record_event(&mut self, description: &'static str, node: NodeId) {
+        tracing::info!(tick = self.now(), %node, "{description}");
+        self.coverage.insert(description);
     }
 
-    /// Whether a fault took effect: somebody was switched off, or a message was struck.
-    fn is_struck(&self) -> bool {
-        self.happened.contains(STRUCK) || self.wire.is_hindered()
+    /// Returns whether a fault took effect, by stopping a host or by affecting a message.
+    fn fault_took_effect(&self) -> bool {
+        self.coverage.contains(FAULT_TOOK_EFFECT) || self.network.fault_took_effect()
     }
 
-    /// A new host joins: its node is to be a member.
-    fn add(&mut self) -> NodeId {
+    /// Adds a host and registers its node as a desired member.
+    fn add_host(&mut self) -> NodeId {
         self.nodes += 1;
         let node = NodeId(u128::from(self.nodes));
         let drift = self.random.random_range(-100..100);
-        self.hosts.insert(node, Host::new(node, drift, self.limits, self.retention));
+        self.hosts.insert(node, StoreHost::new(node, drift, self.limits, self.retention));
         self.registered.insert(node);
         self.start(node);
         node
     }
 
-    /// A copy of a node's disk is started on a host of its own, as the same node. From then on neither disk is the node's.
-    fn double(&mut self, node: NodeId, disk: Memory) -> NodeId {
+    /// Starts a copy of a node's disk on another host, under the same node ID. From then on,
+    /// neither disk counts as the node's.
+    fn start_duplicate(&mut self, node: NodeId, disk: MemoryEngine) -> NodeId {
         self.nodes += 1;
         let second = NodeId(u128::from(self.nodes));
         let drift = self.random.random_range(-100..100);
-        let mut host = Host::new(second, drift, self.limits, self.retention);
+        let mut host = StoreHost::new(second, drift, self.limits, self.retention);
         (host.node, host.disk) = (node, disk);
         self.lose_disk(node);
         self.hosts.insert(second, host);
-        self.doubled = true;
-        self.wire.set_twins(Some((node, second)));
+        self.duplicate_identity = true;
+        self.network.set_duplicate_hosts(Some((node, second)));
         self.start(second);
         second
     }
 
-    /// A node's disk counts no more from now on, but for what it has done so far: others go by the vote that it gave a moment ago.
+    /// Excludes a node's disk from further durability checks. It is checked one last time, because
+    /// other nodes may rely on its most recent vote.
     fn lose_disk(&mut self, node: NodeId) {
         self.check_durable();
         self.lost.insert(node);
     }
 
-    /// Switches a host on.
+    /// Powers a host on.
     fn start(&mut self, node: NodeId) {
         let seed = self.seeds.number();
-        let host = self.hosts.get_mut(&node).expect("a host");
+        let host = self.hosts.get_mut(&node).expect("unknown host");
         if host.running.is_some() {
             return;
         }
-        match host.start(&self.wire, seed) {
+        match host.start(&self.network, seed) {
             Ok(()) => {
                 if let Some(running) = &host.running {
-                    watcher::audit(host, running, &self.audit, &self.recorder);
+                    watcher::spawn_auditor(host, running, &self.audit, &self.recorder);
                 }
             }
-            Err(_) if host.worn => self.note("a store was started in vain, since its disk still failed to sync", node),
-            Err(error) => self.wrong.push(format!("tick {}: {node} does not start: {error}", self.recorder.now())),
+            Err(_) if host.sync_fault_persists => {
+                self.record_event("a store failed to start because its syncs still failed", node)
+            }
+            Err(error) => {
+                self.violations.push(format!("tick {}: {node} failed to start: {error}", self.recorder.now()))
+            }
         }
     }
 
-    /// Cuts a host's power, and tells the others that it is gone.
+    /// Cuts a host's power and notifies the other hosts of the broken connections.
     fn kill(&mut self, node: NodeId) {
-        let host = self.hosts.get_mut(&node).expect("a host");
+        let host = self.hosts.get_mut(&node).expect("unknown host");
         let unsynced = host.disk.unsynced();
         if host.running.is_some() {
-            self.happened.insert(STRUCK);
+            self.coverage.insert(FAULT_TOOK_EFFECT);
             if unsynced > 0 {
-                self.happened.insert("unsynced writes were lost");
+                self.coverage.insert("unsynced writes were lost");
             }
         }
         let [log, state] = [(); 2].map(|()| self.random.random_range(0..=unsynced));
@@ -303,124 +316,126 @@ impl World {
         }
     }
 
-    /// The cluster begins with one node; the others join.
-    fn found(&mut self) {
-        let first = self.add();
-        let running = self.hosts[&first].running.as_ref().expect("a host that starts");
+    /// Bootstraps the cluster on one node and joins the others.
+    fn bootstrap(&mut self) {
+        let first = self.add_host();
+        let running = self.hosts[&first].running.as_ref().expect("the first host failed to start");
         let store = running.store.clone();
         running.tasks.spawn_on(async move { drop(store.initialize().await) }, running.runtime.handle());
         let count = [3, 3, 3, 4, 5, 5][self.random.random_range(0..6)];
         for _ in 1..count {
-            self.add();
+            self.add_host();
         }
         let voters = if count % 2 == 0 { count - 1 } else { count };
-        for _ in 0..HEALED {
+        for _ in 0..RECOVERY_TICKS {
             self.tick();
-            let status = |host: &Host| host.running.as_ref().map(|running| running.store.status().borrow().clone());
-            let voting = |host: &Host| {
+            let status =
+                |host: &StoreHost| host.running.as_ref().map(|running| running.store.status().borrow().clone());
+            let voting = |host: &StoreHost| {
                 status(host).is_some_and(|status| status.members.iter().filter(|member| member.voter).count() == voters)
             };
             if self.hosts.values().all(voting) {
                 return;
             }
         }
-        self.wrong.push("the cluster never came up".to_owned());
+        self.violations.push("the cluster never came up".to_owned());
     }
 
-    /// Lets everybody go on who asks; nobody begins anything new unless there is to be `more`.
-    fn ask(&mut self, asking: &mut Asking, more: bool) {
-        let hosts: Vec<&Host> =
+    /// Advances all clients by one step. They start new operations only if `more` is set.
+    fn step_clients(&mut self, workload: &mut Workload, more: bool) {
+        let hosts: Vec<&StoreHost> =
             self.hosts.values().filter(|host| host.running.is_some() && self.registered.contains(&host.node)).collect();
-        let asked = if more { &hosts[..] } else { &[] };
-        for client in asking.clients.iter_mut().filter(|client| more || client.waits()) {
-            if client.step(asked, &self.recorder, &mut self.random) {
-                self.happened.insert("a request was tried again");
+        let targets = if more { &hosts[..] } else { &[] };
+        for client in workload.clients.iter_mut().filter(|client| more || client.is_waiting()) {
+            if client.step(targets, &self.recorder, &mut self.random) {
+                self.coverage.insert("a request was retried");
             }
         }
-        for holder in &mut asking.holders {
-            holder.step(asked, &self.recorder, &mut self.random);
+        for holder in &mut workload.lease_clients {
+            holder.step(targets, &self.recorder, &mut self.random);
         }
-        for watcher in &mut asking.watchers {
+        for watcher in &mut workload.watchers {
             watcher.step(&hosts, &self.recorder, &mut self.random, more);
         }
     }
 
-    /// Everything that happens within a tick.
+    /// Runs one tick.
     fn tick(&mut self) {
         let now = self.recorder.tick.fetch_add(1, Ordering::Relaxed) + 1;
-        for message in self.wire.due(now * TICK * 1000) {
+        for message in self.network.take_due(now * TICK_MILLIS * 1000) {
             self.deliver(now, message);
         }
-        if now.is_multiple_of(PLAN) {
+        if now.is_multiple_of(PLAN_INTERVAL_TICKS) {
             self.plan();
         }
-        if now.is_multiple_of(DURABLE) {
+        if now.is_multiple_of(DURABILITY_CHECK_TICKS) {
             self.check_durable();
         }
         for host in self.hosts.values_mut() {
-            host.run(TICK);
+            host.run(TICK_MILLIS);
             let Some(running) = host.running.as_ref().filter(|_| !host.is_frozen()) else { continue };
             let status = running.store.status().borrow().clone();
-            self.observed.look(now, host.id, host.incarnation, &status);
-            let stretch = running.store.timing().heartbeat.as_millis() / Timing::SIMULATED.heartbeat.as_millis();
-            if stretch > 1 {
-                self.happened.insert("elections became slower");
-                self.stretch = self.stretch.max(stretch as u64);
+            self.observed.observe(now, host.id, host.incarnation, &status);
+            let factor = running.store.timing().heartbeat.as_millis() / Timing::SIMULATED.heartbeat.as_millis();
+            if factor > 1 {
+                self.coverage.insert("elections became slower");
+                self.timing_factor = self.timing_factor.max(factor as u64);
             }
         }
-        if !self.is_well() {
-            self.observed.meanwhile.trouble(now);
+        if !self.is_healthy() {
+            self.observed.timeline.record_fault(now);
         }
     }
 
-    /// Whether nothing is wrong with the network, nor with any host that is ever to run again.
-    fn is_well(&self) -> bool {
-        self.wire.is_well() && self.hosts.values().all(|host| host.is_well() || self.lost.contains(&host.id))
+    /// Returns whether the network and all hosts that can still run are free of faults.
+    fn is_healthy(&self) -> bool {
+        self.network.is_healthy() && self.hosts.values().all(|host| host.is_healthy() || self.lost.contains(&host.id))
     }
 
-    /// Raft's invariants must hold on all disks, no two nodes may apply different entries in one place, and whatever any has applied must be on the
-    /// disks of most voters.
+    /// Checks durability. Raft's invariants must hold on all disks, no two nodes may apply
+    /// different entries at one index, and every applied entry must be on a majority of the voters'
+    /// disks.
     fn check_durable(&mut self) {
-        if self.doubled {
+        if self.duplicate_identity {
             return;
         }
-        // What was on a disk that was lost is not known: its last look counts.
-        let kept = self.hosts.values().filter(|host| !self.lost.contains(&host.id));
-        let wrong = self.invariants.look(kept.map(|host| (host.id, host.life(), &host.disk)));
+        // The contents of a lost disk are unknown, so its last observed state is used.
+        let intact = self.hosts.values().filter(|host| !self.lost.contains(&host.id));
+        let violations = self.invariants.check(intact.map(|host| (host.id, host.lifecycle_id(), &host.disk)));
         let tick = self.now();
-        self.wrong.extend(wrong.into_iter().map(|what| format!("tick {tick}: {what}")));
-        let applied = self.hosts.values().filter_map(|host| Some((host.id, Applied::of(&host.disk)?)));
-        let applied: Vec<(NodeId, Applied)> = applied.collect();
+        self.violations.extend(violations.into_iter().map(|description| format!("tick {tick}: {description}")));
+        let applied = self.hosts.values().filter_map(|host| Some((host.id, AppliedEntry::from_disk(&host.disk)?)));
+        let applied: Vec<(NodeId, AppliedEntry)> = applied.collect();
         for (node, applied) in &applied {
             let known = self.applied.entry(applied.index()).or_insert_with(|| applied.clone());
             if *known != *applied {
-                self.wrong.push(format!("tick {tick}: {node} has applied {applied:?}, and another one {known:?}"));
+                self.violations
+                    .push(format!("tick {tick}: {node} applied {applied:?}, but another node applied {known:?}"));
             }
         }
         let Some((_, applied)) = applied.into_iter().max_by_key(|(_, applied)| applied.index()) else { return };
-        // What was on a disk that was lost is not known.
+        // The contents of a lost disk are unknown.
         if applied.voters.iter().any(|voter| self.lost.contains(voter)) {
             return;
         }
-        let has = |voter: &&NodeId| self.hosts.get(*voter).is_some_and(|host| applied.is_on(&host.disk));
+        let has = |voter: &&NodeId| self.hosts.get(*voter).is_some_and(|host| applied.is_durable_on(&host.disk));
         let having = applied.voters.iter().filter(has).count();
         if having <= applied.voters.len() / 2 {
             let (tick, index, voters) = (self.now(), applied.index(), applied.voters.len());
-            self.wrong.push(format!(
-                "tick {tick}: entry {index} is applied, and on the disks of {having} of {voters} voters"
-            ));
+            self.violations
+                .push(format!("tick {tick}: entry {index} is applied but durable on only {having} of {voters} voters"));
         }
     }
 
     fn deliver(&mut self, now: u64, message: Message) {
         let Message { from, to, body } = &message;
         let bytes = match body {
-            Body::Request { bytes, .. } | Body::Answer { bytes, .. } | Body::Frame { bytes, .. } => &bytes[..],
+            Body::Request { bytes, .. } | Body::Response { bytes, .. } | Body::Frame { bytes, .. } => &bytes[..],
             _ => &[],
         };
         (now, from, to, bytes).hash(&mut self.observed.trace);
-        if let Body::Request { urgency: Urgency::Bulk, .. } = body {
-            self.happened.insert("a Raft snapshot was sent");
+        if let Body::Request { urgency: MessagePriority::Bulk, .. } = body {
+            self.coverage.insert("a Raft snapshot was sent");
         }
         match self.hosts.get(to).and_then(|host| host.running.as_ref()) {
             Some(running) => running.deliver(message),
@@ -432,14 +447,15 @@ impl World {
         }
     }
 
-    /// Has the leader take the planner's next step.
+    /// Runs the membership planner's next step on the leader.
     fn plan(&mut self) {
-        let policy = Policy { max_voters: 5, stable: Duration::from_millis(500), silent: Duration::from_secs(4) };
-        let registered = Registered { may_vote: true, zone: String::new() };
+        let policy =
+            Policy { max_voters: 5, promote_after: Duration::from_millis(500), replace_after: Duration::from_secs(4) };
+        let registered = RegisteredNode { may_vote: true, zone: String::new() };
         let registered: BTreeMap<_, _> = self.registered.iter().map(|node| (*node, registered.clone())).collect();
-        for host in self.hosts.values().filter(|host| host.acts()) {
+        for host in self.hosts.values().filter(|host| host.is_active()) {
             let Some(running) = &host.running else { continue };
-            // Outside of it, time would be the machine's.
+            // Enter the host's runtime, because the real clock applies outside it.
             let inside = running.runtime.enter();
             let Some(view) = running.store.view(registered.clone(), policy) else { continue };
             drop(inside);
@@ -447,10 +463,10 @@ impl World {
             if self.planning.swap(true, Ordering::Relaxed) {
                 return;
             }
-            self.happened.insert("the voters were changed");
-            let (store, planning) = (running.store.clone(), Ended(Arc::clone(&self.planning)));
+            self.coverage.insert("the voters were changed");
+            let (store, planning) = (running.store.clone(), ClearOnDrop(Arc::clone(&self.planning)));
             let take = async move {
-                // A refused step is planned anew.
+                // A rejected step is planned again.
                 drop(store.step(&view, step).await);
                 drop(planning);
             };
@@ -458,77 +474,81 @@ impl World {
         }
     }
 
-    /// The node that leads, if one says so.
+    /// Returns a node that reports itself as the leader.
     fn leader(&self) -> Option<NodeId> {
-        let leads = |host: &&Host| host.running.as_ref().is_some_and(|running| running.store.status().borrow().leading);
-        self.hosts.values().filter(|host| host.acts()).find(leads).map(|host| host.id)
+        let leads =
+            |host: &&StoreHost| host.running.as_ref().is_some_and(|running| running.store.status().borrow().leading);
+        self.hosts.values().filter(|host| host.is_active()).find(leads).map(|host| host.id)
     }
 
-    /// All is mended: the stores must agree, every one serve, and everybody who had asked for something before have an answer.
-    fn heal(&mut self, asking: &mut Asking) {
-        // Nodes that are to leave go on until they have left: they may vote until then.
+    /// Checks recovery after all faults are healed. The stores must converge, every node must
+    /// serve, and every outstanding request must get a response.
+    fn check_recovery(&mut self, workload: &mut Workload) {
+        // Restart leaving nodes too, because they may be voters until they are removed.
         for node in self.hosts.keys().copied().collect::<Vec<_>>() {
             if !self.lost.contains(&node) {
                 self.start(node);
             }
         }
-        let mended = self.now();
-        while self.now() < mended + ROOM || !self.agreed() {
-            if self.now() > mended + HEALED * self.stretch {
-                let account = self.account();
-                self.wrong.push(format!("the stores do not agree after all was mended:\n{account}"));
+        let healed_at = self.now();
+        while self.now() < healed_at + DISK_REPORT_TICKS || !self.has_converged() {
+            if self.now() > healed_at + RECOVERY_TICKS * self.timing_factor {
+                let diagnostics = self.diagnostics();
+                self.violations
+                    .push(format!("the stores did not converge after all faults were healed:\n{diagnostics}"));
                 return;
             }
-            self.ask(asking, false);
+            self.step_clients(workload, false);
             self.tick();
         }
-        self.serve();
-        for _ in 0..HEALED * self.stretch {
-            if self.outstanding(asking).is_none() {
+        self.check_serving();
+        for _ in 0..RECOVERY_TICKS * self.timing_factor {
+            if self.outstanding(workload).is_none() {
                 return;
             }
-            self.ask(asking, false);
+            self.step_clients(workload, false);
             self.tick();
         }
-        if let Some(what) = self.outstanding(asking) {
-            let account = self.account();
-            self.wrong.push(format!("long after all was mended {what}:\n{account}"));
+        if let Some(description) = self.outstanding(workload) {
+            let diagnostics = self.diagnostics();
+            self.violations.push(format!("long after all faults were healed, {description}:\n{diagnostics}"));
         }
     }
 
-    /// What is still to come once all is mended, if anything is.
-    fn outstanding(&self, asking: &Asking) -> Option<&'static str> {
-        if asking.clients.iter().any(Client::waits) {
-            Some("a client waits for an answer")
-        } else if !self.agreed() {
-            Some("the stores do not agree")
-        } else if !self.watched() {
-            Some("a watch was not told how far the store has come")
+    /// Describes the first recovery condition that is not yet met.
+    fn outstanding(&self, workload: &Workload) -> Option<&'static str> {
+        if workload.clients.iter().any(Client::is_waiting) {
+            Some("a client is still waiting for a response")
+        } else if !self.has_converged() {
+            Some("the stores have not converged")
+        } else if !self.watches_caught_up() {
+            Some("a watch has not caught up with the store")
         } else {
-            self.audited().has_leased().then_some("a lease lives that nobody keeps alive")
+            self.lock_audit().has_leased_keys().then_some("a lease without keep-alives has not expired")
         }
     }
 
-    /// Every node writes and reads, and has a lease for whoever wants one.
-    fn serve(&mut self) {
+    /// Checks that every node grants a lease and serves writes and reads.
+    fn check_serving(&mut self) {
         let nodes: Vec<NodeId> = self.registered.iter().copied().collect();
         for (number, node) in (0..).zip(&nodes) {
             let Some(running) = &self.hosts[node].running else { continue };
             let (store, leased) = (running.store.clone(), Arc::new(AtomicBool::new(false)));
-            let told = Arc::clone(&leased);
-            let lease = async move { told.store(lease_client::lease(&store, number).await, Ordering::Relaxed) };
+            let granted = Arc::clone(&leased);
+            let lease =
+                async move { granted.store(lease_client::serves_leases(&store, number).await, Ordering::Relaxed) };
             running.tasks.spawn_on(lease, running.runtime.handle());
-            self.wait(&leased);
+            self.run_until(&leased);
             if !leased.load(Ordering::Relaxed) {
-                let account = self.account();
-                self.wrong.push(format!("{node} has no lease for anybody after all was mended:\n{account}"));
+                let diagnostics = self.diagnostics();
+                self.violations.push(format!("{node} granted no lease after all faults were healed:\n{diagnostics}"));
                 return;
             }
         }
         for round in 0..10_u64 {
             for write in [true, false] {
                 let node = nodes[usize::try_from(round).unwrap_or_default() % nodes.len()];
-                let what = if write { client::last_write(round) } else { client::last_read() };
+                let description = if write { client::final_write(round) } else { client::final_read() };
                 let host = &self.hosts[&node];
                 let Some(running) = &host.running else { continue };
                 let operation = Operation {
@@ -537,36 +557,38 @@ impl World {
                     incarnation: host.incarnation,
                     called: self.now(),
                     returned: None,
-                    what,
+                    action: description,
                 };
-                let (number, ended) = client::ask(operation, running, &self.recorder);
-                self.wait(&ended);
-                let served = match self.recorder.note(|history| history.operations[number].what.clone()) {
-                    What::Write { answer, .. } => matches!(answer, Written::Decided(_)),
-                    What::Read { page, .. } => page.is_some(),
+                let (number, finished) = client::start_operation(operation, running, &self.recorder);
+                self.run_until(&finished);
+                let served = match self.recorder.with_history(|history| history.operations[number].action.clone()) {
+                    ClientAction::Write { response, .. } => matches!(response, WriteResult::Decided(_)),
+                    ClientAction::Read { page, .. } => page.is_some(),
                 };
                 if !served {
-                    let account = self.account();
-                    self.wrong.push(format!("{node} does not serve after all was mended:\n{account}"));
+                    let diagnostics = self.diagnostics();
+                    self.violations
+                        .push(format!("{node} does not serve requests after all faults were healed:\n{diagnostics}"));
                     return;
                 }
             }
         }
     }
 
-    /// Goes on until something is so, but for no longer than five seconds at the quickest pace.
-    fn wait(&mut self, so: &AtomicBool) {
-        for _ in 0..1000 * self.stretch {
-            if so.load(Ordering::Relaxed) {
+    /// Runs ticks until `flag` is set, for at most five seconds times `timing_factor`.
+    fn run_until(&mut self, flag: &AtomicBool) {
+        for _ in 0..1000 * self.timing_factor {
+            if flag.load(Ordering::Relaxed) {
                 return;
             }
             self.tick();
         }
     }
 
-    /// Whether one leads, and all that are to be members are, at the same revision. All have to know who votes: a leader that has only
-    /// just decided on that may take it with it.
-    fn agreed(&self) -> bool {
+    /// Returns whether there is a leader and exactly the desired nodes are members, all at the same
+    /// revision. Every node must know the voter set, because a change that only the leader knows of
+    /// could be lost with it.
+    fn has_converged(&self) -> bool {
         let members = self.hosts.values().filter(|host| self.registered.contains(&host.id));
         let mut statuses =
             members.map(|host| host.running.as_ref().map(|running| running.store.status().borrow().clone()));
@@ -577,45 +599,51 @@ impl World {
         statuses.all(|status| status.is_some_and(is_same)) && !leader.changing && belongs == self.registered
     }
 
-    /// Whether a member may be lost for good: all that are to be members are, and act, and several vote.
-    fn is_whole(&self) -> bool {
-        // One votes alone for a while when a voter was removed before another could take its place.
-        let votes_alone = |host: &Host| {
+    /// Returns whether the cluster can tolerate the permanent loss of a member: it has converged,
+    /// all desired members are active, and there is more than one voter.
+    fn tolerates_member_loss(&self) -> bool {
+        // A single voter remains temporarily if a voter was removed before its replacement was
+        // promoted.
+        let votes_alone = |host: &StoreHost| {
             let status = host.running.as_ref().map(|running| running.store.status().borrow().clone());
             status.is_some_and(|status| status.members.iter().filter(|member| member.voter).count() == 1)
         };
-        let is_fit = |host: &Host| host.acts() && !votes_alone(host);
-        self.agreed() && self.hosts.values().all(|host| is_fit(host) || !self.registered.contains(&host.id))
+        let is_fit = |host: &StoreHost| host.is_active() && !votes_alone(host);
+        self.has_converged() && self.hosts.values().all(|host| is_fit(host) || !self.registered.contains(&host.id))
     }
 
-    /// Whether every watch has come as far as the store.
-    fn watched(&self) -> bool {
-        let last = self.audited().newest().unwrap_or_default();
-        self.recorder.note(|history| {
-            let mut come = history.watches.iter().map(Watched::upto).chain(history.followed.iter().map(Followed::upto));
-            come.all(|come| come >= last)
+    /// Returns whether every watch has reached the store's latest revision.
+    fn watches_caught_up(&self) -> bool {
+        let last = self.lock_audit().newest().unwrap_or_default();
+        self.recorder.with_history(|history| {
+            let mut reached = history
+                .watches
+                .iter()
+                .map(WatchHistory::upto)
+                .chain(history.range_watches.iter().map(RangeWatchHistory::upto));
+            reached.all(|reached| reached >= last)
         })
     }
 
-    /// What all nodes have told.
-    fn audited(&self) -> MutexGuard<'_, Audit> {
+    /// Locks the changes that all nodes have reported.
+    fn lock_audit(&self) -> MutexGuard<'_, Audit> {
         self.audit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What each host says of itself: for whoever wonders why something is not so.
-    fn account(&self) -> String {
-        let say = |host: &Host| match &host.running {
+    /// Formats each host's status for failure messages.
+    fn diagnostics(&self) -> String {
+        let describe = |host: &StoreHost| match &host.running {
             Some(running) => format!("{}: {:?}", host.id, *running.store.status().borrow()),
             None => format!("{}: off", host.id),
         };
-        self.hosts.values().map(say).collect::<Vec<_>>().join("\n")
+        self.hosts.values().map(describe).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// Lowers a flag at its end, however that comes.
-struct Ended(Arc<AtomicBool>);
+/// Clears a flag on drop.
+struct ClearOnDrop(Arc<AtomicBool>);
 
-impl Drop for Ended {
+impl Drop for ClearOnDrop {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }

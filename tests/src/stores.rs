@@ -1,8 +1,8 @@
-//! Stores as clusters of real processes: three of our daemons, or three members of etcd, and connections to each.
+//! Store drivers: three-node clusters of real Quorate or etcd processes, and client connections to
+//! them.
 //!
-//! Whoever loads a store from outside, to measure it or to break it, shares this.
-//!
-//! Invariant: both sides are asked for the same by the same words.
+//! The benchmarks and the chaos test share these drivers. Both stores get the same operations
+//! through the same interface.
 
 pub mod cluster;
 pub mod etcd;
@@ -14,5 +14,5 @@ pub mod quorate;
 pub mod session;
 pub mod signals;
 
-/// Why something did not come to its end.
-pub type Failure = Box<dyn std::error::Error + Send + Sync>;
+/// The error type of the test harnesses.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -1,50 +1,51 @@
-//! Stores with known bugs: the simulation must notice each within two hundred seeds, and accuse no store without one.
+//! Mutation tests for the store simulator.
 //!
-//! `make mutants` runs them all; `MUTANT=StaleRead` one.
+//! The simulator must detect each deliberate bug within 200 seeds, and must report no violation
+//! without the bug. `make mutants` runs all mutants, and `MUTANT=StaleRead` selects one.
 //!
-//! Invariant: one mutant is on at a time: they are chosen for the whole process.
+//! Invariant: only one mutant is enabled at a time, because the selection is process-wide.
 
 use std::env;
 
-use quorate_raft::testing::mutants::{Mutant, choose};
+use quorate_raft::testing::mutants::{Mutant, activate};
 use quorate_tests::{seeds, store_sim};
 
-/// Within so many seeds each must be noticed.
+/// Number of seeds within which each mutant must be detected.
 const SEEDS: u64 = 200;
-/// So many at a time.
-const ROUND: u64 = 4;
+/// Number of seeds run in parallel.
+const BATCH_SIZE: u64 = 4;
 
 #[test]
-fn every_known_bug_is_noticed() {
-    let wanted = env::var("MUTANT").ok();
-    let is_wanted = |mutant: &Mutant| wanted.as_ref().is_none_or(|wanted| *wanted == format!("{mutant:?}"));
-    let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_wanted).collect();
-    assert!(!mutants.is_empty(), "there is no mutant {wanted:?}");
-    let (mut missed, mut accused) = (Vec::new(), Vec::new());
+fn every_mutant_is_detected() {
+    let selected = env::var("MUTANT").ok();
+    let is_selected = |mutant: &Mutant| selected.as_ref().is_none_or(|selected| *selected == format!("{mutant:?}"));
+    let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_selected).collect();
+    assert!(!mutants.is_empty(), "unknown mutant {selected:?}");
+    let (mut missed, mut false_positives) = (Vec::new(), Vec::new());
     for mutant in mutants {
-        choose(Some(mutant));
-        let noticed = (0..SEEDS / ROUND).find_map(|round| {
-            let first = round * ROUND + 1;
-            complaint((first..first + ROUND).collect())
+        activate(Some(mutant));
+        let detected = (0..SEEDS / BATCH_SIZE).find_map(|round| {
+            let first = round * BATCH_SIZE + 1;
+            first_violation((first..first + BATCH_SIZE).collect())
         });
-        choose(None);
-        match noticed {
-            Some((seed, wrong)) => {
-                println!("{mutant:?}: noticed with seed {seed}: {wrong}");
-                // What is said of the same run without the bug was not about the bug.
-                accused.extend(complaint(vec![seed]));
+        activate(None);
+        match detected {
+            Some((seed, violation)) => {
+                println!("{mutant:?}: detected with seed {seed}: {violation}");
+                // A violation for the same seed without the mutant is a false positive.
+                false_positives.extend(first_violation(vec![seed]));
             }
             None => missed.push(mutant),
         }
     }
-    assert!(missed.is_empty(), "nobody noticed {missed:?} within {SEEDS} seeds");
-    assert!(accused.is_empty(), "stores without a bug were accused, by seed: {accused:?}");
+    assert!(missed.is_empty(), "mutants not detected within {SEEDS} seeds: {missed:?}");
+    assert!(false_positives.is_empty(), "violations without a mutant, by seed: {false_positives:?}");
 }
 
-/// The first of some seeds with which something is wrong, and what.
-fn complaint(seeds: Vec<u64>) -> Option<(u64, String)> {
+/// Returns the first seed that has a violation, and that violation.
+fn first_violation(seeds: Vec<u64>) -> Option<(u64, String)> {
     seeds::run(seeds, store_sim::run).into_iter().find_map(|(seed, run)| match run {
-        Ok(report) => report.wrong.first().map(|wrong| (seed, wrong.clone())),
-        Err(said) => Some((seed, said)),
+        Ok(report) => report.violations.first().map(|violation| (seed, violation.clone())),
+        Err(message) => Some((seed, message)),
     })
 }

@@ -1,79 +1,79 @@
-//! The arguments of `quorate backup` and `quorate cluster recover`.
-//!
-//! Invariant: as in `args.rs`.
+//! Arguments of `quorate backup` and `quorate cluster recover`.
 
 use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_node::recovery::quorum_loss::Summary;
+use quorate_node::recovery::quorum_loss::LogSummary;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Save the whole state of the cluster, secrets included, while it runs
+    /// Save the full state of a running cluster, including secrets
     Save {
-        /// The file, or - for standard output
+        /// Output file, or - for standard output
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Write over a file that is there
+        /// Overwrite an existing file
         #[arg(long)]
         force: bool,
-        /// Take what the asked node has, also when there is no quorum
+        /// Back up the contacted node's local state, even without a quorum
         #[arg(long)]
         stale: bool,
     },
-    /// Read a backup whole, and show what it holds; needs no cluster
+    /// Verify a backup and summarize its contents, without a cluster
     Inspect {
-        /// The file, or - for standard input
+        /// Backup file, or - for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Make a new cluster of one node on this machine from a backup
+    /// Create a single-node cluster on this machine from a backup
     Restore(Restore),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The file
+    /// Backup file
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// Read and check everything, show what it would come to, write nothing
+    /// Verify the backup and show the result without writing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Where the node will keep its state; must hold none
+    /// Data directory of the new node; must not contain existing state
     #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
     pub(crate) data_dir: PathBuf,
-    /// The one port, UDP, as `quorate up` will be given it
+    /// UDP listen address that will be passed to `quorate up`
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:7443")]
     pub(crate) listen: SocketAddr,
-    /// Where other nodes will reach this one, if not at the addresses of this machine; may be repeated
+    /// Address that other nodes use to reach this node, if not one of this machine's; may be
+    /// repeated
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) advertise: Vec<SocketAddr>,
-    /// The node's name [default: the host's]
+    /// Node name [default: the hostname]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
-    /// Where the node keeps its state
+    /// Data directory of the node
     #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
     pub(crate) data_dir: PathBuf,
-    /// What is kept of the log
+    /// Part of the Raft log to keep
     #[arg(long, value_enum, default_value_t = Cut::Last)]
     pub(crate) cut: Cut,
-    /// What another machine's `To compare` line says: shows which node has the most; may be repeated
+    /// Compare with the `To compare` line from another machine to find the most up-to-date node;
+    /// may be repeated
     #[arg(long, value_name = "LINE")]
-    pub(crate) compare: Vec<Summary>,
-    /// Do it
+    pub(crate) compare: Vec<LogSummary>,
+    /// Perform the recovery
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
-/// What is kept of a survivor's log.
+/// The part of a surviving member's Raft log that recovery keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Cut {
-    /// All of it, also what nobody had acknowledged yet
+    /// Keep the entire log, including unacknowledged entries
     Last,
-    /// Only what is in the state: some of what was acknowledged last may be lost
+    /// Keep only applied entries; the latest acknowledged writes may be lost
     Applied,
 }

@@ -1,121 +1,120 @@
-//! The arguments of `quorate create`: manifests, or the few words that a small object needs.
-//!
-//! Invariant: as in `args.rs`.
+//! Arguments of `quorate create`: manifests, or subcommands that generate simple objects.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{Apply, Output, Trial, values::output};
+use super::{Apply, DryRunArgs, Output, values::output};
 
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
 pub(crate) struct Create {
     #[command(subcommand)]
-    pub(crate) new: Option<New>,
+    pub(crate) new: Option<NewObject>,
     #[command(flatten)]
     pub(crate) manifests: Apply,
 }
 
-/// A small object.
+/// An object generated from command-line arguments.
 #[derive(Debug, Subcommand)]
-pub(crate) enum New {
+pub(crate) enum NewObject {
     /// Create a namespace
     #[command(visible_alias = "ns")]
     Namespace {
-        /// Its name
+        /// Namespace name
         name: String,
         #[command(flatten)]
-        making: Making,
+        making: CreateOptions,
     },
-    /// Create a config map of values and files
+    /// Create a config map from literal values and files
     #[command(visible_alias = "cm")]
-    Configmap(Entries),
+    Configmap(DataSources),
     /// Create a secret
     #[command(subcommand)]
     Secret(NewSecret),
-    /// Create a job that does now what a cron job does at its times
+    /// Create a job from a cron job's template and run it now
     Job {
-        /// Its name
+        /// Job name
         name: String,
-        /// The cron job
+        /// Cron job to copy the template from
         #[arg(long, value_name = "cronjob/NAME")]
         from: String,
         #[command(flatten)]
-        making: Making,
+        making: CreateOptions,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NewSecret {
-    /// Create a secret of values and files
-    Generic(Entries),
-    /// Create a secret of a certificate and its key
+    /// Create a secret from literal values and files
+    Generic(DataSources),
+    /// Create a TLS secret from a certificate and its private key
     Tls {
-        /// Its name
+        /// Secret name
         name: String,
-        /// The file with the certificate, in PEM
+        /// PEM-encoded certificate file
         #[arg(long, value_name = "FILE")]
         cert: PathBuf,
-        /// The file with its key, in PEM
+        /// PEM-encoded private key file
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
         #[command(flatten)]
-        making: Making,
+        making: CreateOptions,
     },
-    /// Create a secret with which images are pulled from a registry
+    /// Create an image pull secret for a registry
     DockerRegistry {
-        /// Its name
+        /// Secret name
         name: String,
-        /// The registry
+        /// Registry server
         #[arg(long, value_name = "HOST", default_value = "https://index.docker.io/v1/")]
         docker_server: String,
-        /// As whom
+        /// Registry username
         #[arg(long, value_name = "NAME")]
         docker_username: String,
-        /// The password, or a token
+        /// Registry password or token
         #[arg(long, value_name = "PASSWORD")]
         docker_password: String,
-        /// Their address, for registries that ask for one
+        /// Email address, if the registry requires one
         #[arg(long, value_name = "ADDRESS")]
         docker_email: Option<String>,
         #[command(flatten)]
-        making: Making,
+        making: CreateOptions,
     },
 }
 
-/// What is in a config map or a secret.
+/// The data of a config map or secret.
 #[derive(Debug, Args)]
-pub(crate) struct Entries {
-    /// Its name
+pub(crate) struct DataSources {
+    /// Object name
     pub(crate) name: String,
-    /// A value; may be repeated
+    /// Add a literal value; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub(crate) from_literal: Vec<(String, String)>,
-    /// A file, under its own name if there is no key; may be repeated
+    /// Add a file, with its file name as the default key; may be repeated
     #[arg(long, value_name = "[KEY=]FILE")]
     pub(crate) from_file: Vec<String>,
-    /// A file with a line KEY=VALUE for each value; may be repeated
+    /// Add the KEY=VALUE lines of a file; may be repeated
     #[arg(long, value_name = "FILE")]
     pub(crate) from_env_file: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) making: Making,
+    pub(crate) making: CreateOptions,
 }
 
-/// Whether it is made, and what is printed.
+/// Dry-run and output options of the `create` subcommands.
 #[derive(Debug, Args)]
-pub(crate) struct Making {
+pub(crate) struct CreateOptions {
     #[command(flatten)]
-    pub(crate) trial: Trial,
-    /// Print the object: yaml, json or name; with --dry-run as a manifest, and nobody is asked
+    pub(crate) trial: DryRunArgs,
+    /// Print the object as yaml, json or name; with --dry-run, print a manifest without contacting
+    /// the cluster
     #[arg(short, long, value_parser = output)]
     pub(crate) output: Option<Output>,
 }
 
-/// Reads `KEY=VALUE`.
+/// Parses `KEY=VALUE`.
 pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err(format!("`{text}` is not KEY=VALUE")),
+        _ => Err(format!("invalid entry `{text}`: expected KEY=VALUE")),
     }
 }

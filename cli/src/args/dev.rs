@@ -1,6 +1,6 @@
-//! The arguments of `quorate dev`.
+//! Arguments of `quorate dev`.
 //!
-//! Invariant: what only one of the two kinds of cluster has, real hosts or simulated ones, is refused for the other.
+//! Options that apply only to real hosts are rejected for a simulated cluster, and vice versa.
 
 use std::path::PathBuf;
 
@@ -9,37 +9,37 @@ use ipnet::Ipv4Net;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Dev {
-    /// Make the cluster, or what is missing of it
+    /// Create the dev cluster, or its missing parts
     Up(DevUp),
-    /// Remove all of it
-    Down(DevWhich),
-    /// Show hosts, processes, addresses, leader, memory
-    Status(DevWhich),
+    /// Remove the dev cluster completely
+    Down(DevTarget),
+    /// Show hosts, processes, addresses, the leader and memory usage
+    Status(DevTarget),
     /// Load image archives (docker save) into every host's Docker Engine
     Load {
-        /// The archives
+        /// Image archives
         #[arg(required = true, value_name = "ARCHIVE")]
         archives: Vec<PathBuf>,
     },
-    /// Cut a host's power: daemon, Docker Engine and containers end at once
+    /// Simulate a power failure: kill a host's daemon, Docker Engine and containers
     Kill {
         #[command(flatten)]
-        which: DevWhich,
-        /// The host: n1, n2 ...
+        which: DevTarget,
+        /// Host name: n1, n2 ...
         host: String,
     },
-    /// Switch a host on again
+    /// Restart a host that was killed
     Start {
         #[command(flatten)]
-        which: DevWhich,
-        /// The host: n1, n2 ...
+        which: DevTarget,
+        /// Host name: n1, n2 ...
         host: String,
     },
     /// Run a command on a host
     Exec {
-        /// The host: n1, n2 ...
+        /// Host name: n1, n2 ...
         host: String,
-        /// The command and its arguments
+        /// Command and arguments
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
@@ -47,25 +47,26 @@ pub(crate) enum Dev {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DevUp {
-    /// How many hosts [default: 3, or as many as there are]
+    /// Number of hosts [default: 3, or the current number]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=50))]
     pub(crate) nodes: Option<u8>,
     #[command(flatten)]
-    pub(crate) which: DevWhich,
-    /// The hosts' network, a /24 no route of this machine leads to [default: 10.99.0.0/24, or the one there is]
+    pub(crate) which: DevTarget,
+    /// Host network, a /24 that this machine has no route to [default: 10.99.0.0/24, or the current
+    /// range]
     #[arg(long, value_name = "CIDR", conflicts_with = "simulated")]
     pub(crate) range: Option<Ipv4Net>,
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct DevWhich {
-    /// The one on loopback with simulated pods, without root and Docker Engine
+pub(crate) struct DevTarget {
+    /// Use the loopback cluster with simulated pods, which needs neither root nor Docker Engine
     #[arg(long)]
     pub(crate) simulated: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DevInit {
-    /// The host's name
+    /// Host name
     pub(crate) host: String,
 }

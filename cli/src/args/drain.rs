@@ -1,6 +1,4 @@
-//! The arguments of `quorate drain`, `label`, `annotate` and `taint`.
-//!
-//! Invariant: as in `args.rs`.
+//! Arguments of `quorate drain`, `label`, `annotate` and `taint`.
 
 use std::time::Duration;
 
@@ -10,63 +8,65 @@ use super::values::{dry_run, duration};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Drain {
-    /// The nodes' names
+    /// Node names
     #[arg(value_name = "NODE", required_unless_present = "selector", conflicts_with = "selector")]
     pub(crate) names: Vec<String>,
-    /// All nodes with these labels
+    /// Drain all nodes that match this label selector
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub(crate) selector: Option<String>,
-    /// Only pods with these labels
+    /// Evict only pods that match this label selector
     #[arg(long, value_name = "LABELS", default_value = "", hide_default_value = true)]
     pub(crate) pod_selector: String,
-    /// Leave pods of daemon sets where they are
+    /// Ignore pods managed by daemon sets
     #[arg(long)]
     pub(crate) ignore_daemonsets: bool,
-    /// Evict pods with emptyDir volumes too: what is in these is lost
+    /// Also evict pods with emptyDir volumes, whose data is lost
     #[arg(long)]
     pub(crate) delete_emptydir_data: bool,
-    /// Evict pods that nothing makes anew elsewhere, too
+    /// Also evict pods that no controller will recreate
     #[arg(long)]
     pub(crate) force: bool,
-    /// Delete pods, whatever disruption budgets say
+    /// Delete pods instead of evicting them, bypassing disruption budgets
     #[arg(long)]
     pub(crate) disable_eviction: bool,
-    /// Seconds each pod gets to stop [default: the pod's own]
+    /// Termination grace period in seconds [default: the pod's own]
     #[arg(long, value_name = "SECONDS")]
     pub(crate) grace_period: Option<u32>,
-    /// Do not wait for pods whose time to stop was over so long ago, as on a node that is lost; 0 waits
+    /// Skip waiting for pods whose grace period expired this many seconds ago, as on a lost node; 0
+    /// always waits
     #[arg(long, value_name = "SECONDS", default_value_t = 0, hide = true)]
     pub(crate) skip_wait_for_delete_timeout: u32,
-    /// How long to wait for each node; 0s: for ever
+    /// Time to wait for each node; 0s waits indefinitely
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     pub(crate) timeout: Duration,
-    /// Say what would be done, change nothing
+    /// Show what would be done without changing anything
     #[arg(long, value_name = "HOW", default_value = "none", hide_default_value = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "server", value_parser = dry_run)]
     pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Label {
-    /// What, then each NAME=VALUE to set and NAME- to remove: pod web-1 tier=front old-
+    /// Objects, then NAME=VALUE to set or NAME- to remove: pod web-1 tier=front old-
     #[arg(required = true, value_name = "WHAT NAME=VALUE")]
     pub(crate) words: Vec<String>,
-    /// All with these labels
+    /// Select objects by label
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub(crate) selector: Option<String>,
-    /// All of the kind
+    /// Select all objects of the kind
     #[arg(long, conflicts_with = "selector")]
     pub(crate) all: bool,
-    /// Change what has another value already
+    /// Overwrite existing values
     #[arg(long)]
     pub(crate) overwrite: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Taint {
-    /// Nodes, then each NAME=VALUE:EFFECT to set and NAME:EFFECT- or NAME- to remove: node n1 gpu=yes:NoSchedule old-
+    /// Nodes, then NAME=VALUE:EFFECT to set, or NAME:EFFECT- or NAME- to remove: node n1
+    /// gpu=yes:NoSchedule old-
     #[arg(required = true, value_name = "nodes NODE NAME=VALUE:EFFECT")]
     pub(crate) words: Vec<String>,
-    /// Change what has another value already
+    /// Overwrite existing values
     #[arg(long)]
     pub(crate) overwrite: bool,
 }

@@ -1,6 +1,4 @@
-//! The arguments of `quorate image`.
-//!
-//! Invariant: as in `args.rs`.
+//! Arguments of `quorate image`.
 
 use std::path::PathBuf;
 
@@ -8,13 +6,13 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Image {
-    /// Give the nodes the images of archives, without a registry
+    /// Load image archives onto the nodes, without a registry
     Load(Load),
-    /// List the images that were loaded, and the nodes that have them
+    /// List loaded images and the nodes that have them
     List,
-    /// Let loaded images go: names mean again what their registries have
+    /// Remove loaded images, so that their names resolve through their registries again
     Remove {
-        /// Their names, as `quorate image list` shows them
+        /// Image names, as shown by `quorate image list`
         #[arg(required = true, value_name = "IMAGE")]
         names: Vec<String>,
     },
@@ -22,10 +20,11 @@ pub(crate) enum Image {
 
 #[derive(Debug, Args)]
 pub(crate) struct Load {
-    /// What `docker save` wrote, or - for standard input
+    /// Archive written by `docker save`, or - for standard input
     #[arg(required = true, value_name = "ARCHIVE")]
     pub(crate) archives: Vec<PathBuf>,
-    /// Only the nodes with these labels get them now: zone=a,!small; others when a pod needs them
+    /// Load now only onto nodes that match this selector (zone=a,!small); other nodes fetch on
+    /// demand
     #[arg(short = 'l', long, value_name = "LABELS", default_value = "", hide_default_value = true)]
     pub(crate) selector: String,
 }

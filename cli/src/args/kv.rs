@@ -1,6 +1,6 @@
-//! The arguments of `quorate kv`: etcdctl's words where it has them, so that fingers need not learn anew.
+//! Arguments of `quorate kv`.
 //!
-//! Invariant: as in `args.rs`.
+//! Commands and flags match etcdctl's wherever it has an equivalent.
 
 use std::path::PathBuf;
 
@@ -9,64 +9,55 @@ use quorate_proto::kv::lease::LeaseId;
 
 use super::values::{lease, time_to_live};
 
-/// How standard input is written for `quorate kv txn`.
-const TRANSACTION: &str = "\
-Standard input is written as for etcdctl: compares, what to do if all of them hold, what to do if not. An empty line \
-ends each part:
-
-  version(\"/kv/shop/_/greeting\") = \"0\"
-
-  put /kv/shop/_/greeting \"hello, you\"
-
-  get /kv/shop/_/greeting
-
-Compare version, create, mod, value or lease by =, !=, < or >. Do put, get, delete, or txn: the three parts of a \
-transaction within follow it.";
+/// Help text for the input format of `quorate kv txn`.
+const TXN_HELP: &str = "Standard input uses the etcdctl format: comparisons, operations to run if all of them succeed, and operations to run otherwise. An empty line ends each section:\n\n  version(\"/kv/shop/_/greeting\") = \"0\"\n\n  put /kv/shop/_/greeting \"hello, you\"\n\n  get /kv/shop/_/greeting\n\nCompare version, create, mod, value or lease with =, !=, < or >. The operations are put, get, delete and txn, which is followed by the three sections of a nested transaction.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Kv {
-    /// Show keys with their values
+    /// Get keys and their values
     Get(KvGet),
-    /// Give a key a value
+    /// Set the value of a key
     Put(KvPut),
     /// Delete keys
     #[command(alias = "del")]
     Delete(KvDelete),
-    /// Do what standard input says, all at once, depending on how keys compare
-    #[command(after_help = TRANSACTION)]
+    /// Run an atomic conditional transaction read from standard input
+    #[command(after_help = TXN_HELP)]
     Txn,
-    /// Show every change from now on, or from a revision on, also when the node that is asked is lost
+    /// Watch for changes from now or from a revision, resuming on another node if the connection is
+    /// lost
     Watch(KvWatch),
-    /// Leases: keys that are attached to one are deleted when nobody keeps it alive
+    /// Manage leases; keys attached to a lease are deleted when it expires
     #[command(subcommand)]
     Lease(KvLease),
-    /// Let go of the past: nothing before a revision can be read or watched any more, objects included
+    /// Compact the history: earlier revisions, including those of objects, can no longer be read or
+    /// watched
     #[command(alias = "compaction")]
     Compact {
-        /// The oldest revision that can still be read
+        /// Oldest revision to retain
         #[arg(value_name = "REVISION")]
         revision: u64,
     },
 }
 
-/// Which keys.
+/// A key or key range.
 #[derive(Debug, Args)]
-pub(crate) struct Keys {
-    /// A key, /kv/BUCKET/NAMESPACE/NAME with _ for no namespace; with --prefix, its beginning
+pub(crate) struct KeySelection {
+    /// Key (/kv/BUCKET/NAMESPACE/NAME, with _ for no namespace), or a key prefix with --prefix
     #[arg(value_name = "KEY")]
     pub(crate) key: String,
-    /// All keys from KEY up to this text, which is left out
+    /// Select the range from KEY up to, but not including, END
     #[arg(value_name = "END", conflicts_with = "prefix")]
     pub(crate) end: Option<String>,
-    /// All keys that begin with KEY
+    /// Select all keys that start with KEY
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// All keys from KEY on
+    /// Select all keys greater than or equal to KEY
     #[arg(long, conflicts_with_all = ["prefix", "end"])]
     pub(crate) from_key: bool,
 }
 
-/// How keys are printed.
+/// Output format for keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum KvOutput {
     Plain,
@@ -75,21 +66,21 @@ pub(crate) enum KvOutput {
     Json,
 }
 
-/// Which keys, and what of them.
+/// A range query.
 #[derive(Debug, Args)]
 pub(crate) struct KvQuery {
     #[command(flatten)]
-    pub(crate) keys: Keys,
-    /// At most so many keys; 0 for all
+    pub(crate) keys: KeySelection,
+    /// Maximum number of keys; 0 for no limit
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub(crate) limit: u32,
-    /// As they were at this revision
+    /// Read the keys at this revision
     #[arg(long, alias = "rev", value_name = "REVISION")]
     pub(crate) revision: Option<u64>,
-    /// Only the keys, without their values
+    /// Return only keys, without values
     #[arg(long)]
     pub(crate) keys_only: bool,
-    /// Only how many keys there are
+    /// Return only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "limit"])]
     pub(crate) count_only: bool,
 }
@@ -98,26 +89,26 @@ pub(crate) struct KvQuery {
 pub(crate) struct KvGet {
     #[command(flatten)]
     pub(crate) query: KvQuery,
-    /// Only the values, each on a line of its own
+    /// Print only the values, one per line
     #[arg(long, alias = "print-value-only", conflicts_with_all = ["keys_only", "count_only", "output"])]
     pub(crate) values_only: bool,
-    /// Answer from what the asked node has, also when it is cut off
+    /// Read the contacted node's local state, even if it is partitioned
     #[arg(long)]
     pub(crate) stale: bool,
-    /// The same, once that node has come to this revision: nothing older than what you have seen
+    /// Read the contacted node's local state once it has reached this revision, for monotonic reads
     #[arg(long, value_name = "REVISION", conflicts_with = "stale")]
     pub(crate) at_least: Option<u64>,
-    /// How to print: each key and its value on lines of their own, the values alone and byte for byte, a table, or JSON
+    /// Output format: keys and values on separate lines, raw values, a table, or JSON
     #[arg(short, long, value_enum, default_value_t = KvOutput::Plain)]
     pub(crate) output: KvOutput,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct KvPut {
-    /// The key, /kv/BUCKET/NAMESPACE/NAME with _ for no namespace
+    /// Key (/kv/BUCKET/NAMESPACE/NAME, with _ for no namespace)
     #[arg(value_name = "KEY")]
     pub(crate) key: String,
-    /// The value, or - for standard input
+    /// Value, or - for standard input
     #[arg(
         value_name = "VALUE",
         allow_negative_numbers = true,
@@ -125,16 +116,16 @@ pub(crate) struct KvPut {
         conflicts_with = "file"
     )]
     pub(crate) value: Option<String>,
-    /// Take the value from this file
+    /// Read the value from this file
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    /// Attach the key to this lease; without it, the key stays until it is deleted
+    /// Attach the key to this lease; without a lease, the key never expires
     #[arg(long, value_name = "LEASE", value_parser = lease)]
     pub(crate) lease: Option<LeaseId>,
-    /// Only if the key was last written at this revision; 0: only if it is not there
+    /// Write only if the key was last modified at this revision; 0 requires that it does not exist
     #[arg(long, value_name = "REVISION")]
     pub(crate) if_revision: Option<u64>,
-    /// Show what was there before
+    /// Print the previous key-value pair
     #[arg(long, alias = "prev-kv")]
     pub(crate) previous: bool,
 }
@@ -142,19 +133,19 @@ pub(crate) struct KvPut {
 #[derive(Debug, Args)]
 pub(crate) struct KvDelete {
     #[command(flatten)]
-    pub(crate) keys: Keys,
-    /// Only if each of them was last written at this revision
+    pub(crate) keys: KeySelection,
+    /// Delete only if every key was last modified at this revision
     #[arg(long, value_name = "REVISION")]
     pub(crate) if_revision: Option<u64>,
-    /// Show what was there before
+    /// Print the deleted key-value pairs
     #[arg(long, alias = "prev-kv")]
     pub(crate) previous: bool,
 }
 
-/// What a transaction may be asked to do, a line each.
+/// One operation of a transaction, parsed from one line of input.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
-pub(crate) enum KvRequest {
+pub(crate) enum TxnLine {
     Get(KvQuery),
     Put {
         key: String,
@@ -168,13 +159,13 @@ pub(crate) enum KvRequest {
     #[command(alias = "del")]
     Delete {
         #[command(flatten)]
-        keys: Keys,
+        keys: KeySelection,
         #[arg(long, alias = "prev-kv")]
         previous: bool,
     },
 }
 
-/// How changes are printed.
+/// Output format for watch events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WatchOutput {
     Plain,
@@ -184,57 +175,57 @@ pub(crate) enum WatchOutput {
 #[derive(Debug, Args)]
 pub(crate) struct KvWatch {
     #[command(flatten)]
-    pub(crate) keys: Keys,
-    /// Begin with the changes of this revision, past or future
+    pub(crate) keys: KeySelection,
+    /// Start at this revision, which may be in the past or the future
     #[arg(long, alias = "rev", value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) revision: Option<u64>,
-    /// Leave out what is put
+    /// Filter out put events
     #[arg(long, conflicts_with = "no_deletes")]
     pub(crate) no_puts: bool,
-    /// Leave out what is deleted
+    /// Filter out delete events
     #[arg(long)]
     pub(crate) no_deletes: bool,
-    /// Show what was there before, too
+    /// Also print the previous key-value pair
     #[arg(long, alias = "prev-kv")]
     pub(crate) previous: bool,
-    /// While nothing changes, tell once a minute which revision has been reached
+    /// Print the current revision once a minute while there are no events
     #[arg(long, alias = "progress-notify")]
     pub(crate) progress: bool,
-    /// How to print: what happened, the key and its value on lines of their own, or a line of JSON a revision
+    /// Output format: event type, key and value on separate lines, or one JSON line per revision
     #[arg(short, long, value_enum, default_value_t = WatchOutput::Plain)]
     pub(crate) output: WatchOutput,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvLease {
-    /// Make a lease and print its number
+    /// Create a lease and print its ID
     Grant {
-        /// How long it lives unless it is kept alive: 60, 60s, 5m
+        /// Time to live, unless the lease is kept alive: 60, 60s, 5m
         #[arg(value_name = "DURATION", value_parser = time_to_live)]
         ttl: u64,
     },
-    /// End a lease, and delete the keys that are attached to it
+    /// Revoke a lease and delete its attached keys
     Revoke {
-        /// Its number, as it was granted
+        /// Lease ID, as printed by `grant`
         #[arg(value_name = "LEASE", value_parser = lease)]
         lease: LeaseId,
     },
-    /// Keep a lease alive for as long as this command runs
+    /// Keep a lease alive while this command runs
     KeepAlive {
-        /// Its number, as it was granted
+        /// Lease ID, as printed by `grant`
         #[arg(value_name = "LEASE", value_parser = lease)]
         lease: LeaseId,
-        /// Give it its full time again, once
+        /// Reset the time to live once and exit
         #[arg(long)]
         once: bool,
     },
-    /// Show how long a lease has left, and the keys that are attached to it
+    /// Show a lease's remaining time to live and attached keys
     #[command(alias = "timetolive")]
     Show {
-        /// Its number, as it was granted
+        /// Lease ID, as printed by `grant`
         #[arg(value_name = "LEASE", value_parser = lease)]
         lease: LeaseId,
     },
-    /// List the leases there are
+    /// List all leases
     List,
 }

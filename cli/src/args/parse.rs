@@ -1,7 +1,7 @@
-//! Reads command lines, also those of people whose fingers know `kubectl` or `docker`: flags may say `=true`, `node rm` deletes a node,
-//! and for what has another name here, or is written as a manifest, the error says what to type instead.
+//! Command-line parsing with `kubectl` and `docker` compatibility.
 //!
-//! Invariant: what is told to be typed works.
+//! Boolean flags accept `=true` and `=false`, and `node rm` deletes a node. If a command has a
+//! different name in Quorate or needs a manifest, the error suggests a working equivalent.
 
 use std::ffi::OsString;
 
@@ -12,73 +12,72 @@ use clap::{
 
 use super::Arguments;
 
-/// What `kubectl` and `docker` take and this does not, and what to type instead.
-const INSTEAD: &[(&[&str], &str)] = &[
+/// Unsupported `kubectl` and `docker` commands, with the suggested alternative for each.
+const SUGGESTIONS: &[(&[&str], &str)] = &[
     (
         &["run"],
-        "make a pod, and run a shell in it:
-    echo '{apiVersion: v1, kind: Pod, metadata: {name: tmp}, spec: {containers: [{name: tmp, image: busybox, command: [sleep, 1h]}]}}' | quorate create -f -
-    quorate exec -it tmp -- sh",
+        "create a pod, then run a shell in it:\n    echo '{apiVersion: v1, kind: Pod, metadata: {name: tmp}, spec: {containers: [{name: tmp, image: busybox, command: [sleep, 1h]}]}}' | quorate create -f -\n    quorate exec -it tmp -- sh",
     ),
     (
         &["expose"],
-        "a service leads to the pods with its labels:
-    echo '{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}' | quorate create -f -",
+        "create a service that selects the pods by label:\n    echo '{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}' | quorate create -f -",
     ),
     (
         &["autoscale"],
-        "an autoscaler is an object:
-    echo '{apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}, minReplicas: 2, maxReplicas: 9, metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 80}}}]}}' | quorate create -f -",
+        "create a HorizontalPodAutoscaler:\n    echo '{apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}, minReplicas: 2, maxReplicas: 9, metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 80}}}]}}' | quorate create -f -",
     ),
     (
         &["deployment", "deploy"],
-        "echo '{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: {containers: [{name: web, image: nginx}]}}}}' | quorate create -f -",
+        "echo '{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {selector: {matchLabels: {app: \
+         web}}, template: {metadata: {labels: {app: web}}, spec: {containers: [{name: web, image: nginx}]}}}}' | \
+         quorate create -f -",
     ),
     (
         &["service", "svc"],
-        "quorate get services shows them; a new one is a manifest:
-    echo '{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}' | quorate create -f -",
+        "quorate get services lists services; create one from a manifest:\n    echo '{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}' | quorate create -f -",
     ),
-    (&["ps", "ls"], "quorate get pods, with -A those of all namespaces"),
+    (&["ps", "ls"], "quorate get pods (add -A for all namespaces)"),
     (&["inspect"], "quorate describe pod/web, or quorate get pod/web -o yaml"),
     (&["rm"], "quorate delete deploy/web"),
     (
         &["node"],
-        "quorate nodes shows them; quorate leave n3 has one leave, and quorate delete node n3 removes one that is gone for good",
+        "quorate nodes lists nodes, quorate leave n3 removes one gracefully, and quorate delete node n3 removes one \
+         that is permanently lost",
     ),
     (&["debug"], "quorate exec -it web -- sh, or kubectl debug node/n1"),
-    (&["stack", "compose"], "kompose convert -o web.yaml, and quorate apply -f web.yaml"),
+    (&["stack", "compose"], "kompose convert -o web.yaml, then quorate apply -f web.yaml"),
     (&["-k", "--kustomize", "kustomize"], "kustomize build DIRECTORY | quorate apply -f -"),
     (&["cluster-info"], "quorate status"),
-    (&["version"], "quorate --version, and quorate nodes for those of the nodes"),
+    (&["version"], "quorate --version, or quorate nodes for the node versions"),
     (&["api-versions"], "quorate kinds"),
     (&["current-context", "view"], "quorate context list"),
     (&["selector", "serviceaccount", "subject"], "quorate edit deploy/web, or quorate patch"),
 ];
 
-/// Reads a command line.
+/// Parses a command line.
 ///
 /// # Errors
-/// If it makes no sense, or if help or the version is asked for.
-pub(crate) fn read(words: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Arguments, Error> {
+/// Fails if the command line is invalid, or requests help or the version.
+pub(crate) fn parse(words: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Arguments, Error> {
     let mut words: Vec<OsString> = words.into_iter().map(Into::into).collect();
     loop {
         match Arguments::try_parse_from(&words) {
-            Err(error) if settle(&error, &mut words) || remove_node(&error, &mut words) => {}
+            Err(error) if normalize_bool_flag(&error, &mut words) || rewrite_node_rm(&error, &mut words) => {}
             read => return read.map_err(with_tip),
         }
     }
 }
 
-/// Writes a flag that says whether it is set, as `--all=true`, as one that is there or not. Whether there was one.
-fn settle(error: &Error, words: &mut Vec<OsString>) -> bool {
-    let (Some(flag), Some(value)) = (text(error, ContextKind::InvalidArg), text(error, ContextKind::InvalidValue))
+/// Rewrites `--flag=true` as `--flag` and removes `--flag=false`. Returns whether `words` changed.
+fn normalize_bool_flag(error: &Error, words: &mut Vec<OsString>) -> bool {
+    let (Some(flag), Some(value)) =
+        (error_context(error, ContextKind::InvalidArg), error_context(error, ContextKind::InvalidValue))
     else {
         return false;
     };
     let written = OsString::from(format!("{flag}={value}"));
-    let place = words.iter().position(|word| *word == written);
-    match (error.kind(), value, place) {
+    let position = words.iter().position(|word| *word == written);
+    match (error.kind(), value, position) {
         (ErrorKind::TooManyValues, "true", Some(at)) => words[at] = flag.into(),
         (ErrorKind::TooManyValues, "false", Some(at)) => drop(words.remove(at)),
         _ => return false,
@@ -86,17 +85,20 @@ fn settle(error: &Error, words: &mut Vec<OsString>) -> bool {
     true
 }
 
-/// Writes Swarm's `node rm` as `delete node`. Whether it was that.
-fn remove_node(error: &Error, words: &mut [OsString]) -> bool {
-    let place = words.windows(2).position(|pair| pair == ["node", "rm"]);
-    let Some(at) = place.filter(|_| text(error, ContextKind::InvalidSubcommand) == Some("node")) else { return false };
+/// Rewrites Swarm's `node rm` as `delete node`. Returns whether `words` changed.
+fn rewrite_node_rm(error: &Error, words: &mut [OsString]) -> bool {
+    let position = words.windows(2).position(|pair| pair == ["node", "rm"]);
+    let Some(at) = position.filter(|_| error_context(error, ContextKind::InvalidSubcommand) == Some("node")) else {
+        return false;
+    };
     (words[at], words[at + 1]) = ("delete".into(), "node".into());
     true
 }
 
 fn with_tip(mut error: Error) -> Error {
-    let word = text(&error, ContextKind::InvalidSubcommand).or_else(|| text(&error, ContextKind::InvalidArg));
-    let tip = INSTEAD.iter().find(|(words, _)| word.is_some_and(|word| words.contains(&word)));
+    let word = error_context(&error, ContextKind::InvalidSubcommand)
+        .or_else(|| error_context(&error, ContextKind::InvalidArg));
+    let tip = SUGGESTIONS.iter().find(|(words, _)| word.is_some_and(|word| words.contains(&word)));
     if let Some((_, tip)) = tip {
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
@@ -105,7 +107,7 @@ fn with_tip(mut error: Error) -> Error {
     error
 }
 
-fn text(error: &Error, kind: ContextKind) -> Option<&str> {
+fn error_context(error: &Error, kind: ContextKind) -> Option<&str> {
     match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text),
         _ => None,
@@ -120,33 +122,33 @@ mod tests {
     use super::*;
     use crate::args::Verb;
 
-    fn said(line: &str) -> Result<Arguments, String> {
-        read(line.split(' ')).map_err(|error| error.to_string())
+    fn parse_line(line: &str) -> Result<Arguments, String> {
+        parse(line.split(' ')).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_flag_may_say_whether_it_is_set() {
+    fn boolean_flags_accept_explicit_values() {
         let line = "quorate delete pod web --ignore-not-found=true --now=false --wait=false --force=true";
-        let Verb::Delete(delete) = said(line).unwrap().verb else { panic!("another verb") };
+        let Verb::Delete(delete) = parse_line(line).unwrap().verb else { panic!("unexpected verb") };
         assert!(delete.ignore_not_found && delete.force && !delete.now && !delete.wait);
-        let refused = said("quorate delete pod web --now=maybe").unwrap_err();
-        assert!(refused.contains("unexpected value 'maybe' for '--now'"), "{refused}");
-        let Verb::Exec(exec) = said("quorate exec --tty=true web -- ls --all=true").unwrap().verb else {
-            panic!("another verb")
+        let message = parse_line("quorate delete pod web --now=maybe").unwrap_err();
+        assert!(message.contains("unexpected value 'maybe' for '--now'"), "{message}");
+        let Verb::Exec(exec) = parse_line("quorate exec --tty=true web -- ls --all=true").unwrap().verb else {
+            panic!("unexpected verb")
         };
         assert_eq!((exec.tty, exec.command), (true, vec!["ls".to_owned(), "--all=true".to_owned()]));
     }
 
     #[test]
-    fn a_node_is_removed_as_in_a_swarm() {
-        let Verb::Delete(delete) = said("quorate --context shop node rm n3 n4").unwrap().verb else {
-            panic!("another verb")
+    fn swarm_node_rm_deletes_nodes() {
+        let Verb::Delete(delete) = parse_line("quorate --context shop node rm n3 n4").unwrap().verb else {
+            panic!("unexpected verb")
         };
         assert_eq!(delete.what, ["node", "n3", "n4"]);
     }
 
     #[test]
-    fn what_only_kubectl_has_is_refused_with_what_to_type_instead() {
+    fn unsupported_commands_suggest_an_alternative() {
         for (line, tip) in [
             ("quorate apply -k .", "kustomize build DIRECTORY | quorate apply -f -"),
             ("quorate run web --image=nginx", "quorate exec -it tmp -- sh"),
@@ -157,18 +159,18 @@ mod tests {
             ("quorate node ls", "quorate nodes"),
             ("quorate set serviceaccount deploy/web shop", "quorate edit deploy/web"),
         ] {
-            let refused = said(line).unwrap_err();
-            assert!(refused.contains("\n  tip: ") && refused.contains(tip), "{refused}");
+            let message = parse_line(line).unwrap_err();
+            assert!(message.contains("\n  tip: ") && message.contains(tip), "{message}");
         }
-        assert!(!said("quorate juggle").unwrap_err().contains("tip: "));
+        assert!(!parse_line("quorate juggle").unwrap_err().contains("tip: "));
     }
 
     #[test]
-    fn manifests_that_are_told_to_be_typed_are_taken() {
+    fn suggested_manifests_are_valid() {
         let mut found = 0;
-        for text in INSTEAD.iter().filter_map(|(_, tip)| tip.split('\'').nth(1)) {
+        for text in SUGGESTIONS.iter().filter_map(|(_, tip)| tip.split('\'').nth(1)) {
             for manifest in manifest::read(text, "tip").unwrap() {
-                assert!(check::problems(&manifest.object, None).is_empty(), "{text}");
+                assert!(check::errors(&manifest.object, None).is_empty(), "{text}");
                 found += 1;
             }
         }

@@ -1,6 +1,6 @@
-//! What connects with pods: commands in them, their files, their ports.
+//! Arguments of the streaming commands: `exec`, `attach`, `cp` and `port-forward`.
 //!
-//! Invariant: what is to run in a pod stands behind `--`, so that none of its words is taken for one of ours.
+//! The command to run in a pod follows `--`, so that its arguments are never parsed as Quorate's.
 
 use std::net::IpAddr;
 
@@ -8,79 +8,84 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub(crate) struct Exec {
-    /// A pod, by NAME or pod/NAME; or one pod of what has several: deploy/NAME, rs/NAME, svc/NAME
+    /// Pod (NAME or pod/NAME), or an object to select a pod from: deploy/NAME, rs/NAME, svc/NAME
     #[arg(value_name = "POD")]
     pub(crate) pod: String,
-    /// The container [default: as kubectl.kubernetes.io/default-container says, or the first]
+    /// Container name [default: the kubectl.kubernetes.io/default-container annotation, or the
+    /// first container]
     #[arg(short, long, value_name = "NAME")]
     pub(crate) container: Option<String>,
-    /// Pass on what is typed, or what a pipe brings
+    /// Pass standard input to the container
     #[arg(short = 'i', long)]
     pub(crate) stdin: bool,
-    /// Give the command a terminal
+    /// Allocate a TTY for the command
     #[arg(short, long)]
     pub(crate) tty: bool,
-    /// What to run: a program and its arguments; no shell reads them
+    /// Program and arguments to run; not interpreted by a shell
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Attach {
-    /// A pod, by NAME or pod/NAME; or one pod of what has several: deploy/NAME, rs/NAME, svc/NAME
+    /// Pod (NAME or pod/NAME), or an object to select a pod from: deploy/NAME, rs/NAME, svc/NAME
     #[arg(value_name = "POD")]
     pub(crate) pod: String,
-    /// The container [default: as kubectl.kubernetes.io/default-container says, or the first]
+    /// Container name [default: the kubectl.kubernetes.io/default-container annotation, or the
+    /// first container]
     #[arg(short, long, value_name = "NAME")]
     pub(crate) container: Option<String>,
-    /// Pass on what is typed, or what a pipe brings; the container needs `stdin: true`
+    /// Pass standard input to the container; requires `stdin: true` in its spec
     #[arg(short = 'i', long)]
     pub(crate) stdin: bool,
-    /// Use the container's terminal; it needs `tty: true`
+    /// Use the container's TTY; requires `tty: true` in its spec
     #[arg(short, long)]
     pub(crate) tty: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
-    /// What to copy, a file or a directory: PATH here, or POD:PATH, or NAMESPACE/POD:PATH
+    /// Source file or directory: a local PATH, POD:PATH or NAMESPACE/POD:PATH
     #[arg(value_name = "FROM")]
     pub(crate) from: String,
-    /// Where to: likewise. What is copied into a directory of a pod keeps its name
+    /// Destination, in the same format. A source copied into a directory in a pod keeps its name
     #[arg(value_name = "TO")]
     pub(crate) to: String,
-    /// The container [default: as kubectl.kubernetes.io/default-container says, or the first]
+    /// Container name [default: the kubectl.kubernetes.io/default-container annotation, or the
+    /// first container]
     #[arg(short, long, value_name = "NAME")]
     pub(crate) container: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PortForward {
-    /// A pod, by NAME or pod/NAME; or one pod of what has several: deploy/NAME, rs/NAME, svc/NAME
+    /// Pod (NAME or pod/NAME), or an object to select a pod from: deploy/NAME, rs/NAME, svc/NAME
     #[arg(value_name = "POD")]
     pub(crate) pod: String,
-    /// Ports: 8080; 8080:80 to reach 80 as 8080; :80 to reach it as any that is free. Names of ports are good, too
+    /// Ports to forward, by number or name: 8080, 8080:80 (local 8080 to remote 80) or :80 (any
+    /// free local port)
     #[arg(required = true, value_name = "[LOCAL:]REMOTE")]
     pub(crate) ports: Vec<String>,
-    /// Where to listen: addresses of this machine, or localhost; may be repeated
+    /// Listen on this local IP address, or localhost; may be repeated
     #[arg(long, value_name = "ADDRESS", default_value = "localhost", value_delimiter = ',', value_parser = address)]
-    pub(crate) address: Vec<Listen>,
+    pub(crate) address: Vec<ListenAddress>,
 }
 
-/// Where to listen.
+/// A listen address for port forwarding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Listen {
-    /// At both loopback addresses, or the one there is.
+pub(crate) enum ListenAddress {
+    /// The IPv4 and IPv6 loopback addresses, or the one that is available.
     Localhost,
-    /// At this one.
+    /// A specific IP address.
     Address(IpAddr),
 }
 
-fn address(text: &str) -> Result<Listen, String> {
+fn address(text: &str) -> Result<ListenAddress, String> {
     match text {
-        "localhost" => Ok(Listen::Localhost),
-        text => {
-            text.parse().map(Listen::Address).map_err(|_| format!("`{text}` is no address: write 0.0.0.0 or localhost"))
-        }
+        "localhost" => Ok(ListenAddress::Localhost),
+        text => text
+            .parse()
+            .map(ListenAddress::Address)
+            .map_err(|_| format!("invalid address `{text}`: expected an IP address such as 0.0.0.0, or localhost")),
     }
 }

@@ -1,6 +1,6 @@
-//! Reads single values of the command line.
+//! Parsers for command-line values.
 //!
-//! Invariant: what is wrong is quoted, and what would be right is shown.
+//! Error messages quote the invalid value and show the expected format.
 
 use std::time::Duration;
 
@@ -8,22 +8,22 @@ use quorate_node::cluster_config::check_voters;
 use quorate_proto::{
     clock::Timestamp,
     kv::lease::{LeaseId, check_ttl},
-    rpc::kv::is_users_lease,
+    rpc::kv::is_user_lease,
 };
 
 use super::Output;
 use crate::{client::transport::unix, output::jsonpath::JsonPath};
 
-/// The largest duration: more is a mistake.
-const LONGEST: Duration = Duration::from_secs(366 * 24 * 3600);
+/// The maximum duration. A longer one is assumed to be a mistake.
+const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// Reads `500ms`, `30s`, `5m`, `2h`, `7d`, or several of them in a row.
+/// Parses `500ms`, `30s`, `5m`, `2h`, `7d`, or a concatenation such as `1h30m`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is no duration: write 500ms, 30s, 5m, 1h30m or 7d");
+    let invalid = || format!("invalid duration `{text}`: expected a value such as 500ms, 30s, 5m, 1h30m or 7d");
     let (mut rest, mut total) = (text, Duration::ZERO);
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let number: u32 = rest[..digits].parse().map_err(|_| wrong())?;
+        let number: u32 = rest[..digits].parse().map_err(|_| invalid())?;
         let unit = rest[digits..].bytes().take_while(u8::is_ascii_alphabetic).count();
         let unit_length = match &rest[digits..digits + unit] {
             "ms" => Duration::from_millis(1),
@@ -31,24 +31,24 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
             "m" => Duration::from_secs(60),
             "h" => Duration::from_secs(3600),
             "d" => Duration::from_secs(24 * 3600),
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
-        let part = unit_length.checked_mul(number).ok_or_else(wrong)?;
+        let part = unit_length.checked_mul(number).ok_or_else(invalid)?;
         total = total
             .checked_add(part)
-            .filter(|total| *total <= LONGEST)
-            .ok_or_else(|| format!("`{text}` is longer than the limit of 366d"))?;
+            .filter(|total| *total <= MAX_DURATION)
+            .ok_or_else(|| format!("duration `{text}` exceeds the limit of 366d"))?;
         rest = &rest[digits + unit..];
     }
-    if text.is_empty() { Err(wrong()) } else { Ok(total) }
+    if text.is_empty() { Err(invalid()) } else { Ok(total) }
 }
 
-/// Reads a time as `kubectl` takes it (RFC 3339).
+/// Parses an RFC 3339 timestamp, as `kubectl` does.
 pub(super) fn time(text: &str) -> Result<Timestamp, String> {
-    text.parse().map_err(|_| format!("`{text}` is no time: write 2027-01-15T08:00:00Z"))
+    text.parse().map_err(|_| format!("invalid time `{text}`: expected RFC 3339, such as 2027-01-15T08:00:00Z"))
 }
 
-/// Reads how objects are to be printed.
+/// Parses an output format.
 pub(super) fn output(text: &str) -> Result<Output, String> {
     match text {
         "table" => Ok(Output::Table),
@@ -57,45 +57,46 @@ pub(super) fn output(text: &str) -> Result<Output, String> {
         "yaml" => Ok(Output::Yaml),
         "name" => Ok(Output::Name),
         _ => match text.split_once('=') {
-            Some(("jsonpath", template)) => JsonPath::parse(template).map(Output::Picked),
+            Some(("jsonpath", template)) => JsonPath::parse(template).map(Output::Template),
             Some(("custom-columns", columns)) => {
                 columns.split(',').map(column).collect::<Result<_, _>>().map(Output::Columns)
             }
             _ if text.starts_with("go-template") => {
                 let instead = r#"jsonpath='{range .items[*]}{.metadata.name}{"\t"}{.status.podIP}{"\n"}{end}'"#;
-                Err(format!("only jsonpath picks fields; for a line each: {instead}"))
+                Err(format!("Go templates are not supported, use jsonpath; for one line per object: {instead}"))
             }
             _ => Err(format!(
-                "`{text}` is none of table, wide, json, yaml, name, jsonpath=TEMPLATE and custom-columns=HEADING:FIELD"
+                "invalid output format `{text}`: expected table, wide, json, yaml, name, jsonpath=TEMPLATE or \
+                 custom-columns=HEADING:FIELD"
             )),
         },
     }
 }
 
-/// Reads a column: its heading, and the field that is in it.
+/// Parses a custom column, `HEADING:FIELD`.
 fn column(text: &str) -> Result<(String, JsonPath), String> {
     match text.split_once(':') {
         Some((heading, path)) if !heading.is_empty() && !path.is_empty() => Ok((heading.to_owned(), field(path)?)),
-        _ => Err(format!("`{text}` is no column: write HEADING:FIELD, as NAME:.metadata.name")),
+        _ => Err(format!("invalid column `{text}`: expected HEADING:FIELD, such as NAME:.metadata.name")),
     }
 }
 
-/// Reads where a field is; the dot that a path begins with may be missing, as with `kubectl`.
+/// Parses a field path. The leading dot is optional, as in `kubectl`.
 pub(super) fn field(text: &str) -> Result<JsonPath, String> {
     let dot = if text.starts_with(char::is_alphanumeric) { "." } else { "" };
     JsonPath::parse(&format!("{dot}{text}"))
 }
 
-/// Reads how a change ends: before anything is written for `server` and `client`, which `kubectl` tells apart.
+/// Parses `--dry-run`. Unlike in `kubectl`, `server` and `client` are equivalent.
 pub(super) fn dry_run(text: &str) -> Result<bool, String> {
     match text {
         "server" | "client" => Ok(true),
         "none" => Ok(false),
-        _ => Err(format!("`{text}` is none of server, client and none")),
+        _ => Err(format!("invalid dry-run mode `{text}`: expected server, client or none")),
     }
 }
 
-/// Reads how long a lease lives, in seconds: `60` as etcdctl takes it, or a duration.
+/// Parses a lease TTL into seconds, from a plain number (as in etcdctl) or a duration.
 pub(super) fn time_to_live(text: &str) -> Result<u64, String> {
     let seconds = match text.parse() {
         Ok(seconds) => seconds,
@@ -105,36 +106,36 @@ pub(super) fn time_to_live(text: &str) -> Result<u64, String> {
     Ok(seconds)
 }
 
-/// Reads the number of a lease, as it is shown: hexadecimal.
+/// Parses a hexadecimal lease ID.
 pub(super) fn lease(text: &str) -> Result<LeaseId, String> {
     u64::from_str_radix(text, 16)
         .ok()
         .and_then(LeaseId::new)
-        .filter(|lease| is_users_lease(*lease))
-        .ok_or_else(|| format!("`{text}` is no lease: write its number as `quorate kv lease list` shows it"))
+        .filter(|lease| is_user_lease(*lease))
+        .ok_or_else(|| format!("invalid lease `{text}`: expected an ID from `quorate kv lease list`"))
 }
 
-/// Reads where a node is: `HOST:PORT` or `unix:///PATH`.
+/// Parses a node endpoint: `HOST:PORT` or `unix:///PATH`.
 pub(super) fn endpoint(text: &str) -> Result<String, String> {
-    let is_endpoint = if text.starts_with(unix::SCHEME) { unix::path(text).is_some() } else { port(text).is_ok() };
+    let is_endpoint = if text.starts_with(unix::SCHEME) { unix::path(text).is_some() } else { host_port(text).is_ok() };
     match is_endpoint {
         true => Ok(text.to_owned()),
-        false => Err(format!("`{text}` is no node: write HOST:PORT or {}{}", unix::SCHEME, unix::SOCKET)),
+        false => Err(format!("invalid endpoint `{text}`: expected HOST:PORT or {}{}", unix::SCHEME, unix::SOCKET)),
     }
 }
 
-/// Reads how many nodes may vote.
+/// Parses the maximum number of voters.
 pub(super) fn voters(text: &str) -> Result<usize, String> {
-    let most = text.parse().map_err(|_| format!("`{text}` is no number"))?;
-    check_voters(most).map_err(|error| error.to_string())?;
-    Ok(most)
+    let max_voters = text.parse().map_err(|_| format!("invalid number `{text}`"))?;
+    check_voters(max_voters).map_err(|error| error.to_string())?;
+    Ok(max_voters)
 }
 
-/// Reads where a node's port is: `HOST:PORT`. The name is resolved when it is used.
-pub(super) fn port(text: &str) -> Result<String, String> {
+/// Parses a node address, `HOST:PORT`. The host name is resolved on use.
+pub(super) fn host_port(text: &str) -> Result<String, String> {
     match text.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.to_owned()),
-        _ => Err(format!("`{text}` is no port of a node: write HOST:PORT")),
+        _ => Err(format!("invalid node address `{text}`: expected HOST:PORT")),
     }
 }
 
@@ -143,71 +144,83 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_and_nonsense_is_named() {
+    fn parses_durations_and_rejects_invalid_ones() {
         assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("0s"), Ok(Duration::ZERO));
-        for wrong in ["", "5", "s", "5y", "-5s", "5 s", "99999999999s", "5sé"] {
-            let said = duration(wrong).unwrap_err();
-            assert_eq!(said, format!("`{wrong}` is no duration: write 500ms, 30s, 5m, 1h30m or 7d"));
+        for invalid in ["", "5", "s", "5y", "-5s", "5 s", "99999999999s", "5sé"] {
+            let message = duration(invalid).unwrap_err();
+            assert_eq!(
+                message,
+                format!("invalid duration `{invalid}`: expected a value such as 500ms, 30s, 5m, 1h30m or 7d")
+            );
         }
-        assert_eq!(duration("9999d"), Err("`9999d` is longer than the limit of 366d".to_owned()));
+        assert_eq!(duration("9999d"), Err("duration `9999d` exceeds the limit of 366d".to_owned()));
     }
 
     #[test]
-    fn a_time_may_be_of_any_zone() {
+    fn time_accepts_any_utc_offset() {
         let times = ["2027-01-15T08:00:00Z", "2027-01-15T09:00:00+01:00"].map(|text| time(text).unwrap().as_second());
         assert_eq!(times, [1_800_000_000; 2]);
-        let said = time("yesterday").unwrap_err();
-        assert_eq!(said, "`yesterday` is no time: write 2027-01-15T08:00:00Z");
+        let message = time("yesterday").unwrap_err();
+        assert_eq!(message, "invalid time `yesterday`: expected RFC 3339, such as 2027-01-15T08:00:00Z");
     }
 
     #[test]
-    fn whoever_knows_other_templates_is_told_how_to_pick_fields() {
-        let told = output("go-template={{.metadata.name}}").unwrap_err();
-        let instead = told.split('\'').nth(1).unwrap();
+    fn go_template_error_suggests_working_jsonpath() {
+        let message = output("go-template={{.metadata.name}}").unwrap_err();
+        let instead = message.split('\'').nth(1).unwrap();
         let pods = serde_json::json!({"items": [{"metadata": {"name": "a"}, "status": {"podIP": "10.214.1.2"}}]});
-        assert_eq!(JsonPath::parse(instead).unwrap().of(&pods).unwrap(), "a\t10.214.1.2\n");
+        assert_eq!(JsonPath::parse(instead).unwrap().render(&pods).unwrap(), "a\t10.214.1.2\n");
     }
 
     #[test]
-    fn columns_have_a_heading_and_a_field_each() {
+    fn custom_columns_require_heading_and_field() {
         assert_eq!(output("custom-columns=NAME:metadata.name"), output("custom-columns=NAME:{.metadata.name}"));
-        for wrong in ["custom-columns=", "custom-columns=.metadata.name", "custom-columns=NAME:.metadata.name,IP"] {
-            assert!(output(wrong).unwrap_err().ends_with("write HEADING:FIELD, as NAME:.metadata.name"), "{wrong}");
+        for invalid in ["custom-columns=", "custom-columns=.metadata.name", "custom-columns=NAME:.metadata.name,IP"] {
+            assert!(
+                output(invalid).unwrap_err().ends_with("expected HEADING:FIELD, such as NAME:.metadata.name"),
+                "{invalid}"
+            );
         }
     }
 
     #[test]
-    fn a_lease_is_given_its_time_as_in_etcd_and_named_as_it_is_shown() {
+    fn parses_lease_ttls_and_hexadecimal_ids() {
         assert_eq!(["60", "60s", "1m30s"].map(time_to_live), [Ok(60), Ok(60), Ok(90)]);
         assert_eq!(time_to_live("500ms"), Err("a lease lives for 1 to 31536000 seconds, not for 0".to_owned()));
-        assert_eq!(time_to_live("x"), Err("`x` is no duration: write 500ms, 30s, 5m, 1h30m or 7d".to_owned()));
+        assert_eq!(
+            time_to_live("x"),
+            Err("invalid duration `x`: expected a value such as 500ms, 30s, 5m, 1h30m or 7d".to_owned())
+        );
         let number = LeaseId::new(0x1f).unwrap();
         assert_eq!((lease("1f"), lease(&number.to_string())), (Ok(number), Ok(number)));
-        for wrong in ["0", "g", "", "8000000000000000", "11112222333344445"] {
-            let said = lease(wrong).unwrap_err();
-            assert_eq!(said, format!("`{wrong}` is no lease: write its number as `quorate kv lease list` shows it"));
+        for invalid in ["0", "g", "", "8000000000000000", "11112222333344445"] {
+            let message = lease(invalid).unwrap_err();
+            assert_eq!(message, format!("invalid lease `{invalid}`: expected an ID from `quorate kv lease list`"));
         }
     }
 
     #[test]
-    fn an_even_number_of_voters_is_refused() {
+    fn even_voter_count_is_rejected() {
         assert_eq!(voters("7"), Ok(7));
         assert_eq!(voters("4"), Err("at most 1, 3, 5 or 7 nodes vote, not 4".to_owned()));
-        assert_eq!(voters("many"), Err("`many` is no number".to_owned()));
+        assert_eq!(voters("many"), Err("invalid number `many`".to_owned()));
     }
 
     #[test]
-    fn a_node_is_named_by_its_port_or_its_socket() {
+    fn endpoint_is_host_port_or_unix_socket() {
         for right in ["n1:7443", "10.99.0.1:7443", "[::1]:7443", "unix:///run/quorate/api.sock"] {
             assert_eq!(endpoint(right), Ok(right.to_owned()));
         }
-        for wrong in ["n1", ":7443", "n1:", "n1:70000", "unix://api.sock", "unix:", ""] {
-            let said = endpoint(wrong).unwrap_err();
-            assert_eq!(said, format!("`{wrong}` is no node: write HOST:PORT or unix:///run/quorate/api.sock"));
+        for invalid in ["n1", ":7443", "n1:", "n1:70000", "unix://api.sock", "unix:", ""] {
+            let message = endpoint(invalid).unwrap_err();
+            assert_eq!(
+                message,
+                format!("invalid endpoint `{invalid}`: expected HOST:PORT or unix:///run/quorate/api.sock")
+            );
         }
-        let said = port("unix:///run/quorate/api.sock");
-        assert_eq!(said, Err("`unix:///run/quorate/api.sock` is no port of a node: write HOST:PORT".to_owned()));
+        let message = host_port("unix:///run/quorate/api.sock");
+        assert_eq!(message, Err("invalid node address `unix:///run/quorate/api.sock`: expected HOST:PORT".to_owned()));
     }
 }

@@ -1,58 +1,62 @@
-//! Learns where the nodes of a cluster are, from whichever answers.
+//! Endpoint discovery.
 //!
-//! The context that founding a cluster writes knows one node. Whoever is asked knows the others, so that the next command, and a watch
-//! that goes on, reach any of them when that one is lost.
-//!
-//! Invariant: it holds up no command, and the file is written only when something in it is new.
+//! The context written at bootstrap contains only one node. Each command also requests the list of
+//! endpoints, so that later commands and running watches can fail over. Discovery runs concurrently
+//! with the command, and the config file is written only if it changes.
 
 use std::{path::Path, time::Duration};
 
-use quorate_proto::rpc::{Answer, Request};
+use quorate_proto::rpc::{Request, Response};
 use tokio::time::timeout;
 
 use crate::{
     client::Client,
     config::{Config, ConfigError},
-    error::Failure,
+    error::CliError,
 };
 
-/// How long a command that is done waits for the answer it asked for beside its own.
-const GRACE: Duration = Duration::from_millis(250);
+/// Time that a finished command waits for discovery to complete.
+const DISCOVERY_GRACE: Duration = Duration::from_millis(250);
 
-/// Runs a command, and learns beside it.
+/// Runs a command with discovery in the background.
 ///
 /// # Errors
-/// Those of the command.
-pub(crate) async fn learning(
-    learn: impl Future<Output = ()>,
-    command: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
-    tokio::pin!(learn, command);
+/// Returns the command's error.
+pub(crate) async fn with_discovery(
+    discovery: impl Future<Output = ()>,
+    command: impl Future<Output = Result<(), CliError>>,
+) -> Result<(), CliError> {
+    tokio::pin!(discovery, command);
     tokio::select! {
         biased;
         done = &mut command => {
             if done.is_ok() {
-                // Whoever has not answered by now is asked again by the next command.
-                timeout(GRACE, learn).await.unwrap_or_default();
+                // If discovery times out, the next command retries it.
+                timeout(DISCOVERY_GRACE, discovery).await.unwrap_or_default();
             }
             done
         }
-        () = &mut learn => command.await,
+        () = &mut discovery => command.await,
     }
 }
 
-/// Asks where the nodes are, goes on to know it, and writes it into the context of this name.
+/// Fetches the cluster's endpoints, adds them to the client and saves them in the context `name`.
 ///
 /// # Errors
-/// If the contexts cannot be written. That nobody answers is the command's own to say.
-pub(crate) async fn learn(client: &Client, contexts: &Path, name: Option<&str>) -> Result<(), ConfigError> {
-    // The socket of this machine leads to one node, and says nothing of who asks another.
+/// Fails if the config file cannot be written. An unreachable cluster is left for the command to
+/// report.
+pub(crate) async fn discover_endpoints(
+    client: &Client,
+    contexts: &Path,
+    name: Option<&str>,
+) -> Result<(), ConfigError> {
+    // The local socket reaches only one node and has no context to update.
     let Some(name) = name else { return Ok(()) };
-    let Ok(Answer::Endpoints(told)) = client.ask(Request::Endpoints).await else { return Ok(()) };
-    let answered = client.learn(&told);
+    let Ok(Response::Endpoints(advertised)) = client.request(Request::Endpoints).await else { return Ok(()) };
+    let responder = client.add_endpoints(&advertised);
     Config::update(contexts, |config| {
         if let Some(context) = config.contexts.get_mut(name) {
-            context.learn(&answered.unwrap_or_default(), &told);
+            context.merge_endpoints(&responder.unwrap_or_default(), &advertised);
         }
     })
 }
@@ -60,11 +64,11 @@ pub(crate) async fn learn(client: &Client, contexts: &Path, name: Option<&str>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{client::tests::Recorded, config::Context};
+    use crate::{client::tests::MockTransport, config::Context};
 
     const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
 
-    fn written(path: &Path, endpoints: &[&str]) {
+    fn write_context(path: &Path, endpoints: &[&str]) {
         let context = Context {
             endpoints: endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect(),
             cluster: CLUSTER.to_owned(),
@@ -75,27 +79,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_context_that_knows_one_node_learns_of_the_others_and_is_not_written_again() {
+    async fn discovered_endpoints_are_saved_once() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.toml");
-        written(&path, &["n1:7443"]);
-        let told = || Ok(vec![Answer::Endpoints(["n1:7443", "n2:7443", "n3:7443"].map(str::to_owned).to_vec())]);
-        let client = Recorded::new([told(), told()]).client();
-        learn(&client, &path, Some("dev")).await.unwrap();
+        write_context(&path, &["n1:7443"]);
+        let advertised =
+            || Ok(vec![Response::Endpoints(["n1:7443", "n2:7443", "n3:7443"].map(str::to_owned).to_vec())]);
+        let client = MockTransport::new([advertised(), advertised()]).client();
+        discover_endpoints(&client, &path, Some("dev")).await.unwrap();
         assert_eq!(Config::read(&path).unwrap().contexts["dev"].endpoints, ["n1:7443", "n2:7443", "n3:7443"]);
 
         let inode = || std::os::unix::fs::MetadataExt::ino(&std::fs::metadata(&path).unwrap());
         let before = inode();
-        learn(&client, &path, Some("dev")).await.unwrap();
-        assert_eq!(inode(), before, "a file that is written is another one");
+        discover_endpoints(&client, &path, Some("dev")).await.unwrap();
+        assert_eq!(inode(), before, "a rewrite would change the inode");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_command_waits_for_nobody_who_does_not_tell() {
-        let begun = tokio::time::Instant::now();
-        learning(std::future::pending(), async { Ok(()) }).await.unwrap();
-        assert_eq!(begun.elapsed(), GRACE);
-        let refused = learning(std::future::pending(), async { Err(Failure::usage("a", "b", "c")) }).await;
-        assert!(refused.is_err() && begun.elapsed() == GRACE);
+    async fn stalled_discovery_delays_only_for_the_grace_period() {
+        let started = tokio::time::Instant::now();
+        with_discovery(std::future::pending(), async { Ok(()) }).await.unwrap();
+        assert_eq!(started.elapsed(), DISCOVERY_GRACE);
+        let failed = with_discovery(std::future::pending(), async { Err(CliError::usage("a", "b", "c")) }).await;
+        assert!(failed.is_err() && started.elapsed() == DISCOVERY_GRACE);
     }
 }

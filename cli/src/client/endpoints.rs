@@ -1,8 +1,9 @@
-//! Which nodes a command asks, and as whom: those of a context, or the one on this machine.
+//! Endpoint and identity selection: a context's nodes, or the local node's Unix socket.
 //!
-//! Invariant: the socket of this machine is asked unless a context is named or known: who keeps contexts means one of them.
+//! The local socket is the default only if no context is specified or configured, because a user
+//! who has contexts means one of them.
 
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 
 use crate::{
     args::Global,
@@ -10,42 +11,46 @@ use crate::{
     config::{Config, Context},
 };
 
-/// Whom to ask.
+/// The endpoints and identity that a command uses.
 #[derive(Debug)]
-pub(crate) struct Chosen<'a> {
-    /// Says who asks; the socket of this machine needs none.
+pub(crate) struct SelectedEndpoints<'a> {
+    /// Provides the client identity. The local socket does not need one.
     pub(crate) context: Option<&'a Context>,
-    /// The context's name, if it says who asks: what a socket leads to may be of another cluster.
+    /// The context name, if its identity is used. A socket may belong to a different cluster.
     pub(crate) name: Option<&'a str>,
     /// `host:port` or `unix:///path`, at least one.
     pub(crate) endpoints: Vec<String>,
 }
 
-/// Chooses by what was typed, what contexts there are, and whether a node runs on this machine.
+/// Selects endpoints from the flags, the configured contexts and whether a node runs locally.
 ///
 /// # Errors
-/// If nothing says which cluster is meant.
-pub(crate) fn choose<'a>(global: &Global, config: &'a Config, is_node: bool) -> Result<Chosen<'a>, Refusal> {
+/// Fails if none of these identifies a cluster.
+pub(crate) fn select_endpoints<'a>(
+    global: &Global,
+    config: &'a Config,
+    is_node: bool,
+) -> Result<SelectedEndpoints<'a>, ApiError> {
     let named = global.context();
     let only_sockets = global.endpoint.iter().all(|endpoint| endpoint.starts_with(unix::SCHEME));
-    let (name, context) = match config.choose(named) {
+    let (name, context) = match config.select(named) {
         Ok(chosen) => chosen,
         Err(_) if named.is_none() && !global.endpoint.is_empty() && only_sockets => {
-            return Ok(Chosen { context: None, name: None, endpoints: global.endpoint.clone() });
+            return Ok(SelectedEndpoints { context: None, name: None, endpoints: global.endpoint.clone() });
         }
         Err(_) if named.is_none() && global.endpoint.is_empty() && config.contexts.is_empty() && is_node => {
             let endpoints = vec![format!("{}{}", unix::SCHEME, unix::SOCKET)];
-            return Ok(Chosen { context: None, name: None, endpoints });
+            return Ok(SelectedEndpoints { context: None, name: None, endpoints });
         }
-        Err(refusal) => return Err(refusal),
+        Err(error) => return Err(error),
     };
     let endpoints = if global.endpoint.is_empty() { &context.endpoints } else { &global.endpoint };
     if endpoints.is_empty() {
-        return Err(Refusal::new(Reason::Invalid, "no cluster was asked", "the context names no endpoints")
-            .hint("name a node with --endpoint HOST:PORT"));
+        return Err(ApiError::new(Reason::Invalid, "failed to select a cluster", "the context has no endpoints")
+            .hint("specify a node with --endpoint HOST:PORT"));
     }
-    let says_who_asks = !endpoints.iter().any(|endpoint| endpoint.starts_with(unix::SCHEME));
-    Ok(Chosen { context: Some(context), name: says_who_asks.then_some(name), endpoints: endpoints.clone() })
+    let uses_identity = !endpoints.iter().any(|endpoint| endpoint.starts_with(unix::SCHEME));
+    Ok(SelectedEndpoints { context: Some(context), name: uses_identity.then_some(name), endpoints: endpoints.clone() })
 }
 
 #[cfg(test)]
@@ -55,14 +60,14 @@ mod tests {
     use super::*;
     use crate::args::Arguments;
 
-    fn chosen(line: &str, config: &Config, is_node: bool) -> String {
+    fn describe_selection(line: &str, config: &Config, is_node: bool) -> String {
         let global = Arguments::try_parse_from(line.split(' ')).unwrap().global;
-        match choose(&global, config, is_node) {
+        match select_endpoints(&global, config, is_node) {
             Ok(chosen) => {
                 let who = if chosen.context.is_some() { "the context's user" } else { "root" };
                 format!("{} as {who}", chosen.endpoints.join(", "))
             }
-            Err(refusal) => refusal.to_string(),
+            Err(error) => error.to_string(),
         }
     }
 
@@ -77,33 +82,39 @@ mod tests {
     }
 
     #[test]
-    fn what_a_socket_tells_of_its_cluster_is_not_learnt_for_the_current_context() {
+    fn socket_endpoints_are_not_saved_to_current_context() {
         let dev = one_context(&["n1:7443"], Some("dev"));
         let learns = |line: &str| {
             let global = Arguments::try_parse_from(line.split(' ')).unwrap().global;
-            choose(&global, &dev, true).unwrap().name.map(str::to_owned)
+            select_endpoints(&global, &dev, true).unwrap().name.map(str::to_owned)
         };
         assert_eq!(learns("quorate status --endpoint n3:7443").as_deref(), Some("dev"));
         assert_eq!(learns("quorate status --endpoint unix:///other.sock"), None);
     }
 
     #[test]
-    fn on_a_node_without_a_context_the_node_itself_is_asked() {
+    fn local_socket_is_used_without_a_context() {
         let (none, dev) = (Config::default(), one_context(&["n1:7443", "n2:7443"], Some("dev")));
         let not_chosen = one_context(&["n1:7443"], None);
         let local = "unix:///run/quorate/api.sock as root";
-        assert_eq!(chosen("quorate get nodes", &none, true), local);
-        assert_eq!(chosen("quorate get nodes --context=", &none, true), local);
-        assert_eq!(chosen("quorate get nodes", &dev, true), "n1:7443, n2:7443 as the context's user");
-        assert_eq!(chosen("quorate status --endpoint n3:7443", &dev, true), "n3:7443 as the context's user");
-        assert_eq!(chosen("quorate status --endpoint unix:///a.sock", &none, false), "unix:///a.sock as root");
+        assert_eq!(describe_selection("quorate get nodes", &none, true), local);
+        assert_eq!(describe_selection("quorate get nodes --context=", &none, true), local);
+        assert_eq!(describe_selection("quorate get nodes", &dev, true), "n1:7443, n2:7443 as the context's user");
+        assert_eq!(
+            describe_selection("quorate status --endpoint n3:7443", &dev, true),
+            "n3:7443 as the context's user"
+        );
+        assert_eq!(
+            describe_selection("quorate status --endpoint unix:///a.sock", &none, false),
+            "unix:///a.sock as root"
+        );
         insta::assert_snapshot!(
             [
-                chosen("quorate get nodes", &none, false),
-                chosen("quorate get nodes", &not_chosen, true),
-                chosen("quorate get nodes --context prod", &none, true),
-                chosen("quorate get nodes --endpoint n1:7443", &none, true),
-                chosen("quorate get nodes", &one_context(&[], Some("dev")), true),
+                describe_selection("quorate get nodes", &none, false),
+                describe_selection("quorate get nodes", &not_chosen, true),
+                describe_selection("quorate get nodes --context prod", &none, true),
+                describe_selection("quorate get nodes --endpoint n1:7443", &none, true),
+                describe_selection("quorate get nodes", &one_context(&[], Some("dev")), true),
             ]
             .join("\n")
         );

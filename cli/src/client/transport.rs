@@ -1,10 +1,10 @@
-//! Reaches a node of the cluster: whichever endpoint can be connected to first, and another one if that falls silent.
+//! Client transport with failover and hedged requests.
 //!
-//! A node that lost its power does not say so. Whoever waited for its answer alone would wait as long as for a slow one, so after
-//! [`SILENCE`] another node is asked the same, and the first to answer wins. What changes something carries a request id by which the
-//! cluster does it once.
+//! The transport uses the first endpoint that accepts a connection. A node that has lost power
+//! looks like a slow one, so after [`HEDGE_DELAY`] the request is also sent to another node, and
+//! the first response wins. Writes are idempotent, because they carry a request ID.
 //!
-//! Invariant: one call asks no node twice, and every node the very same request.
+//! Invariant: one call sends the identical request to each node at most once.
 
 mod quic;
 pub(crate) mod unix;
@@ -22,8 +22,8 @@ use futures_util::{
 use quorate_node::clock::SystemRandom;
 use quorate_proto::{
     codec::WireError,
-    error::{Reason, Refusal, chain},
-    rpc::{Answer, Request},
+    error::{ApiError, Reason, chain},
+    rpc::{Request, Response},
 };
 use tokio::{
     sync::Mutex,
@@ -31,136 +31,161 @@ use tokio::{
 };
 
 use crate::{
-    client::{Answers, Client, Speech, Transport, may_pass, unheard},
+    client::{Client, InputSender, ResponseStream, Transport, is_retryable, response_lost},
     config::Context,
 };
 
-/// How long to wait for an endpoint before the next one is dialled too.
-const STAGGER: Duration = Duration::from_millis(150);
+/// Delay before the next endpoint is dialled in parallel.
+const DIAL_STAGGER: Duration = Duration::from_millis(150);
 
-/// How long a node may say nothing before another one is asked too.
-const SILENCE: Duration = Duration::from_millis(1500);
+/// Time without a response after which the request is also sent to another node.
+const HEDGE_DELAY: Duration = Duration::from_millis(1500);
 
-/// How long nobody may be reachable: enough for the handshake that a busy node takes longest for, and a second try.
-const REACH: Duration = Duration::from_secs(4);
+/// Time allowed for reaching any node. It covers the slowest handshake of a busy node, plus one
+/// retry.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long to wait before all endpoints are dialled again.
-const REDIAL: Duration = Duration::from_millis(250);
+/// Delay before all endpoints are dialled again.
+const REDIAL_DELAY: Duration = Duration::from_millis(250);
 
-/// What did not happen if no node was asked.
-const WHAT: &str = "the cluster was not reached";
+/// The summary line of connection errors.
+const CONNECT_FAILED: &str = "failed to connect to the cluster";
 
-/// Where a node is.
+/// A node address that can be dialled.
 #[async_trait]
 pub(crate) trait Endpoint: Send + Sync {
-    /// Its name for people.
+    /// Returns the endpoint's display name.
     fn name(&self) -> &str;
 
     /// Connects to the node.
     ///
     /// # Errors
-    /// `Unavailable` if it may be reached later; any other reason is final.
-    async fn connect(&self) -> Result<Arc<dyn Connection>, Refusal>;
+    /// `Unavailable` is transient. Any other reason is permanent.
+    async fn connect(&self) -> Result<Arc<dyn Connection>, ApiError>;
 }
 
-/// A way to a node.
+/// A connection to one node.
 #[async_trait]
 pub(crate) trait Connection: Send + Sync {
     /// Sends a request.
     ///
     /// # Errors
-    /// `Timeout` if the connection was lost, also in the stream; any other reason is final.
-    async fn ask(&self, request: &Request) -> Result<Answers, Refusal>;
+    /// Returns `Timeout`, here or in the stream, if the connection is lost. Any other reason is
+    /// permanent.
+    async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError>;
 
-    /// Sends a request, and leaves our side open to say more.
+    /// Sends a request and keeps the sending half open for input.
     ///
     /// # Errors
-    /// As [`Self::ask`].
-    async fn connect(&self, request: &Request) -> Result<(Speech, Answers), Refusal>;
+    /// See [`Self::send`].
+    async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError>;
 
-    /// Whether another request can be sent on it.
+    /// Returns whether the connection can carry another request.
     fn is_open(&self) -> bool;
 }
 
-/// A client that asks the nodes at these endpoints. Those on the port need a context: it says who asks.
+/// Creates a client for the given endpoints. Network endpoints need a context for the client
+/// identity.
 ///
 /// # Errors
-/// If an endpoint is none, or the context cannot be used.
-pub(crate) fn client(context: Option<&Context>, endpoints: &[String], patience: Duration) -> Result<Client, Refusal> {
+/// Fails if an endpoint is invalid or the context is unusable.
+pub(crate) fn client(
+    context: Option<&Context>,
+    endpoints: &[String],
+    request_timeout: Duration,
+) -> Result<Client, ApiError> {
     let mut nodes: Vec<Arc<dyn Endpoint>> = Vec::new();
     let mut identity = None;
     for endpoint in endpoints {
         if endpoint.starts_with(unix::SCHEME) {
-            nodes.push(Arc::new(unix::Socket::parse(endpoint)?));
+            nodes.push(Arc::new(unix::UnixEndpoint::parse(endpoint)?));
             continue;
         }
         let identity = match &identity {
             Some(identity) => identity,
             None => &*identity.insert(quic::identity(context, endpoint)?),
         };
-        nodes.push(Arc::new(quic::Port::new(endpoint, Arc::clone(identity))));
+        nodes.push(Arc::new(quic::QuicEndpoint::new(endpoint, Arc::clone(identity))));
     }
-    let more: More = match identity {
-        Some(identity) => Box::new(move |endpoint| Some(Arc::new(quic::Port::new(endpoint, Arc::clone(&identity))))),
-        None => Box::new(|_| None), // a socket says who asks, a port does not
+    let more: EndpointFactory = match identity {
+        Some(identity) => {
+            Box::new(move |endpoint| Some(Arc::new(quic::QuicEndpoint::new(endpoint, Arc::clone(&identity)))))
+        }
+        None => Box::new(|_| None), // Without an identity, network endpoints are unusable.
     };
-    // A little less than the patience, so that why nobody was reached is told rather than that the time is over.
-    let reach = REACH.min(patience * 9 / 10);
-    Ok(Client::new(Arc::new(AnyNode::new(nodes, more, reach)), Arc::new(SystemRandom), patience))
+    // Stay below the request timeout, so that the user sees the connection error instead of a
+    // generic timeout.
+    let connect_timeout = CONNECT_TIMEOUT.min(request_timeout * 9 / 10);
+    Ok(Client::new(
+        Arc::new(FailoverTransport::new(nodes, more, connect_timeout)),
+        Arc::new(SystemRandom),
+        request_timeout,
+    ))
 }
 
-/// Makes an endpoint of one that was learnt, if it can be asked.
-type More = Box<dyn Fn(&str) -> Option<Arc<dyn Endpoint>> + Send + Sync>;
+/// Creates an endpoint for a discovered address, if the client can use it.
+type EndpointFactory = Box<dyn Fn(&str) -> Option<Arc<dyn Endpoint>> + Send + Sync>;
 
-/// The nodes of a cluster, each as good as the other. See the module.
-pub(crate) struct AnyNode(Arc<Nodes>);
+/// A transport that treats all nodes as equivalent and fails over between them.
+pub(crate) struct FailoverTransport(Arc<NodePool>);
 
-struct Nodes {
-    /// Only ever added to: an endpoint keeps its place.
+struct NodePool {
+    /// Append-only, so that indices are stable.
     endpoints: ValueMutex<Vec<Arc<dyn Endpoint>>>,
-    more: More,
-    reach: Duration,
-    choice: ValueMutex<Choice>,
-    /// Held while the first node is looked for, so that requests asked at once share its connection.
+    endpoint_factory: EndpointFactory,
+    connect_timeout: Duration,
+    preference: ValueMutex<NodePreference>,
+    /// Held while connecting to the first node, so that concurrent requests share the connection.
     connecting: Mutex<()>,
 }
 
-/// Whom to ask next.
+/// The node to try next.
 #[derive(Default)]
-struct Choice {
-    /// Who answered last.
-    node: Option<Node>,
-    /// Who is dialled first if nobody did.
+struct NodePreference {
+    /// The node that responded last.
+    node: Option<ConnectedNode>,
+    /// The index to dial first if there is no such node.
     first: usize,
 }
 
-/// A node that is connected to.
+/// A connected node.
 #[derive(Clone)]
-struct Node {
+struct ConnectedNode {
     index: usize,
     connection: Arc<dyn Connection>,
 }
 
-impl AnyNode {
-    pub(crate) fn new(endpoints: Vec<Arc<dyn Endpoint>>, more: More, reach: Duration) -> Self {
+impl FailoverTransport {
+    pub(crate) fn new(
+        endpoints: Vec<Arc<dyn Endpoint>>,
+        endpoint_factory: EndpointFactory,
+        connect_timeout: Duration,
+    ) -> Self {
         let endpoints = ValueMutex::new(endpoints);
-        Self(Arc::new(Nodes { endpoints, more, reach, choice: ValueMutex::default(), connecting: Mutex::default() }))
+        Self(Arc::new(NodePool {
+            endpoints,
+            endpoint_factory,
+            connect_timeout,
+            preference: ValueMutex::default(),
+            connecting: Mutex::default(),
+        }))
     }
 }
 
 #[async_trait]
-impl Transport for AnyNode {
-    async fn ask(&self, request: &Request) -> Result<Answers, Refusal> {
+impl Transport for FailoverTransport {
+    async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError> {
         let first = {
             let _turn = self.0.connecting.lock().await;
             self.0.connect(&[]).await?
         };
-        // A watch may have nothing to say for long: the wait for its first answer is part of the answers.
-        let answers = Arc::clone(&self.0).race(first, request.clone());
-        Ok(stream::once(answers).try_flatten().boxed())
+        // A watch may be idle for a long time, so the wait for the first response happens inside
+        // the stream.
+        let responses = Arc::clone(&self.0).race(first, request.clone());
+        Ok(stream::once(responses).try_flatten().boxed())
     }
 
-    async fn connect(&self, request: &Request) -> Result<(Speech, Answers), Refusal> {
+    async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError> {
         let node = {
             let _turn = self.0.connecting.lock().await;
             self.0.connect(&[]).await?
@@ -168,75 +193,78 @@ impl Transport for AnyNode {
         node.connection.connect(request).await
     }
 
-    fn learn(&self, endpoints: &[String]) -> Option<String> {
+    fn add_endpoints(&self, endpoints: &[String]) -> Option<String> {
         let mut known = self.0.endpoints.lock().unwrap_or_else(PoisonError::into_inner);
         for endpoint in endpoints {
             if known.iter().all(|known| known.name() != endpoint) {
-                known.extend((self.0.more)(endpoint));
+                known.extend((self.0.endpoint_factory)(endpoint));
             }
         }
-        let index = self.0.choice().node.as_ref()?.index;
+        let index = self.0.preference().node.as_ref()?.index;
         known.get(index).map(|endpoint| endpoint.name().to_owned())
     }
 }
 
-impl Nodes {
-    /// The answers of whoever says something first: `first`, or those asked after it was silent.
-    async fn race(self: Arc<Self>, first: Node, request: Request) -> Result<Answers, Refusal> {
-        let mut asked = vec![first.index];
-        let mut waiting = FuturesUnordered::from_iter([begun(first, &request)]);
-        let another = async |asked: Vec<usize>| {
-            sleep(SILENCE).await;
-            self.connect(&asked).await
+impl NodePool {
+    /// Sends the request to `first`, hedges to other nodes while there is no response, and returns
+    /// the first response stream.
+    async fn race(self: Arc<Self>, first: ConnectedNode, request: Request) -> Result<ResponseStream, ApiError> {
+        let mut tried = vec![first.index];
+        let mut waiting = FuturesUnordered::from_iter([await_first_response(first, &request)]);
+        let another = async |tried: Vec<usize>| {
+            sleep(HEDGE_DELAY).await;
+            self.connect(&tried).await
         };
-        let next = another(asked.clone());
+        let next = another(tried.clone());
         tokio::pin!(next);
         let (mut more, mut lost) = (true, None);
         loop {
             tokio::select! {
                 biased;
-                Some((node, answers)) = waiting.next() => match answers {
-                    Ok(answers) => {
+                Some((node, responses)) = waiting.next() => match responses {
+                    Ok(responses) => {
                         self.prefer(node);
-                        return Ok(answers);
+                        return Ok(responses);
                     }
-                    Err(refusal) => {
+                    Err(error) => {
                         self.avoid(&node);
-                        // Who was lost may have done what the others say was not done.
-                        if refusal.reason == Reason::Timeout {
-                            lost = Some(refusal.clone());
+                        // A node whose connection was lost may have applied a write that the others
+                        // rejected.
+                        if error.reason == Reason::Timeout {
+                            lost = Some(error.clone());
                         }
                         if waiting.is_empty() {
-                            return Err(lost.unwrap_or(refusal));
+                            return Err(lost.unwrap_or(error));
                         }
                     }
                 },
                 found = &mut next, if more => match found {
                     Ok(node) => {
-                        asked.push(node.index);
-                        waiting.push(begun(node, &request));
-                        next.set(another(asked.clone()));
+                        tried.push(node.index);
+                        waiting.push(await_first_response(node, &request));
+                        next.set(another(tried.clone()));
                     }
-                    Err(_) => more = false, // nobody else is left: who was asked may still answer
+                    Err(_) => more = false, // No other node is left, but pending attempts may still succeed.
                 },
             }
         }
     }
 
-    /// A node other than those asked: who answered last, else the first that can be connected to.
-    async fn connect(&self, asked: &[usize]) -> Result<Node, Refusal> {
+    /// Connects to a node that is not in `tried`: the last one that responded, or else the first to
+    /// accept.
+    async fn connect(&self, tried: &[usize]) -> Result<ConnectedNode, ApiError> {
         let (known, first) = {
-            let choice = self.choice();
-            (choice.node.clone(), choice.first)
+            let preference = self.preference();
+            (preference.node.clone(), preference.first)
         };
-        if let Some(node) = known.filter(|node| !asked.contains(&node.index) && node.connection.is_open()) {
+        if let Some(node) = known.filter(|node| !tried.contains(&node.index) && node.connection.is_open()) {
             return Ok(node);
         }
-        let deadline = Instant::now() + self.reach;
+        let deadline = Instant::now() + self.connect_timeout;
         loop {
             let endpoints = self.endpoints.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let count = endpoints.len();
-            let turns = (0..count).map(|turn| (first + turn) % count).filter(|index| !asked.contains(index));
+            let turns = (0..count).map(|turn| (first + turn) % count).filter(|index| !tried.contains(index));
             let order: Vec<_> = turns.filter_map(|index| Some((index, Arc::clone(endpoints.get(index)?)))).collect();
             let failures = match self.dial(&order, deadline).await {
                 Ok(node) => {
@@ -246,22 +274,27 @@ impl Nodes {
                 Err(failures) => failures,
             };
             let is_final = failures.iter().all(|failure| failure.reason != Reason::Unavailable);
-            if is_final || Instant::now() + REDIAL >= deadline {
-                return Err(merged(failures));
+            if is_final || Instant::now() + REDIAL_DELAY >= deadline {
+                return Err(merge_errors(failures));
             }
-            sleep(REDIAL).await;
+            sleep(REDIAL_DELAY).await;
         }
     }
 
-    /// Dials one endpoint after the other without waiting for the one before to fail: a host that is off would cost seconds.
-    async fn dial(&self, order: &[(usize, Arc<dyn Endpoint>)], deadline: Instant) -> Result<Node, Vec<Refusal>> {
+    /// Dials the endpoints with staggered starts. Waiting for each to fail would cost seconds per
+    /// powered-off host.
+    async fn dial(
+        &self,
+        order: &[(usize, Arc<dyn Endpoint>)],
+        deadline: Instant,
+    ) -> Result<ConnectedNode, Vec<ApiError>> {
         let mut dials: FuturesUnordered<_> = (0_u32..)
             .zip(order)
             .map(|(turn, (index, endpoint))| async move {
-                sleep(STAGGER * turn).await;
+                sleep(DIAL_STAGGER * turn).await;
                 match timeout_at(deadline, endpoint.connect()).await {
-                    Ok(connected) => connected.map(|connection| Node { index: *index, connection }),
-                    Err(_) => Err(unanswered(endpoint.name())),
+                    Ok(connected) => connected.map(|connection| ConnectedNode { index: *index, connection }),
+                    Err(_) => Err(dial_timeout_error(endpoint.name())),
                 }
             })
             .collect();
@@ -275,61 +308,67 @@ impl Nodes {
         Err(failures)
     }
 
-    fn prefer(&self, node: Node) {
-        self.choice().node = Some(node);
+    fn prefer(&self, node: ConnectedNode) {
+        self.preference().node = Some(node);
     }
 
-    /// Whoever lost a connection or is cut off from the leader is asked again only after the others.
-    fn avoid(&self, node: &Node) {
-        let mut choice = self.choice();
-        if choice.node.as_ref().is_some_and(|known| known.index == node.index) {
-            *choice = Choice { node: None, first: node.index + 1 };
+    /// Moves a node to the back of the order after it lost its connection or its leader.
+    fn avoid(&self, node: &ConnectedNode) {
+        let mut preference = self.preference();
+        if preference.node.as_ref().is_some_and(|known| known.index == node.index) {
+            *preference = NodePreference { node: None, first: node.index + 1 };
         }
     }
 
-    fn choice(&self) -> std::sync::MutexGuard<'_, Choice> {
-        self.choice.lock().unwrap_or_else(PoisonError::into_inner)
+    fn preference(&self) -> std::sync::MutexGuard<'_, NodePreference> {
+        self.preference.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Asks a node and waits until it says something. What another node may be able to do is no answer.
-async fn begun(node: Node, request: &Request) -> (Node, Result<Answers, Refusal>) {
-    let answers = async {
-        let mut answers = node.connection.ask(request).await?;
-        Ok(match answers.next().await {
-            Some(Err(refusal)) => return Err(refusal),
-            Some(Ok(Answer::Refused(refusal))) if may_pass(&refusal) => return Err(refusal),
-            Some(Ok(first)) => stream::iter([Ok(first)]).chain(answers).boxed(),
-            None => answers,
+/// Sends the request and waits for the first response. A retryable error does not count as a
+/// response, because another node may succeed.
+async fn await_first_response(
+    node: ConnectedNode,
+    request: &Request,
+) -> (ConnectedNode, Result<ResponseStream, ApiError>) {
+    let responses = async {
+        let mut responses = node.connection.send(request).await?;
+        Ok(match responses.next().await {
+            Some(Err(error)) => return Err(error),
+            Some(Ok(Response::Error(error))) if is_retryable(&error) => return Err(error),
+            Some(Ok(first)) => stream::iter([Ok(first)]).chain(responses).boxed(),
+            None => responses,
         })
     }
     .await;
-    (node, answers)
+    (node, responses)
 }
 
-/// A node did not let itself be connected to, and may later.
-fn unanswered(name: &str) -> Refusal {
-    Refusal::new(Reason::Unavailable, WHAT, format!("{name}: no answer")).hint(quic::UNREACHABLE)
+/// Builds the transient error for an endpoint that did not accept the connection in time.
+fn dial_timeout_error(name: &str) -> ApiError {
+    ApiError::new(Reason::Unavailable, CONNECT_FAILED, format!("{name}: no response")).hint(quic::UNREACHABLE_HINT)
 }
 
-/// One refusal for all: what is final says what to do next.
-fn merged(mut failures: Vec<Refusal>) -> Refusal {
+/// Merges the errors of all endpoints. A permanent error determines the reason and the hint.
+fn merge_errors(mut failures: Vec<ApiError>) -> ApiError {
     failures.sort_by_key(|failure| failure.reason == Reason::Unavailable);
     let because = failures.iter().map(|failure| failure.because.as_str()).collect::<Vec<_>>().join("; ");
     match failures.into_iter().next() {
-        Some(gravest) => Refusal { because, ..gravest },
-        None => Refusal::new(Reason::Unavailable, WHAT, "there is no other node to ask"),
+        Some(primary) => ApiError { because, ..primary },
+        None => ApiError::new(Reason::Unavailable, CONNECT_FAILED, "there are no other endpoints to try"),
     }
 }
 
-/// The connection was lost before all was answered.
-fn lost(error: &dyn std::error::Error) -> Refusal {
-    unheard(chain(error))
+/// Builds the error for a connection that was lost before the last response.
+fn connection_lost(error: &dyn std::error::Error) -> ApiError {
+    response_lost(chain(error))
 }
 
-/// The request was not even sent, as it is beyond the limit: no other node would take it either.
-fn unsent(error: &WireError) -> Refusal {
-    Refusal::new(Reason::TooLarge, "the request was not sent", error.to_string()).hint("make it smaller, or split it")
+/// Builds the error for an oversized request. It is permanent, because every node has the same
+/// limit.
+fn request_too_large(error: &WireError) -> ApiError {
+    ApiError::new(Reason::TooLarge, "failed to send the request", error.to_string())
+        .hint("make it smaller, or split it")
 }
 
 #[cfg(test)]

@@ -1,114 +1,119 @@
-//! Follows objects for as long as the cluster lives: when the node that is asked is lost, another one goes on.
+//! Resumable object watch.
 //!
-//! Invariant: every change is told once, whole revisions at a time; what cannot be told because it is compacted is said, and what there
-//! is then follows, as for whoever lists and watches anew.
+//! If the connection is lost, the watch resumes on another node from the last bookmark. If that
+//! revision has been compacted, it reports the gap and relists, as an informer does.
+//!
+//! Invariant: between compactions, every change is delivered exactly once, in batches of complete
+//! revisions.
 
 use futures_util::StreamExt as _;
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::Revision,
-    rpc::{Answer, Request, Selection},
+    rpc::{Request, Response, Selection},
 };
 
-use crate::client::{Answers, Client, Patience, may_pass, unexpected};
+use crate::client::{Client, ReconnectBackoff, ResponseStream, is_retryable, unexpected};
 
-/// What a watch tells next.
+/// One update from a watch.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Told {
-    /// What exists, at first; then what one revision or a few changed.
-    Changes(Vec<Answer>),
-    /// It was cut off for too long, and the changes since are no longer kept: what exists follows.
+pub(crate) enum WatchUpdate {
+    /// The initial list, or the changes of one or more revisions.
+    Changes(Vec<Response>),
+    /// The watch was disconnected for too long and the missed changes were compacted. A full list
+    /// follows.
     Compacted,
 }
 
-/// See the module.
-pub(crate) struct Watching {
+/// An object watch that reconnects and resumes after transient errors.
+pub(crate) struct ObjectWatcher {
     client: Client,
     selection: Selection,
-    /// The last bookmark: all up to it was told.
+    /// The last bookmark. Everything up to it has been delivered.
     after: Option<Revision>,
-    answers: Option<Answers>,
-    /// Told by the node, and not yet followed by a bookmark.
-    pending: Vec<Answer>,
+    responses: Option<ResponseStream>,
+    /// Responses received since the last bookmark.
+    pending: Vec<Response>,
     ended: bool,
-    patience: Patience,
+    backoff: ReconnectBackoff,
 }
 
-impl Watching {
+impl ObjectWatcher {
     pub(crate) fn new(client: &Client, selection: Selection) -> Self {
-        let patience = client.patience();
+        let backoff = client.backoff();
         Self {
             client: client.clone(),
             selection,
             after: None,
-            answers: None,
+            responses: None,
             pending: Vec::new(),
             ended: false,
-            patience,
+            backoff,
         }
     }
 
-    /// Waits for what comes next; `None` if the node has ended the watch in order.
+    /// Waits for the next update. Returns `None` if the node ended the watch normally.
     ///
     /// # Errors
-    /// The refusal, or why nobody could be asked for too long.
-    pub(crate) async fn next(&mut self) -> Result<Option<Told>, Refusal> {
+    /// Returns a permanent error at once, and a transient one if the cluster stays unreachable for
+    /// too long.
+    pub(crate) async fn next(&mut self) -> Result<Option<WatchUpdate>, ApiError> {
         while !self.ended {
             match self.step().await {
-                Ok(Some(told)) => return Ok(Some(told)),
+                Ok(Some(update)) => return Ok(Some(update)),
                 Ok(None) => {}
-                Err(refusal) => {
-                    self.answers = None;
+                Err(error) => {
+                    self.responses = None;
                     self.pending.clear();
-                    if refusal.reason == Reason::Expired && self.after.take().is_some() {
-                        return Ok(Some(Told::Compacted));
+                    if error.reason == Reason::Expired && self.after.take().is_some() {
+                        return Ok(Some(WatchUpdate::Compacted));
                     }
-                    if !may_pass(&refusal) {
-                        return Err(refusal);
+                    if !is_retryable(&error) {
+                        return Err(error);
                     }
-                    self.patience.wait(refusal).await?;
+                    self.backoff.wait(error).await?;
                 }
             }
         }
         Ok(None)
     }
 
-    /// Takes one answer; `None` if it is not time to tell.
-    async fn step(&mut self) -> Result<Option<Told>, Refusal> {
-        let answers = match &mut self.answers {
-            Some(answers) => answers,
-            None => self.answers.insert(self.client.follow(&self.request()).await?),
+    /// Processes one response. Returns `None` if there is nothing to deliver yet.
+    async fn step(&mut self) -> Result<Option<WatchUpdate>, ApiError> {
+        let responses = match &mut self.responses {
+            Some(responses) => responses,
+            None => self.responses.insert(self.client.stream(&self.request()).await?),
         };
-        match answers.next().await {
-            Some(Ok(Answer::Bookmark(revision))) => {
-                self.patience.renew();
+        match responses.next().await {
+            Some(Ok(Response::Bookmark(revision))) => {
+                self.backoff.reset();
                 match self.after.replace(revision) {
-                    Some(_) => Ok(self.told()),
-                    // That nothing exists is news, too.
-                    None => Ok(Some(Told::Changes(std::mem::take(&mut self.pending)))),
+                    Some(_) => Ok(self.take_pending()),
+                    // Deliver the initial list even if it is empty.
+                    None => Ok(Some(WatchUpdate::Changes(std::mem::take(&mut self.pending)))),
                 }
             }
-            Some(Ok(Answer::End)) => {
+            Some(Ok(Response::End)) => {
                 self.ended = true;
-                Ok(self.told())
+                Ok(self.take_pending())
             }
-            Some(Ok(answer)) => {
-                self.pending.push(answer);
+            Some(Ok(response)) => {
+                self.pending.push(response);
                 Ok(None)
             }
-            Some(Err(refusal)) => Err(refusal),
-            None => Err(Refusal::new(Reason::Timeout, "the watch ended", "the node broke it off")),
+            Some(Err(error)) => Err(error),
+            None => Err(ApiError::new(Reason::Timeout, "the watch ended", "the node closed the stream")),
         }
     }
 
-    fn told(&mut self) -> Option<Told> {
+    fn take_pending(&mut self) -> Option<WatchUpdate> {
         let pending = std::mem::take(&mut self.pending);
-        if pending.is_empty() { None } else { Some(Told::Changes(pending)) }
+        if pending.is_empty() { None } else { Some(WatchUpdate::Changes(pending)) }
     }
 
-    /// The node told what is no part of a watch.
-    pub(crate) fn unexpected(&self, answer: &Answer) -> Refusal {
-        unexpected(&self.request(), answer)
+    /// Builds the error for a response that does not belong in a watch.
+    pub(crate) fn unexpected(&self, response: &Response) -> ApiError {
+        unexpected(&self.request(), response)
     }
 
     fn request(&self) -> Request {
@@ -119,16 +124,16 @@ impl Watching {
 #[cfg(test)]
 mod tests {
     use quorate_proto::{
-        kv::query::Read,
-        rpc::{Shape, Table, TableRow},
+        kv::query::ReadConsistency,
+        rpc::{OutputFormat, Table, TableRow},
     };
 
     use super::*;
-    use crate::client::tests::Recorded;
+    use crate::client::tests::MockTransport;
 
-    fn row(name: &str) -> Answer {
+    fn row(name: &str) -> Response {
         let row = TableRow { namespace: String::new(), name: name.to_owned(), cells: vec![name.to_owned()] };
-        Answer::Table(Table { columns: Vec::new(), rows: vec![row] })
+        Response::Table(Table { columns: Vec::new(), rows: vec![row] })
     }
 
     fn selection() -> Selection {
@@ -137,89 +142,90 @@ mod tests {
             namespace: None,
             labels: String::new(),
             fields: String::new(),
-            shape: Shape::Table,
-            read: Read::Linearizable,
+            format: OutputFormat::Table,
+            read: ReadConsistency::Linearizable,
         }
     }
 
-    fn mark(revision: u64) -> Answer {
-        Answer::Bookmark(Revision(revision))
+    fn bookmark(revision: u64) -> Response {
+        Response::Bookmark(Revision(revision))
     }
 
-    fn changes(names: &[&str]) -> Option<Told> {
-        Some(Told::Changes(names.iter().map(|name| row(name)).collect()))
+    fn changes(names: &[&str]) -> Option<WatchUpdate> {
+        Some(WatchUpdate::Changes(names.iter().map(|name| row(name)).collect()))
     }
 
-    fn lost() -> Result<Vec<Answer>, Refusal> {
-        Err(Refusal::new(Reason::Timeout, "the answer did not arrive", "the connection was lost"))
+    fn lost() -> Result<Vec<Response>, ApiError> {
+        Err(ApiError::new(Reason::Timeout, "the answer did not arrive", "the connection was lost"))
     }
 
-    /// From which revision each try began, and what it may read.
-    fn asked(recorded: &Recorded) -> Vec<(Option<u64>, Read)> {
-        let requests = recorded.requests().into_iter();
-        let asked = requests.map(|request| match request {
+    /// Returns the start revision and read consistency of each attempt.
+    fn attempts(transport: &MockTransport) -> Vec<(Option<u64>, ReadConsistency)> {
+        let requests = transport.requests().into_iter();
+        let attempts = requests.map(|request| match request {
             Request::WatchFrom { selection, after } => (after.map(|revision| revision.0), selection.read),
             other => panic!("{other:?}"),
         });
-        asked.collect()
+        attempts.collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_goes_on_with_another_node_and_tells_every_change_once() {
-        let recorded = Recorded::new([
-            // The node is lost after half of a revision was told: it is told again, whole.
-            Ok(vec![row("a"), row("b"), mark(7), row("c"), mark(8), row("half")]),
+    async fn resumes_on_another_node_without_duplicates() {
+        let transport = MockTransport::new([
+            // The node is lost in the middle of a revision, which is then delivered again in full.
+            Ok(vec![row("a"), row("b"), bookmark(7), row("c"), bookmark(8), row("half")]),
             lost(),
-            Err(Refusal::new(Reason::Unavailable, "the cluster was not reached", "nobody answers")),
-            Ok(vec![mark(8), row("half"), row("whole"), mark(9), Answer::End]),
+            Err(ApiError::new(Reason::Unavailable, "the cluster was not reached", "nobody answers")),
+            Ok(vec![bookmark(8), row("half"), row("whole"), bookmark(9), Response::End]),
         ]);
-        let mut watching = Watching::new(&recorded.client(), selection());
+        let mut watcher = ObjectWatcher::new(&transport.client(), selection());
         for expected in [changes(&["a", "b"]), changes(&["c"]), changes(&["half", "whole"]), None] {
-            assert_eq!(watching.next().await, Ok(expected));
+            assert_eq!(watcher.next().await, Ok(expected));
         }
-        // A node that is cut off, and is asked again, is not to go on with it.
-        let again = (Some(8), Read::Linearizable);
-        assert_eq!(asked(&recorded), [(None, Read::Linearizable), again, again, again]);
+        // Retries stay linearizable, so that a partitioned node cannot resume the watch.
+        let again = (Some(8), ReadConsistency::Linearizable);
+        assert_eq!(attempts(&transport), [(None, ReadConsistency::Linearizable), again, again, again]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_compacted_is_said_and_what_there_is_follows() {
-        let expired = Refusal::new(Reason::Expired, "the watch ended", "revisions up to 90 are compacted");
-        let recorded = Recorded::new([
-            Ok(vec![row("a"), mark(7)]),
-            Ok(vec![Answer::Refused(expired)]),
-            Ok(vec![row("b"), mark(99), Answer::End]),
+    async fn compaction_is_reported_and_followed_by_relist() {
+        let expired = ApiError::new(Reason::Expired, "the watch ended", "revisions up to 90 are compacted");
+        let transport = MockTransport::new([
+            Ok(vec![row("a"), bookmark(7)]),
+            Ok(vec![Response::Error(expired)]),
+            Ok(vec![row("b"), bookmark(99), Response::End]),
         ]);
-        let mut watching = Watching::new(&recorded.client(), selection());
-        for expected in [changes(&["a"]), Some(Told::Compacted), changes(&["b"]), None] {
-            assert_eq!(watching.next().await, Ok(expected));
+        let mut watcher = ObjectWatcher::new(&transport.client(), selection());
+        for expected in [changes(&["a"]), Some(WatchUpdate::Compacted), changes(&["b"]), None] {
+            assert_eq!(watcher.next().await, Ok(expected));
         }
-        assert_eq!(asked(&recorded)[2], (None, Read::Linearizable));
+        assert_eq!(attempts(&transport)[2], (None, ReadConsistency::Linearizable));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn when_nobody_answers_for_too_long_the_watch_ends_and_says_why() {
-        let recorded = Recorded::new([Ok(vec![row("a"), mark(7)])].into_iter().chain(vec![lost(); 50]));
-        let mut watching = Watching::new(&recorded.client(), selection());
-        assert_eq!(watching.next().await, Ok(changes(&["a"])));
-        let begun = tokio::time::Instant::now();
-        assert_eq!(watching.next().await.unwrap_err().because, "the connection was lost");
-        assert!((3..=5).contains(&begun.elapsed().as_secs()), "as long as for any answer");
+    async fn watch_fails_after_prolonged_outage() {
+        let transport = MockTransport::new([Ok(vec![row("a"), bookmark(7)])].into_iter().chain(vec![lost(); 50]));
+        let mut watcher = ObjectWatcher::new(&transport.client(), selection());
+        assert_eq!(watcher.next().await, Ok(changes(&["a"])));
+        let started = tokio::time::Instant::now();
+        assert_eq!(watcher.next().await.unwrap_err().because, "the connection was lost");
+        assert!((3..=5).contains(&started.elapsed().as_secs()), "bounded by the request timeout");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn that_there_is_nothing_is_told_at_once() {
-        let recorded = Recorded::new([Ok(vec![mark(7), mark(107), row("a"), mark(108), Answer::End])]);
-        let mut watching = Watching::new(&recorded.client(), selection());
+    async fn empty_initial_list_is_delivered_immediately() {
+        let transport =
+            MockTransport::new([Ok(vec![bookmark(7), bookmark(107), row("a"), bookmark(108), Response::End])]);
+        let mut watcher = ObjectWatcher::new(&transport.client(), selection());
         for expected in [changes(&[]), changes(&["a"]), None] {
-            assert_eq!(watching.next().await, Ok(expected));
+            assert_eq!(watcher.next().await, Ok(expected));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_ends_it() {
-        let refused = Refusal::new(Reason::BadRequest, "pods were not read", "`a=` is no selector");
-        let recorded = Recorded::new([Ok(vec![Answer::Refused(refused.clone())])]);
-        assert_eq!(Watching::new(&recorded.client(), selection()).next().await, Err(refused));
+    async fn permanent_error_ends_the_watch() {
+        let rejection = ApiError::new(Reason::BadRequest, "pods were not read", "`a=` is no selector");
+        let transport = MockTransport::new([Ok(vec![Response::Error(rejection.clone())])]);
+        assert_eq!(ObjectWatcher::new(&transport.client(), selection()).next().await, Err(rejection));
     }
 }

@@ -1,37 +1,37 @@
-//! `quorate apply`, `create` and `replace`: make objects be as their manifests say.
+//! `quorate apply`, `create` and `replace`: write objects from manifests.
 //!
-//! Invariant: all manifests are read and checked before the first is sent; after a refusal the others are still sent, and the exit
-//! code tells.
+//! All manifests are read and validated before the first is sent. If one is rejected, the rest are
+//! still sent, and the exit code reports the failure.
 
 use std::io::Read;
 
 use quorate_objects::{kinds::Kind, manifest::ManifestObject, object::Object};
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::{ChangeKind, Request},
 };
 
 use crate::{
     args::Apply,
-    error::Failure,
+    error::CliError,
     output::object_name,
     resource::manifests,
-    session::{Changed, Session},
+    session::{Session, WriteResult},
 };
 
-/// What is done with a manifest.
+/// How a manifest is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// An object that is there is changed, any other is created.
+pub(crate) enum WriteMode {
+    /// Updates the object if it exists, and creates it otherwise.
     Apply,
-    /// It must not be there. It may leave the end of its name to the cluster.
+    /// Creates an object that must not exist yet. Supports `generateName`.
     Create,
-    /// It must be there, and keeps nothing that its manifest does not say.
+    /// Replaces an existing object, dropping every field that the manifest omits.
     Replace,
 }
 
-impl Way {
-    const fn done(self) -> &'static str {
+impl WriteMode {
+    const fn past_tense(self) -> &'static str {
         match self {
             Self::Apply => "applied",
             Self::Create => "created",
@@ -42,39 +42,39 @@ impl Way {
 
 pub(crate) async fn run(
     session: &mut Session<'_>,
-    way: Way,
+    mode: WriteMode,
     arguments: Apply,
     stdin: &mut dyn Read,
-) -> Result<(), Failure> {
-    let manifests = manifests::collect(&arguments.files, stdin, way.done())?;
-    let mut refusals = Vec::new();
+) -> Result<(), CliError> {
+    let manifests = manifests::collect(&arguments.files, stdin, mode.past_tense())?;
+    let mut errors = Vec::new();
     for manifest in manifests {
         for warning in &manifest.warnings {
-            let place = manifest.locate(&warning.path);
-            writeln!(session.console.err, "warning: {place}: {}", warning.message)?;
+            let location = manifest.locate(&warning.path);
+            writeln!(session.console.err, "warning: {location}: {}", warning.message)?;
         }
-        match write(session, way, &manifest, arguments.trial.dry_run).await {
-            Ok(Changed { change, object, warnings }) => {
-                // What is said of fields was said with their lines.
+        match write(session, mode, &manifest, arguments.trial.dry_run).await {
+            Ok(WriteResult { change, object, warnings }) => {
+                // Field warnings were already printed with their line numbers.
                 let known = |warning: &String| manifest.warnings.iter().any(|known| known.message == *warning);
                 for warning in warnings.iter().filter(|warning| !known(warning)) {
                     writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
                 }
                 let note = if arguments.trial.dry_run { " (dry run)" } else { "" };
                 let done = match change {
-                    ChangeKind::Configured if way == Way::Replace => way.done(),
-                    change => word(change),
+                    ChangeKind::Configured if mode == WriteMode::Replace => mode.past_tense(),
+                    change => change_label(change),
                 };
                 writeln!(session.console.out, "{} {done}{note}", object_name(&object))?;
             }
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-/// What was done, as `kubectl` calls it.
-const fn word(change: ChangeKind) -> &'static str {
+/// Returns the word that `kubectl` prints for a change.
+const fn change_label(change: ChangeKind) -> &'static str {
     match change {
         ChangeKind::Created => "created",
         ChangeKind::Configured => "configured",
@@ -83,40 +83,44 @@ const fn word(change: ChangeKind) -> &'static str {
     }
 }
 
-/// Asks for what a manifest says.
+/// Sends the write request for one manifest.
 pub(super) async fn write(
     session: &Session<'_>,
-    way: Way,
+    mode: WriteMode,
     manifest: &ManifestObject,
     dry_run: bool,
-) -> Result<Changed, Refusal> {
-    let object = in_namespace(session, manifest, way.done())?.to_document();
+) -> Result<WriteResult, ApiError> {
+    let object = in_namespace(session, manifest, mode.past_tense())?.to_document();
     let request = session.client.request_id();
-    let request = match way {
-        Way::Apply => Request::Apply { request, object, dry_run },
-        Way::Create => Request::Create { request, object, dry_run },
-        Way::Replace => Request::Replace { request, object, dry_run },
+    let request = match mode {
+        WriteMode::Apply => Request::Apply { request, object, dry_run },
+        WriteMode::Create => Request::Create { request, object, dry_run },
+        WriteMode::Replace => Request::Replace { request, object, dry_run },
     };
-    session.change(request).await.map_err(|refusal| match refusal.reason {
-        // A node's refusal names fields; the user wants to know in which file.
+    session.write(request).await.map_err(|error| match error.reason {
+        // The server's error names only the fields, so add the file name.
         Reason::Invalid | Reason::BadRequest => {
-            Refusal { because: format!("{}: {}", manifest.origin, refusal.because), ..refusal }
+            ApiError { because: format!("{}: {}", manifest.origin, error.because), ..error }
         }
-        _ => refusal,
+        _ => error,
     })
 }
 
-/// The object in its namespace: its own, else the one that is meant. `done` is what did not happen if these are two.
-pub(crate) fn in_namespace(session: &Session<'_>, manifest: &ManifestObject, done: &str) -> Result<Object, Refusal> {
+/// Returns the object with its namespace defaulted from the session. `done` is the past participle
+/// for the error if the manifest's namespace conflicts with `-n`.
+pub(crate) fn in_namespace(session: &Session<'_>, manifest: &ManifestObject, done: &str) -> Result<Object, ApiError> {
     let mut object = manifest.object.clone();
-    let namespaced = Kind::of(object.api_version(), object.kind()).is_some_and(|kind| kind.namespaced);
+    let namespaced = Kind::from_type_meta(object.api_version(), object.kind()).is_some_and(|kind| kind.namespaced);
     match (object.namespace(), session.named_namespace.as_deref()) {
-        (Some(own), Some(named)) if namespaced && own != named => Err(Refusal::new(
+        (Some(own), Some(named)) if namespaced && own != named => Err(ApiError::new(
             Reason::BadRequest,
             format!("{} was not {done}", object_name(&object)),
-            format!("{}: it says namespace `{own}`, the command line says `{named}`", manifest.origin),
+            format!(
+                "{}: the manifest's namespace `{own}` does not match `{named}` from the command line",
+                manifest.origin
+            ),
         )
-        .hint("leave out -n, or take the namespace out of the manifest")),
+        .hint("omit -n, or remove the namespace from the manifest")),
         (None, _) if namespaced => {
             object.set(&["metadata", "namespace"], session.namespace());
             Ok(object)

@@ -1,38 +1,39 @@
-//! `quorate attach`: joins the main process of a container.
+//! `quorate attach`: attach to the main process of a container.
 //!
-//! Invariant: what the container was not made for is said, and not pretended.
+//! If the container's spec does not enable stdin or a TTY, the command reports it instead of
+//! emulating them.
 
-use quorate_proto::rpc::streaming::Purpose;
+use quorate_proto::rpc::streaming::StreamKind;
 use serde_json::Value;
 
 use crate::{
     args::Attach,
-    error::Failure,
+    error::CliError,
     resource::pod_selection,
     session::Session,
-    terminal::{Keyboard, remote_io::speak},
+    terminal::{InputSource, remote_io::stream_io},
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Attach, keyboard: Keyboard) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Attach, keyboard: InputSource) -> Result<(), CliError> {
     let Attach { pod, container, stdin, tty } = arguments;
-    let pod = pod_selection::named(session, &pod, |what| format!("{what} was not attached to")).await?;
-    let container = pod_selection::container(session, &pod, container)?;
-    let specified = pod_selection::specified(&pod, container.as_deref());
-    // That the pod has no such container is for the node to say, which names those that there are.
-    let made = |field: &str| specified.is_none_or(|container| container[field] == Value::Bool(true));
-    if stdin && !made("stdin") {
-        let because = "the container was made without `stdin: true`, and hears nothing";
-        return Err(Failure::usage(format!("pod/{} was not attached to", pod.name()), because, "leave out `-i`"));
+    let pod = pod_selection::resolve_pod(session, &pod, |what| format!("failed to attach to {what}")).await?;
+    let container = pod_selection::select_container(session, &pod, container)?;
+    let specified = pod_selection::container_spec(&pod, container.as_deref());
+    // If the container does not exist, the node reports that and lists the pod's containers.
+    let enabled = |field: &str| specified.is_none_or(|container| container[field] == Value::Bool(true));
+    if stdin && !enabled("stdin") {
+        let because = "the container does not set `stdin: true`, so it accepts no input";
+        return Err(CliError::usage(format!("failed to attach to pod/{}", pod.name()), because, "omit `-i`"));
     }
-    let terminal = tty && made("tty") && keyboard.terminal().is_some();
+    let terminal = tty && enabled("tty") && keyboard.terminal().is_some();
     if tty && !terminal {
         let because =
-            if made("tty") { "there is no terminal here" } else { "the container was made without `tty: true`" };
-        writeln!(session.console.err, "note: {because}, so none is used")?;
+            if enabled("tty") { "the input is not a terminal" } else { "the container does not set `tty: true`" };
+        writeln!(session.console.err, "note: unable to use a TTY: {because}")?;
     }
     if stdin && terminal {
         writeln!(session.console.err, "If you don't see a command prompt, try pressing enter.")?;
     }
-    let connect = pod_selection::connection(session, &pod, container, Purpose::Attach { stdin });
-    speak(session, connect, keyboard, (stdin, terminal)).await.map(drop)
+    let connect = pod_selection::connect_request(session, &pod, container, StreamKind::Attach { stdin });
+    stream_io(session, connect, keyboard, (stdin, terminal)).await.map(drop)
 }

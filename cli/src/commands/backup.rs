@@ -1,6 +1,8 @@
-//! `quorate backup`: saves the state of a running cluster, shows what a backup holds, makes a new cluster of one.
+//! `quorate backup`: save a running cluster's state, inspect a backup, or restore it as a new
+//! cluster.
 //!
-//! Invariant: a backup is under its name only when it was received, checked and written whole, and for nobody but its owner to read.
+//! Invariant: a backup file appears under its final name only after it has been completely
+//! received, verified and written. Only its owner can read it.
 
 use std::{
     fs::{File, Permissions},
@@ -13,14 +15,14 @@ use std::{
 use futures_util::StreamExt as _;
 use quorate_node::{
     clock::{SystemClock, SystemRandom},
-    recovery::backup::{self, Restoration, Summary, Target},
+    recovery::backup::{self, BackupSummary, RestoreReport, RestoreTarget},
 };
 use quorate_proto::{
     clock::Timestamp,
-    error::{Reason, Refusal},
-    kv::query::Read,
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
     random::Random,
-    rpc::{Answer, Request},
+    rpc::{Request, Response},
 };
 use tempfile::NamedTempFile;
 
@@ -29,18 +31,18 @@ use crate::{
     args::{Backup, Global, Restore},
     client::unexpected,
     config::{self, Config, ConfigError},
-    error::Failure,
-    output::{Aligned, Console},
+    error::CliError,
+    output::{Console, TableWriter},
     session::Session,
-    terminal::blocking_io::{self, Arriving},
+    terminal::blocking_io::{self, ChannelReader},
 };
 
-const NOT_SAVED: &str = "no backup was saved";
-const NOT_RESTORED: &str = "the backup was not restored";
-const NOT_READ: &str = "the backup was not read";
+const SAVE_FAILED: &str = "failed to save the backup";
+const RESTORE_FAILED: &str = "failed to restore the backup";
+const READ_FAILED: &str = "failed to read the backup";
 
-/// What needs no cluster.
-pub(crate) fn offline(global: &Global, verb: &Backup, console: &mut Console<'_>) -> Option<Result<(), Failure>> {
+/// Runs the subcommands that need no cluster. Returns `None` for the others.
+pub(crate) fn run_offline(global: &Global, verb: &Backup, console: &mut Console<'_>) -> Option<Result<(), CliError>> {
     match verb {
         Backup::Save { .. } => None,
         Backup::Inspect { file } => Some(inspect(file, console)),
@@ -48,179 +50,192 @@ pub(crate) fn offline(global: &Global, verb: &Backup, console: &mut Console<'_>)
     }
 }
 
-/// What asks a cluster.
-pub(crate) async fn run(session: &mut Session<'_>, verb: Backup) -> Result<(), Failure> {
+/// Runs `backup save`, which needs a cluster.
+pub(crate) async fn run(session: &mut Session<'_>, verb: Backup) -> Result<(), CliError> {
     let Backup::Save { file, force, stale } = verb else { return Ok(()) };
-    let read = if stale { Read::Stale } else { Read::Linearizable };
+    let read = if stale { ReadConsistency::Stale } else { ReadConsistency::Linearizable };
     if file == Path::new("-") {
         let summary = receive(session, read, None).await?;
-        return Ok(print(&summary, session.console.err)?);
+        return Ok(print_summary(&summary, session.console.err)?);
     }
     let failed = |error: &io::Error| {
-        Refusal::new(Reason::Invalid, NOT_SAVED, format!("{}: {error}", file.display()))
-            .hint("choose a file in a directory that is there and can be written to")
+        ApiError::new(Reason::Invalid, SAVE_FAILED, format!("{}: {error}", file.display()))
+            .hint("choose a file in an existing, writable directory")
     };
     let taken = || {
-        Refusal::new(Reason::AlreadyExists, NOT_SAVED, format!("{} is there already", file.display()))
-            .hint("choose another name, or --force to write over it")
+        ApiError::new(Reason::AlreadyExists, SAVE_FAILED, format!("{} already exists", file.display()))
+            .hint("choose another name, or use --force to overwrite it")
     };
     if !force && file.exists() {
         return Err(taken().into());
     }
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !directory.is_dir() {
-        let because = format!("there is no directory {}", directory.display());
-        return Err(Refusal::new(Reason::NotFound, NOT_SAVED, because).hint("make it, or choose another").into());
+        let because = format!("directory {} does not exist", directory.display());
+        return Err(ApiError::new(Reason::NotFound, SAVE_FAILED, because)
+            .hint("create it, or choose another directory")
+            .into());
     }
     let mut partial = NamedTempFile::new_in(directory).map_err(|error| failed(&error))?;
     let summary = receive(session, read, Some(partial.as_file_mut())).await?;
-    let kept = || {
+    let sync = || {
         partial.as_file().set_permissions(Permissions::from_mode(0o600))?;
         partial.as_file().sync_all()
     };
-    kept().map_err(|error| failed(&error))?;
+    sync().map_err(|error| failed(&error))?;
     let persisted = if force { partial.persist(&file) } else { partial.persist_noclobber(&file) };
     persisted.map_err(|error| match error.error.kind() {
         io::ErrorKind::AlreadyExists => taken(),
         _ => failed(&error.error),
     })?;
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(|error| failed(&error))?;
-    print(&summary, session.console.out)?;
+    print_summary(&summary, session.console.out)?;
     writeln!(
         session.console.err,
-        "{} holds the cluster's secrets: keep it where only administrators can read it",
+        "{} contains the cluster's secrets: store it where only administrators can read it",
         file.display()
     )?;
     Ok(())
 }
 
-/// Takes a backup from the cluster: passes its bytes on, and reads it whole meanwhile.
-async fn receive(session: &mut Session<'_>, read: Read, file: Option<&mut File>) -> Result<Summary, Failure> {
+/// Streams a backup from the cluster to the output and verifies it concurrently.
+async fn receive(
+    session: &mut Session<'_>,
+    read: ReadConsistency,
+    file: Option<&mut File>,
+) -> Result<BackupSummary, CliError> {
     let request = Request::Backup { read };
-    let mut answers = session.client.follow(&request).await?;
-    let (sender, receiver) = blocking_io::way();
-    let check =
-        tokio::task::spawn_blocking(move || backup::inspect(Arriving::new(receiver), "what the node sent", NOT_SAVED));
+    let mut responses = session.client.stream(&request).await?;
+    let (sender, receiver) = blocking_io::chunk_channel();
+    let check = tokio::task::spawn_blocking(move || {
+        backup::inspect(ChannelReader::new(receiver), "the received stream", SAVE_FAILED)
+    });
     let sink: &mut dyn Write = match file {
         Some(file) => file,
         None => &mut *session.console.out,
     };
     let mut ended = false;
-    while let Some(answer) = answers.next().await {
-        match answer? {
-            Answer::Data(piece) => {
-                sink.write_all(&piece).map_err(|error| not_written(&error))?;
-                // It stops to listen only when it has found a fault, which it tells at the end.
-                if sender.send(piece).await.is_err() {
+    while let Some(response) = responses.next().await {
+        match response? {
+            Response::Data(chunk) => {
+                sink.write_all(&chunk).map_err(|error| write_error(&error))?;
+                // The verifier stops reading only on an error, which is reported below.
+                if sender.send(chunk).await.is_err() {
                     break;
                 }
             }
-            Answer::End => {
+            Response::End => {
                 ended = true;
                 break;
             }
-            answer => return Err(unexpected(&request, &answer).into()),
+            response => return Err(unexpected(&request, &response).into()),
         }
     }
-    sink.flush().map_err(|error| not_written(&error))?;
+    sink.flush().map_err(|error| write_error(&error))?;
     drop(sender);
-    let checked = check.await.map_err(|error| Refusal::new(Reason::Internal, NOT_SAVED, error.to_string()))?;
+    let checked = check.await.map_err(|error| ApiError::new(Reason::Internal, SAVE_FAILED, error.to_string()))?;
     if !ended && checked.as_ref().is_err_and(|refusal| refusal.because.contains("cut short")) {
-        let because = "the node ended it too early";
-        return Err(Refusal::new(Reason::Timeout, NOT_SAVED, because)
-            .hint("try again; --endpoint asks another node")
+        let because = "the node closed the stream early";
+        return Err(ApiError::new(Reason::Timeout, SAVE_FAILED, because)
+            .hint("retry, or use --endpoint to contact another node")
             .into());
     }
-    Ok(checked.map_err(|refusal| refusal.hint("try again; --endpoint asks another node"))?)
+    Ok(checked.map_err(|refusal| refusal.hint("retry, or use --endpoint to contact another node"))?)
 }
 
-fn not_written(error: &io::Error) -> Failure {
+fn write_error(error: &io::Error) -> CliError {
     match error.kind() {
-        io::ErrorKind::BrokenPipe => Failure::Output(io::Error::from(io::ErrorKind::BrokenPipe)),
-        _ => Refusal::new(Reason::Invalid, NOT_SAVED, format!("it cannot be written: {error}"))
-            .hint("make room, or choose another place")
+        io::ErrorKind::BrokenPipe => CliError::Output(io::Error::from(io::ErrorKind::BrokenPipe)),
+        _ => ApiError::new(Reason::Invalid, SAVE_FAILED, format!("write failed: {error}"))
+            .hint("free disk space, or choose another location")
             .into(),
     }
 }
 
-fn inspect(file: &Path, console: &mut Console<'_>) -> Result<(), Failure> {
+fn inspect(file: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
     let name = file.display().to_string();
     let summary = if file == Path::new("-") {
-        backup::inspect(io::stdin().lock(), "standard input", NOT_READ)?
+        backup::inspect(io::stdin().lock(), "standard input", READ_FAILED)?
     } else {
         let opened = File::open(file).map_err(|error| {
-            Refusal::new(Reason::NotFound, NOT_READ, format!("{name}: {error}")).hint("is the name right?")
+            ApiError::new(Reason::NotFound, READ_FAILED, format!("{name}: {error}")).hint("check the file name")
         })?;
-        backup::inspect(opened, &name, NOT_READ)?
+        backup::inspect(opened, &name, READ_FAILED)?
     };
-    print(&summary, console.out)?;
+    print_summary(&summary, console.out)?;
     writeln!(console.out)?;
     let mut rows = vec![vec!["KIND".to_owned(), "OBJECTS".to_owned()]];
     rows.extend(summary.resources.iter().map(|(resource, count)| vec![resource.clone(), count.to_string()]));
-    Aligned::default().print(&rows, console.out)?;
+    TableWriter::default().print(&rows, console.out)?;
     Ok(())
 }
 
-fn restore(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> Result<(), Failure> {
+fn restore(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> Result<(), CliError> {
     let Restore { file, dry_run, data_dir, listen, advertise, name } = arguments;
-    let (contexts, context) = free_context(global)?;
-    let target = Target::new(data_dir.clone(), name.clone(), *listen, advertise);
+    let (contexts, context) = unused_context(global)?;
+    let target = RestoreTarget::new(data_dir.clone(), name.clone(), *listen, advertise);
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let restored = backup::restore(file, &target, *dry_run, &SystemClock::start(), &random, |founded| {
-        up::remember(&contexts, &context, &founded)
+        up::save_context(&contexts, &context, &founded)
     })?;
-    print(&restored.summary, console.out)?;
-    tell(&restored, &target, &context, console)?;
+    print_summary(&restored.summary, console.out)?;
+    print_restore_result(&restored, &target, &context, console)?;
     Ok(())
 }
 
-/// Where contexts are, and under which name the new cluster's administrator will be known: one that is free.
-fn free_context(global: &Global) -> Result<(PathBuf, String), Refusal> {
-    let refused = |error: ConfigError| error.refusal(NOT_RESTORED);
-    let path = config::path().map_err(refused)?;
-    let name = global.context().unwrap_or(config::FIRST);
-    match Config::read(&path).map_err(refused)?.contexts.get(name) {
+/// Returns the path of the config file and an unused context name for the new cluster's
+/// administrator.
+fn unused_context(global: &Global) -> Result<(PathBuf, String), ApiError> {
+    let to_api_error = |error: ConfigError| error.to_api_error(RESTORE_FAILED);
+    let path = config::path().map_err(to_api_error)?;
+    let name = global.context().unwrap_or(config::DEFAULT_CONTEXT);
+    match Config::read(&path).map_err(to_api_error)?.contexts.get(name) {
         Some(other) => {
-            let because = format!("the context `{name}` is of the cluster {}", other.cluster);
-            Err(Refusal::new(Reason::Conflict, NOT_RESTORED, because)
-                .hint("the new cluster gets a context of its own: name it with --context NAME"))
+            let because = format!("context `{name}` belongs to cluster {}", other.cluster);
+            Err(ApiError::new(Reason::Conflict, RESTORE_FAILED, because)
+                .hint("the new cluster needs its own context: name it with --context NAME"))
         }
         None => Ok((path, name.to_owned())),
     }
 }
 
-fn tell(restored: &Restoration, target: &Target, context: &str, console: &mut Console<'_>) -> io::Result<()> {
-    let Restoration { cluster, left, .. } = restored;
+fn print_restore_result(
+    restored: &RestoreReport,
+    target: &RestoreTarget,
+    context: &str,
+    console: &mut Console<'_>,
+) -> io::Result<()> {
+    let RestoreReport { cluster, cleanup, .. } = restored;
     let out = &mut *console.out;
     writeln!(out)?;
-    writeln!(out, "Nodes that are not taken over:            {}", left.nodes)?;
-    writeln!(out, "Pods that their controllers make anew:    {}", left.pods)?;
-    writeln!(out, "Pods without owner, bound anew:           {}", left.unbound)?;
-    writeln!(out, "Join tokens that end:                     {}", left.tokens)?;
+    writeln!(out, "Nodes not restored:                       {}", cleanup.nodes)?;
+    writeln!(out, "Pods to be recreated by controllers:      {}", cleanup.pods)?;
+    writeln!(out, "Standalone pods to be rescheduled:        {}", cleanup.unbound)?;
+    writeln!(out, "Join tokens revoked:                      {}", cleanup.tokens)?;
     match cluster {
         Some(cluster) => {
-            writeln!(out, "\nnode/{} is the first of the new cluster {cluster}", target.name)?;
+            writeln!(out, "\nnode/{} is the first node of the new cluster {cluster}", target.name)?;
             let start = format!("quorate up --data-dir {}", target.data.display());
-            writeln!(console.err, "The context `{context}` is its administrator's")?;
+            writeln!(console.err, "Context `{context}` holds its administrator credentials")?;
             let token = format!("quorate token create --context {context}");
-            writeln!(console.err, "Start it with `{start}`; `{token}` then lets other machines join")?;
+            writeln!(console.err, "Start it with `{start}`, then run `{token}` to let other machines join")?;
         }
         None => writeln!(
             console.err,
-            "Nothing was written; without --dry-run, {} becomes node/{} of a new cluster",
+            "Nothing was written. Without --dry-run, {} becomes node/{} of a new cluster",
             target.data.display(),
             target.name
         )?,
     }
     writeln!(
         console.err,
-        "All workloads of the backup start with it, cron jobs, too: if the old cluster still runs, end them there first; to try the \
-         backup out, start it with --simulated, which runs none"
+        "All workloads in the backup start with the node, including cron jobs. If the old cluster is still running, \
+         stop them there first. To test the backup without running any workloads, start the node with --simulated"
     )
 }
 
-/// What a backup is of.
-fn print(summary: &Summary, out: &mut dyn Write) -> io::Result<()> {
+/// Prints a backup's metadata.
+fn print_summary(summary: &BackupSummary, out: &mut dyn Write) -> io::Result<()> {
     let taken =
         Timestamp::from_second(summary.origin.taken).map_or_else(|_| "unknown".to_owned(), |taken| taken.to_string());
     let sum: String = summary.sum.iter().map(|byte| format!("{byte:02x}")).collect();

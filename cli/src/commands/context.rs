@@ -1,14 +1,14 @@
-//! `quorate context`: which clusters this user knows, which one is meant, and the way back in when a certificate has ended.
+//! `quorate context`: list, select and edit contexts, and renew expired client certificates.
 //!
-//! Invariant: nothing secret is printed.
+//! Invariant: credentials are never printed.
 
 use std::path::Path;
 
 use quorate_node::clock::SystemClock;
 use quorate_proto::{
     clock::{Clock as _, Timestamp},
-    error::Refusal,
-    rpc::{Answer, Request},
+    error::ApiError,
+    rpc::{Request, Response},
 };
 
 use crate::{
@@ -19,86 +19,87 @@ use crate::{
         unexpected,
     },
     config::{self, Config},
-    error::Failure,
-    output::{Aligned, Console},
+    error::CliError,
+    output::{Console, TableWriter},
 };
 
-/// What is refused.
-const NOT_RENEWED: &str = "no context was renewed";
+/// The summary line of renewal errors.
+const RENEW_FAILED: &str = "failed to renew the context";
 
 pub(crate) async fn run(
     global: &Global,
     path: &Path,
     arguments: Context,
     console: &mut Console<'_>,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     match arguments {
         Context::List => {
-            let config = Config::read(path).map_err(|error| error.refusal("contexts were not read"))?;
+            let config = Config::read(path).map_err(|error| error.to_api_error("failed to read contexts"))?;
             list(&config, console)
         }
         Context::Use { name } => {
             let chosen = Config::update(path, |config| {
-                config.choose(Some(&name))?;
+                config.select(Some(&name))?;
                 config.current = Some(name.clone());
-                Ok::<_, Refusal>(())
+                Ok::<_, ApiError>(())
             });
-            chosen.map_err(|error| error.refusal("the context was not chosen"))??;
+            chosen.map_err(|error| error.to_api_error("failed to switch context"))??;
             writeln!(console.out, "Switched to context \"{name}\".")?;
             Ok(())
         }
         Context::Set { name, current } => {
             let Some(namespace) = &global.namespace else {
-                let because = "it was not said which namespace it is to mean";
-                return Err(Failure::usage("no context was changed", because, "name one with --namespace"));
+                let because = "no namespace was specified";
+                return Err(CliError::usage("failed to modify the context", because, "specify one with --namespace"));
             };
             let named = name.as_deref().or(global.context()).filter(|_| !current);
             let changed = Config::update(path, |config| {
-                let name = config.choose(named)?.0.to_owned();
+                let name = config.select(named)?.0.to_owned();
                 if let Some(context) = config.contexts.get_mut(&name) {
                     context.namespace = Some(namespace.clone());
                 }
-                Ok::<_, Refusal>(name)
+                Ok::<_, ApiError>(name)
             });
-            let name = changed.map_err(|error| error.refusal("no context was changed"))??;
+            let name = changed.map_err(|error| error.to_api_error("failed to modify the context"))??;
             writeln!(console.out, "Context \"{name}\" modified.")?;
             Ok(())
         }
         Context::Delete { name } => {
             let deleted = Config::update(path, |config| {
-                config.choose(Some(&name))?;
+                config.select(Some(&name))?;
                 config.contexts.remove(&name);
                 let was_current = config.current.take_if(|current| *current == name).is_some();
-                Ok::<_, Refusal>(was_current && !config.contexts.is_empty())
+                Ok::<_, ApiError>(was_current && !config.contexts.is_empty())
             });
-            let must_choose = deleted.map_err(|error| error.refusal("the context was not deleted"))??;
+            let must_choose = deleted.map_err(|error| error.to_api_error("failed to delete the context"))??;
             writeln!(console.out, "Deleted context \"{name}\".")?;
             if must_choose {
-                writeln!(console.err, "It was the current one: `quorate context use NAME` chooses another")?;
+                writeln!(console.err, "This was the current context: select another with `quorate context use NAME`")?;
             }
             Ok(())
         }
         Context::Renew => {
             let own = [format!("{}{}", unix::SCHEME, unix::SOCKET)];
-            let asked = if global.endpoint.is_empty() { own.as_slice() } else { global.endpoint.as_slice() };
-            let client = transport::client(None, asked, global.request_timeout)?;
+            let endpoints = if global.endpoint.is_empty() { own.as_slice() } else { global.endpoint.as_slice() };
+            let client = transport::client(None, endpoints, global.request_timeout)?;
             renew(&client, path, global.context(), SystemClock::start().wall(), console).await
         }
     }
 }
 
-/// Lets this user in again by all contexts of the node's cluster, or by the named one; if there is none, it is made, and is the current one.
+/// Issues new credentials for every context of the node's cluster, or for the named one. If none
+/// matches, creates a context and makes it current.
 async fn renew(
     client: &Client,
     path: &Path,
     named: Option<&str>,
     wall: Timestamp,
     console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    let user = cert_renewal::anew(client, wall).await?;
-    let endpoints = match client.ask(Request::Endpoints).await? {
-        Answer::Endpoints(endpoints) => endpoints,
-        answer => return Err(unexpected(&Request::Endpoints, &answer).into()),
+) -> Result<(), CliError> {
+    let user = cert_renewal::issue_new(client, wall).await?;
+    let endpoints = match client.request(Request::Endpoints).await? {
+        Response::Endpoints(endpoints) => endpoints,
+        response => return Err(unexpected(&Request::Endpoints, &response).into()),
     };
     let (cluster, identity) = (user.cluster.to_string(), user.to_pem().to_string());
     let renewed = Config::update(path, |config| {
@@ -106,25 +107,29 @@ async fn renew(
         for (name, context) in &mut config.contexts {
             if context.cluster == cluster && named.is_none_or(|named| named == name) {
                 context.identity.clone_from(&identity);
-                context.learn("", &endpoints);
+                context.merge_endpoints("", &endpoints);
                 renewed.push(name.clone());
             }
         }
         if renewed.is_empty() {
             let context = config::Context { endpoints, cluster, identity, namespace: None };
-            renewed.push(config.enter(named, context, NOT_RENEWED)?);
+            renewed.push(config.add_current(named, context, RENEW_FAILED)?);
         }
-        Ok::<_, Refusal>(renewed)
+        Ok::<_, ApiError>(renewed)
     });
-    for name in renewed.map_err(|error| error.refusal(NOT_RENEWED))?? {
+    for name in renewed.map_err(|error| error.to_api_error(RENEW_FAILED))?? {
         writeln!(console.out, "context/{name} renewed")?;
     }
     Ok(())
 }
 
-fn list(config: &Config, console: &mut Console<'_>) -> Result<(), Failure> {
+fn list(config: &Config, console: &mut Console<'_>) -> Result<(), CliError> {
     if config.contexts.is_empty() {
-        writeln!(console.err, "No contexts found. `quorate dev up` makes a cluster to try, `quorate up` founds one.")?;
+        writeln!(
+            console.err,
+            "No contexts found. Run `quorate dev up` for a local test cluster, or `quorate up` to bootstrap a \
+             cluster."
+        )?;
         return Ok(());
     }
     let mut rows = vec![["CURRENT", "NAME", "CLUSTER", "NAMESPACE", "ENDPOINTS"].map(str::to_owned).to_vec()];
@@ -139,7 +144,7 @@ fn list(config: &Config, console: &mut Console<'_>) -> Result<(), Failure> {
             context.endpoints.join(","),
         ]);
     }
-    Aligned::default().print(&rows, console.out)?;
+    TableWriter::default().print(&rows, console.out)?;
     Ok(())
 }
 
@@ -151,23 +156,23 @@ mod tests {
     use super::*;
     use crate::{
         args::{Arguments, Verb},
-        client::cert_renewal::tests::{Signer, day},
+        client::cert_renewal::tests::{FakeSigner, day},
     };
 
-    async fn typed(path: &Path, line: &str) -> String {
+    async fn run_command(path: &Path, line: &str) -> String {
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let Arguments { global, verb } = Arguments::try_parse_from(line.split(' ')).unwrap();
-        let Verb::Context(arguments) = verb else { panic!("another verb") };
+        let Verb::Context(arguments) = verb else { panic!("unexpected verb") };
         let result = run(&global, path, arguments, &mut Console { out: &mut out, err: &mut err }).await;
-        let said = result.err().map(|failure| format!("{failure}\n")).unwrap_or_default();
-        String::from_utf8([out, err, said.into_bytes()].concat()).unwrap()
+        let message = result.err().map(|failure| format!("{failure}\n")).unwrap_or_default();
+        String::from_utf8([out, err, message.into_bytes()].concat()).unwrap()
     }
 
     #[tokio::test]
-    async fn a_context_is_listed_chosen_and_given_a_namespace() {
+    async fn lists_switches_modifies_and_deletes_contexts() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.toml");
-        let mut printed = typed(&path, "quorate context list").await;
+        let mut printed = run_command(&path, "quorate context list").await;
         let context = |port| crate::config::Context {
             endpoints: vec![format!("10.99.0.1:{port}")],
             cluster: "0123456789abcdef0123456789abcdef".to_owned(),
@@ -189,16 +194,16 @@ mod tests {
             "quorate config delete-context dev",
             "quorate context list",
         ] {
-            printed.push_str(&typed(&path, line).await);
+            printed.push_str(&run_command(&path, line).await);
         }
         insta::assert_snapshot!(printed);
     }
 
     #[tokio::test]
-    async fn whoever_was_away_for_longer_than_a_certificate_is_good_gets_in_again_by_a_node() {
+    async fn renew_replaces_expired_certificate_through_local_node() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.toml");
-        let signer = Signer::new(true);
+        let signer = FakeSigner::new(true);
         let old = signer.context();
         let other = config::Context { cluster: "another".to_owned(), ..old.clone() };
         let contexts = [("default".to_owned(), other.clone()), ("dev".to_owned(), old.clone())].into();
@@ -213,15 +218,16 @@ mod tests {
         assert_eq!(renewed(None).await, "context/dev renewed\n");
         let mut config = Config::read(&path).unwrap();
         let dev = config.contexts.remove("dev").unwrap();
-        assert_eq!(dev.endpoints, ["n2:7443", "n1:7443"], "where the nodes are now comes first");
+        assert_eq!(dev.endpoints, ["n2:7443", "n1:7443"], "current endpoints come first");
         let (identity, endpoints) = (old.identity.clone(), old.endpoints.clone());
-        assert_eq!(config::Context { identity, endpoints, ..dev.clone() }, old, "nothing else has changed");
+        assert_eq!(config::Context { identity, endpoints, ..dev.clone() }, old, "other fields are unchanged");
         assert!(UserIdentity::from_pem(&dev.identity).unwrap().credentials.not_after > day(500));
-        assert_eq!(config.contexts["default"], other, "it is of another cluster");
+        assert_eq!(config.contexts["default"], other, "it belongs to another cluster");
 
-        // On a machine that knew the cluster by no context, one is made, under a free name, and is meant from then on.
+        // If no context matches the cluster, one is created under an unused name and becomes
+        // current.
         config.write(&path).unwrap();
-        assert!(renewed(Some("default")).await.contains("the context `default` is of the cluster another"));
+        assert!(renewed(Some("default")).await.contains("context `default` belongs to cluster another"));
         assert_eq!(renewed(None).await, "context/default-2 renewed\n");
         assert_eq!(Config::read(&path).unwrap().current.as_deref(), Some("default-2"));
         assert_eq!(renewed(Some("shop")).await, "context/shop renewed\n");

@@ -1,9 +1,9 @@
-//! `quorate cp`: copies files and directories between this machine and containers.
+//! `quorate cp`: copy files and directories between this machine and containers.
 //!
-//! As with `kubectl`, a directory of a pod becomes the one that is named here, and what is copied into a directory of a pod keeps its name
-//! there. Containers need no program for it.
+//! As in `kubectl`, a directory copied from a pod takes the local name, and a source copied into a
+//! directory in a pod keeps its own name. The container does not need `tar` or any other program.
 //!
-//! Invariant: what a container sends is written below the path that was named here, and nowhere else.
+//! Invariant: data from a container is written only at or below the local destination path.
 
 mod pack;
 mod unpack;
@@ -16,45 +16,45 @@ use std::{
 use futures_util::StreamExt as _;
 use quorate_objects::object::Object;
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::{
-        Answer, Request,
-        streaming::{Connect, Input, Purpose},
+        Request, Response,
+        streaming::{Connect, Input, StreamKind},
     },
 };
 
 use self::{
     pack::Owner,
-    unpack::{Kind, Unpacked},
+    unpack::{EntryKind, Unpacked},
 };
 use crate::{
     args::Copy,
     client::unexpected,
-    error::Failure,
+    error::CliError,
     resource::pod_selection,
     session::Session,
-    terminal::blocking_io::{self, Arriving, Leaving},
+    terminal::blocking_io::{self, ChannelReader, ChannelWriter},
 };
 
-/// How many links are followed to what was named, as in the kernel.
+/// Maximum number of symlinks followed when resolving a path, as in the kernel.
 const MAX_LINKS: usize = 40;
 
-/// What is copied, or where to.
+/// The source or destination of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Side {
-    Here(PathBuf),
-    There { namespace: Option<String>, pod: String, path: String },
+enum CopyLocation {
+    Local(PathBuf),
+    Remote { namespace: Option<String>, pod: String, path: String },
 }
 
-/// A container.
-struct There {
+/// A reference to a container in a pod.
+struct ContainerRef {
     namespace: String,
     pod: String,
     container: Option<String>,
 }
 
-impl There {
-    /// A container as it was named. The session's namespace is the pod's from now on.
+impl ContainerRef {
+    /// Creates the reference. If `namespace` is given, it also becomes the session's namespace.
     fn new(session: &mut Session<'_>, namespace: Option<String>, pod: String, container: Option<String>) -> Self {
         if namespace.is_some() {
             session.named_namespace = namespace;
@@ -62,170 +62,185 @@ impl There {
         Self { namespace: session.namespace().to_owned(), pod, container }
     }
 
-    fn connect(&self, purpose: Purpose) -> Connect {
+    fn connect(&self, purpose: StreamKind) -> Connect {
         Connect {
             namespace: self.namespace.clone(),
             pod: self.pod.clone(),
             container: self.container.clone(),
             purpose,
-            asked_by: None,
+            requested_by: None,
         }
     }
 }
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Copy) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Copy) -> Result<(), CliError> {
     let Copy { from, to, container } = arguments;
-    let left_out = match (side(&from), side(&to)) {
-        (Side::Here(from), Side::There { namespace, pod, path }) => {
-            let there = There::new(session, namespace, pod, container);
-            send(session, &from, there, &path).await?
+    let skipped = match (parse_location(&from), parse_location(&to)) {
+        (CopyLocation::Local(from), CopyLocation::Remote { namespace, pod, path }) => {
+            let remote = ContainerRef::new(session, namespace, pod, container);
+            send(session, &from, remote, &path).await?
         }
-        (Side::There { namespace, pod, path }, Side::Here(to)) => {
-            let there = There::new(session, namespace, pod, container);
-            fetch(session, there, &path, &to).await?
+        (CopyLocation::Remote { namespace, pod, path }, CopyLocation::Local(to)) => {
+            let remote = ContainerRef::new(session, namespace, pod, container);
+            fetch(session, remote, &path, &to).await?
         }
         _ => {
-            let because = "one of the two must be in a pod, and the other here";
-            return Err(Failure::usage("nothing was copied", because, "write POD:PATH for what is in a pod"));
+            let because = "exactly one of the two paths must be in a pod";
+            return Err(CliError::usage("failed to copy", because, "use POD:PATH for the path in the pod"));
         }
     };
-    for what in left_out {
+    for what in skipped {
         writeln!(session.console.err, "note: {what}")?;
     }
     Ok(())
 }
 
-/// Reads `PATH`, `POD:PATH` or `NAMESPACE/POD:PATH`.
-fn side(text: &str) -> Side {
+/// Parses `PATH`, `POD:PATH` or `NAMESPACE/POD:PATH`.
+fn parse_location(text: &str) -> CopyLocation {
     let is_name = |name: &str| {
         name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.chars().all(|char| char.is_ascii_alphanumeric() || "-.".contains(char))
     };
-    let there = text.split_once(':').and_then(|(pod, path)| {
+    let remote = text.split_once(':').and_then(|(pod, path)| {
         let (namespace, pod) = match pod.split_once('/') {
             Some((namespace, pod)) => (Some(namespace), pod),
             None => (None, pod),
         };
         let names = namespace.into_iter().chain([pod]).all(is_name);
-        names.then(|| Side::There {
+        names.then(|| CopyLocation::Remote {
             namespace: namespace.map(str::to_owned),
             pod: pod.to_owned(),
             path: path.to_owned(),
         })
     });
-    there.unwrap_or_else(|| Side::Here(text.into()))
+    remote.unwrap_or_else(|| CopyLocation::Local(text.into()))
 }
 
-/// Copies from a pod, and returns what was left out, and why.
-async fn fetch(session: &mut Session<'_>, mut there: There, path: &str, to: &Path) -> Result<Vec<String>, Failure> {
-    if there.container.is_none() {
-        let pod = pod_selection::known(session, &there.pod).await?;
-        there.container = pod_selection::container(session, &pod, None)?;
+/// Copies from a pod. Returns a message for each skipped entry.
+async fn fetch(
+    session: &mut Session<'_>,
+    mut remote: ContainerRef,
+    path: &str,
+    to: &Path,
+) -> Result<Vec<String>, CliError> {
+    if remote.container.is_none() {
+        let pod = pod_selection::get_pod(session, &remote.pod).await?;
+        remote.container = pod_selection::select_container(session, &pod, None)?;
     }
     let name = Path::new(path).file_name().map(ToOwned::to_owned);
-    let mut asked = PathBuf::from(path);
+    let mut requested = PathBuf::from(path);
     for _ in 0..MAX_LINKS {
         let (name, to) = (name.clone(), to.to_owned());
         let read = move |archive| unpack::unpack(archive, &to, name.as_deref());
-        match receive(session, &there, &asked, read).await? {
-            Unpacked::All { left_out } => return Ok(left_out),
-            Unpacked::Link(target) => asked = followed(&asked, &target),
+        match receive(session, &remote, &requested, read).await? {
+            Unpacked::All { skipped } => return Ok(skipped),
+            Unpacked::Link(target) => requested = resolve_link(&requested, &target),
         }
     }
-    Err(too_many_links(&there, path).into())
+    Err(too_many_links(&remote, path).into())
 }
 
-/// Copies to a pod, and returns what was left out, and why.
-async fn send(session: &mut Session<'_>, from: &Path, mut there: There, path: &str) -> Result<Vec<String>, Failure> {
+/// Copies to a pod. Returns a message for each skipped entry.
+async fn send(
+    session: &mut Session<'_>,
+    from: &Path,
+    mut remote: ContainerRef,
+    path: &str,
+) -> Result<Vec<String>, CliError> {
     let failed = |error: io::Error| {
-        let what = format!("{} was not copied to pod/{}", from.display(), there.pod);
-        Refusal::new(Reason::Invalid, what, error.to_string())
+        let what = format!("failed to copy {} to pod/{}", from.display(), remote.pod);
+        ApiError::new(Reason::Invalid, what, error.to_string())
     };
-    let found = from.canonicalize().map_err(|error| failed(pack::at(from, &error)))?;
-    let pod = pod_selection::known(session, &there.pod).await?;
-    there.container = pod_selection::container(session, &pod, there.container.take())?;
-    let owner = owner(&pod, there.container.as_deref());
+    let found = from.canonicalize().map_err(|error| failed(pack::with_path(from, &error)))?;
+    let pod = pod_selection::get_pod(session, &remote.pod).await?;
+    remote.container = pod_selection::select_container(session, &pod, remote.container.take())?;
+    let owner = owner(&pod, remote.container.as_deref());
     let to = Path::new(path);
     let (directory, name) = match (to.file_name(), from.file_name().or_else(|| found.file_name())) {
-        (Some(name), own) => match (is_directory(session, &there, to).await?, own) {
+        (Some(name), own) => match (is_directory(session, &remote, to).await?, own) {
             (true, Some(own)) => (to, own),
             _ => (to.parent().unwrap_or(to), name),
         },
         (None, Some(own)) => (to, own),
         (None, None) => {
-            return Err(Failure::usage("nothing was copied", "neither path has a name", "name what it is to become"));
+            return Err(CliError::usage(
+                "failed to copy",
+                "neither path has a file name",
+                "specify a name for the destination",
+            ));
         }
     };
 
     let directory = if directory == Path::new("") { ".".to_owned() } else { directory.to_string_lossy().into_owned() };
-    let connect = there.connect(Purpose::Write { path: directory });
+    let connect = remote.connect(StreamKind::Write { path: directory });
     let request = Request::Connect(connect.clone());
-    let (mut speech, mut answers) = session.client.connect(connect).await?;
-    let (sender, mut receiver) = blocking_io::way();
+    let (mut input_sender, mut responses) = session.client.connect(connect).await?;
+    let (sender, mut receiver) = blocking_io::chunk_channel();
     let name = PathBuf::from(name);
-    let packed = tokio::task::spawn_blocking(move || pack::pack(Leaving(sender), &found, &name, owner));
-    let mut left_out = Vec::new();
-    let says = async {
-        while let Some(piece) = receiver.recv().await {
-            if speech.say(Input::Data(piece)).await.is_err() {
-                // Why nobody listens any more is on its way.
+    let packed = tokio::task::spawn_blocking(move || pack::pack(ChannelWriter(sender), &found, &name, owner));
+    let mut skipped = Vec::new();
+    let upload = async {
+        while let Some(chunk) = receiver.recv().await {
+            if input_sender.send(Input::Data(chunk)).await.is_err() {
+                // The response stream will report why the peer stopped reading.
                 return std::future::pending().await;
             }
         }
-        left_out = packed.await.map_err(io::Error::other).flatten().map_err(failed)?;
-        // It fails only if nobody listens any more.
-        let _ = speech.say(Input::End).await;
+        skipped = packed.await.map_err(io::Error::other).flatten().map_err(failed)?;
+        // This fails only if the peer has stopped reading.
+        let _ = input_sender.send(Input::End).await;
         std::future::pending().await
     };
     let ended = tokio::select! {
-        answer = answers.next() => answer.unwrap_or(Ok(Answer::End))?,
-        failed = says => return failed,
+        response = responses.next() => response.unwrap_or(Ok(Response::End))?,
+        failed = upload => return failed,
     };
     match ended {
-        Answer::End => Ok(left_out),
-        answer => Err(unexpected(&request, &answer).into()),
+        Response::End => Ok(skipped),
+        response => Err(unexpected(&request, &response).into()),
     }
 }
 
-/// Whether a path in a container is a directory, or leads to one.
-async fn is_directory(session: &Session<'_>, there: &There, path: &Path) -> Result<bool, Refusal> {
-    let mut asked = path.to_owned();
+/// Returns whether a path in a container is a directory or a symlink to one.
+async fn is_directory(session: &Session<'_>, remote: &ContainerRef, path: &Path) -> Result<bool, ApiError> {
+    let mut requested = path.to_owned();
     for _ in 0..MAX_LINKS {
-        match receive(session, there, &asked, unpack::kind).await {
-            Ok(Kind::Directory) => return Ok(true),
-            Ok(Kind::Link(target)) => asked = followed(&asked, &target),
-            Ok(Kind::Other) => return Ok(false),
-            Err(refusal) if refusal.reason == Reason::NotFound => return Ok(false),
-            Err(refusal) => return Err(refusal),
+        match receive(session, remote, &requested, unpack::kind).await {
+            Ok(EntryKind::Directory) => return Ok(true),
+            Ok(EntryKind::Link(target)) => requested = resolve_link(&requested, &target),
+            Ok(EntryKind::Other) => return Ok(false),
+            Err(error) if error.reason == Reason::NotFound => return Ok(false),
+            Err(error) => return Err(error),
         }
     }
-    Err(too_many_links(there, &path.to_string_lossy()))
+    Err(too_many_links(remote, &path.to_string_lossy()))
 }
 
-/// Has an archive of a container read on a thread that may wait for files. Who reads it may have enough before its end.
+/// Streams an archive from a container to `read`, which runs on a blocking thread and may stop
+/// before the end.
 async fn receive<T: Send + 'static>(
     session: &Session<'_>,
-    there: &There,
+    remote: &ContainerRef,
     path: &Path,
-    read: impl FnOnce(Arriving) -> io::Result<T> + Send + 'static,
-) -> Result<T, Refusal> {
-    let connect = there.connect(Purpose::Read { path: path.to_string_lossy().into_owned() });
-    let undone = connect.undone();
+    read: impl FnOnce(ChannelReader) -> io::Result<T> + Send + 'static,
+) -> Result<T, ApiError> {
+    let connect = remote.connect(StreamKind::Read { path: path.to_string_lossy().into_owned() });
+    let undone = connect.failure_summary();
     let request = Request::Connect(connect.clone());
-    // Our side stays open: closed, it would say that we have gone.
-    let (_speech, mut answers) = session.client.connect(connect).await?;
-    let (sender, receiver) = blocking_io::way();
-    let reading = tokio::task::spawn_blocking(move || read(Arriving::new(receiver)));
+    // Keep the sending half open, because closing it signals a disconnect.
+    let (_input_sender, mut responses) = session.client.connect(connect).await?;
+    let (sender, receiver) = blocking_io::chunk_channel();
+    let reading = tokio::task::spawn_blocking(move || read(ChannelReader::new(receiver)));
     let mut lost = None;
-    while let Some(answer) = answers.next().await {
-        lost = match answer {
-            // It stops to listen when it has enough, or has failed, which it tells.
-            Ok(Answer::Data(piece)) => match sender.send(piece).await {
+    while let Some(response) = responses.next().await {
+        lost = match response {
+            // The reader stops when it is done or has failed. Its result is checked below.
+            Ok(Response::Data(chunk)) => match sender.send(chunk).await {
                 Ok(()) => continue,
                 Err(_) => None,
             },
-            Ok(Answer::End) => None,
-            Ok(answer) => Some(unexpected(&request, &answer)),
+            Ok(Response::End) => None,
+            Ok(response) => Some(unexpected(&request, &response)),
             Err(refusal) => Some(refusal),
         };
         break;
@@ -234,24 +249,24 @@ async fn receive<T: Send + 'static>(
     let read = reading.await.map_err(io::Error::other).flatten();
     match lost {
         Some(refusal) => Err(refusal),
-        None => read.map_err(|error| Refusal::new(Reason::Invalid, undone, error.to_string())),
+        None => read.map_err(|error| ApiError::new(Reason::Invalid, undone, error.to_string())),
     }
 }
 
-/// Where a link leads.
-fn followed(link: &Path, target: &Path) -> PathBuf {
-    // An absolute target replaces all before it.
+/// Resolves a symlink's target relative to the link.
+fn resolve_link(link: &Path, target: &Path) -> PathBuf {
+    // An absolute target replaces the whole path.
     link.parent().unwrap_or(Path::new("/")).join(target)
 }
 
-fn too_many_links(there: &There, path: &str) -> Refusal {
-    let because = format!("{path} leads through more links than the limit of {MAX_LINKS}");
-    Refusal::new(Reason::Invalid, format!("nothing was copied between here and pod/{}", there.pod), because)
+fn too_many_links(remote: &ContainerRef, path: &str) -> ApiError {
+    let because = format!("{path}: too many levels of symbolic links (limit {MAX_LINKS})");
+    ApiError::new(Reason::Invalid, format!("failed to copy to or from pod/{}", remote.pod), because)
 }
 
-/// To whom files belong that are copied to a container: whom it runs as, if its pod says that.
+/// Returns the owner for files copied to a container: its `runAsUser` and `runAsGroup`, if set.
 fn owner(pod: &Object, container: Option<&str>) -> Owner {
-    let own = pod_selection::specified(pod, container).map(|container| &container["securityContext"]);
+    let own = pod_selection::container_spec(pod, container).map(|container| &container["securityContext"]);
     let id = |field: &str| {
         let own = own.and_then(|own| own[field].as_u64());
         own.or_else(|| pod.at(&["spec", "securityContext", field])?.as_u64()).unwrap_or_default()

@@ -1,29 +1,29 @@
-//! `quorate cordon` and `quorate uncordon`: whether new pods may be bound to a node.
+//! `quorate cordon` and `quorate uncordon`: mark nodes as unschedulable or schedulable.
 //!
-//! Invariant: pods that run there go on.
+//! Pods that already run on a node are unaffected.
 
 use quorate_objects::kinds::NODES;
-use quorate_proto::{error::Refusal, rpc::ChangeKind};
+use quorate_proto::{error::ApiError, rpc::ChangeKind};
 use serde_json::{Value, json};
 
-use crate::{args::NodeNames, error::Failure, output::qualified_name, session::Session};
+use crate::{args::NodeNames, error::CliError, output::qualified_name, session::Session};
 
-/// Keeps new pods off nodes.
-pub(crate) async fn cordon(session: &mut Session<'_>, nodes: NodeNames) -> Result<(), Failure> {
-    Failure::if_any(keep_off(session, &nodes.names, false).await?)
+/// Marks nodes as unschedulable.
+pub(crate) async fn cordon(session: &mut Session<'_>, nodes: NodeNames) -> Result<(), CliError> {
+    CliError::if_any(cordon_nodes(session, &nodes.names, false).await?)
 }
 
-/// Lets new pods on nodes again.
-pub(crate) async fn uncordon(session: &mut Session<'_>, nodes: NodeNames) -> Result<(), Failure> {
-    Failure::if_any(patch(session, &nodes.names, Value::Null, "uncordoned", false).await?)
+/// Marks nodes as schedulable.
+pub(crate) async fn uncordon(session: &mut Session<'_>, nodes: NodeNames) -> Result<(), CliError> {
+    CliError::if_any(patch(session, &nodes.names, Value::Null, "uncordoned", false).await?)
 }
 
-/// Keeps new pods off nodes; returns why some were not cordoned.
-pub(super) async fn keep_off(
+/// Marks nodes as unschedulable. Returns the errors for the nodes that failed.
+pub(super) async fn cordon_nodes(
     session: &mut Session<'_>,
     nodes: &[String],
     dry_run: bool,
-) -> Result<Vec<Refusal>, Failure> {
+) -> Result<Vec<ApiError>, CliError> {
     patch(session, nodes, true.into(), "cordoned", dry_run).await
 }
 
@@ -33,9 +33,9 @@ async fn patch(
     unschedulable: Value,
     done: &str,
     dry_run: bool,
-) -> Result<Vec<Refusal>, Failure> {
+) -> Result<Vec<ApiError>, CliError> {
     let patch = json!({"spec": {"unschedulable": unschedulable}});
-    let mut refusals = Vec::new();
+    let mut errors = Vec::new();
     for name in nodes {
         match session.patch(&NODES, name, &patch, dry_run).await {
             Ok(changed) => {
@@ -43,8 +43,8 @@ async fn patch(
                 let note = if dry_run { " (dry run)" } else { "" };
                 writeln!(session.console.out, "{} {already}{done}{note}", qualified_name(&NODES, name))?;
             }
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Ok(refusals)
+    Ok(errors)
 }

@@ -1,6 +1,7 @@
-//! `quorate create`: objects of manifests, or small ones of a few words, as with `kubectl`.
+//! `quorate create`: create objects from manifests, or generate simple ones from arguments as
+//! `kubectl` does.
 //!
-//! Invariant: what is made of words is checked by the cluster as a manifest is.
+//! The cluster validates a generated object like any manifest.
 
 use std::{
     collections::BTreeMap,
@@ -17,40 +18,40 @@ use quorate_objects::{
     workload::job,
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::Request,
 };
 use serde_json::{Value, json};
 
 use super::{
-    apply::{self, Way},
+    apply::{self, WriteMode},
     get,
 };
 use crate::{
-    args::{Create, Entries, Making, New, NewSecret, pair},
-    error::Failure,
+    args::{Create, CreateOptions, DataSources, NewObject, NewSecret, pair},
+    error::CliError,
     output::object_name,
     resource::targets,
     session::Session,
 };
 
-const NOTHING: &str = "nothing was created";
+const CREATE_FAILED: &str = "failed to create the object";
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Create, stdin: &mut dyn Read) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Create, stdin: &mut dyn Read) -> Result<(), CliError> {
     let Some(new) = arguments.new else {
-        return apply::run(session, Way::Create, arguments.manifests, stdin).await;
+        return apply::run(session, WriteMode::Create, arguments.manifests, stdin).await;
     };
-    let (value, Making { trial, output }) = new_object(session, new).await?;
-    let mut object =
-        Object::from_value(value).map_err(|error| Refusal::new(Reason::BadRequest, NOTHING, error.to_string()))?;
-    if Kind::of(object.api_version(), object.kind()).is_some_and(|kind| kind.namespaced) {
+    let (value, CreateOptions { trial, output }) = new_object(session, new).await?;
+    let mut object = Object::from_value(value)
+        .map_err(|error| ApiError::new(Reason::BadRequest, CREATE_FAILED, error.to_string()))?;
+    if Kind::from_type_meta(object.api_version(), object.kind()).is_some_and(|kind| kind.namespaced) {
         object.set(&["metadata", "namespace"], session.namespace());
     }
     if let (true, Some(output)) = (trial.dry_run, &output) {
         return get::print(session, vec![object], true, output);
     }
     let (request, dry_run) = (session.client.request_id(), trial.dry_run);
-    let done = session.change(Request::Create { request, object: object.to_document(), dry_run }).await?;
+    let done = session.write(Request::Create { request, object: object.to_document(), dry_run }).await?;
     session.warn(&done.warnings)?;
     if let Some(output) = output {
         return get::print(session, vec![done.object], true, &output);
@@ -59,12 +60,12 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Create, stdin: &mu
     Ok(writeln!(session.console.out, "{} created{note}", object_name(&done.object))?)
 }
 
-async fn new_object(session: &Session<'_>, new: New) -> Result<(Value, Making), Failure> {
+async fn new_object(session: &Session<'_>, new: NewObject) -> Result<(Value, CreateOptions), CliError> {
     Ok(match new {
-        New::Namespace { name, making } => {
-            (json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}), making)
+        NewObject::Namespace { name, making: options } => {
+            (json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}), options)
         }
-        New::Configmap(entries) => {
+        NewObject::Configmap(entries) => {
             let mut map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": entries.name}});
             for (key, value) in contents(&entries)? {
                 match String::from_utf8(value) {
@@ -74,20 +75,20 @@ async fn new_object(session: &Session<'_>, new: New) -> Result<(Value, Making), 
             }
             (map, entries.making)
         }
-        New::Secret(NewSecret::Generic(entries)) => {
+        NewObject::Secret(NewSecret::Generic(entries)) => {
             (secret(&entries.name, "Opaque", contents(&entries)?), entries.making)
         }
-        New::Secret(NewSecret::Tls { name, cert, key, making }) => {
+        NewObject::Secret(NewSecret::Tls { name, cert, key, making: options }) => {
             let data = [("tls.crt".to_owned(), read(&cert)?), ("tls.key".to_owned(), read(&key)?)];
-            (secret(&name, "kubernetes.io/tls", data), making)
+            (secret(&name, "kubernetes.io/tls", data), options)
         }
-        New::Secret(NewSecret::DockerRegistry {
+        NewObject::Secret(NewSecret::DockerRegistry {
             name,
             docker_server,
             docker_username,
             docker_password,
             docker_email,
-            making,
+            making: options,
         }) => {
             let auth = BASE64.encode(format!("{docker_username}:{docker_password}").as_bytes());
             let mut user = json!({"username": docker_username, "password": docker_password, "auth": auth});
@@ -95,23 +96,24 @@ async fn new_object(session: &Session<'_>, new: New) -> Result<(Value, Making), 
                 user["email"] = email.into();
             }
             let users = json!({"auths": {docker_server: user}}).to_string().into_bytes();
-            (secret(&name, "kubernetes.io/dockerconfigjson", [(".dockerconfigjson".to_owned(), users)]), making)
+            (secret(&name, "kubernetes.io/dockerconfigjson", [(".dockerconfigjson".to_owned(), users)]), options)
         }
-        New::Job { name, from, making } => {
-            let (kind, cron) = targets::one(&from)?.one("created")?;
+        NewObject::Job { name, from, making: options } => {
+            let (kind, cron) = targets::parse_one(&from)?.require_name("created")?;
             if kind != &CRONJOBS {
-                let because = format!("jobs are made from cron jobs, not from a {}", kind.singular);
-                return Err(Failure::usage(NOTHING, because, "write --from=cronjob/NAME"));
+                let because = format!("a job can be created only from a cron job, not from a {}", kind.singular);
+                return Err(CliError::usage(CREATE_FAILED, because, "use --from=cronjob/NAME"));
             }
-            let cron = session.get(kind, &cron, quorate_proto::kv::query::Read::Linearizable).await?;
-            (run_now(&cron, &name), making)
+            let cron = session.get(kind, &cron, quorate_proto::kv::query::ReadConsistency::Linearizable).await?;
+            (job_from_cronjob(&cron, &name), options)
         }
     })
 }
 
-/// A job that does what a cron job does, and is counted among its runs. It does not hold up the cron job's deletion.
-fn run_now(cron: &Object, name: &str) -> Value {
-    let mut run = job::run_of(cron, name);
+/// Builds a job from a cron job's template. The cron job owns it, but it does not block the owner's
+/// deletion.
+fn job_from_cronjob(cron: &Object, name: &str) -> Value {
+    let mut run = job::from_cron_job(cron, name);
     run["metadata"]["annotations"]["cronjob.kubernetes.io/instantiate"] = "manual".into();
     run["metadata"]["ownerReferences"] = json!([{
         "apiVersion": cron.api_version(), "kind": cron.kind(), "name": cron.name(), "uid": cron.uid(), "controller": true,
@@ -124,8 +126,8 @@ fn secret(name: &str, kind: &str, data: impl IntoIterator<Item = (String, Vec<u8
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "type": kind, "data": data})
 }
 
-/// All that is to be in a config map or a secret, by key.
-fn contents(entries: &Entries) -> Result<BTreeMap<String, Vec<u8>>, Refusal> {
+/// Collects the data of a config map or secret from all sources.
+fn contents(entries: &DataSources) -> Result<BTreeMap<String, Vec<u8>>, ApiError> {
     let mut found: Vec<(String, Vec<u8>)> = Vec::new();
     found.extend(entries.from_literal.iter().map(|(key, value)| (key.clone(), value.clone().into_bytes())));
     for word in &entries.from_file {
@@ -141,30 +143,30 @@ fn contents(entries: &Entries) -> Result<BTreeMap<String, Vec<u8>>, Refusal> {
     for path in &entries.from_env_file {
         let text = String::from_utf8_lossy(&read(path)?).into_owned();
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let (key, value) = pair(line).map_err(|because| unreadable(path, &because))?;
+            let (key, value) = pair(line).map_err(|because| read_error(path, &because))?;
             found.push((key, value.into_bytes()));
         }
     }
     let mut contents = BTreeMap::new();
     for (key, value) in found {
         if contents.contains_key(&key) {
-            return Err(Refusal::new(Reason::BadRequest, NOTHING, format!("there are two values for `{key}`")));
+            return Err(ApiError::new(Reason::BadRequest, CREATE_FAILED, format!("duplicate key `{key}`")));
         }
         contents.insert(key, value);
     }
     Ok(contents)
 }
 
-/// Reads a file, and of one that is too large anyway no more than that takes to notice.
-fn read(path: &Path) -> Result<Vec<u8>, Refusal> {
+/// Reads a file. Stops one byte past the size limit, which is enough to detect an oversized file.
+fn read(path: &Path) -> Result<Vec<u8>, ApiError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes));
-    read.map_err(|error| unreadable(path, &error.to_string()))?;
+    read.map_err(|error| read_error(path, &error.to_string()))?;
     Ok(bytes)
 }
 
-fn unreadable(path: &Path, because: &str) -> Refusal {
-    Refusal::new(Reason::BadRequest, NOTHING, format!("{}: {because}", path.display()))
+fn read_error(path: &Path, because: &str) -> ApiError {
+    ApiError::new(Reason::BadRequest, CREATE_FAILED, format!("{}: {because}", path.display()))
 }
 
 #[cfg(test)]
@@ -175,31 +177,32 @@ mod tests {
 
     use super::*;
     use crate::{
-        client::tests::Recorded,
-        commands::tests::{asked, changed},
+        client::tests::MockTransport,
+        commands::tests::{changed, run_with_transport},
         session::tests::objects,
     };
 
-    /// What a command line has the cluster create, and what it prints. `answers` come before the last one.
-    async fn created(line: &str, cron: Option<&Value>) -> (Value, String) {
-        let made = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "made"}});
+    /// Runs a `create` command and returns the object it sent and its output. `cron` is returned
+    /// for the cron job lookup.
+    async fn run_create(line: &str, cron: Option<&Value>) -> (Value, String) {
+        let created = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "made"}});
         let found = cron.map(|cron| Ok(vec![objects(std::slice::from_ref(cron))]));
-        let recorded = Recorded::new(found.into_iter().chain([changed(ChangeKind::Created, &made)]));
-        let printed = asked(&recorded, line, "").await;
-        let Some(Request::Create { object, dry_run: false, .. }) = recorded.requests().pop() else {
+        let transport = MockTransport::new(found.into_iter().chain([changed(ChangeKind::Created, &created)]));
+        let printed = run_with_transport(&transport, line, "").await;
+        let Some(Request::Create { object, dry_run: false, .. }) = transport.requests().pop() else {
             panic!("{printed}")
         };
         (serde_json::from_slice(&object.0).unwrap(), printed)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cron_job_is_run_now_by_a_job_that_is_its_own() {
+    async fn job_from_cronjob_is_owned_by_it() {
         let template = json!({"metadata": {"labels": {"app": "backup"}}, "spec": {"template": {"spec": {}}}});
         let cron = json!({
             "apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "backup", "uid": "u1"},
             "spec": {"schedule": "@daily", "jobTemplate": template},
         });
-        let (job, _) = created("quorate create job now --from=cronjob/backup", Some(&cron)).await;
+        let (job, _) = run_create("quorate create job now --from=cronjob/backup", Some(&cron)).await;
         let metadata = &job["metadata"];
         assert_eq!((&metadata["name"], &metadata["namespace"]), (&json!("now"), &json!("default")));
         assert_eq!((&metadata["labels"]["app"], &job["spec"]), (&json!("backup"), &template["spec"]));
@@ -207,10 +210,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn secrets_and_config_maps_are_made_of_values_and_files() {
-        let line = "quorate create secret docker-registry pull --docker-server=r.example --docker-username=ada --docker-password=x \
-                    --docker-email=ada@r.example";
-        let (secret, printed) = created(line, None).await;
+    async fn generates_secrets_and_config_maps_from_values_and_files() {
+        let line = "quorate create secret docker-registry pull --docker-server=r.example --docker-username=ada \
+            --docker-password=x --docker-email=ada@r.example";
+        let (secret, printed) = run_create(line, None).await;
         assert!(printed.ends_with("\nsecret/made created\n"), "{printed}");
         let users = BASE64.decode(secret["data"][".dockerconfigjson"].as_str().unwrap().as_bytes()).unwrap();
         let users: Value = serde_json::from_slice(&users).unwrap();
@@ -226,13 +229,14 @@ mod tests {
             path("logo"),
             path(".env")
         );
-        let (map, _) = created(&line, None).await;
+        let (map, _) = run_create(&line, None).await;
         assert_eq!(map["data"], json!({"a": "1", "MODE": "new", "URL": "a=b"}));
         assert_eq!(map["binaryData"], json!({"logo": "/wA="}));
 
-        let manifest = asked(&Recorded::new([]), &format!("{line} --dry-run=client -o name"), "").await;
+        let manifest =
+            run_with_transport(&MockTransport::new([]), &format!("{line} --dry-run=client -o name"), "").await;
         assert!(manifest.ends_with("\nconfigmap/shop\n"), "{manifest}");
-        let twice = asked(&Recorded::new([]), &format!("{line} --from-literal=logo=x"), "").await;
-        assert!(twice.contains("there are two values for `logo`"), "{twice}");
+        let twice = run_with_transport(&MockTransport::new([]), &format!("{line} --from-literal=logo=x"), "").await;
+        assert!(twice.contains("duplicate key `logo`"), "{twice}");
     }
 }

@@ -1,9 +1,11 @@
-//! `quorate describe`: one object with all that matters about it, and what happened to it.
+//! `quorate describe`: show an object's details and events.
 //!
-//! Metadata comes first, then spec and status as nested fields, conditions as a table, events last. Pods have a layout of their own,
-//! which is `kubectl`'s; nodes are shown with their pods, and what these take, claims with the pods that use them.
+//! The order is metadata, spec and status as nested fields, a table of conditions, and events. Pods
+//! use `kubectl`'s layout. Nodes also list their pods and allocated resources, and claims list the
+//! pods that use them.
 //!
-//! Invariant: a field that is set is shown, also one this binary does not know; what is secret is shown only by its size.
+//! The generic layout shows every field that is set, including fields unknown to this binary.
+//! Secret values are shown only by size.
 
 mod fields;
 mod node;
@@ -14,47 +16,47 @@ use quorate_objects::{
     object::Object,
     persistent_volume,
 };
-use quorate_proto::{clock::Timestamp, error::Refusal};
+use quorate_proto::{clock::Timestamp, error::ApiError};
 
-use self::fields::Lines;
+use self::fields::DescribeWriter;
 use crate::{
     args::Describe,
     commands::{events, get},
-    error::Failure,
+    error::CliError,
     resource::targets::{self, Target},
     session::{Filter, Session},
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Describe) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Describe) -> Result<(), CliError> {
     let targets = targets::parse(&arguments.what)?;
     let filter = Filter::from(arguments.selectors);
     let everywhere = Filter { all_namespaces: true, ..Filter::default() };
-    let ((found, refusals), events, pods) = session
-        .show(async |session| {
-            let (found, refusals) = get::find(session, &targets, &filter).await;
+    let ((found, errors), events, pods) = session
+        .query_for_display(async |session| {
+            let (found, errors) = get::find(session, &targets, &filter).await;
             let events = if found.is_empty() {
                 Ok(Vec::new())
             } else {
                 session.list(&EVENTS, &everywhere).await.map(|(_, events)| events)
             };
-            let pods = pods_of(session, &found).await;
-            ((found, refusals), events, pods)
+            let pods = related_pods(session, &found).await;
+            ((found, errors), events, pods)
         })
         .await?;
     let (events, pods) = (events?, pods?);
-    if found.is_empty() && refusals.is_empty() {
-        get::nothing(session, &targets, &filter)?;
+    if found.is_empty() && errors.is_empty() {
+        get::print_no_resources(session, &targets, &filter)?;
     }
     let now = session.clock.wall();
     for (index, (kind, object)) in found.iter().enumerate() {
         let gap = if index > 0 { "\n\n" } else { "" };
         write!(session.console.out, "{gap}{}", describe(kind, object, &events, &pods, now))?;
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-/// The pods of the nodes and claims that are described.
-async fn pods_of(session: &Session<'_>, found: &[(&'static Kind, Object)]) -> Result<Vec<Object>, Refusal> {
+/// Lists the pods needed to describe the given nodes and claims.
+async fn related_pods(session: &Session<'_>, found: &[(&'static Kind, Object)]) -> Result<Vec<Object>, ApiError> {
     let everywhere = Filter { all_namespaces: true, ..Filter::default() };
     if found.iter().any(|(kind, _)| *kind == &PERSISTENTVOLUMECLAIMS) {
         return session.list(&PODS, &everywhere).await.map(|(_, pods)| pods);
@@ -68,16 +70,16 @@ async fn pods_of(session: &Session<'_>, found: &[(&'static Kind, Object)]) -> Re
     session.list(&PODS, &Filter { fields, ..everywhere }).await.map(|(_, pods)| pods)
 }
 
-/// The pod template of an object, as its pods would be described.
+/// Renders an object's pod template in the layout used for pods.
 pub(crate) fn template(object: &Object) -> String {
-    let mut lines = Lines::default();
+    let mut lines = DescribeWriter::default();
     pod::template(object, &mut lines);
-    lines.text().lines().map(|line| format!("  {line}\n")).collect()
+    lines.into_text().lines().map(|line| format!("  {line}\n")).collect()
 }
 
-/// An object as text.
+/// Renders the description of one object.
 fn describe(kind: &'static Kind, object: &Object, events: &[Object], pods: &[Object], now: Timestamp) -> String {
-    let mut lines = Lines::default();
+    let mut lines = DescribeWriter::default();
     if kind == &PODS {
         pod::describe(object, now, &mut lines);
     } else {
@@ -111,9 +113,9 @@ fn describe(kind: &'static Kind, object: &Object, events: &[Object], pods: &[Obj
         .filter(|event| !kind.namespaced || event.namespace() == object.namespace())
         .cloned()
         .collect();
-    events::oldest_first(&mut about);
+    events::sort_oldest_first(&mut about);
     lines.events(&about, now);
-    lines.text()
+    lines.into_text()
 }
 
 #[cfg(test)]

@@ -1,30 +1,30 @@
-//! `quorate diff`: shows what `quorate apply` would change.
+//! `quorate diff`: show what `quorate apply` would change.
 //!
-//! Invariant: nothing is changed, and of what is in secrets only that it would change is shown. The exit code is 1 if there is a difference, as
-//! with `kubectl`.
+//! The command uses a dry run and masks secret values, showing only whether they change. As in
+//! `kubectl`, the exit code is 1 if there are differences.
 
 use std::io::{self, Read};
 
 use quorate_objects::{kinds::SECRETS, manifest::ManifestObject, object::Object};
 use quorate_proto::{
-    error::{Reason, Refusal},
-    kv::query::Read as Freshness,
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency as Freshness,
     rpc::{ChangeKind, Reference},
 };
 use serde_json::{Map, Value};
 use similar::TextDiff;
 
-use super::apply::{Way, write};
+use super::apply::{WriteMode, write};
 use crate::{
     args::Files,
-    error::Failure,
+    error::CliError,
     output::{object_name, yaml_text},
     resource::manifests,
-    session::{Changed, Session},
+    session::{Session, WriteResult},
 };
 
-/// What changes with every change, and says nothing about it.
-const NOISE: [&[&str]; 7] = [
+/// Bookkeeping fields that are excluded from the diff.
+const IGNORED_FIELDS: [&[&str]; 7] = [
     &["metadata", "resourceVersion"],
     &["metadata", "generation"],
     &["metadata", "uid"],
@@ -34,45 +34,46 @@ const NOISE: [&[&str]; 7] = [
     &["status"],
 ];
 
-pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn Read) -> Result<(), Failure> {
-    let (mut refusals, mut differs) = (Vec::new(), false);
+pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn Read) -> Result<(), CliError> {
+    let (mut errors, mut differs) = (Vec::new(), false);
     for manifest in manifests::collect(&files, stdin, "compared")? {
         match difference(session, &manifest).await {
             Ok(difference) => {
                 differs |= !difference.is_empty();
                 session.console.out.write_all(difference.as_bytes())?;
             }
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)?;
-    if differs { Err(Failure::Exit(1)) } else { Ok(()) }
+    CliError::if_any(errors)?;
+    if differs { Err(CliError::Exit(1)) } else { Ok(()) }
 }
 
-/// What applying a manifest would change, as `diff -u` writes it; empty if nothing.
-async fn difference(session: &Session<'_>, manifest: &ManifestObject) -> Result<String, Refusal> {
-    let Changed { change, object: after, .. } = write(session, Way::Apply, manifest, true).await?;
+/// Returns the unified diff for applying a manifest, or an empty string if nothing would change.
+async fn difference(session: &Session<'_>, manifest: &ManifestObject) -> Result<String, ApiError> {
+    let WriteResult { change, object: after, .. } = write(session, WriteMode::Apply, manifest, true).await?;
     let before = match change {
         ChangeKind::Created => None,
         _ => {
             let namespace = after.namespace().map(str::to_owned);
             let object = Reference { kind: after.kind().to_owned(), namespace, name: after.name().to_owned() };
-            Some(session.read(object, Freshness::Linearizable).await?)
+            Some(session.get_by_reference(object, Freshness::Linearizable).await?)
         }
     };
     let title = object_name(&after);
     let failed =
-        |error: io::Error| Refusal::new(Reason::Internal, format!("{title} was not compared"), error.to_string());
-    let now = before.as_ref().map(|before| text(before, Some(&after), "before")).transpose().map_err(failed)?;
-    let applied = text(&after, before.as_ref(), "after").map_err(failed)?;
+        |error: io::Error| ApiError::new(Reason::Internal, format!("failed to diff {title}"), error.to_string());
+    let now = before.as_ref().map(|before| render_side(before, Some(&after), "before")).transpose().map_err(failed)?;
+    let applied = render_side(&after, before.as_ref(), "after").map_err(failed)?;
     let (now, from, to) = (now.unwrap_or_default(), format!("now/{title}"), format!("applied/{title}"));
     Ok(TextDiff::from_lines(now.as_str(), applied.as_str()).unified_diff().header(&from, &to).to_string())
 }
 
-/// An object as it is compared with what it is on the other side.
-fn text(object: &Object, other: Option<&Object>, side: &str) -> io::Result<String> {
+/// Renders one side of the diff as YAML. `other` is the opposite side, used to mark changed secret
+/// values.
+fn render_side(object: &Object, other: Option<&Object>, side: &str) -> io::Result<String> {
     let mut shown = object.clone();
-    NOISE.iter().for_each(|path| shown.unset(path));
+    IGNORED_FIELDS.iter().for_each(|path| shown.unset(path));
     if shown.strings(&["metadata", "annotations"]).is_empty() {
         shown.unset(&["metadata", "annotations"]);
     }
@@ -93,27 +94,28 @@ mod tests {
 
     use super::*;
     use crate::{
-        commands::tests::{changed, typed},
+        commands::tests::{changed, run_command},
         session::tests::objects,
     };
 
-    fn holds(kind: &str, revision: &str, value: &str) -> Value {
+    fn object_with_data(kind: &str, revision: &str, value: &str) -> Value {
         let metadata = json!({"name": "shop", "namespace": "default", "generation": 1, "resourceVersion": revision});
         json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "data": {"greeting": value}})
     }
 
-    /// What is printed if the cluster has `now`, and says that applying the manifest makes `then` of it.
-    async fn told(change: ChangeKind, now: Option<Value>, then: &Value) -> String {
-        let there = now.map(|now| Ok(vec![objects(&[now])]));
-        let answers = [changed(change, then)].into_iter().chain(there).collect();
-        typed("quorate diff -f -", &then.to_string(), answers).await
+    /// Returns the output when the live object is `now` and the dry run returns `then`.
+    async fn run_diff(change: ChangeKind, now: Option<Value>, then: &Value) -> String {
+        let live = now.map(|now| Ok(vec![objects(&[now])]));
+        let responses = [changed(change, then)].into_iter().chain(live).collect();
+        run_command("quorate diff -f -", &then.to_string(), responses).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_would_change_is_shown_and_tells_by_the_exit_code() {
-        let [now, then] = [("7", "hello"), ("8", "good day")].map(|(at, value)| holds("ConfigMap", at, value));
-        assert_eq!(told(ChangeKind::Configured, Some(now.clone()), &now).await, "$ quorate diff -f -\n");
-        insta::assert_snapshot!(told(ChangeKind::Configured, Some(now), &then).await, @r"
+    async fn differences_are_printed_with_exit_code_1() {
+        let [now, then] =
+            [("7", "hello"), ("8", "good day")].map(|(at, value)| object_with_data("ConfigMap", at, value));
+        assert_eq!(run_diff(ChangeKind::Configured, Some(now.clone()), &now).await, "$ quorate diff -f -\n");
+        insta::assert_snapshot!(run_diff(ChangeKind::Configured, Some(now), &then).await, @r"
         $ quorate diff -f -
         --- now/configmap/shop
         +++ applied/configmap/shop
@@ -128,14 +130,14 @@ mod tests {
 
         [exit code 1]
         ");
-        let new = told(ChangeKind::Created, None, &then).await;
+        let new = run_diff(ChangeKind::Created, None, &then).await;
         assert!(new.contains("\n@@ -0,0 +1,7 @@\n+apiVersion: v1\n"), "{new}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_what_is_in_a_secret_only_that_it_changes_is_shown() {
-        let [now, then] = [("7", "YQ=="), ("8", "Yg==")].map(|(at, value)| holds("Secret", at, value));
-        let told = told(ChangeKind::Configured, Some(now), &then).await;
-        assert!(told.contains("\n-  greeting: \"*** (before)\"\n+  greeting: \"*** (after)\"\n"), "{told}");
+    async fn secret_values_are_masked() {
+        let [now, then] = [("7", "YQ=="), ("8", "Yg==")].map(|(at, value)| object_with_data("Secret", at, value));
+        let output = run_diff(ChangeKind::Configured, Some(now), &then).await;
+        assert!(output.contains("\n-  greeting: \"*** (before)\"\n+  greeting: \"*** (after)\"\n"), "{output}");
     }
 }

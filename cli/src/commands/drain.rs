@@ -1,9 +1,10 @@
-//! `quorate drain`: has the pods of nodes replaced elsewhere, as fast as disruption budgets allow.
+//! `quorate drain`: evict the pods from nodes, as fast as disruption budgets allow.
 //!
-//! Each round looks at what is there and evicts what may go, so that a drain that was interrupted goes on when it is run again.
+//! Each round lists the remaining pods and evicts those it can, so an interrupted drain resumes
+//! when it is run again. Budgets are bypassed only with `--disable-eviction`.
 //!
-//! Invariant: nothing is evicted from a node before it is cordoned, and before it is clear that all its pods may go. Budgets are passed over only
-//! if that is asked for.
+//! Invariant: no pod is evicted until its node is cordoned and all of the node's pods have passed
+//! the drain filter.
 
 mod filter;
 
@@ -18,24 +19,24 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::Timestamp,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::{Propagation, Reference, Request},
 };
 use tokio::time::{Instant, sleep};
 
-use self::filter::choose;
+use self::filter::filter_pods;
 use super::cordon;
 use crate::{
     args::Drain,
-    error::Failure,
+    error::CliError,
     output::qualified_name,
     session::{Filter, Session},
 };
 
-/// How often to look what is left, and to ask again for what a budget forbids.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between listing the remaining pods and retrying evictions that a budget blocked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain) -> Result<(), CliError> {
     let nodes = match &arguments.selector {
         None => arguments.names.clone(),
         Some(labels) => {
@@ -45,33 +46,33 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain) -> Result<(
         }
     };
     if nodes.is_empty() {
-        session.note_nothing(false)?;
+        session.print_no_resources(false)?;
     }
-    Failure::if_any(cordon::keep_off(session, &nodes, arguments.dry_run).await?)?;
-    let mut refusals = Vec::new();
+    CliError::if_any(cordon::cordon_nodes(session, &nodes, arguments.dry_run).await?)?;
+    let mut errors = Vec::new();
     for node in nodes {
         let done = if arguments.dry_run {
-            rehearse(session, &node, &arguments).await
+            drain_dry_run(session, &node, &arguments).await
         } else {
             drain(session, &node, &arguments).await
         };
         let note = if arguments.dry_run { " (dry run)" } else { "" };
         match done {
             Ok(()) => writeln!(session.console.out, "{} drained{note}", qualified_name(&NODES, &node))?,
-            Err(Failure::Refused(several)) => refusals.extend(several),
+            Err(CliError::Api(several)) => errors.extend(several),
             Err(failure) => return Err(failure),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-/// The pods of a node that are to go.
-async fn leaving(
+/// Lists the pods to evict from a node, and prints each new warning once.
+async fn pods_to_evict(
     session: &mut Session<'_>,
     node: &str,
     arguments: &Drain,
-    told: &mut BTreeSet<String>,
-) -> Result<Vec<Object>, Failure> {
+    reported: &mut BTreeSet<String>,
+) -> Result<Vec<Object>, CliError> {
     let filter = Filter {
         all_namespaces: true,
         labels: arguments.pod_selector.clone(),
@@ -79,86 +80,89 @@ async fn leaving(
         ..Filter::default()
     };
     let (_, pods) = session.list(&PODS, &filter).await?;
-    let chosen = choose(pods, arguments).map_err(|because| {
-        Refusal::new(Reason::Conflict, format!("{} was not drained", qualified_name(&NODES, node)), because)
-            .hint("it stays cordoned; `quorate uncordon` lets new pods on it again")
+    let filtered = filter_pods(pods, arguments).map_err(|because| {
+        ApiError::new(Reason::Conflict, format!("failed to drain {}", qualified_name(&NODES, node)), because)
+            .hint("the node remains cordoned; run `quorate uncordon` to make it schedulable again")
     })?;
-    for warning in chosen.warnings {
-        if told.insert(warning.clone()) {
+    for warning in filtered.warnings {
+        if reported.insert(warning.clone()) {
             writeln!(session.console.err, "warning: {warning}")?;
         }
     }
-    Ok(chosen.leaving)
+    Ok(filtered.to_evict)
 }
 
-/// Evicts pods until none is left that is to go.
-async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Result<(), Failure> {
-    // Each node has its own: what is evicted from one when the time is over for another would not be waited for.
+/// Evicts pods until none remains to be evicted.
+async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Result<(), CliError> {
+    // The deadline is per node. With a shared one, pods evicted from a later node might not be
+    // waited for.
     let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
-    let mut told = BTreeSet::new();
-    // What was told to go, by uid: a pod of the same name on this node may be another.
+    let mut reported = BTreeSet::new();
+    // Keyed by UID, because a new pod on this node may reuse a name.
     let mut evicted: BTreeMap<String, String> = BTreeMap::new();
     loop {
-        let mut pods = leaving(session, node, arguments, &mut told).await?;
+        let mut pods = pods_to_evict(session, node, arguments, &mut reported).await?;
         for (_, name) in evicted.extract_if(.., |uid, _| pods.iter().all(|pod| pod.uid() != uid)) {
             writeln!(session.console.out, "pod/{name} evicted")?;
         }
         let now = session.clock.wall();
         for pod in pods.extract_if(.., |pod| is_overdue(pod, arguments, now)) {
             evicted.remove(pod.uid());
-            let warning = format!("pod {} should have ended, and is not waited for", place(&pod));
-            if told.insert(warning.clone()) {
+            let warning = format!("not waiting for pod {}: its grace period has expired", namespaced_name(&pod));
+            if reported.insert(warning.clone()) {
                 writeln!(session.console.err, "warning: {warning}")?;
             }
         }
         if pods.is_empty() {
             return Ok(());
         }
-        let mut waits = None;
+        let mut blocked = None;
         for pod in &pods {
             if !pod.is_terminating() {
                 match evict(session, pod, arguments).await {
-                    Ok(()) => writeln!(session.console.err, "evicting pod {}", place(pod))?,
-                    Err(refusal) if refusal.reason == Reason::NotFound => continue,
-                    Err(refusal) if refusal.reason == Reason::TooManyRequests => {
-                        let line = format!("pod {} has to wait: {}", place(pod), refusal.because);
-                        if told.insert(place(pod)) {
+                    Ok(()) => writeln!(session.console.err, "evicting pod {}", namespaced_name(pod))?,
+                    Err(error) if error.reason == Reason::NotFound => continue,
+                    Err(error) if error.reason == Reason::TooManyRequests => {
+                        let line = format!("cannot evict pod {} yet: {}", namespaced_name(pod), error.because);
+                        if reported.insert(namespaced_name(pod)) {
                             writeln!(session.console.err, "{line}")?;
                         }
-                        waits = Some(line);
+                        blocked = Some(line);
                         continue;
                     }
-                    Err(refusal) => return Err(refusal.into()),
+                    Err(error) => return Err(error.into()),
                 }
             }
             evicted.insert(pod.uid().to_owned(), pod.name().to_owned());
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            let ending = || format!("{} of its pods have not ended yet", pods.len());
+            let ending = || format!("{} of its pods have not terminated", pods.len());
             let name = qualified_name(&NODES, node);
-            let because = format!("the time was over: {}", waits.unwrap_or_else(ending));
-            let refusal = Refusal::new(Reason::Timeout, format!("{name} was not drained"), because);
-            return Err(refusal.hint("run it again to go on; pods of a node that is lost end when it returns").into());
+            let because = format!("timed out: {}", blocked.unwrap_or_else(ending));
+            let error = ApiError::new(Reason::Timeout, format!("failed to drain {name}"), because);
+            return Err(error
+                .hint("run the command again to continue; pods on a lost node terminate when it returns")
+                .into());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Says of each pod whether it could go now.
-async fn rehearse(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Result<(), Failure> {
-    for pod in leaving(session, node, arguments, &mut BTreeSet::new()).await? {
+/// Reports for each pod whether it could be evicted now.
+async fn drain_dry_run(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Result<(), CliError> {
+    for pod in pods_to_evict(session, node, arguments, &mut BTreeSet::new()).await? {
         match evict(session, &pod, arguments).await {
             Ok(()) => writeln!(session.console.out, "pod/{} evicted (dry run)", pod.name())?,
-            Err(refusal) if refusal.reason == Reason::TooManyRequests => {
-                writeln!(session.console.out, "pod/{} would have to wait: {}", pod.name(), refusal.because)?;
+            Err(error) if error.reason == Reason::TooManyRequests => {
+                writeln!(session.console.out, "pod/{} cannot be evicted yet: {}", pod.name(), error.because)?;
             }
-            Err(refusal) => return Err(refusal.into()),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())
 }
 
-async fn evict(session: &Session<'_>, pod: &Object, arguments: &Drain) -> Result<(), Refusal> {
+async fn evict(session: &Session<'_>, pod: &Object, arguments: &Drain) -> Result<(), ApiError> {
     let object = Reference {
         kind: PODS.qualified(),
         namespace: pod.namespace().map(str::to_owned),
@@ -168,26 +172,26 @@ async fn evict(session: &Session<'_>, pod: &Object, arguments: &Drain) -> Result
     let (grace_seconds, dry_run) = (arguments.grace_period, arguments.dry_run);
     let request = match (arguments.disable_eviction, dry_run) {
         (false, _) => Request::Evict { request, object, grace_seconds, dry_run },
-        // Nothing would hinder it.
+        // Nothing can block a plain deletion.
         (true, true) => return Ok(()),
         (true, false) => {
-            // At 0 it would be forgotten, not stopped.
+            // A grace period of 0 would remove the pod object without waiting for it to stop.
             let grace_seconds = grace_seconds.map(|seconds| seconds.max(1));
             Request::Delete { request, object, grace_seconds, propagation: Propagation::Background }
         }
     };
-    session.change(request).await.map(drop)
+    session.write(request).await.map(drop)
 }
 
-/// Whether a pod has had its time to stop, and so much more that nobody is to wait for it.
+/// Returns whether a pod's grace period expired more than `--skip-wait-for-delete-timeout` ago.
 fn is_overdue(pod: &Object, arguments: &Drain, now: Timestamp) -> bool {
     let late = i64::from(arguments.skip_wait_for_delete_timeout);
     let until = pod.deletion_timestamp().and_then(|text| text.parse::<Timestamp>().ok());
     late > 0 && until.is_some_and(|until| now.duration_since(until).as_secs() > late)
 }
 
-/// `default/web-1`.
-fn place(pod: &Object) -> String {
+/// Formats a pod as `default/web-1`.
+fn namespaced_name(pod: &Object) -> String {
     format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name())
 }
 

@@ -1,30 +1,30 @@
-//! `quorate events`: what happened, oldest first.
+//! `quorate events`: list or watch events.
 //!
-//! Invariant: the order is that of the last time something happened, so the newest is always at the bottom.
+//! Events are sorted by their last occurrence, so the most recent one is at the bottom.
 
 use quorate_objects::{kinds::EVENTS, meta::age, object::Object};
 use quorate_proto::{
     clock::Timestamp,
-    rpc::{Answer, EventKind, Shape},
+    rpc::{EventKind, OutputFormat, Response},
 };
 
 use crate::{
     args::Events,
-    error::Failure,
-    output::{self, Aligned},
+    error::CliError,
+    output::{self, TableWriter},
     resource::targets::{self, Target},
     session::{Filter, Session},
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Events) -> Result<(), Failure> {
-    let of = arguments.of.as_deref().map(targets::one).transpose()?;
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Events) -> Result<(), CliError> {
+    let of = arguments.of.as_deref().map(targets::parse_one).transpose()?;
     let filter = Filter { all_namespaces: arguments.all_namespaces, ..Filter::default() };
-    let is_meant = |event: &Object| {
+    let is_selected = |event: &Object| {
         let is_of_type = |wanted: &String| event.text(&["type"]).is_some_and(|kind| kind.eq_ignore_ascii_case(wanted));
         of.as_ref().is_none_or(|of| is_about(event, of))
             && (arguments.types.is_empty() || arguments.types.iter().any(is_of_type))
     };
-    let mut aligned = Aligned::default();
+    let mut aligned = TableWriter::default();
     let headings = ["LAST SEEN", "TYPE", "REASON", "OBJECT", "MESSAGE"].map(str::to_owned);
     let with_namespace = |event: Option<&Object>, cells: Vec<String>| -> Vec<String> {
         let namespace = event.map_or("NAMESPACE", |event| event.namespace().unwrap_or_default());
@@ -32,30 +32,30 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Events) -> Result<
     };
 
     if arguments.watch {
-        let selection = session.selection(&EVENTS, &filter, Shape::Objects);
-        let (mut watching, mut next) = session.watch(selection).await?;
+        let selection = session.selection(&EVENTS, &filter, OutputFormat::Objects);
+        let (mut watcher, mut next) = session.watch(selection).await?;
         aligned.print(&[with_namespace(None, headings.to_vec())], session.console.out)?;
-        while let Some(told) = next? {
+        while let Some(update) = next? {
             let mut events = Vec::new();
-            for answer in session.changes(told)? {
-                match answer {
-                    Answer::Event { kind: EventKind::Deleted, .. } => {}
-                    Answer::Event { object, .. } => events.push(output::read(&object)?),
-                    answer => return Err(watching.unexpected(&answer).into()),
+            for response in session.changes(update)? {
+                match response {
+                    Response::Event { kind: EventKind::Deleted, .. } => {}
+                    Response::Event { object, .. } => events.push(output::decode_object(&object)?),
+                    response => return Err(watcher.unexpected(&response).into()),
                 }
             }
-            events.retain(is_meant);
-            oldest_first(&mut events);
+            events.retain(is_selected);
+            sort_oldest_first(&mut events);
             let now = session.clock.wall();
             let rows: Vec<_> = events.iter().map(|event| with_namespace(Some(event), cells(event, now))).collect();
             aligned.print(&rows, session.console.out)?;
-            next = watching.next().await;
+            next = watcher.next().await;
         }
         return Ok(());
     }
 
-    let (_, mut events) = session.show(async |session| session.list(&EVENTS, &filter).await).await??;
-    events.retain(is_meant);
+    let (_, mut events) = session.query_for_display(async |session| session.list(&EVENTS, &filter).await).await??;
+    events.retain(is_selected);
     if events.is_empty() {
         match filter.all_namespaces {
             true => writeln!(session.console.err, "No events found")?,
@@ -66,7 +66,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Events) -> Result<
         }
         return Ok(());
     }
-    oldest_first(&mut events);
+    sort_oldest_first(&mut events);
     let now = session.clock.wall();
     let rows = events.iter().map(|event| with_namespace(Some(event), cells(event, now)));
     let rows: Vec<_> = std::iter::once(with_namespace(None, headings.to_vec())).chain(rows).collect();
@@ -74,14 +74,14 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Events) -> Result<
     Ok(())
 }
 
-/// Whether an event is about an object.
+/// Returns whether an event's involved object matches `target`.
 pub(crate) fn is_about(event: &Object, target: &Target) -> bool {
     event.text(&["involvedObject", "kind"]) == Some(target.kind.kind)
         && target.name.as_deref().is_none_or(|name| event.text(&["involvedObject", "name"]) == Some(name))
 }
 
-/// Sorts events by the last time they happened.
-pub(crate) fn oldest_first(events: &mut [Object]) {
+/// Sorts events by their last occurrence.
+pub(crate) fn sort_oldest_first(events: &mut [Object]) {
     events.sort_by(|one, two| last_seen(one).cmp(&last_seen(two)).then_with(|| one.name().cmp(two.name())));
 }
 
@@ -89,8 +89,8 @@ fn last_seen(event: &Object) -> Option<&str> {
     event.text(&["lastTimestamp"]).or_else(|| event.text(&["eventTime"])).or_else(|| event.creation_timestamp())
 }
 
-/// How long ago an event happened, and how often: `5s (x3 over 2m)`.
-pub(crate) fn seen(event: &Object, now: Timestamp) -> String {
+/// Formats an event's age and count, as in `5s (x3 over 2m)`.
+pub(crate) fn format_age(event: &Object, now: Timestamp) -> String {
     let last = age::since(last_seen(event), now);
     match event.at(&["count"]).and_then(serde_json::Value::as_i64) {
         Some(count) if count > 1 => {
@@ -104,7 +104,7 @@ fn cells(event: &Object, now: Timestamp) -> Vec<String> {
     let text = |path: &[&str]| event.text(path).unwrap_or_default();
     let object = format!("{}/{}", text(&["involvedObject", "kind"]).to_lowercase(), text(&["involvedObject", "name"]));
     vec![
-        seen(event, now),
+        format_age(event, now),
         text(&["type"]).to_owned(),
         text(&["reason"]).to_owned(),
         object,

@@ -1,34 +1,39 @@
-//! `quorate exec`: runs a command in a container.
+//! `quorate exec`: run a command in a container.
 //!
-//! Invariant: the exit code is the command's.
+//! The CLI exits with the command's exit code.
 
-use quorate_proto::rpc::streaming::{Purpose, check_words};
+use quorate_proto::rpc::streaming::{StreamKind, check_arg_count};
 
 use crate::{
     args::Exec,
-    error::Failure,
+    error::CliError,
     resource::pod_selection,
     session::Session,
-    terminal::{Keyboard, remote_io::speak},
+    terminal::{InputSource, remote_io::stream_io},
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Exec, keyboard: Keyboard) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Exec, keyboard: InputSource) -> Result<(), CliError> {
     let Exec { pod, container, stdin, tty, command } = arguments;
-    check_words(command.len()).map_err(|limit| {
-        Failure::usage("no command was run", limit.to_string(), "have it read them: -i passes on what a pipe brings")
+    check_arg_count(command.len()).map_err(|limit| {
+        CliError::usage(
+            "failed to run the command",
+            limit.to_string(),
+            "pipe the arguments to the command's standard input with -i",
+        )
     })?;
-    let pod = pod_selection::named(session, &pod, |what| format!("no command was run in {what}")).await?;
-    let container = pod_selection::container(session, &pod, container)?;
+    let pod = pod_selection::resolve_pod(session, &pod, |what| format!("failed to run the command in {what}")).await?;
+    let container = pod_selection::select_container(session, &pod, container)?;
     let terminal = tty && keyboard.terminal().is_some();
     if tty && !terminal {
-        writeln!(session.console.err, "note: there is no terminal here, so the command gets none")?;
+        writeln!(session.console.err, "note: unable to use a TTY: the input is not a terminal")?;
     }
-    let connect = pod_selection::connection(session, &pod, container, Purpose::Exec { command, stdin, tty: terminal });
-    match speak(session, connect, keyboard, (stdin, terminal)).await? {
+    let connect =
+        pod_selection::connect_request(session, &pod, container, StreamKind::Exec { command, stdin, tty: terminal });
+    match stream_io(session, connect, keyboard, (stdin, terminal)).await? {
         None | Some(0) => Ok(()),
         Some(code) => {
             writeln!(session.console.err, "command terminated with exit code {code}")?;
-            Err(Failure::Exit(u8::try_from(code).unwrap_or(1)))
+            Err(CliError::Exit(u8::try_from(code).unwrap_or(1)))
         }
     }
 }

@@ -1,9 +1,7 @@
-//! `quorate explain why`: the causal story of one object: why it waits, why it restarts, why it is not reachable.
+//! `quorate explain why`: diagnose why an object is pending, restarting or unreachable.
 //!
-//! All of it stands in objects and events that the cluster keeps anyway; here it is put in order, from what was asked about down to what
-//! is to blame.
-//!
-//! Invariant: what is well is told in one line, and nothing that is to blame is left out without its number.
+//! The diagnosis uses existing objects and events, arranged as a tree from the requested object
+//! down to the root causes. A healthy object takes one line. Omitted unhealthy pods are counted.
 
 mod context;
 pub(crate) mod field;
@@ -16,66 +14,67 @@ use quorate_objects::{
     kinds::{Access, CONFIGMAPS, KINDS, Kind, SECRETS},
     object::Object,
 };
-use quorate_proto::{error::Refusal, kv::query::Read};
+use quorate_proto::{error::ApiError, kv::query::ReadConsistency};
 
-use self::context::Scene;
+use self::context::ExplainContext;
 use crate::{
-    args::{Explain, Story},
-    error::Failure,
+    args::{Explain, ExplainCommand},
+    error::CliError,
     resource::targets,
     session::{Filter, Session},
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result<(), CliError> {
     let what = match arguments {
-        Explain { story: Some(Story::Why { what }), .. } => what,
+        Explain { story: Some(ExplainCommand::Why { what }), .. } => what,
         Explain { field, .. } => return field::run(&field.unwrap_or_default(), &mut session.console),
     };
     let mut named = Vec::new();
     for target in targets::parse(&what)? {
-        named.push(target.one("explained")?);
+        named.push(target.require_name("explained")?);
     }
-    let mut refusals = Vec::new();
+    let mut errors = Vec::new();
     for (kind, name) in named {
-        match session.show(async |session| look(session, kind, &name).await).await? {
-            Ok((object, scene)) => {
-                let mut story = scene.story(&object);
-                // What was decided a moment ago may not stand in any object yet.
-                for reason in decided(session, kind, &object).await {
-                    if !story.contains(&reason) {
-                        story.push_str(&format!("  the leader says: {reason}\n"));
+        match session.query_for_display(async |session| fetch_context(session, kind, &name).await).await? {
+            Ok((object, context)) => {
+                let mut explanation = context.explain(&object);
+                // The leader's latest decision may not be reflected in any object yet.
+                for reason in leader_reasons(session, kind, &object).await {
+                    if !explanation.contains(&reason) {
+                        explanation.push_str(&format!("  leader: {reason}\n"));
                     }
                 }
-                write!(session.console.out, "{story}")?;
+                write!(session.console.out, "{explanation}")?;
             }
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-/// Why the object waits, as the leader decided last.
-async fn decided(session: &Session<'_>, kind: &Kind, object: &Object) -> Vec<String> {
+/// Returns the leader's latest reasons why the object is pending.
+async fn leader_reasons(session: &Session<'_>, kind: &Kind, object: &Object) -> Vec<String> {
     let Ok(key) = kind.key(object.namespace(), object.name()) else { return Vec::new() };
-    match session.reasons(key).await {
+    match session.pending_reasons(key).await {
         Ok(reasons) => reasons,
-        Err(refusal) => vec![format!("nothing, as it cannot be asked: {}", refusal.because)],
+        Err(error) => vec![format!("query failed: {}", error.because)],
     }
 }
 
-/// The object, and all that may have to do with it.
-async fn look(session: &Session<'_>, kind: &Kind, name: &str) -> Result<(Object, Scene), Refusal> {
-    let object = session.get(kind, name, Read::Linearizable).await?;
+/// Fetches the object and all objects that may be related to it.
+async fn fetch_context(session: &Session<'_>, kind: &Kind, name: &str) -> Result<(Object, ExplainContext), ApiError> {
+    let object = session.get(kind, name, ReadConsistency::Linearizable).await?;
     let filter = Filter { all_namespaces: !kind.namespaced, ..Filter::default() };
-    let mut scene = Scene::new(session.clock.wall());
-    // What is in config maps and secrets explains nothing; that one is missing is said where it is.
+    let mut context = ExplainContext::new(session.clock.wall());
+    // The contents of config maps and secrets are irrelevant. A missing one is reported on the
+    // object that needs it.
     let explains = |kind: &&Kind| kind.access != Access::Internal && ![&CONFIGMAPS, &SECRETS].contains(kind);
     for kind in KINDS.iter().copied().filter(explains) {
         for object in session.list(kind, &filter).await?.1 {
-            scene.add(kind, &object);
+            context.add(kind, &object);
         }
     }
-    Ok((object, scene))
+    Ok((object, context))
 }
 
 #[cfg(test)]

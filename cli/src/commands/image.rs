@@ -1,8 +1,8 @@
-//! `quorate image`: gives the cluster images that no registry has.
+//! `quorate image`: load images into the cluster without a registry.
 //!
-//! An archive goes to one node in pieces, each asked for by where it begins; the nodes then get its images from each other.
-//!
-//! Invariant: of an archive no more than a piece is in memory; whatever is done again after a failure does nothing twice.
+//! An archive is uploaded to one node in chunks addressed by offset. The other nodes then fetch its
+//! images peer to peer. Only one chunk is in memory at a time, and every retried step is
+//! idempotent.
 
 use std::{
     cell::RefCell,
@@ -16,35 +16,35 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 use quorate_objects::kinds::NODES;
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::RequestId,
     rpc::{
-        Answer, Request,
-        image::{ImageAnswer, ImageRequest, LoadedImage, PIECE},
+        Request, Response,
+        image::{ImageRequest, ImageResponse, LoadedImage, UPLOAD_CHUNK_SIZE},
     },
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     args::{Image, Load},
-    client::{Client, may_pass, unexpected},
-    error::Failure,
-    output::Aligned,
+    client::{Client, is_retryable, unexpected},
+    error::CliError,
+    output::TableWriter,
     session::{Filter, Session},
 };
 
-/// Nodes that get images at the same time: the first ones help the others.
-const AT_ONCE: usize = 3;
-/// How often something is tried that may pass.
-const TRIES: usize = 5;
-/// How long to wait before it is tried again.
-const RETRY: Duration = Duration::from_secs(2);
-/// How often it is said how far an archive is.
-const TELL: Duration = Duration::from_secs(5);
-/// What was not done if an archive did not arrive.
-const NOT_LOADED: &str = "the images were not loaded";
+/// Number of nodes that fetch images concurrently. Nodes that have finished serve the later ones.
+const FETCH_CONCURRENCY: usize = 3;
+/// Maximum number of attempts after transient errors.
+const MAX_ATTEMPTS: usize = 5;
+/// Delay between attempts.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Interval between progress messages.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The summary line of upload errors.
+const LOAD_FAILED: &str = "failed to load images";
 
-pub(crate) async fn run(session: &mut Session<'_>, verb: Image, stdin: &mut dyn Read) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, verb: Image, stdin: &mut dyn Read) -> Result<(), CliError> {
     match verb {
         Image::Load(arguments) => load(session, arguments, stdin).await,
         Image::List => list(session).await,
@@ -52,7 +52,7 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Image, stdin: &mut dyn 
     }
 }
 
-async fn load(session: &mut Session<'_>, arguments: Load, mut stdin: &mut dyn Read) -> Result<(), Failure> {
+async fn load(session: &mut Session<'_>, arguments: Load, mut stdin: &mut dyn Read) -> Result<(), CliError> {
     let filter = Filter { labels: arguments.selector, ..Filter::default() };
     let (_, nodes) = session.list(&NODES, &filter).await?;
     let nodes: BTreeSet<String> = nodes.iter().map(|node| node.name().to_owned()).collect();
@@ -62,157 +62,168 @@ async fn load(session: &mut Session<'_>, arguments: Load, mut stdin: &mut dyn Re
             send(session, "standard input", &mut stdin, None).await?
         } else {
             let name = archive.display().to_string();
-            let mut file = File::open(archive).map_err(|error| not_read(&name, &error))?;
-            let mut again = file.try_clone().map_err(|error| not_read(&name, &error))?;
-            send(session, &name, &mut file, Some(&mut again)).await?
+            let mut file = File::open(archive).map_err(|error| read_error(&name, &error))?;
+            let mut rewindable = file.try_clone().map_err(|error| read_error(&name, &error))?;
+            send(session, &name, &mut file, Some(&mut rewindable)).await?
         };
         for image in &images {
             writeln!(session.console.out, "image/{} loaded", image.name)?;
         }
-        failures.extend(spread(session, &images, &nodes).await?);
+        failures.extend(distribute(session, &images, &nodes).await?);
     }
-    Failure::if_any(failures)
+    CliError::if_any(failures)
 }
 
-/// Sends an archive to a node, and has the cluster know its images. One that can be read `again` is sent anew if its node is lost.
+/// Uploads an archive to a node and registers its images. If the node is lost and the archive is
+/// `rewindable`, restarts the upload.
 async fn send(
     session: &mut Session<'_>,
     name: &str,
     archive: &mut impl Read,
-    mut again: Option<&mut File>,
-) -> Result<Vec<LoadedImage>, Failure> {
-    let mut tries = 1;
+    mut rewindable: Option<&mut File>,
+) -> Result<Vec<LoadedImage>, CliError> {
+    let mut attempt = 1;
     loop {
         let sent = match upload(session, name, archive).await {
-            Ok((upload, size)) => take(&session.client, upload, size).await,
-            Err(Failure::Refused(mut refusals)) if refusals.len() == 1 => Err(refusals.remove(0)),
+            Ok((upload, size)) => register_images(&session.client, upload, size).await,
+            Err(CliError::Api(mut errors)) if errors.len() == 1 => Err(errors.remove(0)),
             Err(failure) => return Err(failure),
         };
         let refusal = match sent {
             Ok(images) => return Ok(images),
             Err(refusal) => refusal,
         };
-        let lost = refusal.reason == Reason::Conflict || may_pass(&refusal);
-        match &mut again {
-            Some(again) if lost && tries < TRIES => {
-                writeln!(session.console.err, "{name} is sent again: {}", refusal.because)?;
-                again.seek(SeekFrom::Start(0)).map_err(|error| not_read(name, &error))?;
-                sleep(RETRY).await;
+        let lost = refusal.reason == Reason::Conflict || is_retryable(&refusal);
+        match &mut rewindable {
+            Some(rewindable) if lost && attempt < MAX_ATTEMPTS => {
+                writeln!(session.console.err, "{name}: retrying upload: {}", refusal.because)?;
+                rewindable.seek(SeekFrom::Start(0)).map_err(|error| read_error(name, &error))?;
+                sleep(RETRY_DELAY).await;
             }
             _ => return Err(refusal.into()),
         }
-        tries += 1;
+        attempt += 1;
     }
 }
 
-/// Sends the pieces of an archive. Returns under which number, and how long it was.
-async fn upload(session: &mut Session<'_>, name: &str, archive: &mut impl Read) -> Result<(RequestId, u64), Failure> {
+/// Uploads an archive in chunks. Returns the upload ID and the size.
+async fn upload(session: &mut Session<'_>, name: &str, archive: &mut impl Read) -> Result<(RequestId, u64), CliError> {
     let upload = session.client.request_id();
-    let (mut offset, mut told) = (0, Instant::now());
+    let (mut offset, mut last_report) = (0, Instant::now());
     loop {
-        let mut piece = Vec::with_capacity(PIECE);
-        archive.by_ref().take(PIECE as u64).read_to_end(&mut piece).map_err(|error| not_read(name, &error))?;
-        let ends = piece.is_empty();
-        let next = offset + piece.len() as u64;
-        let request = Request::Image(ImageRequest::Upload { upload, offset, part: piece.into() });
-        match last(&session.client, &request).await? {
-            ImageAnswer::Received(received) if received == next => offset = next,
-            ImageAnswer::Received(received) => {
-                let because = format!("the node has {received} bytes of it, and {next} were sent");
-                return Err(Refusal::new(Reason::Conflict, NOT_LOADED, because).hint("load it again").into());
+        let mut chunk = Vec::with_capacity(UPLOAD_CHUNK_SIZE);
+        archive
+            .by_ref()
+            .take(UPLOAD_CHUNK_SIZE as u64)
+            .read_to_end(&mut chunk)
+            .map_err(|error| read_error(name, &error))?;
+        let is_last = chunk.is_empty();
+        let next = offset + chunk.len() as u64;
+        let request = Request::Image(ImageRequest::Upload { upload, offset, part: chunk.into() });
+        match final_response(&session.client, &request).await? {
+            ImageResponse::Received(received) if received == next => offset = next,
+            ImageResponse::Received(received) => {
+                let because = format!("the node received {received} of the {next} bytes sent");
+                return Err(ApiError::new(Reason::Conflict, LOAD_FAILED, because).hint("run the command again").into());
             }
-            answer => return Err(unexpected(&request, &Answer::Image(answer)).into()),
+            response => return Err(unexpected(&request, &Response::Image(response)).into()),
         }
-        if ends {
+        if is_last {
             return Ok((upload, offset));
         }
-        if told.elapsed() >= TELL {
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
             writeln!(session.console.err, "{name}: {} MiB sent", offset >> 20)?;
-            told = Instant::now();
+            last_report = Instant::now();
         }
     }
 }
 
-fn not_read(name: &str, error: &io::Error) -> Refusal {
-    Refusal::new(Reason::NotFound, NOT_LOADED, format!("{name}: {error}")).hint("is the name right?")
+fn read_error(name: &str, error: &io::Error) -> ApiError {
+    ApiError::new(Reason::NotFound, LOAD_FAILED, format!("{name}: {error}")).hint("check the file name")
 }
 
-/// The last answer to a request that is answered soon.
-async fn last(client: &Client, request: &Request) -> Result<ImageAnswer, Refusal> {
-    let mut answers = client.ask_for_all(request.clone()).await?;
-    match answers.pop() {
-        Some(Answer::Image(ImageAnswer::Working(_))) | None => Err(ended_early()),
-        Some(Answer::Image(answer)) => Ok(answer),
-        Some(answer) => Err(unexpected(request, &answer)),
+/// Returns the final response to a short-lived request.
+async fn final_response(client: &Client, request: &Request) -> Result<ImageResponse, ApiError> {
+    let mut responses = client.request_all(request.clone()).await?;
+    match responses.pop() {
+        Some(Response::Image(ImageResponse::Working(_))) | None => Err(ended_early()),
+        Some(Response::Image(response)) => Ok(response),
+        Some(response) => Err(unexpected(request, &response)),
     }
 }
 
-/// Has the cluster know the images of an archive that has arrived.
-async fn take(client: &Client, upload: RequestId, size: u64) -> Result<Vec<LoadedImage>, Refusal> {
+/// Registers the images of an uploaded archive with the cluster.
+async fn register_images(client: &Client, upload: RequestId, size: u64) -> Result<Vec<LoadedImage>, ApiError> {
     let request = Request::Image(ImageRequest::Load { request: client.request_id(), upload, size });
-    match outcome(client, &request, |_| {}).await? {
-        ImageAnswer::Loaded(images) => Ok(images),
-        answer => Err(unexpected(&request, &Answer::Image(answer))),
+    match wait_for_result(client, &request, |_| {}).await? {
+        ImageResponse::Loaded(images) => Ok(images),
+        response => Err(unexpected(&request, &Response::Image(response))),
     }
 }
 
-/// What comes of something that lasts; `arrived` hears how far it is.
-async fn outcome(client: &Client, request: &Request, arrived: impl Fn(u64)) -> Result<ImageAnswer, Refusal> {
-    let mut answers = client.follow(request).await?;
-    while let Some(answer) = answers.next().await {
-        match answer? {
-            Answer::Image(ImageAnswer::Working(bytes)) => arrived(bytes),
-            Answer::Image(answer) => return Ok(answer),
-            answer => return Err(unexpected(request, &answer)),
+/// Waits for the result of a long-running request. Calls `progress` with the number of bytes
+/// transferred.
+async fn wait_for_result(
+    client: &Client,
+    request: &Request,
+    progress: impl Fn(u64),
+) -> Result<ImageResponse, ApiError> {
+    let mut responses = client.stream(request).await?;
+    while let Some(response) = responses.next().await {
+        match response? {
+            Response::Image(ImageResponse::Working(bytes)) => progress(bytes),
+            Response::Image(response) => return Ok(response),
+            response => return Err(unexpected(request, &response)),
         }
     }
     Err(ended_early())
 }
 
-fn ended_early() -> Refusal {
-    Refusal::new(Reason::Timeout, "the answer did not arrive", "the node ended it too early")
-        .hint("asking again is safe")
+fn ended_early() -> ApiError {
+    ApiError::new(Reason::Timeout, "no response was received", "the node closed the stream early")
+        .hint("it is safe to retry")
 }
 
-/// Has nodes get images from those that have them, and says which have them then. Returns who did not get them, and why.
-async fn spread(
+/// Makes each node fetch the images from its peers, and prints progress. Returns an error for each
+/// node that failed.
+async fn distribute(
     session: &mut Session<'_>,
     images: &[LoadedImage],
     nodes: &BTreeSet<String>,
-) -> Result<Vec<Refusal>, Failure> {
-    // An image may have several names.
+) -> Result<Vec<ApiError>, CliError> {
+    // Deduplicate by ID, because an image may have several names.
     let ids: BTreeMap<&str, &Vec<String>> = images.iter().map(|image| (image.id.as_str(), &image.nodes)).collect();
     let client = session.client.clone();
-    let arrived = RefCell::new(BTreeMap::new());
+    let progress = RefCell::new(BTreeMap::new());
     let got = |node: &String| {
-        let (client, node, arrived) = (client.clone(), node.clone(), &arrived);
+        let (client, node, progress) = (client.clone(), node.clone(), &progress);
         let missing: Vec<String> =
             ids.iter().filter(|(_, have)| !have.contains(&node)).map(|(id, _)| (*id).to_owned()).collect();
         async move {
             for id in missing {
-                let count = |bytes| _ = arrived.borrow_mut().insert(node.clone(), bytes);
-                if let Err(refusal) = fetch(&client, &node, id, count).await {
-                    return (node, Err(refusal));
+                let count = |bytes| _ = progress.borrow_mut().insert(node.clone(), bytes);
+                if let Err(error) = fetch(&client, &node, id, count).await {
+                    return (node, Err(error));
                 }
             }
             (node, Ok(()))
         }
     };
-    let mut under_way = stream::iter(nodes.iter().map(got)).buffer_unordered(AT_ONCE);
+    let mut in_flight = stream::iter(nodes.iter().map(got)).buffer_unordered(FETCH_CONCURRENCY);
     let mut failures = Vec::new();
     loop {
-        match timeout(TELL, under_way.next()).await {
+        match timeout(PROGRESS_INTERVAL, in_flight.next()).await {
             Ok(Some((node, got))) => {
-                arrived.borrow_mut().remove(&node);
+                progress.borrow_mut().remove(&node);
                 match got {
-                    Ok(()) => writeln!(session.console.err, "node/{node} has what was loaded")?,
-                    Err(refusal) => failures.push(refusal),
+                    Ok(()) => writeln!(session.console.err, "node/{node} has the images")?,
+                    Err(error) => failures.push(error),
                 }
             }
             Ok(None) => break,
             Err(_) => {
-                for (node, bytes) in arrived.borrow().iter() {
-                    writeln!(session.console.err, "node/{node}: {} MiB arrived", bytes >> 20)?;
+                for (node, bytes) in progress.borrow().iter() {
+                    writeln!(session.console.err, "node/{node}: {} MiB received", bytes >> 20)?;
                 }
             }
         }
@@ -220,54 +231,54 @@ async fn spread(
     Ok(failures)
 }
 
-async fn fetch(client: &Client, node: &str, id: String, arrived: impl Fn(u64)) -> Result<(), Refusal> {
+async fn fetch(client: &Client, node: &str, id: String, progress: impl Fn(u64)) -> Result<(), ApiError> {
     let request = Request::Image(ImageRequest::Fetch { node: node.to_owned(), id });
-    for tries in 1.. {
-        match outcome(client, &request, &arrived).await {
-            Ok(ImageAnswer::Done) => break,
-            Ok(answer) => return Err(unexpected(&request, &Answer::Image(answer))),
-            Err(refusal) if may_pass(&refusal) && tries < TRIES => sleep(RETRY).await,
-            Err(refusal) => return Err(refusal),
+    for attempt in 1.. {
+        match wait_for_result(client, &request, &progress).await {
+            Ok(ImageResponse::Done) => break,
+            Ok(response) => return Err(unexpected(&request, &Response::Image(response))),
+            Err(error) if is_retryable(&error) && attempt < MAX_ATTEMPTS => sleep(RETRY_DELAY).await,
+            Err(error) => return Err(error),
         }
     }
     Ok(())
 }
 
-async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
+async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
     let request = Request::Image(ImageRequest::List);
-    let images = match last(&session.client, &request).await? {
-        ImageAnswer::Images(images) => images,
-        answer => return Err(unexpected(&request, &Answer::Image(answer)).into()),
+    let images = match final_response(&session.client, &request).await? {
+        ImageResponse::Images(images) => images,
+        response => return Err(unexpected(&request, &Response::Image(response)).into()),
     };
     if images.is_empty() {
-        writeln!(session.console.err, "no images were loaded")?;
+        writeln!(session.console.err, "No loaded images found")?;
         return Ok(());
     }
     let mut rows = vec![["IMAGE", "ID", "NODES"].map(str::to_owned).to_vec()];
     rows.extend(images.into_iter().map(|image| {
         let nodes = if image.nodes.is_empty() { "<none>".to_owned() } else { image.nodes.join(",") };
-        vec![image.name, short(&image.id), nodes]
+        vec![image.name, short_id(&image.id), nodes]
     }));
-    Aligned::default().print(&rows, session.console.out)?;
+    TableWriter::default().print(&rows, session.console.out)?;
     Ok(())
 }
 
-/// As much of an id as `docker images` shows.
-fn short(id: &str) -> String {
+/// Abbreviates an image ID as `docker images` does.
+fn short_id(id: &str) -> String {
     id.trim_start_matches("sha256:").chars().take(12).collect()
 }
 
-async fn remove(session: &mut Session<'_>, names: Vec<String>) -> Result<(), Failure> {
+async fn remove(session: &mut Session<'_>, names: Vec<String>) -> Result<(), CliError> {
     let mut failures = Vec::new();
     for name in names {
         let request = session.client.request_id();
         let request = Request::Image(ImageRequest::Remove { request, name: name.clone() });
-        match last(&session.client, &request).await {
+        match final_response(&session.client, &request).await {
             Ok(_) => writeln!(session.console.out, "image/{name} removed")?,
-            Err(refusal) => failures.push(refusal),
+            Err(error) => failures.push(error),
         }
     }
-    Failure::if_any(failures)
+    CliError::if_any(failures)
 }
 
 #[cfg(test)]

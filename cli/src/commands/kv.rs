@@ -1,6 +1,6 @@
-//! `quorate kv`: keys and values of users' own, by the store's own verbs.
+//! `quorate kv`: the key-value API for user data.
 //!
-//! Invariant: what is no key of users' is refused here, with what to write instead, before anybody is asked.
+//! Keys outside the user key space are rejected locally, with a hint about the expected format.
 
 mod get;
 mod lease;
@@ -12,33 +12,33 @@ mod watch;
 use std::io::Read;
 
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::{
         key::Key,
         range::KeyRange,
-        txn::{Command, CommandOutcome, CommandRefusal, Revision},
+        txn::{Command, CommandOutcome, CommandRejection, Revision},
     },
     rpc::{
-        Answer, Request,
-        kv::{END, StoreAnswer, StoreLimit, StoreRequest, is_users, is_users_range},
+        Request, Response,
+        kv::{END, KvRequest, KvRequestError, KvResponse, is_user_key, is_user_range},
     },
 };
 
 use crate::{
-    args::{Keys, Kv},
+    args::{KeySelection, Kv},
     client::{Client, unexpected},
-    error::Failure,
+    error::CliError,
     session::Session,
 };
 
-/// What a key looks like, for whoever wrote something else.
-const HINT: &str = "write /kv/BUCKET/NAMESPACE/NAME, with _ for no namespace, or the beginning of that with --prefix";
+/// Hint for an invalid key.
+const KEY_HINT: &str = "use /kv/BUCKET/NAMESPACE/NAME, with _ for no namespace, or a prefix of that with --prefix";
 
-/// What was not done.
-const NOT_READ: &str = "nothing was read";
-const NOT_WRITTEN: &str = "nothing was written";
+/// Summary lines of errors.
+const READ_FAILED: &str = "failed to read from the store";
+const WRITE_FAILED: &str = "failed to write to the store";
 
-pub(crate) async fn run(session: &mut Session<'_>, verb: Kv, stdin: &mut dyn Read) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, verb: Kv, stdin: &mut dyn Read) -> Result<(), CliError> {
     match verb {
         Kv::Get(arguments) => get::run(session, arguments).await,
         Kv::Put(arguments) => put_delete::put(session, arguments, stdin).await,
@@ -50,9 +50,9 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Kv, stdin: &mut dyn Rea
     }
 }
 
-async fn compact(session: &mut Session<'_>, revision: Revision) -> Result<(), Failure> {
+async fn compact(session: &mut Session<'_>, revision: Revision) -> Result<(), CliError> {
     let command = Command::Compact { request: session.client.request_id(), revision };
-    match execute(&session.client, "nothing was compacted", command).await? {
+    match execute(&session.client, "failed to compact the store", command).await? {
         CommandOutcome::Compacted(oldest) => {
             writeln!(session.console.out, "revisions before {oldest} are compacted")?;
             Ok(())
@@ -61,60 +61,65 @@ async fn compact(session: &mut Session<'_>, revision: Revision) -> Result<(), Fa
     }
 }
 
-/// The key that was written, if it is one of users'.
-fn key(text: &str, what: &str) -> Result<Key, Failure> {
-    let key = Key::parse(text).map_err(|error| Failure::usage(what, error.to_string(), HINT))?;
-    match is_users(&key) {
+/// Parses a key and checks that it is in the user key space.
+fn parse_key(text: &str, what: &str) -> Result<Key, CliError> {
+    let key = Key::parse(text).map_err(|error| CliError::usage(what, error.to_string(), KEY_HINT))?;
+    match is_user_key(&key) {
         true => Ok(key),
-        false => Err(Failure::usage(what, StoreLimit::Key(key).to_string(), HINT)),
+        false => Err(CliError::usage(what, KvRequestError::Key(key).to_string(), KEY_HINT)),
     }
 }
 
-/// The keys that are meant: one, all up to another text, all that begin so, or all from there on; if they are users'.
-fn range(keys: &Keys, what: &str) -> Result<KeyRange, Failure> {
+/// Parses a single key, a range, a prefix or an open-ended range, and checks that it is in the user
+/// key space.
+fn parse_range(keys: &KeySelection, what: &str) -> Result<KeyRange, CliError> {
     let range = match &keys.end {
         _ if keys.prefix => KeyRange::prefix(&keys.key),
         _ if keys.from_key => KeyRange::between(&keys.key, END),
         Some(end) => KeyRange::between(&keys.key, end),
-        None => return Ok(KeyRange::key(&key(&keys.key, what)?)),
+        None => return Ok(KeyRange::key(&parse_key(&keys.key, what)?)),
     };
-    let range = range.map_err(|error| Failure::usage(what, error.to_string(), HINT))?;
-    match is_users_range(&range) {
+    let range = range.map_err(|error| CliError::usage(what, error.to_string(), KEY_HINT))?;
+    match is_user_range(&range) {
         true => Ok(range),
-        false => Err(Failure::usage(what, StoreLimit::Range(range).to_string(), HINT)),
+        false => Err(CliError::usage(what, KvRequestError::Range(range).to_string(), KEY_HINT)),
     }
 }
 
-/// Asks the store. `what` is what did not happen if the question is none.
-async fn ask(client: &Client, what: &str, request: StoreRequest) -> Result<StoreAnswer, Failure> {
-    request.check().map_err(|limit| Failure::usage(what, limit.to_string(), HINT))?;
+/// Validates and sends a store request. `what` is the error summary if the request is invalid.
+async fn send_request(client: &Client, what: &str, request: KvRequest) -> Result<KvResponse, CliError> {
+    request.check().map_err(|limit| CliError::usage(what, limit.to_string(), KEY_HINT))?;
     let request = Request::Store(request);
-    match client.ask(request.clone()).await? {
-        Answer::Store(answer) => Ok(answer),
-        answer => Err(unexpected(&request, &answer).into()),
+    match client.request(request.clone()).await? {
+        Response::Store(response) => Ok(response),
+        response => Err(unexpected(&request, &response).into()),
     }
 }
 
-/// Has a command done.
-async fn execute(client: &Client, what: &str, command: Command) -> Result<CommandOutcome, Failure> {
-    match ask(client, what, StoreRequest::Execute(command)).await? {
-        StoreAnswer::Outcome(CommandOutcome::Refused(refusal)) => Err(refused(what, &refusal).into()),
-        StoreAnswer::Outcome(outcome) => Ok(outcome),
-        answer => Err(unexpected(&format_args!("Execute"), &answer).into()),
+/// Executes a write command.
+async fn execute(client: &Client, what: &str, command: Command) -> Result<CommandOutcome, CliError> {
+    match send_request(client, what, KvRequest::Execute(command)).await? {
+        KvResponse::Outcome(CommandOutcome::Rejected(error)) => Err(rejection_error(what, &error).into()),
+        KvResponse::Outcome(outcome) => Ok(outcome),
+        response => Err(unexpected(&format_args!("Execute"), &response).into()),
     }
 }
 
-/// What the store refused, with what to do about it.
-fn refused(what: &str, refusal: &CommandRefusal) -> Refusal {
-    let (reason, hint) = match refusal {
-        CommandRefusal::Compacted { .. } => (Reason::Expired, "name that revision or a later one"),
-        CommandRefusal::FutureRevision { .. } => (Reason::Invalid, "name that revision or an earlier one"),
-        CommandRefusal::NoSuchLease(_) => (Reason::NotFound, "`quorate kv lease list` shows those there are"),
-        CommandRefusal::LeaseExists(_) => (Reason::AlreadyExists, "run the command again: it chooses another"),
-        CommandRefusal::LeaseFull(_) => (Reason::TooLarge, "grant another lease for the rest"),
-        CommandRefusal::TooManyDeleted => (Reason::TooLarge, "`quorate kv get --keys-only` shows where to divide it"),
+/// Converts a store rejection to an error with a hint.
+fn rejection_error(what: &str, error: &CommandRejection) -> ApiError {
+    let (reason, hint) = match error {
+        CommandRejection::Compacted { .. } => (Reason::Expired, "use that revision or a later one"),
+        CommandRejection::FutureRevision { .. } => (Reason::Invalid, "use that revision or an earlier one"),
+        CommandRejection::NoSuchLease(_) => (Reason::NotFound, "`quorate kv lease list` shows the existing leases"),
+        CommandRejection::LeaseExists(_) => {
+            (Reason::AlreadyExists, "run the command again to get a different lease ID")
+        }
+        CommandRejection::LeaseFull(_) => (Reason::TooLarge, "grant another lease for the remaining keys"),
+        CommandRejection::TooManyDeleted => {
+            (Reason::TooLarge, "split the range; `quorate kv get --keys-only` lists its keys")
+        }
     };
-    Refusal::new(reason, what, refusal.to_string()).hint(hint)
+    ApiError::new(reason, what, error.to_string()).hint(hint)
 }
 
 #[cfg(test)]

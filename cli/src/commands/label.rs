@@ -1,31 +1,31 @@
 //! `quorate label` and `quorate annotate`: set and remove labels and annotations.
 //!
-//! Invariant: what has another value is only changed with --overwrite, as with `kubectl`.
+//! As in `kubectl`, changing an existing value requires `--overwrite`.
 
 use quorate_objects::kinds::Kind;
 use quorate_proto::{
-    error::{Reason, Refusal},
-    kv::query::Read,
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
 };
 use serde_json::{Value, json};
 
 use super::get;
 use crate::{
     args::Label,
-    error::Failure,
+    error::CliError,
     output::qualified_name,
     resource::targets,
     session::{Filter, Session},
 };
 
-/// Which map of an object's metadata is changed.
+/// The metadata map to modify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Map {
+pub(crate) enum MetadataMap {
     Labels,
     Annotations,
 }
 
-impl Map {
+impl MetadataMap {
     const fn field(self) -> &'static str {
         match self {
             Self::Labels => "labels",
@@ -33,7 +33,7 @@ impl Map {
         }
     }
 
-    const fn done(self) -> &'static str {
+    const fn past_tense(self) -> &'static str {
         match self {
             Self::Labels => "labeled",
             Self::Annotations => "annotated",
@@ -41,91 +41,92 @@ impl Map {
     }
 }
 
-/// New values by name; `null` removes.
+/// New values by key. `null` removes a key.
 type Changes = serde_json::Map<String, Value>;
 
-pub(crate) async fn run(session: &mut Session<'_>, map: Map, arguments: Label) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, map: MetadataMap, arguments: Label) -> Result<(), CliError> {
     let (changes, what): (Vec<_>, Vec<_>) = arguments.words.iter().cloned().partition(|word| is_change(word));
     if changes.is_empty() || what.is_empty() {
-        let because = if what.is_empty() { "it was not said what" } else { "no change was named" };
-        let hint = "write KIND NAME, then NAME=VALUE to set and NAME- to remove";
-        return Err(Failure::usage(format!("nothing was {}", map.done()), because, hint));
+        let because = if what.is_empty() { "no object was specified" } else { "no changes were specified" };
+        let hint = "use KIND NAME, followed by NAME=VALUE to set or NAME- to remove";
+        return Err(CliError::usage(format!("nothing was {}", map.past_tense()), because, hint));
     }
-    let changes: Changes = changes.iter().map(|word| change(word)).collect();
+    let changes: Changes = changes.iter().map(|word| parse_change(word)).collect();
     let labels = arguments.selector.as_deref().or(arguments.all.then_some(""));
-    let meant = meant(session, map.done(), &what, labels).await?;
-    if meant.is_empty() {
-        get::nothing(session, &targets::parse(&what)?, &Filter::default())?;
+    let selected = resolve_targets(session, map.past_tense(), &what, labels).await?;
+    if selected.is_empty() {
+        get::print_no_resources(session, &targets::parse(&what)?, &Filter::default())?;
     }
-    let mut refusals = Vec::new();
-    for (kind, name) in meant {
+    let mut errors = Vec::new();
+    for (kind, name) in selected {
         match set(session, map, kind, &name, &changes, arguments.overwrite).await {
             Ok(warnings) => {
                 session.warn(&warnings)?;
-                writeln!(session.console.out, "{} {}", qualified_name(kind, &name), map.done())?;
+                writeln!(session.console.out, "{} {}", qualified_name(kind, &name), map.past_tense())?;
             }
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-/// Whether a word of the command line says what to set or to remove. No object's name ends in a hyphen.
+/// Returns whether an argument is `NAME=VALUE` or `NAME-`. Object names cannot end in a hyphen.
 pub(super) fn is_change(word: &str) -> bool {
     word.contains('=') || word.ends_with('-')
 }
 
-/// What such a word says; `null` removes.
-pub(super) fn change(word: &str) -> (String, Value) {
+/// Parses `NAME=VALUE` or `NAME-`. The latter gives `null`.
+pub(super) fn parse_change(word: &str) -> (String, Value) {
     match word.split_once('=') {
         Some((name, value)) => (name.to_owned(), value.into()),
         None => (word.trim_end_matches('-').to_owned(), Value::Null),
     }
 }
 
-/// The objects that are meant, by name or by their labels. `done` is what did not happen if neither was said.
-pub(super) async fn meant(
+/// Resolves objects by name or label selector. `done` is the past participle for the error if
+/// neither is given.
+pub(super) async fn resolve_targets(
     session: &Session<'_>,
     done: &str,
     what: &[String],
     labels: Option<&str>,
-) -> Result<Vec<(&'static Kind, String)>, Failure> {
-    let mut meant = Vec::new();
+) -> Result<Vec<(&'static Kind, String)>, CliError> {
+    let mut selected = Vec::new();
     for target in targets::parse(what)? {
         match (target.name, labels) {
-            (Some(name), _) => meant.push((target.kind, name)),
+            (Some(name), _) => selected.push((target.kind, name)),
             (None, Some(labels)) => {
                 let filter = Filter { labels: labels.to_owned(), ..Filter::default() };
                 let (_, found) = session.list(target.kind, &filter).await?;
-                meant.extend(found.iter().map(|object| (target.kind, object.name().to_owned())));
+                selected.extend(found.iter().map(|object| (target.kind, object.name().to_owned())));
             }
             (None, None) => {
-                return Err(targets::unnamed(target.kind, done, "name them, or select them with -l"));
+                return Err(targets::missing_name_error(target.kind, done, "specify names, or a selector with -l"));
             }
         }
     }
-    Ok(meant)
+    Ok(selected)
 }
 
-/// Changes one object; what the cluster says of that.
+/// Patches one object and returns the cluster's warnings.
 async fn set(
     session: &Session<'_>,
-    map: Map,
+    map: MetadataMap,
     kind: &'static Kind,
     name: &str,
     changes: &Changes,
     overwrite: bool,
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<String>, ApiError> {
     if !overwrite {
-        let object = session.get(kind, name, Read::Linearizable).await?;
-        let has = |(change, value): &(&String, &Value)| {
+        let object = session.get(kind, name, ReadConsistency::Linearizable).await?;
+        let conflicts = |(change, value): &(&String, &Value)| {
             let present = object.text(&["metadata", map.field(), change]);
             !value.is_null() && present.is_some() && present != value.as_str()
         };
-        if let Some((change, _)) = changes.iter().find(has) {
-            let what = format!("{} was not {}", qualified_name(kind, name), map.done());
-            let refusal = Refusal::new(Reason::Conflict, what, format!("it has another `{change}` already"));
-            return Err(refusal.hint("--overwrite changes it"));
+        if let Some((change, _)) = changes.iter().find(conflicts) {
+            let what = format!("{} was not {}", qualified_name(kind, name), map.past_tense());
+            let error = ApiError::new(Reason::Conflict, what, format!("`{change}` already has a different value"));
+            return Err(error.hint("use --overwrite to change it"));
         }
     }
     let patch = json!({"metadata": {map.field(): changes}});

@@ -1,60 +1,61 @@
-//! `quorate leave`: has a node leave the cluster, and waits until it has.
+//! `quorate leave`: remove a node from the cluster gracefully, and wait for it.
 //!
-//! Invariant: what was asked for goes on whoever waits for it: a wait that is given up changes nothing.
+//! The removal continues in the cluster if the command times out or is interrupted.
 
 use std::time::Duration;
 
 use quorate_objects::kinds::NODES;
 use quorate_proto::{
-    error::{Reason, Refusal},
-    kv::query::Read,
-    rpc::{Answer, Request, cluster_status::Overview},
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
+    rpc::{Request, Response, cluster_status::ClusterHealth},
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{args::Leave, error::Failure, output::qualified_name, session::Session};
+use crate::{args::Leave, error::CliError, output::qualified_name, session::Session};
 
-/// How often to look whether the node is gone.
-const LOOK: Duration = Duration::from_millis(500);
+/// Interval between checks for the node's removal.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(), CliError> {
     let request = Request::Leave { request: session.client.request_id(), node: arguments.name.clone() };
-    let node = session.change(request).await?.object;
+    let node = session.write(request).await?.object;
     let name = qualified_name(&NODES, &arguments.name);
     if !arguments.wait {
-        writeln!(session.console.out, "{name} leaves")?;
+        writeln!(session.console.out, "{name} is leaving")?;
         return Ok(());
     }
     let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
-    let mut told = None;
+    let mut last_reported = None;
     loop {
-        // Also the node itself answers that it is gone, from what it has: nobody else talks with it any more.
-        match session.get(&NODES, &arguments.name, Read::Stale).await {
-            Err(refusal) if refusal.reason == Reason::NotFound => break,
-            Err(refusal) => return Err(refusal.into()),
-            Ok(there) if there.uid() != node.uid() => break,
+        // Use a stale read, so that the leaving node can serve it after its peers have
+        // disconnected.
+        match session.get(&NODES, &arguments.name, ReadConsistency::Stale).await {
+            Err(error) if error.reason == Reason::NotFound => break,
+            Err(error) => return Err(error.into()),
+            Ok(current) if current.uid() != node.uid() => break,
             Ok(_) => {}
         }
-        let waits = waits(session, &arguments.name).await;
-        if waits.is_some() && waits != told {
-            writeln!(session.console.err, "{}", waits.as_deref().unwrap_or_default())?;
-            told = waits;
+        let reason = pending_reason(session, &arguments.name).await;
+        if reason.is_some() && reason != last_reported {
+            writeln!(session.console.err, "{}", reason.as_deref().unwrap_or_default())?;
+            last_reported = reason;
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            let because = "it is leaving, but was still there when the time was over";
-            let refusal = Refusal::new(Reason::Timeout, format!("{name} has not left"), because);
-            return Err(refusal.hint("`quorate cluster status` shows what it waits for").into());
+            let because = "the node is still leaving";
+            let error = ApiError::new(Reason::Timeout, format!("timed out waiting for {name} to leave"), because);
+            return Err(error.hint("`quorate cluster status` shows what it is waiting for").into());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
-    writeln!(session.console.out, "{name} has left; its daemon stops, and its machine may join again with --fresh")?;
+    writeln!(session.console.out, "{name} has left; its daemon will stop, and the machine can rejoin with --fresh")?;
     Ok(())
 }
 
-/// What the node waits for, as the leader says; `None` if that is not known.
-async fn waits(session: &Session<'_>, node: &str) -> Option<String> {
-    let answer = session.client.ask(Request::Overview { forwarded: false }).await.ok()?;
-    let Answer::Overview(document) = answer else { return None };
-    let overview: Overview = serde_json::from_slice(&document.0).ok()?;
+/// Returns the leader's reason why the node cannot leave yet, if it is known.
+async fn pending_reason(session: &Session<'_>, node: &str) -> Option<String> {
+    let response = session.client.request(Request::Overview { forwarded: false }).await.ok()?;
+    let Response::Overview(document) = response else { return None };
+    let overview: ClusterHealth = serde_json::from_slice(&document.0).ok()?;
     overview.waits.into_iter().find(|wait| wait.starts_with(&format!("{node} ")))
 }

@@ -1,7 +1,7 @@
-//! `quorate logs`: prints what pods wrote.
+//! `quorate logs`: print container logs.
 //!
-//! Invariant: of one log alone, bytes are passed on as they come, unchanged, since a log is not always text; several logs are mixed only
-//! at the ends of lines.
+//! A single log is passed through unchanged, because it may be binary. Several logs are interleaved
+//! only at line boundaries.
 
 mod follow;
 
@@ -14,83 +14,80 @@ use futures_util::{
 };
 use quorate_objects::{kinds::PODS, pod::default_container};
 use quorate_proto::{
-    error::Refusal,
-    rpc::{self, Answer},
+    error::ApiError,
+    rpc::{self, Response},
 };
 
 use crate::{
     args::Logs,
     client::unexpected,
-    error::Failure,
+    error::CliError,
     resource::pod_selection,
     session::{Filter, Session},
 };
 
-/// How many lines of each pod are shown if pods are selected by label and nothing else is said, as with `kubectl`.
-const TAIL: i64 = 10;
+/// Default number of lines per pod when selecting by label, as in `kubectl`.
+const SELECTOR_TAIL_LINES: i64 = 10;
 
-/// The longest line that is kept whole, in bytes, when several logs are mixed.
-const LONGEST_LINE: usize = 64 << 10;
+/// Maximum length in bytes of a line that is buffered unsplit when logs are interleaved.
+const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// Bytes of logs, as they come.
-type Log = BoxStream<'static, Result<Bytes, Refusal>>;
+/// A stream of log bytes.
+type LogStream = BoxStream<'static, Result<Bytes, ApiError>>;
 
-/// One container's log.
+/// The container whose log is read.
 #[derive(Debug, Clone)]
-struct Source {
+struct LogSource {
     pod: String,
-    /// `None` only if the pod has none.
+    /// `None` only if the pod has no containers.
     container: Option<String>,
 }
 
-pub(crate) async fn run(session: &mut Session<'_>, mut arguments: Logs) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, mut arguments: Logs) -> Result<(), CliError> {
     arguments.container = arguments.container.or(arguments.inline.take());
     arguments.prefix |= arguments.all_pods;
     let sources = sources(session, &arguments).await?;
     let many = sources.len() > 1;
     if arguments.follow && sources.len() > arguments.max_log_requests {
-        let because = format!(
-            "{} containers would be followed at once, the limit is {}",
-            sources.len(),
-            arguments.max_log_requests
-        );
-        return Err(Failure::usage("no log was read", because, "--max-log-requests raises the limit"));
+        let because =
+            format!("following {} containers exceeds the limit of {}", sources.len(), arguments.max_log_requests);
+        return Err(CliError::usage("failed to read logs", because, "use --max-log-requests to raise the limit"));
     }
     if arguments.follow && many {
         let all = future::join_all(sources.iter().map(|source| open(session, &arguments, source))).await;
-        let (mut logs, mut refusals) = (Vec::new(), Vec::new());
+        let (mut logs, mut errors) = (Vec::new(), Vec::new());
         for (source, opened) in sources.iter().zip(all) {
             match opened {
-                Ok(log) => logs.push(lines(log, prefix(&arguments, source))),
-                Err(refusal) => refusals.push(refusal),
+                Ok(log) => logs.push(prefixed_lines(log, prefix(&arguments, source))),
+                Err(error) => errors.push(error),
             }
         }
-        print(session, stream::select_all(logs).boxed(), &mut refusals).await?;
-        return Failure::if_any(refusals);
+        print(session, stream::select_all(logs).boxed(), &mut errors).await?;
+        return CliError::if_any(errors);
     }
-    let mut refusals = Vec::new();
+    let mut errors = Vec::new();
     for source in &sources {
         let log = match open(session, &arguments, source).await {
             Ok(log) => log,
-            Err(refusal) => {
-                refusals.push(refusal);
+            Err(error) => {
+                errors.push(error);
                 continue;
             }
         };
-        let log = if many || arguments.prefix { lines(log, prefix(&arguments, source)) } else { log };
-        print(session, log, &mut refusals).await?;
+        let log = if many || arguments.prefix { prefixed_lines(log, prefix(&arguments, source)) } else { log };
+        print(session, log, &mut errors).await?;
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-/// Which logs are meant.
-async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<Source>, Failure> {
+/// Resolves the arguments to the containers whose logs are read.
+async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<LogSource>, CliError> {
     let pods = match (&arguments.selector, &arguments.pod) {
         (Some(labels), _) => {
             let filter = Filter { labels: labels.clone(), ..Filter::default() };
             let (_, pods) = session.list(&PODS, &filter).await?;
             if pods.is_empty() {
-                session.note_nothing(true)?;
+                session.print_no_resources(true)?;
             }
             pods
         }
@@ -98,14 +95,14 @@ async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<Sour
             let target = pod_selection::target(word)?;
             let name = target.name.clone().unwrap_or_default();
             match (target.kind == &PODS, &arguments.container) {
-                // What else the pod has need not be known.
-                (true, Some(named)) => return Ok(vec![Source { pod: name, container: Some(named.clone()) }]),
-                (true, None) => vec![pod_selection::known(session, &name).await?],
+                // The container is named, so the pod need not be fetched.
+                (true, Some(named)) => return Ok(vec![LogSource { pod: name, container: Some(named.clone()) }]),
+                (true, None) => vec![pod_selection::get_pod(session, &name).await?],
                 (false, _) => {
-                    let undone = |what: &str| format!("no log of {what} was read");
+                    let summary = |what: &str| format!("failed to read the logs of {what}");
                     match arguments.all_pods {
-                        true => pod_selection::all_of(session, &target, undone).await?,
-                        false => vec![pod_selection::one_of(session, &target, undone).await?],
+                        true => pod_selection::list_pods(session, &target, summary).await?,
+                        false => vec![pod_selection::select_pod(session, &target, summary).await?],
                     }
                 }
             }
@@ -116,34 +113,34 @@ async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<Sour
     for pod in &pods {
         let containers: Vec<_> = if arguments.all_containers {
             let all =
-                ["initContainers", "containers"].into_iter().flat_map(|list| default_container::listed(pod, list));
+                ["initContainers", "containers"].into_iter().flat_map(|list| default_container::names_in(pod, list));
             all.map(|name| Some(name.to_owned())).collect()
         } else {
-            vec![pod_selection::container(session, pod, arguments.container.clone())?]
+            vec![pod_selection::select_container(session, pod, arguments.container.clone())?]
         };
-        sources.extend(containers.into_iter().map(|container| Source { pod: pod.name().to_owned(), container }));
+        sources.extend(containers.into_iter().map(|container| LogSource { pod: pod.name().to_owned(), container }));
     }
     Ok(sources)
 }
 
-async fn open(session: &Session<'_>, arguments: &Logs, source: &Source) -> Result<Log, Refusal> {
-    let log = unlimited(session, arguments, source).await?;
-    Ok(if arguments.limit_bytes == 0 { log } else { beginning(log, arguments.limit_bytes) })
+async fn open(session: &Session<'_>, arguments: &Logs, source: &LogSource) -> Result<LogStream, ApiError> {
+    let log = open_unlimited(session, arguments, source).await?;
+    Ok(if arguments.limit_bytes == 0 { log } else { take_bytes(log, arguments.limit_bytes) })
 }
 
-/// The first bytes of a log. It ends with the last of them, although the container may go on.
-fn beginning(log: Log, limit: usize) -> Log {
-    let pieces = stream::unfold((log, limit), |(mut log, left)| async move {
-        let piece = if left == 0 { None } else { log.next().await };
-        let piece = piece?.map(|bytes| bytes.slice(..bytes.len().min(left)));
-        let told = piece.as_ref().map_or(0, Bytes::len);
-        Some((piece, (log, left - told)))
+/// Truncates a log after `limit` bytes, even if the container keeps writing.
+fn take_bytes(log: LogStream, limit: usize) -> LogStream {
+    let chunks = stream::unfold((log, limit), |(mut log, left)| async move {
+        let chunk = if left == 0 { None } else { log.next().await };
+        let chunk = chunk?.map(|bytes| bytes.slice(..bytes.len().min(left)));
+        let taken = chunk.as_ref().map_or(0, Bytes::len);
+        Some((chunk, (log, left - taken)))
     });
-    pieces.boxed()
+    chunks.boxed()
 }
 
-async fn unlimited(session: &Session<'_>, arguments: &Logs, source: &Source) -> Result<Log, Refusal> {
-    let default = arguments.selector.as_ref().map_or(-1, |_| TAIL);
+async fn open_unlimited(session: &Session<'_>, arguments: &Logs, source: &LogSource) -> Result<LogStream, ApiError> {
+    let default = arguments.selector.as_ref().map_or(-1, |_| SELECTOR_TAIL_LINES);
     let logs = rpc::Logs {
         namespace: session.namespace().to_owned(),
         pod: source.pod.clone(),
@@ -156,59 +153,60 @@ async fn unlimited(session: &Session<'_>, arguments: &Logs, source: &Source) -> 
         forwarded: false,
     };
     if logs.follow {
-        return Ok(follow::followed(&session.client, Arc::clone(&session.clock), logs, arguments.since_time));
+        return Ok(follow::follow_log(&session.client, Arc::clone(&session.clock), logs, arguments.since_time));
     }
     let request = logs.request(arguments.since_time);
-    let answers = session.client.follow(&request).await?;
-    let data = answers.try_take_while(|answer| future::ready(Ok(answer != &Answer::End))).and_then(move |answer| {
-        future::ready(match answer {
-            Answer::Data(bytes) => Ok(bytes),
-            answer => Err(unexpected(&request, &answer)),
-        })
-    });
+    let responses = session.client.stream(&request).await?;
+    let data =
+        responses.try_take_while(|response| future::ready(Ok(response != &Response::End))).and_then(move |response| {
+            future::ready(match response {
+                Response::Data(bytes) => Ok(bytes),
+                response => Err(unexpected(&request, &response)),
+            })
+        });
     Ok(data.boxed())
 }
 
-/// `[pod/web-1/app] `, as `kubectl` writes it, if it is asked for.
-fn prefix(arguments: &Logs, source: &Source) -> String {
+/// Returns the `kubectl`-style prefix `[pod/web-1/app] `, or an empty string without `--prefix`.
+fn prefix(arguments: &Logs, source: &LogSource) -> String {
     let container = source.container.as_ref().map(|name| format!("/{name}")).unwrap_or_default();
     if arguments.prefix { format!("[pod/{}{container}] ", source.pod) } else { String::new() }
 }
 
-/// The same log in whole lines, each behind a prefix.
-fn lines(log: Log, prefix: String) -> Log {
+/// Splits a log into complete lines and prefixes each.
+fn prefixed_lines(log: LogStream, prefix: String) -> LogStream {
     let mut rest = BytesMut::new();
     let ended = stream::once(future::ready(Ok(None)));
-    let whole = log.map_ok(Some).chain(ended).map_ok(move |bytes| {
-        let mut whole = BytesMut::new();
+    let complete = log.map_ok(Some).chain(ended).map_ok(move |bytes| {
+        let mut complete = BytesMut::new();
         let mut line = |text: &[u8]| {
-            whole.extend_from_slice(prefix.as_bytes());
-            whole.extend_from_slice(text);
+            complete.extend_from_slice(prefix.as_bytes());
+            complete.extend_from_slice(text);
             if text.last() != Some(&b'\n') {
-                whole.extend_from_slice(b"\n");
+                complete.extend_from_slice(b"\n");
             }
         };
         rest.extend_from_slice(bytes.as_deref().unwrap_or_default());
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             line(&rest.split_to(end + 1));
         }
-        if rest.len() > LONGEST_LINE || bytes.is_none() && !rest.is_empty() {
+        if rest.len() > MAX_LINE_BYTES || bytes.is_none() && !rest.is_empty() {
             line(&rest.split());
         }
-        whole.freeze()
+        complete.freeze()
     });
-    whole.boxed()
+    complete.boxed()
 }
 
-/// Prints logs to their ends; one that breaks off does not end the others.
-async fn print(session: &mut Session<'_>, mut log: Log, refusals: &mut Vec<Refusal>) -> Result<(), Failure> {
+/// Prints logs until they end. An error in one log does not stop the others.
+async fn print(session: &mut Session<'_>, mut log: LogStream, errors: &mut Vec<ApiError>) -> Result<(), CliError> {
     while let Some(bytes) = log.next().await {
         match bytes {
             Ok(bytes) => {
                 session.console.out.write_all(&bytes)?;
                 session.console.out.flush()?;
             }
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
     Ok(())

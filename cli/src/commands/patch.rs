@@ -1,27 +1,28 @@
-//! `quorate patch`: changes single fields of objects.
+//! `quorate patch`: update individual fields with a strategic or JSON merge patch.
 //!
-//! Invariant: fields and items that a patch does not name stay as they are.
+//! Fields that the patch does not name are unchanged. A strategic patch also preserves other list
+//! items.
 
 use quorate_objects::{kinds::Kind, manifest, object::Object, patch::strategic};
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::ChangeKind,
 };
 use serde_json::Value;
 
 use crate::{
-    args::{Patch, PatchType, Trial},
-    error::Failure,
+    args::{DryRunArgs, Patch, PatchType},
+    error::CliError,
     output::qualified_name,
     resource::targets,
     session::Session,
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(), Failure> {
-    let patch = manifest::value(&arguments.patch, "the patch").map_err(|error| error.refusal("applied"))?;
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(), CliError> {
+    let patch = manifest::parse_value(&arguments.patch, "the patch").map_err(|error| error.to_api_error("applied"))?;
     if !patch.is_object() {
-        let hint = r#"write it as {"spec": {"replicas": 3}}"#;
-        return Err(Failure::usage("nothing was patched", "the patch names no fields", hint));
+        let hint = r#"use an object such as {"spec": {"replicas": 3}}"#;
+        return Err(CliError::usage("invalid patch", "the patch is not an object", hint));
     }
     let patched = |kind: &Kind, title: &str, object: &Object| {
         let merged = match arguments.patch_type {
@@ -33,35 +34,36 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(
             }
         };
         Object::from_value(merged)
-            .map_err(|error| Refusal::new(Reason::Invalid, format!("{title} was not patched"), error.to_string()))
+            .map_err(|error| ApiError::new(Reason::Invalid, format!("failed to patch {title}"), error.to_string()))
     };
     edit_each(session, &arguments.what, "patched", ["patched", "patched (no change)"], &arguments.trial, patched).await
 }
 
-/// Has objects become what `change` makes of them, one after the other. `told` says what is printed of one that changed, and of one that did not.
+/// Applies `change` to each object in turn. `outcome` holds the words printed for a changed and for
+/// an unchanged object.
 pub(super) async fn edit_each(
     session: &mut Session<'_>,
     what: &[String],
     done: &str,
-    told: [&str; 2],
-    trial: &Trial,
-    change: impl Fn(&Kind, &str, &Object) -> Result<Object, Refusal>,
-) -> Result<(), Failure> {
+    outcome: [&str; 2],
+    trial: &DryRunArgs,
+    change: impl Fn(&Kind, &str, &Object) -> Result<Object, ApiError>,
+) -> Result<(), CliError> {
     let note = if trial.dry_run { " (dry run)" } else { "" };
-    let mut refusals = Vec::new();
+    let mut errors = Vec::new();
     for target in targets::parse(what)? {
-        let (kind, name) = target.one(done)?;
+        let (kind, name) = target.require_name(done)?;
         let title = qualified_name(kind, &name);
         match session.edit(kind, &name, trial.dry_run, |object| change(kind, &title, object)).await {
             Ok(changed) => {
                 session.warn(&changed.warnings)?;
-                let told = told[usize::from(changed.change == ChangeKind::Unchanged)];
-                writeln!(session.console.out, "{title} {told}{note}")?;
+                let outcome = outcome[usize::from(changed.change == ChangeKind::Unchanged)];
+                writeln!(session.console.out, "{title} {outcome}{note}")?;
             }
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
 #[cfg(test)]
@@ -73,8 +75,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        client::tests::Recorded,
-        commands::tests::{asked, changed, typed},
+        client::tests::MockTransport,
+        commands::tests::{changed, run_command, run_with_transport},
         session::tests::objects,
     };
 
@@ -87,48 +89,48 @@ mod tests {
         })
     }
 
-    /// What a command line has the cluster change of the deployment.
-    async fn sent(line: &str) -> Value {
-        let recorded: Arc<Recorded> =
-            Recorded::new([Ok(vec![objects(&[web()])]), changed(ChangeKind::Configured, &web())]);
-        asked(&recorded, line, "").await;
-        let [_, Request::Patch { patch, .. }] = &recorded.requests()[..] else { panic!("something else was asked") };
+    /// Returns the patch that a command line sends for the deployment.
+    async fn sent_patch(line: &str) -> Value {
+        let transport: Arc<MockTransport> =
+            MockTransport::new([Ok(vec![objects(&[web()])]), changed(ChangeKind::Configured, &web())]);
+        run_with_transport(&transport, line, "").await;
+        let [_, Request::Patch { patch, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
         serde_json::from_slice(&patch.0).unwrap()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_patch_changes_what_it_names_and_containers_by_their_names() {
-        let fields = sent(r#"quorate patch deploy web -p {"spec":{"replicas":3,"paused":null}}"#).await;
+    async fn strategic_patch_merges_containers_and_merge_replaces_them() {
+        let fields = sent_patch(r#"quorate patch deploy web -p {"spec":{"replicas":3,"paused":null}}"#).await;
         assert_eq!(fields, json!({"metadata": {"resourceVersion": "7"}, "spec": {"replicas": 3, "paused": null}}));
         let image = r#"{"spec":{"template":{"spec":{"containers":[{"name":"web","image":"web:2"}]}}}}"#;
         let containers = |patch: &Value| patch["spec"]["template"]["spec"]["containers"].clone();
-        let merged = sent(&format!("quorate patch deploy/web -p {image}")).await;
+        let merged = sent_patch(&format!("quorate patch deploy/web -p {image}")).await;
         let web = json!({"name": "web", "image": "web:2", "env": [{"name": "A"}]});
         assert_eq!(containers(&merged), json!([{"name": "log", "image": "log:1"}, web]));
-        let replaced = sent(&format!("quorate patch deploy/web --type=merge -p {image}")).await;
+        let replaced = sent_patch(&format!("quorate patch deploy/web --type=merge -p {image}")).await;
         assert_eq!(containers(&replaced), json!([{"name": "web", "image": "web:2"}]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn images_variables_and_resources_are_set_and_nothing_else() {
-        let patch = sent("quorate set image deploy/web web=web:2").await;
+    async fn set_changes_only_image_env_or_resources() {
+        let patch = sent_patch("quorate set image deploy/web web=web:2").await;
         let mut containers = web()["spec"]["template"]["spec"]["containers"].clone();
         containers[1]["image"] = json!("web:2");
         let spec = json!({"template": {"spec": {"containers": containers}}});
         assert_eq!(patch, json!({"metadata": {"resourceVersion": "7"}, "spec": spec}));
         let container = async |line: &str| {
-            sent(line).await["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap().remove(1)
+            sent_patch(line).await["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap().remove(1)
         };
         let variables = container("quorate set env deploy/web MODE=new A- B-").await;
         assert_eq!(variables["env"], json!([{"name": "MODE", "value": "new"}]));
         let resources = container("quorate set resources deploy web -c web --requests=cpu=100m,memory=64Mi").await;
         assert_eq!(resources["resources"], json!({"requests": {"cpu": "100m", "memory": "64Mi"}}));
 
-        let missing = typed("quorate set image deploy/web app=web:2", "", vec![Ok(vec![objects(&[web()])])]).await;
+        let missing =
+            run_command("quorate set image deploy/web app=web:2", "", vec![Ok(vec![objects(&[web()])])]).await;
         assert_eq!(
             missing,
-            "$ quorate set image deploy/web app=web:2\nerror: deployment.apps/web got no other image\n  \
-             because: it has no container `app`\n  hint: it has log, web\n[exit code 1]\n"
+            "$ quorate set image deploy/web app=web:2\nerror: failed to update the image of deployment.apps/web\n  because: container `app` was not found\n  hint: available containers: log, web\n[exit code 1]\n"
         );
     }
 }

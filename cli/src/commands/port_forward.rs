@@ -1,9 +1,9 @@
-//! `quorate port-forward`: reaches ports of a pod as ports of this machine.
+//! `quorate port-forward`: forward local ports to a pod.
 //!
-//! Every connection has a way of its own to the pod, and fails alone. When the pod has ended, so has the command: another pod of the same
-//! owner would be another one.
+//! Each connection uses its own stream and fails independently. The command exits when the pod
+//! terminates, and does not switch to another pod of the same owner.
 //!
-//! Invariant: an end is passed on only when it was read as one; whatever breaks, breaks both sides.
+//! Invariant: EOF is forwarded only if EOF was read. Any error aborts both directions.
 
 mod ports;
 
@@ -22,11 +22,11 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
-    kv::{query::Read, txn::Revision},
+    error::{ApiError, Reason},
+    kv::{query::ReadConsistency, txn::Revision},
     rpc::{
-        Answer, EventKind, Request, Shape,
-        streaming::{Connect, Input, MAX_DATA, Purpose},
+        EventKind, OutputFormat, Request, Response,
+        streaming::{Connect, Input, MAX_DATA, StreamKind},
     },
 };
 use tokio::{
@@ -35,66 +35,66 @@ use tokio::{
     time::sleep,
 };
 
-use self::ports::Ports;
+use self::ports::PortMapping;
 use crate::{
-    args::{Listen, PortForward},
+    args::{ListenAddress, PortForward},
     client::{
         Client, unexpected,
-        watch::{Told, Watching},
+        watch::{ObjectWatcher, WatchUpdate},
     },
-    error::Failure,
+    error::CliError,
     output,
     resource::pod_selection,
     session::{Filter, Session},
 };
 
-/// How long to wait when a connection could not be accepted: this process may have too many.
-const FULL: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`, which may mean that the process has too many open connections.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A connection that came, and the ports it is for.
-type Came = (Ports, io::Result<TcpStream>);
+/// The result of an `accept`, with its port mapping.
+type AcceptResult = (PortMapping, io::Result<TcpStream>);
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: PortForward) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: PortForward) -> Result<(), CliError> {
     let PortForward { pod: word, ports, address } = arguments;
-    let pod = pod_selection::named(session, &word, |what| format!("no port of {what} was forwarded")).await?;
+    let pod = pod_selection::resolve_pod(session, &word, |what| format!("failed to forward ports to {what}")).await?;
     let service = match pod_selection::target(&word)? {
-        target if target.kind == &SERVICES => {
-            Some(session.get(&SERVICES, target.name.as_deref().unwrap_or_default(), Read::Linearizable).await?)
-        }
+        target if target.kind == &SERVICES => Some(
+            session.get(&SERVICES, target.name.as_deref().unwrap_or_default(), ReadConsistency::Linearizable).await?,
+        ),
         _ => None,
     };
     let mut listeners = Vec::new();
     for text in &ports {
-        let ports = ports::read(text, &pod, service.as_ref())?;
+        let ports = ports::parse(text, &pod, service.as_ref())?;
         for listener in listen(ports, &address).await? {
             writeln!(session.console.out, "Forwarding from {} -> {}", listener.local_addr()?, ports.remote)?;
-            listeners.push(accepted(listener, ports));
+            listeners.push(accept_stream(listener, ports));
         }
     }
     session.console.out.flush()?;
 
     let filter = Filter::default().named(pod.name());
-    let mut selection = session.selection(&PODS, &filter, Shape::Objects);
-    selection.read = since(&pod);
-    let mut watching = Watching::new(&session.client, selection);
-    let ended = ended(&mut watching, &pod);
+    let mut selection = session.selection(&PODS, &filter, OutputFormat::Objects);
+    selection.read = watch_consistency(&pod);
+    let mut watcher = ObjectWatcher::new(&session.client, selection);
+    let ended = wait_for_pod_exit(&mut watcher, &pod);
     tokio::pin!(ended);
     let client = session.client.clone();
-    let (mut coming, mut open) = (stream::select_all(listeners), FuturesUnordered::new());
+    let (mut incoming, mut open) = (stream::select_all(listeners), FuturesUnordered::new());
     loop {
         tokio::select! {
             refusal = &mut ended => return Err(refusal.into()),
-            Some((ports, came)) = coming.next() => match came {
+            Some((ports, result)) = incoming.next() => match result {
                 Ok(connection) => {
                     writeln!(session.console.out, "Handling connection for {}", ports.local)?;
                     session.console.out.flush()?;
-                    let connect = pod_selection::connection(session, &pod, None, Purpose::Port(ports.remote));
-                    open.push(carry(&client, connect, connection));
+                    let connect = pod_selection::connect_request(session, &pod, None, StreamKind::Port(ports.remote));
+                    open.push(forward_connection(&client, connect, connection));
                 }
-                Err(error) => writeln!(session.console.err, "note: a connection was not accepted: {error}")?,
+                Err(error) => writeln!(session.console.err, "note: failed to accept a connection: {error}")?,
             },
-            Some(carried) = open.next(), if !open.is_empty() => {
-                if let Err(refusal) = carried {
+            Some(outcome) = open.next(), if !open.is_empty() => {
+                if let Err(refusal) = outcome {
                     writeln!(session.console.err, "{refusal}")?;
                 }
             }
@@ -102,33 +102,35 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: PortForward) -> Re
     }
 }
 
-/// What may tell of a pod from now on: also a node that is cut off, but none that still knows an earlier pod of its name.
-fn since(pod: &Object) -> Read {
+/// Returns the read consistency for watching a pod. A partitioned node may serve the watch, but not
+/// one that still has an earlier pod of the same name.
+fn watch_consistency(pod: &Object) -> ReadConsistency {
     let revision = pod.text(&["metadata", "resourceVersion"]).and_then(|text| text.parse().ok());
-    revision.map_or(Read::Linearizable, |revision| Read::AtLeast(Revision(revision)))
+    revision.map_or(ReadConsistency::Linearizable, |revision| ReadConsistency::AtLeast(Revision(revision)))
 }
 
-/// Listens on a port of this machine: at all addresses that were named, and at least one of those that `localhost` means.
-async fn listen(ports: Ports, addresses: &[Listen]) -> Result<Vec<TcpListener>, Refusal> {
+/// Binds a local port on every given address. For `localhost`, one of the two loopback addresses is
+/// enough.
+async fn listen(ports: PortMapping, addresses: &[ListenAddress]) -> Result<Vec<TcpListener>, ApiError> {
     let failed = |address: SocketAddr, error: io::Error| {
-        Refusal::new(
+        ApiError::new(
             Reason::Conflict,
-            format!("port {} was not forwarded", ports.remote),
+            format!("failed to forward port {}", ports.remote),
             format!("{address}: {error}"),
         )
-        .hint("name another port of this machine, LOCAL:REMOTE, or any that is free, :REMOTE")
+        .hint("choose another local port with LOCAL:REMOTE, or any free port with :REMOTE")
     };
     let mut listeners = Vec::new();
     for address in addresses {
         match *address {
-            Listen::Address(address) => {
+            ListenAddress::Address(address) => {
                 let address = SocketAddr::new(address, ports.local);
                 listeners.push(TcpListener::bind(address).await.map_err(|error| failed(address, error))?);
             }
-            Listen::Localhost => {
+            ListenAddress::Localhost => {
                 let first = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.local));
                 let v4 = TcpListener::bind(first).await;
-                // The same port at both.
+                // Use the same port for IPv4 and IPv6.
                 let port = v4.as_ref().ok().and_then(|listener| listener.local_addr().ok());
                 let v6 =
                     TcpListener::bind((Ipv6Addr::LOCALHOST, port.map_or(ports.local, |address| address.port()))).await;
@@ -142,81 +144,82 @@ async fn listen(ports: Ports, addresses: &[Listen]) -> Result<Vec<TcpListener>, 
     Ok(listeners)
 }
 
-fn accepted(listener: TcpListener, ports: Ports) -> BoxStream<'static, Came> {
+fn accept_stream(listener: TcpListener, ports: PortMapping) -> BoxStream<'static, AcceptResult> {
     let local = listener.local_addr().map_or(ports.local, |address| address.port());
-    let ports = Ports { local, ..ports };
+    let ports = PortMapping { local, ..ports };
     let accepted = stream::unfold(listener, move |listener| async move {
-        let came = listener.accept().await.map(|(connection, _)| connection);
-        if came.is_err() {
-            sleep(FULL).await;
+        let result = listener.accept().await.map(|(connection, _)| connection);
+        if result.is_err() {
+            sleep(ACCEPT_RETRY_DELAY).await;
         }
-        Some(((ports, came), listener))
+        Some(((ports, result), listener))
     });
     accepted.boxed()
 }
 
-/// Waits until the pod has ended, or is another one, and says so.
-async fn ended(watching: &mut Watching, pod: &Object) -> Refusal {
+/// Waits until the pod terminates or is replaced, and returns the error to report.
+async fn wait_for_pod_exit(watcher: &mut ObjectWatcher, pod: &Object) -> ApiError {
     let lost = |because: &str| {
-        Refusal::new(Reason::NotFound, format!("pod/{} is not reached any more", pod.name()), because)
-            .hint("`quorate get pods` shows what runs now")
+        ApiError::new(Reason::NotFound, format!("lost connection to pod/{}", pod.name()), because)
+            .hint("`quorate get pods` lists the current pods")
     };
     loop {
-        let changes = match watching.next().await {
-            Ok(Some(Told::Changes(changes))) => changes,
-            Ok(Some(Told::Compacted)) => continue,
-            Ok(None) => return lost("the node that told of it has stopped"),
-            Err(refusal) => return refusal,
+        let changes = match watcher.next().await {
+            Ok(Some(WatchUpdate::Changes(changes))) => changes,
+            Ok(Some(WatchUpdate::Compacted)) => continue,
+            Ok(None) => return lost("the node that served the watch has stopped"),
+            Err(error) => return error,
         };
         for change in changes {
-            let Answer::Event { kind, object } = &change else { return watching.unexpected(&change) };
-            let now = match output::read(object) {
+            let Response::Event { kind, object } = &change else { return watcher.unexpected(&change) };
+            let now = match output::decode_object(object) {
                 Ok(now) => now,
-                Err(refusal) => return refusal,
+                Err(error) => return error,
             };
             if *kind == EventKind::Deleted || now.uid() != pod.uid() {
                 return lost("the pod was deleted");
             }
             if let Some(phase @ ("Succeeded" | "Failed")) = now.text(&["status", "phase"]) {
-                return lost(&format!("the pod has ended: {phase}"));
+                return lost(&format!("the pod has terminated: {phase}"));
             }
         }
     }
 }
 
-/// Carries one connection to the pod until both sides have said all they had to say.
-async fn carry(client: &Client, connect: Connect, mut connection: TcpStream) -> Result<(), Refusal> {
-    // Whatever ends this early resets the connection: who made it must not take a part for the whole.
+/// Forwards one connection to the pod until both directions reach EOF.
+async fn forward_connection(client: &Client, connect: Connect, mut connection: TcpStream) -> Result<(), ApiError> {
+    // With zero linger, an early exit resets the connection, so that the client cannot mistake
+    // truncated data for a complete stream.
     let broken = |error: io::Error| {
-        Refusal::new(Reason::Unavailable, "a forwarded connection broke off", format!("here: {error}"))
+        ApiError::new(Reason::Unavailable, "a forwarded connection failed", format!("local socket: {error}"))
     };
     connection.set_zero_linger().map_err(broken)?;
     connection.set_nodelay(true).map_err(broken)?;
     let request = Request::Connect(connect.clone());
-    let (mut speech, mut answers) = client.connect(connect).await?;
+    let (mut input_sender, mut responses) = client.connect(connect).await?;
     let (mut reader, mut writer) = connection.split();
-    let there = async {
+    let upstream = async {
         let mut buffer = vec![0; MAX_DATA];
         loop {
             let read = reader.read(&mut buffer).await.map_err(broken)?;
             let input = if read == 0 { Input::End } else { Input::Data(buffer[..read].to_vec().into()) };
-            if speech.say(input).await.is_err() || read == 0 {
-                // If nobody listens any more, the answers tell why.
+            if input_sender.send(input).await.is_err() || read == 0 {
+                // If the peer stopped reading, the response stream reports why.
                 return Ok(());
             }
         }
     };
-    let back = async {
-        while let Some(answer) = answers.next().await {
-            match answer? {
-                Answer::Data(bytes) => writer.write_all(&bytes).await.map_err(broken)?,
-                Answer::End => break,
-                answer => return Err(unexpected(&request, &answer)),
+    let downstream = async {
+        while let Some(response) = responses.next().await {
+            match response? {
+                Response::Data(bytes) => writer.write_all(&bytes).await.map_err(broken)?,
+                Response::End => break,
+                response => return Err(unexpected(&request, &response)),
             }
         }
         writer.shutdown().await.map_err(broken)
     };
-    tokio::try_join!(there, back)?;
+    tokio::try_join!(upstream, downstream)?;
     socket2::SockRef::from(&connection).set_linger(None).map_err(broken)
 }
 

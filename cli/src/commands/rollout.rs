@@ -1,7 +1,8 @@
-//! `quorate rollout`: follows, pauses, resumes, restarts and undoes the rollouts of deployments, daemon sets and stateful sets, in
-//! `kubectl`'s words.
+//! `quorate rollout`: watch, pause, resume, restart and undo the rollouts of deployments, daemon
+//! sets and stateful sets.
 //!
-//! Invariant: what is rolled out is said by the pod template alone; everything here but `status` and `history` is a patch.
+//! The output matches `kubectl`'s. The pod template alone determines what is rolled out, so every
+//! subcommand except `status` and `history` is a patch.
 
 mod history;
 mod status;
@@ -13,25 +14,25 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::rfc3339,
-    error::{Reason, Refusal},
-    kv::query::Read,
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
     rpc::ChangeKind,
 };
 use serde_json::{Value, json};
 
 use super::label;
 use crate::{
-    args::{Rollout, What},
-    error::Failure,
+    args::{Rollout, RolloutTarget},
+    error::CliError,
     output::qualified_name,
     resource::targets,
     session::Session,
 };
 
-/// The annotation of a pod template by which `kubectl` restarts what is made from it.
+/// The pod template annotation with which `kubectl` triggers a restart.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
-pub(crate) async fn run(session: &mut Session<'_>, verb: Rollout) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, verb: Rollout) -> Result<(), CliError> {
     match verb {
         Rollout::Status(arguments) => status::run(session, &arguments).await,
         Rollout::History { what, revision } => history::run(session, &what, revision).await,
@@ -42,84 +43,85 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Rollout) -> Result<(), 
     }
 }
 
-/// What is meant, which must be of a kind that is rolled out.
-fn meant(what: &What, done: &str) -> Result<Vec<(&'static Kind, String)>, Failure> {
-    let mut meant = Vec::new();
+/// Resolves the targets and checks that their kinds support rollouts.
+fn resolve_targets(what: &RolloutTarget, done: &str) -> Result<Vec<(&'static Kind, String)>, CliError> {
+    let mut resolved = Vec::new();
     for target in targets::parse(&what.what)? {
-        let (kind, name) = target.one(done)?;
-        is_rolled_out(kind, &name, done)?;
-        meant.push((kind, name));
+        let (kind, name) = target.require_name(done)?;
+        check_supports_rollouts(kind, &name, done)?;
+        resolved.push((kind, name));
     }
-    Ok(meant)
+    Ok(resolved)
 }
 
-fn is_rolled_out(kind: &Kind, name: &str, done: &str) -> Result<(), Refusal> {
+fn check_supports_rollouts(kind: &Kind, name: &str, done: &str) -> Result<(), ApiError> {
     if [&DEPLOYMENTS, &DAEMONSETS, &STATEFULSETS].contains(&kind) {
         return Ok(());
     }
-    let because = format!("a {} is not rolled out", kind.singular);
-    let refusal = not_done(kind, name, done, Reason::BadRequest, because);
-    Err(refusal.hint("deployments, daemonsets and statefulsets are"))
+    let because = format!("a {} does not support rollouts", kind.singular);
+    let error = rollout_error(kind, name, done, Reason::BadRequest, because);
+    Err(error.hint("use a deployment, daemonset or statefulset"))
 }
 
-fn not_done(kind: &Kind, name: &str, done: &str, reason: Reason, because: impl Into<String>) -> Refusal {
-    Refusal::new(reason, format!("{} was not {done}", qualified_name(kind, name)), because)
+fn rollout_error(kind: &Kind, name: &str, done: &str, reason: Reason, because: impl Into<String>) -> ApiError {
+    ApiError::new(reason, format!("{} was not {done}", qualified_name(kind, name)), because)
 }
 
 fn is_paused(object: &Object) -> bool {
     object.at(&["spec", "paused"]).and_then(Value::as_bool) == Some(true)
 }
 
-async fn pause(session: &mut Session<'_>, what: &What, paused: bool) -> Result<(), Failure> {
+async fn pause(session: &mut Session<'_>, what: &RolloutTarget, paused: bool) -> Result<(), CliError> {
     let done = if paused { "paused" } else { "resumed" };
-    let mut refusals = Vec::new();
-    for (kind, name) in meant(what, done)? {
+    let mut errors = Vec::new();
+    for (kind, name) in resolve_targets(what, done)? {
         if kind != &DEPLOYMENTS {
             let because = format!("a {} cannot be paused", kind.singular);
-            let hint = "with the update strategy `OnDelete` its pods stay as they are until you delete them";
-            refusals.push(not_done(kind, &name, done, Reason::BadRequest, because).hint(hint));
+            let hint = "with the update strategy `OnDelete`, its pods are replaced only when you delete them";
+            errors.push(rollout_error(kind, &name, done, Reason::BadRequest, because).hint(hint));
             continue;
         }
         let patch = json!({"spec": {"paused": if paused { Value::Bool(true) } else { Value::Null }}});
         match session.patch(kind, &name, &patch, false).await {
             Ok(changed) if changed.change == ChangeKind::Unchanged => {
-                let because = if paused { "it is paused already" } else { "it is not paused" };
-                refusals.push(not_done(kind, &name, done, Reason::Conflict, because));
+                let because = if paused { "it is already paused" } else { "it is not paused" };
+                errors.push(rollout_error(kind, &name, done, Reason::Conflict, because));
             }
             Ok(_) => writeln!(session.console.out, "{} {done}", qualified_name(kind, &name))?,
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-async fn restart(session: &mut Session<'_>, what: &[String], labels: &str) -> Result<(), Failure> {
-    let meant = label::meant(session, "restarted", what, Some(labels)).await?;
-    if meant.is_empty() {
-        session.note_nothing(true)?;
+async fn restart(session: &mut Session<'_>, what: &[String], labels: &str) -> Result<(), CliError> {
+    let resolved = label::resolve_targets(session, "restarted", what, Some(labels)).await?;
+    if resolved.is_empty() {
+        session.print_no_resources(true)?;
     }
-    let mut refusals = Vec::new();
-    for (kind, name) in meant {
-        match restarted(session, kind, &name).await {
+    let mut errors = Vec::new();
+    for (kind, name) in resolved {
+        match restart_one(session, kind, &name).await {
             Ok(()) => writeln!(session.console.out, "{} restarted", qualified_name(kind, &name))?,
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-async fn restarted(session: &Session<'_>, kind: &Kind, name: &str) -> Result<(), Refusal> {
-    is_rolled_out(kind, name, "restarted")?;
-    if is_paused(&session.get(kind, name, Read::Linearizable).await?) {
-        let refusal = not_done(kind, name, "restarted", Reason::Conflict, "it is paused: nothing would happen");
-        return Err(refusal.hint(format!("`quorate rollout resume {}` first", qualified_name(kind, name))));
+async fn restart_one(session: &Session<'_>, kind: &Kind, name: &str) -> Result<(), ApiError> {
+    check_supports_rollouts(kind, name, "restarted")?;
+    if is_paused(&session.get(kind, name, ReadConsistency::Linearizable).await?) {
+        let error =
+            rollout_error(kind, name, "restarted", Reason::Conflict, "it is paused, so a restart would have no effect");
+        return Err(error.hint(format!("run `quorate rollout resume {}` first", qualified_name(kind, name))));
     }
     let now = rfc3339(session.clock.wall());
     let patch = json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: now}}}}});
     match session.patch(kind, name, &patch, false).await?.change {
         ChangeKind::Unchanged => {
-            let because = "it was restarted in this very second";
-            Err(not_done(kind, name, "restarted", Reason::Conflict, because))
+            let because = "a restart was already triggered within the past second";
+            Err(rollout_error(kind, name, "restarted", Reason::Conflict, because))
         }
         _ => Ok(()),
     }

@@ -1,27 +1,27 @@
-//! `quorate scale`: sets how many replicas there are to be.
+//! `quorate scale`: set the desired number of replicas.
 //!
-//! Invariant: the replicas are made by the cluster afterwards; this only says how many are wanted.
+//! The command does not wait. Controllers create or delete the pods afterwards.
 
 use quorate_proto::rpc::Request;
 
-use crate::{args::Scale, error::Failure, output::qualified_name, resource::targets, session::Session};
+use crate::{args::Scale, error::CliError, output::qualified_name, resource::targets, session::Session};
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Scale) -> Result<(), Failure> {
-    let mut refusals = Vec::new();
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Scale) -> Result<(), CliError> {
+    let mut errors = Vec::new();
     for target in targets::parse(&arguments.what)? {
-        let (kind, name) = target.one("scaled")?;
+        let (kind, name) = target.require_name("scaled")?;
         let request = Request::Scale {
             request: session.client.request_id(),
             object: session.reference(kind, &name),
             replicas: arguments.replicas,
         };
-        match session.change(request).await {
+        match session.write(request).await {
             Ok(changed) => {
                 session.warn(&changed.warnings)?;
                 writeln!(session.console.out, "{} scaled", qualified_name(kind, &name))?;
             }
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }

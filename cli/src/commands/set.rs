@@ -1,61 +1,70 @@
-//! `quorate set`: changes what is changed most often.
+//! `quorate set`: update container images, environment variables and resources.
 //!
-//! Invariant: a container that is not there is refused before any other is changed.
+//! If a named container does not exist, the object is left unchanged.
 
 use std::collections::BTreeSet;
 
 use quorate_objects::{kinds::Kind, object::Object};
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
 use super::{label, patch::edit_each};
 use crate::{
-    args::{Amount, Set, SetEnv, SetImage, SetResources, Trial},
-    error::Failure,
+    args::{DryRunArgs, ResourceAmount, Set, SetEnv, SetImage, SetResources},
+    error::CliError,
     session::Session,
 };
 
-/// Where objects say what their pods, or they themselves, are made of.
-const PODS: [&[&str]; 3] =
+/// Paths of the pod spec in cron jobs, other workloads and pods.
+const POD_SPEC_PATHS: [&[&str]; 3] =
     [&["spec", "jobTemplate", "spec", "template", "spec"], &["spec", "template", "spec"], &["spec"]];
 
-/// Stands for all containers.
-const ALL: &str = "*";
+/// The wildcard that matches all containers.
+const ALL_CONTAINERS: &str = "*";
 
-pub(crate) async fn run(session: &mut Session<'_>, verb: Set) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, verb: Set) -> Result<(), CliError> {
     match verb {
         Set::Image(SetImage { words, trial }) => {
             let (images, what): (Vec<String>, Vec<String>) = words.into_iter().partition(|word| word.contains('='));
             let images: Vec<(&str, &str)> = images.iter().filter_map(|word| word.split_once('=')).collect();
             if images.is_empty() || what.is_empty() {
-                let hint = "write KIND/NAME, then CONTAINER=IMAGE, or *=IMAGE for all containers";
-                return Err(Failure::usage("no image was set", "it takes an object and images", hint));
+                let hint = "use KIND/NAME, followed by CONTAINER=IMAGE, or *=IMAGE for all containers";
+                return Err(CliError::usage(
+                    "failed to set images",
+                    "an object and at least one image are required",
+                    hint,
+                ));
             }
-            let wanted: Vec<&str> = images.iter().map(|(container, _)| *container).collect();
+            let selected: Vec<&str> = images.iter().map(|(container, _)| *container).collect();
             let change = |container: &mut Value| {
-                let image = images.iter().find(|(wanted, _)| *wanted == ALL || container["name"] == *wanted);
+                let image =
+                    images.iter().find(|(selected, _)| *selected == ALL_CONTAINERS || container["name"] == *selected);
                 if let (Some((_, image)), Some(own)) = (image, container.get_mut("image")) {
                     *own = (*image).into();
                 }
             };
-            each(session, &what, &wanted, ["image", "image updated"], &trial, change).await
+            update_each(session, &what, &selected, ["image", "image updated"], &trial, change).await
         }
         Set::Env(SetEnv { words, container, trial }) => {
             let (changes, what): (Vec<String>, Vec<String>) =
                 words.into_iter().partition(|word| label::is_change(word));
             if changes.is_empty() || what.is_empty() {
-                let hint = "write KIND/NAME, then NAME=VALUE to set and NAME- to remove";
-                return Err(Failure::usage("no variable was set", "it takes an object and variables", hint));
+                let hint = "use KIND/NAME, followed by NAME=VALUE to set or NAME- to remove";
+                return Err(CliError::usage(
+                    "failed to set environment variables",
+                    "an object and at least one variable are required",
+                    hint,
+                ));
             }
-            let changes: Vec<(String, Value)> = changes.iter().map(|word| label::change(word)).collect();
+            let changes: Vec<(String, Value)> = changes.iter().map(|word| label::parse_change(word)).collect();
             let change = |own: &mut Value| {
                 let mut variables = own["env"].as_array().cloned().unwrap_or_default();
                 for (name, value) in &changes {
-                    let place = variables.iter().position(|variable| variable["name"] == name.as_str());
+                    let index = variables.iter().position(|variable| variable["name"] == name.as_str());
                     let variable = json!({"name": name, "value": value});
-                    match (place, value.is_null()) {
-                        (Some(place), true) => drop(variables.remove(place)),
-                        (Some(place), false) => variables[place] = variable,
+                    match (index, value.is_null()) {
+                        (Some(index), true) => drop(variables.remove(index)),
+                        (Some(index), false) => variables[index] = variable,
                         (None, true) => {}
                         (None, false) => variables.push(variable),
                     }
@@ -64,52 +73,60 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Set) -> Result<(), Fail
                     own["env"] = variables.into();
                 }
             };
-            each(session, &what, &[&container], ["variable", "env updated"], &trial, change).await
+            update_each(session, &what, &[&container], ["environment", "env updated"], &trial, change).await
         }
         Set::Resources(SetResources { what, container, limits, requests, trial }) => {
             if limits.is_empty() && requests.is_empty() {
-                let hint = "write --limits or --requests: --requests=cpu=100m,memory=256Mi";
-                return Err(Failure::usage("no resource was set", "no amount was named", hint));
+                let hint = "use --limits or --requests, as in --requests=cpu=100m,memory=256Mi";
+                return Err(CliError::usage("failed to set resources", "no limits or requests were specified", hint));
             }
             let change = |own: &mut Value| {
                 for (part, amounts) in [("limits", &limits), ("requests", &requests)] {
-                    for Amount { resource, quantity } in amounts {
+                    for ResourceAmount { resource, quantity } in amounts {
                         own["resources"][part][resource] = quantity.as_str().into();
                     }
                 }
             };
-            each(session, &what, &[&container], ["resource", "resource requirements updated"], &trial, change).await
+            update_each(session, &what, &[&container], ["resources", "resource requirements updated"], &trial, change)
+                .await
         }
     }
 }
 
-/// Changes those containers of objects that are `wanted`. `told` says what none of them got if that fails, and what became of an object.
-async fn each(
+/// Applies `change` to the `selected` containers of each object. `wording` holds the name of the
+/// setting for errors, and the result to print.
+async fn update_each(
     session: &mut Session<'_>,
     what: &[String],
-    wanted: &[&str],
-    told: [&str; 2],
-    trial: &Trial,
+    selected: &[&str],
+    wording: [&str; 2],
+    trial: &DryRunArgs,
     change: impl Fn(&mut Value),
-) -> Result<(), Failure> {
-    let [thing, done] = told;
+) -> Result<(), CliError> {
+    let [setting, done] = wording;
     let changed = |_: &Kind, title: &str, object: &Object| {
-        with(object, wanted, &change).map_err(|(because, hint)| {
-            Refusal::new(Reason::Invalid, format!("{title} got no other {thing}"), because).hint(hint)
+        update_containers(object, selected, &change).map_err(|(because, hint)| {
+            ApiError::new(Reason::Invalid, format!("failed to update the {setting} of {title}"), because).hint(hint)
         })
     };
     edit_each(session, what, "changed", [done, "unchanged"], trial, changed).await
 }
 
-/// The object with other containers; or why not, and what to do.
-fn with(object: &Object, wanted: &[&str], change: impl Fn(&mut Value)) -> Result<Object, (String, String)> {
+/// Returns the object with its containers changed, or an error's cause and hint.
+fn update_containers(
+    object: &Object,
+    selected: &[&str],
+    change: impl Fn(&mut Value),
+) -> Result<Object, (String, String)> {
     let mut changed = object.clone();
     let mut known = BTreeSet::new();
-    for path in PODS.iter().flat_map(|pod| ["initContainers", "containers"].map(|list| [*pod, &[list]].concat())) {
+    for path in
+        POD_SPEC_PATHS.iter().flat_map(|pod| ["initContainers", "containers"].map(|list| [*pod, &[list]].concat()))
+    {
         let mut containers = object.items(&path).to_vec();
         for container in &mut containers {
             let name = container["name"].as_str().unwrap_or_default().to_owned();
-            if wanted.iter().any(|wanted| *wanted == ALL || *wanted == name) {
+            if selected.iter().any(|selected| *selected == ALL_CONTAINERS || *selected == name) {
                 change(container);
             }
             known.insert(name);
@@ -118,14 +135,17 @@ fn with(object: &Object, wanted: &[&str], change: impl Fn(&mut Value)) -> Result
             changed.set(&path, containers);
         }
     }
-    match wanted.iter().find(|wanted| known.is_empty() || **wanted != ALL && !known.contains(**wanted)) {
+    match selected
+        .iter()
+        .find(|selected| known.is_empty() || **selected != ALL_CONTAINERS && !known.contains(**selected))
+    {
         None => Ok(changed),
         Some(missing) => {
             let hint = match known.is_empty() {
-                true => "pods have containers, and what makes pods".to_owned(),
-                false => format!("it has {}", known.into_iter().collect::<Vec<_>>().join(", ")),
+                true => "only pods and workloads have containers".to_owned(),
+                false => format!("available containers: {}", known.into_iter().collect::<Vec<_>>().join(", ")),
             };
-            Err((format!("it has no container `{missing}`"), hint))
+            Err((format!("container `{missing}` was not found"), hint))
         }
     }
 }

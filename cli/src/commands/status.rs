@@ -1,48 +1,48 @@
-//! `quorate cluster status`, and `quorate status` for short: who belongs to the cluster, who votes, what may be lost now.
+//! `quorate cluster status` (or `quorate status`): show members, voters and fault tolerance.
 //!
-//! Invariant: it is answered without a quorum too, so that it can say that there is none.
+//! The request works without a quorum, so that it can report quorum loss.
 
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::{
-        Answer, ClusterStatus, Request,
-        cluster_status::{Elections, Overview, OverviewMember, Standing},
+        ClusterStatus, Request, Response,
+        cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState},
     },
 };
 
 use crate::{
     args::StatusOutput,
     client::{Client, unexpected},
-    error::Failure,
-    output::{self, Aligned},
+    error::CliError,
+    output::{self, TableWriter},
     session::Session,
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, shape: StatusOutput) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) -> Result<(), CliError> {
     let request = Request::Overview { forwarded: false };
-    let document = match session.client.ask(request.clone()).await? {
-        Answer::Overview(document) => document,
-        answer => return Err(unexpected(&request, &answer).into()),
+    let document = match session.client.request(request.clone()).await? {
+        Response::Overview(document) => document,
+        response => return Err(unexpected(&request, &response).into()),
     };
     let unreadable = |error: serde_json::Error| {
-        Refusal::new(Reason::Internal, "the answer was not understood", error.to_string())
-            .hint("compare `quorate --version` with the nodes' versions in `quorate nodes`")
+        ApiError::new(Reason::Internal, "failed to decode the response", error.to_string())
+            .hint("compare `quorate --version` with the node versions in `quorate nodes`")
     };
-    if shape == StatusOutput::Json {
+    if output_format == StatusOutput::Json {
         let value = serde_json::from_slice(&document.0).map_err(unreadable)?;
         return output::json(&value, session.console.out);
     }
-    let overview: Overview = serde_json::from_slice(&document.0).map_err(unreadable)?;
+    let overview: ClusterHealth = serde_json::from_slice(&document.0).map_err(unreadable)?;
     if overview.simulated {
-        session.note_simulated()?;
+        session.print_simulated_note()?;
     }
     let out = &mut *session.console.out;
     writeln!(out, "Cluster:    {}", overview.cluster)?;
     let standing = match overview.standing {
-        Standing::Member => "",
-        Standing::Leaving => ", which is leaving",
-        Standing::Left => ", which has left the cluster",
-        Standing::Removed => ", which was deleted from the cluster",
+        MemberState::Member => "",
+        MemberState::Leaving => ", which is leaving",
+        MemberState::Left => ", which has left the cluster",
+        MemberState::Removed => ", which was deleted from the cluster",
     };
     writeln!(out, "Answered:   {}{standing}", overview.answered)?;
     writeln!(out, "Leader:     {}", overview.leader.as_deref().unwrap_or("none"))?;
@@ -53,8 +53,8 @@ pub(crate) async fn run(session: &mut Session<'_>, shape: StatusOutput) -> Resul
     if let Some(tolerance) = &overview.tolerance {
         writeln!(out, "Tolerates:  {tolerance}")?;
     }
-    if let Some(Elections { heartbeat, shortest, longest }) = overview.elections {
-        writeln!(out, "Elections:  after {shortest} to {longest} ms of silence, a heartbeat every {heartbeat} ms")?;
+    if let Some(ElectionTiming { heartbeat, shortest, longest }) = overview.elections {
+        writeln!(out, "Elections:  timeout {shortest} to {longest} ms, heartbeat every {heartbeat} ms")?;
     }
     if let Some(problem) = &overview.problem {
         writeln!(out, "Problem:    {problem}")?;
@@ -71,16 +71,17 @@ pub(crate) async fn run(session: &mut Session<'_>, shape: StatusOutput) -> Resul
     writeln!(out)?;
     let headings = ["NAME", "ROLE", "READY", "LAG", "HEARD", "DISK", "ZONE", "VERSION", "ID"].map(str::to_owned);
     let rows: Vec<_> = [headings.to_vec()].into_iter().chain(overview.members.iter().map(row)).collect();
-    Aligned::default().print(&rows, out)?;
-    if overview.standing == Standing::Removed {
-        let because = "it was deleted while it lived; the others do not talk with it any more";
-        let refusal = Refusal::new(Reason::Conflict, format!("{} is no member", overview.answered), because);
+    TableWriter::default().print(&rows, out)?;
+    if overview.standing == MemberState::Removed {
+        let because = "the node was deleted while it was running, and its peers now reject it";
+        let refusal =
+            ApiError::new(Reason::Conflict, format!("{} is not a cluster member", overview.answered), because);
         return Err(refusal.hint("stop its daemon, then run `quorate join TOKEN --fresh` on it").into());
     }
     Ok(())
 }
 
-fn row(member: &OverviewMember) -> Vec<String> {
+fn row(member: &MemberHealth) -> Vec<String> {
     let unknown = || "-".to_owned();
     let millis = |millis: Option<u64>| match millis {
         Some(millis) if millis >= 10_000 => format!("{}s", millis / 1000),
@@ -107,11 +108,11 @@ fn row(member: &OverviewMember) -> Vec<String> {
     ]
 }
 
-/// Asks a node how it sees the cluster by itself.
-pub(crate) async fn ask(client: &Client) -> Result<ClusterStatus, Refusal> {
-    match client.ask(Request::Status).await? {
-        Answer::Status(status) => Ok(status),
-        answer => Err(unexpected(&Request::Status, &answer)),
+/// Requests the contacted node's local view of the cluster.
+pub(crate) async fn fetch_status(client: &Client) -> Result<ClusterStatus, ApiError> {
+    match client.request(Request::Status).await? {
+        Response::Status(status) => Ok(status),
+        response => Err(unexpected(&Request::Status, &response)),
     }
 }
 

@@ -1,71 +1,83 @@
-//! `quorate taint`: sets and removes taints of nodes.
+//! `quorate taint`: add and remove node taints.
 //!
-//! Invariant: taints are one list, which the cluster writes too: it is only replaced by whoever has seen it as it is.
+//! The cluster also writes the taint list, so the update is a read-modify-write with a
+//! `resourceVersion` precondition.
 
 use quorate_objects::{kinds::NODES, object::Object};
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
-use crate::{args::Taint, error::Failure, output::qualified_name, resource::targets, session::Session};
+use crate::{args::Taint, error::CliError, output::qualified_name, resource::targets, session::Session};
 
-/// What a taint may do, as in Kubernetes.
+/// The Kubernetes taint effects.
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
-/// One word of the command line.
+/// One parsed taint argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Change {
+struct TaintChange {
     key: String,
-    /// `None` removes.
+    /// `None` removes the taint.
     value: Option<String>,
-    /// `None` means all effects.
+    /// `None` matches all effects.
     effect: Option<String>,
 }
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Taint) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Taint) -> Result<(), CliError> {
     let (changes, what): (Vec<_>, Vec<_>) =
         arguments.words.iter().cloned().partition(|word| word.contains(['=', ':']) || word.ends_with('-'));
-    let changes: Vec<Change> =
-        changes.iter().map(|word| change(word)).collect::<Result<_, String>>().map_err(|because| wrong(&because))?;
+    let changes: Vec<TaintChange> = changes
+        .iter()
+        .map(|word| parse_change(word))
+        .collect::<Result<_, String>>()
+        .map_err(|because| usage_error(&because))?;
     let targets = targets::parse(&what)?;
     if changes.is_empty() || targets.is_empty() {
-        return Err(wrong("it takes nodes and taints"));
+        return Err(usage_error("at least one node and one taint are required"));
     }
-    let mut refusals = Vec::new();
+    let mut errors = Vec::new();
     for target in targets {
         let Some(name) = target.name.filter(|_| target.kind == &NODES) else {
-            return Err(wrong("only nodes have taints, and they must be named"));
+            return Err(usage_error("only nodes can be tainted, and they must be specified by name"));
         };
         match taint(session, &name, &changes, arguments.overwrite).await {
             Ok(()) => writeln!(session.console.out, "{} tainted", qualified_name(&NODES, &name))?,
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-fn wrong(because: &str) -> Failure {
-    Failure::usage("nothing was tainted", because, "write node NODE, then NAME=VALUE:EFFECT to set and NAME- to remove")
+fn usage_error(because: &str) -> CliError {
+    CliError::usage(
+        "failed to update taints",
+        because,
+        "use node NODE, followed by NAME=VALUE:EFFECT to set or NAME- to remove",
+    )
 }
 
-/// Reads `gpu=yes:NoSchedule`, `gpu:NoSchedule`, `gpu:NoSchedule-` or `gpu-`.
-fn change(word: &str) -> Result<Change, String> {
+/// Parses `gpu=yes:NoSchedule`, `gpu:NoSchedule`, `gpu:NoSchedule-` or `gpu-`.
+fn parse_change(word: &str) -> Result<TaintChange, String> {
     let (text, removes) = word.strip_suffix('-').map_or((word, false), |text| (text, true));
     let (name, effect) = text.split_once(':').map_or((text, None), |(name, effect)| (name, Some(effect)));
     let (key, value) = name.split_once('=').unwrap_or((name, ""));
     if let Some(effect) = effect.filter(|effect| !EFFECTS.contains(effect)) {
-        return Err(format!("`{effect}` is none of the effects {}", EFFECTS.join(", ")));
+        return Err(format!("invalid taint effect `{effect}`: expected one of {}", EFFECTS.join(", ")));
     }
     if effect.is_none() && !removes {
-        return Err(format!("`{word}` has no effect: {}", EFFECTS.join(", ")));
+        return Err(format!("taint `{word}` needs an effect: {}", EFFECTS.join(", ")));
     }
-    Ok(Change { key: key.to_owned(), value: (!removes).then(|| value.to_owned()), effect: effect.map(str::to_owned) })
+    Ok(TaintChange {
+        key: key.to_owned(),
+        value: (!removes).then(|| value.to_owned()),
+        effect: effect.map(str::to_owned),
+    })
 }
 
-async fn taint(session: &Session<'_>, name: &str, changes: &[Change], overwrite: bool) -> Result<(), Refusal> {
-    let change = |node: &Object| -> Result<Object, Refusal> {
-        let taints = tainted(node, changes, overwrite).map_err(|(because, hint)| {
-            let what = format!("{} was not tainted", qualified_name(&NODES, name));
-            Refusal::new(Reason::Conflict, what, because).hint(hint)
+async fn taint(session: &Session<'_>, name: &str, changes: &[TaintChange], overwrite: bool) -> Result<(), ApiError> {
+    let change = |node: &Object| -> Result<Object, ApiError> {
+        let taints = apply_changes(node, changes, overwrite).map_err(|(because, hint)| {
+            let what = format!("failed to taint {}", qualified_name(&NODES, name));
+            ApiError::new(Reason::Conflict, what, because).hint(hint)
         })?;
         let mut tainted = node.clone();
         match taints.is_empty() {
@@ -77,26 +89,32 @@ async fn taint(session: &Session<'_>, name: &str, changes: &[Change], overwrite:
     session.edit(&NODES, name, false, change).await.map(drop)
 }
 
-/// A node's taints after these changes; or why not, and what to do.
-fn tainted(node: &Object, changes: &[Change], overwrite: bool) -> Result<Vec<Value>, (String, String)> {
+/// Returns a node's taints with the changes applied, or an error's cause and hint.
+fn apply_changes(node: &Object, changes: &[TaintChange], overwrite: bool) -> Result<Vec<Value>, (String, String)> {
     let mut taints = node.items(&["spec", "taints"]).to_vec();
-    for Change { key, value, effect } in changes {
+    for TaintChange { key, value, effect } in changes {
         let text = |taint: &Value, field: &str| taint.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
-        let is_meant = |taint: &Value| {
+        let is_match = |taint: &Value| {
             text(taint, "key") == *key && effect.as_ref().is_none_or(|effect| text(taint, "effect") == *effect)
         };
-        let present = taints.iter().find(|taint| is_meant(taint));
+        let present = taints.iter().find(|taint| is_match(taint));
         match (value, present) {
             (None, None) => {
-                return Err((format!("it has no taint `{key}`"), "`quorate describe node` lists them".to_owned()));
+                return Err((
+                    format!("taint `{key}` was not found"),
+                    "`quorate describe node` lists the taints".to_owned(),
+                ));
             }
             (Some(value), Some(present)) if text(present, "value") != *value && !overwrite => {
-                return Err((format!("it has another taint `{key}` already"), "--overwrite changes it".to_owned()));
+                return Err((
+                    format!("taint `{key}` already has a different value"),
+                    "use --overwrite to change it".to_owned(),
+                ));
             }
             (Some(value), Some(present)) if text(present, "value") == *value => continue,
             _ => {}
         }
-        taints.retain(|taint| !is_meant(taint));
+        taints.retain(|taint| !is_match(taint));
         if let Some(value) = value {
             let mut taint = json!({"key": key, "effect": effect});
             if !value.is_empty() {
@@ -112,13 +130,13 @@ fn tainted(node: &Object, changes: &[Change], overwrite: bool) -> Result<Vec<Val
 mod tests {
     use super::*;
 
-    fn after(words: &str, overwrite: bool) -> Result<String, String> {
+    fn taints_after(words: &str, overwrite: bool) -> Result<String, String> {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"taints": [
             {"key": "disk", "value": "slow", "effect": "NoSchedule"}, {"key": "disk", "effect": "NoExecute"},
         ]}});
-        let changes: Vec<_> = words.split(' ').map(change).collect::<Result<_, _>>()?;
+        let changes: Vec<_> = words.split(' ').map(parse_change).collect::<Result<_, _>>()?;
         let taints =
-            tainted(&Object::from_value(node).unwrap(), &changes, overwrite).map_err(|(because, _)| because)?;
+            apply_changes(&Object::from_value(node).unwrap(), &changes, overwrite).map_err(|(because, _)| because)?;
         let text = |taint: &Value| {
             let text = |field: &str| taint.get(field).and_then(Value::as_str).unwrap_or_default();
             format!("{}={}:{}", text("key"), text("value"), text("effect"))
@@ -128,19 +146,22 @@ mod tests {
 
     #[test]
     fn taints_are_set_and_removed_as_with_kubectl() {
-        assert_eq!(after("gpu=yes:NoSchedule disk-", false).unwrap(), "gpu=yes:NoSchedule");
-        assert_eq!(after("disk:NoExecute-", false).unwrap(), "disk=slow:NoSchedule");
-        assert_eq!(after("disk=slow:NoSchedule", false).unwrap(), "disk=slow:NoSchedule disk=:NoExecute");
-        assert_eq!(after("disk=fast:NoSchedule", true).unwrap(), "disk=:NoExecute disk=fast:NoSchedule");
-        assert_eq!(after("disk=fast:NoSchedule", false).unwrap_err(), "it has another taint `disk` already");
-        assert_eq!(after("gpu-", false).unwrap_err(), "it has no taint `gpu`");
+        assert_eq!(taints_after("gpu=yes:NoSchedule disk-", false).unwrap(), "gpu=yes:NoSchedule");
+        assert_eq!(taints_after("disk:NoExecute-", false).unwrap(), "disk=slow:NoSchedule");
+        assert_eq!(taints_after("disk=slow:NoSchedule", false).unwrap(), "disk=slow:NoSchedule disk=:NoExecute");
+        assert_eq!(taints_after("disk=fast:NoSchedule", true).unwrap(), "disk=:NoExecute disk=fast:NoSchedule");
         assert_eq!(
-            after("gpu:Never", false).unwrap_err(),
-            "`Never` is none of the effects NoSchedule, PreferNoSchedule, NoExecute"
+            taints_after("disk=fast:NoSchedule", false).unwrap_err(),
+            "taint `disk` already has a different value"
+        );
+        assert_eq!(taints_after("gpu-", false).unwrap_err(), "taint `gpu` was not found");
+        assert_eq!(
+            taints_after("gpu:Never", false).unwrap_err(),
+            "invalid taint effect `Never`: expected one of NoSchedule, PreferNoSchedule, NoExecute"
         );
         assert_eq!(
-            after("gpu=yes", false).unwrap_err(),
-            "`gpu=yes` has no effect: NoSchedule, PreferNoSchedule, NoExecute"
+            taints_after("gpu=yes", false).unwrap_err(),
+            "taint `gpu=yes` needs an effect: NoSchedule, PreferNoSchedule, NoExecute"
         );
     }
 }

@@ -1,56 +1,56 @@
-//! `quorate token`: what lets a machine become a node.
+//! `quorate token`: create, list and revoke join tokens.
 //!
-//! Invariant: a token is printed once, alone on a line of its own, and kept nowhere.
+//! A new token is printed once, alone on a line, and is not stored.
 
 use std::time::Duration;
 
 use quorate_proto::{
-    error::Refusal,
-    rpc::{Answer, Request},
+    error::ApiError,
+    rpc::{Request, Response},
 };
 
 use crate::{
     args::Token,
     client::{Client, unexpected},
-    error::Failure,
-    output::Aligned,
+    error::CliError,
+    output::TableWriter,
     session::Session,
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Token) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Token) -> Result<(), CliError> {
     match arguments {
         Token::Create { ttl, uses } => {
             let token = create(&session.client, ttl, uses).await?;
             writeln!(session.console.out, "{token}")?;
-            writeln!(session.console.err, "On the machine that is to join:  quorate join <the token above>")?;
+            writeln!(session.console.err, "Run on the joining machine:  quorate join <the token above>")?;
             Ok(())
         }
         Token::List => list(session).await,
         Token::Revoke { id } => {
             let request = Request::RevokeToken { request: session.client.request_id(), id: id.clone() };
-            match session.client.ask(request.clone()).await? {
-                Answer::Done => writeln!(session.console.out, "token/{id} revoked")?,
-                answer => return Err(unexpected(&request, &answer).into()),
+            match session.client.request(request.clone()).await? {
+                Response::Done => writeln!(session.console.out, "token/{id} revoked")?,
+                response => return Err(unexpected(&request, &response).into()),
             }
             Ok(())
         }
     }
 }
 
-/// Makes a token.
-pub(crate) async fn create(client: &Client, lifetime: Duration, uses: u32) -> Result<String, Refusal> {
+/// Creates a join token.
+pub(crate) async fn create(client: &Client, lifetime: Duration, uses: u32) -> Result<String, ApiError> {
     let request = client.request_id();
     let request = Request::CreateToken { request, lifetime_seconds: lifetime.as_secs(), uses };
-    match client.ask(request.clone()).await? {
-        Answer::Token(token) => Ok(token),
-        answer => Err(unexpected(&request, &answer)),
+    match client.request(request.clone()).await? {
+        Response::Token(token) => Ok(token),
+        response => Err(unexpected(&request, &response)),
     }
 }
 
-async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
-    let tokens = match session.client.ask(Request::ListTokens).await? {
-        Answer::Tokens(tokens) => tokens,
-        answer => return Err(unexpected(&Request::ListTokens, &answer).into()),
+async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
+    let tokens = match session.client.request(Request::ListTokens).await? {
+        Response::Tokens(tokens) => tokens,
+        response => return Err(unexpected(&Request::ListTokens, &response).into()),
     };
     if tokens.is_empty() {
         writeln!(session.console.err, "No tokens found")?;
@@ -58,6 +58,6 @@ async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
     }
     let mut rows = vec![["ID", "USES LEFT", "EXPIRES"].map(str::to_owned).to_vec()];
     rows.extend(tokens.into_iter().map(|token| vec![token.id, token.uses_left.to_string(), token.expires]));
-    Aligned::default().print(&rows, session.console.out)?;
+    TableWriter::default().print(&rows, session.console.out)?;
     Ok(())
 }

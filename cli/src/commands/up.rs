@@ -1,17 +1,16 @@
-//! `quorate up` and `quorate join`: the daemon, in the foreground, until it is told to stop.
+//! `quorate up` and `quorate join`: run the daemon in the foreground until SIGINT or SIGTERM.
 //!
-//! Whoever founds a cluster becomes its administrator: the way in is written as a context.
-//!
-//! Invariant: the process ends only when the node has stopped in order, or could not start and said why.
+//! Bootstrapping a cluster writes its administrator credentials to a context. The process exits
+//! after a graceful shutdown, or with an error if the node cannot start.
 
 use std::path::{Path, PathBuf};
 
 use quorate_node::daemon::{rlimit, tokio_runtime};
 use quorate_node::{
     cluster_config::MAX_VOTERS,
-    daemon::{self, Engine, Founded, Settings},
+    daemon::{self, BootstrapCredentials, Engine, Settings},
 };
-use quorate_proto::error::Refusal;
+use quorate_proto::error::ApiError;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing_subscriber::{EnvFilter, filter::ParseError};
@@ -20,48 +19,51 @@ use crate::{
     args::{Global, Join, Node, Up},
     client::transport::unix,
     config::{self, Config, Context},
-    error::Failure,
+    error::CliError,
 };
 
-const WHAT: &str = "the daemon did not start";
-const NOT_FOUNDED: &str = "the cluster was not founded";
+const START_FAILED: &str = "the daemon did not start";
+const BOOTSTRAP_FAILED: &str = "failed to bootstrap the cluster";
 
-/// Where cluster names end in.
-const ZONE: &str = "cluster.local";
+/// The cluster's DNS domain.
+const CLUSTER_DOMAIN: &str = "cluster.local";
 
-pub(crate) fn up(global: &Global, arguments: Up) -> Result<(), Failure> {
-    log(&arguments.node.log)?;
+pub(crate) fn up(global: &Global, arguments: Up) -> Result<(), CliError> {
+    init_logging(&arguments.node.log)?;
     let named = global.context();
     let mut settings = settings(arguments.node)?;
     settings.service_range = arguments.service_range;
     settings.pod_range = arguments.pod_range;
     settings.max_voters = arguments.max_voters;
-    if !daemon::is_begun(&settings.data) {
-        // A file that cannot be used is found out before a cluster is founded whose key would be lost. A node needs none to start again.
-        Config::read(&contexts()?).map_err(|error| error.refusal(WHAT))?;
+    if !daemon::contains_node(&settings.data) {
+        // Check the config file before bootstrapping, or the new administrator key could be lost. A
+        // restart does not need the file.
+        Config::read(&config_path()?).map_err(|error| error.to_api_error(START_FAILED))?;
     }
     let data = settings.data.clone();
-    run(async |shutdown| daemon::up(settings, |founded| enter(&contexts()?, named, &founded), shutdown).await)
-        .map_err(|failure| if daemon::has_left(&data) { Failure::Left(Box::new(failure)) } else { failure })
+    run(async |shutdown| {
+        daemon::up(settings, |bootstrapped| save_current_context(&config_path()?, named, &bootstrapped), shutdown).await
+    })
+    .map_err(|failure| if daemon::has_left(&data) { CliError::NodeLeft(Box::new(failure)) } else { failure })
 }
 
-fn contexts() -> Result<PathBuf, Refusal> {
-    config::path().map_err(|error| error.refusal(WHAT))
+fn config_path() -> Result<PathBuf, ApiError> {
+    config::path().map_err(|error| error.to_api_error(START_FAILED))
 }
 
-pub(crate) fn join(arguments: Join) -> Result<(), Failure> {
-    log(&arguments.node.log)?;
+pub(crate) fn join(arguments: Join) -> Result<(), CliError> {
+    init_logging(&arguments.node.log)?;
     let settings = settings(arguments.node)?;
     run(async |shutdown| daemon::join(settings, &arguments.token, arguments.fresh, shutdown).await)
 }
 
-/// Sends what the daemon logs to stderr.
-fn log(filter: &str) -> Result<(), Failure> {
-    let filter = logged(filter).map_err(|error| {
-        Failure::usage(
-            WHAT,
-            format!("`{filter}` is no filter for logs: {error}"),
-            "write error, warn, info, debug or trace, or by part: info,quorate_raft=debug",
+/// Initializes logging to stderr.
+fn init_logging(filter: &str) -> Result<(), CliError> {
+    let filter = log_filter(filter).map_err(|error| {
+        CliError::usage(
+            START_FAILED,
+            format!("invalid log filter `{filter}`: {error}"),
+            "use error, warn, info, debug or trace, optionally per module: info,quorate_raft=debug",
         )
     })?;
     let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
@@ -69,12 +71,12 @@ fn log(filter: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is logged of what the user wants to see.
-fn logged(filter: &str) -> Result<EnvFilter, ParseError> {
-    Ok(EnvFilter::try_new(filter)?.add_directive(daemon::GIVEN_UP.parse()?))
+/// Builds the log filter from the user's directives, and silences warnings about abandoned writes.
+fn log_filter(filter: &str) -> Result<EnvFilter, ParseError> {
+    Ok(EnvFilter::try_new(filter)?.add_directive(daemon::OPENRAFT_LOG_FILTER.parse()?))
 }
 
-fn settings(node: Node) -> Result<Settings, Failure> {
+fn settings(node: Node) -> Result<Settings, CliError> {
     let socket = if node.simulated { node.data_dir.join("api.sock") } else { PathBuf::from(unix::SOCKET) };
     let engine = if node.simulated { Engine::Simulated } else { Engine::Docker(engine_socket(&node.docker)?) };
     Ok(Settings {
@@ -86,75 +88,77 @@ fn settings(node: Node) -> Result<Settings, Failure> {
         engine,
         service_range: crate::args::SERVICES,
         pod_range: crate::args::PODS,
-        zone: ZONE.to_owned(),
+        zone: CLUSTER_DOMAIN.to_owned(),
         max_voters: MAX_VOTERS,
         socket,
     })
 }
 
-fn engine_socket(url: &str) -> Result<PathBuf, Failure> {
+fn engine_socket(url: &str) -> Result<PathBuf, CliError> {
     match unix::path(url) {
         Some(path) => Ok(path.to_owned()),
-        None => Err(Failure::usage(
-            WHAT,
-            format!("`{url}` is no socket of a Docker Engine"),
-            "write --docker unix:///var/run/docker.sock",
+        None => Err(CliError::usage(
+            START_FAILED,
+            format!("invalid Docker Engine socket `{url}`"),
+            "use --docker unix:///var/run/docker.sock",
         )),
     }
 }
 
-/// Runs the daemon until it ends or is told to by SIGINT or SIGTERM.
-fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), Refusal>) -> Result<(), Failure> {
-    rlimit::raise();
+/// Runs the daemon until it exits. SIGINT and SIGTERM start a graceful shutdown.
+fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), ApiError>) -> Result<(), CliError> {
+    rlimit::raise_nofile_limit();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = tokio_runtime::runtime(cores)?;
-    let ended: Result<(), Failure> = runtime.block_on(async {
+    let result: Result<(), CliError> = runtime.block_on(async {
         let shutdown = CancellationToken::new();
         let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
         let tasks = TaskTracker::new();
-        let told = shutdown.clone();
+        let signal_token = shutdown.clone();
         tasks.spawn(async move {
             tokio::select! {
-                () = told.cancelled() => return,
+                () = signal_token.cancelled() => return,
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}
             }
-            tracing::info!("told to stop");
-            told.cancel();
+            tracing::info!("received shutdown signal");
+            signal_token.cancel();
         });
-        let ended = daemon(shutdown.clone()).await;
+        let result = daemon(shutdown.clone()).await;
         shutdown.cancel();
         tasks.close();
         tasks.wait().await;
-        Ok(ended?)
+        Ok(result?)
     });
-    tokio_runtime::end(runtime);
-    ended
+    tokio_runtime::shutdown(runtime);
+    result
 }
 
-/// Writes the way in to a new cluster as a context, under a free name if none is named, and makes it the current one: whoever founds a
-/// cluster means it from then on.
-fn enter(path: &Path, named: Option<&str>, founded: &Founded) -> Result<(), Refusal> {
-    let entered = Config::update(path, |config| config.enter(named, way_in(founded), NOT_FOUNDED));
-    let name = entered.map_err(|error| error.refusal(NOT_FOUNDED))??;
-    tracing::info!(context = name, "founded a cluster; its administrator's context is written, and is the current one");
+/// Saves a new cluster's administrator context and makes it current. Picks an unused name if none
+/// is given.
+fn save_current_context(path: &Path, named: Option<&str>, bootstrapped: &BootstrapCredentials) -> Result<(), ApiError> {
+    let entered =
+        Config::update(path, |config| config.add_current(named, admin_context(bootstrapped), BOOTSTRAP_FAILED));
+    let name = entered.map_err(|error| error.to_api_error(BOOTSTRAP_FAILED))??;
+    tracing::info!(context = name, "bootstrapped a cluster and saved its administrator context as the current context");
     Ok(())
 }
 
-fn way_in(founded: &Founded) -> Context {
+fn admin_context(bootstrapped: &BootstrapCredentials) -> Context {
     Context {
-        endpoints: founded.endpoints.iter().map(ToString::to_string).collect(),
-        cluster: founded.cluster.to_string(),
-        identity: founded.administrator.to_pem().to_string(),
+        endpoints: bootstrapped.endpoints.iter().map(ToString::to_string).collect(),
+        cluster: bootstrapped.cluster.to_string(),
+        identity: bootstrapped.administrator.to_pem().to_string(),
         namespace: None,
     }
 }
 
-/// Writes the way in to a cluster that was made beside another as a context, and makes it the current one only if there is none.
-pub(crate) fn remember(path: &Path, name: &str, founded: &Founded) -> Result<(), Refusal> {
-    let remembered = Config::update(path, |config| config.add(name, way_in(founded), NOT_FOUNDED));
-    remembered.map_err(|error| error.refusal(NOT_FOUNDED))??;
-    tracing::info!(context = name, "founded a cluster; its administrator's context is written");
+/// Saves the administrator context of a restored cluster. Makes it current only if no context is
+/// current.
+pub(crate) fn save_context(path: &Path, name: &str, bootstrapped: &BootstrapCredentials) -> Result<(), ApiError> {
+    let saved = Config::update(path, |config| config.add(name, admin_context(bootstrapped), BOOTSTRAP_FAILED));
+    saved.map_err(|error| error.to_api_error(BOOTSTRAP_FAILED))??;
+    tracing::info!(context = name, "bootstrapped a cluster and saved its administrator context");
     Ok(())
 }
 
@@ -163,30 +167,31 @@ mod tests {
     use quorate_mesh::UserIdentity;
 
     use super::*;
-    use crate::client::cert_renewal::tests::Signer;
+    use crate::client::cert_renewal::tests::FakeSigner;
 
     #[test]
-    fn whoever_stops_waiting_for_a_write_leaves_no_warning_in_the_log() {
-        let logged = logged("info").unwrap().to_string();
-        assert!(logged.contains("info") && logged.contains(daemon::GIVEN_UP), "{logged}");
+    fn log_filter_silences_abandoned_write_warnings() {
+        let directives = log_filter("info").unwrap().to_string();
+        assert!(directives.contains("info") && directives.contains(daemon::OPENRAFT_LOG_FILTER), "{directives}");
     }
 
     #[test]
-    fn whoever_founds_a_cluster_means_it_from_then_on_whatever_contexts_there_were() {
+    fn bootstrap_makes_the_new_context_current() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("config.toml");
-        let dead = Context { cluster: "another".to_owned(), ..Signer::new(true).context() };
+        let dead = Context { cluster: "another".to_owned(), ..FakeSigner::new(true).context() };
         let contexts = [("default".to_owned(), dead.clone())].into();
         Config { current: Some("default".to_owned()), contexts }.write(&path).unwrap();
-        let found = |named| {
-            let administrator = UserIdentity::from_pem(&Signer::new(true).context().identity).unwrap();
-            let founded = Founded { cluster: administrator.cluster, endpoints: Vec::new(), administrator };
-            enter(&path, named, &founded).map(|()| Config::read(&path).unwrap())
+        let bootstrap = |named| {
+            let administrator = UserIdentity::from_pem(&FakeSigner::new(true).context().identity).unwrap();
+            let bootstrapped =
+                BootstrapCredentials { cluster: administrator.cluster, endpoints: Vec::new(), administrator };
+            save_current_context(&path, named, &bootstrapped).map(|()| Config::read(&path).unwrap())
         };
 
-        let config = found(None).unwrap();
+        let config = bootstrap(None).unwrap();
         assert_eq!((config.current.as_deref(), &config.contexts["default"]), (Some("default-2"), &dead));
-        assert_eq!(found(Some("shop")).unwrap().current.as_deref(), Some("shop"));
-        assert!(found(Some("default")).is_err(), "that name was asked for, and is taken");
+        assert_eq!(bootstrap(Some("shop")).unwrap().current.as_deref(), Some("shop"));
+        assert!(bootstrap(Some("default")).is_err(), "the requested name is already in use");
     }
 }

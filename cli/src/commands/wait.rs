@@ -1,110 +1,120 @@
-//! `quorate wait`: waits until objects are there, are gone, or say of themselves what is waited for.
+//! `quorate wait`: wait for objects to be created, be deleted or meet a condition.
 //!
-//! Invariant: exit code 0 says that it was so of each of them at some time since the command was given.
+//! Exit code 0 means that each object met the condition at some point after the command started,
+//! not necessarily all at once.
 
 use futures_util::future;
 use quorate_objects::{kinds::Kind, object::Object};
 use quorate_proto::{
-    error::{Reason, Refusal},
-    rpc::{Answer, EventKind, Shape},
+    error::{ApiError, Reason},
+    rpc::{EventKind, OutputFormat, Response},
 };
 use tokio::time::timeout;
 
 use super::label;
 use crate::{
-    args::{Awaited, Wait},
-    client::watch::{Told, Watching},
-    error::Failure,
+    args::{Wait, WaitCondition},
+    client::watch::{ObjectWatcher, WatchUpdate},
+    error::CliError,
     output::{self, qualified_name},
     session::{Filter, Session},
 };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Wait) -> Result<(), Failure> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Wait) -> Result<(), CliError> {
     let labels = arguments.selector.as_deref().or(arguments.all.then_some(""));
-    let meant = label::meant(session, "waited for", &arguments.what, labels).await?;
-    if meant.is_empty() && arguments.awaited != Awaited::Deleted {
-        return Err(Refusal::new(Reason::NotFound, "nothing was waited for", "no object was selected").into());
+    let selected = label::resolve_targets(session, "waited for", &arguments.what, labels).await?;
+    if selected.is_empty() && arguments.awaited != WaitCondition::Deleted {
+        return Err(
+            ApiError::new(Reason::NotFound, "failed to wait for the condition", "no matching resources found").into()
+        );
     }
-    // All at once: of one that goes and comes again, both must be seen.
-    let waits = meant.iter().map(|(kind, name)| until(session, kind, name, &arguments));
+    // Watch all objects concurrently, so that a deletion followed by a recreation is not missed.
+    let waits = selected.iter().map(|(kind, name)| wait_with_timeout(session, kind, name, &arguments));
     let met = future::join_all(waits).await;
-    let mut refusals = Vec::new();
-    for ((kind, name), met) in meant.iter().zip(met) {
+    let mut errors = Vec::new();
+    for ((kind, name), met) in selected.iter().zip(met) {
         match met {
             Ok(()) => writeln!(session.console.out, "{} condition met", qualified_name(kind, name))?,
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-async fn until(session: &Session<'_>, kind: &Kind, name: &str, arguments: &Wait) -> Result<(), Refusal> {
-    let followed = follow(session, kind, name, arguments);
+async fn wait_with_timeout(session: &Session<'_>, kind: &Kind, name: &str, arguments: &Wait) -> Result<(), ApiError> {
+    let watch = watch_until_met(session, kind, name, arguments);
     if arguments.timeout.is_zero() {
-        return followed.await;
+        return watch.await;
     }
-    timeout(arguments.timeout, followed).await.unwrap_or_else(|_| Err(too_late(kind, name)))
+    timeout(arguments.timeout, watch).await.unwrap_or_else(|_| Err(timeout_error(kind, name)))
 }
 
-fn too_late(kind: &Kind, name: &str) -> Refusal {
+fn timeout_error(kind: &Kind, name: &str) -> ApiError {
     let name = qualified_name(kind, name);
-    let because = "what was waited for was not so yet when the time was over";
-    Refusal::new(Reason::Timeout, format!("{name} did not meet the condition"), because)
-        .hint(format!("`quorate describe {name}` shows what it waits for"))
+    let because = "timed out waiting for the condition";
+    ApiError::new(Reason::Timeout, format!("{name} did not meet the condition"), because)
+        .hint(format!("`quorate describe {name}` shows its current state"))
 }
 
-/// Follows an object until it is as it is to be, or looks once if there is no time.
-async fn follow(session: &Session<'_>, kind: &Kind, name: &str, arguments: &Wait) -> Result<(), Refusal> {
-    let selection = session.selection(kind, &Filter::default().named(name), Shape::Objects);
-    let mut watching = Watching::new(&session.client, selection);
+/// Watches an object until it meets the condition. Checks only once if the timeout is zero.
+async fn watch_until_met(session: &Session<'_>, kind: &Kind, name: &str, arguments: &Wait) -> Result<(), ApiError> {
+    let selection = session.selection(kind, &Filter::default().named(name), OutputFormat::Objects);
+    let mut watcher = ObjectWatcher::new(&session.client, selection);
     let mut first: Option<Option<String>> = None;
-    while let Some(told) = watching.next().await? {
-        let Told::Changes(answers) = told else { continue };
-        // What is not there is told by nothing.
-        let mut states = if answers.is_empty() { vec![None] } else { Vec::new() };
-        for answer in answers {
-            states.push(match answer {
-                Answer::Event { kind: EventKind::Deleted, .. } => None,
-                Answer::Event { object, .. } => Some(output::read(&object)?),
-                answer => return Err(watching.unexpected(&answer)),
+    while let Some(update) = watcher.next().await? {
+        let WatchUpdate::Changes(responses) = update else { continue };
+        // An empty initial list means that the object does not exist.
+        let mut states = if responses.is_empty() { vec![None] } else { Vec::new() };
+        for response in responses {
+            states.push(match response {
+                Response::Event { kind: EventKind::Deleted, .. } => None,
+                Response::Event { object, .. } => Some(output::decode_object(&object)?),
+                response => return Err(watcher.unexpected(&response)),
             });
         }
         for state in states {
             let uid = first.get_or_insert_with(|| state.as_ref().map(|object| object.uid().to_owned()));
-            if is_so(&arguments.awaited, state.as_ref(), uid.as_deref()) {
+            if is_met(&arguments.awaited, state.as_ref(), uid.as_deref()) {
                 return Ok(());
             }
-            if uid.is_none() && arguments.awaited != Awaited::Created {
-                let what = format!("{} was not waited for", qualified_name(kind, name));
-                return Err(Refusal::new(Reason::NotFound, what, format!("there is no {} `{name}`", kind.singular)));
+            if uid.is_none() && arguments.awaited != WaitCondition::Created {
+                let what = format!("failed to wait for {}", qualified_name(kind, name));
+                return Err(ApiError::new(
+                    Reason::NotFound,
+                    what,
+                    format!("{} `{name}` does not exist", kind.singular),
+                ));
             }
         }
         if arguments.timeout.is_zero() {
-            return Err(too_late(kind, name));
+            return Err(timeout_error(kind, name));
         }
     }
-    let what = format!("{} is not followed any more", qualified_name(kind, name));
-    Err(Refusal::new(Reason::Unavailable, what, "the node that was asked stopped").hint("try again"))
+    let what = format!("the watch on {} ended", qualified_name(kind, name));
+    Err(ApiError::new(Reason::Unavailable, what, "the contacted node stopped").hint("try again"))
 }
 
-/// Whether an object is as it is to be. `first` is the uid of the one that was there when the command was given.
-fn is_so(awaited: &Awaited, now: Option<&Object>, first: Option<&str>) -> bool {
+/// Returns whether the condition is met. `first` is the UID of the object that existed when the
+/// command started.
+fn is_met(awaited: &WaitCondition, now: Option<&Object>, first: Option<&str>) -> bool {
     match (awaited, now) {
-        (Awaited::Created, now) => now.is_some(),
-        (Awaited::Deleted, now) => now.is_none_or(|object| first != Some(object.uid())),
-        (Awaited::Condition { name, value }, Some(object)) => has(object, name, value),
-        (Awaited::Field { path, value }, Some(object)) => {
-            let found = path.of(&object.clone().into_value());
+        (WaitCondition::Created, now) => now.is_some(),
+        (WaitCondition::Deleted, now) => now.is_none_or(|object| first != Some(object.uid())),
+        (WaitCondition::Condition { name, value }, Some(object)) => has_condition(object, name, value),
+        (WaitCondition::Field { path, value }, Some(object)) => {
+            let found = path.render(&object.clone().into_value());
             found.is_ok_and(|found| value.as_ref().map_or(!found.is_empty(), |value| *value == found))
         }
         (_, None) => false,
     }
 }
 
-/// Whether an object has a condition, and not only from an earlier spec.
-fn has(object: &Object, name: &str, value: &str) -> bool {
-    let is =
-        |text: &serde_json::Value, wanted: &str| text.as_str().is_some_and(|text| text.eq_ignore_ascii_case(wanted));
+/// Returns whether an object has a condition with the given status, observed for its current
+/// generation.
+fn has_condition(object: &Object, name: &str, value: &str) -> bool {
+    let is = |text: &serde_json::Value, expected: &str| {
+        text.as_str().is_some_and(|text| text.eq_ignore_ascii_case(expected))
+    };
     let mut conditions = object.items(&["status", "conditions"]).iter();
     conditions.find(|condition| is(&condition["type"], name)).is_some_and(|condition| {
         let observed = condition.get("observedGeneration").or_else(|| object.at(&["status", "observedGeneration"]));
@@ -119,7 +129,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{commands::tests::typed, session::tests::document};
+    use crate::{commands::tests::run_command, session::tests::document};
 
     fn job(complete: &str, observed: i64) -> Option<Value> {
         Some(json!({
@@ -129,50 +139,48 @@ mod tests {
         }))
     }
 
-    /// What `quorate wait` prints of a job that is in one of these states after the other.
-    async fn waited(line: &str, states: &[Option<Value>]) -> String {
-        let mut answers = Vec::new();
+    /// Runs `quorate wait` on a job that passes through `states`, and returns the output.
+    async fn run_wait(line: &str, states: &[Option<Value>]) -> String {
+        let mut responses = Vec::new();
         let (mut last, mut revision) = (None, 50);
         for state in states {
             match (state, &last) {
                 (Some(state), _) => {
-                    answers.push(Answer::Event { kind: EventKind::Modified, object: document(state) });
+                    responses.push(Response::Event { kind: EventKind::Modified, object: document(state) });
                     last = Some(document(state));
                 }
                 (None, Some(object)) => {
-                    answers.push(Answer::Event { kind: EventKind::Deleted, object: object.clone() });
+                    responses.push(Response::Event { kind: EventKind::Deleted, object: object.clone() });
                 }
                 (None, None) => {}
             }
-            answers.push(Answer::Bookmark(Revision(revision)));
+            responses.push(Response::Bookmark(Revision(revision)));
             revision += 1;
         }
-        let printed = typed(line, "", vec![Ok(answers)]).await;
+        let printed = run_command(line, "", vec![Ok(responses)]).await;
         printed.lines().skip(1).collect::<Vec<_>>().join("\n")
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_waits_until_it_is_so() {
+    async fn returns_when_the_condition_is_met() {
         const MET: &str = "job.batch/once condition met";
         let complete = "quorate wait --for=condition=complete job/once";
-        assert_eq!(waited(complete, &[job("False", 2), job("True", 2)]).await, MET);
+        assert_eq!(run_wait(complete, &[job("False", 2), job("True", 2)]).await, MET);
         let field = "quorate wait --for=jsonpath={.status.observedGeneration}=2 job/once";
-        assert_eq!(waited(field, &[job("False", 1), job("False", 2)]).await, MET);
-        assert_eq!(waited("quorate wait --for=create job/once", &[None, job("False", 1)]).await, MET);
+        assert_eq!(run_wait(field, &[job("False", 1), job("False", 2)]).await, MET);
+        assert_eq!(run_wait("quorate wait --for=create job/once", &[None, job("False", 1)]).await, MET);
         let delete = "quorate wait --for=delete job/once";
-        assert_eq!(waited(delete, &[job("True", 2), None]).await, MET);
-        assert_eq!(waited(delete, &[None]).await, MET, "what is gone already is gone");
+        assert_eq!(run_wait(delete, &[job("True", 2), None]).await, MET);
+        assert_eq!(run_wait(delete, &[None]).await, MET, "a missing object counts as deleted");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_not_so_is_refused_when_the_time_is_over() {
-        let look = "quorate wait --for=condition=complete --timeout=0s job/once";
-        let late = "error: job.batch/once did not meet the condition\n  \
-            because: what was waited for was not so yet when the time was over\n  \
-            hint: `quorate describe job.batch/once` shows what it waits for\n[exit code 3]";
-        assert_eq!(waited(look, &[job("False", 2)]).await, late);
-        assert_eq!(waited(look, &[job("True", 1)]).await, late, "that was said of an earlier spec");
-        let missing = "error: job.batch/once was not waited for\n  because: there is no job `once`\n[exit code 1]";
-        assert_eq!(waited("quorate wait --for=condition=complete job/once", &[None]).await, missing);
+    async fn fails_on_timeout_or_missing_object() {
+        let check_once = "quorate wait --for=condition=complete --timeout=0s job/once";
+        let late = "error: job.batch/once did not meet the condition\n  because: timed out waiting for the condition\n  hint: `quorate describe job.batch/once` shows its current state\n[exit code 3]";
+        assert_eq!(run_wait(check_once, &[job("False", 2)]).await, late);
+        assert_eq!(run_wait(check_once, &[job("True", 1)]).await, late, "the condition is from an earlier generation");
+        let missing = "error: failed to wait for job.batch/once\n  because: job `once` does not exist\n[exit code 1]";
+        assert_eq!(run_wait("quorate wait --for=condition=complete job/once", &[None]).await, missing);
     }
 }

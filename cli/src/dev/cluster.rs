@@ -1,71 +1,81 @@
-//! What `quorate dev` asks of the cluster it makes: who leads, who is ready, a token.
+//! API access for `quorate dev`: clients and the node list.
 //!
-//! Invariant: it asks as any client does, through the context that founding the cluster wrote.
+//! It connects like any other client, through the context written at bootstrap.
 
 use std::{path::Path, time::Duration};
 
 use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
-    error::{Reason, Refusal},
-    kv::query::Read,
-    rpc::{Answer, Request, Selection, Shape},
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
+    rpc::{OutputFormat, Request, Response, Selection},
 };
 
-use super::topology::{Host, Plan};
+use super::topology::{Host, Topology};
 use crate::{
     client::{Client, transport, unexpected},
     config::{Config, Context},
     output,
 };
 
-const WHAT: &str = "the cluster was not asked";
+const CONNECT_FAILED: &str = "failed to connect to the dev cluster";
 
-/// The cluster's client, if there is a context by which it can be asked.
+/// Returns a client for the cluster, or `None` if its context does not exist.
 ///
 /// # Errors
-/// If the context cannot be used.
-pub(crate) fn client(contexts: &Path, plan: &Plan, patience: Duration) -> Result<Option<Client>, Refusal> {
-    match context(contexts, plan)? {
-        Some(context) => transport::client(Some(&context), &context.endpoints, patience).map(Some),
+/// Fails if the context is unusable.
+pub(crate) fn client(
+    contexts: &Path,
+    topology: &Topology,
+    request_timeout: Duration,
+) -> Result<Option<Client>, ApiError> {
+    match context(contexts, topology)? {
+        Some(context) => transport::client(Some(&context), &context.endpoints, request_timeout).map(Some),
         None => Ok(None),
     }
 }
 
-/// A client that asks one host and no other.
+/// Returns a client that contacts only `host`.
 ///
 /// # Errors
-/// If there is no context by which it can be asked.
-pub(crate) fn client_of(contexts: &Path, plan: &Plan, host: &Host, patience: Duration) -> Result<Client, Refusal> {
-    let missing = || Refusal::new(Reason::NotFound, WHAT, format!("there is no context `{}`", plan.context()));
-    let context = context(contexts, plan)?.ok_or_else(missing)?;
-    transport::client(Some(&context), &[host.endpoint().to_string()], patience)
+/// Fails if the cluster's context does not exist.
+pub(crate) fn host_client(
+    contexts: &Path,
+    topology: &Topology,
+    host: &Host,
+    request_timeout: Duration,
+) -> Result<Client, ApiError> {
+    let missing =
+        || ApiError::new(Reason::NotFound, CONNECT_FAILED, format!("context `{}` does not exist", topology.context()));
+    let context = context(contexts, topology)?.ok_or_else(missing)?;
+    transport::client(Some(&context), &[host.endpoint().to_string()], request_timeout)
 }
 
-fn context(contexts: &Path, plan: &Plan) -> Result<Option<Context>, Refusal> {
-    let mut config = Config::read(contexts).map_err(|error| error.refusal(WHAT))?;
-    Ok(config.contexts.remove(plan.context()))
+fn context(contexts: &Path, topology: &Topology) -> Result<Option<Context>, ApiError> {
+    let mut config = Config::read(contexts).map_err(|error| error.to_api_error(CONNECT_FAILED))?;
+    Ok(config.contexts.remove(topology.context()))
 }
 
-/// All nodes, in the newest state there is.
+/// Lists all nodes with a linearizable read.
 ///
 /// # Errors
-/// As [`Client::ask`].
-pub(crate) async fn nodes(client: &Client) -> Result<Vec<Object>, Refusal> {
+/// See [`Client::request_id`].
+pub(crate) async fn nodes(client: &Client) -> Result<Vec<Object>, ApiError> {
     let request = Request::List(Selection {
         kind: NODES.qualified(),
         namespace: None,
         labels: String::new(),
         fields: String::new(),
-        shape: Shape::Objects,
-        read: Read::Linearizable,
+        format: OutputFormat::Objects,
+        read: ReadConsistency::Linearizable,
     });
     let mut nodes = Vec::new();
-    for answer in client.ask_for_all(request.clone()).await? {
-        let Answer::Objects { objects, .. } = answer else {
-            return Err(unexpected(&request, &answer));
+    for response in client.request_all(request.clone()).await? {
+        let Response::Objects { objects, .. } = response else {
+            return Err(unexpected(&request, &response));
         };
         for document in &objects {
-            nodes.push(output::read(document)?);
+            nodes.push(output::decode_object(document)?);
         }
     }
     Ok(nodes)

@@ -1,44 +1,44 @@
-//! `quorate dev down`: removes all of the cluster.
+//! `quorate dev down`: remove the dev cluster.
 //!
-//! It goes by names, not by what was written down, so it removes what a crash left half made, too.
-//!
-//! Invariant: what is not there is no failure; the place itself goes last, so that an interrupted removal can be repeated.
+//! Resources are found by name rather than from the stored topology, so partly created ones are
+//! removed too. Removal is idempotent. The state directory is deleted last, so an interrupted run
+//! can be repeated.
 
 use std::{fs, io, path::Path, time::Duration};
 
 use nix::mount::{MntFlags, umount2};
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    leftovers::{self, Remains},
+    format_elapsed,
+    leftovers::{self, Leftovers},
     network, processes,
-    state_dir::Place,
-    took,
+    state_dir::StateDir,
     topology::{self, Host},
 };
-use crate::{config::Config, error::Failure, output::Console};
+use crate::{config::Config, error::CliError, output::Console};
 
-const WHAT: &str = "the cluster was not removed";
+const DOWN_FAILED: &str = "failed to remove the dev cluster";
 
-/// How long the control groups of processes that have ended may be in use.
-const UNUSED: Duration = Duration::from_secs(5);
+/// Time that a cgroup may stay busy after its processes have exited.
+const CGROUP_REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<'_>) -> Result<(), Failure> {
-    let begun = Instant::now();
-    let place = Place::new(simulated, WHAT)?;
+pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
+    let started = Instant::now();
+    let state_dir = StateDir::new(simulated, DOWN_FAILED)?;
     let found = match simulated {
-        true => Remains { hosts: leftovers::named(&place.base, ""), ..Remains::default() },
-        false => Remains::find(&place.base).await,
+        true => Leftovers { hosts: leftovers::hosts_in(&state_dir.base, ""), ..Leftovers::default() },
+        false => Leftovers::find(&state_dir.base).await,
     };
-    if !place.base.exists() && found.is_empty() {
+    if !state_dir.base.exists() && found.is_empty() {
         writeln!(console.err, "There is no cluster to remove.")?;
         return Ok(());
     }
-    let held = place.hold(WHAT)?;
+    let lock = state_dir.lock(DOWN_FAILED)?;
     for name in &found.hosts {
-        let host = trace(name, &place);
-        processes::end(&host, simulated).await?;
+        let host = host_from_name(name, &state_dir);
+        processes::kill_host(&host, simulated).await?;
         if !simulated {
             network::disconnect(&host.namespace, &host.link).await?;
         }
@@ -46,40 +46,41 @@ pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<
     if !simulated {
         network::remove().await?;
         remove_control_groups().await?;
-        unmount(&place.base)?;
+        unmount(&state_dir.base)?;
     }
-    forget(contexts, if simulated { topology::SIMULATED_CONTEXT } else { topology::CONTEXT })?;
-    match fs::remove_dir_all(&place.base) {
+    remove_context(contexts, if simulated { topology::SIMULATED_CONTEXT } else { topology::CONTEXT })?;
+    match fs::remove_dir_all(&state_dir.base) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            let because = format!("{}: {error}", place.base.display());
-            return Err(Refusal::new(Reason::Internal, WHAT, because).into());
+            let because = format!("{}: {error}", state_dir.base.display());
+            return Err(ApiError::new(Reason::Internal, DOWN_FAILED, because).into());
         }
         _ => {}
     }
-    drop(held);
+    drop(lock);
     let what = if found.hosts.is_empty() { found.others } else { found.hosts };
-    writeln!(console.out, "The cluster is removed: {} ({})", what.join(", "), took(begun))?;
+    writeln!(console.out, "Removed the cluster: {} ({})", what.join(", "), format_elapsed(started))?;
     Ok(())
 }
 
-/// A group is in use until the last of its processes has been collected, which may be a moment after its end.
-async fn remove_control_groups() -> Result<(), Refusal> {
-    let deadline = Instant::now() + UNUSED;
+/// Removes the cgroups with retries. A cgroup is busy until its last process has been reaped.
+async fn remove_control_groups() -> Result<(), ApiError> {
+    let deadline = Instant::now() + CGROUP_REMOVE_TIMEOUT;
     loop {
         match leftovers::remove_control_groups() {
             Ok(()) => return Ok(()),
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(20)).await,
             Err((group, error)) => {
-                let because = format!("the control group {}: {error}", group.display());
-                return Err(Refusal::new(Reason::Internal, WHAT, because));
+                let because = format!("cgroup {}: {error}", group.display());
+                return Err(ApiError::new(Reason::Internal, DOWN_FAILED, because));
             }
         }
     }
 }
 
-/// Unmounts what somebody has mounted in the place: what is in there is not the cluster's, and must not be deleted with it.
-fn unmount(base: &Path) -> Result<(), Refusal> {
-    let failed = |because: String| Refusal::new(Reason::Internal, WHAT, because);
+/// Unmounts everything below the state directory. Mounted data does not belong to the cluster and
+/// must not be deleted with it.
+fn unmount(base: &Path) -> Result<(), ApiError> {
+    let failed = |because: String| ApiError::new(Reason::Internal, DOWN_FAILED, because);
     let table =
         fs::read_to_string("/proc/self/mounts").map_err(|error| failed(format!("/proc/self/mounts: {error}")))?;
     for mount in leftovers::mounts_below(base, &table) {
@@ -88,23 +89,23 @@ fn unmount(base: &Path) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What a host of this name has, whatever was planned.
-fn trace(name: &str, place: &Place) -> Host {
+/// Derives a host's resources from its name, without the stored topology.
+fn host_from_name(name: &str, state_dir: &StateDir) -> Host {
     Host {
         name: name.to_owned(),
         namespace: topology::namespace(name),
         link: topology::link(name),
         address: std::net::Ipv4Addr::UNSPECIFIED,
-        directory: place.base.join(name),
+        directory: state_dir.base.join(name),
     }
 }
 
-fn forget(contexts: &Path, context: &str) -> Result<(), Refusal> {
-    let refused = |error: crate::config::ConfigError| error.refusal(WHAT);
-    let forgotten = Config::update(contexts, |config| {
+fn remove_context(contexts: &Path, context: &str) -> Result<(), ApiError> {
+    let to_api_error = |error: crate::config::ConfigError| error.to_api_error(DOWN_FAILED);
+    let result = Config::update(contexts, |config| {
         if config.contexts.remove(context).is_some() && config.current.as_deref() == Some(context) {
             config.current = config.contexts.keys().next().cloned();
         }
     });
-    forgotten.map_err(refused)
+    result.map_err(to_api_error)
 }

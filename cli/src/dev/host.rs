@@ -1,6 +1,6 @@
-//! Switches a host on: its first process, its Docker Engine, its daemon.
+//! Host startup: the init process, the Docker Engine and the daemon.
 //!
-//! Invariant: switching on what is on changes nothing.
+//! Every step is idempotent.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::UnixStream,
@@ -18,50 +18,50 @@ use tokio::{
 
 use super::{
     processes, shell,
-    topology::{CONTROL_GROUP, Host, Plan},
+    topology::{CONTROL_GROUP, Host, Topology},
 };
 
-/// How long a Docker Engine may take to answer.
-const ENGINE: Duration = Duration::from_secs(60);
+/// Time for a Docker Engine to become responsive.
+const ENGINE_READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long it may take until an engine's process is there.
-const BEGUN: Duration = Duration::from_secs(3);
+/// Time for the engine's process to appear.
+const ENGINE_SPAWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a first process may take to appear.
-const INIT: Duration = Duration::from_secs(10);
+/// Time for the init process to appear.
+const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a daemon is started.
+/// The command that starts a daemon.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Daemon<'a> {
-    /// It founds the cluster, or was a member before.
+pub(crate) enum DaemonMode<'a> {
+    /// Bootstraps the cluster, or restarts an existing member.
     Up,
-    /// It joins with this token.
+    /// Joins the cluster with this token.
     Join(&'a str),
 }
 
-fn failed(host: &Host, because: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::Internal, format!("{} was not switched on", host.name), because)
+fn failed(host: &Host, because: impl Into<String>) -> ApiError {
+    ApiError::new(Reason::Internal, format!("failed to start {}", host.name), because)
 }
 
-/// Whether a daemon has been a member: then it needs no token.
+/// Returns whether the host has joined before, in which case it needs no token.
 pub(crate) fn was_member(host: &Host) -> bool {
     host.data().join("identity.pem").exists()
 }
 
-/// Makes the host's directory; only root looks into it, keys are there.
-pub(crate) fn make_directory(host: &Host) -> Result<(), Refusal> {
-    let made = fs::create_dir_all(&host.directory)
+/// Creates the host's directory with mode 0700, because it holds keys.
+pub(crate) fn create_directory(host: &Host) -> Result<(), ApiError> {
+    let created = fs::create_dir_all(&host.directory)
         .and_then(|()| fs::set_permissions(&host.directory, fs::Permissions::from_mode(0o700)));
-    made.map_err(|error| failed(host, format!("{}: {error}", host.directory.display())))
+    created.map_err(|error| failed(host, format!("{}: {error}", host.directory.display())))
 }
 
-/// Starts the host's first process.
-pub(crate) async fn switch_on(host: &Host) -> Result<(), Refusal> {
+/// Starts the host's init process.
+pub(crate) async fn power_on(host: &Host) -> Result<(), ApiError> {
     if processes::find(host, false).init.is_some() {
         return Ok(());
     }
-    // What is left without a first process is not a host that works.
-    processes::end(host, false).await?;
+    // Kill any processes that outlived a previous init process.
+    processes::kill_host(host, false).await?;
     let words = [
         "nsenter".to_owned(),
         format!("--net=/run/netns/{}", host.namespace),
@@ -75,16 +75,16 @@ pub(crate) async fn switch_on(host: &Host) -> Result<(), Refusal> {
         "dev-init".to_owned(),
         host.name.clone(),
     ];
-    shell::start(&format!("{} was not switched on", host.name), &words, &[], &host.log("init"))?;
-    let deadline = Instant::now() + INIT;
+    shell::start(&format!("failed to start {}", host.name), &words, &[], &host.log("init"))?;
+    let deadline = Instant::now() + INIT_TIMEOUT;
     loop {
         match processes::find(host, false).init {
-            // Before it has a name and a /run of its own, nothing may enter.
+            // Nothing may enter the host before it has its own hostname and `/run`.
             Some(init) if is_prepared(init.pid) => return Ok(()),
             _ if Instant::now() >= deadline => {
                 return Err(failed(
                     host,
-                    format!("its first process did not start; {}", shell::tail(&host.log("init"))),
+                    format!("its init process did not start; {}", shell::tail(&host.log("init"))),
                 ));
             }
             _ => sleep(Duration::from_millis(10)).await,
@@ -92,91 +92,99 @@ pub(crate) async fn switch_on(host: &Host) -> Result<(), Refusal> {
     }
 }
 
-/// Whether a host's `/run` is its own: the last thing its first process prepares.
+/// Returns whether the host has its own `/run`, which is the last setup step of its init process.
 fn is_prepared(init: i32) -> bool {
     Path::new(&format!("/proc/{init}/root/run/lock")).exists()
         && fs::read_to_string(format!("/proc/{init}/mounts"))
             .is_ok_and(|mounts| mounts.lines().filter(|line| line.starts_with("tmpfs /run tmpfs")).count() > 0)
 }
 
-/// Starts the host's Docker Engine and waits until it answers.
-pub(crate) async fn start_engine(host: &Host) -> Result<(), Refusal> {
+/// Starts the host's Docker Engine and waits until it responds.
+pub(crate) async fn start_engine(host: &Host) -> Result<(), ApiError> {
     let failed = |because: &str| {
         failed(host, format!("{because}; {}", shell::tail(&host.log("docker"))))
-            .hint(format!("the whole log is {}", host.log("docker").display()))
+            .hint(format!("the full log is in {}", host.log("docker").display()))
     };
     if processes::find(host, false).engine.is_none() {
-        // The machine's own settings (/etc/docker/daemon.json) are for the machine's own engine.
+        // Use an empty config, because `/etc/docker/daemon.json` is meant for the machine's own
+        // engine.
         let settings = host.directory.join("docker.json");
         fs::write(&settings, "{}\n").map_err(|error| failed(&format!("{}: {error}", settings.display())))?;
-        let mut words = enter(host)?;
+        let mut words = nsenter_command(host)?;
         words.extend(["dockerd", "--exec-opt", "native.cgroupdriver=cgroupfs", "--cgroup-parent"].map(str::to_owned));
         words.push(format!("/{CONTROL_GROUP}/{}", host.name));
         for (flag, path) in [("--config-file", &settings), ("--data-root", &host.directory.join("docker"))] {
             words.extend([flag.to_owned(), path.display().to_string()]);
         }
         words.extend(["--host".to_owned(), format!("unix://{}", host.socket().display())]);
-        shell::start(&format!("the Docker Engine of {} was not started", host.name), &words, &[], &host.log("docker"))?;
+        shell::start(&format!("failed to start the Docker Engine of {}", host.name), &words, &[], &host.log("docker"))?;
     }
-    let (deadline, begun) = (Instant::now() + ENGINE, Instant::now() + BEGUN);
-    while !engine_answers(&host.socket()).await {
-        if Instant::now() >= begun && processes::find(host, false).engine.is_none() {
-            return Err(failed("its Docker Engine ended"));
+    let (deadline, spawn_deadline) = (Instant::now() + ENGINE_READY_TIMEOUT, Instant::now() + ENGINE_SPAWN_TIMEOUT);
+    while !ping_engine(&host.socket()).await {
+        if Instant::now() >= spawn_deadline && processes::find(host, false).engine.is_none() {
+            return Err(failed("its Docker Engine exited"));
         }
         if Instant::now() >= deadline {
-            return Err(failed(&format!("its Docker Engine did not answer within {} s", ENGINE.as_secs())));
+            return Err(failed(&format!(
+                "its Docker Engine did not respond within {} s",
+                ENGINE_READY_TIMEOUT.as_secs()
+            )));
         }
         sleep(Duration::from_millis(50)).await;
     }
     Ok(())
 }
 
-/// Asks the engine whether it lives (`GET /_ping` of the Docker Engine API).
-async fn engine_answers(socket: &Path) -> bool {
-    let ask = async {
+/// Checks the engine's health with `GET /_ping`.
+async fn ping_engine(socket: &Path) -> bool {
+    let ping = async {
         let mut stream = UnixStream::connect(socket).await?;
         stream.write_all(b"GET /_ping HTTP/1.0\r\nHost: docker\r\n\r\n").await?;
-        let mut answer = Vec::new();
-        stream.take(4096).read_to_end(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer)
+        let mut response = Vec::new();
+        stream.take(4096).read_to_end(&mut response).await?;
+        Ok::<_, std::io::Error>(response)
     };
-    let answer = timeout(Duration::from_secs(2), ask).await;
-    answer.is_ok_and(|answer| {
-        answer.is_ok_and(|answer| answer.starts_with(b"HTTP/1.0 200") || answer.starts_with(b"HTTP/1.1 200"))
+    let response = timeout(Duration::from_secs(2), ping).await;
+    response.is_ok_and(|response| {
+        response.is_ok_and(|response| response.starts_with(b"HTTP/1.0 200") || response.starts_with(b"HTTP/1.1 200"))
     })
 }
 
-/// Starts the host's daemon, if it does not run.
-pub(crate) fn start_daemon(host: &Host, plan: &Plan, how: Daemon<'_>) -> Result<(), Refusal> {
-    if processes::find(host, plan.simulated).daemon.is_some() {
+/// Starts the host's daemon unless it is running.
+pub(crate) fn start_daemon(host: &Host, topology: &Topology, mode: DaemonMode<'_>) -> Result<(), ApiError> {
+    if processes::find(host, topology.simulated).daemon.is_some() {
         return Ok(());
     }
-    let mut words = if plan.simulated { Vec::new() } else { enter(host)? };
+    let mut words = if topology.simulated { Vec::new() } else { nsenter_command(host)? };
     words.push(program()?.display().to_string());
-    words.push(if matches!(how, Daemon::Up) { "up" } else { "join" }.to_owned());
-    words.extend(host.daemon(plan));
-    // The token goes by the environment: a command line can be read by everyone on the machine.
-    let environment: &[(&str, &str)] = match &how {
-        Daemon::Up => &[],
-        Daemon::Join(token) => &[("QUORATE_TOKEN", token)],
+    words.push(if matches!(mode, DaemonMode::Up) { "up" } else { "join" }.to_owned());
+    words.extend(host.daemon_args(topology));
+    // Pass the token in the environment, because any local user can read a command line.
+    let environment: &[(&str, &str)] = match &mode {
+        DaemonMode::Up => &[],
+        DaemonMode::Join(token) => &[("QUORATE_TOKEN", token)],
     };
-    shell::start(&format!("the daemon of {} was not started", host.name), &words, environment, &host.log("daemon"))
+    shell::start(&format!("failed to start the daemon of {}", host.name), &words, environment, &host.log("daemon"))
 }
 
-/// The words that run a command on a host.
-pub(crate) fn enter(host: &Host) -> Result<Vec<String>, Refusal> {
+/// Returns the `nsenter` prefix that runs a command on a host.
+pub(crate) fn nsenter_command(host: &Host) -> Result<Vec<String>, ApiError> {
     let init = processes::find(host, false).init.ok_or_else(|| {
-        Refusal::new(Reason::Unavailable, format!("nothing was run on {}", host.name), "the host is switched off")
-            .hint(format!("`quorate dev start {}` switches it on", host.name))
+        ApiError::new(
+            Reason::Unavailable,
+            format!("failed to run the command on {}", host.name),
+            "the host is powered off",
+        )
+        .hint(format!("run `quorate dev start {}` to power it on", host.name))
     })?;
     Ok(["nsenter", "--target", &init.pid.to_string(), "--net", "--mount", "--uts", "--pid", "--"]
         .map(str::to_owned)
         .to_vec())
 }
 
-/// This very program: what the hosts run.
-fn program() -> Result<PathBuf, Refusal> {
+/// Returns the path of this executable, which the hosts run.
+fn program() -> Result<PathBuf, ApiError> {
     std::env::current_exe().map_err(|error| {
-        Refusal::new(Reason::Internal, "no host was switched on", format!("this program was not found: {error}"))
+        ApiError::new(Reason::Internal, "failed to start the host", format!("cannot locate this executable: {error}"))
     })
 }

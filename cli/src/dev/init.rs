@@ -1,9 +1,9 @@
-//! The first process of a host: gives it a name and a `/run` of its own, then collects the processes that end.
+//! The init process (PID 1) of a dev host.
 //!
-//! It runs alone in new process, mount and name namespaces, inside the host's network namespace. Everything of the host is its
-//! descendant or enters these namespaces, so when it is killed, the kernel ends all of it and undoes every mount: a power cut.
-//!
-//! Invariant: it never ends by itself.
+//! It sets the hostname, mounts a private `/run`, and then reaps children until it is killed. It
+//! runs in new PID, mount and UTS namespaces, inside the host's network namespace. Every process of
+//! the host descends from it or enters these namespaces. Killing it therefore simulates a power
+//! failure: the kernel kills them all and removes their mounts.
 
 use std::{fs, io, path::Path};
 
@@ -12,18 +12,18 @@ use nix::{
     sys::wait::{WaitPidFlag, WaitStatus, waitpid},
     unistd::sethostname,
 };
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::DevInit;
 
-pub(crate) fn run(arguments: &DevInit) -> Result<(), Refusal> {
+pub(crate) fn run(arguments: &DevInit) -> Result<(), ApiError> {
     let failed = |because: io::Error| {
-        Refusal::new(Reason::Internal, format!("{} was not switched on", arguments.host), because.to_string())
-            .hint("this is the first process of a host; `quorate dev up` starts it")
+        ApiError::new(Reason::Internal, format!("failed to start {}", arguments.host), because.to_string())
+            .hint("this is the init process of a host; use `quorate dev up` to start it")
     };
     if std::process::id() != 1 {
-        return Err(failed(io::Error::other("it is not the first process of a process namespace")));
+        return Err(failed(io::Error::other("not running as PID 1 of a PID namespace")));
     }
     prepare(&arguments.host).map_err(failed)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
@@ -32,10 +32,10 @@ pub(crate) fn run(arguments: &DevInit) -> Result<(), Refusal> {
 
 fn prepare(host: &str) -> io::Result<()> {
     sethostname(host)?;
-    // Where systemd-resolved or NetworkManager run, this is a link into /run.
+    // With systemd-resolved or NetworkManager, this is a symlink into `/run`.
     let resolver = fs::canonicalize("/etc/resolv.conf").ok();
     let resolver = resolver.and_then(|path| fs::read(&path).ok().map(|text| (path, text)));
-    // Docker, containerd and our daemon keep sockets and locks in /run, all under the same names on every host.
+    // Docker, containerd and the daemon use the same socket and lock paths in `/run` on every host.
     mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=755"))?;
     fs::create_dir("/run/lock")?;
     if let Some((path, text)) = resolver.filter(|(path, _)| path.starts_with("/run")) {
@@ -46,13 +46,13 @@ fn prepare(host: &str) -> io::Result<()> {
 }
 
 async fn reap() -> io::Result<()> {
-    let mut ended = signal(SignalKind::child())?;
+    let mut sigchld = signal(SignalKind::child())?;
     loop {
         while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             if status == WaitStatus::StillAlive {
                 break;
             }
         }
-        ended.recv().await;
+        sigchld.recv().await;
     }
 }

@@ -1,6 +1,7 @@
-//! What of a cluster with real hosts can be seen on this machine, whoever wrote it down: `down` removes it, `status` shows it.
+//! Discovery of the resources of a real dev cluster, for `quorate dev down` and `status`.
 //!
-//! Invariant: it goes by the names in [`super::plan`] and by the kernel's own records, and looking changes nothing.
+//! Discovery is read-only. It uses the naming scheme in [`super::plan`] and kernel state, not the
+//! stored topology.
 
 use std::{
     fs, io,
@@ -9,32 +10,32 @@ use std::{
 
 use super::{
     network, processes,
-    topology::{CONTROL_GROUP, LINK, NAMESPACE, host_of},
+    topology::{CONTROL_GROUP, LINK_PREFIX, NAMESPACE_PREFIX, parse_host_name},
 };
 
-/// Where control groups are: hierarchies side by side in version 1, one in version 2.
-const CONTROL_GROUPS: &str = "/sys/fs/cgroup";
+/// The cgroup mount point. It holds several hierarchies in cgroup v1 and one in v2.
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
-/// Everything that is there.
+/// All dev cluster resources found on this machine.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Remains {
-    /// Hosts of which there is a directory, a network namespace, a link or a process.
+pub(crate) struct Leftovers {
+    /// Hosts that have a directory, network namespace, link or process.
     pub(crate) hosts: Vec<String>,
-    /// What belongs to no single host: `bridge qdev0`.
+    /// Shared resources, such as `bridge qdev0`.
     pub(crate) others: Vec<String>,
 }
 
-impl Remains {
-    /// Looks for everything, also for hosts whose directories are in `base`.
+impl Leftovers {
+    /// Finds all resources, including host directories in `base`.
     pub(crate) async fn find(base: &Path) -> Self {
-        let mut hosts = named(base, "");
-        hosts.extend(named(Path::new("/run/netns"), NAMESPACE));
-        hosts.extend(named(Path::new("/sys/class/net"), LINK));
+        let mut hosts = hosts_in(base, "");
+        hosts.extend(hosts_in(Path::new("/run/netns"), NAMESPACE_PREFIX));
+        hosts.extend(hosts_in(Path::new("/sys/class/net"), LINK_PREFIX));
         hosts.extend(processes::hosts());
         hosts.sort();
         hosts.dedup();
-        let groups = control_groups().into_iter().map(|group| format!("control group {}", group.display()));
-        let others = network::seen().await.into_iter().chain(groups).collect();
+        let groups = control_groups().into_iter().map(|group| format!("cgroup {}", group.display()));
+        let others = network::shared_resources().await.into_iter().chain(groups).collect();
         Self { hosts, others }
     }
 
@@ -43,33 +44,33 @@ impl Remains {
     }
 }
 
-impl std::fmt::Display for Remains {
+impl std::fmt::Display for Leftovers {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let hosts = self.hosts.iter().map(|host| format!("host {host}"));
         formatter.write_str(&hosts.chain(self.others.iter().cloned()).collect::<Vec<_>>().join(", "))
     }
 }
 
-/// The hosts that entries of a directory are named after.
-pub(crate) fn named(directory: &Path, prefix: &str) -> Vec<String> {
+/// Returns the hosts for which `directory` has an entry named `prefix` plus the host name.
+pub(crate) fn hosts_in(directory: &Path, prefix: &str) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    names.filter_map(|name| host_of(name.strip_prefix(prefix)?).map(str::to_owned)).collect()
+    names.filter_map(|name| parse_host_name(name.strip_prefix(prefix)?).map(str::to_owned)).collect()
 }
 
-/// The hosts' control groups, in every hierarchy.
+/// Returns the hosts' parent cgroup in every hierarchy.
 fn control_groups() -> Vec<PathBuf> {
-    let root = Path::new(CONTROL_GROUPS);
+    let root = Path::new(CGROUP_ROOT);
     let hierarchies = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
-    // Version 1 has links to hierarchies with several names.
+    // In cgroup v1, symlinks alias the hierarchies that have several controllers.
     let hierarchies = hierarchies.filter(|hierarchy| !hierarchy.is_symlink()).chain([root.to_owned()]);
     hierarchies.map(|hierarchy| hierarchy.join(CONTROL_GROUP)).filter(|group| group.is_dir()).collect()
 }
 
-/// Removes the control groups of hosts that are off.
+/// Removes the cgroups of powered-off hosts.
 ///
 /// # Errors
-/// With the group, if one is still in use.
+/// Returns the path of a cgroup that is still busy.
 pub(crate) fn remove_control_groups() -> Result<(), (PathBuf, io::Error)> {
     for group in control_groups() {
         remove_group(&group).map_err(|error| (group, error))?;
@@ -90,18 +91,18 @@ fn remove_group(group: &Path) -> io::Result<()> {
     }
 }
 
-/// What is mounted below a directory, the innermost first, given the kernel's table of mounts.
+/// Parses a kernel mount table and returns the mount points below `base`, innermost first.
 pub(crate) fn mounts_below(base: &Path, table: &str) -> Vec<PathBuf> {
-    let places = table.lines().filter_map(|line| line.split(' ').nth(1)).map(unescaped);
-    let mut below: Vec<_> = places.filter(|place| place.starts_with(base)).collect();
-    below.reverse(); // what was mounted last is on top
+    let mount_points = table.lines().filter_map(|line| line.split(' ').nth(1)).map(unescape);
+    let mut below: Vec<_> = mount_points.filter(|path| path.starts_with(base)).collect();
+    below.reverse(); // The most recent mount is on top.
     below
 }
 
-/// The table writes a space as `\040`, and likewise tabs, line ends and backslashes.
-fn unescaped(place: &str) -> PathBuf {
+/// Decodes the mount table's octal escapes for spaces (`\040`), tabs, newlines and backslashes.
+fn unescape(path: &str) -> PathBuf {
     let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    PathBuf::from(escapes.into_iter().fold(place.to_owned(), |place, (escape, plain)| place.replace(escape, plain)))
+    PathBuf::from(escapes.into_iter().fold(path.to_owned(), |path, (escape, plain)| path.replace(escape, plain)))
 }
 
 #[cfg(test)]
@@ -109,19 +110,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_known_by_what_is_named_after_them() {
+    fn hosts_are_found_by_entry_name() {
         let directory = tempfile::tempdir().unwrap();
         for name in ["qdev-n3", "qdev-n12", "qdev0", "eth0", "qdev-", "n4"] {
             fs::create_dir(directory.path().join(name)).unwrap();
         }
-        let mut found = named(directory.path(), LINK);
+        let mut found = hosts_in(directory.path(), LINK_PREFIX);
         found.sort();
         assert_eq!(found, ["n12", "n3"]);
-        assert_eq!(named(&directory.path().join("nowhere"), ""), Vec::<String>::new());
+        assert_eq!(hosts_in(&directory.path().join("nowhere"), ""), Vec::<String>::new());
     }
 
     #[test]
-    fn what_is_mounted_below_the_place_is_found_innermost_first() {
+    fn mounts_below_state_dir_are_listed_innermost_first() {
         let table = "/dev/sda1 / ext4 rw 0 0\ntmpfs /var/lib/quorate-dev/n1/data tmpfs rw 0 0\n\
             overlay /var/lib/quorate-dev/n1/data/a\\040b overlay rw 0 0\ntmpfs /var/lib/quorate-devil tmpfs rw 0 0\n";
         let below = mounts_below(Path::new("/var/lib/quorate-dev"), table);

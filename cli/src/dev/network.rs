@@ -1,28 +1,28 @@
-//! The hosts' network: a bridge on this machine, a namespace and a cable for each host.
+//! The dev cluster's network: one bridge, and a network namespace and veth pair per host.
 //!
-//! There is no way from the hosts out of this machine: no route, no address translation.
-//!
-//! Invariant: making what is there and removing what is not are both harmless.
+//! Hosts cannot reach anything outside this machine, because there is no route and no NAT. Creation
+//! and removal are idempotent.
 
 use std::{path::Path, time::Duration};
 
-use quorate_proto::error::Refusal;
+use quorate_proto::error::ApiError;
 use tokio::time::{Instant, sleep};
 
 use super::{
     processes,
     shell::{ip, run},
-    topology::{BRIDGE, Host, Plan},
+    topology::{BRIDGE, Host, Topology},
 };
 
-const WHAT: &str = "the hosts' network was not made";
+const NETWORK_FAILED: &str = "failed to create the host network";
 
-/// The rule that lets frames through the bridge: a Docker Engine on this machine drops them otherwise.
+/// The iptables rule that accepts bridged traffic. A Docker Engine on this machine would otherwise
+/// drop it.
 const RULE: [&str; 7] = ["FORWARD", "-i", BRIDGE, "-j", "ACCEPT", "-m", "comment"];
 const COMMENT: [&str; 2] = ["--comment", "quorate dev"];
 
-/// How long a link may take to go that cannot be removed.
-const GOING: Duration = Duration::from_secs(5);
+/// Time to wait for a link that cannot be deleted to disappear by itself.
+const LINK_REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn rule(verb: &str) -> Vec<&str> {
     let mut words = vec!["-w", verb];
@@ -39,86 +39,90 @@ fn namespace_exists(name: &str) -> bool {
     Path::new("/run/netns").join(name).exists()
 }
 
-/// Makes the bridge.
-pub(crate) async fn make(plan: &Plan) -> Result<(), Refusal> {
-    plan.check_routes(&ip(WHAT, "-4 route").await?)?;
+/// Creates the bridge.
+pub(crate) async fn create(topology: &Topology) -> Result<(), ApiError> {
+    topology.check_routes(&ip(NETWORK_FAILED, "-4 route").await?)?;
     if !link_exists(BRIDGE) {
-        ip(WHAT, &format!("link add {BRIDGE} type bridge")).await?;
+        ip(NETWORK_FAILED, &format!("link add {BRIDGE} type bridge")).await?;
     }
-    ip(WHAT, &format!("addr replace {}/24 dev {BRIDGE}", plan.gateway())).await?;
-    ip(WHAT, &format!("link set {BRIDGE} up")).await?;
-    if run(WHAT, "iptables", &rule("-C")).await.is_err() {
-        run(WHAT, "iptables", &rule("-I")).await?;
+    ip(NETWORK_FAILED, &format!("addr replace {}/24 dev {BRIDGE}", topology.gateway())).await?;
+    ip(NETWORK_FAILED, &format!("link set {BRIDGE} up")).await?;
+    if run(NETWORK_FAILED, "iptables", &rule("-C")).await.is_err() {
+        run(NETWORK_FAILED, "iptables", &rule("-I")).await?;
     }
     Ok(())
 }
 
-/// Makes a host's namespace and cable.
-pub(crate) async fn connect(host: &Host) -> Result<(), Refusal> {
+/// Creates a host's network namespace and veth pair.
+pub(crate) async fn connect(host: &Host) -> Result<(), ApiError> {
     let Host { namespace, link, address, .. } = host;
-    if processes::find(host, false).adrift {
-        // What lives in a network that has lost its name cannot be reached again: the host is switched on anew.
-        processes::end(host, false).await?;
+    if processes::find(host, false).detached {
+        // Processes in a namespace that has lost its name are unreachable, so restart the host.
+        processes::kill_host(host, false).await?;
         disconnect(namespace, link).await?;
     }
     if !namespace_exists(namespace) {
-        // A cable that is there without its namespace is an old one, which may be on its way out.
-        remove_link(WHAT, link).await?;
-        ip(WHAT, &format!("netns add {namespace}")).await?;
+        // A veth without its namespace is stale, and the kernel may already be deleting it.
+        remove_link(NETWORK_FAILED, link).await?;
+        ip(NETWORK_FAILED, &format!("netns add {namespace}")).await?;
     }
-    ip(WHAT, &format!("-n {namespace} link set lo up")).await?;
+    ip(NETWORK_FAILED, &format!("-n {namespace} link set lo up")).await?;
     if !link_exists(link) {
-        ip(WHAT, &format!("link add {link} type veth peer name eth0 netns {namespace}")).await?;
+        ip(NETWORK_FAILED, &format!("link add {link} type veth peer name eth0 netns {namespace}")).await?;
     }
-    ip(WHAT, &format!("link set {link} master {BRIDGE} up")).await?;
-    ip(WHAT, &format!("-n {namespace} addr replace {address}/24 dev eth0")).await?;
-    ip(WHAT, &format!("-n {namespace} link set eth0 up")).await?;
+    ip(NETWORK_FAILED, &format!("link set {link} master {BRIDGE} up")).await?;
+    ip(NETWORK_FAILED, &format!("-n {namespace} addr replace {address}/24 dev eth0")).await?;
+    ip(NETWORK_FAILED, &format!("-n {namespace} link set eth0 up")).await?;
     Ok(())
 }
 
-/// Removes a host's namespace, and with it its cable.
-pub(crate) async fn disconnect(namespace: &str, link: &str) -> Result<(), Refusal> {
-    const WHAT: &str = "the hosts' network was not removed";
-    remove_link(WHAT, link).await?;
+/// Removes a host's network namespace and veth pair.
+pub(crate) async fn disconnect(namespace: &str, link: &str) -> Result<(), ApiError> {
+    const REMOVE_FAILED: &str = "failed to remove the host network";
+    remove_link(REMOVE_FAILED, link).await?;
     if namespace_exists(namespace) {
-        ip(WHAT, &format!("netns del {namespace}")).await?;
+        ip(REMOVE_FAILED, &format!("netns del {namespace}")).await?;
     }
     Ok(())
 }
 
-/// Removes the bridge and the rule.
-pub(crate) async fn remove() -> Result<(), Refusal> {
-    const WHAT: &str = "the hosts' network was not removed";
-    while run(WHAT, "iptables", &rule("-C")).await.is_ok() {
-        run(WHAT, "iptables", &rule("-D")).await?;
+/// Removes the bridge and the iptables rule.
+pub(crate) async fn remove() -> Result<(), ApiError> {
+    const REMOVE_FAILED: &str = "failed to remove the host network";
+    while run(REMOVE_FAILED, "iptables", &rule("-C")).await.is_ok() {
+        run(REMOVE_FAILED, "iptables", &rule("-D")).await?;
     }
-    remove_link(WHAT, BRIDGE).await
+    remove_link(REMOVE_FAILED, BRIDGE).await
 }
 
-/// Removes a link. When it returns, the name is free.
-async fn remove_link(what: &str, link: &str) -> Result<(), Refusal> {
-    removed(|| link_exists(link), async || ip(what, &format!("link del {link}")).await).await
+/// Removes a link and waits until its name is free.
+async fn remove_link(what: &str, link: &str) -> Result<(), ApiError> {
+    remove_with_retry(|| link_exists(link), async || ip(what, &format!("link del {link}")).await).await
 }
 
-/// Removes what may go by itself meanwhile. A cable does, some time after the last process in its namespace has ended: while it goes it can still
-/// be seen, and no longer be removed.
-async fn removed(exists: impl Fn() -> bool, remove: impl AsyncFn() -> Result<String, Refusal>) -> Result<(), Refusal> {
-    let deadline = Instant::now() + GOING;
+/// Removes a resource that may disappear concurrently. The kernel deletes a veth some time after
+/// the last process in its namespace exits. Meanwhile the link is visible but cannot be deleted.
+async fn remove_with_retry(
+    exists: impl Fn() -> bool,
+    remove: impl AsyncFn() -> Result<String, ApiError>,
+) -> Result<(), ApiError> {
+    let deadline = Instant::now() + LINK_REMOVE_TIMEOUT;
     while exists() {
         match remove().await {
             Ok(_) => return Ok(()),
-            Err(refusal) if Instant::now() >= deadline => return Err(refusal),
+            Err(error) if Instant::now() >= deadline => return Err(error),
             Err(_) => sleep(Duration::from_millis(20)).await,
         }
     }
     Ok(())
 }
 
-/// What is there of the network that belongs to no single host.
-pub(crate) async fn seen() -> Vec<String> {
+/// Lists the existing network resources that are shared by all hosts.
+pub(crate) async fn shared_resources() -> Vec<String> {
     let bridge = link_exists(BRIDGE).then(|| format!("bridge {BRIDGE}"));
-    // Without iptables there is no rule either.
-    let rule = run(WHAT, "iptables", &rule("-C")).await.is_ok().then(|| format!("firewall rule for {BRIDGE}"));
+    // If iptables is missing, the rule cannot exist.
+    let rule =
+        run(NETWORK_FAILED, "iptables", &rule("-C")).await.is_ok().then(|| format!("firewall rule for {BRIDGE}"));
     bridge.into_iter().chain(rule).collect()
 }
 
@@ -131,11 +135,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_link_that_goes_by_itself_is_removed_and_one_that_stays_is_told_of() {
-        let not_found = Refusal::new(Reason::Internal, WHAT, "Cannot find device \"qdev-n2\"");
-        let looks = Cell::new(0);
-        let goes = || looks.replace(looks.get() + 1) < 3;
-        assert_eq!(removed(goes, async || Err(not_found.clone())).await, Ok(()));
-        assert_eq!(removed(|| true, async || Err(not_found.clone())).await, Err(not_found.clone()));
+    async fn link_removal_succeeds_only_if_the_link_disappears() {
+        let not_found = ApiError::new(Reason::Internal, NETWORK_FAILED, "Cannot find device \"qdev-n2\"");
+        let polls = Cell::new(0);
+        let exists = || polls.replace(polls.get() + 1) < 3;
+        assert_eq!(remove_with_retry(exists, async || Err(not_found.clone())).await, Ok(()));
+        assert_eq!(remove_with_retry(|| true, async || Err(not_found.clone())).await, Err(not_found.clone()));
     }
 }

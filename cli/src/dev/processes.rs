@@ -1,12 +1,13 @@
-//! Which processes belong to a host: read from the kernel, remembered nowhere.
+//! Discovery of a dev host's processes through `/proc`.
 //!
-//! A host's processes share its network namespace, which is known by its name, or, should it have lost that, by the host's own processes
-//! in it: their command lines name the host or its directory. The first process is the one with the number 1 in a process namespace of
-//! its own, and when that ends, the kernel ends all others, containers included. Simulated hosts are only daemons, known by their data
-//! directory.
+//! A host's processes share its network namespace. The namespace is found by name, or, if the name
+//! is gone, through processes whose command line mentions the host or its directory. The init
+//! process is PID 1 of its own PID namespace. When it exits, the kernel kills all others, including
+//! containers. A simulated host is just a daemon, identified by its data directory.
 //!
-//! Invariant: no process is taken for ours by a number that was written down: numbers are reused. What shares this machine's own network
-//! is never taken for a host's.
+//! PIDs are never stored, because the kernel reuses them.
+//!
+//! Invariant: a process in this machine's own network namespace is never attributed to a real host.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
@@ -15,35 +16,35 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use tokio::time::{Instant, sleep};
 
-use super::topology::{Host, host_of};
+use super::topology::{Host, parse_host_name};
 
-/// How long a killed process may take to end.
-const END: Duration = Duration::from_secs(20);
+/// Time for killed processes to exit.
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Process {
-    /// Its number, as this machine sees it.
+    /// The PID in this machine's namespace.
     pub(crate) pid: i32,
-    /// Its command line.
-    words: Vec<String>,
-    /// Its number inside its innermost process namespace; `None` if it has none of its own.
-    inner: Option<i32>,
+    /// The command line.
+    cmdline: Vec<String>,
+    /// The PID in the innermost PID namespace. `None` if the process is not in a nested one.
+    inner_pid: Option<i32>,
     /// Resident memory, in KiB.
     pub(crate) memory: u64,
-    /// The number of its network namespace; `None` if it has just ended.
+    /// The inode of the network namespace. `None` if the process has just exited.
     network: Option<u64>,
 }
 
 impl Process {
     fn read(pid: i32) -> Option<Self> {
         let directory = format!("/proc/{pid}");
-        let words = fs::read(format!("{directory}/cmdline")).ok()?;
-        let words: Vec<_> =
-            words.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
+        let cmdline = fs::read(format!("{directory}/cmdline")).ok()?;
+        let cmdline: Vec<_> =
+            cmdline.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
         let status = fs::read_to_string(format!("{directory}/status")).ok()?;
         let field = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
@@ -53,127 +54,129 @@ impl Process {
             return None;
         }
         let numbers = field("NSpid").unwrap_or_default();
-        let inner = if numbers.len() > 1 { numbers.last().and_then(|number| number.parse().ok()) } else { None };
+        let inner_pid = if numbers.len() > 1 { numbers.last().and_then(|number| number.parse().ok()) } else { None };
         let memory = field("VmRSS").and_then(|fields| fields.first()?.parse().ok()).unwrap_or_default();
-        Some(Self { pid, words, inner, memory, network: network_of(&format!("{directory}/ns/net")) })
+        Some(Self { pid, cmdline, inner_pid, memory, network: network_of(&format!("{directory}/ns/net")) })
     }
 
-    /// Whether it is a host's first process; `dev-init` is what only that is started with.
-    fn is_first(&self) -> bool {
-        self.inner == Some(1) && self.words.get(1).is_some_and(|verb| verb == "dev-init")
+    /// Returns whether this is a host's init process, the only one started with `dev-init`.
+    fn is_init(&self) -> bool {
+        self.inner_pid == Some(1) && self.cmdline.get(1).is_some_and(|verb| verb == "dev-init")
     }
 
-    /// Whether it is the Docker Engine that keeps its state there.
+    /// Returns whether this is the Docker Engine of the host at `directory`.
     fn is_engine_of(&self, directory: &Path) -> bool {
         let data = directory.join("docker").display().to_string();
-        self.is_program("dockerd") && self.words.windows(2).any(|pair| pair[0] == "--data-root" && pair[1] == data)
+        self.is_program("dockerd") && self.cmdline.windows(2).any(|pair| pair[0] == "--data-root" && pair[1] == data)
     }
 
-    /// Whether its command line says that it is the host's.
-    fn names(&self, host: &Host) -> bool {
-        self.is_first() && self.words.get(2) == Some(&host.name)
+    /// Returns whether the command line identifies this process as part of `host`.
+    fn belongs_to(&self, host: &Host) -> bool {
+        self.is_init() && self.cmdline.get(2) == Some(&host.name)
             || self.is_daemon_of(&host.data())
             || self.is_engine_of(&host.directory)
     }
 
-    /// Whether it is the daemon that keeps its state there.
+    /// Returns whether this is the daemon with the data directory `data`.
     fn is_daemon_of(&self, data: &Path) -> bool {
-        let verb = self.words.get(1).is_some_and(|verb| verb == "up" || verb == "join");
+        let verb = self.cmdline.get(1).is_some_and(|verb| verb == "up" || verb == "join");
         let data = data.display().to_string();
-        verb && self.words.windows(2).any(|pair| pair[0] == "--data-dir" && pair[1] == data)
+        verb && self.cmdline.windows(2).any(|pair| pair[0] == "--data-dir" && pair[1] == data)
     }
 
-    /// Whether its program has this name.
+    /// Returns whether the executable is called `name`.
     fn is_program(&self, name: &str) -> bool {
-        self.words.first().is_some_and(|word| word.rsplit('/').next() == Some(name))
+        self.cmdline.first().is_some_and(|word| word.rsplit('/').next() == Some(name))
     }
 }
 
 /// The processes of a host.
 #[derive(Debug, Default)]
 pub(crate) struct Processes {
-    /// The first process.
+    /// The init process.
     pub(crate) init: Option<Process>,
     /// The Docker Engine.
     pub(crate) engine: Option<Process>,
     /// The daemon.
     pub(crate) daemon: Option<Process>,
-    /// All that share the host's network, these three included.
+    /// All processes in the host's network namespace, including the three above.
     all: Vec<Process>,
-    /// Some of them are in a network that no longer has the host's name.
-    pub(crate) adrift: bool,
+    /// Whether some of them are in a namespace that no longer has the host's name.
+    pub(crate) detached: bool,
 }
 
-fn every() -> impl Iterator<Item = i32> {
+fn all_pids() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// Finds the processes of a host.
 pub(crate) fn find(host: &Host, simulated: bool) -> Processes {
-    let every: Vec<_> = every().filter_map(Process::read).collect();
+    let running: Vec<_> = all_pids().filter_map(Process::read).collect();
     let named = network_of(&format!("/run/netns/{}", host.namespace));
-    let (all, adrift): (Vec<_>, _) = if simulated {
-        (every.into_iter().filter(|process| process.is_daemon_of(&host.data())).collect(), false)
+    let (all, detached): (Vec<_>, _) = if simulated {
+        (running.into_iter().filter(|process| process.is_daemon_of(&host.data())).collect(), false)
     } else {
-        let networks = networks(host, named, &every);
+        let networks = networks(host, named, &running);
         let inside = |process: &Process| process.network.is_some_and(|network| networks.contains(&network));
-        let all: Vec<_> = every.into_iter().filter(inside).collect();
-        let adrift = all.iter().any(|process| process.network != named);
-        (all, adrift)
+        let all: Vec<_> = running.into_iter().filter(inside).collect();
+        let detached = all.iter().any(|process| process.network != named);
+        (all, detached)
     };
-    let first = |wanted: &dyn Fn(&Process) -> bool| all.iter().find(|process| wanted(process)).cloned();
+    let first = |predicate: &dyn Fn(&Process) -> bool| all.iter().find(|process| predicate(process)).cloned();
     Processes {
-        init: first(&Process::is_first),
+        init: first(&Process::is_init),
         engine: first(&|process| process.is_program("dockerd")),
         daemon: first(&|process| process.is_daemon_of(&host.data())),
         all,
-        adrift,
+        detached,
     }
 }
 
-/// The networks of a host: one, unless its name was given to another while the host went on.
-fn networks(host: &Host, named: Option<u64>, every: &[Process]) -> BTreeSet<u64> {
-    let told = every.iter().filter(|process| process.names(host)).filter_map(|process| process.network);
+/// Returns a host's network namespaces. There are several only if the name was reassigned while the
+/// host was running.
+fn networks(host: &Host, named: Option<u64>, running: &[Process]) -> BTreeSet<u64> {
+    let discovered = running.iter().filter(|process| process.belongs_to(host)).filter_map(|process| process.network);
     let ours = network_of("/proc/self/ns/net");
-    named.into_iter().chain(told).filter(|network| Some(*network) != ours).collect()
+    named.into_iter().chain(discovered).filter(|network| Some(*network) != ours).collect()
 }
 
 fn network_of(path: &str) -> Option<u64> {
     fs::metadata(path).ok().map(|metadata| metadata.ino())
 }
 
-/// The hosts of which a first process lives, whatever became of their names and directories.
+/// Lists the hosts with a running init process, even if their namespaces and directories are gone.
 pub(crate) fn hosts() -> Vec<String> {
-    let first = every().filter_map(Process::read).filter(Process::is_first);
-    first.filter_map(|process| process.words.get(2).and_then(|name| host_of(name)).map(str::to_owned)).collect()
+    let first = all_pids().filter_map(Process::read).filter(Process::is_init);
+    first
+        .filter_map(|process| process.cmdline.get(2).and_then(|name| parse_host_name(name)).map(str::to_owned))
+        .collect()
 }
 
-/// Ends all processes of a host at once, as if its power was cut, and waits until they are gone.
-pub(crate) async fn end(host: &Host, simulated: bool) -> Result<(), Refusal> {
-    let failed =
-        |because: String| Refusal::new(Reason::Internal, format!("{} was not switched off", host.name), because);
-    let deadline = Instant::now() + END;
+/// Kills all processes of a host at once, as in a power failure, and waits for them to exit.
+pub(crate) async fn kill_host(host: &Host, simulated: bool) -> Result<(), ApiError> {
+    let failed = |because: String| ApiError::new(Reason::Internal, format!("failed to kill {}", host.name), because);
+    let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
         let found = find(host, simulated);
         if found.all.is_empty() {
             return Ok(());
         }
-        // A first process takes all others with it; without one, each is ended.
-        let first = |process: &&Process| process.is_first();
-        let targets: Vec<_> = match found.all.iter().any(|process| process.is_first()) {
+        // Killing the init process kills all others. Without one, kill each process.
+        let first = |process: &&Process| process.is_init();
+        let targets: Vec<_> = match found.all.iter().any(|process| process.is_init()) {
             true => found.all.iter().filter(first).collect(),
             false => found.all.iter().collect(),
         };
         for process in targets {
             match kill(Pid::from_raw(process.pid), Signal::SIGKILL) {
                 Ok(()) | Err(Errno::ESRCH) => {}
-                Err(error) => return Err(failed(format!("process {} was not ended: {error}", process.pid))),
+                Err(error) => return Err(failed(format!("failed to kill process {}: {error}", process.pid))),
             }
         }
         if Instant::now() >= deadline {
             let left: Vec<_> = found.all.iter().map(|process| process.pid.to_string()).collect();
-            return Err(failed(format!("processes {} do not end", left.join(", "))));
+            return Err(failed(format!("processes {} did not exit", left.join(", "))));
         }
         sleep(Duration::from_millis(20)).await;
     }

@@ -1,8 +1,10 @@
-//! Waits until the cluster is what `quorate dev up` says it is.
+//! Readiness checks for `quorate dev up`.
 //!
-//! Each node is asked itself: what the others last heard of one whose power was cut a moment ago is no news of it.
+//! Each node is queried directly, because its peers may still report a node as ready just after it
+//! was killed.
 //!
-//! Invariant: it is over only when every node has answered with the newest state, all are ready in it, and all vote that are to.
+//! Invariant: the wait succeeds only when every node has served a linearizable read, all nodes are
+//! ready, and the expected number are voters.
 
 use std::{path::Path, time::Duration};
 
@@ -10,161 +12,167 @@ use futures_util::future::join_all;
 use quorate_node::leader::voters;
 use quorate_objects::object::Object;
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::ClusterStatus,
 };
 use tokio::time::{Instant, sleep};
 
 use super::{
-    cluster, processes, shell, took,
-    topology::{Host, Plan},
-    up::WHAT,
+    cluster, format_elapsed, processes, shell,
+    topology::{Host, Topology},
+    up::UP_FAILED,
 };
-use crate::{client::Client, commands::status, error::Failure, output::Console};
+use crate::{client::Client, commands::status, error::CliError, output::Console};
 
-/// How long each step may take: a leader is there, nodes are ready, nodes vote.
-const DEADLINE: Duration = Duration::from_secs(90);
+/// Timeout for each stage: leader election, node readiness and voter promotion.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How long it may take until a daemon's process is there.
-const BEGUN: Duration = Duration::from_secs(3);
+/// Time for a daemon's process to appear.
+const DAEMON_SPAWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often to look.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a single node may take to answer. Who is not there does not hold up those who are.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Request timeout for a single node. It is short so that a dead node does not delay the others.
+const NODE_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the members together may take.
-const TOGETHER: Duration = Duration::from_secs(5);
+/// Request timeout when any member may respond.
+const CLUSTER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a node answered.
+/// One node's view of the cluster.
 #[derive(Debug)]
-struct Seen {
+struct NodeView {
     status: ClusterStatus,
     nodes: Vec<Object>,
 }
 
-/// Waits until the members have a leader, and returns a client for them.
-pub(super) async fn led(plan: &Plan, members: &[&Host], contexts: &Path) -> Result<Client, Refusal> {
-    let begun = Instant::now();
+/// Waits until the members have elected a leader, and returns a client for them.
+pub(super) async fn wait_for_leader(
+    topology: &Topology,
+    members: &[&Host],
+    contexts: &Path,
+) -> Result<Client, ApiError> {
+    let started = Instant::now();
     let mut last = "no context was written".to_owned();
     loop {
-        if let Some(client) = cluster::client(contexts, plan, TOGETHER)? {
-            match status::ask(&client).await {
+        if let Some(client) = cluster::client(contexts, topology, CLUSTER_REQUEST_TIMEOUT)? {
+            match status::fetch_status(&client).await {
                 Ok(status) if status.leader.is_some() => return Ok(client),
                 Ok(_) => "there is no leader".clone_into(&mut last),
-                Err(refusal) => last = refusal.because,
+                Err(error) => last = error.because,
             }
         }
-        check(plan, members, begun, &last)?;
-        sleep(LOOK).await;
+        check_progress(topology, members, started, &last)?;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until every node is ready, and then until all vote that are to.
-pub(super) async fn settled(
-    plan: &Plan,
+/// Waits until every node is ready, and then until the expected voters have been promoted.
+pub(super) async fn wait_until_ready(
+    topology: &Topology,
     hosts: &[Host],
     contexts: &Path,
     console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    let begun = Instant::now();
+) -> Result<(), CliError> {
+    let started = Instant::now();
     let clients: Result<Vec<_>, _> =
-        hosts.iter().map(|host| cluster::client_of(contexts, plan, host, PATIENCE)).collect();
+        hosts.iter().map(|host| cluster::host_client(contexts, topology, host, NODE_REQUEST_TIMEOUT)).collect();
     let clients = clients?;
     let names: Vec<_> = hosts.iter().map(|host| host.name.as_str()).collect();
-    until(plan, hosts, &clients, |seen| unready(&names, seen)).await?;
-    writeln!(console.err, "  {} of {} nodes are ready ({})", hosts.len(), hosts.len(), took(begun))?;
+    poll_until(topology, hosts, &clients, |views| unready(&names, views)).await?;
+    writeln!(console.err, "  {} of {} nodes are ready ({})", hosts.len(), hosts.len(), format_elapsed(started))?;
 
-    let begun = Instant::now();
-    let seen = look(&clients).await;
-    let voters = seen.iter().flatten().next().map_or(1, |seen| voters::expected(&seen.nodes));
-    if votes(&seen).is_some() {
+    let started = Instant::now();
+    let views = query_nodes(&clients).await;
+    let voters = views.iter().flatten().next().map_or(1, |views| voters::expected_voters(&views.nodes));
+    if voter_mismatch(&views).is_some() {
         let lost = (voters - 1) / 2;
-        writeln!(console.err, "Waiting until {voters} nodes vote, so that {lost} may be lost ...")?;
+        writeln!(console.err, "Waiting for {voters} voters, to tolerate the loss of {lost} ...")?;
     }
-    until(plan, hosts, &clients, |seen| unready(&names, seen).or_else(|| votes(seen))).await?;
-    writeln!(console.err, "  {voters} of {} nodes vote ({})", hosts.len(), took(begun))?;
+    poll_until(topology, hosts, &clients, |views| unready(&names, views).or_else(|| voter_mismatch(views))).await?;
+    writeln!(console.err, "  {voters} of {} nodes are voters ({})", hosts.len(), format_elapsed(started))?;
     Ok(())
 }
 
-/// Looks until nothing is missing any more.
-async fn until(
-    plan: &Plan,
+/// Polls the nodes until `missing` returns `None`.
+async fn poll_until(
+    topology: &Topology,
     hosts: &[Host],
     clients: &[Client],
-    missing: impl Fn(&[Result<Seen, Refusal>]) -> Option<String>,
-) -> Result<(), Refusal> {
-    let begun = Instant::now();
+    missing: impl Fn(&[Result<NodeView, ApiError>]) -> Option<String>,
+) -> Result<(), ApiError> {
+    let started = Instant::now();
     let all: Vec<_> = hosts.iter().collect();
-    while let Some(missing) = missing(&look(clients).await) {
-        check(plan, &all, begun, &missing)?;
-        sleep(LOOK).await;
+    while let Some(missing) = missing(&query_nodes(clients).await) {
+        check_progress(topology, &all, started, &missing)?;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-async fn look(clients: &[Client]) -> Vec<Result<Seen, Refusal>> {
+async fn query_nodes(clients: &[Client]) -> Vec<Result<NodeView, ApiError>> {
     join_all(clients.iter().map(async |client| {
-        let (status, nodes) = tokio::try_join!(status::ask(client), cluster::nodes(client))?;
-        Ok(Seen { status, nodes })
+        let (status, nodes) = tokio::try_join!(status::fetch_status(client), cluster::nodes(client))?;
+        Ok(NodeView { status, nodes })
     }))
     .await
 }
 
-/// Who does not answer or is not ready, and why.
-fn unready(hosts: &[&str], seen: &[Result<Seen, Refusal>]) -> Option<String> {
-    let silent = hosts.iter().zip(seen).filter_map(|(host, seen)| {
-        let refusal = seen.as_ref().err()?;
-        Some(format!("{host} does not answer: {}", refusal.because))
+/// Describes the nodes that are unresponsive or not ready, if any.
+fn unready(hosts: &[&str], views: &[Result<NodeView, ApiError>]) -> Option<String> {
+    let unresponsive = hosts.iter().zip(views).filter_map(|(host, views)| {
+        let error = views.as_ref().err()?;
+        Some(format!("{host} is not responding: {}", error.because))
     });
-    let newest = seen.iter().flatten().max_by_key(|seen| seen.status.revision);
+    let newest = views.iter().flatten().max_by_key(|views| views.status.revision);
     let unready = hosts.iter().filter_map(|host| {
         let node = newest?.nodes.iter().find(|node| node.name() == *host);
         let because = match node {
             None => "it has not joined",
             Some(node) if node.is_true("Ready") => return None,
-            Some(node) => {
-                node.condition("Ready").and_then(|ready| ready.get("message")?.as_str()).unwrap_or("it has not said so")
-            }
+            Some(node) => node
+                .condition("Ready")
+                .and_then(|ready| ready.get("message")?.as_str())
+                .unwrap_or("it has not reported its status"),
         };
         Some(format!("{host} is not ready: {because}"))
     });
-    let missing: Vec<_> = silent.chain(unready).collect();
+    let missing: Vec<_> = unresponsive.chain(unready).collect();
     if missing.is_empty() { None } else { Some(missing.join("; ")) }
 }
 
-/// How many nodes vote, if others are to as well. All who answer must see it: any of them may be asked next.
-fn votes(seen: &[Result<Seen, Refusal>]) -> Option<String> {
-    seen.iter().flatten().find_map(|Seen { status, nodes }| {
-        let expected = voters::expected(nodes);
+/// Describes a mismatch between the actual and expected voter counts. Every responding node must
+/// agree, because the next command may contact any of them.
+fn voter_mismatch(views: &[Result<NodeView, ApiError>]) -> Option<String> {
+    views.iter().flatten().find_map(|NodeView { status, nodes }| {
+        let expected = voters::expected_voters(nodes);
         let vote = status.members.iter().filter(|member| member.voter).count();
-        (vote != expected).then(|| format!("{vote} of {expected} nodes vote, as {} sees it", status.node_name))
+        (vote != expected).then(|| format!("{vote} of {expected} nodes are voters according to {}", status.node_name))
     })
 }
 
-/// Fails when it has taken too long, or as soon as a daemon has ended.
-fn check(plan: &Plan, hosts: &[&Host], begun: Instant, missing: &str) -> Result<(), Refusal> {
-    if begun.elapsed() >= BEGUN {
-        running(plan, hosts)?;
+/// Fails if the stage has timed out or a daemon has exited.
+fn check_progress(topology: &Topology, hosts: &[&Host], started: Instant, missing: &str) -> Result<(), ApiError> {
+    if started.elapsed() >= DAEMON_SPAWN_TIMEOUT {
+        check_daemons_running(topology, hosts)?;
     }
-    if begun.elapsed() < DEADLINE {
+    if started.elapsed() < STAGE_TIMEOUT {
         return Ok(());
     }
-    let because = format!("after {} s {missing}", DEADLINE.as_secs());
+    let because = format!("timed out after {} s: {missing}", STAGE_TIMEOUT.as_secs());
     let log = hosts.first().map(|host| host.log("daemon").display().to_string()).unwrap_or_default();
-    Err(Refusal::new(Reason::Timeout, WHAT, because)
-        .hint(format!("`quorate dev status` shows what runs; the daemons log to {log} and its like")))
+    Err(ApiError::new(Reason::Timeout, UP_FAILED, because)
+        .hint(format!("`quorate dev status` shows what is running; each daemon has a log such as {log}")))
 }
 
-/// Fails if a daemon has ended, with its own words.
-fn running(plan: &Plan, hosts: &[&Host]) -> Result<(), Refusal> {
-    match hosts.iter().find(|host| processes::find(host, plan.simulated).daemon.is_none()) {
+/// Fails with the end of a daemon's log if it has exited.
+fn check_daemons_running(topology: &Topology, hosts: &[&Host]) -> Result<(), ApiError> {
+    match hosts.iter().find(|host| processes::find(host, topology.simulated).daemon.is_none()) {
         None => Ok(()),
         Some(host) => {
-            let because = format!("the daemon of {} ended; {}", host.name, shell::tail(&host.log("daemon")));
-            Err(Refusal::new(Reason::Internal, WHAT, because)
-                .hint(format!("the whole log is {}", host.log("daemon").display())))
+            let because = format!("the daemon of {} exited; {}", host.name, shell::tail(&host.log("daemon")));
+            Err(ApiError::new(Reason::Internal, UP_FAILED, because)
+                .hint(format!("the full log is in {}", host.log("daemon").display())))
         }
     }
 }
@@ -180,8 +188,8 @@ mod tests {
 
     use super::*;
 
-    /// What a node says: the names of those that are ready, and how many of three vote.
-    fn says(name: &str, revision: u64, ready: &[&str], voters: usize) -> Result<Seen, Refusal> {
+    /// A node's view of a three-node cluster, with the given ready nodes and voter count.
+    fn view(name: &str, revision: u64, ready: &[&str], voters: usize) -> Result<NodeView, ApiError> {
         let member = |index: usize| Member { id: NodeId(index as u128), name: None, voter: index < voters };
         let node = |name: &&str| {
             let condition = match ready.contains(name) {
@@ -191,7 +199,7 @@ mod tests {
             let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "status": {"conditions": [condition]}});
             Object::from_value(node).unwrap()
         };
-        Ok(Seen {
+        Ok(NodeView {
             status: ClusterStatus {
                 cluster: ClusterId(7),
                 node: NodeId(1),
@@ -207,28 +215,28 @@ mod tests {
 
     const ALL: [&str; 3] = ["n1", "n2", "n3"];
 
-    fn silent() -> Result<Seen, Refusal> {
-        Err(Refusal::new(Reason::Unavailable, "the cluster was not reached", "10.99.0.3:7443: no answer"))
+    fn unreachable_node() -> Result<NodeView, ApiError> {
+        Err(ApiError::new(Reason::Unavailable, "the cluster was not reached", "10.99.0.3:7443: no answer"))
     }
 
     #[test]
-    fn a_node_that_still_counts_as_ready_but_does_not_answer_is_waited_for() {
-        let seen = [says("n1", 9, &ALL, 3), says("n2", 9, &ALL, 3), silent()];
-        assert_eq!(unready(&ALL, &seen).unwrap(), "n3 does not answer: 10.99.0.3:7443: no answer");
-        assert_eq!(unready(&ALL, &[says("n1", 9, &ALL, 3), says("n2", 9, &ALL, 3), says("n3", 9, &ALL, 3)]), None);
+    fn unresponsive_node_is_unready_despite_ready_condition() {
+        let views = [view("n1", 9, &ALL, 3), view("n2", 9, &ALL, 3), unreachable_node()];
+        assert_eq!(unready(&ALL, &views).unwrap(), "n3 is not responding: 10.99.0.3:7443: no answer");
+        assert_eq!(unready(&ALL, &[view("n1", 9, &ALL, 3), view("n2", 9, &ALL, 3), view("n3", 9, &ALL, 3)]), None);
     }
 
     #[test]
-    fn the_newest_answer_counts_and_says_why_a_node_is_not_ready() {
-        let seen = [says("n1", 8, &ALL, 3), says("n2", 9, &["n1", "n2"], 3), says("n3", 7, &ALL, 3)];
-        assert_eq!(unready(&ALL, &seen).unwrap(), "n3 is not ready: not heard for 6 s");
-        assert_eq!(unready(&["n1", "n4"], &seen).unwrap(), "n4 is not ready: it has not joined");
+    fn newest_view_determines_readiness() {
+        let views = [view("n1", 8, &ALL, 3), view("n2", 9, &["n1", "n2"], 3), view("n3", 7, &ALL, 3)];
+        assert_eq!(unready(&ALL, &views).unwrap(), "n3 is not ready: not heard for 6 s");
+        assert_eq!(unready(&["n1", "n4"], &views).unwrap(), "n4 is not ready: it has not joined");
     }
 
     #[test]
-    fn it_is_not_over_before_every_node_knows_that_all_vote() {
-        let seen = [says("n1", 9, &ALL, 3), says("n2", 9, &ALL, 1), says("n3", 9, &ALL, 3)];
-        assert_eq!(votes(&seen).unwrap(), "1 of 3 nodes vote, as n2 sees it");
-        assert_eq!(votes(&[says("n1", 9, &ALL, 3), says("n2", 9, &ALL, 3)]), None);
+    fn every_node_must_see_all_voters() {
+        let views = [view("n1", 9, &ALL, 3), view("n2", 9, &ALL, 1), view("n3", 9, &ALL, 3)];
+        assert_eq!(voter_mismatch(&views).unwrap(), "1 of 3 nodes are voters according to n2");
+        assert_eq!(voter_mismatch(&[view("n1", 9, &ALL, 3), view("n2", 9, &ALL, 3)]), None);
     }
 }

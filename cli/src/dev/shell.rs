@@ -1,6 +1,7 @@
-//! Runs other programs: `ip`, `iptables`, `dockerd`.
+//! Execution of external programs such as `ip`, `iptables` and `dockerd`.
 //!
-//! Invariant: a program that fails fails our command too, with the program's own words; none waits for input.
+//! A failure is reported with the program's stderr. Stdin is `/dev/null`, so no program can block
+//! on input.
 
 use std::{
     ffi::OsStr,
@@ -9,34 +10,34 @@ use std::{
     process::Stdio,
 };
 
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use tokio::process::Command;
 
-/// Runs a program and returns what it printed. `what` is what did not happen if it fails.
-pub(crate) async fn run<Word: AsRef<OsStr>>(what: &str, program: &str, words: &[Word]) -> Result<String, Refusal> {
+/// Runs a program and returns its stdout. `what` is the error summary if it fails.
+pub(crate) async fn run<Word: AsRef<OsStr>>(what: &str, program: &str, words: &[Word]) -> Result<String, ApiError> {
     let output = Command::new(program).args(words).stdin(Stdio::null()).output().await.map_err(|error| {
-        Refusal::new(Reason::Internal, what, format!("`{program}` was not started: {error}"))
-            .hint("tools/install installs what is missing")
+        ApiError::new(Reason::Internal, what, format!("failed to start `{program}`: {error}"))
+            .hint("run tools/install to install missing programs")
     })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let words: Vec<_> = words.iter().map(|word| word.as_ref().to_string_lossy()).collect();
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said = said.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("; ");
-    let because = format!("`{program} {}` failed: {}", words.join(" "), said.trim());
-    Err(Refusal::new(Reason::Internal, what, because))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("; ");
+    let because = format!("`{program} {}` failed: {}", words.join(" "), stderr.trim());
+    Err(ApiError::new(Reason::Internal, what, because))
 }
 
-/// Runs `program` with words separated by spaces.
-pub(crate) async fn ip(what: &str, words: &str) -> Result<String, Refusal> {
+/// Runs `ip` with space-separated arguments.
+pub(crate) async fn ip(what: &str, words: &str) -> Result<String, ApiError> {
     run(what, "ip", &words.split(' ').collect::<Vec<_>>()).await
 }
 
-/// Starts a program that outlives us, in a session of its own, and appends what it says to a log.
-pub(crate) fn start(what: &str, words: &[String], environment: &[(&str, &str)], log: &Path) -> Result<(), Refusal> {
+/// Starts a detached program in its own session and appends its output to `log`.
+pub(crate) fn start(what: &str, words: &[String], environment: &[(&str, &str)], log: &Path) -> Result<(), ApiError> {
     let failed = |error: std::io::Error| {
-        Refusal::new(Reason::Internal, what, format!("`{}` was not started: {error}", words.join(" ")))
+        ApiError::new(Reason::Internal, what, format!("failed to start `{}`: {error}", words.join(" ")))
     };
     if let Some(directory) = log.parent() {
         fs::create_dir_all(directory).map_err(failed)?;
@@ -53,11 +54,15 @@ pub(crate) fn start(what: &str, words: &[String], environment: &[(&str, &str)], 
     Ok(())
 }
 
-/// The last lines of a log, for a message.
+/// Formats the last lines of a log for an error message.
 pub(crate) fn tail(log: &Path) -> String {
     let text = fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<_> = text.lines().collect();
     let last = &lines[lines.len().saturating_sub(5)..];
-    if last.is_empty() { "it said nothing".to_owned() } else { format!("it said:\n    {}", last.join("\n    ")) }
+    if last.is_empty() {
+        "its log is empty".to_owned()
+    } else {
+        format!("its log ends with:\n    {}", last.join("\n    "))
+    }
 }

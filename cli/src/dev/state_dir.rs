@@ -1,6 +1,7 @@
-//! Where a cluster on one machine is kept, and what is written down about it.
+//! The dev cluster's state directory, with its lock and stored topology.
 //!
-//! Invariant: the plan is written before the first thing of it is made, and a command that changes the cluster holds the place alone.
+//! Invariant: the topology is written before any of its resources is created, and a command that
+//! modifies the cluster holds the lock.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -8,94 +9,96 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 
 use super::{
-    leftovers::Remains,
-    topology::{Host, Plan},
+    leftovers::Leftovers,
+    topology::{Host, Topology},
 };
 
-/// Where everything of the cluster is.
+/// The directory that holds all state of a dev cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
-    /// The directory.
+pub(crate) struct StateDir {
+    /// The directory's path.
     pub(crate) base: PathBuf,
-    /// Whether it is the simulated cluster's.
+    /// Whether it belongs to the simulated cluster.
     pub(crate) simulated: bool,
 }
 
-/// Held while the cluster is changed.
+/// An exclusive lock, held while the cluster is modified.
 #[derive(Debug)]
-pub(crate) struct Held(#[expect(dead_code, reason = "the lock ends with the file")] File);
+pub(crate) struct LockGuard(#[expect(dead_code, reason = "closing the file releases the lock")] File);
 
-impl Place {
-    /// The place of the cluster.
+impl StateDir {
+    /// Locates the state directory of the real or the simulated cluster.
     ///
     /// # Errors
-    /// If the environment does not tell, or the real one is asked for by someone who is not root.
-    pub(crate) fn new(simulated: bool, what: &str) -> Result<Self, Refusal> {
+    /// Fails if the environment gives no location, or if a non-root user requests the real cluster.
+    pub(crate) fn new(simulated: bool, what: &str) -> Result<Self, ApiError> {
         if simulated {
             let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
             let state = set("XDG_STATE_HOME").or_else(|| set("HOME").map(|home| home.join(".local/state")));
             let state = state.ok_or_else(|| {
-                Refusal::new(Reason::Invalid, what, "neither XDG_STATE_HOME nor HOME is set").hint("set HOME")
+                ApiError::new(Reason::Invalid, what, "neither XDG_STATE_HOME nor HOME is set").hint("set HOME")
             })?;
             return Ok(Self { base: state.join("quorate-dev"), simulated });
         }
         if !nix::unistd::geteuid().is_root() {
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 Reason::Forbidden,
                 what,
-                "hosts are made of network namespaces and Docker Engines, which only root may make",
+                "creating network namespaces and Docker Engines for the hosts requires root",
             )
             .hint("use sudo, or --simulated, which needs neither root nor Docker"));
         }
         Ok(Self { base: PathBuf::from("/var/lib/quorate-dev"), simulated })
     }
 
-    /// The place of whichever cluster there is, or of which anything is left, the real one first.
-    pub(crate) async fn existing(what: &str) -> Result<Self, Refusal> {
+    /// Returns the state directory of whichever cluster exists, even partly. Prefers the real one.
+    pub(crate) async fn existing(what: &str) -> Result<Self, ApiError> {
         match Self::new(false, what) {
-            Ok(place) if place.base.exists() || !Remains::find(&place.base).await.is_empty() => Ok(place),
+            Ok(state_dir) if state_dir.base.exists() || !Leftovers::find(&state_dir.base).await.is_empty() => {
+                Ok(state_dir)
+            }
             real => match Self::new(true, what) {
-                Ok(place) if place.base.exists() => Ok(place),
+                Ok(state_dir) if state_dir.base.exists() => Ok(state_dir),
                 _ => real,
             },
         }
     }
 
-    fn record(&self) -> PathBuf {
+    fn topology_path(&self) -> PathBuf {
         self.base.join("cluster.toml")
     }
 
-    fn failed(&self, what: &str, path: &Path, error: &io::Error) -> Refusal {
-        Refusal::new(Reason::Internal, what, format!("{}: {error}", path.display()))
+    fn failed(&self, what: &str, path: &Path, error: &io::Error) -> ApiError {
+        ApiError::new(Reason::Internal, what, format!("{}: {error}", path.display()))
     }
 
-    /// Makes the place and keeps others from changing the cluster meanwhile.
+    /// Creates the directory and locks it against concurrent changes.
     ///
     /// # Errors
-    /// If someone else does.
-    pub(crate) fn hold(&self, what: &str) -> Result<Held, Refusal> {
+    /// Fails if another process holds the lock.
+    pub(crate) fn lock(&self, what: &str) -> Result<LockGuard, ApiError> {
         let failed = |error: io::Error| self.failed(what, &self.base, &error);
         fs::create_dir_all(&self.base).map_err(failed)?;
         let file = File::open(&self.base).map_err(failed)?;
         match file.try_lock() {
-            Ok(()) => Ok(Held(file)),
+            Ok(()) => Ok(LockGuard(file)),
             Err(TryLockError::WouldBlock) => {
-                Err(Refusal::new(Reason::Conflict, what, "another `quorate dev` is changing the cluster")
-                    .hint("wait until it is done"))
+                Err(ApiError::new(Reason::Conflict, what, "another `quorate dev` command is modifying the cluster")
+                    .hint("wait for it to finish"))
             }
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
     }
 
-    /// What was planned; `None` if nothing was.
+    /// Reads the stored topology. Returns `None` if there is none.
     ///
     /// # Errors
-    /// If it is not understood.
-    pub(crate) fn plan(&self, what: &str) -> Result<Option<Plan>, Refusal> {
-        let path = self.record();
+    /// Fails if the file is unreadable or malformed.
+    pub(crate) fn read_topology(&self, what: &str) -> Result<Option<Topology>, ApiError> {
+        let path = self.topology_path();
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -103,41 +106,42 @@ impl Place {
         };
         toml::from_str(&text).map(Some).map_err(|error| {
             let because = format!("{}: {}", path.display(), error.message());
-            Refusal::new(Reason::Invalid, what, because).hint("`quorate dev down` removes the cluster all the same")
+            ApiError::new(Reason::Invalid, what, because).hint("`quorate dev down` can still remove the cluster")
         })
     }
 
-    /// The plan of the cluster there is.
+    /// Reads the topology of an existing cluster.
     ///
     /// # Errors
-    /// If there is none.
-    pub(crate) fn planned(&self, what: &str) -> Result<Plan, Refusal> {
-        self.plan(what)?.ok_or_else(|| {
+    /// Fails if there is no cluster.
+    pub(crate) fn require_topology(&self, what: &str) -> Result<Topology, ApiError> {
+        self.read_topology(what)?.ok_or_else(|| {
             let up = if self.simulated { "quorate dev up --simulated" } else { "quorate dev up" };
-            Refusal::new(Reason::NotFound, what, "there is no such cluster").hint(format!("`{up}` makes it"))
+            ApiError::new(Reason::NotFound, what, "the dev cluster does not exist")
+                .hint(format!("run `{up}` to create it"))
         })
     }
 
-    /// One of its hosts.
+    /// Looks up a host by name.
     ///
     /// # Errors
-    /// If there is none of that name.
-    pub(crate) fn host(&self, plan: &Plan, name: &str, what: &str) -> Result<Host, Refusal> {
-        let hosts = plan.hosts(&self.base);
+    /// Fails if the host does not exist.
+    pub(crate) fn host(&self, topology: &Topology, name: &str, what: &str) -> Result<Host, ApiError> {
+        let hosts = topology.hosts(&self.base);
         let names: Vec<_> = hosts.iter().map(|host| host.name.clone()).collect();
         hosts.into_iter().find(|host| host.name == name).ok_or_else(|| {
-            Refusal::new(Reason::NotFound, what, format!("there is no host `{name}`"))
-                .hint(format!("there are {}", names.join(", ")))
+            ApiError::new(Reason::NotFound, what, format!("host `{name}` does not exist"))
+                .hint(format!("available hosts: {}", names.join(", ")))
         })
     }
 
-    /// Writes the plan down.
+    /// Stores the topology atomically.
     ///
     /// # Errors
-    /// If that fails.
-    pub(crate) fn write(&self, plan: &Plan, what: &str) -> Result<(), Refusal> {
-        let path = self.record();
-        let text = toml::to_string(plan).map_err(|error| self.failed(what, &path, &io::Error::other(error)))?;
+    /// Fails on an I/O error.
+    pub(crate) fn write(&self, topology: &Topology, what: &str) -> Result<(), ApiError> {
+        let path = self.topology_path();
+        let text = toml::to_string(topology).map_err(|error| self.failed(what, &path, &io::Error::other(error)))?;
         let mut file = tempfile::NamedTempFile::new_in(&self.base).map_err(|error| self.failed(what, &path, &error))?;
         io::Write::write_all(&mut file, text.as_bytes())
             .and_then(|()| file.as_file().sync_all())

@@ -1,91 +1,102 @@
-//! `quorate dev status`: hosts, processes, addresses, leader, memory.
+//! `quorate dev status`: show hosts, processes, addresses, the leader and memory usage.
 //!
-//! Invariant: it changes nothing, and works without a quorum too.
+//! The command is read-only and works without a quorum.
 
 use std::{path::Path, time::Duration};
 
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::ClusterStatus,
 };
 
 use super::{
     cluster,
-    leftovers::Remains,
+    leftovers::Leftovers,
     processes::{self, Process},
-    state_dir::Place,
-    topology::Plan,
+    state_dir::StateDir,
+    topology::Topology,
 };
 use crate::{
     commands,
-    error::Failure,
-    output::{Aligned, Console},
+    error::CliError,
+    output::{Console, TableWriter},
 };
 
-pub(crate) const WHAT: &str = "the cluster is not shown";
+pub(crate) const STATUS_FAILED: &str = "failed to get the dev cluster status";
 
-/// How long the cluster may take to say who leads.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Timeout of the status request that identifies the leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) async fn run(place: &Place, contexts: &Path, console: &mut Console<'_>) -> Result<(), Failure> {
-    let remains = if place.simulated { Remains::default() } else { Remains::find(&place.base).await };
-    let Some(plan) = place.plan(WHAT)? else {
-        if remains.is_empty() {
-            place.planned(WHAT)?;
+pub(crate) async fn run(state_dir: &StateDir, contexts: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
+    let leftovers = if state_dir.simulated { Leftovers::default() } else { Leftovers::find(&state_dir.base).await };
+    let Some(topology) = state_dir.read_topology(STATUS_FAILED)? else {
+        if leftovers.is_empty() {
+            state_dir.require_topology(STATUS_FAILED)?;
         }
-        return Err(Refusal::new(Reason::Conflict, WHAT, format!("of a cluster there is only left: {remains}"))
-            .hint("`quorate dev down` removes it")
-            .into());
+        return Err(ApiError::new(
+            Reason::Conflict,
+            STATUS_FAILED,
+            format!("only leftovers of a cluster exist: {leftovers}"),
+        )
+        .hint("run `quorate dev down` to remove them")
+        .into());
     };
-    let seen = seen(&plan, contexts).await;
+    let cluster_status = query_status(&topology, contexts).await;
     let pid =
         |process: &Option<Process>| process.as_ref().map_or_else(|| "-".to_owned(), |process| process.pid.to_string());
 
     let headings = ["HOST", "ADDRESS", "POWER", "ROLE", "DAEMON", "ENGINE", "DAEMON-MEMORY"];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
-    let hosts = plan.hosts(&place.base);
-    let mut adrift = Vec::new();
+    let hosts = topology.hosts(&state_dir.base);
+    let mut detached = Vec::new();
     for host in &hosts {
-        let found = processes::find(host, plan.simulated);
-        let engine = if plan.simulated { "(simulated)".to_owned() } else { pid(&found.engine) };
-        let on = if plan.simulated { found.daemon.is_some() } else { found.init.is_some() };
-        if found.adrift {
-            adrift.push(host.name.clone());
+        let found = processes::find(host, topology.simulated);
+        let engine = if topology.simulated { "(simulated)".to_owned() } else { pid(&found.engine) };
+        let on = if topology.simulated { found.daemon.is_some() } else { found.init.is_some() };
+        if found.detached {
+            detached.push(host.name.clone());
         }
         rows.push(vec![
             host.name.clone(),
             host.endpoint().to_string(),
             if on { "on" } else { "off" }.to_owned(),
-            role(&host.name, seen.as_ref().ok()),
+            role(&host.name, cluster_status.as_ref().ok()),
             pid(&found.daemon),
             engine,
             found.daemon.map_or_else(|| "-".to_owned(), |daemon| format!("{}Mi", daemon.memory / 1024)),
         ]);
     }
-    Aligned::default().print(&rows, console.out)?;
+    TableWriter::default().print(&rows, console.out)?;
     writeln!(console.out)?;
-    writeln!(console.out, "Context:   {}", plan.context())?;
-    writeln!(console.out, "State:     {}", place.base.display())?;
-    if !adrift.is_empty() {
-        let names = adrift.join(", ");
-        writeln!(console.err, "\nThe network of {names} has lost its name: `quorate dev up` switches {names} on anew")?;
+    writeln!(console.out, "Context:   {}", topology.context())?;
+    writeln!(console.out, "State:     {}", state_dir.base.display())?;
+    if !detached.is_empty() {
+        let names = detached.join(", ");
+        writeln!(
+            console.err,
+            "\nThe network namespace of {names} has lost its name: run `quorate dev up` to restart {names}"
+        )?;
     }
     let unplanned: Vec<_> =
-        remains.hosts.into_iter().filter(|name| hosts.iter().all(|host| host.name != *name)).collect();
+        leftovers.hosts.into_iter().filter(|name| hosts.iter().all(|host| host.name != *name)).collect();
     if !unplanned.is_empty() {
         let names = unplanned.join(", ");
-        writeln!(console.err, "\nOf other hosts there is something left: {names}; `quorate dev down` removes all")?;
+        writeln!(console.err, "\nFound leftovers of other hosts: {names}; `quorate dev down` removes everything")?;
     }
-    if let Err(refusal) = seen {
-        writeln!(console.err, "\nThe leader is not known: {}", refusal.because)?;
+    if let Err(error) = cluster_status {
+        writeln!(console.err, "\nThe leader is unknown: {}", error.because)?;
     }
     Ok(())
 }
 
-async fn seen(plan: &Plan, contexts: &Path) -> Result<ClusterStatus, Refusal> {
-    match cluster::client(contexts, plan, PATIENCE)? {
-        Some(client) => commands::status::ask(&client).await,
-        None => Err(Refusal::new(Reason::NotFound, WHAT, format!("there is no context `{}`", plan.context()))),
+async fn query_status(topology: &Topology, contexts: &Path) -> Result<ClusterStatus, ApiError> {
+    match cluster::client(contexts, topology, REQUEST_TIMEOUT)? {
+        Some(client) => commands::status::fetch_status(&client).await,
+        None => Err(ApiError::new(
+            Reason::NotFound,
+            STATUS_FAILED,
+            format!("context `{}` does not exist", topology.context()),
+        )),
     }
 }
 

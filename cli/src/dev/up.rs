@@ -1,31 +1,31 @@
-//! `quorate dev up`: makes the cluster, or what is missing of it.
+//! `quorate dev up`: create the dev cluster, or its missing parts.
 //!
-//! Hosts that were members start first, for they need each other for a quorum; the rest join with a token.
-//!
-//! Invariant: done means that every node is ready, and all vote that are to.
+//! Existing members start first, because they need each other for a quorum. The other hosts then
+//! join with a token. The command returns once every node is ready and all expected voters have
+//! been promoted.
 
 use std::{path::Path, time::Duration};
 
 use futures_util::future::try_join_all;
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use tokio::time::Instant;
 
 use super::{
-    host::{self, Daemon},
+    format_elapsed,
+    host::{self, DaemonMode},
     network, processes, ready, shell,
-    state_dir::Place,
-    took,
-    topology::{Host, Plan},
+    state_dir::StateDir,
+    topology::{Host, Topology},
 };
-use crate::{args::DevUp, commands::token, config::Config, error::Failure, output::Console};
+use crate::{args::DevUp, commands::token, config::Config, error::CliError, output::Console};
 
-pub(super) const WHAT: &str = "the cluster was not made";
+pub(super) const UP_FAILED: &str = "failed to create the dev cluster";
 
-/// How long the token with which the others join is good for.
-const JOINING: Duration = Duration::from_secs(600);
+/// Lifetime of the join token.
+const JOIN_TOKEN_TTL: Duration = Duration::from_secs(600);
 
-/// What hosts with Docker Engines are made with, and the Debian package it is in.
-const TOOLS: [(&str, &str); 7] = [
+/// Programs that real hosts require, with their Debian packages.
+const REQUIRED_TOOLS: [(&str, &str); 7] = [
     ("ip", "iproute2"),
     ("iptables", "iptables"),
     ("nsenter", "util-linux"),
@@ -35,54 +35,58 @@ const TOOLS: [(&str, &str); 7] = [
     ("docker", "docker.io"),
 ];
 
-pub(crate) async fn run(arguments: &DevUp, contexts: &Path, console: &mut Console<'_>) -> Result<(), Failure> {
-    let begun = Instant::now();
-    let place = Place::new(arguments.which.simulated, WHAT)?;
-    if !place.simulated {
+pub(crate) async fn run(arguments: &DevUp, contexts: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
+    let started = Instant::now();
+    let state_dir = StateDir::new(arguments.which.simulated, UP_FAILED)?;
+    if !state_dir.simulated {
         check_tools(std::env::var_os("PATH").unwrap_or_default().as_os_str())?;
     }
-    let there = place.plan(WHAT)?;
-    let plan = Plan::new(arguments.nodes, arguments.range, place.simulated, there.as_ref())?;
-    if !place.simulated {
-        plan.check_routes(&shell::ip(WHAT, "-4 route").await?)?;
+    let existing = state_dir.read_topology(UP_FAILED)?;
+    let topology = Topology::new(arguments.nodes, arguments.range, state_dir.simulated, existing.as_ref())?;
+    if !state_dir.simulated {
+        topology.check_routes(&shell::ip(UP_FAILED, "-4 route").await?)?;
     }
-    let _held = place.hold(WHAT)?;
-    place.write(&plan, WHAT)?;
-    let hosts = plan.hosts(&place.base);
+    let _lock = state_dir.lock(UP_FAILED)?;
+    state_dir.write(&topology, UP_FAILED)?;
+    let hosts = topology.hosts(&state_dir.base);
     for host in &hosts {
-        host::make_directory(host)?;
+        host::create_directory(host)?;
     }
-    if plan.simulated {
-        writeln!(console.err, "{} nodes on loopback; their pods are (simulated)", plan.nodes)?;
+    if topology.simulated {
+        writeln!(console.err, "{} nodes on loopback; their pods are (simulated)", topology.nodes)?;
     } else {
-        make_hosts(&plan, &hosts, console).await?;
+        create_hosts(&topology, &hosts, console).await?;
     }
-    start_cluster(&plan, &hosts, contexts, console).await?;
-    writeln!(console.err, "The cluster is ready ({})", took(begun))?;
+    start_cluster(&topology, &hosts, contexts, console).await?;
+    writeln!(console.err, "The cluster is ready ({})", format_elapsed(started))?;
     Ok(())
 }
 
-fn check_tools(path: &std::ffi::OsStr) -> Result<(), Refusal> {
-    let there = |tool: &str| std::env::split_paths(path).any(|directory| directory.join(tool).is_file());
-    let missing: Vec<_> = TOOLS.iter().filter(|(tool, _)| !there(tool)).collect();
+fn check_tools(path: &std::ffi::OsStr) -> Result<(), ApiError> {
+    let existing = |tool: &str| std::env::split_paths(path).any(|directory| directory.join(tool).is_file());
+    let missing: Vec<_> = REQUIRED_TOOLS.iter().filter(|(tool, _)| !existing(tool)).collect();
     if missing.is_empty() {
         return Ok(());
     }
     let tools: Vec<_> = missing.iter().map(|(tool, _)| *tool).collect();
     let mut packages: Vec<_> = missing.iter().map(|(_, package)| *package).collect();
     packages.dedup();
-    Err(Refusal::new(Reason::NotFound, WHAT, format!("this machine has no {}", tools.join(", ")))
-        .hint(format!("apt-get install {}; or --simulated, which needs none of them", packages.join(" "))))
+    Err(ApiError::new(
+        Reason::NotFound,
+        UP_FAILED,
+        format!("required programs are not installed: {}", tools.join(", ")),
+    )
+    .hint(format!("apt-get install {}, or use --simulated, which needs none of them", packages.join(" "))))
 }
 
-/// Network, first processes, Docker Engines.
-async fn make_hosts(plan: &Plan, hosts: &[Host], console: &mut Console<'_>) -> Result<(), Failure> {
-    let begun = Instant::now();
-    writeln!(console.err, "Making {} hosts in {} ...", plan.nodes, plan.range)?;
-    network::make(plan).await?;
+/// Creates the network and starts the init processes and Docker Engines.
+async fn create_hosts(topology: &Topology, hosts: &[Host], console: &mut Console<'_>) -> Result<(), CliError> {
+    let started = Instant::now();
+    writeln!(console.err, "Creating {} hosts in {} ...", topology.nodes, topology.range)?;
+    network::create(topology).await?;
     for host in hosts {
         network::connect(host).await?;
-        host::switch_on(host).await?;
+        host::power_on(host).await?;
     }
     let missing = hosts.iter().filter(|host| processes::find(host, false).engine.is_none());
     let missing: Vec<_> = missing.map(|host| host.name.as_str()).collect();
@@ -90,58 +94,64 @@ async fn make_hosts(plan: &Plan, hosts: &[Host], console: &mut Console<'_>) -> R
         writeln!(console.err, "Starting the Docker Engine on {} ...", missing.join(", "))?;
     }
     try_join_all(hosts.iter().map(host::start_engine)).await?;
-    writeln!(console.err, "  {} hosts, each with its own Docker Engine ({})", plan.nodes, took(begun))?;
+    writeln!(console.err, "  {} hosts, each with its own Docker Engine ({})", topology.nodes, format_elapsed(started))?;
     Ok(())
 }
 
-async fn start_cluster(plan: &Plan, hosts: &[Host], contexts: &Path, console: &mut Console<'_>) -> Result<(), Failure> {
-    let begun = Instant::now();
+async fn start_cluster(
+    topology: &Topology,
+    hosts: &[Host],
+    contexts: &Path,
+    console: &mut Console<'_>,
+) -> Result<(), CliError> {
+    let started = Instant::now();
     let (mut members, others): (Vec<_>, Vec<_>) = hosts.iter().partition(|host| host::was_member(host));
     let mut joining: &[&Host] = &others;
     if members.is_empty() {
         let Some((first, rest)) = others.split_first() else { return Ok(()) };
-        // A context of an earlier cluster would be asked in vain.
-        forget(contexts, plan)?;
-        writeln!(console.err, "Founding the cluster on {}: quorate up ...", first.name)?;
+        // Remove any stale context from an earlier cluster.
+        remove_context(contexts, topology)?;
+        writeln!(console.err, "Bootstrapping the cluster on {}: quorate up ...", first.name)?;
         members.push(*first);
         joining = rest;
     }
     for host in &members {
-        host::start_daemon(host, plan, Daemon::Up)?;
+        host::start_daemon(host, topology, DaemonMode::Up)?;
     }
-    let client = ready::led(plan, &members, contexts).await?;
+    let client = ready::wait_for_leader(topology, &members, contexts).await?;
     if let Some(first) = members.first().filter(|_| joining.len() + 1 == hosts.len()) {
-        writeln!(console.err, "  {} leads a cluster of one ({})", first.name, took(begun))?;
+        writeln!(console.err, "  {} is the leader of a single-node cluster ({})", first.name, format_elapsed(started))?;
     }
 
     if !joining.is_empty() {
         let names: Vec<_> = joining.iter().map(|host| host.name.as_str()).collect();
         writeln!(console.err, "Joining {}: quorate join TOKEN ...", names.join(", "))?;
         let uses = u32::try_from(joining.len()).unwrap_or(u32::MAX);
-        let token = token::create(&client, JOINING, uses).await?;
+        let token = token::create(&client, JOIN_TOKEN_TTL, uses).await?;
         for host in joining {
-            host::start_daemon(host, plan, Daemon::Join(&token))?;
+            host::start_daemon(host, topology, DaemonMode::Join(&token))?;
         }
     }
-    ready::settled(plan, hosts, contexts, console).await?;
-    name_endpoints(contexts, plan, hosts)?;
+    ready::wait_until_ready(topology, hosts, contexts, console).await?;
+    save_endpoints(contexts, topology, hosts)?;
     Ok(())
 }
 
-fn forget(contexts: &Path, plan: &Plan) -> Result<(), Refusal> {
-    let forgotten = Config::update(contexts, |config| config.contexts.remove(plan.context()));
-    forgotten.map(drop).map_err(|error| error.refusal(WHAT))
+fn remove_context(contexts: &Path, topology: &Topology) -> Result<(), ApiError> {
+    let removed = Config::update(contexts, |config| config.contexts.remove(topology.context()));
+    removed.map(drop).map_err(|error| error.to_api_error(UP_FAILED))
 }
 
-/// Writes every host's address into the context, and makes it the current one: any node can be asked.
-fn name_endpoints(contexts: &Path, plan: &Plan, hosts: &[Host]) -> Result<(), Refusal> {
-    let named = Config::update(contexts, |config| {
-        if let Some(context) = config.contexts.get_mut(plan.context()) {
+/// Writes every host's endpoint to the context, so that any node can be contacted, and makes the
+/// context current.
+fn save_endpoints(contexts: &Path, topology: &Topology, hosts: &[Host]) -> Result<(), ApiError> {
+    let saved = Config::update(contexts, |config| {
+        if let Some(context) = config.contexts.get_mut(topology.context()) {
             context.endpoints = hosts.iter().map(|host| host.endpoint().to_string()).collect();
         }
-        config.current = Some(plan.context().to_owned());
+        config.current = Some(topology.context().to_owned());
     });
-    named.map_err(|error| error.refusal(WHAT))
+    saved.map_err(|error| error.to_api_error(UP_FAILED))
 }
 
 #[cfg(test)]

@@ -1,31 +1,34 @@
-//! Templates that pick values out of objects, as `kubectl` has them: `{.status.podIP}`, `{range .items[*]}{.metadata.name}{"\n"}{end}`.
+//! `kubectl`-style JSONPath templates, such as `{.status.podIP}` or `{range
+//! .items[*]}{.metadata.name}{"\n"}{end}`.
 //!
-//! Source: client-go `util/jsonpath`, as far as the documentation of `kubectl` goes. It is older than RFC 9535, which crates read, and has
-//! ranges, escapes and bare names that this has not.
+//! This follows client-go's `util/jsonpath` as far as `kubectl` documents it. That dialect predates
+//! RFC 9535, which existing crates implement, and has ranges, escapes and bare names that the RFC
+//! lacks.
 //!
-//! Invariant: a field that is not there is left out; an item that a list does not have is an error, so that no script goes on with nothing.
+//! A missing field produces no output. An index that is out of bounds is an error, so that scripts
+//! do not continue with an empty value.
 
 use std::cmp::Ordering;
 
 use serde_json::Value;
 
-/// A template, understood.
+/// A parsed template.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct JsonPath(Vec<Part>);
+pub(crate) struct JsonPath(Vec<TemplateNode>);
 
 #[derive(Debug, Clone, PartialEq)]
-enum Part {
+enum TemplateNode {
     Text(String),
     Values(Path),
-    /// These parts for each value.
-    Each(Path, Vec<Self>),
+    /// A `range`: renders these nodes for each selected value.
+    Range(Path, Vec<Self>),
 }
 
-/// A way through a document.
+/// A path expression.
 #[derive(Debug, Clone, PartialEq)]
 struct Path {
-    /// It begins with the whole document (`$`), not where a range or a filter is (`@`).
-    whole: bool,
+    /// Whether the path starts at the root (`$`) rather than at the current value (`@`).
+    absolute: bool,
     steps: Vec<Step>,
 }
 
@@ -34,18 +37,18 @@ enum Step {
     Field(String),
     Index(i64),
     Slice(Option<i64>, Option<i64>),
-    Every,
-    /// The value, and all that is in it.
-    Within,
-    /// Items for which this holds.
-    If(Condition),
+    Wildcard,
+    /// Recursive descent: the value and all of its descendants.
+    Descendants,
+    /// The list items that match a condition.
+    Filter(Condition),
 }
 
-/// A path that leads somewhere, and what is there compared with something else, if it is to be.
+/// A filter condition: an existence test for a path, or a comparison.
 #[derive(Debug, Clone, PartialEq)]
 struct Condition {
     path: Path,
-    compared: Option<(&'static str, Operand)>,
+    comparison: Option<(&'static str, Operand)>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -55,45 +58,45 @@ enum Operand {
 }
 
 impl JsonPath {
-    /// Reads a template. A path alone needs no braces.
+    /// Parses a template. A single path needs no braces.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let braced = if text.contains('{') { text.to_owned() } else { format!("{{{text}}}") };
-        let parts = Reader { rest: &braced }.parts(false);
-        parts.map(Self).map_err(|error| format!("`{text}` is no template: {error}"))
+        let parts = TemplateParser { rest: &braced }.parts(false);
+        parts.map(Self).map_err(|error| format!("invalid JSONPath template `{text}`: {error}"))
     }
 
-    /// What the template makes of a document.
+    /// Renders the template for a document.
     ///
     /// # Errors
-    /// If it names an item that a list does not have.
-    pub(crate) fn of(&self, document: &Value) -> Result<String, String> {
+    /// Fails if a list index is out of bounds.
+    pub(crate) fn render(&self, document: &Value) -> Result<String, String> {
         let mut text = String::new();
         write(&self.0, document, document, &mut text)?;
         Ok(text)
     }
 
-    /// What it picks, as the cell of a table: values with commas between them, or `<none>`.
+    /// Renders the selected values as a comma-separated table cell, or `<none>`.
     pub(crate) fn cell(&self, document: &Value) -> String {
         let paths = self.0.iter().filter_map(|part| match part {
-            Part::Values(path) => path.select(document, document).ok(),
-            Part::Text(_) | Part::Each(..) => None,
+            TemplateNode::Values(path) => path.select(document, document).ok(),
+            TemplateNode::Text(_) | TemplateNode::Range(..) => None,
         });
-        let found: Vec<String> = paths.flatten().map(shown).collect();
+        let found: Vec<String> = paths.flatten().map(format_value).collect();
         if found.is_empty() { "<none>".to_owned() } else { found.join(",") }
     }
 }
 
-fn write(parts: &[Part], document: &Value, here: &Value, text: &mut String) -> Result<(), String> {
+fn write(parts: &[TemplateNode], document: &Value, current: &Value, text: &mut String) -> Result<(), String> {
     for part in parts {
         match part {
-            Part::Text(own) => text.push_str(own),
-            Part::Values(path) => {
-                let found = path.select(document, here)?;
-                let found: Vec<String> = found.into_iter().map(shown).collect();
+            TemplateNode::Text(own) => text.push_str(own),
+            TemplateNode::Values(path) => {
+                let found = path.select(document, current)?;
+                let found: Vec<String> = found.into_iter().map(format_value).collect();
                 text.push_str(&found.join(" "));
             }
-            Part::Each(path, parts) => {
-                for value in path.select(document, here)? {
+            TemplateNode::Range(path, parts) => {
+                for value in path.select(document, current)? {
                     write(parts, document, value, text)?;
                 }
             }
@@ -102,18 +105,18 @@ fn write(parts: &[Part], document: &Value, here: &Value, text: &mut String) -> R
     Ok(())
 }
 
-/// Text as it is, everything else as JSON.
-fn shown(value: &Value) -> String {
+/// Formats a string without quotes, and any other value as JSON.
+fn format_value(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 impl Path {
-    fn select<'a>(&self, document: &'a Value, here: &'a Value) -> Result<Vec<&'a Value>, String> {
-        let mut found = vec![if self.whole { document } else { here }];
+    fn select<'a>(&self, document: &'a Value, current: &'a Value) -> Result<Vec<&'a Value>, String> {
+        let mut found = vec![if self.absolute { document } else { current }];
         for step in &self.steps {
             let mut next = Vec::new();
             for value in found {
-                step.go(document, value, &mut next)?;
+                step.apply(document, value, &mut next)?;
             }
             found = next;
         }
@@ -122,34 +125,38 @@ impl Path {
 }
 
 impl Step {
-    fn go<'a>(&self, document: &'a Value, value: &'a Value, found: &mut Vec<&'a Value>) -> Result<(), String> {
+    fn apply<'a>(&self, document: &'a Value, value: &'a Value, found: &mut Vec<&'a Value>) -> Result<(), String> {
         match (self, value) {
             (Self::Field(name), _) => found.extend(value.get(name.as_str())),
             (Self::Index(index), Value::Array(items)) => {
-                match place(*index, items.len()).and_then(|at| items.get(at)) {
+                match resolve_index(*index, items.len()).and_then(|at| items.get(at)) {
                     Some(item) => found.push(item),
-                    None => return Err(format!("there is no item [{index}] in a list of {}", items.len())),
+                    None => {
+                        return Err(format!("index [{index}] is out of bounds for a list of length {}", items.len()));
+                    }
                 }
             }
             (Self::Slice(from, to), Value::Array(items)) => {
                 let at = |number: &Option<i64>, missing: usize| {
-                    number.map_or(missing, |number| place(number, items.len()).unwrap_or_default().min(items.len()))
+                    number.map_or(missing, |number| {
+                        resolve_index(number, items.len()).unwrap_or_default().min(items.len())
+                    })
                 };
                 found.extend(items.get(at(from, 0)..at(to, items.len())).unwrap_or_default());
             }
-            (Self::Every, Value::Array(items)) => found.extend(items),
-            (Self::Every, Value::Object(fields)) => found.extend(fields.values()),
-            (Self::Within, _) => {
+            (Self::Wildcard, Value::Array(items)) => found.extend(items),
+            (Self::Wildcard, Value::Object(fields)) => found.extend(fields.values()),
+            (Self::Descendants, _) => {
                 let mut inner = Vec::new();
-                Self::Every.go(document, value, &mut inner)?;
+                Self::Wildcard.apply(document, value, &mut inner)?;
                 found.push(value);
                 for value in inner {
-                    self.go(document, value, found)?;
+                    self.apply(document, value, found)?;
                 }
             }
-            (Self::If(condition), Value::Array(items)) => {
+            (Self::Filter(condition), Value::Array(items)) => {
                 for item in items {
-                    if condition.holds(document, item)? {
+                    if condition.is_satisfied(document, item)? {
                         found.push(item);
                     }
                 }
@@ -160,16 +167,16 @@ impl Step {
     }
 }
 
-/// Where a number points to in a list: a negative one counts from its end.
-fn place(number: i64, length: usize) -> Option<usize> {
+/// Resolves a list index. A negative index counts from the end.
+fn resolve_index(number: i64, length: usize) -> Option<usize> {
     let distance = usize::try_from(number.unsigned_abs()).ok()?;
     if number < 0 { length.checked_sub(distance) } else { Some(distance) }
 }
 
 impl Condition {
-    fn holds(&self, document: &Value, item: &Value) -> Result<bool, String> {
+    fn is_satisfied(&self, document: &Value, item: &Value) -> Result<bool, String> {
         let found = self.path.select(document, item)?;
-        let Some((sign, operand)) = &self.compared else { return Ok(!found.is_empty()) };
+        let Some((sign, operand)) = &self.comparison else { return Ok(!found.is_empty()) };
         let others = match operand {
             Operand::Value(value) => vec![value],
             Operand::Path(path) => path.select(document, item)?,
@@ -194,54 +201,54 @@ fn compare(one: &Value, other: &Value) -> Option<Ordering> {
     }
 }
 
-/// What is still to be read.
-struct Reader<'a> {
+/// A recursive descent parser over the remaining input.
+struct TemplateParser<'a> {
     rest: &'a str,
 }
 
-impl Reader<'_> {
-    /// All parts; of a range those up to its `{end}`.
-    fn parts(&mut self, in_range: bool) -> Result<Vec<Part>, String> {
+impl TemplateParser<'_> {
+    /// Parses nodes up to the end of the input or, inside a range, up to its `{end}`.
+    fn parts(&mut self, in_range: bool) -> Result<Vec<TemplateNode>, String> {
         let mut parts = Vec::new();
         while let Some((text, rest)) = self.rest.split_once('{') {
             if !text.is_empty() {
-                parts.push(Part::Text(text.to_owned()));
+                parts.push(TemplateNode::Text(text.to_owned()));
             }
             self.rest = rest.trim_start();
             let (ends, begins) = (self.skip("end"), self.skip("range"));
             if ends && !in_range {
-                return Err("`{end}` has no `{range …}` before it".to_owned());
+                return Err("`{end}` has no matching `{range …}`".to_owned());
             }
             let path = match self.rest.chars().next() {
                 _ if ends => None,
                 Some('"' | '\'') => {
-                    parts.push(Part::Text(self.quoted()?));
+                    parts.push(TemplateNode::Text(self.quoted()?));
                     None
                 }
                 _ => Some(self.path()?),
             };
-            // Spaces behind the brace are text.
+            // Spaces after the closing brace are literal text.
             self.rest = self.rest.trim_start();
             self.rest = self.rest.strip_prefix('}').ok_or_else(|| self.expected("`}`"))?;
             match path {
                 _ if ends => return Ok(parts),
-                Some(path) if begins => parts.push(Part::Each(path, self.parts(true)?)),
-                Some(path) => parts.push(Part::Values(path)),
+                Some(path) if begins => parts.push(TemplateNode::Range(path, self.parts(true)?)),
+                Some(path) => parts.push(TemplateNode::Values(path)),
                 None => {}
             }
         }
         if in_range {
-            return Err("`{range …}` has no `{end}` behind it".to_owned());
+            return Err("`{range …}` has no matching `{end}`".to_owned());
         }
         if !self.rest.is_empty() {
-            parts.push(Part::Text(self.rest.to_owned()));
+            parts.push(TemplateNode::Text(self.rest.to_owned()));
         }
         Ok(parts)
     }
 
     fn path(&mut self) -> Result<Path, String> {
-        let whole = self.skip("$");
-        if !whole {
+        let absolute = self.skip("$");
+        if !absolute {
             self.skip("@");
         }
         let mut steps = Vec::new();
@@ -253,29 +260,29 @@ impl Reader<'_> {
                 }
             } else if self.skip(".") {
                 if self.skip(".") {
-                    steps.push(Step::Within);
+                    steps.push(Step::Descendants);
                 }
                 if self.skip("*") {
-                    steps.push(Step::Every);
+                    steps.push(Step::Wildcard);
                 }
-                // Without a name it is the value itself: `{.}`, or `.[0]`.
+                // An empty name selects the value itself, as in `{.}` or `.[0]`.
                 steps.extend(Some(self.name()).filter(|name| !name.is_empty()).map(Step::Field));
-            } else if steps.is_empty() && !whole && self.rest.starts_with(|letter: char| letter.is_alphanumeric()) {
+            } else if steps.is_empty() && !absolute && self.rest.starts_with(|letter: char| letter.is_alphanumeric()) {
                 return Err(self.expected("a path that begins with `.`"));
             } else {
-                return Ok(Path { whole, steps });
+                return Ok(Path { absolute, steps });
             }
         }
     }
 
-    /// What stands in brackets behind a path.
+    /// Parses the contents of a `[…]` subscript.
     fn bracket(&mut self) -> Result<Step, String> {
         if self.skip("*") {
-            return Ok(Step::Every);
+            return Ok(Step::Wildcard);
         }
         if self.skip("?(") {
             let condition = self.condition()?;
-            return if self.skip(")") { Ok(Step::If(condition)) } else { Err(self.expected("`)`")) };
+            return if self.skip(")") { Ok(Step::Filter(condition)) } else { Err(self.expected("`)`")) };
         }
         if self.rest.starts_with(['"', '\'']) {
             return self.quoted().map(Step::Field);
@@ -290,7 +297,7 @@ impl Reader<'_> {
     fn condition(&mut self) -> Result<Condition, String> {
         let path = self.path()?;
         let Some(sign) = ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|sign| self.skip(sign)) else {
-            return Ok(Condition { path, compared: None });
+            return Ok(Condition { path, comparison: None });
         };
         let operand = match self.rest.chars().next() {
             Some('"' | '\'') => Operand::Value(self.quoted()?.into()),
@@ -301,10 +308,10 @@ impl Reader<'_> {
                 None => Operand::Path(self.path()?),
             },
         };
-        Ok(Condition { path, compared: Some((sign, operand)) })
+        Ok(Condition { path, comparison: Some((sign, operand)) })
     }
 
-    /// Takes what stands here, and the spaces behind it.
+    /// Consumes `word` and any whitespace after it. Returns whether it was present.
     fn skip(&mut self, word: &str) -> bool {
         let rest = self.rest.strip_prefix(word);
         self.rest = rest.map_or(self.rest, str::trim_start);
@@ -318,7 +325,7 @@ impl Reader<'_> {
         Some(number)
     }
 
-    /// A field's name; `\` takes the next letter as it is: `app\.kubernetes\.io/name`.
+    /// Parses a field name. `\` escapes the next character, as in `app\.kubernetes\.io/name`.
     fn name(&mut self) -> String {
         let (mut name, mut escaped) = (String::new(), false);
         let end = self.rest.find(|letter: char| {
@@ -333,7 +340,7 @@ impl Reader<'_> {
         name
     }
 
-    /// Text in quotes of either kind, with `\n`, `\t` and the like.
+    /// Parses a single- or double-quoted string with escapes such as `\n` and `\t`.
     fn quoted(&mut self) -> Result<String, String> {
         let (mut text, mut letters) = (String::new(), self.rest.chars());
         let quote = letters.next();
@@ -353,13 +360,13 @@ impl Reader<'_> {
                 letter => letter,
             });
         }
-        Err(self.expected("text with an end to its quotes"))
+        Err(self.expected("a closing quote"))
     }
 
     fn expected(&self, what: &str) -> String {
         match self.rest {
-            "" => format!("it ends where {what} is expected"),
-            rest => format!("{what} is expected where it says `{rest}`"),
+            "" => format!("expected {what} at the end of the input"),
+            rest => format!("expected {what} at `{rest}`"),
         }
     }
 }
@@ -381,12 +388,12 @@ mod tests {
         json!({"kind": "List", "items": [pod("a", "True", 0), pod("b", "False", 3)]})
     }
 
-    fn told(template: &str) -> Result<String, String> {
-        JsonPath::parse(template)?.of(&pods())
+    fn render_pods(template: &str) -> Result<String, String> {
+        JsonPath::parse(template)?.render(&pods())
     }
 
     #[test]
-    fn templates_of_the_documentation_pick_what_they_pick_with_kubectl() {
+    fn documented_templates_match_kubectl() {
         for (template, expected) in [
             ("{.kind}", "List"),
             (".kind", "List"),
@@ -405,21 +412,24 @@ mod tests {
             ("{.items[0].status.conditions}", r#"[{"status":"True","type":"Ready"}]"#),
             ("<{.items[*].nothing}>", "<>"),
         ] {
-            assert_eq!(told(template).as_deref(), Ok(expected), "{template}");
+            assert_eq!(render_pods(template).as_deref(), Ok(expected), "{template}");
         }
     }
 
     #[test]
-    fn what_is_no_template_is_refused_and_so_is_an_item_that_is_not_there() {
-        assert_eq!(told("{.items[2].metadata.name}"), Err("there is no item [2] in a list of 2".to_owned()));
+    fn invalid_template_and_out_of_bounds_index_are_errors() {
+        assert_eq!(
+            render_pods("{.items[2].metadata.name}"),
+            Err("index [2] is out of bounds for a list of length 2".to_owned())
+        );
         for (template, because) in [
-            ("{.items", "it ends where `}` is expected"),
-            ("{items}", "a path that begins with `.` is expected where it says `items}`"),
-            ("{.items[x]}", "`*`, a number, a name in quotes or `?(…)` is expected where it says `x]}`"),
-            ("{range .items[*]}{.a}", "`{range …}` has no `{end}` behind it"),
-            ("{end}", "`{end}` has no `{range …}` before it"),
+            ("{.items", "expected `}` at the end of the input"),
+            ("{items}", "expected a path that begins with `.` at `items}`"),
+            ("{.items[x]}", "expected `*`, a number, a name in quotes or `?(…)` at `x]}`"),
+            ("{range .items[*]}{.a}", "`{range …}` has no matching `{end}`"),
+            ("{end}", "`{end}` has no matching `{range …}`"),
         ] {
-            assert_eq!(told(template), Err(format!("`{template}` is no template: {because}")));
+            assert_eq!(render_pods(template), Err(format!("invalid JSONPath template `{template}`: {because}")));
         }
     }
 }

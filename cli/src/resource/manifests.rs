@@ -1,6 +1,8 @@
-//! Collects manifests: files, directories, standard input → objects, checked before anything is sent.
+//! Manifest loading from files, directories and standard input.
 //!
-//! Invariant: either all objects of all files are sound, or none is sent; what others need (namespaces, config maps) comes first.
+//! Objects are sorted so that dependencies, such as namespaces and config maps, come first.
+//!
+//! Invariant: if any object in any file is invalid, no object is returned.
 
 use std::{
     collections::BTreeSet,
@@ -11,90 +13,91 @@ use std::{
 
 use quorate_objects::{
     kinds::{KINDS, Kind},
-    manifest::{self, MAX_BYTES, ManifestObject, Surveyed},
+    manifest::{self, MAX_BYTES, ManifestObject, ManifestReport},
 };
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 
-use crate::{args::Files, error::Failure};
+use crate::{args::Files, error::CliError};
 
-/// What stands for standard input.
+/// The file name that selects standard input.
 const STDIN: &str = "-";
 
-/// What standard input is called in messages.
+/// The name of standard input in messages.
 const STDIN_NAME: &str = "stdin";
 
-/// Reads all objects of the files; a directory means its `*.yaml`, `*.yml` and `*.json`, sorted by name, and `-` standard input.
+/// Reads all objects in the given files. A directory selects its `*.yaml`, `*.yml` and `*.json`
+/// files in name order, and `-` selects standard input.
 ///
-/// `done` is what did not happen if this fails: `applied`.
+/// `done` is the past participle for the error summary, such as `applied`.
 ///
 /// # Errors
-/// With everything that is wrong with any of them.
-pub(crate) fn collect(given: &Files, stdin: &mut dyn Read, done: &str) -> Result<Vec<ManifestObject>, Failure> {
+/// Returns the errors of all files.
+pub(crate) fn collect(given: &Files, stdin: &mut dyn Read, done: &str) -> Result<Vec<ManifestObject>, CliError> {
     let what = &format!("nothing was {done}");
     let mut objects = Vec::new();
-    let mut refusals = Vec::new();
+    let mut errors = Vec::new();
     for path in files(given, what)? {
         let (name, text) = contents(&path, stdin);
         match text {
             Ok(text) => match manifest::read(&text, &name) {
                 Ok(found) => objects.extend(found),
-                Err(error) => refusals.push(error.refusal(done)),
+                Err(error) => errors.push(error.to_api_error(done)),
             },
-            Err(error) => refusals.push(unreadable(what, &name, &error)),
+            Err(error) => errors.push(read_error(what, &name, &error)),
         }
     }
-    if !refusals.is_empty() {
-        return Err(Failure::Refused(refusals));
+    if !errors.is_empty() {
+        return Err(CliError::Api(errors));
     }
     if objects.is_empty() {
-        return Err(nothing(what).into());
+        return Err(no_objects_error(what).into());
     }
-    // Stable: objects of one kind stay in the order in which they were written.
+    // The sort is stable, so objects of one kind keep their file order.
     objects.sort_by_key(|object| {
-        let kind = Kind::of(object.object.api_version(), object.object.kind());
+        let kind = Kind::from_type_meta(object.object.api_version(), object.object.kind());
         KINDS.iter().position(|row| Some(*row) == kind).unwrap_or(KINDS.len())
     });
     Ok(objects)
 }
 
-/// Looks at all objects of the files, acceptable or not, in the order of the files.
+/// Inspects all objects in the given files, valid or not, in file order.
 ///
 /// # Errors
-/// With every file that cannot be read, or is neither YAML nor JSON.
-pub(crate) fn survey(given: &Files, stdin: &mut dyn Read) -> Result<Vec<Surveyed>, Failure> {
-    const WHAT: &str = "nothing was checked";
-    let (mut objects, mut refusals) = (Vec::new(), Vec::new());
-    for path in files(given, WHAT)? {
+/// Returns an error for each file that is unreadable or is neither YAML nor JSON.
+pub(crate) fn survey(given: &Files, stdin: &mut dyn Read) -> Result<Vec<ManifestReport>, CliError> {
+    const CHECK_FAILED: &str = "failed to check the manifests";
+    let (mut objects, mut errors) = (Vec::new(), Vec::new());
+    for path in files(given, CHECK_FAILED)? {
         let (name, text) = contents(&path, stdin);
         match text {
             Ok(text) => match manifest::survey(&text, &name) {
                 Ok(found) => objects.extend(found),
-                Err(error) => refusals.push(error.refusal("checked")),
+                Err(error) => errors.push(error.to_api_error("checked")),
             },
-            Err(error) => refusals.push(unreadable(WHAT, &name, &error)),
+            Err(error) => errors.push(read_error(CHECK_FAILED, &name, &error)),
         }
     }
-    match (refusals.is_empty(), objects.is_empty()) {
-        (false, _) => Err(Failure::Refused(refusals)),
-        (true, true) => Err(nothing(WHAT).into()),
+    match (errors.is_empty(), objects.is_empty()) {
+        (false, _) => Err(CliError::Api(errors)),
+        (true, true) => Err(no_objects_error(CHECK_FAILED).into()),
         (true, false) => Ok(objects),
     }
 }
 
-/// What a file is called in messages, and its text.
+/// Returns a file's display name and contents.
 fn contents(path: &Path, stdin: &mut dyn Read) -> (String, io::Result<String>) {
     if path.as_os_str() == STDIN {
-        return (STDIN_NAME.to_owned(), text(stdin));
+        return (STDIN_NAME.to_owned(), read_limited(stdin));
     }
-    (path.display().to_string(), fs::File::open(path).and_then(|mut file| text(&mut file)))
+    (path.display().to_string(), fs::File::open(path).and_then(|mut file| read_limited(&mut file)))
 }
 
-fn nothing(what: &str) -> Refusal {
-    Refusal::new(Reason::BadRequest, what, "there are no objects in what was given")
-        .hint("a directory is searched for *.yaml, *.yml and *.json, with -R also those below it")
+fn no_objects_error(what: &str) -> ApiError {
+    ApiError::new(Reason::BadRequest, what, "the input contains no objects")
+        .hint("directories are searched for *.yaml, *.yml and *.json; use -R to include subdirectories")
 }
 
-fn files(given: &Files, what: &str) -> Result<Vec<PathBuf>, Refusal> {
+fn files(given: &Files, what: &str) -> Result<Vec<PathBuf>, ApiError> {
     let mut files = Vec::new();
     for name in &given.filename {
         match name.is_dir() {
@@ -105,16 +108,16 @@ fn files(given: &Files, what: &str) -> Result<Vec<PathBuf>, Refusal> {
     Ok(files)
 }
 
-/// Finds the manifests in a directory, and in those below it if these are to be searched, too.
-fn search(directory: &Path, recursive: bool, what: &str, found: &mut Vec<PathBuf>) -> Result<(), Refusal> {
-    let unreadable = |error| unreadable(what, &directory.display().to_string(), &error);
+/// Finds the manifests in a directory and, if `recursive`, in its subdirectories.
+fn search(directory: &Path, recursive: bool, what: &str, found: &mut Vec<PathBuf>) -> Result<(), ApiError> {
+    let unreadable = |error| read_error(what, &directory.display().to_string(), &error);
     let entries: Result<BTreeSet<_>, _> =
         fs::read_dir(directory).map_err(unreadable)?.map(|entry| entry.map(|entry| entry.path())).collect();
     for path in entries.map_err(unreadable)? {
         if is_manifest(&path) {
             found.push(path);
         } else if recursive && path.is_dir() && !path.is_symlink() {
-            // A link may lead back to where we come from.
+            // Symlinks are not followed, because they may form a loop.
             search(&path, recursive, what, found)?;
         }
     }
@@ -126,34 +129,35 @@ fn is_manifest(path: &Path) -> bool {
     matches!(extension, Some("yaml" | "yml" | "json")) && path.is_file()
 }
 
-/// Reads at most one byte more than a manifest may have: enough for the limit to be named.
-fn text(source: &mut dyn Read) -> io::Result<String> {
+/// Reads at most one byte past the size limit, which is enough to detect an oversized manifest.
+fn read_limited(source: &mut dyn Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     source.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_BYTES {
         return Err(io::Error::new(
             io::ErrorKind::FileTooLarge,
-            format!("it is larger than the limit of {MAX_BYTES} bytes (1.5 MiB) for a manifest"),
+            format!("the manifest exceeds the size limit of {MAX_BYTES} bytes (1.5 MiB)"),
         ));
     }
-    String::from_utf8(bytes)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("it is not UTF-8: {}", error.utf8_error())))
+    String::from_utf8(bytes).map_err(|error| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("the file is not valid UTF-8: {}", error.utf8_error()))
+    })
 }
 
-fn unreadable(what: &str, name: &str, error: &io::Error) -> Refusal {
+fn read_error(what: &str, name: &str, error: &io::Error) -> ApiError {
     let is_url = name.starts_with("https://") || name.starts_with("http://");
     let (reason, hint) = match error.kind() {
         io::ErrorKind::NotFound if is_url => {
-            (Reason::NotFound, Some(format!("curl -fsSL {name} fetches it, and -f - reads what a pipe brings")))
+            (Reason::NotFound, Some(format!("URLs are not supported: pipe `curl -fsSL {name}` to -f -")))
         }
         io::ErrorKind::NotFound => (Reason::NotFound, None),
         io::ErrorKind::FileTooLarge => (Reason::TooLarge, Some("split it into several files".to_owned())),
         io::ErrorKind::InvalidData => {
-            (Reason::BadRequest, Some("if it is UTF-16, iconv -f UTF-16 -t UTF-8 makes it readable".to_owned()))
+            (Reason::BadRequest, Some("if it is UTF-16, convert it with iconv -f UTF-16 -t UTF-8".to_owned()))
         }
         _ => (Reason::BadRequest, None),
     };
-    Refusal { hint, ..Refusal::new(reason, what, format!("{name}: {error}")) }
+    ApiError { hint, ..ApiError::new(reason, what, format!("{name}: {error}")) }
 }
 
 #[cfg(test)]
@@ -161,22 +165,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_file_here_or_no_text_is_refused_with_a_way_to_read_it() {
-        let refused = |name: &str, stdin: &[u8]| {
+    fn url_and_non_utf8_input_are_rejected_with_hints() {
+        let error_for = |name: &str, stdin: &[u8]| {
             let files = Files { filename: vec![name.into()], recursive: false };
             collect(&files, &mut &*stdin, "applied").unwrap_err().to_string()
         };
-        let told = refused("https://example.org/web.yaml", b"");
-        assert!(told.contains("\n  hint: curl -fsSL https://example.org/web.yaml fetches it"), "{told}");
-        let told = refused("-", b"\xff\xfea\0:\0 \0b\0");
+        let message = error_for("https://example.org/web.yaml", b"");
         assert!(
-            told.contains("it is not UTF-8") && told.ends_with("iconv -f UTF-16 -t UTF-8 makes it readable"),
-            "{told}"
+            message
+                .contains("\n  hint: URLs are not supported: pipe `curl -fsSL https://example.org/web.yaml` to -f -"),
+            "{message}"
+        );
+        let message = error_for("-", b"\xff\xfea\0:\0 \0b\0");
+        assert!(
+            message.contains("the file is not valid UTF-8")
+                && message.ends_with("convert it with iconv -f UTF-16 -t UTF-8"),
+            "{message}"
         );
     }
 
     #[test]
-    fn directories_below_are_searched_if_that_is_asked_for() {
+    fn recursive_flag_searches_subdirectories() {
         let top = tempfile::tempdir().unwrap();
         let write = |name: &str| {
             let manifest = format!("apiVersion: v1\nkind: Namespace\nmetadata: {{name: {}}}\n", name.replace('/', "-"));

@@ -1,57 +1,63 @@
-//! Which objects a command line means: `pods`, `pods,services`, `pod web-1 web-2`, `pod/web-1 svc/web`, `all`.
+//! Parsing of resource arguments: `pods`, `pods,services`, `pod web-1 web-2`, `pod/web-1 svc/web`
+//! and `all`.
 //!
-//! Invariant: every target names a kind of the registry that users may see.
+//! Invariant: every target has a registered kind that is visible to users.
 
 use quorate_objects::kinds::{ALL, Access, KINDS, Kind};
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 
-use crate::error::Failure;
+use crate::error::CliError;
 
-/// All objects of a kind, or one of them.
+/// One object, or all objects of a kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// The kind.
+    /// The object's kind.
     pub(crate) kind: &'static Kind,
-    /// One object; `None`: all.
+    /// The object's name, or `None` for all objects.
     pub(crate) name: Option<String>,
 }
 
 impl Target {
-    /// The kind and the name of the one object that is meant. `done` is what did not happen if it was not said which: `scaled`.
+    /// Returns the kind and name of a single object. `done` is the past participle for the error
+    /// summary, such as `scaled`.
     ///
     /// # Errors
-    /// If all of a kind are meant.
-    pub(crate) fn one(self, done: &str) -> Result<(&'static Kind, String), Failure> {
+    /// Fails if the target has no name.
+    pub(crate) fn require_name(self, done: &str) -> Result<(&'static Kind, String), CliError> {
         let Self { kind, name } = self;
-        let name = name.ok_or_else(|| unnamed(kind, done, "write KIND NAME or KIND/NAME"))?;
+        let name = name.ok_or_else(|| missing_name_error(kind, done, "use KIND NAME or KIND/NAME"))?;
         Ok((kind, name))
     }
 }
 
-/// It was not said which objects of a kind are meant.
-pub(crate) fn unnamed(kind: &Kind, done: &str, hint: &str) -> Failure {
-    Failure::usage(format!("nothing was {done}"), format!("it was not said which {}", kind.plural), hint)
+/// Builds the usage error for a kind given without names.
+pub(crate) fn missing_name_error(kind: &Kind, done: &str, hint: &str) -> CliError {
+    CliError::usage(format!("nothing was {done}"), format!("no {} were specified", kind.plural), hint)
 }
 
-/// Reads what a command line means.
+/// Parses resource arguments.
 ///
 /// # Errors
-/// If a kind is not known, or names and `KIND/NAME` are mixed.
-pub(crate) fn parse(what: &[String]) -> Result<Vec<Target>, Refusal> {
+/// Fails if a kind is unknown, or if bare names are mixed with `KIND/NAME`.
+pub(crate) fn parse(what: &[String]) -> Result<Vec<Target>, ApiError> {
     let Some((first, names)) = what.split_first() else { return Ok(Vec::new()) };
     if what.iter().any(|word| word.contains('/')) {
-        return what.iter().map(|word| one(word)).collect();
+        return what.iter().map(|word| parse_one(word)).collect();
     }
     let mut kinds = Vec::new();
     for word in first.split(',').filter(|word| !word.is_empty()) {
         match word {
             "all" => kinds.extend(ALL),
-            word => kinds.push(kind(word)?),
+            word => kinds.push(find_kind(word)?),
         }
     }
     if kinds.is_empty() {
-        // A variable that was empty, most likely: whoever asked must not believe that it was done.
-        return Err(Refusal::new(Reason::BadRequest, "nothing was asked", format!("`{first}` names no kind")));
+        // This is probably an empty shell variable. Fail, so that a script does not assume success.
+        return Err(ApiError::new(
+            Reason::BadRequest,
+            "invalid resource argument",
+            format!("`{first}` does not name a kind"),
+        ));
     }
     if names.is_empty() {
         return Ok(kinds.into_iter().map(|kind| Target { kind, name: None }).collect());
@@ -60,26 +66,30 @@ pub(crate) fn parse(what: &[String]) -> Result<Vec<Target>, Refusal> {
     Ok(targets.collect())
 }
 
-/// Reads `KIND/NAME`.
+/// Parses `KIND/NAME`.
 ///
 /// # Errors
-/// If it is something else.
-pub(crate) fn one(word: &str) -> Result<Target, Refusal> {
+/// Fails if the argument has another form.
+pub(crate) fn parse_one(word: &str) -> Result<Target, ApiError> {
     match word.split_once('/') {
         Some((text, name)) if !name.is_empty() && !name.contains('/') => {
-            Ok(Target { kind: kind(text)?, name: Some(name.to_owned()) })
+            Ok(Target { kind: find_kind(text)?, name: Some(name.to_owned()) })
         }
-        _ => Err(Refusal::new(Reason::BadRequest, "nothing was asked", format!("`{word}` is not KIND/NAME"))
-            .hint("write either KIND NAME NAME..., or KIND/NAME KIND/NAME...")),
+        _ => Err(ApiError::new(
+            Reason::BadRequest,
+            "invalid resource argument",
+            format!("`{word}` is not in KIND/NAME form"),
+        )
+        .hint("use either KIND NAME NAME..., or KIND/NAME KIND/NAME...")),
     }
 }
 
-/// Finds a kind by any of its names.
+/// Looks up a kind by any of its names.
 ///
 /// # Errors
-/// If there is none; the hint names what is close, or all.
-pub(crate) fn kind(text: &str) -> Result<&'static Kind, Refusal> {
-    if let Some(kind) = Kind::named(text).filter(|kind| kind.access != Access::Internal) {
+/// Fails if the kind is unknown. The hint suggests a similar name, or lists all kinds.
+pub(crate) fn find_kind(text: &str) -> Result<&'static Kind, ApiError> {
+    if let Some(kind) = Kind::from_name(text).filter(|kind| kind.access != Access::Internal) {
         return Ok(kind);
     }
     let shown = || KINDS.iter().filter(|kind| kind.access != Access::Internal);
@@ -91,27 +101,27 @@ pub(crate) fn kind(text: &str) -> Result<&'static Kind, Refusal> {
         .filter(|(distance, _)| *distance <= 2);
     let hint = match (lower.as_str(), close) {
         ("ep" | "endpoints" | "endpointslice" | "endpointslices", _) => {
-            "`quorate explain why service/NAME` shows who is behind one".to_owned()
+            "`quorate explain why service/NAME` shows a service's endpoints".to_owned()
         }
         (_, Some((_, name))) => format!("did you mean `{name}`?"),
-        (_, None) => format!("there are {}", shown().map(|kind| kind.plural).collect::<Vec<_>>().join(", ")),
+        (_, None) => format!("available kinds: {}", shown().map(|kind| kind.plural).collect::<Vec<_>>().join(", ")),
     };
-    Err(Refusal::new(Reason::NotFound, "nothing was asked", format!("there is no kind `{text}`")).hint(hint))
+    Err(ApiError::new(Reason::NotFound, "invalid resource argument", format!("unknown kind `{text}`")).hint(hint))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(line: &str) -> Result<Vec<String>, String> {
+    fn parse_line(line: &str) -> Result<Vec<String>, String> {
         let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
         let text = |target: Target| format!("{}:{}", target.kind.plural, target.name.as_deref().unwrap_or("*"));
-        parse(&words).map(|targets| targets.into_iter().map(text).collect()).map_err(|refusal| refusal.to_string())
+        parse(&words).map(|targets| targets.into_iter().map(text).collect()).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn kinds_and_names_are_read_as_kubectl_reads_them() {
-        for (line, meant) in [
+    fn parses_resource_arguments_like_kubectl() {
+        for (line, expected) in [
             ("po", "pods:*"),
             ("deploy,svc", "deployments:* services:*"),
             ("pod a b", "pods:a pods:b"),
@@ -119,28 +129,31 @@ mod tests {
             ("deployments.apps web", "deployments:web"),
             (
                 "all",
-                "pods:* services:* daemonsets:* deployments:* replicasets:* statefulsets:* horizontalpodautoscalers:* cronjobs:* jobs:*",
+                "pods:* services:* daemonsets:* deployments:* replicasets:* statefulsets:* \
+                 horizontalpodautoscalers:* cronjobs:* jobs:*",
             ),
         ] {
-            assert_eq!(read(line).unwrap().join(" "), meant, "{line}");
+            assert_eq!(parse_line(line).unwrap().join(" "), expected, "{line}");
         }
     }
 
     #[test]
-    fn an_empty_word_is_no_kind() {
+    fn empty_kind_is_rejected() {
         for line in ["", " web", ","] {
             let first = line.split(' ').next().unwrap();
-            let refused = format!("error: nothing was asked\n  because: `{first}` names no kind");
-            assert_eq!(read(line), Err(refused), "{line:?}");
+            let message = format!("error: invalid resource argument\n  because: `{first}` does not name a kind");
+            assert_eq!(parse_line(line), Err(message), "{line:?}");
         }
     }
 
     #[test]
-    fn what_is_not_known_gets_a_hint() {
-        assert!(read("ep").unwrap_err().ends_with("`quorate explain why service/NAME` shows who is behind one"));
+    fn unknown_kind_gets_a_hint() {
+        assert!(
+            parse_line("ep").unwrap_err().ends_with("`quorate explain why service/NAME` shows a service's endpoints")
+        );
         insta::assert_snapshot!(
             ["deploymnet", "gizmos", "jointokens", "pod/a b", "pod/", "pod/a/b"]
-                .map(|line| read(line).unwrap_err())
+                .map(|line| parse_line(line).unwrap_err())
                 .join("\n")
         );
     }

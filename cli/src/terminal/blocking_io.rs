@@ -1,6 +1,7 @@
-//! Bytes on their way between what waits for the cluster and what reads or writes files, which would hold everything up.
+//! Channel adapters between async cluster streams and blocking file I/O.
 //!
-//! Invariant: no more than a few pieces are on their way: whoever is faster waits.
+//! Blocking I/O runs on its own thread so that it does not stall the runtime. The channel is
+//! bounded, which applies backpressure to the faster side.
 
 use std::io;
 
@@ -8,41 +9,41 @@ use bytes::Bytes;
 use quorate_proto::rpc::streaming::MAX_DATA;
 use tokio::sync::mpsc;
 
-/// How many pieces may be on their way.
-const AHEAD: usize = 4;
+/// Maximum number of chunks in flight.
+const CHANNEL_CAPACITY: usize = 4;
 
-/// A way for pieces.
-pub(crate) fn way() -> (mpsc::Sender<Bytes>, mpsc::Receiver<Bytes>) {
-    mpsc::channel(AHEAD)
+/// Creates a bounded channel of byte chunks.
+pub(crate) fn chunk_channel() -> (mpsc::Sender<Bytes>, mpsc::Receiver<Bytes>) {
+    mpsc::channel(CHANNEL_CAPACITY)
 }
 
-/// The bytes that arrive, for whoever reads them on a thread of its own.
-pub(crate) struct Arriving {
+/// A blocking reader of the chunks in a channel, for use on a dedicated thread.
+pub(crate) struct ChannelReader {
     receiver: mpsc::Receiver<Bytes>,
-    piece: Bytes,
+    chunk: Bytes,
 }
 
-impl Arriving {
+impl ChannelReader {
     pub(crate) const fn new(receiver: mpsc::Receiver<Bytes>) -> Self {
-        Self { receiver, piece: Bytes::new() }
+        Self { receiver, chunk: Bytes::new() }
     }
 }
 
-impl io::Read for Arriving {
+impl io::Read for ChannelReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.piece.is_empty() {
-            self.piece = self.receiver.blocking_recv().unwrap_or_default();
+        if self.chunk.is_empty() {
+            self.chunk = self.receiver.blocking_recv().unwrap_or_default();
         }
-        let count = buffer.len().min(self.piece.len());
-        buffer[..count].copy_from_slice(&self.piece.split_to(count));
+        let count = buffer.len().min(self.chunk.len());
+        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
         Ok(count)
     }
 }
 
-/// Sends what is written on a thread of its own.
-pub(crate) struct Leaving(pub(crate) mpsc::Sender<Bytes>);
+/// A blocking writer that sends chunks to a channel, for use on a dedicated thread.
+pub(crate) struct ChannelWriter(pub(crate) mpsc::Sender<Bytes>);
 
-impl io::Write for Leaving {
+impl io::Write for ChannelWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = bytes.len().min(MAX_DATA);
         let sent = self.0.blocking_send(Bytes::copy_from_slice(&bytes[..count]));

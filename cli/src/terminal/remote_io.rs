@@ -1,71 +1,78 @@
-//! Speaks with a process in a container: what is typed goes there, what it writes is printed.
+//! Interactive I/O with a process in a container: forwards input and prints output.
 //!
-//! Invariant: everything that the process wrote is printed before it is told how it ended.
+//! Invariant: all of the process's output is printed before its exit status is reported.
 
 use std::io;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use quorate_proto::rpc::{
-    Answer, Request,
+    Request, Response,
     streaming::{Connect, Input},
 };
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    client::{Speech, unexpected},
-    error::Failure,
+    client::{InputSender, unexpected},
+    error::CliError,
     session::Session,
-    terminal::{self, Keyboard, Raw},
+    terminal::{self, InputSource, RawModeGuard},
 };
 
-/// Speaks until the process has ended, and returns its exit code, if it tells one. Without `stdin`, only the terminal's size is said; with
-/// `tty`, the terminal belongs to the process meanwhile.
-pub(crate) async fn speak(
+/// Streams I/O until the process exits, and returns its exit code if one is reported.
+///
+/// Without `stdin`, only the terminal size is sent. With `tty`, the remote process controls the
+/// terminal meanwhile.
+pub(crate) async fn stream_io(
     session: &mut Session<'_>,
     connect: Connect,
-    keyboard: Keyboard,
+    source: InputSource,
     (stdin, tty): (bool, bool),
-) -> Result<Option<i32>, Failure> {
+) -> Result<Option<i32>, CliError> {
     let request = Request::Connect(connect.clone());
-    let (speech, mut answers) = session.client.connect(connect).await?;
-    let terminal = keyboard.terminal().filter(|_| tty).map(|terminal| terminal.try_clone()).transpose()?;
-    // Whoever passes no keys on leaves them their meaning: Ctrl-C ends us.
-    let raw = terminal.as_ref().filter(|_| stdin).map(Raw::take).transpose()?;
+    let (input_sender, mut responses) = session.client.connect(connect).await?;
+    let terminal = source.terminal().filter(|_| tty).map(|terminal| terminal.try_clone()).transpose()?;
+    // Use raw mode only when forwarding input. Otherwise Ctrl-C must still terminate this process.
+    let raw = terminal.as_ref().filter(|_| stdin).map(RawModeGuard::enable).transpose()?;
     let console = &mut session.console;
-    let hears = async {
-        while let Some(answer) = answers.next().await {
-            let (to, bytes): (&mut dyn io::Write, Bytes) = match answer? {
-                Answer::Data(bytes) => (&mut *console.out, bytes),
-                Answer::Stderr(bytes) => (&mut *console.err, bytes),
-                Answer::Exited(code) => return Ok(Some(code)),
-                Answer::End => return Ok(None),
-                answer => return Err(unexpected(&request, &answer).into()),
+    let receive = async {
+        while let Some(response) = responses.next().await {
+            let (to, bytes): (&mut dyn io::Write, Bytes) = match response? {
+                Response::Data(bytes) => (&mut *console.out, bytes),
+                Response::Stderr(bytes) => (&mut *console.err, bytes),
+                Response::Exited(code) => return Ok(Some(code)),
+                Response::End => return Ok(None),
+                response => return Err(unexpected(&request, &response).into()),
             };
             to.write_all(&bytes)?;
             to.flush()?;
         }
         Ok(None)
     };
-    let says = says(speech, stdin.then_some(keyboard), terminal.as_ref());
-    let told_to_end = async {
+    let send = forward_input(input_sender, stdin.then_some(source), terminal.as_ref());
+    let interrupted = async {
         match &raw {
-            // Without a terminal to give back, signals do what they always do.
+            // There is no terminal to restore, so the default signal handling applies.
             None => std::future::pending().await,
-            Some(_) => Err(Failure::Exit(terminal::told_to_end().await?)),
+            Some(_) => Err(CliError::Exit(terminal::wait_for_termination_signal().await?)),
         }
     };
     tokio::select! {
         biased;
-        ended = hears => ended,
-        failed = says => Err(failed.into()),
-        ended = told_to_end => ended,
+        ended = receive => ended,
+        failed = send => Err(failed.into()),
+        ended = interrupted => ended,
     }
 }
 
-/// Says what is typed, and how large the terminal is. It ends only if neither can be found out.
-async fn says(mut speech: Speech, keyboard: Option<Keyboard>, terminal: Option<&std::os::fd::OwnedFd>) -> io::Error {
-    let mut typed = keyboard.map(Keyboard::typed);
+/// Forwards input and terminal size changes. Returns only if reading input or subscribing to
+/// resizes fails.
+async fn forward_input(
+    mut input_sender: InputSender,
+    source: Option<InputSource>,
+    terminal: Option<&std::os::fd::OwnedFd>,
+) -> io::Error {
+    let mut chunks = source.map(InputSource::into_chunks);
     let mut resized = match terminal.map(|_| signal(SignalKind::window_change())).transpose() {
         Ok(resized) => resized,
         Err(error) => return error,
@@ -80,19 +87,19 @@ async fn says(mut speech: Speech, keyboard: Option<Keyboard>, terminal: Option<&
                     size = terminal.and_then(terminal::size);
                     continue;
                 }
-                read = async { typed.as_mut()?.recv().await }, if typed.is_some() => match read {
+                read = async { chunks.as_mut()?.recv().await }, if chunks.is_some() => match read {
                     Some(Ok(bytes)) => Input::Data(bytes),
                     Some(Err(error)) => return error,
                     None => {
-                        typed = None;
+                        chunks = None;
                         Input::End
                     }
                 },
                 else => std::future::pending().await,
             }
         };
-        if speech.say(input).await.is_err() {
-            // Nobody listens any more: how it ended is on its way.
+        if input_sender.send(input).await.is_err() {
+            // The peer stopped reading. The exit status will arrive on the response stream.
             return std::future::pending().await;
         }
     }

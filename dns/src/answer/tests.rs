@@ -22,20 +22,20 @@ pub(crate) fn pod(node: &str, address: [u8; 4], ready: bool, hostname: Option<&s
         address: address.into(),
         node: node.into(),
         ready,
-        leaving: false,
+        terminating: false,
         hostname,
     }
 }
 
 pub(crate) fn service(name: &str, address: ServiceAddress, pods: &[Endpoint]) -> ServiceEndpoints {
-    let behind = |port| pods.iter().map(|pod| PodPort { endpoint: pod.clone(), port }).collect();
+    let backends = |port| pods.iter().map(|pod| PodPort { endpoint: pod.clone(), port }).collect();
     let port = |name: Option<&str>, protocol, port, target| PortEndpoints {
         name: name.map(str::to_owned),
         protocol,
         port,
         node_port: None,
         on_nodes: false,
-        endpoints: behind(target),
+        endpoints: backends(target),
     };
     ServiceEndpoints {
         namespace: "shop".into(),
@@ -81,39 +81,41 @@ fn zone() -> Zone {
     Zone::build(&settings(), &Sources { services: &services, pods: &pods, nodes: &nodes }, 42)
 }
 
-fn ask(zone: Option<&Zone>, name: &str, kind: RecordType) -> Verdict {
-    // Always 0: an order that is the same each time, and not the one things were added in.
-    answer(&settings(), zone, &Query::query(Name::from_ascii(name).unwrap(), kind), || 0)
+fn resolve(zone: Option<&Zone>, name: &str, kind: RecordType) -> Resolution {
+    // A constant 0 gives a deterministic order that differs from the insertion order.
+    resolve_query(&settings(), zone, &Query::query(Name::from_ascii(name).unwrap(), kind), || 0)
 }
 
-/// A line per question: the code, what is answered with its TTL, `+` what rides along, `/` who decides that there is nothing.
-fn table(zone: &Zone, questions: &[(&str, RecordType)]) -> String {
+/// Renders one line per query: the response code, the answer records with their TTLs, `+` and the
+/// additional section, `/` and the authority section.
+fn table(zone: &Zone, queries: &[(&str, RecordType)]) -> String {
     let show = |records: &[Record]| {
         let each = records.iter().map(|record| format!(" {}({})", record.data, record.ttl));
         each.collect::<String>()
     };
     let line = |name: &str, kind: RecordType| {
-        let (answer, after) = match ask(Some(zone), name, kind) {
-            Verdict::Outside => return format!("{name} {kind}: outside"),
-            Verdict::Alias(answer, target) => (answer, format!(" then outside: {target}")),
-            Verdict::Answer(answer) => (answer, String::new()),
+        let (response, after) = match resolve(Some(zone), name, kind) {
+            Resolution::External => return format!("{name} {kind}: outside"),
+            Resolution::Alias(response, target) => (response, format!(" then outside: {target}")),
+            Resolution::Complete(response) => (response, String::new()),
         };
-        let riding = if answer.additionals.is_empty() { "" } else { " +" };
-        let decides = answer.authorities.iter().map(|record| format!(" / {} {}", record.name, record.record_type()));
+        let separator = if response.additionals.is_empty() { "" } else { " +" };
+        let authority =
+            response.authorities.iter().map(|record| format!(" / {} {}", record.name, record.record_type()));
         format!(
-            "{name} {kind}: {:?}{}{riding}{}{}{after}",
-            answer.code,
-            show(&answer.answers),
-            show(&answer.additionals),
-            decides.collect::<String>(),
+            "{name} {kind}: {:?}{}{separator}{}{}{after}",
+            response.code,
+            show(&response.answers),
+            show(&response.additionals),
+            authority.collect::<String>(),
         )
     };
-    questions.iter().map(|(name, kind)| line(name, *kind) + "\n").collect()
+    queries.iter().map(|(name, kind)| line(name, *kind) + "\n").collect()
 }
 
 #[test]
-fn every_name_of_the_specification_has_its_answer() {
-    let questions = [
+fn serves_all_records_of_the_kubernetes_dns_spec() {
+    let queries = [
         ("web.shop.svc.cluster.local.", A),
         ("WEB.Shop.svc.CLUSTER.local.", A),
         ("web.shop.svc.cluster.local.", AAAA),
@@ -148,7 +150,7 @@ fn every_name_of_the_specification_has_its_answer() {
         ("cluster.local.", NS),
         ("cluster.local.", A),
     ];
-    insta::assert_snapshot!(table(&zone(), &questions), @"
+    insta::assert_snapshot!(table(&zone(), &queries), @"
     web.shop.svc.cluster.local. A: NoError 10.213.0.20(30)
     WEB.Shop.svc.CLUSTER.local. A: NoError 10.213.0.20(30)
     web.shop.svc.cluster.local. AAAA: NoError / cluster.local. SOA
@@ -186,16 +188,16 @@ fn every_name_of_the_specification_has_its_answer() {
 }
 
 #[test]
-fn a_service_that_stands_for_an_address_outside_has_that_address() {
+fn external_name_with_ip_address_yields_a_record() {
     let services = [service("db", ServiceAddress::Name("192.168.1.20".into()), &[])];
     let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
-    let told = table(&zone, &[("db.shop.svc.cluster.local.", A)]);
-    assert_eq!(told, "db.shop.svc.cluster.local. A: NoError 192.168.1.20(30)\n");
+    let rendered = table(&zone, &[("db.shop.svc.cluster.local.", A)]);
+    assert_eq!(rendered, "db.shop.svc.cluster.local. A: NoError 192.168.1.20(30)\n");
 }
 
 #[test]
-fn what_is_not_there_is_denied_and_what_is_not_ours_is_left_to_others() {
-    let questions = [
+fn missing_names_are_denied_and_external_names_forwarded() {
+    let queries = [
         ("missing.shop.svc.cluster.local.", A),
         ("shop.svc.cluster.local.", A),
         ("empty.svc.cluster.local.", A),
@@ -214,7 +216,7 @@ fn what_is_not_there_is_denied_and_what_is_not_ours_is_left_to_others() {
         ("notcluster.local.", A),
         (".", NS),
     ];
-    insta::assert_snapshot!(table(&zone(), &questions), @"
+    insta::assert_snapshot!(table(&zone(), &queries), @"
     missing.shop.svc.cluster.local. A: NXDomain / cluster.local. SOA
     shop.svc.cluster.local. A: NoError / cluster.local. SOA
     empty.svc.cluster.local. A: NXDomain / cluster.local. SOA
@@ -236,8 +238,8 @@ fn what_is_not_there_is_denied_and_what_is_not_ours_is_left_to_others() {
 }
 
 #[test]
-fn a_service_is_found_without_the_clusters_domain() {
-    let questions = [
+fn service_resolves_without_cluster_domain() {
+    let queries = [
         ("web.shop.svc.", A),
         ("Web.shop.SVC.", AAAA),
         ("db-0.db.shop.svc.", A),
@@ -249,59 +251,65 @@ fn a_service_is_found_without_the_clusters_domain() {
                     db-0.db.shop.svc. A: NoError 10.214.2.8(5)\n\
                     missing.shop.svc. A: outside\n\
                     svc.x. A: outside\n";
-    assert_eq!(table(&zone(), &questions), expected);
-    assert_eq!(ask(None, "web.shop.svc.", A), Verdict::Answer(Answer::empty(ResponseCode::ServFail)));
+    assert_eq!(table(&zone(), &queries), expected);
+    assert_eq!(
+        resolve(None, "web.shop.svc.", A),
+        Resolution::Complete(ResponseSections::empty(ResponseCode::ServFail))
+    );
 }
 
 #[test]
-fn the_resolver_has_the_name_that_it_has_in_kubernetes_unless_a_service_has_it() {
-    let questions = [("kube-dns.kube-system.svc.cluster.local.", A)];
+fn kube_dns_name_resolves_unless_a_service_overrides_it() {
+    let queries = [("kube-dns.kube-system.svc.cluster.local.", A)];
     let expected = |address| format!("kube-dns.kube-system.svc.cluster.local. A: NoError {address}(30)\n");
-    assert_eq!(table(&zone(), &questions), expected("10.213.0.10"));
+    assert_eq!(table(&zone(), &queries), expected("10.213.0.10"));
     let own = service("kube-dns", ServiceAddress::Cluster([10, 213, 0, 77].into()), &[]);
     let services = [ServiceEndpoints { namespace: "kube-system".into(), ..own }];
     let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
-    assert_eq!(table(&zone, &questions), expected("10.213.0.77"));
+    assert_eq!(table(&zone, &queries), expected("10.213.0.77"));
 }
 
 #[test]
-fn a_question_of_another_class_is_refused() {
+fn non_internet_class_is_refused() {
     let mut question = Query::query(Name::from_ascii("version.bind.").unwrap(), TXT);
     question.query_class = DNSClass::CH;
-    let refused = Verdict::Answer(Answer::empty(ResponseCode::Refused));
-    assert_eq!(answer(&settings(), Some(&zone()), &question, || 0), refused);
+    let refused = Resolution::Complete(ResponseSections::empty(ResponseCode::Refused));
+    assert_eq!(resolve_query(&settings(), Some(&zone()), &question, || 0), refused);
 }
 
 #[test]
-fn before_the_zone_is_known_names_of_the_cluster_fail_and_are_not_denied() {
-    let failed = Verdict::Answer(Answer::empty(ResponseCode::ServFail));
+fn cluster_names_get_servfail_before_first_zone() {
+    let failed = Resolution::Complete(ResponseSections::empty(ResponseCode::ServFail));
     for name in ["web.shop.svc.cluster.local.", "cluster.local.", "20.0.213.10.in-addr.arpa."] {
-        assert_eq!(ask(None, name, A), failed, "{name}");
+        assert_eq!(resolve(None, name, A), failed, "{name}");
     }
-    assert_eq!(ask(None, "example.com.", A), Verdict::Outside);
+    assert_eq!(resolve(None, "example.com.", A), Resolution::External);
 }
 
 #[test]
-fn pods_of_this_node_come_first_and_all_others_each_get_their_turn() {
+fn local_pods_come_first_and_both_groups_are_shuffled() {
     let far: Vec<Endpoint> = (1..=8).map(|last| pod("n2", [10, 214, 2, last], true, None)).collect();
     let near = [pod("n1", [10, 214, 1, 1], true, None), pod("n1", [10, 214, 1, 2], true, None)];
     let services = [service("db", ServiceAddress::Headless, &[far, near.to_vec()].concat())];
     let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
-    let numbers = crate::shuffle::Shuffle::new(7);
+    let numbers = crate::shuffle::ShuffleRng::new(7);
     let question = Query::query(Name::from_ascii("db.shop.svc.cluster.local.").unwrap(), A);
     let mut firsts = std::collections::BTreeSet::new();
     for _ in 0..1000 {
-        let Verdict::Answer(found) = answer(&settings(), Some(&zone), &question, || numbers.number()) else { panic!() };
+        let Resolution::Complete(found) = resolve_query(&settings(), Some(&zone), &question, || numbers.next_u64())
+        else {
+            panic!()
+        };
         let addresses: Vec<_> = found.answers.iter().filter_map(|record| record.data.ip_addr()).collect();
         assert_eq!(addresses.len(), 10);
         assert!(addresses[..2].iter().all(|address| address.to_string().starts_with("10.214.1.")), "{addresses:?}");
         firsts.insert((addresses[0], addresses[2]));
     }
-    assert_eq!(firsts.len(), 16, "each of the two near pods with each of the eight far ones");
+    assert_eq!(firsts.len(), 16, "each of the two local pods with each of the eight remote ones");
 }
 
 #[test]
-fn a_range_that_ends_inside_an_octet_owns_its_reverse_zones_octet_by_octet() {
+fn unaligned_range_has_per_octet_reverse_zones() {
     let range = |second, prefix| Ipv4Net::new_assert([172, second, 0, 0].into(), prefix);
     let settings = Settings::new("q.internal.", range(16, 13), range(31, 24), Ipv4Addr::LOCALHOST, "n1").unwrap();
     let apex = |name: &str| settings.apex(&Name::from_ascii(name).unwrap().into()).map(|apex| apex.to_string());
@@ -312,15 +320,12 @@ fn a_range_that_ends_inside_an_octet_owns_its_reverse_zones_octet_by_octet() {
 }
 
 #[test]
-fn settings_that_make_no_sense_say_what_is_wrong() {
+fn invalid_settings_are_rejected() {
     let range = |prefix| Ipv4Net::new_assert([10, 0, 0, 0].into(), prefix);
     let refused = |zone, prefix| {
         Settings::new(zone, range(prefix), range(16), Ipv4Addr::LOCALHOST, "n1").unwrap_err().to_string()
     };
     assert_eq!(refused("a..b", 16), "the cluster zone \"a..b\" is not a domain name");
-    assert_eq!(refused(".", 16), "the cluster zone is empty: the root zone is not ours to answer");
-    assert_eq!(
-        refused("cluster.local", 4),
-        "10.0.0.0/4 is too wide a range: its addresses must have at least 8 bits in common"
-    );
+    assert_eq!(refused(".", 16), "the cluster zone must not be empty or the root zone");
+    assert_eq!(refused("cluster.local", 4), "range 10.0.0.0/4 is too large: the prefix length must be at least 8");
 }

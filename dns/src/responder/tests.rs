@@ -22,12 +22,12 @@ use crate::{
     zone::Sources,
 };
 
-/// Longer than anything here takes; reaching it is a failure.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// Upper bound for any wait in these tests. Reaching it fails the test.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Sevens;
+struct ConstantRng;
 
-impl Random for Sevens {
+impl Random for ConstantRng {
     fn fill(&self, buffer: &mut [u8]) {
         buffer.fill(7);
     }
@@ -43,13 +43,13 @@ fn config(settings: Arc<Settings>, upstreams: &[SocketAddr]) -> Config {
     }
 }
 
-fn start(config: Config) -> (Names, DropGuard) {
+fn start(config: Config) -> (Responder, DropGuard) {
     let shutdown = CancellationToken::new();
-    let names = Names::start(config, &Sevens, &TaskTracker::new(), &shutdown).unwrap();
-    (names, shutdown.drop_guard())
+    let responder = Responder::start(config, &ConstantRng, &TaskTracker::new(), &shutdown).unwrap();
+    (responder, shutdown.drop_guard())
 }
 
-fn zone_of(settings: &Arc<Settings>, web: [u8; 4]) -> Arc<Zone> {
+fn build_zone(settings: &Arc<Settings>, web: [u8; 4]) -> Arc<Zone> {
     let many: Vec<Endpoint> = (0..200).map(|last| pod("n2", [10, 214, 2, last], true, None)).collect();
     let services = [
         service("web", ServiceAddress::Cluster(web.into()), &[]),
@@ -59,24 +59,24 @@ fn zone_of(settings: &Arc<Settings>, web: [u8; 4]) -> Arc<Zone> {
     Arc::new(Zone::build(settings, &Sources { services: &services, ..Sources::default() }, 1))
 }
 
-/// Answers with a zone of its own, until the guard is dropped.
-pub(crate) fn started(upstreams: &[SocketAddr]) -> (Names, DropGuard) {
-    let (names, guard) = start(config(settings(), upstreams));
-    names.publish(zone_of(&settings(), [10, 213, 0, 20]));
-    (names, guard)
+/// Starts a responder with a test zone. It runs until the guard is dropped.
+pub(crate) fn start_with_zone(upstreams: &[SocketAddr]) -> (Responder, DropGuard) {
+    let (responder, guard) = start(config(settings(), upstreams));
+    responder.publish(build_zone(&settings(), [10, 213, 0, 20]));
+    (responder, guard)
 }
 
-/// A server for the names of others: ours, with another zone.
-fn elsewhere() -> (Names, DropGuard) {
+/// Starts a second responder with a different zone, to act as an upstream server.
+fn start_upstream() -> (Responder, DropGuard) {
     let range = |second| Ipv4Net::new_assert([10, second, 0, 0].into(), 16);
     let settings = Settings::new("example.com", range(1), range(2), [10, 1, 0, 10].into(), "other").unwrap();
     let settings = Arc::new(settings);
-    let (names, guard) = start(config(Arc::clone(&settings), &[]));
-    names.publish(zone_of(&settings, [192, 0, 2, 80]));
-    (names, guard)
+    let (responder, guard) = start(config(Arc::clone(&settings), &[]));
+    responder.publish(build_zone(&settings, [192, 0, 2, 80]));
+    (responder, guard)
 }
 
-pub(crate) fn question(name: &str) -> Message {
+pub(crate) fn build_query(name: &str) -> Message {
     let mut message = Message::query();
     message.metadata.id = 99;
     message.metadata.recursion_desired = true;
@@ -84,105 +84,106 @@ pub(crate) fn question(name: &str) -> Message {
     message
 }
 
-async fn over_udp_raw(names: &Names, bytes: &[u8]) -> Vec<u8> {
+async fn over_udp_raw(responder: &Responder, bytes: &[u8]) -> Vec<u8> {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    socket.connect(names.addresses()[0]).await.unwrap();
+    socket.connect(responder.addresses()[0]).await.unwrap();
     socket.send(bytes).await.unwrap();
     let mut buffer = vec![0; 65536];
-    let length = timeout(PATIENCE, socket.recv(&mut buffer)).await.unwrap().unwrap();
+    let length = timeout(TEST_TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
     buffer.truncate(length);
     buffer
 }
 
-async fn over_udp(names: &Names, message: &Message) -> Message {
-    Message::from_vec(&over_udp_raw(names, &message.to_vec().unwrap()).await).unwrap()
+async fn over_udp(responder: &Responder, message: &Message) -> Message {
+    Message::from_vec(&over_udp_raw(responder, &message.to_vec().unwrap()).await).unwrap()
 }
 
-/// Whether a name of the cluster is found over UDP.
-pub(crate) async fn answers_over_udp(names: &Names) -> bool {
-    !addresses(&over_udp(names, &question("web.shop.svc.cluster.local.")).await).is_empty()
+/// Returns `true` if a cluster name resolves over UDP.
+pub(crate) async fn resolves_over_udp(responder: &Responder) -> bool {
+    !addresses(&over_udp(responder, &build_query("web.shop.svc.cluster.local.")).await).is_empty()
 }
 
-async fn over_tcp(names: &Names, messages: &[Message]) -> Vec<Message> {
-    over_tcp_each(names, messages, messages.len()).await
+async fn over_tcp(responder: &Responder, messages: &[Message]) -> Vec<Message> {
+    over_tcp_each(responder, messages, messages.len()).await
 }
 
-/// Sends messages on one connection, and reads as many answers as are expected.
-async fn over_tcp_each(names: &Names, messages: &[Message], expected: usize) -> Vec<Message> {
-    let mut stream = TcpStream::connect(names.addresses()[0]).await.unwrap();
-    let mut answers = Vec::new();
+/// Sends `messages` on one connection and reads `expected` responses.
+async fn over_tcp_each(responder: &Responder, messages: &[Message], expected: usize) -> Vec<Message> {
+    let mut stream = TcpStream::connect(responder.addresses()[0]).await.unwrap();
+    let mut responses = Vec::new();
     for message in messages {
         let bytes = message.to_vec().unwrap();
         stream.write_u16(u16::try_from(bytes.len()).unwrap()).await.unwrap();
         stream.write_all(&bytes).await.unwrap();
     }
     for _ in 0..expected {
-        let mut bytes = vec![0; usize::from(timeout(PATIENCE, stream.read_u16()).await.unwrap().unwrap())];
+        let mut bytes = vec![0; usize::from(timeout(TEST_TIMEOUT, stream.read_u16()).await.unwrap().unwrap())];
         stream.read_exact(&mut bytes).await.unwrap();
-        answers.push(Message::from_vec(&bytes).unwrap());
+        responses.push(Message::from_vec(&bytes).unwrap());
     }
-    answers
+    responses
 }
 
 fn addresses(message: &Message) -> Vec<String> {
-    let of = |data: &RData| data.ip_addr().map(|address| address.to_string());
-    message.answers.iter().filter_map(|record| of(&record.data)).collect()
+    let to_text = |data: &RData| data.ip_addr().map(|address| address.to_string());
+    message.answers.iter().filter_map(|record| to_text(&record.data)).collect()
 }
 
 #[tokio::test]
-async fn a_service_is_found_over_udp_and_over_tcp() {
-    let (names, _guard) = started(&[]);
-    let mut answers =
-        over_tcp(&names, &[question("web.shop.svc.cluster.local."), question("Web.shop.svc.cluster.local.")]).await;
-    answers.push(over_udp(&names, &question("web.shop.svc.cluster.local.")).await);
-    for answer in &answers {
-        assert_eq!(addresses(answer), ["10.213.0.20"]);
-        assert_eq!(answer.metadata.id, 99);
-        assert!(answer.metadata.authoritative && answer.metadata.recursion_desired);
+async fn service_resolves_over_udp_and_tcp() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let mut responses =
+        over_tcp(&responder, &[build_query("web.shop.svc.cluster.local."), build_query("Web.shop.svc.cluster.local.")])
+            .await;
+    responses.push(over_udp(&responder, &build_query("web.shop.svc.cluster.local.")).await);
+    for response in &responses {
+        assert_eq!(addresses(response), ["10.213.0.20"]);
+        assert_eq!(response.metadata.id, 99);
+        assert!(response.metadata.authoritative && response.metadata.recursion_desired);
     }
-    assert_eq!(answers[1].answers[0].name.to_ascii(), "Web.shop.svc.cluster.local.", "the asker's spelling comes back");
+    assert_eq!(responses[1].answers[0].name.to_ascii(), "Web.shop.svc.cluster.local.", "the query's case is preserved");
 }
 
 #[tokio::test]
-async fn what_is_published_is_what_the_next_question_gets() {
-    let (names, _guard) = start(config(settings(), &[]));
-    let ask = question("web.shop.svc.cluster.local.");
-    assert_eq!(over_udp(&names, &ask).await.metadata.response_code, ResponseCode::ServFail);
+async fn published_zone_applies_to_next_query() {
+    let (responder, _guard) = start(config(settings(), &[]));
+    let request = build_query("web.shop.svc.cluster.local.");
+    assert_eq!(over_udp(&responder, &request).await.metadata.response_code, ResponseCode::ServFail);
     for last in [20, 21, 22] {
-        names.publish(zone_of(&settings(), [10, 213, 0, last]));
-        assert_eq!(addresses(&over_udp(&names, &ask).await), [format!("10.213.0.{last}")]);
+        responder.publish(build_zone(&settings(), [10, 213, 0, last]));
+        assert_eq!(addresses(&over_udp(&responder, &request).await), [format!("10.213.0.{last}")]);
     }
 }
 
 #[tokio::test]
-async fn an_answer_too_long_for_a_datagram_says_so_and_is_whole_over_tcp() {
-    let (names, _guard) = started(&[]);
-    let plain = question("many.shop.svc.cluster.local.");
-    let mut roomy = plain.clone();
+async fn large_response_is_truncated_over_udp_only() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let plain = build_query("many.shop.svc.cluster.local.");
+    let mut with_edns = plain.clone();
     let mut edns = Edns::new();
     edns.set_max_payload(4096);
-    roomy.set_edns(edns);
+    with_edns.set_edns(edns);
 
-    let cut = over_udp_raw(&names, &plain.to_vec().unwrap()).await;
-    assert!(cut.len() <= 512, "{}", cut.len());
-    let cut = Message::from_vec(&cut).unwrap();
-    assert!(cut.metadata.truncation && cut.answers.len() > 20 && cut.edns.is_none());
+    let truncated = over_udp_raw(&responder, &plain.to_vec().unwrap()).await;
+    assert!(truncated.len() <= 512, "{}", truncated.len());
+    let truncated = Message::from_vec(&truncated).unwrap();
+    assert!(truncated.metadata.truncation && truncated.answers.len() > 20 && truncated.edns.is_none());
 
-    let cut = over_udp_raw(&names, &roomy.to_vec().unwrap()).await;
-    assert!(cut.len() > 1000 && cut.len() <= 1232, "{}", cut.len());
-    let cut = Message::from_vec(&cut).unwrap();
-    assert!(cut.metadata.truncation && cut.edns.is_some(), "an asker with EDNS is answered with EDNS, cut or not");
+    let truncated = over_udp_raw(&responder, &with_edns.to_vec().unwrap()).await;
+    assert!(truncated.len() > 1000 && truncated.len() <= 1232, "{}", truncated.len());
+    let truncated = Message::from_vec(&truncated).unwrap();
+    assert!(truncated.metadata.truncation && truncated.edns.is_some(), "a truncated response retains EDNS");
 
-    let whole = over_tcp(&names, &[plain]).await;
-    assert!(!whole[0].metadata.truncation);
-    assert_eq!(whole[0].answers.len(), 200);
+    let complete = over_tcp(&responder, &[plain]).await;
+    assert!(!complete[0].metadata.truncation);
+    assert_eq!(complete[0].answers.len(), 200);
 }
 
 #[tokio::test]
-async fn what_is_no_question_gets_an_error_or_nothing() {
-    let (names, _guard) = started(&[]);
+async fn invalid_messages_get_an_error_or_are_dropped() {
+    let (responder, _guard) = start_with_zone(&[]);
     let source = "10.214.1.5:4000".parse().unwrap();
-    let good = question("web.shop.svc.cluster.local.");
+    let good = build_query("web.shop.svc.cluster.local.");
     let with = |change: &dyn Fn(&mut Message)| {
         let mut message = good.clone();
         change(&mut message);
@@ -190,181 +191,186 @@ async fn what_is_no_question_gets_an_error_or_nothing() {
     };
     let mut many = good.to_vec().unwrap();
     many[4..6].copy_from_slice(&u16::MAX.to_be_bytes());
-    let mut cut = good.to_vec().unwrap();
-    cut.truncate(20);
+    let mut truncated = good.to_vec().unwrap();
+    truncated.truncate(20);
     let coded = [
         (with(&|message| message.metadata.op_code = OpCode::Update), ResponseCode::NotImp),
         (with(&|message| message.metadata.op_code = OpCode::Notify), ResponseCode::NotImp),
         (with(&|message| message.queries.clear()), ResponseCode::FormErr),
         (with(&|message| message.queries.push(message.queries[0].clone())), ResponseCode::FormErr),
         (many, ResponseCode::FormErr),
-        (cut, ResponseCode::FormErr),
+        (truncated, ResponseCode::FormErr),
     ];
     for (bytes, code) in coded {
-        let handed_in = names.answer(&bytes, Transport::Quic, source).await.unwrap();
-        for answer in [handed_in.to_vec(), over_udp_raw(&names, &bytes).await] {
-            let answer = Message::from_vec(&answer).unwrap();
-            assert_eq!((answer.metadata.id, answer.metadata.response_code), (99, code));
+        let direct = responder.handle_message(&bytes, Transport::Quic, source).await.unwrap();
+        for response in [direct.to_vec(), over_udp_raw(&responder, &bytes).await] {
+            let response = Message::from_vec(&response).unwrap();
+            assert_eq!((response.metadata.id, response.metadata.response_code), (99, code));
         }
     }
     let reply = with(&|message| message.metadata.message_type = MessageType::Response);
     for silent in [&reply[..], &[], &[7; 11]] {
-        assert_eq!(names.answer(silent, Transport::Quic, source).await, None);
+        assert_eq!(responder.handle_message(silent, Transport::Quic, source).await, None);
     }
 }
 
 #[tokio::test]
-async fn an_answer_sent_to_us_is_never_answered() {
-    let (names, _guard) = started(&[]);
-    let mut answer = question("web.shop.svc.cluster.local.");
-    answer.metadata.message_type = MessageType::Response;
-    let mut after = question("web.shop.svc.cluster.local.");
+async fn responses_are_dropped() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let mut response = build_query("web.shop.svc.cluster.local.");
+    response.metadata.message_type = MessageType::Response;
+    let mut after = build_query("web.shop.svc.cluster.local.");
     after.metadata.id = 100;
-    let answers = over_tcp_each(&names, &[answer, after], 1).await;
+    let responses = over_tcp_each(&responder, &[response, after], 1).await;
     assert_eq!(
-        answers[0].metadata.id, 100,
-        "questions of a connection are answered in order, and the first got nothing"
+        responses[0].metadata.id, 100,
+        "queries on a connection are served in order, and the first message is dropped"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_asks_nothing_more_is_closed() {
-    let (names, _guard) = started(&[]);
-    let mut stream = TcpStream::connect(names.addresses()[0]).await.unwrap();
-    let bytes = question("web.shop.svc.cluster.local.").to_vec().unwrap();
+async fn idle_tcp_connection_is_closed() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let mut stream = TcpStream::connect(responder.addresses()[0]).await.unwrap();
+    let bytes = build_query("web.shop.svc.cluster.local.").to_vec().unwrap();
     stream.write_u16(u16::try_from(bytes.len()).unwrap()).await.unwrap();
     stream.write_all(&bytes).await.unwrap();
-    let mut answer = vec![0; usize::from(stream.read_u16().await.unwrap())];
-    stream.read_exact(&mut answer).await.unwrap();
-    let end = timeout(PATIENCE, stream.read(&mut [0; 1])).await.unwrap().unwrap();
+    let mut response = vec![0; usize::from(stream.read_u16().await.unwrap())];
+    stream.read_exact(&mut response).await.unwrap();
+    let end = timeout(TEST_TIMEOUT, stream.read(&mut [0; 1])).await.unwrap().unwrap();
     assert_eq!(end, 0);
 }
 
 #[tokio::test]
-async fn bytes_of_any_kind_end_no_server() {
-    let (names, _guard) = started(&[]);
-    let good = question("web.shop.svc.cluster.local.").to_vec().unwrap();
-    let numbers = Shuffle::new(1);
+async fn mutated_messages_do_not_crash_the_server() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let good = build_query("web.shop.svc.cluster.local.").to_vec().unwrap();
+    let numbers = ShuffleRng::new(1);
     for _ in 0..20_000 {
         let mut bytes = good.clone();
-        for _ in 0..=numbers.number() % 4 {
-            let at = usize::try_from(numbers.number()).unwrap_or_default() % bytes.len();
-            bytes[at] = numbers.number().to_le_bytes()[0];
+        for _ in 0..=numbers.next_u64() % 4 {
+            let at = usize::try_from(numbers.next_u64()).unwrap_or_default() % bytes.len();
+            bytes[at] = numbers.next_u64().to_le_bytes()[0];
         }
-        // What matters is that it comes back at all, and from a source that may not make us ask others.
-        names.answer(&bytes, Transport::Udp, "192.0.2.1:53".parse().unwrap()).await;
-        names.answer(&bytes, Transport::Tcp, "10.214.1.5:53".parse().unwrap()).await;
+        // The calls only have to return, also for a source that is not allowed to trigger
+        // forwarding.
+        responder.handle_message(&bytes, Transport::Udp, "192.0.2.1:53".parse().unwrap()).await;
+        responder.handle_message(&bytes, Transport::Tcp, "10.214.1.5:53".parse().unwrap()).await;
     }
 }
 
 #[tokio::test]
-async fn a_version_of_edns_that_nobody_knows_is_told_which_is_known() {
-    let (names, _guard) = started(&[]);
-    let mut message = question("web.shop.svc.cluster.local.");
+async fn unknown_edns_version_gets_badvers() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let mut message = build_query("web.shop.svc.cluster.local.");
     let mut edns = Edns::new();
     edns.set_version(9);
     message.set_edns(edns);
-    let answer = over_udp(&names, &message).await;
-    // The code is 16, which also means `BADSIG`: the two share it (RFC 6895, 2.3).
-    assert_eq!(u16::from(answer.metadata.response_code), u16::from(ResponseCode::BADVERS));
-    assert_eq!((answer.edns.map(|edns| edns.version()), answer.answers.len()), (Some(0), 0));
+    let response = over_udp(&responder, &message).await;
+    // `BADVERS` and `BADSIG` share code 16 (RFC 6895 §2.3).
+    assert_eq!(u16::from(response.metadata.response_code), u16::from(ResponseCode::BADVERS));
+    assert_eq!((response.edns.map(|edns| edns.version()), response.answers.len()), (Some(0), 0));
 }
 
 #[tokio::test]
-async fn names_of_others_are_asked_of_others_and_remembered() {
-    let (theirs, their_guard) = elsewhere();
-    let (ours, _guard) = started(theirs.addresses());
-    let answer = over_udp(&ours, &question("web.shop.svc.example.com.")).await;
-    assert_eq!(addresses(&answer), ["192.0.2.80"]);
-    assert!(!answer.metadata.authoritative && answer.metadata.recursion_available);
-    let missing = over_udp(&ours, &question("missing.example.com.")).await;
+async fn external_names_are_forwarded_and_cached() {
+    let (upstream, upstream_guard) = start_upstream();
+    let (local, _guard) = start_with_zone(upstream.addresses());
+    let response = over_udp(&local, &build_query("web.shop.svc.example.com.")).await;
+    assert_eq!(addresses(&response), ["192.0.2.80"]);
+    assert!(!response.metadata.authoritative && response.metadata.recursion_available);
+    let missing = over_udp(&local, &build_query("missing.example.com.")).await;
     assert_eq!((missing.metadata.response_code, missing.authorities.len()), (ResponseCode::NXDomain, 1));
-    // A service that is a name of others leads there in one answer.
-    let alias = over_udp(&ours, &question("out.shop.svc.cluster.local.")).await;
+    // An ExternalName service resolves to its target in a single response.
+    let alias = over_udp(&local, &build_query("out.shop.svc.cluster.local.")).await;
     assert_eq!((alias.answers.len(), addresses(&alias)), (2, vec!["192.0.2.80".to_owned()]));
 
-    drop(their_guard);
+    drop(upstream_guard);
     let gone = async {
-        while UdpSocket::bind(theirs.addresses()[0]).await.is_err() {
+        while UdpSocket::bind(upstream.addresses()[0]).await.is_err() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, gone).await.unwrap();
-    assert_eq!(addresses(&over_udp(&ours, &question("web.shop.svc.example.com.")).await), ["192.0.2.80"]);
+    timeout(TEST_TIMEOUT, gone).await.unwrap();
+    assert_eq!(addresses(&over_udp(&local, &build_query("web.shop.svc.example.com.")).await), ["192.0.2.80"]);
 }
 
-/// A resolver that takes its time, and then has an address for every name.
-async fn answer_slowly(resolver: &UdpSocket) {
+/// Acts as a slow upstream server that returns an address for every name.
+async fn respond_slowly(resolver: &UdpSocket) {
     let mut buffer = [0; 512];
     loop {
-        let (length, asker) = resolver.recv_from(&mut buffer).await.unwrap();
+        let (length, client) = resolver.recv_from(&mut buffer).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
         let mut message = Message::from_vec(&buffer[..length]).unwrap();
         message.metadata.message_type = MessageType::Response;
         let address = RData::A(std::net::Ipv4Addr::new(192, 0, 2, 53).into());
         message.answers.push(Record::from_rdata(message.queries[0].name.clone(), 60, address));
-        resolver.send_to(&message.to_vec().unwrap(), asker).await.unwrap();
+        resolver.send_to(&message.to_vec().unwrap(), client).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_name_that_the_first_resolver_knows_is_not_denied_because_another_one_is_quicker() {
-    let (quick, _their_guard) = elsewhere();
+async fn first_upstream_wins_over_faster_second() {
+    let (quick, _upstream_guard) = start_upstream();
     let slow = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (ours, _guard) = started(&[slow.local_addr().unwrap(), quick.addresses()[0]]);
-    let ask = question("intranet.example.com.");
+    let (local, _guard) = start_with_zone(&[slow.local_addr().unwrap(), quick.addresses()[0]]);
+    let request = build_query("intranet.example.com.");
     tokio::select! {
-        answer = over_udp(&ours, &ask) => assert_eq!(addresses(&answer), ["192.0.2.53"]),
-        () = answer_slowly(&slow) => {}
+        response = over_udp(&local, &request) => assert_eq!(addresses(&response), ["192.0.2.53"]),
+        () = respond_slowly(&slow) => {}
     }
 }
 
 #[tokio::test]
-async fn a_resolver_that_falls_silent_is_waited_for_once_though_its_answers_are_remembered() {
-    let (theirs, _their_guard) = elsewhere();
+async fn unresponsive_upstream_is_skipped_despite_cache_hits() {
+    let (upstream, _upstream_guard) = start_upstream();
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (ours, _guard) = started(&[silent.local_addr().unwrap(), theirs.addresses()[0]]);
-    let remembered = question("intranet.example.com.");
+    let (local, _guard) = start_with_zone(&[silent.local_addr().unwrap(), upstream.addresses()[0]]);
+    let cached = build_query("intranet.example.com.");
     tokio::select! {
-        answer = over_udp(&ours, &remembered) => assert_eq!(addresses(&answer), ["192.0.2.53"]),
-        () = answer_slowly(&silent) => {}
+        response = over_udp(&local, &cached) => assert_eq!(addresses(&response), ["192.0.2.53"]),
+        () = respond_slowly(&silent) => {}
     }
-    let new = question("web.shop.svc.example.com.");
+    let new = build_query("web.shop.svc.example.com.");
     let meanwhile = async {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        over_udp(&ours, &remembered).await
+        over_udp(&local, &cached).await
     };
-    let (answer, _) = tokio::join!(over_udp(&ours, &new), meanwhile);
-    assert_eq!(addresses(&answer), ["192.0.2.80"]);
-    let next = question("missing.example.com.");
-    let answer = timeout(Duration::from_secs(1), over_udp(&ours, &next)).await.unwrap();
-    assert_eq!(answer.metadata.response_code, ResponseCode::NXDomain);
+    let (response, _) = tokio::join!(over_udp(&local, &new), meanwhile);
+    assert_eq!(addresses(&response), ["192.0.2.80"]);
+    let next = build_query("missing.example.com.");
+    let response = timeout(Duration::from_secs(1), over_udp(&local, &next)).await.unwrap();
+    assert_eq!(response.metadata.response_code, ResponseCode::NXDomain);
 }
 
 #[tokio::test]
-async fn names_of_others_are_asked_of_whoever_was_named_last() {
-    let (theirs, _their_guard) = elsewhere();
-    let (ours, _guard) = started(&[]);
-    let ask = question("web.shop.svc.example.com.");
-    assert_eq!(over_udp(&ours, &ask).await.metadata.response_code, ResponseCode::Refused);
-    ours.forward_to(theirs.addresses()).unwrap();
-    assert_eq!(addresses(&over_udp(&ours, &ask).await), ["192.0.2.80"]);
-    ours.forward_to(ours.addresses()).unwrap();
-    assert_eq!(over_udp(&ours, &ask).await.metadata.response_code, ResponseCode::Refused, "ourselves is nobody to ask");
+async fn queries_use_the_latest_upstreams() {
+    let (upstream, _upstream_guard) = start_upstream();
+    let (local, _guard) = start_with_zone(&[]);
+    let request = build_query("web.shop.svc.example.com.");
+    assert_eq!(over_udp(&local, &request).await.metadata.response_code, ResponseCode::Refused);
+    local.set_upstreams(upstream.addresses()).unwrap();
+    assert_eq!(addresses(&over_udp(&local, &request).await), ["192.0.2.80"]);
+    local.set_upstreams(local.addresses()).unwrap();
+    assert_eq!(
+        over_udp(&local, &request).await.metadata.response_code,
+        ResponseCode::Refused,
+        "the server must not forward to itself"
+    );
 }
 
 #[tokio::test]
-async fn beyond_the_limit_names_of_others_fail_at_once_and_those_of_the_cluster_do_not() {
-    let (theirs, _their_guard) = elsewhere();
+async fn forward_limit_fails_only_external_names() {
+    let (upstream, _upstream_guard) = start_upstream();
     let limits = Limits { forwards: 0, ..Limits::default() };
-    let (ours, _guard) = start(Config { limits, ..config(settings(), theirs.addresses()) });
-    ours.publish(zone_of(&settings(), [10, 213, 0, 20]));
-    let failed = over_udp(&ours, &question("web.shop.svc.example.com.")).await;
+    let (local, _guard) = start(Config { limits, ..config(settings(), upstream.addresses()) });
+    local.publish(build_zone(&settings(), [10, 213, 0, 20]));
+    let failed = over_udp(&local, &build_query("web.shop.svc.example.com.")).await;
     assert_eq!(failed.metadata.response_code, ResponseCode::ServFail);
-    assert_eq!(addresses(&over_udp(&ours, &question("web.shop.svc.cluster.local.")).await), ["10.213.0.20"]);
+    assert_eq!(addresses(&over_udp(&local, &build_query("web.shop.svc.cluster.local.")).await), ["10.213.0.20"]);
 }
 
-/// Counts what this crate warns of.
+/// Counts the warnings that this crate logs.
 #[derive(Default)]
 struct Warnings(AtomicUsize);
 
@@ -391,15 +397,15 @@ impl Subscriber for Warnings {
 }
 
 #[tokio::test(start_paused = true)]
-async fn that_too_many_names_are_asked_for_is_said_once_a_minute_however_many_there_are() {
+async fn overload_warning_is_logged_once_a_minute() {
     let limits = Limits { forwards: 0, ..Limits::default() };
-    let (names, _guard) = start(Config { limits, ..config(settings(), &["127.0.0.1:9".parse().unwrap()]) });
-    let ask = question("www.example.com.").to_vec().unwrap();
+    let (responder, _guard) = start(Config { limits, ..config(settings(), &["127.0.0.1:9".parse().unwrap()]) });
+    let request = build_query("www.example.com.").to_vec().unwrap();
     let warnings = Arc::new(Warnings::default());
     let _logged = tracing::subscriber::set_default(Arc::clone(&warnings));
     for minutes in 1..=2 {
         for _ in 0..100 {
-            names.answer(&ask, Transport::Udp, "10.214.1.5:53".parse().unwrap()).await;
+            responder.handle_message(&request, Transport::Udp, "10.214.1.5:53".parse().unwrap()).await;
         }
         assert_eq!(warnings.0.load(Ordering::Relaxed), minutes);
         tokio::time::advance(Duration::from_secs(60)).await;
@@ -407,78 +413,81 @@ async fn that_too_many_names_are_asked_for_is_said_once_a_minute_however_many_th
 }
 
 #[tokio::test]
-async fn a_pod_that_asks_for_many_names_that_nobody_answers_keeps_no_other_from_theirs() {
+async fn one_pod_cannot_exhaust_the_forward_limit() {
     let resolver = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let limits = Limits { forwards: 2, forwards_each: 1, ..Limits::default() };
-    let (names, _guard) = start(Config { limits, ..config(settings(), &[resolver.local_addr().unwrap()]) });
-    let ask = async |pod: [u8; 4], name: &str| {
-        names.answer(&question(name).to_vec().unwrap(), Transport::Udp, (pod, 9).into()).await
+    let limits = Limits { forwards: 2, forwards_per_client: 1, ..Limits::default() };
+    let (responder, _guard) = start(Config { limits, ..config(settings(), &[resolver.local_addr().unwrap()]) });
+    let request = async |pod: [u8; 4], name: &str| {
+        responder.handle_message(&build_query(name).to_vec().unwrap(), Transport::Udp, (pod, 9).into()).await
     };
     let (busy, other) = ([10, 214, 1, 5], [10, 214, 1, 6]);
-    let asked = async {
-        let first = ask(busy, "one.example.com.");
-        tokio::join!(first, ask(busy, "two.example.com."), ask(other, "three.example.com."))
+    let queries = async {
+        let first = request(busy, "one.example.com.");
+        tokio::join!(first, request(busy, "two.example.com."), request(other, "three.example.com."))
     };
-    let heard = async {
-        let mut asked = [0; 512];
+    let received = async {
+        let mut queries = [0; 512];
         loop {
-            let length = resolver.recv(&mut asked).await.unwrap();
-            if asked[..length].windows(5).any(|label| label.eq_ignore_ascii_case(b"three")) {
+            let length = resolver.recv(&mut queries).await.unwrap();
+            if queries[..length].windows(5).any(|label| label.eq_ignore_ascii_case(b"three")) {
                 return;
             }
         }
     };
     tokio::select! {
-        () = heard => {}
-        _ = asked => panic!("the resolver was not asked for the other pod"),
+        () = received => {}
+        _ = queries => panic!("the other pod's query was not forwarded"),
     }
 }
 
 #[tokio::test]
-async fn without_resolvers_names_of_others_are_refused_and_ourselves_is_no_resolver() {
-    let (names, _guard) = started(&["10.213.0.10:53".parse().unwrap()]);
-    let answer = over_udp(&names, &question("www.example.com.")).await;
-    assert_eq!(answer.metadata.response_code, ResponseCode::Refused);
-    assert!(!answer.metadata.recursion_available);
+async fn external_names_are_refused_without_other_upstreams() {
+    let (responder, _guard) = start_with_zone(&["10.213.0.10:53".parse().unwrap()]);
+    let response = over_udp(&responder, &build_query("www.example.com.")).await;
+    assert_eq!(response.metadata.response_code, ResponseCode::Refused);
+    assert!(!response.metadata.recursion_available);
 }
 
 #[tokio::test]
-async fn strangers_are_refused() {
-    let (names, _guard) = started(&[]);
-    let ask = question("web.shop.svc.cluster.local.").to_vec().unwrap();
+async fn public_clients_are_refused() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let request = build_query("web.shop.svc.cluster.local.").to_vec().unwrap();
     let code = async |source: &str| {
-        let answer = names.answer(&ask, Transport::Quic, SocketAddr::new(source.parse().unwrap(), 9)).await.unwrap();
-        Message::from_vec(&answer).unwrap().metadata.response_code
+        let response = responder
+            .handle_message(&request, Transport::Quic, SocketAddr::new(source.parse().unwrap(), 9))
+            .await
+            .unwrap();
+        Message::from_vec(&response).unwrap().metadata.response_code
     };
-    for friend in
+    for private in
         ["10.214.1.5", "172.17.0.2", "192.168.0.9", "127.0.0.1", "100.64.3.2", "::1", "fd00::7", "::ffff:10.0.0.1"]
     {
-        assert_eq!(code(friend).await, ResponseCode::NoError, "{friend}");
+        assert_eq!(code(private).await, ResponseCode::NoError, "{private}");
     }
-    for stranger in ["8.8.8.8", "2001:4860:4860::8888", "::ffff:8.8.8.8"] {
-        assert_eq!(code(stranger).await, ResponseCode::Refused, "{stranger}");
+    for public in ["8.8.8.8", "2001:4860:4860::8888", "::ffff:8.8.8.8"] {
+        assert_eq!(code(public).await, ResponseCode::Refused, "{public}");
     }
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_is_named_with_what_to_do() {
-    let (first, _guard) = started(&[]);
+async fn port_in_use_error_has_a_hint() {
+    let (first, _guard) = start_with_zone(&[]);
     let taken = first.addresses()[0];
     let config = Config { listen: vec![taken], ..config(settings(), &[]) };
-    let error = Names::start(config, &Sevens, &TaskTracker::new(), &CancellationToken::new()).unwrap_err();
+    let error = Responder::start(config, &ConstantRng, &TaskTracker::new(), &CancellationToken::new()).unwrap_err();
     let StartError::Bind(error) = error else { panic!("{error}") };
-    let refusal = error.refusal();
-    assert_eq!(refusal.what, format!("names cannot be answered on {taken} over UDP"));
-    assert!(refusal.hint.unwrap().contains(&format!("sport = {}", taken.port())));
+    let api_error = error.to_api_error();
+    assert_eq!(api_error.what, format!("failed to bind the DNS server to {taken} over UDP"));
+    assert!(api_error.hint.unwrap().contains(&format!("sport = {}", taken.port())));
 }
 
 #[tokio::test]
-async fn everything_stops_at_the_token() {
+async fn shutdown_stops_all_tasks() {
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
-    let names = Names::start(config(settings(), &[]), &Sevens, &tasks, &shutdown).unwrap();
-    let idle = TcpStream::connect(names.addresses()[0]).await.unwrap();
+    let responder = Responder::start(config(settings(), &[]), &ConstantRng, &tasks, &shutdown).unwrap();
+    let idle = TcpStream::connect(responder.addresses()[0]).await.unwrap();
     shutdown.cancel();
     tasks.close();
-    timeout(PATIENCE, tasks.wait()).await.unwrap();
+    timeout(TEST_TIMEOUT, tasks.wait()).await.unwrap();
     drop(idle);
 }

@@ -1,9 +1,9 @@
-//! DNS over QUIC (RFC 9250), one stream at a time: the daemon owns the connection and hands in its streams.
+//! DNS over QUIC (RFC 9250). The daemon owns the connection and passes in one stream at a time.
 //!
-//! Each stream carries one question and its answer, so there is no limit to how many a connection may ask.
+//! Each stream carries one query and its response, so a connection may send any number of queries.
 //!
-//! Invariant: message ids are 0 both ways (RFC 9250, 4.2.1); a stream that breaks the protocol is never answered, and its error says
-//! that the whole connection must be closed.
+//! Invariant: message IDs are 0 in both directions (RFC 9250 §4.2.1). A stream that violates the
+//! protocol gets no response, and its error requires closing the connection.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -15,83 +15,84 @@ use tokio::{
 
 pub use crate::server::framing::FrameError;
 use crate::{
-    responder::{Names, Transport},
+    responder::{Responder, Transport},
     server::framing,
 };
 
 /// The ALPN of DNS over QUIC.
 pub const ALPN: &[u8] = b"doq";
-/// The code to close a connection with when its peer broke the protocol (RFC 9250, 8.4).
+/// Connection close code for a protocol violation by the peer (RFC 9250 §8.4).
 pub const DOQ_PROTOCOL_ERROR: u32 = 2;
-/// The code to reset a stream with when the fault is ours.
+/// Stream reset code for an internal error.
 pub const DOQ_INTERNAL_ERROR: u32 = 1;
-/// How long a question may take to arrive whole, and an answer to be taken.
-pub const DEADLINE: Duration = Duration::from_secs(5);
+/// Timeout for receiving a complete query, and for writing the response.
+pub const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a stream was not answered.
+/// Failure to serve a stream.
 #[derive(Debug, Error)]
 pub enum DoqError {
-    /// Not one framed message.
-    #[error("the stream carries no question")]
+    /// The stream does not contain a correctly framed message.
+    #[error("failed to read the DNS query from the stream")]
     Frame(#[from] FrameError),
-    /// It ended before a question began.
-    #[error("the stream ended before a question")]
+    /// The stream ended before the start of a query.
+    #[error("the stream ended before a query")]
     Ended,
-    /// There is more than one question.
-    #[error("more than one question on a stream")]
+    /// More data follows the query.
+    #[error("more than one query on a stream")]
     Trailing,
-    /// Its id is not 0.
-    #[error("a question with id {0}, which must be 0")]
+    /// The message ID is not 0.
+    #[error("the query has ID {0}, expected 0")]
     Id(u16),
-    /// It is an answer, not a question.
-    #[error("an answer where a question must be")]
-    NoQuestion,
-    /// It did not arrive, or was not taken, in time.
-    #[error("nothing moved for {} seconds", DEADLINE.as_secs())]
-    Deadline,
-    /// The answer could not be sent.
-    #[error("the answer could not be sent")]
+    /// The message is a response.
+    #[error("expected a query, received a response")]
+    NotAQuery,
+    /// Reading the query or writing the response timed out.
+    #[error("timed out after {} seconds", STREAM_TIMEOUT.as_secs())]
+    Timeout,
+    /// Writing the response failed.
+    #[error("failed to send the DNS response")]
     Send(#[source] io::Error),
 }
 
 impl DoqError {
-    /// The code to close the whole connection with; `None` if only this stream is lost.
+    /// Returns the code with which to close the connection, or `None` if only this stream failed.
     #[must_use]
-    pub const fn closes_connection(&self) -> Option<u32> {
+    pub const fn close_code(&self) -> Option<u32> {
         match self {
-            Self::Frame(FrameError::Broken(_)) | Self::Deadline | Self::Send(_) => None,
-            Self::Frame(_) | Self::Ended | Self::Trailing | Self::Id(_) | Self::NoQuestion => Some(DOQ_PROTOCOL_ERROR),
+            Self::Frame(FrameError::Io(_)) | Self::Timeout | Self::Send(_) => None,
+            Self::Frame(_) | Self::Ended | Self::Trailing | Self::Id(_) | Self::NotAQuery => Some(DOQ_PROTOCOL_ERROR),
         }
     }
 }
 
-/// Answers the question on one stream.
+/// Serves the query on one stream.
 ///
 /// # Errors
-/// If there is none, or it is not framed as it must be; [`DoqError::closes_connection`] tells what to do.
-pub async fn serve<S, R>(names: &Names, mut send: S, mut receive: R, source: SocketAddr) -> Result<(), DoqError>
+/// Fails if the query is missing or incorrectly framed. [`DoqError::close_code`] indicates whether
+/// to close the connection.
+pub async fn serve<S, R>(responder: &Responder, mut send: S, mut receive: R, source: SocketAddr) -> Result<(), DoqError>
 where
     S: AsyncWrite + Unpin,
     R: AsyncRead + Unpin,
 {
-    let question = timeout(DEADLINE, question(&mut receive)).await.map_err(|_| DoqError::Deadline)??;
-    let answer = names.answer(&question, Transport::Quic, source).await.ok_or(DoqError::NoQuestion)?;
+    let query = timeout(STREAM_TIMEOUT, read_query(&mut receive)).await.map_err(|_| DoqError::Timeout)??;
+    let response = responder.handle_message(&query, Transport::Quic, source).await.ok_or(DoqError::NotAQuery)?;
     let send = async {
-        framing::write(&mut send, &answer).await?;
+        framing::write(&mut send, &response).await?;
         send.shutdown().await
     };
-    timeout(DEADLINE, send).await.map_err(|_| DoqError::Deadline)?.map_err(DoqError::Send)
+    timeout(STREAM_TIMEOUT, send).await.map_err(|_| DoqError::Timeout)?.map_err(DoqError::Send)
 }
 
-/// One question, and the end of the stream: a client must send it together with its question (RFC 9250, 4.2).
-async fn question(receive: &mut (impl AsyncRead + Unpin)) -> Result<bytes::Bytes, DoqError> {
-    let question = framing::read(receive).await?.ok_or(DoqError::Ended)?;
-    let more = receive.read(&mut [0]).await.map_err(FrameError::Broken)?;
+/// Reads one query and the end of the stream, which the client must send together (RFC 9250 §4.2).
+async fn read_query(receive: &mut (impl AsyncRead + Unpin)) -> Result<bytes::Bytes, DoqError> {
+    let query = framing::read(receive).await?.ok_or(DoqError::Ended)?;
+    let more = receive.read(&mut [0]).await.map_err(FrameError::Io)?;
     if more > 0 {
         return Err(DoqError::Trailing);
     }
-    match u16::from_be_bytes([question[0], question[1]]) {
-        0 => Ok(question),
+    match u16::from_be_bytes([query[0], query[1]]) {
+        0 => Ok(query),
         id => Err(DoqError::Id(id)),
     }
 }

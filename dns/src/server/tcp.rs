@@ -1,15 +1,16 @@
-//! Questions over TCP: who may connect, how many at once, and for how long.
+//! DNS over TCP, with connection limits and idle timeouts.
 //!
-//! hickory's server accepts without a limit, and cannot be handed a connection that somebody else accepted. So connections are accepted
-//! here, and messages are framed as on a QUIC stream, where they are the same (RFC 7766, 8). The questions of a connection are answered one
-//! after the other, so that nobody has more of us by asking on one of them without waiting.
+//! hickory's server accepts without a limit and cannot take over an accepted connection. This
+//! module therefore accepts connections itself and shares the QUIC framing, which is identical (RFC
+//! 7766 §8). Queries on a connection are served sequentially, so pipelining gains a client no extra
+//! resources.
 //!
-//! Invariant: no more connections are open than the limits say, in all and from one address. One beyond them is closed at once; those that
-//! are open, and questions over UDP, do not notice.
+//! Invariant: open connections never exceed the total and per-client limits. An excess connection
+//! is closed immediately, without affecting open connections or UDP queries.
 
 use std::{net::SocketAddr, time::Duration};
 
-use quorate_proto::limits::fair_share::Places;
+use quorate_proto::limits::fair_share::FairShareLimiter;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
@@ -17,54 +18,55 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    responder::{Limits, Names, Transport},
+    responder::{Limits, Responder, Transport},
     server::framing::{self, FrameError},
 };
 
-/// How long a connection may take for its next question, whole, and to take an answer.
-const IDLE: Duration = Duration::from_secs(10);
-/// How long nothing is accepted after that failed: without a free file descriptor it would fail again at once.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Timeout for receiving the next complete query, and for writing a response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`. Without a free file descriptor, an immediate retry would fail
+/// again.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts connections and answers on them until the token stops it.
+/// Accepts and serves connections until `shutdown` is cancelled.
 pub(crate) async fn serve(
-    names: Names,
+    responder: Responder,
     listener: TcpListener,
     limits: Limits,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 ) {
-    let places = Places::new(limits.connections).each(limits.connections_each);
+    let limiter = FairShareLimiter::new(limits.connections).with_max_per_address(limits.connections_per_client);
     while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
         let (stream, source) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a connection with questions was not accepted");
-                tokio::time::sleep(PAUSE).await;
+                tracing::warn!(%error, "failed to accept DNS connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        let Some(place) = places.take(source.ip()) else {
-            tracing::debug!(from = %source, "a connection beyond the limits was closed");
+        let Some(permit) = limiter.try_acquire(source.ip()) else {
+            tracing::debug!(from = %source, "closed DNS connection: connection limit reached");
             continue;
         };
-        let (names, shutdown) = (names.clone(), shutdown.clone());
+        let (responder, shutdown) = (responder.clone(), shutdown.clone());
         tasks.spawn(async move {
-            let _place = place;
-            if let Some(Err(error)) = shutdown.run_until_cancelled(connection(&names, stream, source)).await {
-                tracing::debug!(from = %source, %error, "a connection with questions broke off");
+            let _permit = permit;
+            if let Some(Err(error)) = shutdown.run_until_cancelled(serve_connection(&responder, stream, source)).await {
+                tracing::debug!(from = %source, %error, "DNS connection failed");
             }
         });
     }
 }
 
-/// Answers question by question, until there is no more or it takes too long.
-async fn connection(names: &Names, mut stream: TcpStream, source: SocketAddr) -> Result<(), FrameError> {
-    while let Ok(read) = timeout(IDLE, framing::read(&mut stream)).await {
-        let Some(question) = read? else { break };
-        let Some(answer) = names.answer(&question, Transport::Tcp, source).await else { continue };
-        match timeout(IDLE, framing::write(&mut stream, &answer)).await {
-            Ok(written) => written.map_err(FrameError::Broken)?,
+/// Serves queries sequentially until the client closes the connection or times out.
+async fn serve_connection(responder: &Responder, mut stream: TcpStream, source: SocketAddr) -> Result<(), FrameError> {
+    while let Ok(read) = timeout(IDLE_TIMEOUT, framing::read(&mut stream)).await {
+        let Some(query) = read? else { break };
+        let Some(response) = responder.handle_message(&query, Transport::Tcp, source).await else { continue };
+        match timeout(IDLE_TIMEOUT, framing::write(&mut stream, &response)).await {
+            Ok(written) => written.map_err(FrameError::Io)?,
             Err(_) => break,
         }
     }

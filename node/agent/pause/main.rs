@@ -1,8 +1,11 @@
-//! Holds a pod's namespaces: it makes the pod's network if it is told to, waits, reaps the children it inherits, and ends when told to.
+//! The pause process, which holds the namespaces of a pod sandbox.
 //!
-//! Compiled apart from the workspace, static and without dependencies, and run in an image that holds nothing else.
+//! Sets up the pod network if it is given arguments, then reaps orphaned children until it receives
+//! `SIGINT` or `SIGTERM`. It is compiled outside the workspace as a static binary without
+//! dependencies, and is the only file in its image.
 //!
-//! Invariant: it says `ready` once the network is as it should be, or else why it is not, and ends.
+//! The agent reads the first line of output: `ready` once the network is configured, or an error
+//! message before the process exits.
 
 use std::{env, ffi::c_int, process::ExitCode};
 
@@ -23,17 +26,18 @@ unsafe extern "C" {
 }
 
 extern "C" fn leave(_: c_int) {
-    // SAFETY: `_exit` may be called in a signal handler.
+    // SAFETY: `_exit` is async-signal-safe.
     unsafe { _exit(0) }
 }
 
 extern "C" fn reap(_: c_int) {
-    // SAFETY: `waitpid` may be called in a signal handler and takes no status.
+    // SAFETY: `waitpid` is async-signal-safe and accepts a null status pointer.
     while unsafe { waitpid(-1, std::ptr::null_mut(), WNOHANG) } > 0 {}
 }
 
 fn main() -> ExitCode {
-    // SAFETY: the handlers call only what may be called in one; process 1 gets no signal it has no handler for.
+    // SAFETY: the handlers call only async-signal-safe functions. They are required because PID 1
+    // ignores signals that have no handler.
     unsafe {
         signal(SIGINT, leave);
         signal(SIGTERM, leave);
@@ -41,7 +45,7 @@ fn main() -> ExitCode {
     }
     let arguments: Vec<String> = env::args().skip(1).collect();
     if !arguments.is_empty() {
-        let network = network::Network::parse(&arguments).ok_or_else(|| format!("not understood: {arguments:?}"));
+        let network = network::Network::parse(&arguments).ok_or_else(|| format!("invalid arguments: {arguments:?}"));
         if let Err(why) = network.and_then(|network| network::make(&network)) {
             println!("{why}");
             return ExitCode::FAILURE;
@@ -50,7 +54,7 @@ fn main() -> ExitCode {
         seccomp::install();
     }
     loop {
-        // SAFETY: it takes nothing, and returns after a signal.
+        // SAFETY: `pause` takes no arguments and returns after a signal.
         unsafe { pause() };
     }
 }

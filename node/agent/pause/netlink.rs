@@ -1,6 +1,6 @@
-//! Messages to the kernel about interfaces, addresses and routes: rtnetlink(7), as bytes (pure).
+//! Encoding of rtnetlink(7) messages for links, addresses and routes (pure).
 //!
-//! Invariant: every length that stands in a message is that of what follows it.
+//! Invariant: every length field matches the data that it covers.
 
 use std::net::Ipv4Addr;
 
@@ -36,27 +36,27 @@ const RTPROT_BOOT: u8 = 3;
 const RT_SCOPE_UNIVERSE: u8 = 0;
 const RTN_UNICAST: u8 = 1;
 
-/// The length of a message's header, and of an attribute's.
+/// Header lengths of a message and of an attribute.
 const HEADER: usize = 16;
 const ATTRIBUTE: usize = 4;
 
-/// A cable from a bridge to another network namespace.
+/// A veth pair from a bridge into another network namespace.
 pub(crate) struct Cable<'a> {
-    /// The name of the end in the bridge; the kernel puts the first free number for `%d`.
+    /// Name of the bridge end. The kernel replaces `%d` with the first free number.
     pub(crate) name: &'a str,
     /// The index of the bridge.
     pub(crate) bridge: u32,
-    /// The largest packet, of both ends.
+    /// MTU of both ends.
     pub(crate) mtu: u32,
-    /// The name of the other end.
+    /// Name of the peer end.
     pub(crate) peer: &'a str,
-    /// The other end's hardware address.
+    /// MAC address of the peer end.
     pub(crate) hardware: [u8; 6],
-    /// An open file of the other end's namespace.
+    /// File descriptor of the peer's network namespace.
     pub(crate) namespace: i32,
 }
 
-/// Lays a cable; its end in the bridge is up.
+/// Builds the request that creates a veth pair with its bridge end up.
 pub(crate) fn cable(cable: &Cable<'_>) -> Vec<u8> {
     let mtu = attribute(IFLA_MTU, &cable.mtu.to_ne_bytes());
     let peer = [
@@ -78,12 +78,12 @@ pub(crate) fn cable(cable: &Cable<'_>) -> Vec<u8> {
     message(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, &body.concat())
 }
 
-/// Brings an interface up.
+/// Builds the request that brings an interface up.
 pub(crate) fn up(interface: u32) -> Vec<u8> {
     message(RTM_NEWLINK, 0, &link(interface, IFF_UP))
 }
 
-/// Gives an interface an address in a network.
+/// Builds the request that adds an address to an interface.
 pub(crate) fn address(interface: u32, address: Ipv4Addr, prefix: u8) -> Vec<u8> {
     let hosts = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
     let broadcast = Ipv4Addr::from_bits(address.to_bits() | hosts);
@@ -96,14 +96,14 @@ pub(crate) fn address(interface: u32, address: Ipv4Addr, prefix: u8) -> Vec<u8> 
     message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, &body.concat())
 }
 
-/// Sends everything that has no other way to a gateway.
+/// Builds the request that adds a default route.
 pub(crate) fn default_route(gateway: Ipv4Addr) -> Vec<u8> {
     let route = [AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, RT_SCOPE_UNIVERSE, RTN_UNICAST, 0, 0, 0, 0];
     let body = [route.to_vec(), attribute(RTA_GATEWAY, &gateway.octets())];
     message(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, &body.concat())
 }
 
-/// What the kernel answers to a message: 0, or the number of an error; `None` if it is no answer.
+/// Parses an acknowledgement. Returns 0 or an errno, or `None` if the message is too short.
 pub(crate) fn answer(bytes: &[u8]) -> Option<i32> {
     let code = bytes.get(HEADER..HEADER + 4)?;
     Some(-i32::from_ne_bytes(code.try_into().ok()?))
@@ -112,7 +112,7 @@ pub(crate) fn answer(bytes: &[u8]) -> Option<i32> {
 fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(HEADER + body.len()).unwrap_or(u32::MAX);
     let flags = flags | NLM_F_REQUEST | NLM_F_ACK;
-    // The sequence number and the sender stay 0: there is one question at a time.
+    // The sequence number and port ID are 0, because only one request is in flight at a time.
     [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat()
 }
 
@@ -123,7 +123,7 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// An interface by its index, and which flags it is to have.
+/// Encodes a `struct ifinfomsg` with an interface index and the flags to set.
 fn link(interface: u32, flags: u32) -> Vec<u8> {
     [&[0; 4][..], &interface.to_ne_bytes(), &flags.to_ne_bytes(), &flags.to_ne_bytes()].concat()
 }
@@ -136,7 +136,7 @@ fn text(text: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The attributes in a piece of a message, by kind: how the kernel reads them.
+    /// Parses the attributes in part of a message, as the kernel does.
     fn attributes(mut bytes: &[u8]) -> Vec<(u16, &[u8])> {
         let mut found = Vec::new();
         while !bytes.is_empty() {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cable_says_where_both_of_its_ends_are() {
+    fn veth_request_describes_both_ends() {
         let hardware = [2, 66, 10, 214, 1, 5];
         let message = cable(&Cable { name: "q-%d", bridge: 7, mtu: 1400, peer: "eth0", hardware, namespace: 4 });
         assert_eq!(message[..4], u32::try_from(message.len()).unwrap().to_ne_bytes());
@@ -163,21 +163,21 @@ mod tests {
     }
 
     #[test]
-    fn an_address_comes_with_the_broadcast_address_of_its_network() {
+    fn address_request_includes_broadcast_address() {
         let message = address(2, Ipv4Addr::new(10, 214, 1, 5), 23);
         assert_eq!(message[HEADER..HEADER + 4], [AF_INET, 23, 0, 0]);
         assert_eq!(attributes(&message[HEADER + 8..])[2], (IFA_BROADCAST, &[10, 214, 1, 255][..]));
     }
 
     #[test]
-    fn a_route_leads_to_its_gateway_and_an_interface_comes_up() {
+    fn encodes_default_route_and_link_up() {
         let message = default_route(Ipv4Addr::new(10, 214, 1, 1));
         assert_eq!(attributes(&message[HEADER + 12..]), [(RTA_GATEWAY, &[10, 214, 1, 1][..])]);
         assert_eq!(up(1)[HEADER + 4..], [1_u32, IFF_UP, IFF_UP].map(u32::to_ne_bytes).concat());
     }
 
     #[test]
-    fn an_answer_is_0_or_the_number_of_an_error() {
+    fn ack_is_zero_or_errno() {
         let answered = |code: i32| answer(&[&[0; HEADER][..], &code.to_ne_bytes()].concat());
         assert_eq!((answered(0), answered(-17), answer(&[0; 9])), (Some(0), Some(17), None));
     }

@@ -1,9 +1,11 @@
-//! Makes the pod's network: a namespace of its own, and a cable from there to the pods' bridge.
+//! Pod network setup: a new network namespace, connected to the pod bridge by a veth pair.
 //!
-//! The holder is started in the network of the host, since making a namespace through the engine takes longer than all else that is
-//! done for a pod. The kernel removes the namespace and the cable when the last process in it ends: there is nothing to clear up.
+//! The pause process starts in the host network and creates the namespace itself, because doing so
+//! through the engine takes longer than the rest of a pod's start. The kernel removes the namespace
+//! and the veth pair when the last process in it exits, so no cleanup is needed.
 //!
-//! Invariant: when this returns, nothing that is open leads back to the host's network, and no capability is left.
+//! Invariant: after setup, the process has no open descriptor into the host network and no
+//! capabilities.
 
 use std::{
     ffi::{CStr, c_char, c_int, c_ulong, c_void},
@@ -27,14 +29,15 @@ const PR_CAPBSET_DROP: c_int = 24;
 const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
 const EINVAL: i32 = 22;
 
-/// The pod's interface, and the loopback's index: the first in every namespace.
+/// Name of the pod's interface, and the index of loopback, which is 1 in every namespace.
 const INTERFACE: &CStr = c"eth0";
 const LOOPBACK: u32 = 1;
-/// The cable's end in the bridge. The kernel numbers it, so that none that is being removed is ever in the way. What `quorate dev` makes
-/// begins with `quorate-`, and is looked for by that.
+/// Name pattern of the bridge end. The kernel numbers it, which avoids collisions with interfaces
+/// that are still being removed. The prefix differs from `quorate-`, which `quorate dev` uses to
+/// find its own interfaces.
 const BRIDGE_END: &str = "quorate_%d";
 
-/// As Docker sets them in the networks that it makes; a kernel may lack them.
+/// The sysctls that Docker sets in its networks. A kernel may lack some of them.
 const SETTINGS: [(&str, &str); 3] = [
     ("net.ipv4.ip_unprivileged_port_start", "0"),
     ("net.ipv4.ping_group_range", "0 2147483647"),
@@ -58,22 +61,22 @@ unsafe extern "C" {
     fn capset(header: *const u32, data: *const u32) -> c_int;
 }
 
-/// What the agent decided about a pod's network.
+/// The network configuration that the agent chose for a pod.
 pub(crate) struct Network {
-    /// The pods' bridge.
+    /// Name of the pod bridge.
     bridge: String,
     /// The pod's address.
     address: Ipv4Addr,
-    /// How many bits of it all pods of this node share.
+    /// Prefix length of the node's pod CIDR.
     prefix: u8,
-    /// Where everything else is reached.
+    /// The default gateway.
     gateway: Ipv4Addr,
-    /// Kernel settings of the namespace: `net.…=value`.
+    /// Sysctls of the namespace, as names and values.
     settings: Vec<(String, String)>,
 }
 
 impl Network {
-    /// From arguments: `quorate0 10.214.1.5/24 10.214.1.1 net.ipv4.tcp_syncookies=1 …`.
+    /// Parses arguments such as `quorate0 10.214.1.5/24 10.214.1.1 net.ipv4.tcp_syncookies=1`.
     pub(crate) fn parse(arguments: &[String]) -> Option<Self> {
         let [bridge, address, gateway, settings @ ..] = arguments else { return None };
         let (address, prefix) = address.split_once('/')?;
@@ -90,37 +93,38 @@ impl Network {
     }
 }
 
-/// Leaves the host's network for a new one, as it is told to.
+/// Moves the process from the host network into a new namespace and configures it.
 pub(crate) fn make(network: &Network) -> Result<(), String> {
     let Network { bridge, address, prefix, gateway, .. } = network;
-    let outside = Netlink::open().map_err(because("no netlink socket in the host's network"))?;
+    let outside = Netlink::open().map_err(because("failed to open a netlink socket in the host network"))?;
     let of_bridge = |file: &str| {
         let text = fs::read_to_string(format!("/sys/class/net/{bridge}/{file}"));
-        text.map_err(because(&format!("the bridge {bridge} is missing")))?
+        text.map_err(because(&format!("bridge {bridge} not found")))?
             .trim()
             .parse::<u32>()
-            .map_err(|error| format!("the bridge {bridge} tells no {file}: {error}"))
+            .map_err(|error| format!("failed to parse {file} of bridge {bridge}: {error}"))
     };
     let (index, mtu) = (of_bridge("ifindex")?, of_bridge("mtu")?);
 
-    // SAFETY: it takes nothing but a number, and this is the only thread.
-    done(unsafe { unshare(CLONE_NEWNET) }).map_err(because("no network namespace was made"))?;
-    let namespace = File::open("/proc/self/ns/net").map_err(because("the network namespace was not opened"))?;
-    set(&network.settings).map_err(because("the kernel settings were not made"))?;
+    // SAFETY: `unshare` takes only an integer, and the process is single-threaded.
+    done(unsafe { unshare(CLONE_NEWNET) }).map_err(because("failed to create the network namespace"))?;
+    let namespace = File::open("/proc/self/ns/net").map_err(because("failed to open the network namespace"))?;
+    set(&network.settings).map_err(because("failed to set sysctls"))?;
     let [a, b, c, d] = address.octets();
     let cable = Cable {
         name: BRIDGE_END,
         bridge: index,
         mtu,
         peer: &INTERFACE.to_string_lossy(),
-        // By its address, as Docker does: neighbours that knew an earlier pod with this address reach the new one at once.
+        // Derive the MAC from the IP address, as Docker does. ARP entries for an earlier pod with
+        // this address then stay valid.
         hardware: [2, 66, a, b, c, d],
         namespace: namespace.as_raw_fd(),
     };
-    outside.ask(&netlink::cable(&cable)).map_err(because(&format!("no cable was laid to the bridge {bridge}")))?;
+    outside.ask(&netlink::cable(&cable)).map_err(because(&format!("failed to create a veth pair on bridge {bridge}")))?;
 
-    let inside = Netlink::open().map_err(because("no netlink socket in the pod's network"))?;
-    // SAFETY: the name ends with a zero.
+    let inside = Netlink::open().map_err(because("failed to open a netlink socket in the pod network"))?;
+    // SAFETY: the name is NUL-terminated.
     let interface = unsafe { if_nametoindex(INTERFACE.as_ptr()) };
     let steps = [
         netlink::up(LOOPBACK),
@@ -129,12 +133,13 @@ pub(crate) fn make(network: &Network) -> Result<(), String> {
         netlink::default_route(*gateway),
     ];
     for step in steps {
-        inside.ask(&step).map_err(because(&format!("the pod's interface did not get {address}/{prefix}")))?;
+        inside.ask(&step).map_err(because(&format!("failed to configure {address}/{prefix} on the pod interface")))?;
     }
-    give_up_capabilities().map_err(because("the capabilities were not given up"))
+    give_up_capabilities().map_err(because("failed to drop capabilities"))
 }
 
-/// Makes kernel settings. They are those of the namespace that this process is in, but the engine lets containers only read them.
+/// Sets sysctls in the current namespace. The engine mounts `/proc/sys` read-only, so it is
+/// remounted for the duration.
 fn set(settings: &[(String, String)]) -> io::Result<()> {
     let path = |name: &str| format!("/proc/sys/{}", name.replace('.', "/"));
     remount(c"/proc/sys", 0)?;
@@ -153,40 +158,42 @@ fn set(settings: &[(String, String)]) -> io::Result<()> {
 
 fn remount(path: &CStr, flags: c_ulong) -> io::Result<()> {
     let flags = MS_REMOUNT_BIND | MS_NOSUID_NODEV_NOEXEC | flags;
-    // SAFETY: the path ends with a zero; a mount that only changes its flags reads nothing else.
+    // SAFETY: the path is NUL-terminated, and a remount that only changes flags reads no other
+    // pointer.
     done(unsafe { mount(null(), path.as_ptr(), null(), flags, null()) })
 }
 
-/// Gives up all capabilities, also those that a program it would start could have.
+/// Drops all capabilities, including the bounding set.
 fn give_up_capabilities() -> io::Result<()> {
     for capability in 0.. {
-        // SAFETY: it takes nothing but numbers.
+        // SAFETY: this `prctl` option takes only integers.
         match done(unsafe { prctl(PR_CAPBSET_DROP, capability, 0, 0, 0) }) {
-            // The kernel knows no more.
+            // Past the last capability that the kernel supports.
             Err(error) if error.raw_os_error() == Some(EINVAL) => break,
             dropped => dropped?,
         }
     }
-    // SAFETY: the version, whose data are six numbers, and this process.
+    // SAFETY: the header selects version 3 and this process, and version 3 data consists of six
+    // `u32` values.
     done(unsafe { capset([CAPABILITY_VERSION_3, 0].as_ptr(), [0; 6].as_ptr()) })
 }
 
-/// A socket that speaks rtnetlink(7), in the network namespace in which it was opened.
+/// An rtnetlink(7) socket, tied to the network namespace in which it was opened.
 struct Netlink(OwnedFd);
 
 impl Netlink {
     fn open() -> io::Result<Self> {
-        // SAFETY: it takes nothing but numbers.
+        // SAFETY: `socket` takes only integers.
         let socket = unsafe { socket(AF_NETLINK, SOCK_RAW_CLOEXEC, NETLINK_ROUTE) };
         done(socket)?;
-        // SAFETY: it was just opened, and nobody else has it.
+        // SAFETY: the descriptor was just opened and has no other owner.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(socket) }))
     }
 
-    /// Sends a message and waits until the kernel has done it.
+    /// Sends a request and waits for the kernel's acknowledgement.
     fn ask(&self, message: &[u8]) -> io::Result<()> {
         let (socket, mut answer) = (self.0.as_raw_fd(), [0; 4096]);
-        // SAFETY: both buffers are as long as it says.
+        // SAFETY: each length matches its buffer.
         let length = unsafe {
             if send(socket, message.as_ptr().cast(), message.len(), 0) < 0 {
                 return Err(io::Error::last_os_error());
@@ -202,7 +209,7 @@ impl Netlink {
     }
 }
 
-/// What a call of the C library says.
+/// Converts a libc return value to a `Result`.
 fn done(answer: c_int) -> io::Result<()> {
     if answer < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

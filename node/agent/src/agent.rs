@@ -1,6 +1,7 @@
-//! The agent's handle: starts its tasks, tells how it is, reads logs, finds what callers are connected with.
+//! The handle to the node agent.
 //!
-//! Invariant: the handle only reads; which containers there are is changed by the loop alone.
+//! Starts the agent's tasks, exposes its health, reads container logs and resolves the targets of
+//! streaming connections. The handle only reads. Only the sync loop creates and removes containers.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -12,12 +13,12 @@ use futures_util::{
 use quorate_objects::{kinds::PODS, snapshot::Snapshot};
 use quorate_proto::{
     clock::{Clock, Timestamp},
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     random::Random,
     rpc::{
         self,
-        metrics::Counted,
-        streaming::{Connect, Purpose},
+        metrics::ContainerCounters,
+        streaming::{Connect, StreamKind},
     },
 };
 use tokio::sync::{Notify, mpsc, watch};
@@ -25,28 +26,28 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     config::Config,
-    device::Given,
-    eviction::node_pressure::{self, Pressure},
+    device::DeviceAllocations,
+    eviction::node_pressure::{self, NodePressure},
     image::{
-        Beyond, Images, Peers, gc,
+        ClusterHandles, ImageManager, ImagePeers, gc,
         inventory::{Inventory, StoredImage},
     },
     pod::BoundPod,
-    runtime::{Container, Info, LogLines, Role, Runtime, RuntimeError},
+    runtime::{Container, LogOptions, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
         self,
-        local_endpoints::Presence,
+        local_endpoints::LocalEndpoint,
         reporter::{Outbox, Reporter},
-        runtime_health::Trouble,
+        runtime_health::RuntimeHealth,
     },
-    sync::{self, Keeper, endpoint_drain::Withdrawal, execute::Hands, plan, pod_state},
+    sync::{self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor, plan, pod_state},
 };
 
-/// Messages of actions and probes that wait for the loop.
-const MESSAGES: usize = 1024;
+/// Capacity of the channel from actions and probes to the sync loop.
+const MESSAGE_QUEUE_CAPACITY: usize = 1024;
 
-/// How many containers are measured at once.
-const AT_ONCE: usize = 16;
+/// Maximum number of concurrent container stats requests.
+const MAX_CONCURRENT_STATS: usize = 16;
 
 /// A handle to the running agent. Cheap to clone.
 #[derive(Clone)]
@@ -60,11 +61,11 @@ struct Shared {
     host_address: Ipv4Addr,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     clock: Arc<dyn Clock>,
-    health: watch::Receiver<Option<Trouble>>,
-    info: watch::Receiver<Option<Info>>,
-    images: Images,
+    health: watch::Receiver<Option<RuntimeHealth>>,
+    info: watch::Receiver<Option<RuntimeInfo>>,
+    images: ImageManager,
     inventory: watch::Receiver<Option<Vec<StoredImage>>>,
-    pressure: watch::Receiver<Option<Pressure>>,
+    pressure: watch::Receiver<Option<NodePressure>>,
 }
 
 impl std::fmt::Debug for Agent {
@@ -73,43 +74,54 @@ impl std::fmt::Debug for Agent {
     }
 }
 
-/// Everything the agent has of the world.
-pub struct Parts {
-    /// Which node this is.
+/// The configuration and dependencies of the agent.
+pub struct AgentDependencies {
+    /// The node's configuration.
     pub config: Config,
-    /// What runs containers.
+    /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// The agreed state, as it is replaced.
+    /// The latest snapshot of the committed cluster state.
     pub snapshots: watch::Receiver<Arc<Snapshot>>,
-    /// Where to tell what is seen.
+    /// Receives the agent's status updates.
     pub reporter: Arc<dyn Reporter>,
-    /// Who knows whether a pod still gets connections.
-    pub withdrawal: Arc<dyn Withdrawal>,
-    /// Who may have images that no registry gives.
-    pub peers: Arc<dyn Peers>,
-    /// Where this node is shown how its pods are.
-    pub presence: watch::Sender<Vec<Presence>>,
-    /// Time.
+    /// Signals when no node routes connections to a pod any more.
+    pub withdrawal: Arc<dyn EndpointDrain>,
+    /// Other nodes, as a source of images that no registry provides.
+    pub peers: Arc<dyn ImagePeers>,
+    /// Publishes the local pods' addresses and readiness to the rest of this node.
+    pub presence: watch::Sender<Vec<LocalEndpoint>>,
+    /// The time source.
     pub clock: Arc<dyn Clock>,
-    /// Chance.
+    /// The random source.
     pub random: Arc<dyn Random>,
 }
 
 impl Agent {
-    /// Starts the agent's tasks in `tasks`; they end when `shutdown` is cancelled. Containers go on running.
+    /// Spawns the agent's tasks on `tasks`. They stop when `shutdown` is cancelled, and the
+    /// containers keep running.
     #[must_use]
-    pub fn start(parts: Parts, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
-        let Parts { config, runtime, snapshots, reporter, withdrawal, peers, presence, clock, random } = parts;
-        let (health, health_seen) = watch::channel(None);
-        let (info, info_seen) = watch::channel(None);
-        let (pressure, pressure_seen) = watch::channel(None);
-        let (messages, inbox) = mpsc::channel(MESSAGES);
+    pub fn start(parts: AgentDependencies, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
+        let AgentDependencies {
+            config,
+            runtime,
+            snapshots,
+            reporter,
+            withdrawal,
+            peers,
+            presence: local_endpoints,
+            clock,
+            random,
+        } = parts;
+        let (health, health_receiver) = watch::channel(None);
+        let (info, info_receiver) = watch::channel(None);
+        let (pressure, pressure_receiver) = watch::channel(None);
+        let (messages, inbox) = mpsc::channel(MESSAGE_QUEUE_CAPACITY);
         let outbox = Arc::new(Outbox::default());
         let changed = Arc::new(Notify::new());
         let inventory = Inventory::new();
-        let beyond = Arc::new(Beyond { peers: Arc::clone(&peers), reporter: Arc::clone(&reporter) });
+        let beyond = Arc::new(ClusterHandles { peers: Arc::clone(&peers), reporter: Arc::clone(&reporter) });
         let full = Arc::new(Notify::new());
-        let images = Images::new(
+        let images = ImageManager::new(
             Arc::clone(&runtime),
             Arc::downgrade(&beyond),
             snapshots.clone(),
@@ -127,23 +139,23 @@ impl Agent {
             host_address: config.host_address,
             snapshots: snapshots.clone(),
             clock: Arc::clone(&clock),
-            health: health_seen,
-            info: info_seen,
+            health: health_receiver,
+            info: info_receiver,
             images: images.clone(),
             inventory: inventory.watch(),
-            pressure: pressure_seen,
+            pressure: pressure_receiver,
         };
         tasks.spawn(Arc::clone(&outbox).run(reporter, shutdown.clone()));
         let (disk, needs, time) = (Arc::clone(&runtime), snapshots.clone(), Arc::clone(&clock));
-        tasks.spawn(gc::keep(disk, peers, needs, time, full, shutdown.clone()));
-        tasks.spawn(inventory.keep(Arc::clone(&runtime), shutdown.clone()));
-        tasks.spawn(node_pressure::keep(Arc::clone(&runtime), Arc::clone(&clock), pressure, shutdown.clone()));
-        tasks.spawn(sync::follow(Arc::clone(&runtime), Arc::clone(&changed), shutdown.clone()));
-        let hands = Hands::new(runtime, images, withdrawal, messages, config.parallel_starts);
+        tasks.spawn(gc::run(disk, peers, needs, time, full, shutdown.clone()));
+        tasks.spawn(inventory.run(Arc::clone(&runtime), shutdown.clone()));
+        tasks.spawn(node_pressure::run(Arc::clone(&runtime), Arc::clone(&clock), pressure, shutdown.clone()));
+        tasks.spawn(sync::watch_runtime_events(Arc::clone(&runtime), Arc::clone(&changed), shutdown.clone()));
+        let executor = ActionExecutor::new(runtime, images, withdrawal, messages, config.parallel_starts);
         let now = clock.now();
-        let keeper = Keeper {
+        let sync_loop = SyncLoop {
             config,
-            hands,
+            executor,
             clock,
             random,
             outbox,
@@ -151,67 +163,70 @@ impl Agent {
             shutdown: shutdown.clone(),
             health,
             info,
-            presence,
+            local_endpoints,
             pods: BTreeMap::new(),
-            devices: Given::default(),
+            devices: DeviceAllocations::default(),
             removals: BTreeMap::new(),
-            seen: None,
+            observed: None,
             stale: true,
-            // An agent that ran before may have been stopped before it came to that.
+            // Schedule housekeeping, because a previous agent may have stopped before running it.
             started: Some((now, now)),
         };
-        tasks.spawn(keeper.run(snapshots, inbox, changed));
+        tasks.spawn(sync_loop.run(snapshots, inbox, changed));
         Self { shared: Arc::new(shared) }
     }
 
-    /// What is wrong with the runtime; `None` while all is well.
+    /// Watches the runtime's health. The value is `None` while it is healthy.
     #[must_use]
-    pub fn health(&self) -> watch::Receiver<Option<Trouble>> {
+    pub fn health(&self) -> watch::Receiver<Option<RuntimeHealth>> {
         self.shared.health.clone()
     }
 
-    /// What the runtime is and what the machine has; `None` until it answered once.
+    /// Watches runtime and machine information. The value is `None` until the runtime first
+    /// responds.
     #[must_use]
-    pub fn info(&self) -> watch::Receiver<Option<Info>> {
+    pub fn info(&self) -> watch::Receiver<Option<RuntimeInfo>> {
         self.shared.info.clone()
     }
 
-    /// This node's images.
+    /// Returns this node's image manager.
     #[must_use]
-    pub fn images(&self) -> &Images {
+    pub fn images(&self) -> &ImageManager {
         &self.shared.images
     }
 
-    /// Which images this node has, the largest first; `None` until the runtime answered once.
+    /// Watches the images on this node, largest first. The value is `None` until the runtime first
+    /// responds.
     #[must_use]
     pub fn inventory(&self) -> watch::Receiver<Option<Vec<StoredImage>>> {
         self.shared.inventory.clone()
     }
 
-    /// What the machine is short of; `None` until it was looked at once.
+    /// Watches the node's resource pressure. The value is `None` until the first measurement.
     #[must_use]
-    pub fn pressure(&self) -> watch::Receiver<Option<Pressure>> {
+    pub fn pressure(&self) -> watch::Receiver<Option<NodePressure>> {
         self.shared.pressure.clone()
     }
 
-    /// What the containers of this node's pods have used, as far as they run: read now, each at a time of its own.
+    /// Samples the usage counters of this node's running containers. Each sample has its own
+    /// timestamp.
     ///
     /// # Errors
-    /// If the runtime does not answer.
-    pub async fn usage(&self) -> Result<Vec<Counted>, RuntimeError> {
+    /// Fails if the runtime does not respond.
+    pub async fn usage(&self) -> Result<Vec<ContainerCounters>, RuntimeError> {
         let shared = &self.shared;
         let mut running = shared.runtime.list().await?;
         running.retain(|container| container.node == shared.node && container.is_running());
         let read = stream::iter(running).map(async |container| {
             let Role::Container { name, .. } = container.role else { return Ok(None) };
-            let consumed = match shared.runtime.consumed(&container.id).await {
-                // It has ended since.
+            let consumed = match shared.runtime.container_stats(&container.id).await {
+                // The container has exited since the listing.
                 Err(RuntimeError::NotFound(_)) => return Ok(None),
                 consumed => consumed?,
             };
             let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
             let (at, cpu) = (micros(shared.clock.now().0), micros(consumed.cpu));
-            Ok(Some(Counted {
+            Ok(Some(ContainerCounters {
                 id: container.id,
                 pod: container.pod.uid,
                 container: name,
@@ -220,14 +235,16 @@ impl Agent {
                 memory: consumed.memory,
             }))
         });
-        read.buffered(AT_ONCE).try_filter_map(async |counted| Ok(counted)).try_collect().await
+        read.buffered(MAX_CONCURRENT_STATS).try_filter_map(async |counted| Ok(counted)).try_collect().await
     }
 
-    /// What a container of a pod of this node wrote. Whoever asks has found out which one is meant.
+    /// Streams the log of a container on this node. The caller must have resolved the container
+    /// name.
     ///
     /// # Errors
-    /// If the pod is not on this node, the container is not one of its, or the runtime does not answer.
-    pub async fn logs(&self, logs: &rpc::Logs) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal> {
+    /// Fails if the pod is not on this node, has no such container, or the runtime does not
+    /// respond.
+    pub async fn logs(&self, logs: &rpc::Logs) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError> {
         let since = logs.since_seconds.map(|seconds| {
             let wall = self.shared.clock.wall();
             Timestamp::from_second(wall.as_second().saturating_sub(i64::from(seconds))).unwrap_or(wall)
@@ -235,102 +252,111 @@ impl Agent {
         self.logs_since(logs, since).await
     }
 
-    /// As [`Agent::logs`], of what was written from `since` on, whatever `since_seconds` says.
+    /// Like [`Agent::logs`], but starts at `since` and ignores `since_seconds`.
     ///
     /// # Errors
-    /// As [`Agent::logs`].
+    /// Same as [`Agent::logs`].
     pub async fn logs_since(
         &self,
         logs: &rpc::Logs,
         since: Option<Timestamp>,
-    ) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal> {
-        let what = format!("logs of pod {} were not read", logs.pod);
-        let refuse = |reason, because: String| Refusal::new(reason, what.clone(), because);
-        let bound = self.bound(&logs.namespace, &logs.pod, &what)?;
+    ) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError> {
+        let what = format!("failed to read logs of pod {}", logs.pod);
+        let api_error = |reason, because: String| ApiError::new(reason, what.clone(), because);
+        let bound = self.bound_pod(&logs.namespace, &logs.pod, &what)?;
         let names: Vec<&str> = bound.containers().map(|(container, _)| container.name.as_str()).collect();
         let name = logs.container.as_deref().unwrap_or_default();
         if !names.contains(&name) {
-            return Err(refuse(Reason::NotFound, format!("the pod has no container `{name}`"))
-                .hint(format!("name one of: {}", names.join(", "))));
+            return Err(api_error(Reason::NotFound, format!("the pod has no container `{name}`"))
+                .hint(format!("specify one of: {}", names.join(", "))));
         }
-        let listed = self.shared.runtime.list().await.map_err(|error| error.refusal(what.clone()))?;
-        let seen: Vec<&Container> =
+        let listed = self.shared.runtime.list().await.map_err(|error| error.into_api_error(what.clone()))?;
+        let observed: Vec<&Container> =
             listed.iter().filter(|container| container.pod.uid == bound.reference.uid).collect();
-        let last = status::last_ended(&bound.status, name);
+        let last = status::last_terminated_id(&bound.status, name);
         let found = match logs.previous {
-            true => {
-                seen.iter().copied().find(|seen| Some(&*seen.id) == last).or_else(|| pod_state::previous(&seen, name))
-            }
-            false => pod_state::current(&seen, name),
+            true => observed
+                .iter()
+                .copied()
+                .find(|observed| Some(&*observed.id) == last)
+                .or_else(|| pod_state::previous(&observed, name)),
+            false => pod_state::current(&observed, name),
         };
         let container = found.ok_or_else(|| {
-            let was_there = status::next_attempt(&bound.status, name) > 0;
-            let because = match (logs.previous, bound.ended() && was_there) {
-                (true, _) => format!("there is no earlier container of `{name}` in pod {}", logs.pod),
-                (false, false) => format!("there is no container yet of `{name}` in pod {}", logs.pod),
+            let has_run = status::next_attempt(&bound.status, name) > 0;
+            let because = match (logs.previous, bound.is_finished() && has_run) {
+                (true, _) => format!("previous terminated container `{name}` in pod {} not found", logs.pod),
+                (false, false) => format!("container `{name}` in pod {} has not been created yet", logs.pod),
                 (false, true) => format!(
-                    "the pod has ended, and its container `{name}` was removed: those go where a disk is full, the oldest first"
+                    "the pod has finished and its container `{name}` was garbage collected to free disk space \
+                     (oldest first)"
                 ),
             };
-            refuse(Reason::BadRequest, because)
+            api_error(Reason::BadRequest, because)
         })?;
-        let lines = LogLines { follow: logs.follow, tail: logs.tail, since, timestamps: logs.timestamps };
-        let stream =
-            self.shared.runtime.logs(&container.id, &lines).await.map_err(|error| error.refusal(what.clone()))?;
-        Ok(stream.map(move |item| item.map_err(|error| error.refusal(what.clone()))).boxed())
+        let lines = LogOptions { follow: logs.follow, tail: logs.tail, since, timestamps: logs.timestamps };
+        let stream = self
+            .shared
+            .runtime
+            .logs(&container.id, &lines)
+            .await
+            .map_err(|error| error.into_api_error(what.clone()))?;
+        Ok(stream.map(move |item| item.map_err(|error| error.into_api_error(what.clone()))).boxed())
     }
 
     pub(crate) fn runtime(&self) -> &dyn Runtime {
         &*self.shared.runtime
     }
 
-    /// The id of the container that a connection is meant for.
-    pub(crate) async fn container(&self, connect: &Connect) -> Result<String, Refusal> {
-        let (bound, listed) = self.seen(connect).await?;
+    /// Returns the ID of the container that a streaming connection targets.
+    pub(crate) async fn container(&self, connect: &Connect) -> Result<String, ApiError> {
+        let (bound, listed) = self.target_pod(connect).await?;
         let name = connect.container.as_deref().unwrap_or_default();
-        let seen: Vec<&Container> = listed.iter().collect();
-        let running = matches!(connect.purpose, Purpose::Exec { .. } | Purpose::Attach { .. });
-        let because = match pod_state::current(&seen, name) {
+        let observed: Vec<&Container> = listed.iter().collect();
+        let running = matches!(connect.purpose, StreamKind::Exec { .. } | StreamKind::Attach { .. });
+        let because = match pod_state::current(&observed, name) {
             Some(container) if !running || container.is_running() => return Ok(container.id.clone()),
-            Some(_) => format!("container `{name}` does not run"),
-            None => format!("there is no container `{name}` yet"),
+            Some(_) => format!("container `{name}` is not running"),
+            None => format!("container `{name}` has not been created yet"),
         };
-        Err(not_so(connect, &bound, because))
+        Err(pod_state_error(connect, &bound, because))
     }
 
-    /// The id of the holder of the pod that a connection is meant for, and the pod's address.
-    pub(crate) async fn network(&self, connect: &Connect) -> Result<(String, Ipv4Addr), Refusal> {
-        let (bound, listed) = self.seen(connect).await?;
-        let seen: Vec<&Container> = listed.iter().collect();
-        let holder = plan::holder(&seen);
+    /// Returns the sandbox ID and the address of the pod that a streaming connection targets.
+    pub(crate) async fn network(&self, connect: &Connect) -> Result<(String, Ipv4Addr), ApiError> {
+        let (bound, listed) = self.target_pod(connect).await?;
+        let observed: Vec<&Container> = listed.iter().collect();
+        let sandbox = plan::current_sandbox(&observed);
         let address: Option<Ipv4Addr> =
-            plan::address(&bound, holder, &self.shared.host_address.to_string()).parse().ok();
-        let network = holder.map(|holder| holder.id.clone()).zip(address);
-        network.ok_or_else(|| not_so(connect, &bound, "the pod has no address: it does not run".to_owned()))
+            plan::pod_ip(&bound, sandbox, &self.shared.host_address.to_string()).parse().ok();
+        let network = sandbox.map(|sandbox| sandbox.id.clone()).zip(address);
+        network
+            .ok_or_else(|| pod_state_error(connect, &bound, "the pod is not running and has no IP address".to_owned()))
     }
 
-    /// The pod that a connection is meant for, and its containers.
-    async fn seen(&self, connect: &Connect) -> Result<(BoundPod, Vec<Container>), Refusal> {
-        let bound = self.bound(&connect.namespace, &connect.pod, &connect.undone())?;
-        let mut listed = self.shared.runtime.list().await.map_err(|error| error.refusal(connect.undone()))?;
+    /// Returns the pod that a streaming connection targets, and its containers.
+    async fn target_pod(&self, connect: &Connect) -> Result<(BoundPod, Vec<Container>), ApiError> {
+        let bound = self.bound_pod(&connect.namespace, &connect.pod, &connect.failure_summary())?;
+        let mut listed =
+            self.shared.runtime.list().await.map_err(|error| error.into_api_error(connect.failure_summary()))?;
         listed.retain(|container| container.pod.uid == bound.reference.uid);
         Ok((bound, listed))
     }
 
-    /// A pod of this node.
-    fn bound(&self, namespace: &str, name: &str, what: &str) -> Result<BoundPod, Refusal> {
+    /// Looks up a pod that is bound to this node.
+    fn bound_pod(&self, namespace: &str, name: &str, what: &str) -> Result<BoundPod, ApiError> {
         let stored = self.shared.snapshots.borrow().find(&PODS, Some(namespace), name).cloned();
-        let bound = stored.and_then(|stored| BoundPod::read(&stored, &self.shared.node));
+        let bound = stored.and_then(|stored| BoundPod::from_stored(&stored, &self.shared.node));
         bound.ok_or_else(|| {
-            Refusal::new(Reason::NotFound, what, format!("pod {name} is not on node {}", self.shared.node))
+            ApiError::new(Reason::NotFound, what, format!("pod {name} is not on node {}", self.shared.node))
         })
     }
 }
 
-/// The pod is not as it would have to be.
-fn not_so(connect: &Connect, bound: &BoundPod, because: String) -> Refusal {
-    Refusal::new(Reason::Conflict, connect.undone(), because)
-        .hint(format!("`quorate describe pod {}` says how it is", bound.reference.name))
+/// Builds the error for a pod that is in the wrong state for a connection.
+fn pod_state_error(connect: &Connect, bound: &BoundPod, because: String) -> ApiError {
+    ApiError::new(Reason::Conflict, connect.failure_summary(), because)
+        .hint(format!("run `quorate describe pod {}` to see its state", bound.reference.name))
 }
 
 #[cfg(test)]

@@ -1,36 +1,38 @@
-//! What the agent must know about its node before it starts.
+//! Static configuration of the agent.
 //!
-//! Invariant: nothing here changes while the agent runs; what may change comes with the snapshot.
+//! These values are fixed while the agent runs. Anything that can change is read from the snapshot.
 
 use std::{net::Ipv4Addr, time::Duration};
 
 use quorate_proto::ids::ClusterId;
 
-/// Which node this is, and how its pods see the cluster.
+/// The node's identity and the cluster settings that its pods need.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The cluster. Containers of other clusters are never touched.
+    /// The cluster ID. The agent never touches containers of other clusters.
     pub cluster: ClusterId,
-    /// The node's name: only pods whose `spec.nodeName` is this are run.
+    /// The node's name. The agent runs only pods whose `spec.nodeName` matches it.
     pub node: String,
     /// The node's own address: `status.hostIP`, and the address of pods with `hostNetwork`.
     pub host_address: Ipv4Addr,
-    /// Where the cluster's names are resolved: the pods' only name server.
+    /// Address of the cluster DNS server, which is the pods' only nameserver.
     pub dns: Ipv4Addr,
-    /// The cluster zone, for example `cluster.local`.
+    /// The cluster domain, for example `cluster.local`.
     pub zone: String,
-    /// How long a ready pod that is to be deleted is left alone at most, until every node's routes have forgotten it. Counts within its
-    /// grace period, and takes no more than half of it.
+    /// Maximum time that a ready, terminating pod keeps running while the nodes remove it from
+    /// their routes. This counts towards the pod's grace period and is capped at half of it.
     pub drain: Duration,
-    /// The most containers that are started at the same time.
+    /// Maximum number of concurrent container starts.
     pub parallel_starts: usize,
 }
 
 impl Config {
-    /// Nodes that hear each other say within milliseconds that they have forgotten a pod; one that died a moment ago never does.
-    pub const DRAIN: Duration = Duration::from_secs(5);
+    /// Default drain timeout. Reachable nodes confirm an endpoint's removal within milliseconds,
+    /// but a node that has just failed never does.
+    pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Half again as many starts as cores keep the engine busy; more only make each one wait longer (measured on Docker 20.10).
+    /// Returns 1.5 starts per core, which saturates the engine. More only increases the latency of
+    /// each start (measured on Docker 20.10).
     #[must_use]
     pub const fn parallel_starts(cores: usize) -> usize {
         let starts = cores.saturating_mul(3) / 2;

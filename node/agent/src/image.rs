@@ -1,8 +1,11 @@
-//! This node's images: taken in from an archive, handed out, got from another node, agreed on with the pods of the same template.
+//! Node-local image management: import, export, peer-to-peer transfer and image pinning per pod
+//! template.
 //!
-//! Invariant: what another node gives is used only if it is what was asked for by its id, and none gives an image to a machine that cannot run
-//! it; the same image is got once at a time. What is beyond this machine is held by the agent's tasks alone: it leads back to whoever holds
-//! the agent, and must end with it.
+//! The handles to peers and to the API are owned by the agent's tasks and only weakly referenced
+//! here. They refer back to the agent's owner, so they must be dropped when the agent stops.
+//!
+//! Invariant: an image from a peer is used only if it has the requested ID. No image is sent to a
+//! machine that cannot run it. At most one transfer per image is in flight.
 
 pub(crate) mod archive;
 pub(crate) mod gc;
@@ -21,7 +24,7 @@ use std::{
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_objects::snapshot::Snapshot;
-use quorate_proto::rpc::{Fact, image::TemplateImage};
+use quorate_proto::rpc::{StatusUpdate, image::TemplateImage};
 use tokio::{
     sync::{Notify, Semaphore, watch},
     time::timeout,
@@ -29,201 +32,219 @@ use tokio::{
 
 use self::inventory::Inventory;
 use crate::{
-    runtime::{Archive, Credentials, Fetched, Image, Packed, PodRef, Runtime, RuntimeError},
+    runtime::{Archive, ArchivedImage, Credentials, Image, PodRef, PullProgress, Runtime, RuntimeError},
     status::reporter::Reporter,
 };
 
-/// How long the cluster may take to say what a template's pods agreed on; who is cut off goes on with what it has.
-const AGREE: Duration = Duration::from_secs(5);
+/// Timeout for learning a template's pinned image. A partitioned node then proceeds with its local
+/// image.
+const PIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Images that are handed out at the same time. Of each the engine has a packed copy on its disk until all of it was taken.
-const PACKED: u32 = 4;
+/// Maximum number of concurrent exports. The engine keeps an archive of each on disk until it is
+/// fully read.
+const MAX_CONCURRENT_EXPORTS: u32 = 4;
 
-/// What engines say when their disk is full.
-pub(crate) const NO_ROOM: &str = "no space left";
+/// Substring of the engine's error when its disk is full.
+pub(crate) const NO_SPACE_MESSAGE: &str = "no space left";
 
-/// Other nodes, which may have an image that no registry gives.
+/// Access to other nodes, which may have an image that no registry serves.
 #[async_trait]
-pub trait Peers: Send + Sync + 'static {
-    /// An image by its id, from any node that has it and is not named in `except`: the node's name, and an archive.
+pub trait ImagePeers: Send + Sync + 'static {
+    /// Fetches an image by ID from any node not in `except`. Returns that node's name and the
+    /// archive.
     ///
     /// # Errors
-    /// If no such node gives it: [`RuntimeError::Unfit`] if one has it for other machines than this.
+    /// Fails if no such node serves the image, with [`RuntimeError::ArchitectureMismatch`] if a
+    /// node has it only for another architecture.
     async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, Archive), RuntimeError>;
 
-    /// Whether a node has a loaded image that comes before this one, in an order that is the same for all: the first of them keeps it.
-    async fn before_us(&self, id: &str) -> bool;
+    /// Returns whether a node that precedes this one in a cluster-wide order has the loaded image.
+    /// The first such node retains it.
+    async fn is_held_by_preceding_node(&self, id: &str) -> bool;
 }
 
-/// Whom to ask beyond this machine.
-pub(crate) struct Beyond {
-    pub(crate) peers: Arc<dyn Peers>,
+/// Handles for reaching the rest of the cluster.
+pub(crate) struct ClusterHandles {
+    pub(crate) peers: Arc<dyn ImagePeers>,
     pub(crate) reporter: Arc<dyn Reporter>,
 }
 
-/// See the module. Cheap to clone.
+/// Manages this node's images. Cheap to clone.
 #[derive(Clone)]
-pub struct Images {
+pub struct ImageManager {
     runtime: Arc<dyn Runtime>,
-    /// Nothing once the agent stops.
-    beyond: Weak<Beyond>,
+    /// Cannot be upgraded once the agent has stopped.
+    cluster: Weak<ClusterHandles>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     inventory: Inventory,
-    /// Told when there was no room for an image.
-    full: Arc<Notify>,
-    /// One for each image that is handed out; all for one where the disk may not hold so many copies.
-    packing: Arc<Semaphore>,
-    /// Held by whoever gets the image of an id.
-    under_way: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
+    /// Notified when an image did not fit on the disk.
+    disk_full: Arc<Notify>,
+    /// One permit per export. An export takes all permits if the disk may not hold that many
+    /// archives.
+    export_permits: Arc<Semaphore>,
+    /// One lock per image ID, held while the image is fetched.
+    in_flight: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
 }
 
-impl std::fmt::Debug for Images {
+impl std::fmt::Debug for ImageManager {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Images").finish_non_exhaustive()
+        formatter.debug_struct("ImageManager").finish_non_exhaustive()
     }
 }
 
-impl Images {
+impl ImageManager {
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
-        beyond: Weak<Beyond>,
+        cluster: Weak<ClusterHandles>,
         snapshots: watch::Receiver<Arc<Snapshot>>,
         inventory: Inventory,
-        full: Arc<Notify>,
+        disk_full: Arc<Notify>,
     ) -> Self {
-        let packing = Arc::new(Semaphore::new(PACKED as usize));
-        Self { runtime, beyond, snapshots, inventory, full, packing, under_way: Arc::default() }
+        let export_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_EXPORTS as usize));
+        Self { runtime, cluster, snapshots, inventory, disk_full, export_permits, in_flight: Arc::default() }
     }
 
-    /// A container is made from an image that is here.
-    pub(crate) fn found(&self, id: &str) {
-        self.inventory.found(id);
+    /// Records that a container is being created from a local image.
+    pub(crate) fn record_present(&self, id: &str) {
+        self.inventory.record_present(id);
     }
 
-    /// Whether an image is here.
+    /// Returns whether the image is present on this node.
     ///
     /// # Errors
-    /// If the runtime does not answer.
+    /// Fails if the runtime is unavailable.
     pub async fn has(&self, id: &str) -> Result<bool, RuntimeError> {
         Ok(self.runtime.image(id).await?.is_some())
     }
 
-    /// An image, by its id, as an archive for a machine of this architecture; empty: not known. It begins when it is its turn.
+    /// Exports an image by ID for the architecture `machine`, which is empty if unknown. The stream
+    /// starts once an export permit is free.
     ///
     /// # Errors
-    /// If it is not here or does not fit there, or the runtime does not answer.
-    pub async fn hand_out(&self, id: &str, machine: &str) -> Result<Archive, RuntimeError> {
-        let missing = || RuntimeError::NotFound(format!("there is no image {id}"));
+    /// Fails if the image is missing or incompatible with `machine`, or if the runtime is
+    /// unavailable.
+    pub async fn export(&self, id: &str, machine: &str) -> Result<Archive, RuntimeError> {
+        let missing = || RuntimeError::NotFound(format!("image {id} not found"));
         let image = self.runtime.image(id).await?.ok_or_else(missing)?;
-        fit(&image, machine)?;
-        let scarce = self.runtime.disk().await.is_ok_and(|disk| disk.free / u64::from(PACKED) < image.size);
-        let turn = Arc::clone(&self.packing).acquire_many_owned(if scarce { PACKED } else { 1 });
+        check_architecture(&image, machine)?;
+        let scarce = self
+            .runtime
+            .image_disk_space()
+            .await
+            .is_ok_and(|disk| disk.free / u64::from(MAX_CONCURRENT_EXPORTS) < image.size);
+        let permit =
+            Arc::clone(&self.export_permits).acquire_many_owned(if scarce { MAX_CONCURRENT_EXPORTS } else { 1 });
         let (runtime, id) = (Arc::clone(&self.runtime), id.to_owned());
         let archive = async move {
-            let turn = turn.await;
+            let permit = permit.await;
             let archive = runtime.export(&id).await?;
-            let pieces = stream::unfold((archive, turn), async |(mut archive, turn)| {
-                Some((archive.next().await?, (archive, turn)))
+            let pieces = stream::unfold((archive, permit), async |(mut archive, permit)| {
+                Some((archive.next().await?, (archive, permit)))
             });
             Ok::<_, RuntimeError>(pieces)
         };
         Ok(stream::once(archive).try_flatten().boxed())
     }
 
-    /// Takes in the images of an archive; their names in it mean nothing here.
+    /// Imports the images in an archive, ignoring the tags that it contains.
     ///
     /// # Errors
-    /// If it is no archive of images, or the runtime refuses it.
-    pub async fn take_in(&self, archive: Archive) -> Result<Vec<Packed>, RuntimeError> {
-        let packed = self.runtime.import(archive).await.inspect_err(|error| self.failed(error))?;
-        packed.iter().for_each(|image| self.inventory.found(&image.id));
-        Ok(packed)
+    /// Fails if the archive is invalid or the runtime rejects it.
+    pub async fn import(&self, archive: Archive) -> Result<Vec<ArchivedImage>, RuntimeError> {
+        let imported = self.runtime.import(archive).await.inspect_err(|error| self.trigger_gc_if_disk_full(error))?;
+        imported.iter().for_each(|image| self.inventory.record_present(&image.id));
+        Ok(imported)
     }
 
-    /// Fetches an image from its registry.
+    /// Pulls an image from its registry.
     pub(crate) async fn pull(
         &self,
         reference: &str,
         credentials: &[Credentials],
-        fetched: &watch::Sender<Fetched>,
+        fetched: &watch::Sender<PullProgress>,
     ) -> Result<Image, RuntimeError> {
-        self.runtime.pull(reference, credentials, fetched).await.inspect_err(|error| self.failed(error))
+        self.runtime
+            .pull(reference, credentials, fetched)
+            .await
+            .inspect_err(|error| self.trigger_gc_if_disk_full(error))
     }
 
-    /// Has room made for the next try if that is what was missing.
-    fn failed(&self, error: &RuntimeError) {
-        if lacks_room(error) {
-            self.full.notify_one();
+    /// Triggers image garbage collection before the next attempt if the disk was full.
+    fn trigger_gc_if_disk_full(&self, error: &RuntimeError) {
+        if is_disk_full(error) {
+            self.disk_full.notify_one();
         }
     }
 
-    /// Gets an image from another node, unless it is here. `arrived` counts the bytes. Returns the image, and who gave it.
+    /// Fetches an image from a peer unless it is already present. Returns the image and the name of
+    /// that peer. `received` counts the bytes transferred.
     ///
     /// # Errors
-    /// If no node that can be asked gives it.
-    pub async fn from_peers(
+    /// Fails if no reachable node serves the image.
+    pub async fn fetch_from_peers(
         &self,
         id: &str,
-        arrived: &Arc<AtomicU64>,
+        received: &Arc<AtomicU64>,
     ) -> Result<(Image, Option<String>), RuntimeError> {
-        let turn = Arc::clone(self.lock().entry(id.to_owned()).or_default());
+        let permit = Arc::clone(self.lock().entry(id.to_owned()).or_default());
         let got = {
-            let _turn = turn.lock().await;
-            self.get(id, arrived).await
+            let _turn = permit.lock().await;
+            self.fetch_locked(id, received).await
         };
-        drop(turn);
-        // Also those that somebody waited for who gave up.
+        drop(permit);
+        // Also removes the locks of fetches that were cancelled.
         self.lock().retain(|_, waiting| Arc::strong_count(waiting) > 1);
         got
     }
 
-    async fn get(&self, id: &str, arrived: &Arc<AtomicU64>) -> Result<(Image, Option<String>), RuntimeError> {
+    async fn fetch_locked(&self, id: &str, received: &Arc<AtomicU64>) -> Result<(Image, Option<String>), RuntimeError> {
         if let Some(image) = self.runtime.image(id).await? {
             return Ok((image, None));
         }
-        let stopping = || RuntimeError::NotFound("this node is stopping".to_owned());
-        let beyond = self.beyond.upgrade().ok_or_else(stopping)?;
-        let (mut asked, mut last) = (BTreeSet::new(), None);
+        let stopping = || RuntimeError::NotFound("this node is shutting down".to_owned());
+        let cluster = self.cluster.upgrade().ok_or_else(stopping)?;
+        let (mut tried, mut last) = (BTreeSet::new(), None);
         let missing = loop {
-            let (node, archive) = match beyond.peers.image(id, &asked).await {
+            let (node, archive) = match cluster.peers.image(id, &tried).await {
                 Ok(given) => given,
                 Err(missing) => break missing,
             };
-            let count = Arc::clone(arrived);
+            let count = Arc::clone(received);
             let counted = archive.inspect(move |piece| {
                 let bytes = piece.as_ref().map_or(0, bytes::Bytes::len);
                 count.fetch_add(bytes as u64, Ordering::Relaxed);
             });
-            match self.take_in(counted.boxed()).await {
+            match self.import(counted.boxed()).await {
                 Ok(_) => match self.runtime.image(id).await? {
                     Some(image) => return Ok((image, Some(node))),
-                    None => last = Some(format!("node {node} gave another image")),
+                    None => last = Some(format!("node {node} sent a different image")),
                 },
-                // Each of the others would send all of it for nothing.
-                Err(error) if is_of_this_machine(&error) => return Err(error),
+                // The failure is local, so transfers from other peers would fail too.
+                Err(error) if is_local_failure(&error) => return Err(error),
                 Err(error) => last = Some(format!("node {node}: {error}")),
             }
-            tracing::info!(%id, why = last.as_deref(), "an image was not got from another node");
-            asked.insert(node);
+            tracing::info!(%id, why = last.as_deref(), "failed to fetch image from peer");
+            tried.insert(node);
         };
         Err(last.map_or(missing, RuntimeError::NotFound))
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<tokio::sync::Mutex<()>>>> {
-        // Nothing in it is half done.
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+        // Poisoning is harmless because the map is never left partially updated.
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says which image a container is to be made from, and returns which one all pods of its template take: the first that was told.
-    pub(crate) async fn agree(&self, pod: &PodRef, container: &str, own: TemplateImage) -> TemplateImage {
+    /// Proposes `own` as the container's image and returns the image pinned for the pod's template.
+    /// The first proposal wins.
+    pub(crate) async fn pin_image(&self, pod: &PodRef, container: &str, own: TemplateImage) -> TemplateImage {
         let PodRef { namespace, name, uid } = pod;
         let image = |snapshot: &Snapshot| {
             quorate_objects::image::pinned_for_pod(namespace, name, uid, container, &own.name, snapshot)
         };
-        if let Some(agreed) = image(&self.snapshots.borrow()) {
-            return agreed;
+        if let Some(pinned) = image(&self.snapshots.borrow()) {
+            return pinned;
         }
-        let fact = Fact::Image {
+        let update = StatusUpdate::Image {
             namespace: namespace.clone(),
             name: name.clone(),
             uid: uid.clone(),
@@ -231,35 +252,36 @@ impl Images {
             image: own.clone(),
         };
         let mut snapshots = self.snapshots.clone();
-        let agreed = timeout(AGREE, async {
-            self.beyond.upgrade()?.reporter.report(vec![fact]).await.ok()?;
+        let pinned = timeout(PIN_TIMEOUT, async {
+            self.cluster.upgrade()?.reporter.report(vec![update]).await.ok()?;
             let snapshot = Arc::clone(&*snapshots.wait_for(|snapshot| image(snapshot).is_some()).await.ok()?);
             image(&snapshot)
         });
-        agreed.await.ok().flatten().unwrap_or_else(|| {
-            tracing::warn!(pod = %pod.name, image = %own, "the cluster does not say which image its template takes; going on with this one");
+        pinned.await.ok().flatten().unwrap_or_else(|| {
+            tracing::warn!(pod = %pod.name, image = %own, "failed to determine the pinned image of the pod template; using the local image");
             own
         })
     }
 }
 
-/// Refuses an image to a machine that cannot run it. As with containerd, the larger one of a family runs what is for the smaller, too.
-pub(crate) fn fit(image: &Image, machine: &str) -> Result<(), RuntimeError> {
+/// Rejects an image that `machine` cannot run. As in containerd, a 64-bit architecture also runs
+/// images for its 32-bit counterpart.
+pub(crate) fn check_architecture(image: &Image, machine: &str) -> Result<(), RuntimeError> {
     let of = image.architecture.as_str();
     let fits = of.is_empty() || machine.is_empty() || of == machine;
     if fits || matches!((machine, of), ("amd64", "386") | ("arm64", "arm")) {
         return Ok(());
     }
-    Err(RuntimeError::Unfit { image: of.to_owned(), machine: machine.to_owned() })
+    Err(RuntimeError::ArchitectureMismatch { image: of.to_owned(), machine: machine.to_owned() })
 }
 
-fn lacks_room(error: &RuntimeError) -> bool {
-    error.to_string().contains(NO_ROOM)
+fn is_disk_full(error: &RuntimeError) -> bool {
+    error.to_string().contains(NO_SPACE_MESSAGE)
 }
 
-/// Whether it is this machine that does not take an image, whoever gives it.
-fn is_of_this_machine(error: &RuntimeError) -> bool {
-    matches!(error, RuntimeError::Absent { .. } | RuntimeError::Machine { .. }) || lacks_room(error)
+/// Returns whether an import failed for a local reason, regardless of which peer sent the image.
+fn is_local_failure(error: &RuntimeError) -> bool {
+    matches!(error, RuntimeError::Unavailable { .. } | RuntimeError::Host { .. }) || is_disk_full(error)
 }
 
 #[cfg(test)]
@@ -267,9 +289,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_fits_machines_that_run_it_and_those_of_which_nothing_is_known() {
+    fn compatible_and_unknown_architectures_are_accepted() {
         let fits = |architecture: &str, machine: &str| {
-            fit(&Image { architecture: architecture.to_owned(), ..Image::default() }, machine).is_ok()
+            check_architecture(&Image { architecture: architecture.to_owned(), ..Image::default() }, machine).is_ok()
         };
         for (image, machine) in [("amd64", "amd64"), ("386", "amd64"), ("arm", "arm64"), ("", "arm64"), ("arm64", "")] {
             assert!(fits(image, machine), "{image} on {machine}");

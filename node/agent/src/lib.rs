@@ -1,11 +1,15 @@
-//! Runs the pods bound to this node.
+//! The node agent, which runs the pods bound to this node, like the kubelet.
 //!
-//! The newest snapshot says what is wanted, the runtime shows what is there; the plan is a pure function of both, of what is remembered
-//! and of now. Everything the agent does to its machine goes through [`Runtime`]; everything it tells the cluster goes through
-//! [`Reporter`]; what it must know of other nodes' routes it asks [`Withdrawal`], and for images that no registry gives it asks [`Peers`].
-//! How its pods are it also shows its own node, at once: [`Presence`].
+//! The latest snapshot is the desired state and the runtime provides the observed state. The plan
+//! is a pure function of both, of in-memory pod state and of the current time.
 //!
-//! Invariant: restarting the agent restarts no container; containers of other clusters, and foreign ones, are never touched.
+//! All effects on the machine go through [`Runtime`], and all status reports through [`Reporter`].
+//! [`EndpointDrain`] waits for other nodes to update their routes, and [`ImagePeers`] fetches
+//! images that no registry serves. Pod readiness is also published directly to the local node as
+//! [`LocalEndpoint`].
+//!
+//! Invariant: restarting the agent restarts no container. Containers of other clusters and
+//! unmanaged containers are never touched.
 
 mod agent;
 mod config;
@@ -22,20 +26,20 @@ mod sync;
 mod testing;
 mod volume;
 
-pub use agent::{Agent, Parts};
+pub use agent::{Agent, AgentDependencies};
 pub use config::Config;
 pub use device::cdi::kind as kind_of_device;
-pub use eviction::node_pressure::Pressure;
-pub use image::archive::Packed;
+pub use eviction::node_pressure::NodePressure;
+pub use image::archive::ArchivedImage;
 pub use image::inventory::StoredImage;
-pub use image::{Images, Peers};
+pub use image::{ImageManager, ImagePeers};
 pub use pod::cgroup_limits::Limits;
 pub use probe::tls::Tls;
-pub use probe::{Answer, Check};
-pub use runtime::{Info, Runtime, RuntimeError};
-pub use status::local_endpoints::Presence;
-pub use status::reporter::{MAX_FACTS, MAX_REPORT, ReportError, Reporter};
-pub use status::runtime_health::Trouble;
-pub use streaming::{Inputs, gone};
-pub use sync::endpoint_drain::Withdrawal;
-pub use sync::stop_all::halt;
+pub use probe::{ProbeHandler, ProbeResult};
+pub use runtime::{Runtime, RuntimeError, RuntimeInfo};
+pub use status::local_endpoints::LocalEndpoint;
+pub use status::reporter::{MAX_REPORT_BYTES, MAX_UPDATES, ReportError, Reporter};
+pub use status::runtime_health::RuntimeHealth;
+pub use streaming::{InputStream, client_disconnected};
+pub use sync::endpoint_drain::EndpointDrain;
+pub use sync::stop_all::stop_all_containers;

@@ -1,6 +1,7 @@
-//! A pod bound to this node, read once per version of its object.
+//! A pod bound to this node, decoded once per object revision.
 //!
-//! Invariant: a fingerprint is made from the stored JSON, not from a typed view, so a newer binary does not restart what an older made.
+//! Invariant: container hashes are computed from the stored JSON, not from a typed view, so a newer
+//! binary does not restart the containers that an older one created.
 
 pub(crate) mod cgroup_limits;
 pub(crate) mod env;
@@ -12,10 +13,10 @@ pub(crate) mod runtime_spec;
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_objects::{
-    admission::Amounts,
+    admission::ResourceList,
     k8s::api::core::v1::{Container, Pod, PodSpec},
     object::Object,
-    pod::{node_capacity::is_more, node_name},
+    pod::{node_capacity::is_increase, node_name},
     snapshot::Stored,
 };
 use quorate_proto::kv::txn::Revision;
@@ -23,11 +24,12 @@ use serde_json::{Value, json};
 
 use crate::runtime::PodRef;
 
-/// What a pod gets to stop if it does not say.
-pub(crate) const GRACE: Duration = Duration::from_secs(30);
+/// Default `terminationGracePeriodSeconds`.
+pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 
-/// What a container gets to stop although its hook, or others of its pod, have used up the grace, as in the kubelet.
-pub(crate) const LEAST_GRACE: Duration = Duration::from_secs(2);
+/// Minimum grace period for a container after hooks or other containers have used up the pod's, as
+/// in the kubelet.
+pub(crate) const MIN_GRACE: Duration = Duration::from_secs(2);
 
 /// A pod bound to this node.
 #[derive(Debug, Clone)]
@@ -36,50 +38,54 @@ pub(crate) struct BoundPod {
     pub(crate) modified: Revision,
     pub(crate) pod: Pod,
     pub(crate) spec: PodSpec,
-    /// What it may take of each resource, as a whole.
-    pub(crate) limits: Amounts,
-    /// `status` as the store has it.
+    /// The pod's total resource limits.
+    pub(crate) limits: ResourceList,
+    /// The stored `status`.
     pub(crate) status: Value,
-    /// What it asks for.
-    pub(crate) asks: Amounts,
-    /// How it was before it asked for more, while it does not have that.
-    pub(crate) before: Option<Box<Before>>,
-    /// Why it has to wait for more.
+    /// The pod's total resource requests.
+    pub(crate) requests: ResourceList,
+    /// The currently allocated resources, while a resize that increases requests is pending.
+    pub(crate) pre_resize: Option<Box<PreResize>>,
+    /// The reason why the resize is deferred.
     pub(crate) deferred: Option<String>,
-    /// By container: of what it is made from, and of all that is written of it, as older versions had it.
+    /// Two hashes per container: without `resources`, and of the complete definition as older
+    /// releases computed it.
     hashes: BTreeMap<String, [String; 2]>,
 }
 
-/// A pod with the resources that its node told last.
+/// A pod's spec and requests with the resources that the node last reported.
 #[derive(Debug, Clone)]
-pub(crate) struct Before {
+pub(crate) struct PreResize {
     spec: PodSpec,
-    pub(crate) asks: Amounts,
+    pub(crate) requests: ResourceList,
 }
 
-/// Which list of the pod's spec a container is in.
+/// The kind of a container within its pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It must end well before the next one starts.
+    /// An init container, which must succeed before the next container starts.
     Init,
-    /// It is started in its turn and goes on beside the others (an init container with `restartPolicy: Always`).
+    /// An init container with `restartPolicy: Always`, which starts in order and keeps running.
     Sidecar,
-    /// One of the pod's own.
+    /// An app container.
     Main,
 }
 
 impl BoundPod {
-    /// Reads a pod; `None` if it is bound elsewhere, or written by a version whose pods cannot be read here. Such a one can still be deleted:
-    /// it is taken for one without containers.
-    pub(crate) fn read(stored: &Stored, node: &str) -> Option<Self> {
+    /// Decodes a pod. Returns `None` if it is bound to another node or was written by a release
+    /// that this one cannot decode.
+    ///
+    /// An undecodable pod that is being deleted is treated as a pod without containers, so that the
+    /// deletion completes.
+    pub(crate) fn from_stored(stored: &Stored, node: &str) -> Option<Self> {
         let object = &stored.object;
         if node_name(object) != Some(node) {
             return None;
         }
-        let pod = match object.view::<Pod>().or_else(|error| to_be_stopped(object).ok_or(error)) {
+        let pod = match object.view::<Pod>().or_else(|error| minimal_deleted_pod(object).ok_or(error)) {
             Ok(pod) => pod,
             Err(error) => {
-                tracing::error!(key = %stored.key, %error, "a pod bound here cannot be read and is left alone");
+                tracing::error!(key = %stored.key, %error, "failed to decode a pod bound to this node; skipping it");
                 return None;
             }
         };
@@ -89,10 +95,10 @@ impl BoundPod {
             .flatten()
             .filter_map(|container| Some((container.get("name")?.as_str()?.to_owned(), fingerprints(container))))
             .collect();
-        let asks = Amounts::of_pod(object, "requests");
+        let requests = ResourceList::from_pod(object, "requests");
         Some(Self {
-            before: Before::of(object, &asks).map(Box::new),
-            asks,
+            pre_resize: PreResize::from_pod(object, &requests).map(Box::new),
+            requests,
             deferred: None,
             reference: PodRef {
                 namespace: object.namespace()?.to_owned(),
@@ -102,24 +108,25 @@ impl BoundPod {
             modified: stored.modified,
             spec: pod.spec.clone()?,
             pod,
-            limits: Amounts::of_pod(object, "limits"),
+            limits: ResourceList::from_pod(object, "limits"),
             status: object.at(&["status"]).cloned().unwrap_or(Value::Null),
             hashes,
         })
     }
 
-    /// The pod as it goes on while it has to wait for more.
-    pub(crate) fn deferred(&self, why: &str) -> Self {
+    /// Returns the pod with its current resources, for use while its resize is deferred.
+    pub(crate) fn with_deferred_resize(&self, why: &str) -> Self {
         let mut deferred = Self { deferred: Some(why.to_owned()), ..self.clone() };
-        if let Some(before) = &self.before {
+        if let Some(before) = &self.pre_resize {
             deferred.spec = before.spec.clone();
         }
         deferred
     }
 
-    /// What tells the pod from others, and from what it was before.
+    /// Returns a key that identifies this pod and its current version.
     pub(crate) fn version(&self) -> (&str, Revision, Option<&str>) {
-        // Without `..`: all else was read from that version of the object, or follows from its having to wait for more.
+        // Destructured without `..` so that new fields are considered here. The others derive from
+        // the object revision or from `deferred`.
         let Self {
             reference,
             modified,
@@ -128,14 +135,14 @@ impl BoundPod {
             spec: _,
             limits: _,
             status: _,
-            asks: _,
-            before: _,
+            requests: _,
+            pre_resize: _,
             hashes: _,
         } = self;
         (reference.uid.as_str(), *modified, deferred.as_deref())
     }
 
-    /// The containers in the order they start, each with its stage.
+    /// Returns the containers in start order, each with its stage.
     pub(crate) fn containers(&self) -> impl Iterator<Item = (&Container, Stage)> {
         let init = self.spec.init_containers.iter().flatten().map(|container| {
             let sidecar = container.restart_policy.as_deref() == Some("Always");
@@ -148,33 +155,33 @@ impl BoundPod {
         self.hashes.get(container).map_or("", |[made_from, _]| made_from.as_str())
     }
 
-    /// Whether a container with this fingerprint is as the pod has it.
-    pub(crate) fn is_made_from(&self, container: &str, hash: &str) -> bool {
+    /// Returns whether `hash` matches the container's current definition.
+    pub(crate) fn matches_hash(&self, container: &str, hash: &str) -> bool {
         self.hashes.get(container).is_some_and(|known| known.iter().any(|known| known == hash))
     }
 
-    pub(crate) const fn deleting(&self) -> bool {
+    pub(crate) const fn is_deleting(&self) -> bool {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// The pod ended for good: it is never started again.
-    pub(crate) fn ended(&self) -> bool {
+    /// Returns whether the pod is in a terminal phase and never runs again.
+    pub(crate) fn is_finished(&self) -> bool {
         matches!(self.status.get("phase").and_then(Value::as_str), Some("Succeeded" | "Failed"))
     }
 
-    /// What the pod gets to stop: the deletion's grace period, or else its own.
+    /// Returns the grace period of the deletion if there is one, or else the pod's own.
     pub(crate) fn grace(&self) -> Duration {
         let metadata = &self.pod.metadata;
-        let asked = metadata.deletion_grace_period_seconds.filter(|_| self.deleting());
-        let seconds = asked.or(self.spec.termination_grace_period_seconds);
-        seconds.and_then(|seconds| u64::try_from(seconds).ok()).map_or(GRACE, Duration::from_secs)
+        let requested = metadata.deletion_grace_period_seconds.filter(|_| self.is_deleting());
+        let seconds = requested.or(self.spec.termination_grace_period_seconds);
+        seconds.and_then(|seconds| u64::try_from(seconds).ok()).map_or(DEFAULT_GRACE, Duration::from_secs)
     }
 
     pub(crate) fn host_network(&self) -> bool {
         self.spec.host_network == Some(true)
     }
 
-    /// Whether a container of this stage that ended is started again.
+    /// Returns whether a container of this stage is restarted after exiting with `code`.
     pub(crate) fn restarts(&self, stage: Stage, code: i32) -> bool {
         match (self.spec.restart_policy.as_deref().unwrap_or("Always"), stage) {
             (_, Stage::Sidecar) => true,
@@ -185,30 +192,34 @@ impl BoundPod {
     }
 }
 
-impl Before {
-    /// Of a pod that asks for more than its node has told that its containers have.
-    fn of(pod: &Object, asks: &Amounts) -> Option<Self> {
+impl PreResize {
+    /// Returns `Some` if the pod requests more than its container statuses report.
+    fn from_pod(pod: &Object, requests: &ResourceList) -> Option<Self> {
         let mut before = pod.clone();
-        for (list, told) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
-            let told = pod.items(&["status", told]);
+        for (list, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
+            let statuses = pod.items(&["status", statuses]);
             let mut containers = pod.items(&["spec", list]).to_vec();
             for container in &mut containers {
-                if let Some(told) = told.iter().find(|told| told.get("name") == container.get("name")) {
-                    container["resources"] = told.get("resources").cloned().unwrap_or_else(|| json!({}));
+                if let Some(statuses) = statuses.iter().find(|statuses| statuses.get("name") == container.get("name")) {
+                    container["resources"] = statuses.get("resources").cloned().unwrap_or_else(|| json!({}));
                 }
             }
             if !containers.is_empty() {
                 before.set(&["spec", list], containers);
             }
         }
-        let had = Amounts::of_pod(&before, "requests");
-        // Hardly any pod does: only then is it read a second time.
-        if is_more(&had, asks) { Some(Self { spec: before.view::<Pod>().ok()?.spec?, asks: had }) } else { None }
+        let allocated = ResourceList::from_pod(&before, "requests");
+        // Decode the pod a second time only in this rare case.
+        if is_increase(&allocated, requests) {
+            Some(Self { spec: before.view::<Pod>().ok()?.spec?, requests: allocated })
+        } else {
+            None
+        }
     }
 }
 
-/// What has to be known of a pod that is to be deleted, whatever else is written of it.
-fn to_be_stopped(pod: &Object) -> Option<Pod> {
+/// Returns the minimal view of a deleted pod that is needed to terminate it.
+fn minimal_deleted_pod(pod: &Object) -> Option<Pod> {
     pod.deletion_timestamp()?;
     let mut bare = pod.clone();
     bare.set(&["spec"], json!({ "containers": [] }));
@@ -216,7 +227,10 @@ fn to_be_stopped(pod: &Object) -> Option<Pod> {
     bare.view().ok()
 }
 
-/// Tells whether a container is to be made anew: equal for equal JSON, whatever it may use, since that changes while it runs.
+/// Returns the hashes that decide whether a container must be recreated.
+///
+/// Equal JSON gives equal hashes. The first hash excludes `resources`, which can be resized in
+/// place.
 fn fingerprints(container: &Value) -> [String; 2] {
     let mut made_from = container.clone();
     if let Value::Object(fields) = &mut made_from {
@@ -231,7 +245,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A pod as the API would store it, from its spec.
+    /// Returns a stored pod with the given spec.
     pub(crate) fn stored(name: &str, spec: Value) -> Stored {
         with_metadata(name, spec, &json!({}), &json!({}))
     }
@@ -247,16 +261,16 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn bound(name: &str, spec: Value) -> BoundPod {
-        BoundPod::read(&stored(name, spec), "n1").unwrap()
+        BoundPod::from_stored(&stored(name, spec), "n1").unwrap()
     }
 
     #[test]
-    fn a_pod_bound_to_another_node_is_none_of_ours() {
-        assert!(BoundPod::read(&stored("web", json!({"containers": []})), "n2").is_none());
+    fn pod_bound_to_another_node_is_ignored() {
+        assert!(BoundPod::from_stored(&stored("web", json!({"containers": []})), "n2").is_none());
     }
 
     #[test]
-    fn a_changed_image_changes_the_fingerprint_and_a_changed_neighbour_or_limit_does_not() {
+    fn hash_depends_on_image_but_not_on_siblings_or_limits() {
         let pod = |image: &str| {
             bound("web", json!({"containers": [{"name": "a", "image": "x"}, {"name": "b", "image": image}]}))
         };
@@ -268,11 +282,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_deletion_may_shorten_the_grace_period() {
+    fn deletion_can_shorten_grace_period() {
         let spec = json!({"containers": [], "terminationGracePeriodSeconds": 60});
         assert_eq!(bound("web", spec.clone()).grace().as_secs(), 60);
         let metadata = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 1});
         let deleted = with_metadata("web", spec, &metadata, &json!({}));
-        assert_eq!(BoundPod::read(&deleted, "n1").unwrap().grace().as_secs(), 1);
+        assert_eq!(BoundPod::from_stored(&deleted, "n1").unwrap().grace().as_secs(), 1);
     }
 }

@@ -1,9 +1,11 @@
-//! Probes: when to check a container next, and what its answers add up to (pure).
+//! Startup, liveness and readiness probes: scheduling and result evaluation (pure).
 //!
-//! Numbers and meaning are the kubelet's: the startup probe holds the others back; a container whose startup or liveness probe failed
-//! too often is restarted; one whose readiness probe fails gets no traffic.
+//! Defaults and semantics follow the kubelet. The startup probe delays the others. A container is
+//! restarted when its startup or liveness probe reaches the failure threshold, and receives no
+//! traffic while its readiness probe fails.
 //!
-//! Invariant: one check of a probe is under way at a time; an answer that comes after the container was replaced changes nothing.
+//! Invariant: each probe has at most one check in flight. A result that arrives after the container
+//! was replaced is ignored.
 
 pub(crate) mod tls;
 
@@ -17,21 +19,22 @@ use quorate_proto::clock::Instant;
 
 use crate::pod::env;
 
-/// How soon a container that was never ready is checked again at first, where its period is longer: a start is not to wait for a period.
-const IMPATIENCE: Duration = Duration::from_secs(1);
+/// Initial check interval for a container that has never passed, so that startup does not wait for
+/// a full period.
+const INITIAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Later it waits for as much as one part in so many of the time that it has had, up to its period: some are never ready, and commands cost
-/// something.
-const PATIENCE: u32 = 4;
+/// The interval then grows to the elapsed time divided by this value, up to the period. Some
+/// containers never become ready, and exec probes are expensive.
+const CHECK_INTERVAL_DIVISOR: u32 = 4;
 
-/// One way to ask a container how it is.
+/// The mechanism of a probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Check {
-    /// GET; well if the status is 200 to 399.
+pub enum ProbeHandler {
+    /// An HTTP GET, which succeeds with a status from 200 to 399.
     Http {
-        /// Over TLS, whatever certificate it has.
+        /// Use TLS, without verifying the certificate.
         tls: bool,
-        /// Instead of the pod's address.
+        /// Overrides the pod IP.
         host: Option<String>,
         /// The port.
         port: u16,
@@ -39,48 +42,48 @@ pub enum Check {
         path: String,
         /// Headers to send.
         headers: Vec<(String, String)>,
-        /// Well whatever the status is.
+        /// Succeed regardless of the status.
         any_status: bool,
     },
-    /// Well if the port accepts a connection.
+    /// Succeeds if the port accepts a connection.
     Tcp {
-        /// Instead of the pod's address.
+        /// Overrides the pod IP.
         host: Option<String>,
         /// The port.
         port: u16,
     },
-    /// Well if it says over gRPC that it serves (`grpc.health.v1`).
+    /// Succeeds if the gRPC health service (`grpc.health.v1`) reports `SERVING`.
     Grpc {
         /// The port.
         port: u16,
-        /// Which of its services is asked about; empty: all of it.
+        /// The service to query. Empty for the server as a whole.
         service: String,
     },
-    /// Well if the command, run in the container, exits with 0.
+    /// Succeeds if the command exits with 0 in the container.
     Exec {
         /// The program and its arguments.
         command: Vec<String>,
     },
-    /// What this version cannot check is never well; the text says why.
+    /// A check that this release cannot run. It always fails with this message.
     Unsupported(String),
 }
 
-/// What a container answers: that it is well, maybe with something to warn of, or why it is not.
-pub type Answer = Result<Option<String>, String>;
+/// The result of one check: success with an optional warning, or a failure message.
+pub type ProbeResult = Result<Option<String>, String>;
 
-/// What a probe decides.
+/// The kind of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Purpose {
-    /// Whether it has begun.
+pub(crate) enum ProbeKind {
+    /// Checks that the container has started.
     Startup,
-    /// Whether it lives.
+    /// Checks that the container is alive.
     Liveness,
-    /// Whether it may get traffic.
+    /// Checks that the container may receive traffic.
     Readiness,
 }
 
-impl Purpose {
-    /// As messages name it: `Readiness probe failed`.
+impl ProbeKind {
+    /// Returns the name used in messages such as `Readiness probe failed`.
     #[must_use]
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -91,11 +94,11 @@ impl Purpose {
     }
 }
 
-/// What an answer changed.
+/// The effect of a result on the probe's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Nothing.
-    Same,
+pub(crate) enum ProbeTransition {
+    /// The state did not change.
+    Unchanged,
     /// The probe passes now.
     Passes,
     /// The probe fails now.
@@ -105,8 +108,8 @@ pub(crate) enum Verdict {
 /// One probe of a running container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Probe {
-    check: Check,
-    purpose: Purpose,
+    check: ProbeHandler,
+    kind: ProbeKind,
     grace: Option<Duration>,
     period: Duration,
     timeout: Duration,
@@ -114,26 +117,27 @@ pub(crate) struct Probe {
     failure_threshold: u32,
     passes: bool,
     passed_once: bool,
-    /// Answers of the same kind in a row.
-    run: (bool, u32),
-    /// When the first check that counts was begun.
+    /// The last outcome and the number of consecutive results with it.
+    streak: (bool, u32),
+    /// Start time of the first counted check.
     since: Instant,
-    /// When the last check was begun.
-    begun: Instant,
+    /// Start time of the latest check.
+    last_started: Instant,
     next: Instant,
-    under_way: bool,
+    in_flight: bool,
 }
 
 impl Probe {
-    /// A probe of a container that runs since `started`; `None` if the container has none for this purpose.
+    /// Creates the probe of a container that has run since `started`. Returns `None` if the
+    /// container defines no probe of this kind.
     #[must_use]
-    pub(crate) fn new(container: &Container, purpose: Purpose, started: Instant) -> Option<Self> {
-        let written = match purpose {
-            Purpose::Startup => &container.startup_probe,
-            Purpose::Liveness => &container.liveness_probe,
-            Purpose::Readiness => &container.readiness_probe,
+    pub(crate) fn new(container: &Container, kind: ProbeKind, started: Instant) -> Option<Self> {
+        let declared = match kind {
+            ProbeKind::Startup => &container.startup_probe,
+            ProbeKind::Liveness => &container.liveness_probe,
+            ProbeKind::Readiness => &container.readiness_probe,
         };
-        let written = written.as_ref()?;
+        let declared = declared.as_ref()?;
         let seconds = |given: Option<i32>, default: u64| {
             Duration::from_secs(given.and_then(|given| u64::try_from(given).ok()).unwrap_or(default))
         };
@@ -141,156 +145,159 @@ impl Probe {
             given.and_then(|given| u32::try_from(given).ok()).filter(|given| *given > 0).unwrap_or(default)
         };
         Some(Self {
-            check: check(container, written),
-            purpose,
-            grace: written
+            check: check(container, declared),
+            kind,
+            grace: declared
                 .termination_grace_period_seconds
                 .and_then(|seconds| u64::try_from(seconds).ok())
                 .map(Duration::from_secs),
-            period: seconds(written.period_seconds, 10).max(Duration::from_secs(1)),
-            timeout: seconds(written.timeout_seconds, 1).max(Duration::from_secs(1)),
-            success_threshold: count(written.success_threshold, 1),
-            failure_threshold: count(written.failure_threshold, 3),
-            passes: purpose == Purpose::Liveness,
+            period: seconds(declared.period_seconds, 10).max(Duration::from_secs(1)),
+            timeout: seconds(declared.timeout_seconds, 1).max(Duration::from_secs(1)),
+            success_threshold: count(declared.success_threshold, 1),
+            failure_threshold: count(declared.failure_threshold, 3),
+            passes: kind == ProbeKind::Liveness,
             passed_once: false,
-            run: (false, 0),
+            streak: (false, 0),
             since: started,
-            begun: started,
-            next: started + seconds(written.initial_delay_seconds, 0),
-            under_way: false,
+            last_started: started,
+            next: started + seconds(declared.initial_delay_seconds, 0),
+            in_flight: false,
         })
     }
 
-    /// Whether the container is taken to be well.
+    /// Returns whether the probe is currently passing.
     #[must_use]
     pub(crate) const fn passes(&self) -> bool {
         self.passes
     }
 
-    /// What the container gets to stop when it is killed for this probe; `None`: as for any other reason.
+    /// Returns the probe's `terminationGracePeriodSeconds`. `None` means the pod's.
     #[must_use]
     pub(crate) const fn grace(&self) -> Option<Duration> {
         self.grace
     }
 
-    /// Takes over what was known before the agent restarted.
-    pub(crate) const fn adopt(&mut self, passes: bool) {
+    /// Restores the state from before an agent restart.
+    pub(crate) const fn restore(&mut self, passes: bool) {
         self.passes = passes;
         self.passed_once = passes;
     }
 
-    /// When to check next; `None` while a check is under way.
+    /// Returns the time of the next check, or `None` while one is in flight.
     #[must_use]
     pub(crate) fn due(&self) -> Option<Instant> {
-        (!self.under_way).then_some(self.next)
+        (!self.in_flight).then_some(self.next)
     }
 
-    /// Begins a check.
-    pub(crate) fn begin(&mut self, now: Instant) -> (Check, Duration) {
-        self.under_way = true;
-        self.begun = now;
-        if self.run.1 == 0 {
+    /// Marks a check as in flight and returns its handler and timeout.
+    pub(crate) fn begin(&mut self, now: Instant) -> (ProbeHandler, Duration) {
+        self.in_flight = true;
+        self.last_started = now;
+        if self.streak.1 == 0 {
             self.since = now;
         }
         (self.check.clone(), self.timeout)
     }
 
-    /// Takes an answer.
-    pub(crate) fn answer(&mut self, well: bool, now: Instant) -> Verdict {
-        self.under_way = false;
-        self.run = if self.run.0 == well { (well, self.run.1.saturating_add(1)) } else { (well, 1) };
-        self.passed_once |= well;
-        // Counted from its beginning: a slow answer does not put off the next check.
-        self.next = self.begun + self.pause();
+    /// Records the result of a check.
+    pub(crate) fn record_result(&mut self, success: bool, now: Instant) -> ProbeTransition {
+        self.in_flight = false;
+        self.streak = if self.streak.0 == success { (success, self.streak.1.saturating_add(1)) } else { (success, 1) };
+        self.passed_once |= success;
+        // Measured from the start of the check, so that a slow response does not delay the next
+        // one.
+        self.next = self.last_started + self.interval();
         let end = self.since + self.period.saturating_mul(self.failure_threshold);
-        if self.purpose == Purpose::Startup && self.begun < end {
+        if self.kind == ProbeKind::Startup && self.last_started < end {
             self.next = self.next.min(end);
         }
-        let enough = match (well, self.purpose) {
-            (true, _) => self.run.1 >= self.success_threshold,
-            // It gives up when its time is over, neither sooner because it looks more often nor later because answers are slow.
-            (false, Purpose::Startup) => now >= end,
-            (false, _) => self.run.1 >= self.failure_threshold,
+        let enough = match (success, self.kind) {
+            (true, _) => self.streak.1 >= self.success_threshold,
+            // Fail by elapsed time, so that frequent checks do not shorten the allowance and slow
+            // responses do not extend it.
+            (false, ProbeKind::Startup) => now >= end,
+            (false, _) => self.streak.1 >= self.failure_threshold,
         };
         if !enough {
-            return Verdict::Same;
+            return ProbeTransition::Unchanged;
         }
-        // A startup probe does not pass before either.
-        let newly = self.passes != well || (!well && self.purpose == Purpose::Startup);
-        self.passes = well;
-        match (newly, well) {
-            (false, _) => Verdict::Same,
-            (true, true) => Verdict::Passes,
-            (true, false) => Verdict::Fails,
+        // A startup probe begins in the failing state, so its failure is always a transition.
+        let newly = self.passes != success || (!success && self.kind == ProbeKind::Startup);
+        self.passes = success;
+        match (newly, success) {
+            (false, _) => ProbeTransition::Unchanged,
+            (true, true) => ProbeTransition::Passes,
+            (true, false) => ProbeTransition::Fails,
         }
     }
 
-    /// How long after the beginning of a check the next one is due.
-    fn pause(&self) -> Duration {
-        if self.purpose == Purpose::Liveness || self.passed_once {
+    /// Returns the interval from the start of one check to the next.
+    fn interval(&self) -> Duration {
+        if self.kind == ProbeKind::Liveness || self.passed_once {
             return self.period;
         }
-        (self.begun.since(self.since) / PATIENCE).max(IMPATIENCE).min(self.period)
+        (self.last_started.since(self.since) / CHECK_INTERVAL_DIVISOR).max(INITIAL_CHECK_INTERVAL).min(self.period)
     }
 
-    /// A check that was not made (the runtime was away) is made again, and counts for nothing, nor does the time that it took.
-    pub(crate) fn undecided(&mut self, now: Instant) {
-        self.under_way = false;
-        self.next = now.max(self.begun + self.period);
-        self.since = self.since + self.next.since(self.begun);
+    /// Reschedules a check that could not run because the runtime was unavailable. Neither the
+    /// check nor its duration counts.
+    pub(crate) fn record_inconclusive(&mut self, now: Instant) {
+        self.in_flight = false;
+        self.next = now.max(self.last_started + self.period);
+        self.since = self.since + self.next.since(self.last_started);
     }
 }
 
-/// How a running container is.
+/// The probe state of a running container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Health {
+pub(crate) struct ContainerHealth {
     startup: Option<Probe>,
     liveness: Option<Probe>,
     readiness: Option<Probe>,
 }
 
-impl Health {
-    /// Of a container that runs since `started`.
+impl ContainerHealth {
+    /// Creates the state for a container that has run since `started`.
     #[must_use]
     pub(crate) fn new(container: &Container, started: Instant) -> Self {
-        let probe = |purpose| Probe::new(container, purpose, started);
+        let probe = |kind| Probe::new(container, kind, started);
         Self {
-            startup: probe(Purpose::Startup),
-            liveness: probe(Purpose::Liveness),
-            readiness: probe(Purpose::Readiness),
+            startup: probe(ProbeKind::Startup),
+            liveness: probe(ProbeKind::Liveness),
+            readiness: probe(ProbeKind::Readiness),
         }
     }
 
-    /// Takes over what was known of this very container before the agent restarted.
-    pub(crate) const fn adopt(&mut self, started: bool, ready: bool) {
+    /// Restores this container instance's state from before an agent restart.
+    pub(crate) const fn restore(&mut self, started: bool, ready: bool) {
         if let Some(probe) = &mut self.startup {
-            probe.adopt(started);
+            probe.restore(started);
         }
         if let Some(probe) = &mut self.readiness {
-            probe.adopt(ready);
+            probe.restore(ready);
         }
     }
 
-    /// Whether the container has begun.
+    /// Returns whether the container has passed its startup probe.
     #[must_use]
     pub(crate) fn started(&self) -> bool {
         self.startup.as_ref().is_none_or(Probe::passes)
     }
 
-    /// Whether the container may get traffic.
+    /// Returns whether the container may receive traffic.
     #[must_use]
     pub(crate) fn ready(&self) -> bool {
         self.started() && self.readiness.as_ref().is_none_or(Probe::passes)
     }
 
-    /// The probes that are due, and when the next one is.
+    /// Returns the probes that are due and the time at which the next one is.
     #[must_use]
-    pub(crate) fn due(&self, now: Instant) -> (Vec<Purpose>, Option<Instant>) {
+    pub(crate) fn due(&self, now: Instant) -> (Vec<ProbeKind>, Option<Instant>) {
         let mut due = Vec::new();
         let mut next: Option<Instant> = None;
         for probe in self.active() {
             match probe.due() {
-                Some(at) if at <= now => due.push(probe.purpose),
+                Some(at) if at <= now => due.push(probe.kind),
                 Some(at) => next = Some(next.map_or(at, |next| next.min(at))),
                 None => {}
             }
@@ -298,69 +305,71 @@ impl Health {
         (due, next)
     }
 
-    /// The startup probe while it has not passed, the others afterwards.
+    /// Returns the startup probe until it passes, and the other probes after that.
     fn active(&self) -> impl Iterator<Item = &Probe> {
         let started = self.started();
         let startup = self.startup.iter().filter(move |_| !started);
         startup.chain(self.liveness.iter().chain(&self.readiness).filter(move |_| started))
     }
 
-    /// A probe, by its purpose.
-    pub(crate) const fn probe(&mut self, purpose: Purpose) -> Option<&mut Probe> {
-        match purpose {
-            Purpose::Startup => self.startup.as_mut(),
-            Purpose::Liveness => self.liveness.as_mut(),
-            Purpose::Readiness => self.readiness.as_mut(),
+    /// Returns the probe of this kind.
+    pub(crate) const fn probe(&mut self, kind: ProbeKind) -> Option<&mut Probe> {
+        match kind {
+            ProbeKind::Startup => self.startup.as_mut(),
+            ProbeKind::Liveness => self.liveness.as_mut(),
+            ProbeKind::Readiness => self.readiness.as_mut(),
         }
     }
 }
 
-fn check(container: &Container, probe: &core::Probe) -> Check {
-    let port = |written: &IntOrString| port(container, written);
+fn check(container: &Container, probe: &core::Probe) -> ProbeHandler {
+    let port = |declared: &IntOrString| port(container, declared);
     if let Some(exec) = &probe.exec {
-        // As with the kubelet, a value that comes from elsewhere is none here, and hooks name no variables.
+        // As in the kubelet, variables with `valueFrom` expand to nothing here, and hooks expand no
+        // variables.
         let variables = container.env.iter().flatten();
-        let written = variables.map(|variable| (variable.name.clone(), variable.value.clone().unwrap_or_default()));
-        let written: BTreeMap<String, String> = written.collect();
+        let declared = variables.map(|variable| (variable.name.clone(), variable.value.clone().unwrap_or_default()));
+        let declared: BTreeMap<String, String> = declared.collect();
         let words = exec.command.iter().flatten();
-        return Check::Exec { command: words.map(|word| env::expand(word, &written)).collect() };
+        return ProbeHandler::Exec { command: words.map(|word| env::expand(word, &declared)).collect() };
     }
     if let Some(get) = &probe.http_get {
         return http(container, get, false);
     }
     if let Some(tcp) = &probe.tcp_socket {
         return match port(&tcp.port) {
-            Ok(port) => Check::Tcp { host: tcp.host.clone(), port },
-            Err(why) => Check::Unsupported(why),
+            Ok(port) => ProbeHandler::Tcp { host: tcp.host.clone(), port },
+            Err(why) => ProbeHandler::Unsupported(why),
         };
     }
     if let Some(grpc) = &probe.grpc {
         return match port(&IntOrString::Int(grpc.port)) {
-            Ok(port) => Check::Grpc { port, service: grpc.service.clone().unwrap_or_default() },
-            Err(why) => Check::Unsupported(why),
+            Ok(port) => ProbeHandler::Grpc { port, service: grpc.service.clone().unwrap_or_default() },
+            Err(why) => ProbeHandler::Unsupported(why),
         };
     }
-    Check::Unsupported("only httpGet, tcpSocket, grpc and exec are supported".to_owned())
+    ProbeHandler::Unsupported("only httpGet, tcpSocket, grpc and exec are supported".to_owned())
 }
 
-/// A GET, well if its status is 200 to 399, or any.
-pub(crate) fn http(container: &Container, get: &core::HTTPGetAction, any_status: bool) -> Check {
+/// Builds an HTTP GET that succeeds with a status from 200 to 399, or with any status if
+/// `any_status` is set.
+pub(crate) fn http(container: &Container, get: &core::HTTPGetAction, any_status: bool) -> ProbeHandler {
     let tls = match get.scheme.as_deref() {
         None | Some("HTTP") => false,
         Some("HTTPS") => true,
-        Some(scheme) => return Check::Unsupported(format!("httpGet with scheme {scheme} is not supported")),
+        Some(scheme) => return ProbeHandler::Unsupported(format!("httpGet with scheme {scheme} is not supported")),
     };
     let path = get.path.clone().unwrap_or_default();
     let path = if path.starts_with('/') { path } else { format!("/{path}") };
     let headers = get.http_headers.iter().flatten().map(|header| (header.name.clone(), header.value.clone())).collect();
     match port(container, &get.port) {
-        Ok(port) => Check::Http { tls, host: get.host.clone(), port, path, headers, any_status },
-        Err(why) => Check::Unsupported(why),
+        Ok(port) => ProbeHandler::Http { tls, host: get.host.clone(), port, path, headers, any_status },
+        Err(why) => ProbeHandler::Unsupported(why),
     }
 }
 
-fn port(container: &Container, written: &IntOrString) -> Result<u16, String> {
-    let number = match written {
+fn port(container: &Container, declared: &IntOrString) -> Result<u16, String> {
+    let number = match declared {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => {
             let mut ports = container.ports.iter().flatten();
@@ -369,8 +378,8 @@ fn port(container: &Container, written: &IntOrString) -> Result<u16, String> {
         }
     };
     let port = number.and_then(|number| u16::try_from(number).ok()).filter(|port| *port > 0);
-    port.ok_or_else(|| match written {
-        IntOrString::Int(number) => format!("{number} is no port"),
+    port.ok_or_else(|| match declared {
+        IntOrString::Int(number) => format!("invalid port number {number}"),
         IntOrString::String(name) => format!("the container has no port named `{name}`"),
     })
 }

@@ -1,8 +1,9 @@
-//! The seam to what runs containers: everything the agent does to its machine goes through this trait.
+//! The container runtime interface, through which the agent performs all effects on its machine.
 //!
-//! Two implementations, one suite: the Docker Engine ([`docker`]) and a simulated one ([`simulated`]).
+//! The two implementations, the Docker Engine ([`docker`]) and a simulation ([`simulated`]), share
+//! one conformance suite.
 //!
-//! Invariant: a runtime shows and touches only containers that carry the label of its own cluster.
+//! Invariant: a runtime lists and modifies only containers that are labelled with its own cluster.
 
 use std::{collections::BTreeMap, io, net::Ipv4Addr, time::Duration};
 
@@ -15,10 +16,10 @@ use tokio::sync::watch;
 
 use crate::{
     pod::cgroup_limits::Limits,
-    probe::{Answer, Check},
+    probe::{ProbeHandler, ProbeResult},
 };
 
-pub use crate::image::archive::Packed;
+pub use crate::image::archive::ArchivedImage;
 
 #[cfg(test)]
 mod conformance;
@@ -30,145 +31,165 @@ mod mount;
 mod process;
 pub mod simulated;
 
-pub use mount::{Mount, Propagation, Recursive};
+pub use mount::{Mount, Propagation, RecursiveReadOnly};
 pub use process::{Command, Output, Port, Process, ProcessId};
 
-/// The repository of the tags that mark images as brought by a cluster: to people they name nothing.
-pub(crate) const MARKS: &str = "quorate/image";
+/// Repository of the ownership tags that mark images as fetched by a cluster. These tags are not
+/// meaningful to users.
+pub(crate) const OWNERSHIP_TAG_REPOSITORY: &str = "quorate/image";
 
-/// What runs containers on this node.
+/// A container runtime on this node.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
-    /// What it is, and what the machine has. Also tells whether it answers.
-    async fn info(&self) -> Result<Info, RuntimeError>;
+    /// Returns the runtime's version and the machine's capacity. Also serves as a health check.
+    async fn info(&self) -> Result<RuntimeInfo, RuntimeError>;
 
-    /// Makes what every pod needs: the pods' network, the holder's image. Does nothing if it is there.
+    /// Creates the pod network and the sandbox image. Idempotent.
     async fn prepare(&self) -> Result<(), RuntimeError>;
 
-    /// The containers of this cluster, whatever their state: as they were when the last event was told and the last call ended, or later.
+    /// Lists this cluster's containers in any state. The result is at least as recent as the last
+    /// delivered event and the last completed call.
     async fn list(&self) -> Result<Vec<Container>, RuntimeError>;
 
-    /// One item whenever a container of this cluster changed; that one was made or started here need not be told. It ends, or fails, when the
-    /// runtime goes away; then list and ask again.
+    /// Returns a stream that yields whenever a container of this cluster changes.
+    ///
+    /// Creations and starts made through this runtime may be omitted. The stream ends or fails when
+    /// the runtime becomes unavailable. The caller must then relist and subscribe again.
     async fn events(&self) -> Result<BoxStream<'static, Result<(), RuntimeError>>, RuntimeError>;
 
-    /// An image that is here, by its name or id.
+    /// Looks up a local image by name or ID.
     async fn image(&self, reference: &str) -> Result<Option<Image>, RuntimeError>;
 
-    /// Fetches an image from its registry. `credentials` are tried in order, then none. How far it is can be seen meanwhile in `fetched`.
+    /// Pulls an image from its registry, trying `credentials` in order and then anonymous access.
+    /// Publishes its progress while it runs.
     async fn pull(
         &self,
         reference: &str,
         credentials: &[Credentials],
-        fetched: &watch::Sender<Fetched>,
+        fetched: &watch::Sender<PullProgress>,
     ) -> Result<Image, RuntimeError>;
 
-    /// An image, by its id, as an archive.
+    /// Exports an image by ID as an archive.
     async fn export(&self, id: &str) -> Result<Archive, RuntimeError>;
 
-    /// Takes in the images of an archive, and tells what it holds. Their names in the archive mean nothing here: no name moves.
-    async fn import(&self, archive: Archive) -> Result<Vec<Packed>, RuntimeError>;
+    /// Imports the images in an archive and returns them. Tags in the archive are not applied, so
+    /// no existing tag moves.
+    async fn import(&self, archive: Archive) -> Result<Vec<ArchivedImage>, RuntimeError>;
 
-    /// All images that are here.
-    async fn images(&self) -> Result<Vec<Held>, RuntimeError>;
+    /// Lists all local images.
+    async fn images(&self) -> Result<Vec<LocalImage>, RuntimeError>;
 
-    /// Removes an image that is ours, with its names. Does nothing if it is gone.
-    async fn discard(&self, image: &Held) -> Result<(), RuntimeError>;
+    /// Removes an image owned by this cluster, with its names. Idempotent.
+    async fn delete_image(&self, image: &LocalImage) -> Result<(), RuntimeError>;
 
-    /// How full the disk is that images are on.
-    async fn disk(&self) -> Result<Disk, RuntimeError>;
+    /// Returns the size and free space of the image disk.
+    async fn image_disk_space(&self) -> Result<DiskSpace, RuntimeError>;
 
-    /// What the machine has to spare: known once the runtime has answered, whether it still does or not. It takes next to nothing to tell.
-    async fn spare(&self) -> Result<Spare, RuntimeError>;
+    /// Returns the machine's available memory and disk space. This is cheap, and works during an
+    /// outage once the runtime has responded at least once.
+    async fn available_resources(&self) -> Result<AvailableResources, RuntimeError>;
 
-    /// Whom containers of an image run as, unless told otherwise: a user and maybe a group, by name or number; empty: root.
-    async fn user(&self, image: &str) -> Result<String, RuntimeError>;
+    /// Returns an image's default user and optional group, by name or number. Empty means root.
+    async fn image_user(&self, image: &str) -> Result<String, RuntimeError>;
 
-    /// Makes a pod's volumes, or brings their files up to date; answers where each one is.
+    /// Creates a pod's volumes or updates their files. Returns the host path of each.
     async fn mount(&self, pod: &PodRef, volumes: &[Volume]) -> Result<BTreeMap<String, String>, RuntimeError>;
 
-    /// Removes a pod's volumes, but for persistent ones. Does nothing if there are none.
+    /// Removes a pod's volumes, except persistent ones. Idempotent.
     async fn unmount(&self, uid: &str) -> Result<(), RuntimeError>;
 
-    /// What a pod takes of the node's disk now: its own volumes and its running containers, with what these logged.
-    async fn usage(&self, pod: &PodRef) -> Result<Usage, RuntimeError>;
+    /// Returns a pod's current ephemeral storage usage: its own volumes, and its running containers
+    /// with their logs.
+    async fn usage(&self, pod: &PodRef) -> Result<StorageUsage, RuntimeError>;
 
-    /// Removes a persistent volume and all that is in it. Does nothing if it is gone.
+    /// Removes a persistent volume and its contents. Idempotent.
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError>;
 
-    /// The uids of the pods that have volumes here.
-    async fn mounted(&self) -> Result<Vec<String>, RuntimeError>;
+    /// Returns the UIDs of the pods that have volumes on this node.
+    async fn pods_with_volumes(&self) -> Result<Vec<String>, RuntimeError>;
 
-    /// Makes and starts a pod's holder. One of the same pod and attempt that is not running is replaced.
-    async fn start_holder(&self, holder: &HolderSpec) -> Result<(), RuntimeError>;
+    /// Creates and starts a pod sandbox. Replaces a non-running sandbox of the same pod and
+    /// attempt.
+    async fn start_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError>;
 
-    /// Makes a container and answers its id. One of the same name that is not running is replaced.
+    /// Creates a container and returns its ID. Replaces a non-running container of the same name.
     async fn create(&self, container: &ContainerSpec) -> Result<String, RuntimeError>;
 
-    /// Starts a container that was made.
+    /// Starts a created container.
     async fn start(&self, id: &str) -> Result<(), RuntimeError>;
 
-    /// Notes that the hook for a container's start is done: whoever runs here next can ask for that.
-    async fn note_begun(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError>;
+    /// Records that a container's `postStart` hook has completed, so that a restarted agent can
+    /// query it.
+    async fn mark_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError>;
 
-    /// Whether that was noted of this container.
-    async fn has_begun(&self, pod: &PodRef, name: &str, id: &str) -> Result<bool, RuntimeError>;
+    /// Returns whether the container's `postStart` hook was recorded as completed.
+    async fn is_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<bool, RuntimeError>;
 
-    /// Does what no pod needs to run, and tells whether it is done: if not, it is asked for again. It is asked for when nothing was started
-    /// for a while: until then, pods would wait for it. After any change it is asked for once more: people may have undone it.
-    async fn settle(&self) -> bool {
+    /// Performs housekeeping that pods do not depend on. Returns `false` if it must be called
+    /// again.
+    ///
+    /// The agent calls this after a period without container starts, so that it does not delay
+    /// pods. It calls it again after any runtime change, because a user may have undone the work.
+    async fn run_housekeeping(&self) -> bool {
         true
     }
 
-    /// Changes what a running container may use, but for its OOM score. A limit that it has stays or becomes another one.
-    async fn limit(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError>;
+    /// Updates a running container's limits, except its OOM score. An existing limit can be changed
+    /// but not removed.
+    async fn update_limits(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError>;
 
-    /// Asks a container to stop and, after the grace period, kills it. Does nothing if it is not running or gone.
+    /// Signals a container to stop and kills it after the grace period. Does nothing if it is not
+    /// running or does not exist.
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError>;
 
-    /// Removes a container, killing it if it runs. Does nothing if it is gone.
+    /// Removes a container, killing it if it is running. Idempotent.
     async fn remove(&self, id: &str) -> Result<(), RuntimeError>;
 
-    /// Checks once whether a container is well. An answer takes no longer than `timeout`, or it is not well, and a command is killed.
-    /// That a command cannot run, because the container does not, is an error, and says nothing of how it is.
+    /// Runs one probe check. The check fails after `timeout`, and a command is then killed.
+    ///
+    /// If a command cannot run because the container is not running, this returns an error rather
+    /// than a probe failure.
     async fn check(
         &self,
         id: &str,
         address: Ipv4Addr,
-        check: &Check,
+        check: &ProbeHandler,
         timeout: Duration,
-    ) -> Result<Answer, RuntimeError>;
+    ) -> Result<ProbeResult, RuntimeError>;
 
-    /// Whether anything runs in one of these containers. It is found out without what runs them, which may be away.
-    async fn any_lives(&self, ids: &[String]) -> Result<bool, RuntimeError>;
+    /// Returns whether any of these containers has a live process. Works while the engine is
+    /// unavailable.
+    async fn is_any_alive(&self, ids: &[String]) -> Result<bool, RuntimeError>;
 
-    /// What a container that runs has used up so far, and holds now. It is measured for this call alone.
-    async fn consumed(&self, id: &str) -> Result<Consumed, RuntimeError>;
+    /// Returns a running container's cumulative CPU time and current memory usage, measured on
+    /// demand.
+    async fn container_stats(&self, id: &str) -> Result<ContainerStats, RuntimeError>;
 
-    /// What a container wrote.
+    /// Streams a container's logs.
     async fn logs(
         &self,
         id: &str,
-        lines: &LogLines,
+        lines: &LogOptions,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError>;
 
-    /// Runs a command in a container that runs.
+    /// Runs a command in a running container.
     async fn exec(&self, id: &str, command: &Command) -> Result<Process, RuntimeError>;
 
-    /// Joins the main process of a container that runs. Without `stdin`, it only listens.
+    /// Attaches to the main process of a running container. Without `stdin`, only its output is
+    /// attached.
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, RuntimeError>;
 
-    /// Tells a process with a terminal how large that is.
+    /// Resizes the terminal of a process.
     async fn resize(&self, process: &ProcessId, size: TerminalSize) -> Result<(), RuntimeError>;
 
-    /// A file or directory of a container as a tar archive, whose first entry is what was asked for.
+    /// Returns a file or directory of a container as a tar archive whose first entry is `path`.
     async fn read_files(
         &self,
         id: &str,
         path: &str,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError>;
 
-    /// Puts the entries of a tar archive into a directory of a container. An archive that breaks off fails.
+    /// Extracts a tar archive into a directory of a container. Fails if the archive is truncated.
     async fn write_files(
         &self,
         id: &str,
@@ -176,247 +197,250 @@ pub trait Runtime: Send + Sync + 'static {
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError>;
 
-    /// Connects to a port of a pod with this holder and this address, also if only the pod itself reaches it.
-    async fn dial(&self, holder: &str, address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError>;
+    /// Connects to a port of the pod with this sandbox and address, even if the pod listens only on
+    /// loopback.
+    async fn dial(&self, sandbox: &str, address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError>;
 }
 
-/// What runs the containers, and what the machine has.
+/// The runtime's version and the machine's capacity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Info {
+pub struct RuntimeInfo {
     /// Name and version: `docker://20.10.24`.
     pub version: String,
     /// The kernel's release.
     pub kernel: String,
-    /// The operating system, for people.
+    /// Human-readable name of the operating system.
     pub os_image: String,
-    /// `amd64`, `arm64`: as Kubernetes writes it.
+    /// The architecture in Kubernetes notation, such as `amd64` or `arm64`.
     pub architecture: String,
-    /// Cores.
+    /// Number of cores.
     pub cpus: u32,
     /// Memory in bytes.
     pub memory: u64,
-    /// Bytes of the disk that pods write to; 0 if that is not known.
+    /// Ephemeral storage in bytes, or 0 if unknown.
     pub storage: u64,
-    /// The GPUs and other devices that containers can be given, as `kind=name`: `nvidia.com/gpu=GPU-1f2e…`.
+    /// Allocatable GPUs and other devices as `kind=name`, such as `nvidia.com/gpu=GPU-1f2e…`.
     pub devices: Vec<String>,
-    /// Why containers are given none of the machine's other devices, by their kind.
+    /// The reason why each remaining device kind cannot be allocated.
     pub withheld: BTreeMap<String, String>,
 }
 
-/// What a pod takes of its node's disk: bytes, by name.
+/// A pod's ephemeral storage usage in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Usage {
-    /// Its volumes that go with it.
+pub struct StorageUsage {
+    /// Usage of each non-persistent volume, by name.
     pub volumes: BTreeMap<String, u64>,
-    /// What its containers wrote elsewhere.
+    /// Usage of each container outside its volumes, by name.
     pub containers: BTreeMap<String, u64>,
 }
 
-/// How much has come of an image that is being fetched.
+/// Progress of an image pull.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Fetched {
-    /// Bytes, as they are sent.
+pub struct PullProgress {
+    /// Bytes transferred.
     pub bytes: u64,
-    /// Its layers, as far as they are known; 0 if they are not told apart.
+    /// Number of known layers, or 0 if layers are not reported.
     pub layers: usize,
-    /// How many of them are here.
-    pub here: usize,
+    /// Number of layers that are present locally.
+    pub complete: usize,
 }
 
-/// The bytes of an archive, as they come.
+/// An archive as a byte stream.
 pub type Archive = BoxStream<'static, Result<Bytes, RuntimeError>>;
 
-/// An image that is here.
+/// Details of a local image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Image {
-    /// Its id: the digest of what it is made of.
+    /// The image ID, which is a content digest.
     pub id: String,
-    /// Bytes it takes, with what it shares with others.
+    /// Size in bytes, including layers shared with other images.
     pub size: u64,
-    /// Its name by digest, under which its registry has it: `registry.example.com/web@sha256:…`; `None` if it came from none.
+    /// The repository digest, such as `registry.example.com/web@sha256:…`. `None` if the image was
+    /// not pulled from a registry.
     pub source: Option<String>,
-    /// The machines it is for, as [`Info`] names them; empty if that is not known.
+    /// The architecture, in the notation of [`RuntimeInfo`]. Empty if unknown.
     pub architecture: String,
 }
 
-/// An image that is here, and whose it is.
+/// A local image with its ownership and usage.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Held {
-    /// Its id.
+pub struct LocalImage {
+    /// The image ID.
     pub id: String,
-    /// Its names, by tag and by digest.
+    /// The image's names, by tag and by digest.
     pub names: Vec<String>,
-    /// Bytes it takes, with what it shares with others.
+    /// Size in bytes, including layers shared with other images.
     pub size: u64,
-    /// This cluster brought it, and nobody else has given it a name since.
-    pub ours: bool,
-    /// There is a container that was made from it, whosever.
-    pub used: bool,
+    /// Whether this cluster fetched the image and no other client has tagged it since.
+    pub owned: bool,
+    /// Whether any container on the engine uses the image.
+    pub in_use: bool,
 }
 
-impl Held {
-    /// Its id, and those by which the cluster may know it: its marks tell them.
+impl LocalImage {
+    /// Returns the image ID and the alternative IDs recorded in its ownership tags.
     pub(crate) fn ids(&self) -> impl Iterator<Item = String> {
-        let marks = self.names.iter().filter_map(|name| name.strip_prefix(MARKS)?.strip_prefix(':'));
-        let digests = marks.filter_map(|mark| mark.rsplit('-').next()).filter(|digest| digest.len() == 64);
-        let told = digests.map(|digest| format!("sha256:{digest}")).filter(|id| *id != self.id);
-        std::iter::once(self.id.clone()).chain(told)
+        let tags = self.names.iter().filter_map(|name| name.strip_prefix(OWNERSHIP_TAG_REPOSITORY)?.strip_prefix(':'));
+        let digests = tags.filter_map(|tag| tag.rsplit('-').next()).filter(|digest| digest.len() == 64);
+        let alternatives = digests.map(|digest| format!("sha256:{digest}")).filter(|id| *id != self.id);
+        std::iter::once(self.id.clone()).chain(alternatives)
     }
 }
 
-/// How full a disk is, in bytes.
+/// Size and free space of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Disk {
-    /// What it can hold.
+pub struct DiskSpace {
+    /// Capacity in bytes.
     pub size: u64,
-    /// What may still be written to it.
+    /// Available bytes.
     pub free: u64,
 }
 
-/// What is left of a machine, beside all that is on it.
+/// A machine's unused memory and disk space.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Spare {
-    /// Bytes of memory that can be had without swapping; `None` if that is not known.
+pub struct AvailableResources {
+    /// Bytes of memory available without swapping, or `None` if unknown.
     pub memory: Option<u64>,
-    /// The disks that pods, logs and images fill, each by a directory on it.
-    pub disks: BTreeMap<String, Disk>,
+    /// The disks that hold pods, logs and images, each keyed by a directory on it.
+    pub disks: BTreeMap<String, DiskSpace>,
 }
 
-/// A pod, by name and uid.
+/// A reference to a pod by name and UID.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PodRef {
-    /// Its namespace.
+    /// The pod's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Its uid.
+    /// The pod's UID.
     pub uid: String,
 }
 
-/// What a container is to its pod.
+/// The role of a container in its pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// It holds the pod's network namespace.
-    Holder,
-    /// It is one of the pod's containers.
+    /// The pod sandbox (pause container), which owns the network namespace.
+    Sandbox,
+    /// A container from the pod's spec.
     Container {
-        /// Its name in the pod.
+        /// The container's name in the pod.
         name: String,
-        /// Fingerprint of what it was made from.
+        /// Hash of the definition that the container was created from.
         hash: String,
-        /// The id of the holder it joined.
-        holder: String,
+        /// ID of the sandbox that the container joined.
+        sandbox: String,
     },
 }
 
-/// A container as the runtime shows it.
+/// A container as observed in the runtime.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Container {
-    /// The runtime's id.
+    /// The runtime's container ID.
     pub id: String,
-    /// The name of the node that made it.
+    /// Name of the node that created the container.
     pub node: String,
-    /// Its pod.
+    /// The container's pod.
     pub pod: PodRef,
-    /// What it is to its pod.
+    /// The container's role in its pod.
     pub role: Role,
-    /// Counts up with each restart, from 0.
+    /// Restart count, starting at 0.
     pub attempt: u32,
-    /// The grace period it was made with: for when its pod is not known any more.
+    /// The grace period at creation, used when the pod object no longer exists.
     pub grace: Duration,
-    /// The image, as it was asked for.
+    /// The image as specified in the pod.
     pub image: String,
-    /// The image's id.
+    /// The image ID.
     pub image_id: String,
-    /// What it may use.
+    /// The current cgroup settings.
     pub limits: Limits,
-    /// The devices that it was given.
+    /// The allocated devices.
     pub devices: Vec<String>,
-    /// Its address, if it is a holder in the pods' network and runs.
+    /// The pod IP, if this is a running sandbox in the pod network.
     pub address: Option<Ipv4Addr>,
-    /// What it does.
-    pub state: State,
+    /// The lifecycle state.
+    pub state: RunState,
 }
 
 impl Container {
     pub(crate) const fn is_running(&self) -> bool {
-        matches!(self.state, State::Running { .. })
+        matches!(self.state, RunState::Running { .. })
     }
 
-    /// Whether it runs and is one of its pod's own: a holder does nothing by itself.
-    pub(crate) fn is_at_work(&self) -> bool {
-        self.role != Role::Holder && self.is_running()
+    /// Returns whether the container is running and is not a sandbox.
+    pub(crate) fn is_running_workload(&self) -> bool {
+        self.role != Role::Sandbox && self.is_running()
     }
 }
 
-/// What a container does.
+/// The lifecycle state of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum State {
-    /// Made and never started.
+pub enum RunState {
+    /// Created but never started.
     Created,
     /// Running.
     Running {
-        /// Since when.
+        /// Start time.
         started: Timestamp,
     },
-    /// Not running any more.
+    /// No longer running.
     Exited {
-        /// Since when it ran.
+        /// Start time.
         started: Timestamp,
-        /// Until when it ran.
+        /// Exit time.
         finished: Timestamp,
-        /// Its exit code; 128 and the signal's number if a signal ended it.
+        /// The exit code, or 128 plus the signal number if a signal killed the container.
         code: i32,
-        /// Whether it was ended for using more memory than it may.
+        /// Whether the container was OOM-killed.
         out_of_memory: bool,
-        /// What the runtime says about it; mostly empty.
+        /// The runtime's error message. Usually empty.
         message: String,
-        /// What the container itself left as its last words; mostly empty.
-        words: String,
+        /// The container's own termination message. Usually empty.
+        termination_message: String,
     },
 }
 
-/// What a container has used up, and holds.
+/// A container's CPU and memory usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Consumed {
-    /// The CPU time it has had since it was started.
+pub struct ContainerStats {
+    /// Cumulative CPU time since the container started.
     pub cpu: Duration,
-    /// The memory it cannot do without, in bytes: its working set, without what the kernel would take back first.
+    /// The working set in bytes, which excludes memory that the kernel reclaims first.
     pub memory: u64,
 }
 
-/// What a holder is made from.
+/// The configuration of a pod sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HolderSpec {
+pub struct SandboxSpec {
     /// The pod.
     pub pod: PodRef,
-    /// How often this pod got a holder before.
+    /// Number of earlier sandboxes of this pod.
     pub attempt: u32,
     /// The pod's grace period.
     pub grace: Duration,
     /// The pod uses the node's network instead of one of its own.
     pub host_network: bool,
-    /// The pod's hostname, at most 63 bytes. In the node's network it has the node's instead.
+    /// The pod's hostname, at most 63 bytes. With `host_network`, the node's hostname is used
+    /// instead.
     pub hostname: String,
-    /// What its full name ends with, if it has one: `db.shop.svc.cluster.local`.
+    /// Domain suffix of the pod's FQDN, such as `db.shop.svc.cluster.local`.
     pub domain: Option<String>,
-    /// How the pod resolves names; `None`: as the node does.
+    /// The pod's DNS configuration. `None` means the node's.
     pub dns: Option<DnsConfig>,
     /// Lines of `/etc/hosts`: name and address.
     pub hosts: Vec<(String, String)>,
-    /// Kernel settings of the pod's namespaces.
+    /// Sysctls for the pod's namespaces.
     pub sysctls: BTreeMap<String, String>,
-    /// Containers see each other's processes.
+    /// Whether the containers share a PID namespace.
     pub share_processes: bool,
 }
 
-/// How a pod resolves names.
+/// A pod's DNS configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DnsConfig {
-    /// The rest comes after what the node's own configuration says.
-    pub as_node: bool,
-    /// The domains that the node searches come after these.
-    pub searches_of_node: bool,
+    /// Append these settings to the node's own configuration.
+    pub inherit_from_node: bool,
+    /// Append the node's search domains to `searches`.
+    pub append_node_searches: bool,
     /// Name servers.
     pub servers: Vec<String>,
     /// Domains to search.
@@ -425,137 +449,141 @@ pub struct DnsConfig {
     pub options: Vec<String>,
 }
 
-/// What a container is made from.
+/// The configuration of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContainerSpec {
-    /// Its name in the pod.
+    /// The container's name in the pod.
     pub name: String,
     /// The pod's namespace.
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
-    /// The pod's uid.
+    /// The pod's UID.
     pub uid: String,
-    /// How often it was started before.
+    /// Number of earlier starts.
     pub attempt: u32,
-    /// Fingerprint of the container in the pod's spec.
+    /// Hash of the container's definition in the pod spec.
     pub hash: String,
     /// The pod's grace period.
     pub grace: Duration,
-    /// The id of the holder whose network it joins.
-    pub holder: String,
-    /// The image, as it is named in the pod.
+    /// ID of the sandbox to join.
+    pub sandbox: String,
+    /// The image as specified in the pod.
     pub image: String,
-    /// Its id; empty: whatever the name means here.
+    /// The image ID. If empty, `image` is resolved locally.
     pub image_id: String,
-    /// Instead of the image's entry point; empty: the image's.
+    /// Overrides the image's entrypoint unless empty.
     pub command: Vec<String>,
-    /// Instead of the image's arguments; empty: the image's, if there is no command either.
+    /// Overrides the image's arguments. The image's are used only if this and `command` are both
+    /// empty.
     pub args: Vec<String>,
     /// Environment variables, in order.
     pub env: Vec<(String, String)>,
-    /// Instead of the image's.
+    /// Overrides the image's working directory.
     pub working_dir: Option<String>,
-    /// `uid` or `uid:gid`, instead of the image's; until the image is known also `:gid`, for its user in that group.
+    /// Overrides the image's user, as `uid` or `uid:gid`. Until the image is resolved, `:gid` means
+    /// the image's user with that group.
     pub user: Option<String>,
-    /// It does not start if its image's user may be root.
-    pub not_root: bool,
-    /// Further groups of its processes.
+    /// Refuse to start if the image's user may be root (`runAsNonRoot`).
+    pub run_as_non_root: bool,
+    /// Supplemental groups.
     pub groups: Vec<i64>,
-    /// What it sees of the pod's volumes.
+    /// Volume mounts.
     pub mounts: Vec<Mount>,
-    /// What it may use.
+    /// The cgroup settings.
     pub limits: Limits,
-    /// The devices that it gets, of those that [`Info`] names.
+    /// The allocated devices, named as in [`RuntimeInfo`].
     pub devices: Vec<String>,
-    /// It cannot write to its root.
+    /// Whether the root file system is read-only.
     pub read_only_root: bool,
-    /// It may do what the node may do.
+    /// Whether the container has the host's privileges.
     pub privileged: bool,
-    /// It cannot gain privileges by running a set-user-id program.
+    /// Prevents gaining privileges through setuid programs.
     pub no_new_privileges: bool,
-    /// Capabilities it has beyond the usual ones.
+    /// Capabilities to add to the default set.
     pub add_capabilities: Vec<String>,
-    /// Usual capabilities it does not have.
+    /// Capabilities to drop from the default set.
     pub drop_capabilities: Vec<String>,
-    /// Which system calls it may make; `None`: as the runtime has it.
-    pub seccomp: Option<Profile>,
-    /// What AppArmor lets it reach; `None`: as the runtime has it, or all where there is no AppArmor.
-    pub apparmor: Option<Profile>,
-    /// It has a terminal.
+    /// The seccomp profile. `None` means the runtime's default.
+    pub seccomp: Option<SecurityProfile>,
+    /// The AppArmor profile. `None` means the runtime's default, or unconfined on a node without
+    /// AppArmor.
+    pub apparmor: Option<SecurityProfile>,
+    /// Whether to allocate a terminal.
     pub tty: bool,
-    /// Its standard input is open.
+    /// Whether to keep stdin open.
     pub stdin: bool,
-    /// Its standard input is closed when the first who attached to it leaves.
+    /// Whether stdin is closed when the first attached client disconnects.
     pub stdin_once: bool,
-    /// It sees the processes of the pod's other containers.
+    /// Whether to share the pod's PID namespace.
     pub share_processes: bool,
-    /// It sees the node's processes.
-    pub host_processes: bool,
-    /// It shares memory with the node's processes, not with the pod's other containers.
-    pub host_memory: bool,
-    /// What tells it to stop, instead of the image's signal: `SIGQUIT`.
+    /// Whether to use the host's PID namespace.
+    pub host_pid: bool,
+    /// Whether to use the host's IPC namespace instead of the pod's.
+    pub host_ipc: bool,
+    /// Overrides the image's stop signal, for example with `SIGQUIT`.
     pub stop_signal: Option<String>,
-    /// Where it writes why it ended; empty: nowhere.
+    /// The `terminationMessagePath`. Empty disables it.
     pub message_path: String,
-    /// If it failed and wrote nothing there, the end of its log says why.
+    /// Use the end of the log if the container fails without writing a termination message.
     pub message_from_log: bool,
 }
 
 impl ContainerSpec {
-    /// The pod it belongs to.
+    /// Returns the container's pod.
     #[must_use]
     pub fn pod_ref(&self) -> PodRef {
         PodRef { namespace: self.namespace.clone(), name: self.pod.clone(), uid: self.uid.clone() }
     }
 }
 
-/// By whose rules the kernel confines a container.
+/// A seccomp or AppArmor profile.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Profile {
-    /// The runtime's own.
-    Runtime,
-    /// Nobody's.
+pub enum SecurityProfile {
+    /// The runtime's default profile.
+    RuntimeDefault,
+    /// No confinement.
     Unconfined,
-    /// Those that the node has under this name.
-    Local(String),
+    /// The node's profile with this name.
+    Localhost(String),
 }
 
-/// A volume of a pod, with everything it is made from.
+/// A pod's volume with its resolved contents.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Volume {
-    /// Its name in the pod.
+    /// The volume's name in the pod.
     pub name: String,
-    /// What it is.
+    /// The volume's source.
     pub source: VolumeSource,
-    /// The group its files belong to, unless they are the node's own.
-    pub group: Option<Group>,
+    /// The `fsGroup` of the files. It is not applied to host paths.
+    pub group: Option<FsGroup>,
 }
 
-/// Whom the files of a volume are given to.
+/// The group ownership of a volume (`fsGroup`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Group {
-    /// The group's number.
+pub struct FsGroup {
+    /// The group ID.
     pub id: u32,
-    /// All that is in a persistent volume is given to it for each new pod, also if the volume's own directory belongs to it already.
+    /// Change the ownership of a persistent volume's contents for every new pod, even if its root
+    /// directory already matches.
     pub always: bool,
 }
 
-/// What a volume is.
+/// The source of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum VolumeSource {
-    /// Files of the cluster's: a config map, a secret, the pod's own fields.
+    /// Files from a ConfigMap, a Secret or the downward API.
     Files {
-        /// By path below the volume: content and mode.
+        /// Content and mode, keyed by path relative to the volume.
         files: BTreeMap<String, File>,
-        /// Kept in memory only.
+        /// Whether the files must be stored only in memory.
         secret: bool,
     },
     /// An empty directory that lives as long as the pod.
     Empty {
-        /// Kept in memory.
+        /// Whether the directory is a tmpfs.
         memory: bool,
-        /// The most bytes it may hold, where that can be enforced (in memory).
+        /// Size limit in bytes. Enforced here only for a tmpfs.
         size: Option<u64>,
     },
     /// A directory that outlives the pods that use it.
@@ -563,11 +591,11 @@ pub enum VolumeSource {
         /// The persistent volume's name.
         volume: String,
     },
-    /// A path of the node.
+    /// A `hostPath` volume.
     Host {
         /// The path.
         path: String,
-        /// What must be there, in Kubernetes' words: `Directory`, `FileOrCreate` …; empty: anything.
+        /// The `hostPath` type, such as `Directory` or `FileOrCreate`. Empty accepts anything.
         kind: String,
     },
 }
@@ -575,20 +603,20 @@ pub enum VolumeSource {
 /// A file in a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct File {
-    /// What is in it.
+    /// The file's content.
     pub content: Bytes,
-    /// Its permission bits.
+    /// The permission bits.
     pub mode: u32,
 }
 
-/// A name and a secret for a registry.
+/// Credentials for a registry.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// The registry they are for: `registry.example.com`.
+    /// The registry, such as `registry.example.com`.
     pub registry: String,
-    /// The name.
+    /// The user name.
     pub username: String,
-    /// The secret.
+    /// The password.
     pub password: String,
 }
 
@@ -598,79 +626,84 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// Which lines of a log.
+/// Options for reading a container's log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct LogLines {
-    /// Goes on until the container ends.
+pub struct LogOptions {
+    /// Keep streaming until the container exits.
     pub follow: bool,
-    /// Only the last ones.
+    /// Return only this many lines from the end.
     pub tail: Option<u32>,
-    /// Only those written since then.
+    /// Return only lines written since this time.
     pub since: Option<Timestamp>,
-    /// Each with its time.
+    /// Prefix each line with its timestamp.
     pub timestamps: bool,
 }
 
-/// Why the runtime did not do what it was asked.
+/// A failed runtime operation.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RuntimeError {
-    /// Nothing answers.
-    #[error("{runtime} does not answer: {because}")]
-    Absent {
-        /// What was asked.
+    /// The runtime is unreachable.
+    #[error("{runtime} is not responding: {because}")]
+    Unavailable {
+        /// Description of the runtime.
         runtime: String,
-        /// What happened instead of an answer.
+        /// The underlying error.
         because: String,
-        /// What to do about it.
+        /// A suggested remedy.
         hint: String,
     },
-    /// It took too long. Whether it was done is not known.
-    #[error("{what} took longer than {seconds} s")]
+    /// The operation timed out, and its outcome is unknown.
+    #[error("{what} timed out after {seconds} s")]
     Timeout {
-        /// What was asked for.
+        /// The operation.
         what: String,
-        /// How long it could have taken.
+        /// The timeout.
         seconds: u64,
     },
-    /// It was refused, in the runtime's words.
+    /// The runtime rejected the operation with this message.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// There is no such container or image.
     #[error("{0}")]
     NotFound(String),
-    /// An image cannot run on the machine that it was wanted for.
-    #[error("what other nodes have of it is for {image}, not for {machine}")]
-    Unfit {
-        /// The architecture that it is for.
+    /// The image cannot run on the requesting machine.
+    #[error("other nodes have the image only for {image}, not for {machine}")]
+    ArchitectureMismatch {
+        /// The image's architecture.
         image: String,
-        /// The one that the machine has.
+        /// The machine's architecture.
         machine: String,
     },
-    /// The machine is not as it should be: a network of the same name, a volume that cannot be made.
+    /// A problem with the host, such as a conflicting network or a volume that cannot be created.
     #[error("{what}: {because}")]
-    Machine {
-        /// What could not be done.
+    Host {
+        /// The failed operation.
         what: String,
-        /// Because of what.
+        /// The cause.
         because: String,
     },
 }
 
 impl RuntimeError {
-    /// As a refusal to a user who wanted `what`.
+    /// Converts the error to an `ApiError` with the summary `what`.
     #[must_use]
-    pub fn refusal(self, what: impl Into<String>) -> error::Refusal {
+    pub fn into_api_error(self, what: impl Into<String>) -> error::ApiError {
         let because = self.to_string();
         match self {
-            Self::Absent { hint, .. } => error::Refusal::new(error::Reason::Unavailable, what, because).hint(hint),
-            Self::Timeout { .. } => error::Refusal::new(error::Reason::Timeout, what, because),
-            Self::NotFound(_) | Self::Unfit { .. } => error::Refusal::new(error::Reason::NotFound, what, because),
-            Self::Refused(_) | Self::Machine { .. } => error::Refusal::new(error::Reason::Internal, what, because),
+            Self::Unavailable { hint, .. } => {
+                error::ApiError::new(error::Reason::Unavailable, what, because).hint(hint)
+            }
+            Self::Timeout { .. } => error::ApiError::new(error::Reason::Timeout, what, because),
+            Self::NotFound(_) | Self::ArchitectureMismatch { .. } => {
+                error::ApiError::new(error::Reason::NotFound, what, because)
+            }
+            Self::Rejected(_) | Self::Host { .. } => error::ApiError::new(error::Reason::Internal, what, because),
         }
     }
 }
 
-/// The name of a container: the same for the same attempt, so that making it twice is noticed.
+/// Returns a container's name. It is deterministic per attempt, so that a duplicate creation is
+/// detected.
 fn name(container: &str, pod: &PodRef, attempt: u32) -> String {
     let PodRef { namespace, name, uid } = pod;
     format!("quorate_{container}_{name}_{namespace}_{uid}_{attempt}")

@@ -1,7 +1,8 @@
-//! A pod's status from what its containers do: phase, conditions, container states, as `kubectl` shows them (pure).
+//! Pod status computation: phase, conditions and container states as `kubectl` shows them (pure).
 //!
-//! Invariant: a status is a merge patch of `status` that says everything the agent is responsible for; equal situations give equal
-//! patches, so that what did not change is neither reported nor made again. A pod that ended keeps its status for ever.
+//! Invariant: the result is a merge patch of `status` that covers every field that the agent owns.
+//! Equal inputs give equal patches, so an unchanged status is neither recomputed nor reported. A
+//! finished pod keeps its status permanently.
 
 pub(crate) mod event;
 pub(crate) mod local_endpoints;
@@ -15,144 +16,153 @@ use std::{
     sync::Arc,
 };
 
-use quorate_objects::{k8s::api::core::v1 as core, pod::resources::Quality};
+use quorate_objects::{k8s::api::core::v1 as core, pod::resources::QosClass};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Map, Value, json};
 
 use crate::{
     pod::{
         BoundPod, Stage,
-        cgroup_limits::{self, Machine},
+        cgroup_limits::{self, MachineCapacity},
         resize::{self, Resize},
     },
-    runtime::{Container, State},
+    runtime::{Container, RunState},
     sync::{
         interrupted_exit, plan,
-        pod_state::{Ending, Vitals, Waiting, current, previous},
+        pod_state::{ContainerReadiness, Termination, Waiting, current, previous},
     },
 };
 
-/// All that a status is made from, but for what was told before and the time of day: these only date what changes.
+/// The inputs of a pod's status. The previous status and the wall clock are excluded, because they
+/// only date transitions.
 #[derive(Clone, Copy)]
-pub(crate) struct Situation<'a> {
+pub(crate) struct StatusInputs<'a> {
     pub(crate) bound: &'a BoundPod,
-    /// The pod's containers, as the runtime shows them.
-    pub(crate) seen: &'a [&'a Container],
-    /// How they are, in the order in which they start.
-    pub(crate) vitals: &'a [Vitals],
-    /// Why containers that do not run wait.
+    /// The pod's observed containers.
+    pub(crate) observed: &'a [&'a Container],
+    /// The containers' readiness, in start order.
+    pub(crate) readiness: &'a [ContainerReadiness],
+    /// Waiting reasons of the containers that are not running.
     pub(crate) waiting: &'a BTreeMap<String, Waiting>,
-    /// Why the pod is over although its containers had not ended.
-    pub(crate) over: Option<&'a Ending>,
+    /// The reason for which the agent terminated the pod, if it did.
+    pub(crate) termination: Option<&'a Termination>,
     /// The node's address.
     pub(crate) host: Ipv4Addr,
-    pub(crate) machine: Machine,
-    /// What the runtime's ids begin with: `docker`.
+    pub(crate) machine: MachineCapacity,
+    /// Scheme of the runtime's container IDs, such as `docker`.
     pub(crate) scheme: &'a str,
 }
 
-impl Situation<'_> {
-    /// Tells whether a status is to be made anew: changes when anything does that it is made from.
+impl StatusInputs<'_> {
+    /// Hashes the inputs, to detect whether the status must be recomputed.
     fn fingerprint(self) -> u64 {
-        // Without `..`: what is added here later cannot be forgotten.
-        let Self { bound, seen, vitals, waiting, over, host, machine, scheme } = self;
+        // Destructured without `..` so that a new field cannot be forgotten.
+        let Self { bound, observed, readiness, waiting, termination, host, machine, scheme } = self;
         let mut hasher = DefaultHasher::new();
-        (bound.version(), seen, vitals, waiting, over, host, machine, scheme).hash(&mut hasher);
+        (bound.version(), observed, readiness, waiting, termination, host, machine, scheme).hash(&mut hasher);
         hasher.finish()
     }
 }
 
-/// A status that was made of a pod.
+/// A computed pod status.
 #[derive(Debug, Clone)]
-pub(crate) struct Told {
+pub(crate) struct ReportedStatus {
     pub(crate) patch: Arc<Value>,
-    /// The fingerprint of the situation it was made in.
-    made_from: u64,
+    /// Fingerprint of the inputs.
+    inputs_fingerprint: u64,
 }
 
-/// The status of a pod whose containers are here: the `last` one that was made of it, unless something has changed.
-pub(crate) fn of(situation: Situation<'_>, last: Option<&Told>, wall: Timestamp) -> Told {
-    let made_from = situation.fingerprint();
+/// Returns a pod's status, reusing `last` if the inputs are unchanged.
+pub(crate) fn compute(inputs: StatusInputs<'_>, last: Option<&ReportedStatus>, wall: Timestamp) -> ReportedStatus {
+    let inputs_fingerprint = inputs.fingerprint();
     match last {
-        Some(last) if last.made_from == made_from => last.clone(),
-        _ => Told { patch: Arc::new(make(situation, last.map(|last| &*last.patch), wall)), made_from },
+        Some(last) if last.inputs_fingerprint == inputs_fingerprint => last.clone(),
+        _ => ReportedStatus { patch: Arc::new(build(inputs, last.map(|last| &*last.patch), wall)), inputs_fingerprint },
     }
 }
 
-/// What a status says of the container of this name.
-fn told<'a>(status: &'a Value, name: &str) -> Option<&'a Value> {
+/// Returns the entry for a container name in a pod status.
+fn container_status<'a>(status: &'a Value, name: &str) -> Option<&'a Value> {
     let lists = ["containerStatuses", "initContainerStatuses"];
     let mut statuses = lists.iter().filter_map(|list| status.get(list)?.as_array()).flatten();
     statuses.find(|status| status.get("name").and_then(Value::as_str) == Some(name))
 }
 
-/// How many times a container was started, as far as the store knows: the attempt of one that left no trace here.
+/// Returns the next attempt number according to the stored status, for a container that no longer
+/// exists locally.
 pub(crate) fn next_attempt(status: &Value, name: &str) -> u32 {
-    let Some(known) = told(status, name) else { return 0 };
+    let Some(known) = container_status(status, name) else { return 0 };
     let count =
         known.get("restartCount").and_then(Value::as_u64).and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
     let started = known.get("containerID").and_then(Value::as_str).is_some_and(|id| !id.is_empty());
     count.saturating_add(u32::from(started))
 }
 
-/// The id of the container that ended before the one that runs or is waited for now: `lastState`.
-pub(crate) fn last_ended<'a>(status: &'a Value, name: &str) -> Option<&'a str> {
-    let id = told(status, name)?.pointer("/lastState/terminated/containerID")?.as_str()?;
+/// Returns the ID of the previous container instance, from `lastState`.
+pub(crate) fn last_terminated_id<'a>(status: &'a Value, name: &str) -> Option<&'a str> {
+    let id = container_status(status, name)?.pointer("/lastState/terminated/containerID")?.as_str()?;
     Some(id.split_once("://")?.1)
 }
 
-/// The id of the image that the container of this name was made from last, unless the pod names another image by now.
+/// Returns the image ID that a container last used, unless the pod now specifies a different image.
 pub(crate) fn last_image<'a>(status: &'a Value, name: &str, image: &str) -> Option<&'a str> {
-    let text = |field: &str| told(status, name)?.get(field)?.as_str();
+    let text = |field: &str| container_status(status, name)?.get(field)?.as_str();
     text("imageID").filter(|id| !id.is_empty() && text("image") == Some(image))
 }
 
-/// What is known of a pod from before: the `last` status that was made of it here, and what the store has.
-fn known<'a>(bound: &'a BoundPod, last: Option<&'a Value>) -> impl Iterator<Item = &'a Value> {
+/// Returns the pod's earlier statuses: the `last` one computed here, then the stored one.
+fn previous_statuses<'a>(bound: &'a BoundPod, last: Option<&'a Value>) -> impl Iterator<Item = &'a Value> {
     last.into_iter().chain([&bound.status])
 }
 
-/// When the pod was first seen here (RFC 3339).
+/// Returns when the pod was first seen on this node (RFC 3339).
 pub(crate) fn start_time<'a>(bound: &'a BoundPod, last: Option<&'a Value>) -> Option<&'a str> {
-    known(bound, last).find_map(|status| status["startTime"].as_str())
+    previous_statuses(bound, last).find_map(|status| status["startTime"].as_str())
 }
 
-/// What was told last of a container that had ended, and its exit code. People remove such containers: `docker container prune`.
-pub(crate) fn ended<'a>(bound: &'a BoundPod, last: Option<&'a Value>, name: &str) -> Option<(&'a Value, i32)> {
-    let known = known(bound, last).find_map(|status| told(status, name))?;
+/// Returns the last status and exit code of a terminated container. The container itself may be
+/// gone after `docker container prune`.
+pub(crate) fn terminated_status<'a>(
+    bound: &'a BoundPod,
+    last: Option<&'a Value>,
+    name: &str,
+) -> Option<(&'a Value, i32)> {
+    let known = previous_statuses(bound, last).find_map(|status| container_status(status, name))?;
     let code = known.pointer("/state/terminated/exitCode")?.as_i64()?;
     Some((known, i32::try_from(code).ok()?))
 }
 
-/// Makes a status after the one `before` it.
-fn make(situation: Situation<'_>, before: Option<&Value>, wall: Timestamp) -> Value {
-    let Situation { bound, seen, scheme, .. } = situation;
+/// Builds a status, taking timestamps from the previous one.
+fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> Value {
+    let StatusInputs { bound, observed, scheme, .. } = inputs;
     let mut lists: [Vec<Value>; 2] = Default::default();
-    let mut sums = Sums::default();
-    for ((container, stage), vitals) in bound.containers().zip(situation.vitals) {
+    let mut summary = ContainerTally::default();
+    for ((container, stage), readiness) in bound.containers().zip(inputs.readiness) {
         let name = container.name.as_str();
-        let current = current(seen, name);
-        let waiting = situation.waiting.get(name);
+        let current = current(observed, name);
+        let waiting = inputs.waiting.get(name);
         let running = current.is_some_and(Container::is_running);
-        let Vitals { starting, started, ready } = *vitals;
-        let removed = if current.is_none() && waiting.is_none() { ended(bound, before, name) } else { None };
-        let code = current.and_then(|current| interrupted_exit::exit_code(bound, current, seen));
+        let ContainerReadiness { starting, started, ready } = *readiness;
+        let removed =
+            if current.is_none() && waiting.is_none() { terminated_status(bound, before, name) } else { None };
+        let code = current.and_then(|current| interrupted_exit::exit_code(bound, current, observed));
         let code = code.or_else(|| removed.map(|(_, code)| code));
         let ready = match stage {
             Stage::Init => code == Some(0) && waiting.is_none(),
             _ => ready,
         };
-        // One whose hook is not done has not begun.
-        sums.add(bound, name, stage, (running && !starting, code), (started, ready));
+        // A container counts as running only after its `postStart` hook.
+        summary.add(bound, name, stage, (running && !starting, code), (started, ready));
         if let Some((known, _)) = removed {
             lists[usize::from(stage == Stage::Main)].push(known.clone());
             continue;
         }
-        let last = previous(seen, name).filter(|_| {
-            !matches!((current.map(|current| &current.state), waiting), (Some(State::Exited { .. }), Some(_)))
+        let last = previous(observed, name).filter(|_| {
+            !matches!((current.map(|current| &current.state), waiting), (Some(RunState::Exited { .. }), Some(_)))
         });
-        let last = last
-            .or_else(|| current.filter(|current| matches!(current.state, State::Exited { .. }) && waiting.is_some()));
+        let last = last.or_else(|| {
+            current.filter(|current| matches!(current.state, RunState::Exited { .. }) && waiting.is_some())
+        });
         let mut status = json!({
             "name": name,
             "image": current.map_or_else(|| container.image.clone().unwrap_or_default(), |current| current.image.clone()),
@@ -160,39 +170,39 @@ fn make(situation: Situation<'_>, before: Option<&Value>, wall: Timestamp) -> Va
             "ready": ready,
             "started": started,
             "restartCount": current.map_or_else(|| next_attempt(&bound.status, name), |current| current.attempt),
-            "state": state(situation, current.filter(|_| !starting), waiting),
-            "lastState": last.and_then(|last| terminated(situation, last)).unwrap_or_else(|| json!({})),
+            "state": state(inputs, current.filter(|_| !starting), waiting),
+            "lastState": last.and_then(|last| terminated(inputs, last)).unwrap_or_else(|| json!({})),
         });
-        if let Some(current) = current.filter(|current| current.state != State::Created) {
+        if let Some(current) = current.filter(|current| current.state != RunState::Created) {
             status["containerID"] = json!(id(current, scheme));
         }
-        if let Some(resources) = in_effect(situation, container, current, before) {
+        if let Some(resources) = actual_resources(inputs, container, current, before) {
             status["allocatedResources"] = resources.get("requests").cloned().unwrap_or_else(|| json!({}));
             status["resources"] = resources;
         }
         lists[usize::from(stage == Stage::Main)].push(status);
     }
     let [init, main] = lists;
-    let over = situation.over;
-    let phase = if over.is_some() { "Failed" } else { sums.phase() };
-    let host = situation.host.to_string();
-    let address = plan::address(bound, plan::holder(seen), &host);
+    let termination = inputs.termination;
+    let phase = if termination.is_some() { "Failed" } else { summary.phase() };
+    let host = inputs.host.to_string();
+    let address = plan::pod_ip(bound, plan::current_sandbox(observed), &host);
     let mut status = Map::new();
     status.insert("phase".to_owned(), json!(phase));
-    // What the leader said while this node was not heard is no longer so.
-    status.insert("reason".to_owned(), json!(over.map(|over| over.reason)));
-    status.insert("message".to_owned(), json!(over.map(|over| &over.message)));
-    status.insert("conditions".to_owned(), conditions(bound, &sums, phase, before, wall));
+    // Clear the reason and message that the leader set while this node was unreachable.
+    status.insert("reason".to_owned(), json!(termination.map(|termination| termination.reason)));
+    status.insert("message".to_owned(), json!(termination.map(|termination| &termination.message)));
+    status.insert("conditions".to_owned(), conditions(bound, &summary, phase, before, wall));
     status.insert("hostIP".to_owned(), json!(host));
     status.insert("hostIPs".to_owned(), json!([{ "ip": host }]));
-    // A pod that ended gave its address up, and shows the last one it had.
+    // A finished pod has released its address and keeps showing the last one.
     if !address.is_empty() {
         status.insert("podIPs".to_owned(), json!([{ "ip": address }]));
         status.insert("podIP".to_owned(), json!(address));
     }
     let start = start_time(bound, before).map_or_else(|| rfc3339(wall), str::to_owned);
     status.insert("startTime".to_owned(), json!(start));
-    status.insert("qosClass".to_owned(), json!(Quality::of(&bound.spec).name()));
+    status.insert("qosClass".to_owned(), json!(QosClass::from_pod_spec(&bound.spec).name()));
     if !init.is_empty() {
         status.insert("initContainerStatuses".to_owned(), Value::Array(init));
     }
@@ -200,16 +210,18 @@ fn make(situation: Situation<'_>, before: Option<&Value>, wall: Timestamp) -> Va
     Value::Object(status)
 }
 
-/// The resources that a container runs with: those of its pod, or, until these were put into effect, those that were told last.
-fn in_effect(
-    Situation { bound, machine, .. }: Situation<'_>,
+/// Returns a container's actual resources: those in the spec, or the last reported ones while a
+/// resize is not applied.
+fn actual_resources(
+    StatusInputs { bound, machine, .. }: StatusInputs<'_>,
     container: &core::Container,
     current: Option<&Container>,
     before: Option<&Value>,
 ) -> Option<Value> {
-    let wanted = cgroup_limits::limits(&bound.spec, container, machine.memory);
-    if current.is_some_and(|current| resize::of(container, current.limits, wanted) != Resize::Done) {
-        return known(bound, before).find_map(|status| told(status, &container.name)?.get("resources").cloned());
+    let desired = cgroup_limits::limits(&bound.spec, container, machine.memory);
+    if current.is_some_and(|current| resize::decide(container, current.limits, desired) != Resize::Done) {
+        return previous_statuses(bound, before)
+            .find_map(|status| container_status(status, &container.name)?.get("resources").cloned());
     }
     let resources = serde_json::to_value(container.resources.as_ref()?).ok()?;
     Some(resources).filter(|resources| resources.as_object().is_some_and(|resources| !resources.is_empty()))
@@ -223,12 +235,12 @@ fn id(container: &Container, scheme: &str) -> String {
     format!("{scheme}://{}", container.id)
 }
 
-fn state(situation: Situation<'_>, current: Option<&Container>, waiting: Option<&Waiting>) -> Value {
+fn state(inputs: StatusInputs<'_>, current: Option<&Container>, waiting: Option<&Waiting>) -> Value {
     if let Some(container) = current {
-        if let State::Running { started } = &container.state {
+        if let RunState::Running { started } = &container.state {
             return json!({"running": {"startedAt": rfc3339(*started)}});
         }
-        if let (None, Some(terminated)) = (waiting, terminated(situation, container)) {
+        if let (None, Some(terminated)) = (waiting, terminated(inputs, container)) {
             return terminated;
         }
     }
@@ -241,18 +253,20 @@ fn state(situation: Situation<'_>, current: Option<&Container>, waiting: Option<
     }
 }
 
-/// Signals begin here in exit codes.
-const SIGNALS: i32 = 128;
+/// Exit codes above this value encode a signal.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
-fn terminated(Situation { bound, seen, scheme, .. }: Situation<'_>, container: &Container) -> Option<Value> {
-    let State::Exited { started, finished, code: own, out_of_memory, message, words } = &container.state else {
+fn terminated(StatusInputs { bound, observed, scheme, .. }: StatusInputs<'_>, container: &Container) -> Option<Value> {
+    let RunState::Exited { started, finished, code: own, out_of_memory, message, termination_message } =
+        &container.state
+    else {
         return None;
     };
-    let code = interrupted_exit::exit_code(bound, container, seen).unwrap_or(*own);
+    let code = interrupted_exit::exit_code(bound, container, observed).unwrap_or(*own);
     let reason = match (out_of_memory, code) {
         (true, _) => "OOMKilled",
         (false, 0) => "Completed",
-        // The codes of an engine that could not start it.
+        // The engine uses these codes when it cannot start the container.
         (false, 126..=128) if !message.is_empty() => "ContainerCannotRun",
         (false, _) => "Error",
     };
@@ -263,38 +277,38 @@ fn terminated(Situation { bound, seen, scheme, .. }: Situation<'_>, container: &
         "finishedAt": rfc3339(*finished),
         "containerID": id(container, scheme),
     });
-    if code > SIGNALS && code < SIGNALS + 65 {
-        terminated["signal"] = json!(code - SIGNALS);
+    if code > SIGNAL_EXIT_BASE && code < SIGNAL_EXIT_BASE + 65 {
+        terminated["signal"] = json!(code - SIGNAL_EXIT_BASE);
     }
     if code != *own {
-        let why = format!("{}\n{}", words.trim_end(), interrupted_exit::WHY);
+        let why = format!("{}\n{}", termination_message.trim_end(), interrupted_exit::INTERRUPTED_MESSAGE);
         terminated["message"] = json!(why.trim_start());
-    } else if let Some(said) = [words, message].into_iter().find(|said| !said.is_empty()) {
-        terminated["message"] = json!(said);
+    } else if let Some(detail) = [termination_message, message].into_iter().find(|detail| !detail.is_empty()) {
+        terminated["message"] = json!(detail);
     }
     Some(json!({ "terminated": terminated }))
 }
 
-/// What the containers of a pod add up to.
+/// Aggregated container states of a pod.
 #[derive(Default)]
-struct Sums {
-    /// Init containers that have not ended well, and sidecars that have not begun.
+struct ContainerTally {
+    /// Init containers that have not succeeded, and sidecars that have not started.
     incomplete: Vec<String>,
-    /// An init container failed for good.
+    /// Whether an init container failed permanently.
     init_failed: bool,
-    /// Containers that get no traffic.
+    /// Containers that are not ready.
     unready: Vec<String>,
-    /// Sidecars that run.
-    beside: usize,
+    /// Number of running sidecars.
+    running_sidecars: usize,
     mains: usize,
     running: usize,
-    /// Ended, and to be started again.
+    /// Number of exited containers that will be restarted.
     restarting: usize,
     succeeded: usize,
     failed: usize,
 }
 
-impl Sums {
+impl ContainerTally {
     fn add(
         &mut self,
         bound: &BoundPod,
@@ -312,7 +326,7 @@ impl Sums {
         }
         let ended = code.map(|code| (code, bound.restarts(stage, code)));
         if stage != Stage::Main {
-            self.beside += usize::from(stage == Stage::Sidecar && runs);
+            self.running_sidecars += usize::from(stage == Stage::Sidecar && runs);
             self.init_failed |= stage == Stage::Init && matches!(ended, Some((code, false)) if code != 0);
             return;
         }
@@ -325,19 +339,20 @@ impl Sums {
         }
     }
 
-    /// Whether one of the pod's own containers has begun: then all that comes before them has been done, whatever becomes of a sidecar.
-    const fn begun(&self) -> bool {
+    /// Returns whether an app container has started. Initialisation is then complete, even if a
+    /// sidecar exits later.
+    const fn app_has_started(&self) -> bool {
         self.running + self.restarting + self.succeeded + self.failed > 0
     }
 
-    /// By the kubelet's rules (`getPhase` in `pkg/kubelet/kubelet_pods.go`).
+    /// Returns the phase by the kubelet's rules (`getPhase` in `pkg/kubelet/kubelet_pods.go`).
     const fn phase(&self) -> &'static str {
         let stopped = self.restarting + self.succeeded + self.failed;
         if self.init_failed {
             "Failed"
         } else if !self.incomplete.is_empty() && self.running + stopped == 0 || self.running + stopped < self.mains {
             "Pending"
-        } else if self.running + self.restarting + self.beside > 0 {
+        } else if self.running + self.restarting + self.running_sidecars > 0 {
             "Running"
         } else if self.failed > 0 {
             "Failed"
@@ -347,53 +362,59 @@ impl Sums {
     }
 }
 
-/// The condition of a pod that has to wait for more.
+/// The condition type of a deferred resize.
 const RESIZE_PENDING: &str = "PodResizePending";
 
-/// Whether a condition holds; why not, and the message.
-type Truth = (bool, &'static str, String);
+/// A condition's status, reason and message.
+type ConditionValue = (bool, &'static str, String);
 
-fn conditions(bound: &BoundPod, sums: &Sums, phase: &str, before: Option<&Value>, wall: Timestamp) -> Value {
+fn conditions(
+    bound: &BoundPod,
+    summary: &ContainerTally,
+    phase: &str,
+    before: Option<&Value>,
+    wall: Timestamp,
+) -> Value {
     let completed = phase == "Succeeded";
     let yes = || (true, "", String::new());
-    let initialized: Truth = match (completed, sums.incomplete.is_empty() || sums.begun()) {
+    let initialized: ConditionValue = match (completed, summary.incomplete.is_empty() || summary.app_has_started()) {
         (true, _) => (true, "PodCompleted", String::new()),
         (false, true) => yes(),
         (false, false) => (
             false,
             "ContainersNotInitialized",
-            format!("containers with incomplete status: [{}]", sums.incomplete.join(" ")),
+            format!("containers with incomplete status: [{}]", summary.incomplete.join(" ")),
         ),
     };
-    let ready: Truth = match (completed, sums.unready.is_empty()) {
+    let ready: ConditionValue = match (completed, summary.unready.is_empty()) {
         (true, _) => (false, "PodCompleted", String::new()),
-        (false, true) if sums.init_failed => (false, "PodFailed", String::new()),
+        (false, true) if summary.init_failed => (false, "PodFailed", String::new()),
         (false, true) => yes(),
         (false, false) => {
-            (false, "ContainersNotReady", format!("containers with unready status: [{}]", sums.unready.join(" ")))
+            (false, "ContainersNotReady", format!("containers with unready status: [{}]", summary.unready.join(" ")))
         }
     };
     let own =
         [("Initialized", initialized), ("Ready", ready.clone()), ("ContainersReady", ready), ("PodScheduled", yes())];
-    // Conditions that others set stay as the store has them.
+    // Preserve the conditions that other components set.
     let others = bound.status.get("conditions").and_then(Value::as_array).into_iter().flatten().filter(|condition| {
         let kind = condition.get("type").and_then(Value::as_str);
         kind != Some(RESIZE_PENDING) && !own.iter().any(|(own, _)| kind == Some(own))
     });
     let others: Vec<Value> = others.cloned().collect();
     let deferred = bound.deferred.as_ref().map(|why| (RESIZE_PENDING, (true, "Deferred", why.clone())));
-    own.iter().chain(&deferred).map(|(kind, truth)| condition(bound, kind, truth, before, wall)).chain(others).collect()
+    own.iter().chain(&deferred).map(|(kind, value)| condition(bound, kind, value, before, wall)).chain(others).collect()
 }
 
 fn condition(
     bound: &BoundPod,
     kind: &str,
-    (holds, reason, message): &Truth,
+    (holds, reason, message): &ConditionValue,
     before: Option<&Value>,
     wall: Timestamp,
 ) -> Value {
     let status = if *holds { "True" } else { "False" };
-    let known = known(bound, before).find_map(|status| {
+    let known = previous_statuses(bound, before).find_map(|status| {
         let conditions = status.get("conditions")?.as_array()?;
         conditions.iter().find(|condition| condition.get("type").and_then(Value::as_str) == Some(kind))
     });

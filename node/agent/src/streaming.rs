@@ -1,9 +1,9 @@
-//! Connects callers with pods of this node: with a command, a main process, files, a port.
+//! Streaming sessions with local pods: exec, attach, copy and port forwarding.
 //!
-//! What the caller says and what the pod says are carried side by side: neither waits for the other, and each is read only as far as it
-//! was taken.
+//! The two directions are forwarded concurrently and neither blocks the other. Each applies
+//! backpressure: data is read only as fast as the receiver accepts it.
 //!
-//! Invariant: how a connection ended is the last that is said, after all that the pod said before.
+//! Invariant: the final status of a session is sent after all of the pod's output.
 
 use std::io;
 
@@ -13,10 +13,10 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::{
-        Answer,
-        streaming::{Connect, Input, MAX_DATA, Purpose, pieces},
+        Response,
+        streaming::{Connect, Input, MAX_DATA, StreamKind, frame_chunks},
     },
 };
 use tokio::{
@@ -29,135 +29,146 @@ use crate::{
     runtime::{Command, Output, Port, Process, Runtime, RuntimeError},
 };
 
-/// What a caller says, for as long as it is there: the end of this stream means that it went away.
-pub type Inputs = BoxStream<'static, Result<Input, Refusal>>;
+/// The client's input. The end of this stream means that the client disconnected.
+pub type InputStream = BoxStream<'static, Result<Input, ApiError>>;
 
-/// Why a connection ends whose caller went away. Hardly anybody is left to read it.
+/// Returns the error for a session whose client disconnected. It rarely reaches a reader.
 #[must_use]
-pub fn gone() -> Refusal {
-    Refusal::new(Reason::Timeout, "the connection was ended", "its caller went away")
+pub fn client_disconnected() -> ApiError {
+    ApiError::new(Reason::Timeout, "the connection was closed", "the client disconnected")
 }
 
 impl Agent {
-    /// Carries a connection with a pod of this node to its end. All answers but a refusal go to `output`.
+    /// Serves a streaming session with a local pod until it ends. All responses except errors are
+    /// sent to `output`.
     ///
     /// # Errors
-    /// If the pod is not on this node or has no such container, if what was asked for cannot be done there, or if the caller went away.
+    /// Fails if the pod is not on this node or has no such container, if the operation fails in the
+    /// runtime, or if the client disconnects.
     pub async fn connect(
         &self,
         connect: &Connect,
-        input: Inputs,
-        output: &mpsc::Sender<Answer>,
-    ) -> Result<(), Refusal> {
-        let refused = |error: RuntimeError| error.refusal(connect.undone());
+        input: InputStream,
+        output: &mpsc::Sender<Response>,
+    ) -> Result<(), ApiError> {
+        let to_api_error = |error: RuntimeError| error.into_api_error(connect.failure_summary());
         let runtime = self.runtime();
         let (namespace, pod, purpose) = (&connect.namespace, &connect.pod, connect.purpose.name());
-        tracing::info!(namespace, pod, purpose, user = connect.asked_by, "a user is connected with a pod");
+        tracing::info!(namespace, pod, purpose, user = connect.requested_by, "streaming session with pod opened");
         match &connect.purpose {
-            Purpose::Exec { command, stdin, tty } => {
-                let command = Command { words: command.clone(), stdin: *stdin, tty: *tty };
-                let process = runtime.exec(&self.container(connect).await?, &command).await.map_err(refused)?;
-                speak(runtime, (process, *stdin), connect, input, output).await
+            StreamKind::Exec { command, stdin, tty } => {
+                let command = Command { argv: command.clone(), stdin: *stdin, tty: *tty };
+                let process = runtime.exec(&self.container(connect).await?, &command).await.map_err(to_api_error)?;
+                proxy_process(runtime, (process, *stdin), connect, input, output).await
             }
-            Purpose::Attach { stdin } => {
-                let process = runtime.attach(&self.container(connect).await?, *stdin).await.map_err(refused)?;
-                speak(runtime, (process, *stdin), connect, input, output).await
+            StreamKind::Attach { stdin } => {
+                let process = runtime.attach(&self.container(connect).await?, *stdin).await.map_err(to_api_error)?;
+                proxy_process(runtime, (process, *stdin), connect, input, output).await
             }
-            Purpose::Read { path } => {
-                let mut archive = runtime.read_files(&self.container(connect).await?, path).await.map_err(refused)?;
+            StreamKind::Read { path } => {
+                let mut archive =
+                    runtime.read_files(&self.container(connect).await?, path).await.map_err(to_api_error)?;
                 let read = async {
                     while let Some(bytes) = archive.next().await {
-                        for piece in pieces(bytes.map_err(refused)?) {
-                            say(output, Answer::Data(piece)).await?;
+                        for piece in frame_chunks(bytes.map_err(to_api_error)?) {
+                            send_response(output, Response::Data(piece)).await?;
                         }
                     }
-                    say(output, Answer::End).await
+                    send_response(output, Response::End).await
                 };
-                while_there(read, input).await
+                while_connected(read, input).await
             }
-            Purpose::Write { path } => {
-                runtime.write_files(&self.container(connect).await?, path, archive(input)).await.map_err(refused)?;
-                say(output, Answer::End).await
+            StreamKind::Write { path } => {
+                runtime
+                    .write_files(&self.container(connect).await?, path, upload_stream(input))
+                    .await
+                    .map_err(to_api_error)?;
+                send_response(output, Response::End).await
             }
-            Purpose::Port(port) => {
+            StreamKind::Port(port) => {
                 let (holder, address) = self.network(connect).await?;
-                let port = runtime.dial(&holder, address, *port).await.map_err(refused)?;
-                carry(port, connect, input, output).await
+                let port = runtime.dial(&holder, address, *port).await.map_err(to_api_error)?;
+                proxy_port(port, connect, input, output).await
             }
         }
     }
 }
 
-async fn say(output: &mpsc::Sender<Answer>, answer: Answer) -> Result<(), Refusal> {
-    output.send(answer).await.map_err(|_| gone())
+async fn send_response(output: &mpsc::Sender<Response>, response: Response) -> Result<(), ApiError> {
+    output.send(response).await.map_err(|_| client_disconnected())
 }
 
-/// Does something for as long as the caller is there. What it still says is of no use.
-async fn while_there(work: impl Future<Output = Result<(), Refusal>>, mut input: Inputs) -> Result<(), Refusal> {
-    let there = async {
-        while let Some(said) = input.next().await {
-            said?;
+/// Runs `work` until it completes or the client disconnects. Further client input is discarded.
+async fn while_connected(
+    work: impl Future<Output = Result<(), ApiError>>,
+    mut input: InputStream,
+) -> Result<(), ApiError> {
+    let read_input = async {
+        while let Some(message) = input.next().await {
+            message?;
         }
-        Err(gone())
+        Err(client_disconnected())
     };
     tokio::select! {
         done = work => done,
-        ended = there => ended,
+        ended = read_input => ended,
     }
 }
 
-/// Has a caller and a process, which may read or not, speak with each other until the process has ended.
-async fn speak(
+/// Forwards input and output between a client and a process until the process exits. Input is
+/// forwarded only if `reads` is set.
+async fn proxy_process(
     runtime: &dyn Runtime,
     (process, reads): (Process, bool),
     connect: &Connect,
-    mut input: Inputs,
-    output: &mpsc::Sender<Answer>,
-) -> Result<(), Refusal> {
+    mut input: InputStream,
+    output: &mpsc::Sender<Response>,
+) -> Result<(), ApiError> {
     let Process { id, stdin, output: mut written } = process;
-    let hears = async {
+    let forward_input = async {
         let mut stdin = Some(stdin);
-        while let Some(said) = input.next().await {
-            let read = match (said?, &mut stdin) {
+        while let Some(message) = input.next().await {
+            let read = match (message?, &mut stdin) {
                 (Input::Data(bytes), Some(stdin)) if reads => stdin.write_all(&bytes).await,
                 (Input::End, Some(stdin)) if reads => stdin.shutdown().await,
                 (Input::Resize(size), _) => {
                     if let Err(error) = runtime.resize(&id, size).await {
-                        tracing::debug!(%error, "a terminal was not resized");
+                        tracing::debug!(%error, "failed to resize terminal");
                     }
                     continue;
                 }
                 _ => continue,
             };
             if read.is_err() {
-                // It reads no more, and may go on to write.
+                // The process has closed stdin but may still write output.
                 stdin = None;
             }
         }
-        Err(gone())
+        Err(client_disconnected())
     };
-    let says = async {
+    let forward_output = async {
         while let Some(written) = written.next().await {
-            let (bytes, answer): (Bytes, fn(Bytes) -> Answer) =
-                match written.map_err(|error| error.refusal(format!("pod/{} is not heard any more", connect.pod)))? {
-                    Output::Stdout(bytes) => (bytes, Answer::Data),
-                    Output::Stderr(bytes) => (bytes, Answer::Stderr),
-                    Output::Exited(code) => return say(output, Answer::Exited(code)).await,
-                };
-            for piece in pieces(bytes) {
-                say(output, answer(piece)).await?;
+            let (bytes, response): (Bytes, fn(Bytes) -> Response) = match written
+                .map_err(|error| error.into_api_error(format!("lost the output stream of pod/{}", connect.pod)))?
+            {
+                Output::Stdout(bytes) => (bytes, Response::Data),
+                Output::Stderr(bytes) => (bytes, Response::Stderr),
+                Output::Exited(code) => return send_response(output, Response::Exited(code)).await,
+            };
+            for piece in frame_chunks(bytes) {
+                send_response(output, response(piece)).await?;
             }
         }
-        say(output, Answer::End).await
+        send_response(output, Response::End).await
     };
     tokio::select! {
-        ended = says => ended,
-        ended = hears => ended,
+        ended = forward_output => ended,
+        ended = forward_input => ended,
     }
 }
 
-/// The archive that a caller sends. One that is not sent to its end is broken.
-fn archive(input: Inputs) -> BoxStream<'static, io::Result<Bytes>> {
+/// Returns the archive that the client uploads. The stream fails if the upload is incomplete.
+fn upload_stream(input: InputStream) -> BoxStream<'static, io::Result<Bytes>> {
     let parts = stream::unfold(Some(input), |input| async {
         let mut input = input?;
         loop {
@@ -165,24 +176,29 @@ fn archive(input: Inputs) -> BoxStream<'static, io::Result<Bytes>> {
                 Some(Ok(Input::Data(bytes))) => Some((Ok(bytes), Some(input))),
                 Some(Ok(Input::Resize(_))) => continue,
                 Some(Ok(Input::End)) => None,
-                Some(Err(refusal)) => Some((Err(io::Error::other(refusal.because)), None)),
-                None => Some((Err(io::Error::other(gone().because)), None)),
+                Some(Err(error)) => Some((Err(io::Error::other(error.because)), None)),
+                None => Some((Err(io::Error::other(client_disconnected().because)), None)),
             };
         }
     });
     parts.boxed()
 }
 
-/// Carries bytes between a caller and a port until both have said all they had to say.
-async fn carry(port: Port, connect: &Connect, mut input: Inputs, output: &mpsc::Sender<Answer>) -> Result<(), Refusal> {
+/// Forwards bytes between a client and a pod's port until both directions are closed.
+async fn proxy_port(
+    port: Port,
+    connect: &Connect,
+    mut input: InputStream,
+    output: &mpsc::Sender<Response>,
+) -> Result<(), ApiError> {
     let broken = |error: io::Error| {
-        let because = format!("the pod ended it, or has ended itself: {error}");
-        Refusal::new(Reason::Unavailable, format!("a connection with pod/{} broke off", connect.pod), because)
+        let because = format!("the pod closed the connection or terminated: {error}");
+        ApiError::new(Reason::Unavailable, format!("lost connection to pod/{}", connect.pod), because)
     };
     let (mut reader, mut writer) = tokio::io::split(port);
-    let there = async {
-        while let Some(said) = input.next().await {
-            match said? {
+    let read_input = async {
+        while let Some(message) = input.next().await {
+            match message? {
                 Input::Data(bytes) => writer.write_all(&bytes).await.map_err(broken)?,
                 Input::End => {
                     writer.shutdown().await.map_err(broken)?;
@@ -191,24 +207,24 @@ async fn carry(port: Port, connect: &Connect, mut input: Inputs, output: &mpsc::
                 Input::Resize(_) => {}
             }
         }
-        Err(gone())
+        Err(client_disconnected())
     };
-    let back = async {
+    let forward_output = async {
         let mut buffer = vec![0; MAX_DATA];
         loop {
             match reader.read(&mut buffer).await.map_err(broken)? {
-                0 => return say(output, Answer::End).await,
-                read => say(output, Answer::Data(Bytes::copy_from_slice(&buffer[..read]))).await?,
+                0 => return send_response(output, Response::End).await,
+                read => send_response(output, Response::Data(Bytes::copy_from_slice(&buffer[..read]))).await?,
             }
         }
     };
-    tokio::pin!(there, back);
+    tokio::pin!(read_input, forward_output);
     tokio::select! {
-        ended = &mut back => {
+        ended = &mut forward_output => {
             ended?;
-            there.await.map(drop)
+            read_input.await.map(drop)
         }
-        heard = &mut there => while_there(back, heard?).await,
+        remaining_input = &mut read_input => while_connected(forward_output, remaining_input?).await,
     }
 }
 

@@ -1,10 +1,11 @@
-//! The agent's loop: brings this node's containers to what the newest snapshot asks for.
+//! The agent's sync loop, which reconciles this node's containers with the latest snapshot.
 //!
-//! It wakes for what is new in the agreed state and matters here, for a change in the runtime, for what its own actions came to, for probes
-//! and back-offs; else it sleeps.
-//! It needs nobody but its runtime: a node that is cut off goes on from the snapshot it has.
+//! The loop wakes on relevant store changes, runtime events, results of its own actions, and probe
+//! and backoff timers. It depends only on the runtime, so a partitioned node continues from its
+//! last snapshot.
 //!
-//! Invariant: nothing is stopped for want of knowledge: without a loaded snapshot, or a listing that succeeded, nothing is done.
+//! Invariant: the loop takes no action without a loaded snapshot and a successful container
+//! listing, so missing information never stops a container.
 
 pub(crate) mod backoff;
 mod change_filter;
@@ -34,7 +35,7 @@ use quorate_proto::{
     kv::txn::Revision,
     limits::duty_cycle::DutyCycle,
     random::Random,
-    rpc::Fact,
+    rpc::StatusUpdate,
 };
 use tokio::{
     sync::{Notify, mpsc, watch},
@@ -43,321 +44,342 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
-    execute::{Hands, Message, Outcome},
+    execute::{ActionExecutor, Outcome, SyncMessage},
     plan::PodPlan,
-    pod_state::{Ending, Waiting},
-    pod_worker::{Kept, RETRY},
+    pod_state::{Termination, Waiting},
+    pod_worker::{PodWorker, RUNTIME_RETRY_DELAY},
 };
 use crate::{
     config::Config,
-    device::{self, Given},
-    pod::{BoundPod, cgroup_limits::Machine, resize::deferred},
-    runtime::{Container, Info, PodRef, Role, Runtime, RuntimeError},
+    device::{self, DeviceAllocations},
+    pod::{BoundPod, cgroup_limits::MachineCapacity, resize::deferred},
+    runtime::{Container, PodRef, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
-        self, Situation, Told, event::Event, local_endpoints::Presence, reporter::Outbox, runtime_health::Trouble,
+        self, ReportedStatus, StatusInputs, event::Event, local_endpoints::LocalEndpoint, reporter::Outbox,
+        runtime_health::RuntimeHealth,
     },
-    volume::persistent::{self, Predecessor},
+    volume::persistent::{self, TerminatingPod},
 };
 
-/// A runtime that has answered before is given so long before the node is said to be unwell: a busy machine answers late now and then.
-const TROUBLE: Duration = Duration::from_secs(8);
+/// Time for which a previously responsive runtime may fail before the node is reported unhealthy. A
+/// busy machine occasionally responds late.
+const UNHEALTHY_AFTER: Duration = Duration::from_secs(8);
 
-/// How often everything is looked at although nothing happened.
-const RESYNC: Duration = Duration::from_secs(60);
+/// Interval of the periodic full resync.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Once nothing was started for so long, the runtime does what no pod needs to run; where something always is started, after so long.
-const QUIET: Duration = Duration::from_secs(2);
-const BUSY: Duration = Duration::from_secs(30);
+/// Deferred runtime housekeeping runs after this long without a container start, and at the latest
+/// after `HOUSEKEEPING_MAX_DELAY`.
+const HOUSEKEEPING_IDLE_DELAY: Duration = Duration::from_secs(2);
+const HOUSEKEEPING_MAX_DELAY: Duration = Duration::from_secs(30);
 
-/// The loop.
-pub(crate) struct Keeper {
+/// State of the sync loop.
+pub(crate) struct SyncLoop {
     pub(crate) config: Config,
-    pub(crate) hands: Hands,
+    pub(crate) executor: ActionExecutor,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) tasks: TaskTracker,
     pub(crate) shutdown: CancellationToken,
-    pub(crate) health: watch::Sender<Option<Trouble>>,
-    pub(crate) info: watch::Sender<Option<Info>>,
-    pub(crate) presence: watch::Sender<Vec<Presence>>,
-    /// By uid.
-    pub(crate) pods: BTreeMap<String, Kept>,
-    /// Which containers have which devices.
-    pub(crate) devices: Given,
-    /// Persistent volumes that are being removed, by uid: by which task, and when that is done again at the earliest if they are still there.
+    pub(crate) health: watch::Sender<Option<RuntimeHealth>>,
+    pub(crate) info: watch::Sender<Option<RuntimeInfo>>,
+    pub(crate) local_endpoints: watch::Sender<Vec<LocalEndpoint>>,
+    /// Pod workers by pod UID.
+    pub(crate) pods: BTreeMap<String, PodWorker>,
+    /// Current device allocations.
+    pub(crate) devices: DeviceAllocations,
+    /// Persistent volume removals by volume UID: the task, and the earliest retry time if the
+    /// volume still exists.
     pub(crate) removals: BTreeMap<String, (JoinHandle<Option<()>>, Instant)>,
-    /// What the runtime showed when it was last asked; `None` before it answered.
-    pub(crate) seen: Option<Arc<[Container]>>,
-    /// Something changed since.
+    /// The runtime's latest container listing, or `None` before the first one.
+    pub(crate) observed: Option<Arc<[Container]>>,
+    /// Whether the listing is out of date.
     pub(crate) stale: bool,
-    /// When something was started, the first and the last time since the runtime did what no pod needs to run.
+    /// Times of the first and the latest container start since the last housekeeping.
     pub(crate) started: Option<(Instant, Instant)>,
 }
 
-impl Keeper {
+impl SyncLoop {
     /// Runs until shutdown.
     pub(crate) async fn run(
         mut self,
         mut snapshots: watch::Receiver<Arc<Snapshot>>,
-        mut inbox: mpsc::Receiver<Message>,
+        mut inbox: mpsc::Receiver<SyncMessage>,
         changed: Arc<Notify>,
     ) {
         let shutdown = self.shutdown.clone();
         let mut wake_at = self.clock.now();
-        let (mut listed, mut looked) = (wake_at, wake_at);
+        let (mut listed, mut info_refreshed) = (wake_at, wake_at);
         let mut failing: Option<Instant> = None;
         let mut known: Arc<Snapshot> = Arc::default();
         let mut duty = DutyCycle::default();
         loop {
             let sleep = wake_at.since(self.clock.now());
-            let matters = tokio::select! {
+            let needs_sync = tokio::select! {
                 () = shutdown.cancelled() => return,
                 update = snapshots.changed() => {
                     if update.is_err() {
                         return;
                     }
                     let older = std::mem::replace(&mut known, Arc::clone(&snapshots.borrow_and_update()));
-                    change_filter::differs(&known, &older, &self.config.node)
+                    change_filter::has_relevant_changes(&known, &older, &self.config.node)
                 }
                 () = changed.notified() => {
                     self.stale = true;
-                    // What no pod needs to run may have been removed by hand.
-                    self.settle_later();
+                    // Resources created by housekeeping may have been removed manually.
+                    self.schedule_housekeeping();
                     true
                 }
                 message = inbox.recv() => {
                     let Some(message) = message else { return };
-                    let mut matters = self.take(message);
+                    let mut needs_sync = self.handle_message(message);
                     while let Ok(message) = inbox.try_recv() {
-                        matters |= self.take(message);
+                        needs_sync |= self.handle_message(message);
                     }
-                    matters
+                    needs_sync
                 }
                 () = tokio::time::sleep(sleep) => true,
             };
-            if !matters {
+            if !needs_sync {
                 continue;
             }
             let now = self.clock.now();
-            self.stale |= now.since(listed) >= RESYNC;
-            let begun = self.seen.is_some() && self.info.borrow().is_some();
-            if self.stale || !begun {
+            self.stale |= now.since(listed) >= RESYNC_INTERVAL;
+            let initialized = self.observed.is_some() && self.info.borrow().is_some();
+            if self.stale || !initialized {
                 let snapshot = Arc::clone(&snapshots.borrow());
                 let refreshed = tokio::select! {
                     () = shutdown.cancelled() => return,
                     refreshed = self.refresh(&snapshot) => refreshed,
                 };
                 if let Err(error) = refreshed {
-                    tracing::warn!(%error, "the runtime does not answer; what runs goes on running");
+                    tracing::warn!(%error, "container runtime is unavailable; running containers are left untouched");
                     let since = *failing.get_or_insert(now);
-                    if !begun || self.clock.now().since(since) >= TROUBLE {
-                        let trouble = Trouble::of(&error, &*self.hands.runtime, self.seen.as_deref()).await;
-                        self.health.send_replace(Some(trouble));
+                    if !initialized || self.clock.now().since(since) >= UNHEALTHY_AFTER {
+                        let problem =
+                            RuntimeHealth::from_error(&error, &*self.executor.runtime, self.observed.as_deref()).await;
+                        self.health.send_replace(Some(problem));
                     }
-                    wake_at = self.clock.now() + RETRY;
+                    wake_at = self.clock.now() + RUNTIME_RETRY_DELAY;
                     continue;
                 }
                 self.health.send_if_modified(|health| health.take().is_some());
                 listed = self.clock.now();
-                // Another engine may be back, and drivers of devices may come after this process.
-                if failing.take().is_some() || listed.since(looked) >= RESYNC {
-                    looked = listed;
-                    self.beside(self.hands.clone().look());
+                // The engine may have been replaced, and device drivers may load after the agent
+                // starts.
+                if failing.take().is_some() || listed.since(info_refreshed) >= RESYNC_INTERVAL {
+                    info_refreshed = listed;
+                    self.spawn_background(self.executor.clone().refresh_info());
                 }
                 self.stale = false;
             }
             known = Arc::clone(&snapshots.borrow_and_update());
-            let next = self.pass(&known);
-            wake_at = next.map_or(listed + RESYNC, |next| next.min(listed + RESYNC));
-            // While many containers start and end, the runtime has better to do than to list them after each.
-            let rested = duty.worked(now, self.clock.now());
+            let next = self.sync_pods(&known);
+            wake_at = next.map_or(listed + RESYNC_INTERVAL, |next| next.min(listed + RESYNC_INTERVAL));
+            // Limit the duty cycle, so that the runtime is not listed after each of many starts and
+            // exits.
+            let resume_at = duty.record_work(now, self.clock.now());
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(rested.since(self.clock.now())) => {}
+                () = tokio::time::sleep(resume_at.since(self.clock.now())) => {}
             }
         }
     }
 
-    /// Asks the runtime what there is, and has it prepared first. What an earlier node left may be in the way of that: it ends all the same.
+    /// Prepares the runtime if necessary and lists its containers.
+    ///
+    /// Containers left by a previous node may block preparation, so a sync pass runs to terminate
+    /// them even if preparation fails.
     async fn refresh(&mut self, snapshot: &Snapshot) -> Result<(), RuntimeError> {
         let mut prepared = Ok(());
         if self.info.borrow().is_none() {
-            let info = self.hands.runtime.info().await?;
-            prepared = self.hands.runtime.prepare().await;
+            let info = self.executor.runtime.info().await?;
+            prepared = self.executor.runtime.prepare().await;
             if prepared.is_ok() {
                 self.info.send_replace(Some(info));
             }
         }
-        let listed = self.hands.runtime.list().await?;
-        if self.seen.is_none() {
-            self.orphan_volumes(&listed).await?;
+        let listed = self.executor.runtime.list().await?;
+        if self.observed.is_none() {
+            self.adopt_orphaned_volumes(&listed).await?;
         }
-        self.seen = Some(listed.into());
+        self.observed = Some(listed.into());
         if prepared.is_err() {
-            self.pass(snapshot);
+            self.sync_pods(snapshot);
         }
         prepared
     }
 
-    /// Volumes whose pod has no container left, and may not be known any more, are found once, at the start.
-    async fn orphan_volumes(&mut self, listed: &[Container]) -> Result<(), RuntimeError> {
+    /// Finds, once at startup, the volumes of pods that have no containers left and may have been
+    /// deleted.
+    async fn adopt_orphaned_volumes(&mut self, listed: &[Container]) -> Result<(), RuntimeError> {
         let now = self.clock.now();
-        for uid in self.hands.runtime.mounted().await? {
+        for uid in self.executor.runtime.pods_with_volumes().await? {
             if !listed.iter().any(|container| container.pod.uid == uid) {
                 let reference = PodRef { namespace: String::new(), name: String::new(), uid: uid.clone() };
-                self.pods.insert(uid, Kept::new(reference, now));
+                self.pods.insert(uid, PodWorker::new(reference, now));
             }
         }
         Ok(())
     }
 
-    /// Decides for every pod and begins what was decided. Returns when to decide again.
-    fn pass(&mut self, snapshot: &Snapshot) -> Option<Instant> {
-        let listed = match &self.seen {
+    /// Plans every pod and starts the planned actions. Returns the time of the next pass.
+    fn sync_pods(&mut self, snapshot: &Snapshot) -> Option<Instant> {
+        let listed = match &self.observed {
             Some(listed) if snapshot.revision() > Revision(0) => Arc::clone(listed),
             _ => return None,
         };
-        let seen: Vec<&Container> = listed.iter().filter(|container| self.is_ours(container, snapshot)).collect();
+        let observed: Vec<&Container> =
+            listed.iter().filter(|container| self.is_managed(container, snapshot)).collect();
         let (now, wall) = (self.clock.now(), self.clock.wall());
         let bound_here = self.read_pods(snapshot, now);
         let mut by_pod: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
-        for &container in &seen {
+        for &container in &observed {
             by_pod.entry(&container.pod.uid).or_default().push(container);
-            self.pods.entry(container.pod.uid.clone()).or_insert_with(|| Kept::new(container.pod.clone(), now));
+            self.pods.entry(container.pod.uid.clone()).or_insert_with(|| PodWorker::new(container.pod.clone(), now));
         }
-        let predecessors = self.predecessors(&bound_here, &by_pod);
+        let predecessors = self.terminating_pods(&bound_here, &by_pod);
         let machine = self.machine();
-        self.give_devices(&seen);
-        let bound = self.pods.values().filter_map(|kept| kept.bound.as_deref());
-        let deferred = deferred::of(&self.config.node, snapshot, bound);
+        self.allocate_devices(&observed);
+        let bound = self.pods.values().filter_map(|worker| worker.bound.as_deref());
+        let deferred = deferred::deferred_resizes(&self.config.node, snapshot, bound);
         let mut wake_at = None;
-        // What is bound here and cannot be read is left alone: a version that can goes on with it. So is all that is bound here until the runtime
-        // is prepared, unless it is to end.
+        // Skip bound pods that cannot be decoded, so that a release that can decode them takes
+        // over. Until the runtime is prepared, skip all pods except terminating ones.
         let prepared = self.info.borrow().is_some();
-        let known =
-            self.pods.iter().filter(|(_, kept)| kept.is_to_end(&bound_here) || (prepared && kept.bound.is_some()));
+        let known = self
+            .pods
+            .iter()
+            .filter(|(_, worker)| worker.is_terminating(&bound_here) || (prepared && worker.bound.is_some()));
         let uids: Vec<String> = known.map(|(uid, _)| uid.clone()).collect();
         for uid in uids {
-            let Some(mut kept) = self.pods.remove(&uid) else { continue };
-            let seen = by_pod.get(uid.as_str()).map_or(&[][..], Vec::as_slice);
-            let plan = if let Some(bound) = kept.bound.clone() {
+            let Some(mut worker) = self.pods.remove(&uid) else { continue };
+            let observed = by_pod.get(uid.as_str()).map_or(&[][..], Vec::as_slice);
+            let plan = if let Some(bound) = worker.bound.clone() {
                 let bound = match deferred.get(&uid) {
-                    Some(why) => Arc::new(bound.deferred(why)),
+                    Some(why) => Arc::new(bound.with_deferred_resize(why)),
                     None => bound,
                 };
-                kept.renew(snapshot);
-                kept.hurry(now);
-                kept.memory.observe(&bound, seen, now, wall);
-                if kept.leaves() {
-                    self.beside(self.hands.clone().withdraw(uid.clone(), bound.modified));
+                worker.reset_backoff_on_input_change(snapshot);
+                worker.apply_shortened_grace(now);
+                worker.state.observe(&bound, observed, now, wall);
+                if worker.should_start_drain() {
+                    self.spawn_background(self.executor.clone().drain_endpoint(uid.clone(), bound.modified));
                 }
-                let context = kept.context(&self.config, snapshot, now, machine, &self.devices, &predecessors);
-                let plan = plan::pod(&bound, seen, &kept.memory, context);
-                self.explain(&bound, seen, &mut kept, &plan, wall);
+                let context = worker.context(&self.config, snapshot, now, machine, &self.devices, &predecessors);
+                let plan = plan::plan_pod(&bound, observed, &worker.state, context);
+                self.report_status(&bound, observed, &mut worker, &plan, wall);
                 plan
             } else {
-                let context = kept.context(&self.config, snapshot, now, machine, &self.devices, &predecessors);
-                plan::orphan(seen, &kept.memory, context)
+                let context = worker.context(&self.config, snapshot, now, machine, &self.devices, &predecessors);
+                plan::plan_orphan(observed, &worker.state, context)
             };
-            let probes = self.probe(&mut kept, seen, now);
-            if kept.measures(now) {
-                self.beside(self.hands.clone().measure(kept.reference.clone()));
+            let probes = self.start_due_probes(&mut worker, observed, now);
+            if worker.start_measurement_if_due(now) {
+                self.spawn_background(self.executor.clone().measure_storage(worker.reference.clone()));
             }
-            wake_at = [wake_at, plan.wake_at, probes, kept.measure_at].into_iter().flatten().min();
-            let forget = plan.gone && kept.bound.is_none();
-            plan.remember(&mut kept.memory);
-            self.begin(&mut kept, plan);
+            wake_at = [wake_at, plan.wake_at, probes, worker.measure_at].into_iter().flatten().min();
+            let forget = plan.cleaned_up && worker.bound.is_none();
+            plan.save_to(&mut worker.state);
+            self.start_actions(&mut worker, plan);
             if !forget {
-                self.pods.insert(uid, kept);
+                self.pods.insert(uid, worker);
             }
         }
-        self.show();
+        self.publish_local_endpoints();
         self.remove_volumes(snapshot, now);
-        [wake_at, self.settle(now)].into_iter().flatten().min()
+        [wake_at, self.run_housekeeping_if_due(now)].into_iter().flatten().min()
     }
 
-    /// Pods that are to end here, and of which something still runs or may be about to.
-    fn predecessors(
+    /// Returns the terminating pods that have a running container or an action in flight.
+    fn terminating_pods(
         &self,
         bound_here: &BTreeSet<String>,
         by_pod: &BTreeMap<&str, Vec<&Container>>,
-    ) -> Vec<Predecessor> {
-        let pods = self.pods.iter().filter(|(uid, kept)| {
-            let seen = by_pod.get(uid.as_str()).map_or(&[][..], Vec::as_slice);
-            kept.is_to_end(bound_here) && kept.may_run(seen)
+    ) -> Vec<TerminatingPod> {
+        let pods = self.pods.iter().filter(|(uid, worker)| {
+            let observed = by_pod.get(uid.as_str()).map_or(&[][..], Vec::as_slice);
+            worker.is_terminating(bound_here) && worker.may_run(observed)
         });
-        pods.map(|(_, kept)| Predecessor::new(&kept.reference, kept.bound.as_deref())).collect()
+        pods.map(|(_, worker)| TerminatingPod::new(&worker.reference, worker.bound.as_deref())).collect()
     }
 
-    /// Has something done beside the loop for as long as this node runs. It may take hours, and a node that waited for it before it stops would be
-    /// silent meanwhile: the others would take its pods for lost. Whoever starts next has what was cut off done again.
-    fn beside(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<Option<()>> {
+    /// Spawns a task that is cancelled on shutdown.
+    ///
+    /// The work may take hours. A node that waited for it would send no heartbeats meanwhile, and
+    /// its pods would be considered lost. The next agent repeats any interrupted work.
+    fn spawn_background(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<Option<()>> {
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work))
     }
 
-    /// Maybe nothing is started here for months: that is no reason to leave undone what no pod needs to run.
-    fn settle_later(&mut self) {
-        let later = self.clock.now() + RESYNC;
+    /// Schedules housekeeping without a container start, because a node may start none for months.
+    fn schedule_housekeeping(&mut self) {
+        let later = self.clock.now() + RESYNC_INTERVAL;
         self.started.get_or_insert((later, later));
     }
 
-    /// Has the runtime do what no pod needs to run, if it is time for that; otherwise returns when it is.
-    fn settle(&mut self, now: Instant) -> Option<Instant> {
+    /// Starts the runtime's housekeeping if it is due. Otherwise returns when it will be.
+    fn run_housekeeping_if_due(&mut self, now: Instant) -> Option<Instant> {
         let (first, last) = self.started?;
-        let due = (last + QUIET).min(first + BUSY);
+        let due = (last + HOUSEKEEPING_IDLE_DELAY).min(first + HOUSEKEEPING_MAX_DELAY);
         if due > now {
             return Some(due);
         }
         self.started = None;
-        self.tasks.spawn(self.hands.clone().settle());
+        self.tasks.spawn(self.executor.clone().run_housekeeping());
         None
     }
 
-    /// Shows this node how its pods are, if that changed.
-    fn show(&self) {
-        let bound = self.pods.values().filter(|kept| kept.bound.is_some());
-        let now = bound.filter_map(|kept| Some(Presence::of(&kept.reference, kept.memory.told()?)));
-        let now: Vec<Presence> = now.collect();
-        self.presence.send_if_modified(|shown| {
-            let changed = *shown != now;
-            *shown = now;
+    /// Publishes the readiness of local pods to this node if it changed.
+    fn publish_local_endpoints(&self) {
+        let bound = self.pods.values().filter(|worker| worker.bound.is_some());
+        let now =
+            bound.filter_map(|worker| Some(LocalEndpoint::from_status(&worker.reference, worker.state.last_status()?)));
+        let now: Vec<LocalEndpoint> = now.collect();
+        self.local_endpoints.send_if_modified(|published| {
+            let changed = *published != now;
+            *published = now;
             changed
         });
     }
 
-    fn give_devices(&mut self, seen: &[&Container]) {
-        let pods = self.pods.values().filter_map(|kept| kept.bound.as_deref());
+    fn allocate_devices(&mut self, observed: &[&Container]) {
+        let pods = self.pods.values().filter_map(|worker| worker.bound.as_deref());
         let info = self.info.borrow();
         let all = info.as_ref().map_or(&[][..], |info| &info.devices);
-        self.devices = device::give(all, &self.devices, pods, seen);
+        self.devices = device::allocate(all, &self.devices, pods, observed);
     }
 
-    fn machine(&self) -> Machine {
-        self.info.borrow().as_ref().map_or_else(Machine::default, Machine::of)
+    fn machine(&self) -> MachineCapacity {
+        self.info.borrow().as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info)
     }
 
-    /// Removes the persistent volumes that are to go. What was not done or not told is done again: nothing is lost by that.
+    /// Removes the persistent volumes that are marked for removal. Removal is idempotent, so it is
+    /// repeated if it failed or was not reported.
     fn remove_volumes(&mut self, snapshot: &Snapshot, now: Instant) {
-        // What is in a large one takes long to remove: whoever does it is not joined by another.
-        self.removals.retain(|_, (removal, again)| *again > now || !removal.is_finished());
-        for volume in persistent::leaving(snapshot, &self.config.node) {
+        // Removing a large volume is slow. Do not start a second removal while one is running.
+        self.removals.retain(|_, (removal, retry_at)| *retry_at > now || !removal.is_finished());
+        for volume in persistent::volumes_to_remove(snapshot, &self.config.node) {
             let uid = volume.object.uid().to_owned();
             if !self.removals.contains_key(&uid) {
-                let (runtime, outbox) = (Arc::clone(&self.hands.runtime), Arc::clone(&self.outbox));
+                let (runtime, outbox) = (Arc::clone(&self.executor.runtime), Arc::clone(&self.outbox));
                 let (name, removed) = (volume.object.name().to_owned(), uid.clone());
-                let removal = self.beside(async move {
+                let removal = self.spawn_background(async move {
                     match runtime.remove_volume(&name).await {
-                        Ok(()) => outbox.event(Fact::Removed { volume: name, uid: removed }),
-                        Err(error) => tracing::warn!(%error, "the data of a deleted volume is still there"),
+                        Ok(()) => outbox.push_event(StatusUpdate::VolumeRemoved { volume: name, uid: removed }),
+                        Err(error) => {
+                            tracing::warn!(%error, "failed to remove the data of a deleted persistent volume")
+                        }
                     }
                 });
-                self.removals.insert(uid, (removal, now + RESYNC));
+                self.removals.insert(uid, (removal, now + RESYNC_INTERVAL));
             }
         }
     }
 
-    /// Takes over the pods that the snapshot binds to this node. Returns the uids of all of them, also of those that cannot be read.
+    /// Updates the workers from the pods bound to this node. Returns all their UIDs, including
+    /// those of pods that cannot be decoded.
     fn read_pods(&mut self, snapshot: &Snapshot, now: Instant) -> BTreeSet<String> {
         let mut bound_here = BTreeSet::new();
         for stored in snapshot.list(&PODS) {
@@ -366,49 +388,59 @@ impl Keeper {
             }
             let uid = stored.object.uid();
             bound_here.insert(uid.to_owned());
-            let known = self.pods.get(uid).and_then(|kept| kept.bound.as_ref());
+            let known = self.pods.get(uid).and_then(|worker| worker.bound.as_ref());
             if known.is_some_and(|bound| bound.modified == stored.modified) {
                 continue;
             }
-            if let Some(bound) = BoundPod::read(stored, &self.config.node) {
-                let kept = self.pods.entry(uid.to_owned()).or_insert_with(|| Kept::new(bound.reference.clone(), now));
-                // Of one of which only volumes were left, nothing but the uid was known.
-                kept.reference.clone_from(&bound.reference);
-                kept.bound = Some(Arc::new(bound));
+            if let Some(bound) = BoundPod::from_stored(stored, &self.config.node) {
+                let worker =
+                    self.pods.entry(uid.to_owned()).or_insert_with(|| PodWorker::new(bound.reference.clone(), now));
+                // A worker created for orphaned volumes knows only the pod's UID.
+                worker.reference.clone_from(&bound.reference);
+                worker.bound = Some(Arc::new(bound));
             }
         }
-        for (uid, kept) in &mut self.pods {
+        for (uid, worker) in &mut self.pods {
             if !bound_here.contains(uid) {
-                kept.bound = None;
+                worker.bound = None;
             }
         }
-        self.outbox.keep(|uid| bound_here.contains(uid));
+        self.outbox.retain(|uid| bound_here.contains(uid));
         bound_here
     }
 
-    /// Another node of the cluster may use the same engine; what a node left that is no member any more is ours to clear.
-    fn is_ours(&self, container: &Container, snapshot: &Snapshot) -> bool {
+    /// Returns whether this agent manages the container. Another node may share the engine, but the
+    /// containers of a node that has left the cluster are cleaned up here.
+    fn is_managed(&self, container: &Container, snapshot: &Snapshot) -> bool {
         container.node == self.config.node || snapshot.find(&NODES, None, &container.node).is_none()
     }
 
-    /// Tells the pod's status, and what it waits for.
-    fn explain(&self, bound: &BoundPod, seen: &[&Container], kept: &mut Kept, plan: &PodPlan, wall: Timestamp) {
-        if plan.gone {
-            self.outbox.gone(bound);
+    /// Reports the pod's status and emits events for its waiting containers.
+    fn report_status(
+        &self,
+        bound: &BoundPod,
+        observed: &[&Container],
+        worker: &mut PodWorker,
+        plan: &PodPlan,
+        wall: Timestamp,
+    ) {
+        if plan.cleaned_up {
+            self.outbox.set_gone(bound);
             return;
         }
-        // Once containers are removed, what they did can no longer be read off them; nor can it if it is not known which there are.
-        let is_there = |name: &str| pod_state::current(seen, name).is_some();
-        let told =
-            !bound.spec.containers.is_empty() && bound.containers().all(|(container, _)| is_there(&container.name));
-        if bound.ended() || (bound.deleting() && !told) {
+        // The status cannot be derived once containers have been removed, or if the pod's
+        // containers are unknown.
+        let exists = |name: &str| pod_state::current(observed, name).is_some();
+        let all_present =
+            !bound.spec.containers.is_empty() && bound.containers().all(|(container, _)| exists(&container.name));
+        if bound.is_finished() || (bound.is_deleting() && !all_present) {
             return;
         }
-        let status = self.status(bound, seen, kept, plan, wall);
-        self.outbox.status(bound, Arc::clone(&status.patch));
-        kept.memory.status = Some(status);
-        if let Some(Ending { reason, message, .. }) = kept.memory.ending.clone() {
-            self.tell(kept, &Event::warning(reason, message));
+        let status = self.status(bound, observed, worker, plan, wall);
+        self.outbox.set_status(bound, Arc::clone(&status.patch));
+        worker.state.status = Some(status);
+        if let Some(Termination { reason, message, .. }) = worker.state.termination.clone() {
+            self.emit_event(worker, &Event::warning(reason, message));
         }
         for (name, Waiting { reason, message }) in &plan.waiting {
             let event = match *reason {
@@ -418,7 +450,7 @@ impl Keeper {
                         format!("Back-off restarting failed container {name} in pod {pod}_{namespace}({uid})");
                     Event::warning("BackOff", message)
                 }
-                // Why is told by the pull itself.
+                // The pull itself reports the cause.
                 "ImagePullBackOff" => {
                     Event::warning("BackOff", message.split(": ErrImagePull: ").next().unwrap_or_default())
                 }
@@ -428,48 +460,55 @@ impl Keeper {
                 "CreateContainerConfigError" => Event::warning("Failed", format!("Error: {message}")),
                 _ => continue,
             };
-            self.tell(kept, &event.of(&format!("spec.containers{{{name}}}")));
+            self.emit_event(worker, &event.with_field_path(&format!("spec.containers{{{name}}}")));
         }
     }
 
-    fn status(&self, bound: &BoundPod, seen: &[&Container], kept: &Kept, plan: &PodPlan, wall: Timestamp) -> Told {
-        let (info, vitals) = (self.info.borrow(), kept.memory.vitals(bound, seen));
-        let situation = Situation {
+    fn status(
+        &self,
+        bound: &BoundPod,
+        observed: &[&Container],
+        worker: &PodWorker,
+        plan: &PodPlan,
+        wall: Timestamp,
+    ) -> ReportedStatus {
+        let (info, vitals) = (self.info.borrow(), worker.state.container_readiness(bound, observed));
+        let situation = StatusInputs {
             bound,
-            seen,
-            vitals: &vitals,
+            observed,
+            readiness: &vitals,
             waiting: &plan.waiting,
-            over: kept.over(seen),
+            termination: worker.completed_termination(observed),
             host: self.config.host_address,
-            machine: info.as_ref().map_or_else(Machine::default, Machine::of),
+            machine: info.as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info),
             scheme: info.as_ref().and_then(|info| info.version.split("://").next()).unwrap_or_default(),
         };
-        status::of(situation, kept.memory.status.as_ref(), wall)
+        status::compute(situation, worker.state.status.as_ref(), wall)
     }
 
-    fn tell(&self, kept: &mut Kept, event: &Event) {
-        if kept.bound.is_some() && kept.budget.allows(event, self.clock.now()) {
-            self.outbox.event(event.fact(&kept.reference, &self.config.node));
+    fn emit_event(&self, worker: &mut PodWorker, event: &Event) {
+        if worker.bound.is_some() && worker.event_limiter.allows(event, self.clock.now()) {
+            self.outbox.push_event(event.to_update(&worker.reference, &self.config.node));
         }
     }
 
-    /// Begins the probes that are due; returns when the next one is.
-    fn probe(&self, kept: &mut Kept, seen: &[&Container], now: Instant) -> Option<Instant> {
-        let bound = kept.bound.clone().filter(|bound| !bound.deleting() && !bound.ended())?;
+    /// Starts the probes that are due and returns when the next one is due.
+    fn start_due_probes(&self, worker: &mut PodWorker, observed: &[&Container], now: Instant) -> Option<Instant> {
+        let bound = worker.bound.clone().filter(|bound| !bound.is_deleting() && !bound.is_finished())?;
         let host = self.config.host_address.to_string();
-        let address: Ipv4Addr = plan::address(&bound, plan::holder(seen), &host).parse().ok()?;
+        let address: Ipv4Addr = plan::pod_ip(&bound, plan::current_sandbox(observed), &host).parse().ok()?;
         let mut wake_at = None;
-        for container in seen.iter().filter(|container| container.is_running()) {
+        for container in observed.iter().filter(|container| container.is_running()) {
             let Role::Container { name, .. } = &container.role else { continue };
-            let Some(memory) = kept.memory.containers.get_mut(name) else { continue };
+            let Some(memory) = worker.state.containers.get_mut(name) else { continue };
             let Some((_, health)) = memory.health.as_mut().filter(|(id, _)| *id == container.id) else { continue };
             let (due, next) = health.due(now);
-            for purpose in due {
-                if let Some(probe) = health.probe(purpose) {
+            for kind in due {
+                if let Some(probe) = health.probe(kind) {
                     let check = probe.begin(now);
                     let ids = (name.clone(), container.id.clone());
                     let uid = bound.reference.uid.clone();
-                    self.beside(self.hands.clone().check(uid, ids, address, purpose, check));
+                    self.spawn_background(self.executor.clone().run_probe(uid, ids, address, kind, check));
                 }
             }
             wake_at = [wake_at, next].into_iter().flatten().min();
@@ -477,87 +516,89 @@ impl Keeper {
         wake_at
     }
 
-    fn begin(&self, kept: &mut Kept, plan: PodPlan) {
-        if plan.over {
-            std::mem::take(&mut kept.life).cancel();
+    fn start_actions(&self, worker: &mut PodWorker, plan: PodPlan) {
+        if plan.terminating {
+            std::mem::take(&mut worker.pod_token).cancel();
         }
         for action in plan.actions {
-            if kept.busy.insert(action.slot().to_owned()) {
-                tracing::debug!(pod = %kept.reference.name, namespace = %kept.reference.namespace, ?action, "begun");
-                let end = kept.end_of(&action);
-                self.beside(self.hands.clone().act(kept.reference.clone(), action, end));
+            if worker.busy.insert(action.slot().to_owned()) {
+                tracing::debug!(pod = %worker.reference.name, namespace = %worker.reference.namespace, ?action, "starting action");
+                let cancellation = worker.cancellation_for(&action);
+                self.spawn_background(self.executor.clone().execute(worker.reference.clone(), action, cancellation));
             }
         }
     }
 
-    /// Takes in what actions and probes came to; whether there may be something to do because of it.
-    fn take(&mut self, message: Message) -> bool {
+    /// Handles the result of an action or probe. Returns whether a sync pass is needed.
+    fn handle_message(&mut self, message: SyncMessage) -> bool {
         let now = self.clock.now();
         match message {
-            Message::Happened { pod, event } => {
-                if let Some(mut kept) = self.pods.remove(&pod.uid) {
-                    self.tell(&mut kept, &event);
-                    self.pods.insert(pod.uid, kept);
+            SyncMessage::PodEvent { pod, event } => {
+                if let Some(mut worker) = self.pods.remove(&pod.uid) {
+                    self.emit_event(&mut worker, &event);
+                    self.pods.insert(pod.uid, worker);
                 }
                 return false;
             }
-            Message::Withdrawn { uid } => {
-                if let Some(kept) = self.pods.get_mut(&uid) {
-                    kept.memory.withdrawn = true;
+            SyncMessage::EndpointDrained { uid } => {
+                if let Some(worker) = self.pods.get_mut(&uid) {
+                    worker.state.drained = true;
                 }
             }
-            Message::Unsettled => self.settle_later(),
-            Message::Looked(info) => {
-                // The size of some file systems varies with what is on them: that alone is no news.
-                let is_known = |known: &Info| *known == Info { storage: known.storage, ..info.clone() };
+            SyncMessage::HousekeepingFailed => self.schedule_housekeeping(),
+            SyncMessage::RuntimeInfo(info) => {
+                // The size of some file systems varies with their contents. Ignore a change in that
+                // alone.
+                let is_known = |known: &RuntimeInfo| *known == RuntimeInfo { storage: known.storage, ..info.clone() };
                 if self.info.borrow().as_ref().is_some_and(is_known) {
                     return false;
                 }
                 self.info.send_replace(Some(info));
             }
-            Message::Measured { uid, usage } => {
-                if let Some(kept) = self.pods.get_mut(&uid) {
-                    kept.measured(usage, now);
+            SyncMessage::StorageMeasured { uid, usage } => {
+                if let Some(worker) = self.pods.get_mut(&uid) {
+                    worker.record_disk_usage(usage, now);
                 }
             }
-            Message::Acted { uid, slot, outcome } => {
-                // Volumes are no containers.
+            SyncMessage::ActionFinished { uid, slot, outcome } => {
+                // Volume actions do not invalidate the container listing.
                 self.stale |= !matches!(outcome, Outcome::Mounted(_) | Outcome::Unmounted);
-                if matches!(outcome, Outcome::HolderStarted | Outcome::Started { .. }) {
+                if matches!(outcome, Outcome::SandboxStarted | Outcome::Started { .. }) {
                     self.started = Some((self.started.map_or(now, |(first, _)| first.min(now)), now));
                 }
                 let jitter = self.random.number();
-                if let Some(kept) = self.pods.get_mut(&uid) {
-                    kept.acted(&slot, outcome, now, jitter);
+                if let Some(worker) = self.pods.get_mut(&uid) {
+                    worker.record_outcome(&slot, outcome, now, jitter);
                 }
             }
-            Message::Checked { uid, name, id, purpose, answer } => {
-                let Some(mut kept) = self.pods.remove(&uid) else { return false };
-                if let Some(event) = kept.checked(&name, &id, purpose, answer, now) {
-                    self.tell(&mut kept, &event);
+            SyncMessage::ProbeFinished { uid, name, id, purpose: kind, result } => {
+                let Some(mut worker) = self.pods.remove(&uid) else { return false };
+                if let Some(event) = worker.record_probe_result(&name, &id, kind, result, now) {
+                    self.emit_event(&mut worker, &event);
                 }
-                self.pods.insert(uid, kept);
+                self.pods.insert(uid, worker);
             }
         }
         true
     }
 }
 
-/// Follows the runtime's events, again after each break, and tells that something changed.
-pub(crate) async fn follow(runtime: Arc<dyn Runtime>, changed: Arc<Notify>, shutdown: CancellationToken) {
+/// Watches the runtime's events, reconnecting after failures, and notifies `changed`.
+pub(crate) async fn watch_runtime_events(runtime: Arc<dyn Runtime>, changed: Arc<Notify>, shutdown: CancellationToken) {
     let watch = async {
         loop {
             if let Ok(mut events) = runtime.events().await {
-                // Whatever happened before this stream began is found by listing.
+                // Relist to pick up changes from before this stream was opened.
                 changed.notify_one();
                 while let Some(Ok(())) = events.next().await {
                     changed.notify_one();
                 }
-                // The runtime may be gone: whoever lists learns it.
+                // The runtime may be down. The next listing detects that.
                 changed.notify_one();
             }
-            // No longer after a long absence: until there is a stream, what ends by itself is found by `RESYNC` only.
-            tokio::time::sleep(RETRY).await;
+            // No exponential backoff: without a stream, container exits are noticed only every
+            // `RESYNC_INTERVAL`.
+            tokio::time::sleep(RUNTIME_RETRY_DELAY).await;
         }
     };
     tokio::select! {

@@ -1,4 +1,5 @@
-//! A cluster of one node for tests: a store that takes what the agent reports, and shows it to the agent again.
+//! Test fixtures: a single-node cluster whose fake store applies the agent's reports and feeds them
+//! back as snapshots.
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use quorate_objects::{
-    image::template,
+    image::template_owner,
     kinds::{Kind, PERSISTENTVOLUMES, PODS, REPLICASETS},
     object::Object,
     snapshot::Snapshot,
@@ -20,25 +21,25 @@ use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     kv::txn::{Revision, Txn},
     random::Random,
-    rpc::{Fact, image::TemplateImage},
+    rpc::{StatusUpdate, image::TemplateImage},
 };
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    Agent, Config, Parts, Peers, Presence, ReportError, Reporter, Runtime, RuntimeError, Withdrawal, image::fit,
-    runtime::Archive,
+    Agent, AgentDependencies, Config, EndpointDrain, ImagePeers, LocalEndpoint, ReportError, Reporter, Runtime,
+    RuntimeError, image::check_architecture, runtime::Archive,
 };
 
-/// Tokio's clock, beginning at the machine's own time.
+/// A clock driven by Tokio's time, starting at the real wall time.
 pub(crate) struct TestClock {
     start: tokio::time::Instant,
     wall: Timestamp,
 }
 
 impl TestClock {
-    #[expect(clippy::disallowed_methods, reason = "a real engine's times are compared with it")]
+    #[expect(clippy::disallowed_methods, reason = "the wall time is compared with timestamps from a real engine")]
     pub(crate) fn new() -> Self {
         Self { start: tokio::time::Instant::now(), wall: Timestamp::now() }
     }
@@ -54,41 +55,42 @@ impl Clock for TestClock {
     }
 }
 
-struct Zeros;
+struct ZeroRandom;
 
-impl Random for Zeros {
+impl Random for ZeroRandom {
     fn fill(&self, buffer: &mut [u8]) {
         buffer.fill(0);
     }
 }
 
-/// The uid of a pod. Containers are named after it, and tests that run at once, each on a thread of its own, share the machine's engine.
+/// Returns a pod UID that is unique per test thread. Container names include it, and concurrent
+/// tests share the engine.
 pub(crate) fn uid(pod: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     thread_local!(static TEST: u32 = NEXT.fetch_add(1, Ordering::Relaxed));
     TEST.with(|test| format!("uid-{pod}-{}-{test}", std::process::id()))
 }
 
-/// The store.
-pub(crate) struct Store {
+/// An in-memory store for one agent.
+pub(crate) struct FakeStore {
     snapshots: watch::Sender<Arc<Snapshot>>,
-    pub(crate) facts: Mutex<Vec<Fact>>,
-    /// Reports are refused: the node is cut off.
-    pub(crate) cut_off: Mutex<bool>,
-    /// What was taken away by this revision, nobody sends new connections to.
-    pub(crate) withdrawn: watch::Sender<Revision>,
-    /// Other nodes, which give the images they have.
+    pub(crate) updates: Mutex<Vec<StatusUpdate>>,
+    /// Simulates a partition by rejecting all reports.
+    pub(crate) partitioned: Mutex<bool>,
+    /// The revision up to which removed endpoints have been drained.
+    pub(crate) drained: watch::Sender<Revision>,
+    /// Other nodes, which serve their images.
     pub(crate) others: Mutex<Vec<(String, Arc<dyn Runtime>)>>,
 }
 
-impl Store {
+impl FakeStore {
     pub(crate) fn new() -> Arc<Self> {
         let (snapshots, _) = watch::channel(Arc::default());
         let store = Arc::new(Self {
             snapshots,
-            facts: Mutex::default(),
-            cut_off: Mutex::new(false),
-            withdrawn: watch::Sender::new(Revision(u64::MAX)),
+            updates: Mutex::default(),
+            partitioned: Mutex::new(false),
+            drained: watch::Sender::new(Revision(u64::MAX)),
             others: Mutex::default(),
         });
         store.put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}));
@@ -109,18 +111,18 @@ impl Store {
 
     pub(crate) fn put(&self, object: Value) {
         let object = Object::from_value(object).unwrap();
-        let kind = Kind::of(object.api_version(), object.kind()).unwrap();
+        let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
         let key = kind.key(object.namespace(), object.name()).unwrap();
         self.change(|_| Txn::new().put(key, object.to_document()));
     }
 
-    /// A pod of namespace `shop` bound to node `n1`.
+    /// Creates a pod in namespace `shop`, bound to node `n1`.
     pub(crate) fn pod(&self, name: &str, mut spec: Value) {
         spec["nodeName"] = json!("n1");
         self.put(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop", "uid": uid(name)}, "spec": spec}));
     }
 
-    /// A pod of a replica set, which is made with its first one.
+    /// Creates a pod of a ReplicaSet, and the ReplicaSet if necessary.
     pub(crate) fn pod_of(&self, set: &str, name: &str, mut spec: Value) {
         let snapshot = Arc::clone(&self.snapshots.borrow());
         if snapshot.find(&REPLICASETS, Some("shop"), set).is_none() {
@@ -144,23 +146,23 @@ impl Store {
         });
     }
 
-    /// Asks for a deletion; the pod goes when the agent says that nothing is left of it.
+    /// Starts a graceful deletion. The pod is removed when the agent reports it as cleaned up.
     pub(crate) fn delete(&self, name: &str, grace: u32) {
         let deletion = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": grace});
         self.patch(name, &json!({ "metadata": deletion }));
     }
 
-    /// Removes a pod without waiting for anybody.
-    pub(crate) fn forget(&self, name: &str) {
+    /// Removes a pod immediately.
+    pub(crate) fn force_delete(&self, name: &str) {
         let key = PODS.key(Some("shop"), name).unwrap();
         self.change(|_| Txn::new().delete(key));
     }
 
-    /// Keeps the first image that a pod of a replica set tells.
-    fn agree(&self, pod: &str, container: &str, image: &TemplateImage) {
+    /// Pins the first image that a pod of a ReplicaSet reports.
+    fn pin_image(&self, pod: &str, container: &str, image: &TemplateImage) {
         self.change(|snapshot| {
             let pod = snapshot.find(&PODS, Some("shop"), pod);
-            let Some(set) = pod.and_then(|pod| template(&pod.object, snapshot)) else { return Txn::new() };
+            let Some(set) = pod.and_then(|pod| template_owner(&pod.object, snapshot)) else { return Txn::new() };
             if quorate_objects::image::pinned(&set.object, container, &image.name).is_some() {
                 return Txn::new();
             }
@@ -179,18 +181,18 @@ impl Store {
         Some(stored.object.at(&["status"]).cloned().unwrap_or(Value::Null))
     }
 
-    /// Waits until the store shows what is asked for.
-    pub(crate) async fn until(&self, what: &str, so: impl Fn(&Self) -> bool) {
+    /// Waits until a predicate holds for the store.
+    pub(crate) async fn until(&self, what: &str, predicate: impl Fn(&Self) -> bool) {
         let mut changes = self.watch();
         let waited = tokio::time::timeout(Duration::from_secs(90), async {
-            while !so(self) {
+            while !predicate(self) {
                 changes.changed().await.unwrap();
             }
         });
         if waited.await.is_err() {
             let snapshot = Arc::clone(&self.snapshots.borrow());
             let pods: Vec<String> = snapshot.list(&PODS).map(|pod| pod.object.to_string()).collect();
-            panic!("not so within 90 s: {what}; pods: {pods:#?}; events: {:#?}", self.events());
+            panic!("timed out after 90 s waiting until {what}; pods: {pods:#?}; events: {:#?}", self.events());
         }
     }
 
@@ -201,11 +203,11 @@ impl Store {
         .await;
     }
 
-    /// `reason message` of every event, in order.
+    /// Returns `reason message` for every event, in order.
     pub(crate) fn events(&self) -> Vec<String> {
-        let facts = self.facts.lock().unwrap();
-        let events = facts.iter().filter_map(|fact| match fact {
-            Fact::Event { event } => serde_json::from_slice::<Value>(&event.0).ok(),
+        let updates = self.updates.lock().unwrap();
+        let events = updates.iter().filter_map(|update| match update {
+            StatusUpdate::Event { event } => serde_json::from_slice::<Value>(&event.0).ok(),
             _ => None,
         });
         let text = |event: &Value, field: &str| event[field].as_str().unwrap_or_default().to_owned();
@@ -220,72 +222,73 @@ pub(crate) fn condition(status: &Value, kind: &str) -> String {
 }
 
 #[async_trait]
-impl Reporter for Arc<Store> {
-    async fn report(&self, facts: Vec<Fact>) -> Result<(), ReportError> {
-        if *self.cut_off.lock().unwrap() {
-            return Err(ReportError("nobody is reachable".into()));
+impl Reporter for Arc<FakeStore> {
+    async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
+        if *self.partitioned.lock().unwrap() {
+            return Err(ReportError("no node is reachable".into()));
         }
-        // Whoever sees a status sees what was told with it.
-        self.facts.lock().unwrap().extend(facts.iter().cloned());
-        for fact in &facts {
-            match fact {
-                Fact::Pod { name, status, .. } => {
+        // Record the updates first, so that a test that sees a status also sees the events sent
+        // with it.
+        self.updates.lock().unwrap().extend(updates.iter().cloned());
+        for update in &updates {
+            match update {
+                StatusUpdate::Pod { name, status, .. } => {
                     let status: Value = serde_json::from_slice(&status.0).unwrap();
                     self.patch(name, &json!({ "status": status }));
                 }
-                Fact::Gone { name, .. } => self.forget(name),
-                Fact::Removed { volume, .. } => {
+                StatusUpdate::PodTerminated { name, .. } => self.force_delete(name),
+                StatusUpdate::VolumeRemoved { volume, .. } => {
                     let key = PERSISTENTVOLUMES.key(None, volume).unwrap();
                     self.change(|_| Txn::new().delete(key));
                 }
-                Fact::Image { name, container, image, .. } => self.agree(name, container, image),
-                Fact::Event { .. } | Fact::Node { .. } => {}
+                StatusUpdate::Image { name, container, image, .. } => self.pin_image(name, container, image),
+                StatusUpdate::Event { .. } | StatusUpdate::Node { .. } => {}
             }
         }
-        // Whoever waits for an event looks again.
+        // Wake the tests that are waiting for an event.
         self.snapshots.send_modify(|_| {});
         Ok(())
     }
 }
 
 #[async_trait]
-impl Withdrawal for Arc<Store> {
-    async fn withdrawn(&self, revision: Revision) {
-        self.withdrawn.subscribe().wait_for(|withdrawn| *withdrawn >= revision).await.unwrap();
+impl EndpointDrain for Arc<FakeStore> {
+    async fn wait_until_drained(&self, revision: Revision) {
+        self.drained.subscribe().wait_for(|withdrawn| *withdrawn >= revision).await.unwrap();
     }
 }
 
 #[async_trait]
-impl Peers for Arc<Store> {
+impl ImagePeers for Arc<FakeStore> {
     async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, Archive), RuntimeError> {
         let others = self.others.lock().unwrap().clone();
         let mut missing = RuntimeError::NotFound("no node that can be asked has it".to_owned());
         for (name, runtime) in others.into_iter().filter(|(name, _)| !except.contains(name)) {
             let Some(image) = runtime.image(id).await? else { continue };
-            match fit(&image, "amd64") {
+            match check_architecture(&image, "amd64") {
                 Ok(()) => return Ok((name, runtime.export(id).await?)),
-                Err(unfit) => missing = unfit,
+                Err(mismatch) => missing = mismatch,
             }
         }
         Err(missing)
     }
 
-    async fn before_us(&self, id: &str) -> bool {
+    async fn is_held_by_preceding_node(&self, id: &str) -> bool {
         self.image(id, &BTreeSet::new()).await.is_ok()
     }
 }
 
-/// A running agent; dropped, it stops without touching what runs.
-pub(crate) struct Running {
+/// A running agent. Dropping it stops the agent and leaves its containers running.
+pub(crate) struct RunningAgent {
     pub(crate) agent: Agent,
-    /// What its node is shown of its pods.
-    pub(crate) presence: watch::Receiver<Vec<Presence>>,
+    /// The local endpoints that the agent publishes.
+    pub(crate) local_endpoints: watch::Receiver<Vec<LocalEndpoint>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 }
 
-impl Running {
-    pub(crate) fn start(runtime: Arc<dyn Runtime>, store: &Arc<Store>, clock: Arc<dyn Clock>) -> Self {
+impl RunningAgent {
+    pub(crate) fn start(runtime: Arc<dyn Runtime>, store: &Arc<FakeStore>, clock: Arc<dyn Clock>) -> Self {
         let config = Config {
             cluster: quorate_proto::ids::ClusterId(1),
             node: "n1".to_owned(),
@@ -297,13 +300,14 @@ impl Running {
         };
         let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
         let reporter: Arc<dyn Reporter> = Arc::new(Arc::clone(store));
-        let random = Arc::new(Zeros);
+        let random = Arc::new(ZeroRandom);
         let (snapshots, withdrawal) = (store.watch(), Arc::new(Arc::clone(store)));
         let peers = Arc::new(Arc::clone(store));
-        let (presence, shown) = watch::channel(Vec::new());
-        let parts = Parts { config, runtime, snapshots, reporter, withdrawal, peers, presence, clock, random };
+        let (presence, endpoint_updates) = watch::channel(Vec::new());
+        let parts =
+            AgentDependencies { config, runtime, snapshots, reporter, withdrawal, peers, presence, clock, random };
         let agent = Agent::start(parts, &tasks, &shutdown);
-        Self { agent, presence: shown, tasks, shutdown }
+        Self { agent, local_endpoints: endpoint_updates, tasks, shutdown }
     }
 
     pub(crate) async fn stop(self) {
@@ -314,7 +318,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningAgent {
     fn drop(&mut self) {
         self.shutdown.cancel();
     }

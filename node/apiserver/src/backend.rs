@@ -1,6 +1,7 @@
-//! What the API needs from the rest of the daemon: the agreed state, and what only the node itself can do.
+//! Backend traits: the storage and node services that the API server needs from the daemon.
 //!
-//! Invariant: the API keeps no state of its own between requests; all it knows comes through these traits.
+//! Invariant: the request handlers hold no state between requests. All state comes through these
+//! traits.
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -10,244 +11,258 @@ use futures_util::stream::BoxStream;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     clock::Timestamp,
-    error::Refusal,
+    error::ApiError,
     ids::{ClusterId, NodeId, RequestId},
     kv::{
         key::Key,
         lease::{Lease, LeaseId},
-        query::{Page, Query, Read},
+        query::{Page, Query, ReadConsistency},
         txn::{Change, Command, CommandOutcome, Document, Outcome, Revision, Txn, Versioned},
         watch::WatchSpec,
     },
     rpc::{
         ClusterStatus, Logs, TokenInfo,
-        image::{ImageAnswer, ImageRequest},
+        image::{ImageRequest, ImageResponse},
     },
 };
 
-/// The changes of one revision after the other.
-pub type Changes = BoxStream<'static, Result<Arc<[Change]>, Refusal>>;
+/// A stream of changes with one item per revision.
+pub type ChangeStream = BoxStream<'static, Result<Arc<[Change]>, ApiError>>;
 
-/// The agreed state: read it, propose changes to it, follow it.
+/// The replicated object store: read, propose and watch.
 #[async_trait]
-pub trait Desired: Send + Sync + 'static {
-    /// This node's newest state that satisfies `read`; waits for it if need be.
+pub trait ObjectStore: Send + Sync + 'static {
+    /// Returns this node's latest snapshot that satisfies `read`, waiting if necessary.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if there is no such state in time.
-    async fn snapshot(&self, read: Read) -> Result<Arc<Snapshot>, Refusal>;
+    /// Returns `Unavailable` or `Timeout` if no such snapshot is available in time.
+    async fn snapshot(&self, read: ReadConsistency) -> Result<Arc<Snapshot>, ApiError>;
 
-    /// Proposes a transaction, through the leader, and waits until it is applied. The same request id gets the same outcome.
+    /// Proposes a transaction through the leader and waits until it is applied. Idempotent per
+    /// request ID.
     ///
     /// # Errors
-    /// `Unavailable` if nothing was done, `Timeout` if that is not known, `TooLarge` beyond the limits of a transaction.
-    async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, Refusal>;
+    /// Returns `Unavailable` if nothing was written, `Timeout` if the outcome is unknown, and
+    /// `TooLarge` if the transaction exceeds the limits.
+    async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ApiError>;
 
-    /// All changes after a revision: complete, in the store's order, each once; an item is all that one revision changed, and not empty.
-    /// Ends when this node stops, and for who wants to `read` the newest also when it is cut off: it would not know of them.
+    /// Streams all changes after a revision, in store order and exactly once. Each item holds all
+    /// changes of one revision and is never empty.
     ///
-    /// An `Err` is the last item: `Expired` if the revision is no longer kept or the reader was too slow.
-    fn changes(&self, after: Revision, read: Read) -> Changes;
+    /// The stream ends when this node stops. If `read` demands the latest state, it also ends when
+    /// the node is partitioned, because the node would miss changes. An `Err` is the last item:
+    /// `Expired` if the revision was compacted or the reader was too slow.
+    fn changes(&self, after: Revision, read: ReadConsistency) -> ChangeStream;
 
-    /// What a key held at a revision this node has reached.
+    /// Returns a key's value at a revision that this node has reached.
     ///
     /// # Errors
-    /// `Expired` if the revision is no longer kept.
-    fn at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, Refusal>;
+    /// Returns `Expired` if the revision was compacted.
+    fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError>;
 }
 
-/// The envelopes of the deliveries of a watch, shared by all who watch the same; an `Err` is the last item.
-pub type Deliveries = BoxStream<'static, Result<Bytes, Ended>>;
+/// The encoded deliveries of a watch, shared among identical watches. An `Err` is the last item.
+pub type DeliveryStream = BoxStream<'static, Result<Bytes, WatchEnd>>;
 
-/// The store as its own verbs reach it. What is asked here was allowed.
+/// The user-facing key-value API of the store. Requests are already authorized.
 #[async_trait]
 pub trait KeyValue: Send + Sync + 'static {
-    /// One page of a range, once this node may answer.
+    /// Returns one page of a range, once this node satisfies `read`.
     ///
     /// # Errors
-    /// See [`Unread`].
-    async fn query(&self, read: Read, query: &Query) -> Result<Page, Unread>;
+    /// See [`QueryError`].
+    async fn query(&self, read: ReadConsistency, query: &Query) -> Result<Page, QueryError>;
 
-    /// Has a command committed, through the leader, and waits until it is applied. The same request id gets the same outcome.
+    /// Commits a command through the leader and waits until it is applied. Idempotent per request
+    /// ID.
     ///
     /// # Errors
-    /// As [`Desired::propose`]; `Invalid` for a transaction that contradicts itself, or a lease of absurd length.
-    async fn execute(&self, command: Command) -> Result<CommandOutcome, Refusal>;
+    /// Fails like [`ObjectStore::propose`]. Returns `Invalid` for a self-contradictory transaction
+    /// or an out-of-range lease TTL.
+    async fn execute(&self, command: Command) -> Result<CommandOutcome, ApiError>;
 
-    /// Tells of changes in a range that are newer than the revision it returns, unless this node is cut off and could not know of them.
+    /// Watches a range for changes after the returned revision. Fails if this node is partitioned
+    /// and would miss them.
     ///
     /// # Errors
-    /// See [`Ended`].
-    async fn watch(&self, spec: WatchSpec) -> Result<(Revision, Deliveries), Ended>;
+    /// See [`WatchEnd`].
+    async fn watch(&self, spec: WatchSpec) -> Result<(Revision, DeliveryStream), WatchEnd>;
 
-    /// Gives a lease its full time again, and says how long that is; `None` if there is no such lease.
+    /// Renews a lease and returns its TTL, or `None` if it does not exist.
     ///
     /// # Errors
-    /// `Unavailable` if no leader confirms it.
-    async fn keep_alive(&self, lease: LeaseId) -> Result<Option<Duration>, Refusal>;
+    /// Returns `Unavailable` if no leader confirms the renewal.
+    async fn keep_alive(&self, lease: LeaseId) -> Result<Option<Duration>, ApiError>;
 
-    /// A lease, what it has left and what is attached to it; `None` if there is no such lease.
+    /// Returns a lease with its remaining time and attached keys, or `None` if it does not exist.
     ///
     /// # Errors
-    /// `Unavailable` if no leader can be asked.
-    async fn lease(&self, lease: LeaseId) -> Result<Option<Lease>, Refusal>;
+    /// Returns `Unavailable` if no leader is reachable.
+    async fn lease(&self, lease: LeaseId) -> Result<Option<Lease>, ApiError>;
 
-    /// All leases there are, the cluster's own too, by number.
+    /// Lists all leases in ID order, including the cluster's internal ones.
     ///
     /// # Errors
-    /// As [`Desired::snapshot`].
-    async fn leases(&self) -> Result<Vec<LeaseId>, Refusal>;
+    /// Fails like [`ObjectStore::snapshot`].
+    async fn leases(&self) -> Result<Vec<LeaseId>, ApiError>;
 }
 
-/// Why a query is not answered with a page.
+/// An error from a range query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Unread {
-    /// The revision it asks for is no longer kept.
+pub enum QueryError {
+    /// The requested revision was compacted.
     Compacted {
-        /// The oldest that can be read.
+        /// The oldest readable revision.
         oldest: Revision,
     },
-    /// The revision it asks for is yet to come.
+    /// The requested revision is in the future.
     FutureRevision {
-        /// Which.
-        asked: Revision,
-        /// The newest.
-        at: Revision,
+        /// The requested revision.
+        requested: Revision,
+        /// The current revision.
+        current: Revision,
     },
-    /// Anything else.
-    Refused(Refusal),
+    /// Any other error.
+    Other(ApiError),
 }
 
-/// Why a watch ends.
+/// The reason why a watch ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
-    /// What it is to tell next is no longer kept.
+pub enum WatchEnd {
+    /// The next revision to deliver was compacted.
     Compacted {
-        /// The oldest revision it can begin after.
+        /// The oldest revision after which a watch can start.
         oldest: Revision,
     },
-    /// This node does not go on with it; another may.
+    /// This node cancelled the watch. It can be resumed on another node.
     Cancelled {
-        /// Everything up to this revision was told.
+        /// All changes up to this revision were delivered.
         after: Revision,
-        /// Why.
+        /// The cause.
         because: String,
     },
-    /// Anything else.
-    Refused(Refusal),
+    /// Any other error.
+    Other(ApiError),
 }
 
-/// What only the node can do: it knows the members, holds the join secrets, and reaches the node that runs a pod.
+/// Node-level operations: membership, join secrets, and access to the node that runs a pod.
 #[async_trait]
-pub trait Cluster: Send + Sync + 'static {
-    /// Members, leader, revision, as this node sees them.
+pub trait ClusterBackend: Send + Sync + 'static {
+    /// Returns the members, leader and revision as this node sees them.
     ///
     /// # Errors
-    /// If this node cannot tell.
-    async fn status(&self) -> Result<ClusterStatus, Refusal>;
+    /// Fails if this node cannot determine them.
+    async fn status(&self) -> Result<ClusterStatus, ApiError>;
 
-    /// Where nodes can be asked, as this node knows: `host:port`, those of [`quorate_proto::request::MAX_ENDPOINTS`] nodes at most.
+    /// Returns the API endpoints that this node knows, as `host:port`, for at most
+    /// [`quorate_proto::request::MAX_ENDPOINTS`] nodes.
     fn endpoints(&self) -> Vec<String>;
 
-    /// The cluster at a glance: a [`quorate_proto::overview::Overview`] as JSON, with what the leader knows if it can be asked. If
-    /// `forwarded` is set, this node was asked by another, and asks nobody else.
+    /// Returns a [`quorate_proto::overview::Overview`] as JSON, including the leader's view if the
+    /// leader is reachable. A `forwarded` request is not forwarded again.
     ///
     /// # Errors
-    /// If it cannot be written.
-    async fn overview(&self, forwarded: bool) -> Result<Document, Refusal>;
+    /// Fails if the result cannot be serialized.
+    async fn overview(&self, forwarded: bool) -> Result<Document, ApiError>;
 
-    /// What the containers of every node have used: a [`quorate_proto::usage::Reading`] each, as JSON. A node that does not answer in time
-    /// is among them, and why. If `forwarded` is set, this node was asked by another, and tells of itself alone.
+    /// Returns one [`quorate_proto::usage::Reading`] per node as JSON. A node that does not respond
+    /// in time is included with the reason. A `forwarded` request covers only this node.
     ///
     /// # Errors
-    /// If it cannot be written.
-    async fn usage(&self, forwarded: bool) -> Result<Vec<Document>, Refusal>;
+    /// Fails if the result cannot be serialized.
+    async fn usage(&self, forwarded: bool) -> Result<Vec<Document>, ApiError>;
 
-    /// Why an object waits, as the leader decided last: a sentence each. If `forwarded` is set, this node must lead.
+    /// Returns the reasons why an object is pending, from the leader's latest decisions. A
+    /// `forwarded` request requires this node to be the leader.
     ///
     /// # Errors
-    /// `Unavailable` if the leader cannot be asked, or has not decided yet.
-    async fn reasons(&self, object: Key, forwarded: bool) -> Result<Vec<String>, Refusal>;
+    /// Returns `Unavailable` if the leader is unreachable or has made no decision yet.
+    async fn reasons(&self, object: Key, forwarded: bool) -> Result<Vec<String>, ApiError>;
 
-    /// What a pod wrote, from the node of this name, which runs it. The pod and its container exist; `logs.container` is filled in.
-    /// If `logs.forwarded` is set, this node must be the one: it is not passed on again. `since` counts instead of `logs.since_seconds`.
+    /// Streams a container's log from `node`, which runs the pod.
+    ///
+    /// The pod and container exist, and `logs.container` is set. If `logs.forwarded` is set, `node`
+    /// must be this node, because a request is forwarded only once. `since` overrides
+    /// `logs.since_seconds`.
     ///
     /// # Errors
-    /// If the node cannot be reached, or refuses.
+    /// Fails if the node is unreachable or rejects the request.
     async fn logs(
         &self,
         node: String,
         logs: Logs,
         since: Option<Timestamp>,
-    ) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal>;
+    ) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError>;
 
-    /// The whole state at one revision, as the bytes of a backup.
+    /// Streams a backup of the complete state at one revision.
     ///
     /// # Errors
-    /// As [`Desired::snapshot`].
-    async fn backup(&self, read: Read) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal>;
+    /// Fails like [`ObjectStore::snapshot`].
+    async fn backup(&self, read: ReadConsistency) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError>;
 
-    /// What is asked about images, of this node or of the one it names. If `forwarded` is set, this node was asked by another, and asks
-    /// nobody else.
+    /// Handles an image request for this node or the node that it names. A `forwarded` request is
+    /// not forwarded again.
     ///
     /// # Errors
-    /// If it is not done; also as the last item of the stream.
+    /// Fails if the operation fails. The error may also be the last item of the stream.
     async fn image(
         &self,
         request: ImageRequest,
         forwarded: bool,
-    ) -> Result<BoxStream<'static, Result<ImageAnswer, Refusal>>, Refusal>;
+    ) -> Result<BoxStream<'static, Result<ImageResponse, ApiError>>, ApiError>;
 
-    /// A node lives. Kept in memory by the leader only.
+    /// Records a node's heartbeat. Only the leader holds heartbeats, in memory.
     ///
     /// # Errors
-    /// `Unavailable` if this node does not lead.
-    async fn heartbeat(&self, node: NodeId, incarnation: u64) -> Result<(), Refusal>;
+    /// Returns `Unavailable` if this node is not the leader.
+    async fn heartbeat(&self, node: NodeId, incarnation: u64) -> Result<(), ApiError>;
 
-    /// Makes a join token and returns it whole: the only time its secret is shown.
+    /// Creates a join token and returns it. This is the only time that its secret is revealed.
     ///
     /// # Errors
-    /// As [`Desired::propose`], or `Invalid` for a lifetime or a number of uses beyond the limits.
-    async fn create_token(&self, request: RequestId, lifetime: Duration, uses: u32) -> Result<String, Refusal>;
+    /// Fails like [`ObjectStore::propose`]. Returns `Invalid` if `lifetime` or `uses` is out of
+    /// range.
+    async fn create_token(&self, request: RequestId, lifetime: Duration, uses: u32) -> Result<String, ApiError>;
 
-    /// All join tokens, without secrets.
+    /// Lists all join tokens, without their secrets.
     ///
     /// # Errors
-    /// As [`Desired::snapshot`].
-    async fn list_tokens(&self) -> Result<Vec<TokenInfo>, Refusal>;
+    /// Fails like [`ObjectStore::snapshot`].
+    async fn list_tokens(&self) -> Result<Vec<TokenInfo>, ApiError>;
 
-    /// Ends a join token.
+    /// Revokes a join token.
     ///
     /// # Errors
-    /// `NotFound`, or as [`Desired::propose`].
-    async fn revoke_token(&self, request: RequestId, id: String) -> Result<(), Refusal>;
+    /// Returns `NotFound`, or fails like [`ObjectStore::propose`].
+    async fn revoke_token(&self, request: RequestId, id: String) -> Result<(), ApiError>;
 
-    /// A certificate that names a user, for the key of a signing request, and that of the authority that signed it: both in DER.
+    /// Issues a user certificate for the key in a signing request. Returns it with the CA
+    /// certificate, both in DER.
     ///
     /// # Errors
-    /// `Invalid` if nobody can be named so, or the request is none.
-    fn certify(&self, user: &str, signing_request: &[u8]) -> Result<(Bytes, Bytes), Refusal>;
+    /// Returns `Invalid` if the user name or the signing request is invalid.
+    fn certify(&self, user: &str, signing_request: &[u8]) -> Result<(Bytes, Bytes), ApiError>;
 }
 
-/// Who asks, as its certificate says.
+/// The caller's identity, from its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
-    /// A person or a program, by name.
+    /// A user or program, identified by name.
     User(String),
     /// A node of this cluster.
     Node {
-        /// Its id, from the certificate.
+        /// The node ID from the certificate.
         id: NodeId,
-        /// Its name, if known: for messages only. Rights follow the id.
+        /// The node name, if known. Used only in messages, because authorization uses the ID.
         name: Option<String>,
     },
 }
 
-/// What is agreed for the whole cluster when it is made.
+/// Cluster-wide settings that are fixed at bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
-    /// The cluster: part of every node's `spec.providerID`.
+pub struct ApiSettings {
+    /// The cluster ID, which is part of every node's `spec.providerID`.
     pub cluster: ClusterId,
-    /// The range service addresses are given out from: its first address and the length of its prefix, in bits (8 to 30).
+    /// The service address range, as network address and prefix length (8 to 30).
     pub service_range: (Ipv4Addr, u8),
 }

@@ -1,8 +1,9 @@
-//! Fills in what a manifest leaves open, as Kubernetes does; a file per API group.
-//! Source: kubernetes `pkg/apis/core/v1/defaults.go`, and likewise of the other groups.
+//! Defaulting as in Kubernetes, with one module per API group.
 //!
-//! Invariant: what is given is never changed, and an object with its defaults is accepted as a manifest. An empty text is nothing given
-//! where Kubernetes does not tell the two apart.
+//! An empty string counts as unset wherever Kubernetes does not distinguish the two. Source:
+//! kubernetes `pkg/apis/core/v1/defaults.go` and its equivalents for the other groups.
+//!
+//! Invariant: a value that is set is never changed, and a defaulted object is a valid manifest.
 
 mod apps;
 mod autoscaling;
@@ -20,8 +21,8 @@ use quorate_objects::{
 };
 use serde_json::{Map, Value, json};
 
-/// Fills in the defaults of a whole object.
-pub(crate) fn fill(kind: &Kind, object: &mut Object) {
+/// Sets the defaults of a complete object.
+pub(crate) fn set_defaults(kind: &Kind, object: &mut Object) {
     match (kind.group, kind.kind) {
         ("", "Pod") => edit(object, "spec", |spec| {
             pod::spec(spec);
@@ -44,33 +45,37 @@ pub(crate) fn fill(kind: &Kind, object: &mut Object) {
     }
 }
 
-/// Takes back what was filled in where something else follows from what is wanted now.
-pub(crate) fn outdated(stored: &Object, next: &mut Object) {
+/// Removes stored defaults that no longer apply after an update.
+pub(crate) fn clear_stale_defaults(stored: &Object, next: &mut Object) {
     for strategy in ["strategy", "updateStrategy"] {
         let path = ["spec", strategy, "rollingUpdate"];
-        // An empty type is none, and becomes the default.
+        // An empty type is unset and gets the default.
         let other = next.text(&["spec", strategy, "type"]).is_some_and(|way| !["", "RollingUpdate"].contains(&way));
         if other && next.at(&path) == stored.at(&path) {
             next.unset(&path);
         }
     }
-    // How the jobs of a cron job replace their pods follows from whether they judge those that fail.
-    let [judges, replaces] =
+    // The default `podReplacementPolicy` of a cron job's template depends on whether it has a
+    // `podFailurePolicy`.
+    let [failure_policy, replacement_policy] =
         ["podFailurePolicy", "podReplacementPolicy"].map(|field| ["spec", "jobTemplate", "spec", field]);
-    if next.at(&judges).is_some() && stored.at(&judges).is_none() && next.at(&replaces) == stored.at(&replaces) {
-        next.unset(&replaces);
+    if next.at(&failure_policy).is_some()
+        && stored.at(&failure_policy).is_none()
+        && next.at(&replacement_policy) == stored.at(&replacement_policy)
+    {
+        next.unset(&replacement_policy);
     }
 }
 
-/// Fills in what follows from an object's own name and uid, once it has them.
-pub(crate) fn identify(kind: &Kind, object: &mut Object) {
+/// Sets the fields that derive from the object's name and UID, once those are assigned.
+pub(crate) fn set_identity_defaults(kind: &Kind, object: &mut Object) {
     if kind == &JOBS {
-        job::identify(object);
+        job::generate_selector(object);
     }
 }
 
-/// The status an object has before anyone has seen it run.
-pub(crate) fn first_status(kind: &Kind, object: &mut Object) {
+/// Sets the status of a new object.
+pub(crate) fn set_initial_status(kind: &Kind, object: &mut Object) {
     match (kind.group, kind.kind) {
         ("", "Pod" | "PersistentVolumeClaim") => object.set(&["status", "phase"], "Pending"),
         ("", "Namespace") => object.set(&["status", "phase"], "Active"),
@@ -78,14 +83,15 @@ pub(crate) fn first_status(kind: &Kind, object: &mut Object) {
     }
 }
 
-/// Folds what may be written in several ways into the way it is kept: a secret's `stringData` into `data`, base64 into one line, and the node
-/// port 0, which is any, into none. Also of a patch, where `null` removes.
-pub(crate) fn fold(kind: &Kind, value: &mut Value) {
+/// Converts alternative forms to the stored form: merges a secret's `stringData` into `data`, joins
+/// multi-line base64, and removes node port 0, which means any port. Also works on a patch, where
+/// `null` deletes a field.
+pub(crate) fn normalize(kind: &Kind, value: &mut Value) {
     let Value::Object(object) = value else { return };
     match (kind.group, kind.kind) {
         ("", "Secret") => {
             join_lines(object, "data");
-            encode_texts(object);
+            encode_string_data(object);
         }
         ("", "ConfigMap") => join_lines(object, "binaryData"),
         ("", "Service") => {
@@ -96,7 +102,7 @@ pub(crate) fn fold(kind: &Kind, value: &mut Value) {
     }
 }
 
-/// Takes the line ends out of base64, which Kubernetes reads over.
+/// Removes line breaks from base64 values. Kubernetes ignores them.
 fn join_lines(object: &mut Map<String, Value>, field: &str) {
     for value in inner(object, field).into_iter().flat_map(Map::values_mut) {
         if let Value::String(text) = value {
@@ -105,7 +111,7 @@ fn join_lines(object: &mut Map<String, Value>, field: &str) {
     }
 }
 
-fn encode_texts(secret: &mut Map<String, Value>) {
+fn encode_string_data(secret: &mut Map<String, Value>) {
     let Some(Value::Object(texts)) = secret.remove("stringData") else { return };
     let data = entry(secret, "data", || json!({}));
     if !data.is_object() {
@@ -118,7 +124,7 @@ fn encode_texts(secret: &mut Map<String, Value>) {
     }
 }
 
-/// Changes one of an object's maps, if it is there.
+/// Modifies a top-level map of the object, if it exists.
 fn edit(object: &mut Object, field: &str, change: impl FnOnce(&mut Map<String, Value>)) {
     if let Some(Value::Object(map)) = object.at(&[field]) {
         let mut map = map.clone();
@@ -127,27 +133,27 @@ fn edit(object: &mut Object, field: &str, change: impl FnOnce(&mut Map<String, V
     }
 }
 
-/// The value of a field, made if it is missing.
+/// Returns a field's value, inserting it if it is missing.
 fn entry<'a>(map: &'a mut Map<String, Value>, field: &str, missing: impl FnOnce() -> Value) -> &'a mut Value {
     map.entry(field).or_insert_with(missing)
 }
 
-/// Takes out those of these fields that are an empty text.
-fn unsay(map: &mut Map<String, Value>, fields: &[&str]) {
+/// Removes those of `fields` that are empty strings.
+fn remove_empty(map: &mut Map<String, Value>, fields: &[&str]) {
     map.retain(|field, value| *value != "" || !fields.contains(&field.as_str()));
 }
 
-/// Sets a field that is missing.
-fn missing(map: &mut Map<String, Value>, field: &str, value: impl Into<Value>) {
+/// Sets a field if it is missing.
+fn set_if_missing(map: &mut Map<String, Value>, field: &str, value: impl Into<Value>) {
     map.entry(field).or_insert_with(|| value.into());
 }
 
-/// A map inside a map.
+/// Returns the map in `field`.
 fn inner<'a>(map: &'a mut Map<String, Value>, field: &str) -> Option<&'a mut Map<String, Value>> {
     map.get_mut(field)?.as_object_mut()
 }
 
-/// The maps in a list.
+/// Returns the maps in the list `field`.
 fn items<'a>(
     map: &'a mut Map<String, Value>,
     field: &str,

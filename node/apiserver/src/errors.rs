@@ -1,14 +1,15 @@
-//! The texts of refusals: one place, so that the same fault always reads the same.
+//! Construction of API errors, kept in one place so that the same failure always has the same
+//! message.
 //!
-//! Invariant: what a person wrote is quoted in backticks and cut to a sensible length before it is put in a message.
+//! Invariant: user input in a message is quoted in backticks and truncated.
 
 use quorate_objects::kinds::{Access, KINDS, Kind, SERVICEACCOUNTS};
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 
-/// The most characters of someone's text that a message repeats.
-const QUOTE: usize = 128;
+/// Maximum number of characters of user input quoted in a message.
+const MAX_QUOTED_CHARS: usize = 128;
 
-/// What was to be done with an object, and to which: the first line of every refusal.
+/// The attempted operation, which the first line of every error names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verb {
     Apply,
@@ -23,7 +24,7 @@ pub(crate) enum Verb {
 }
 
 impl Verb {
-    const fn past(self) -> &'static str {
+    const fn past_participle(self) -> &'static str {
         match self {
             Self::Apply => "applied",
             Self::Create => "created",
@@ -32,36 +33,37 @@ impl Verb {
             Self::Delete => "deleted",
             Self::Evict => "evicted",
             Self::Scale => "scaled",
-            Self::Leave => "asked to leave",
+            Self::Leave => "marked as leaving",
             Self::Read => "read",
         }
     }
 }
 
-/// The subject of a refusal: `deployment.apps/web was not applied`.
+/// The operation and object that an error refers to, as in `deployment.apps/web was not applied`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Subject {
+pub(crate) struct ErrorSubject {
     verb: Verb,
     name: String,
 }
 
-impl Subject {
+impl ErrorSubject {
     pub(crate) fn new(verb: Verb, kind: &Kind, name: &str) -> Self {
-        let name = if name.is_empty() { kind.qualified() } else { format!("{}/{}", kind.qualified(), cut(name)) };
+        let name = if name.is_empty() { kind.qualified() } else { format!("{}/{}", kind.qualified(), truncate(name)) };
         Self { verb, name }
     }
 
-    /// Before it is known what the object is.
+    /// Creates a subject for an object whose kind and name are not known yet.
     pub(crate) fn unknown(verb: Verb) -> Self {
         Self { verb, name: "the object".to_owned() }
     }
 
-    pub(crate) fn refuse(&self, reason: Reason, because: impl Into<String>) -> Refusal {
-        Refusal::new(reason, format!("{} was not {}", self.name, self.verb.past()), because)
+    pub(crate) fn error(&self, reason: Reason, because: impl Into<String>) -> ApiError {
+        ApiError::new(reason, format!("{} was not {}", self.name, self.verb.past_participle()), because)
     }
 
-    /// All that is wrong with an object, in one refusal.
-    pub(crate) fn invalid(&self, problems: &[Problem]) -> Refusal {
+    /// Combines all field errors of an object into one API error. The REST layer splits the message
+    /// again to build `Status.details.causes`.
+    pub(crate) fn invalid(&self, problems: &[FieldError]) -> ApiError {
         let because = problems.iter().map(|problem| problem.text.as_str()).collect::<Vec<_>>().join("; ");
         let mut hints: Vec<&str> = Vec::new();
         for hint in problems.iter().filter_map(|problem| problem.hint.as_deref()) {
@@ -69,20 +71,20 @@ impl Subject {
                 hints.push(hint);
             }
         }
-        let refusal = self.refuse(Reason::Invalid, because);
-        if hints.is_empty() { refusal } else { refusal.hint(hints.join("; ")) }
+        let error = self.error(Reason::Invalid, because);
+        if hints.is_empty() { error } else { error.hint(hints.join("; ")) }
     }
 }
 
-/// One thing that is wrong with an object: a sentence that names the field.
+/// A validation error whose message names the field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub(crate) struct FieldError {
     pub(crate) text: String,
     pub(crate) hint: Option<String>,
 }
 
-impl Problem {
-    /// `` `spec.replicas` must not be negative ``
+impl FieldError {
+    /// Creates an error such as `` `spec.replicas` must not be negative ``.
     pub(crate) fn new(path: &str, sentence: impl AsRef<str>) -> Self {
         Self { text: format!("`{path}` {}", sentence.as_ref()), hint: None }
     }
@@ -94,40 +96,44 @@ impl Problem {
     }
 }
 
-/// Someone's text, short enough to be repeated.
-pub(crate) fn cut(text: &str) -> String {
-    match text.char_indices().nth(QUOTE) {
+/// Truncates user input for quoting in a message.
+pub(crate) fn truncate(text: &str) -> String {
+    match text.char_indices().nth(MAX_QUOTED_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
 }
 
-/// A kind that is not served.
-pub(crate) fn unknown_kind(subject: &Subject, written: &str) -> Refusal {
+/// Builds the error for an unknown kind, suggesting the closest match.
+pub(crate) fn unknown_kind(subject: &ErrorSubject, written: &str) -> ApiError {
     let served = || KINDS.iter().filter(|kind| kind.access != Access::Internal);
-    let refusal = subject.refuse(Reason::BadRequest, format!("`{}` is no kind that this cluster serves", cut(written)));
-    let lower = written.chars().take(QUOTE).collect::<String>().to_ascii_lowercase();
+    let error =
+        subject.error(Reason::BadRequest, format!("the server does not have a resource type `{}`", truncate(written)));
+    let lower = written.chars().take(MAX_QUOTED_CHARS).collect::<String>().to_ascii_lowercase();
     let nearest = served()
         .flat_map(|kind| [kind.plural, kind.singular])
         .map(|name| (strsim::damerau_levenshtein(&lower, name), name))
         .min()
         .filter(|(distance, name)| *distance <= name.len().div_ceil(4));
     match nearest {
-        Some((_, name)) => refusal.hint(format!("did you mean `{name}`?")),
-        None => refusal.hint(format!("it serves {}", served().map(|kind| kind.plural).collect::<Vec<_>>().join(", "))),
+        Some((_, name)) => error.hint(format!("did you mean `{name}`?")),
+        None => error.hint(format!(
+            "supported resource types: {}",
+            served().map(|kind| kind.plural).collect::<Vec<_>>().join(", ")
+        )),
     }
 }
 
-/// There is no such object.
-pub(crate) fn not_found(subject: &Subject, kind: &Kind, namespace: Option<&str>, name: &str) -> Refusal {
-    let place = match namespace {
-        Some(namespace) if kind.namespaced => format!(" in namespace `{}`", cut(namespace)),
+/// Builds the error for a missing object.
+pub(crate) fn not_found(subject: &ErrorSubject, kind: &Kind, namespace: Option<&str>, name: &str) -> ApiError {
+    let scope = match namespace {
+        Some(namespace) if kind.namespaced => format!(" in namespace `{}`", truncate(namespace)),
         _ => String::new(),
     };
-    let refusal = subject.refuse(Reason::NotFound, format!("there is no {} `{}`{place}", kind.singular, cut(name)));
+    let error = subject.error(Reason::NotFound, format!("{} `{}` not found{scope}", kind.singular, truncate(name)));
     if kind == &SERVICEACCOUNTS && name == "default" {
-        // Where Kubernetes is used it is always there, and patched.
-        return refusal.hint("pods run as it all the same; apply it to give it `imagePullSecrets`");
+        // In Kubernetes this account always exists, so users expect to be able to patch it.
+        return error.hint("pods use this account even though it is not stored; apply it to add `imagePullSecrets`");
     }
-    refusal
+    error
 }

@@ -1,10 +1,11 @@
-//! Turns a request into a transaction, and a state of the store into an answer.
+//! The API server: turns requests into transactions, and store state into responses.
 //!
-//! Every way in (the command line, other nodes, controllers' reports) goes through [`Api::handle`] and the same pure pipeline; what can
-//! only be done elsewhere stands behind the traits [`Desired`], [`KeyValue`] and [`Cluster`], which `node/` implements.
+//! All clients (the CLI, the REST layer, other nodes and status reports) go through [`Api::handle`]
+//! and the same pure pipeline. Storage and node services sit behind the traits [`ObjectStore`],
+//! [`KeyValue`] and [`ClusterBackend`], which `node/` implements.
 //!
-//! Invariant: nothing is proposed that was not allowed, decoded strictly, defaulted, admitted and validated, and every transaction
-//! compares what it was decided on.
+//! Invariant: every proposed write has been authorized, strictly decoded, defaulted, admitted and
+//! validated. Every transaction compares the state that it was planned on.
 
 mod authorization;
 mod backend;
@@ -19,6 +20,8 @@ mod testing;
 pub mod validation;
 
 pub use self::{
-    backend::{Caller, Changes, Cluster, Deliveries, Desired, Ended, KeyValue, Settings, Unread},
+    backend::{
+        ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
+    },
     handlers::Api,
 };

@@ -1,6 +1,6 @@
-//! Objects → rows of a table, with the columns of the registry of kinds.
+//! Table printer: converts objects to rows, using the columns in the kind registry.
 //!
-//! Invariant: every kind's every column has a text for every object, however little it says.
+//! Invariant: every column of every kind produces a cell for any object, however incomplete.
 
 pub(crate) mod columns;
 
@@ -15,25 +15,25 @@ use quorate_proto::{
 };
 use serde_json::Value;
 
-/// What a cell shows whose function this version does not have.
+/// Placeholder for a cell that this version cannot compute.
 const UNKNOWN: &str = "<unknown>";
 
-/// The headings of a kind's table.
+/// Returns the table columns of a kind.
 pub(crate) fn columns(kind: &Kind) -> Vec<TableColumn> {
     kind.columns.iter().map(|column| TableColumn { name: column.name.to_owned(), wide: column.wide }).collect()
 }
 
-/// The row of an object.
+/// Returns the table row of an object.
 pub(crate) fn row(kind: &Kind, object: &Object, now: Timestamp) -> TableRow {
     let cells = kind.columns.iter().map(|column| match column.cell {
         Cell::Path(path, missing) => object.at(path).map_or_else(|| missing.to_owned(), text),
         Cell::Age(path) => object.text(path).map_or_else(|| UNKNOWN.to_owned(), |time| age::since(time, now)),
-        Cell::Computed(name) => columns::computed(name, object, now).unwrap_or_else(|| UNKNOWN.to_owned()),
+        Cell::Computed(name) => columns::compute_cell(name, object, now).unwrap_or_else(|| UNKNOWN.to_owned()),
     });
     TableRow {
         namespace: object.namespace().unwrap_or_default().to_owned(),
         name: object.name().to_owned(),
-        cells: cells.map(|cell| on_one_line(&cell)).collect(),
+        cells: cells.map(|cell| single_line(&cell)).collect(),
     }
 }
 
@@ -45,8 +45,8 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// A cell is one line: what a container wrote must not look like another row.
-fn on_one_line(text: &str) -> String {
+/// Replaces control characters, so that container output cannot forge another row.
+fn single_line(text: &str) -> String {
     text.split(|letter: char| letter.is_control()).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
 }
 

@@ -1,10 +1,11 @@
-//! Lets `kubectl` and other clients of the Kubernetes API talk to any node: HTTP in front of the requests that nodes answer anyway.
+//! The REST layer: serves the Kubernetes HTTP API on every node, for `kubectl` and other clients.
 //!
-//! What is asked and how it is told are decided in plain functions; `gateway` asks, `serve` speaks HTTP, and `connect` what is spoken with pods
-//! instead. Who the user is has been proved before, and what they may do is decided behind [`Backend`].
+//! It translates HTTP into the API server's native requests. Parsing and encoding are plain
+//! functions. `handler` calls the backend, `server` speaks HTTP, and `streaming` handles upgraded
+//! pod connections. The user is authenticated beforehand and authorized behind [`Backend`].
 //!
-//! Invariant: nothing is decided here that a request of `quorate` would not be refused or granted likewise; nothing but columns and
-//! subresources depends on a kind.
+//! Invariant: a request is allowed or rejected exactly like the equivalent `quorate` request. Only
+//! columns and subresources depend on the kind.
 
 mod conversion;
 mod discovery;

@@ -1,6 +1,7 @@
-//! The agreed state in memory, and a user of the pipeline, for tests.
+//! Test fixtures: an in-memory object store and a synchronous driver for the pipeline.
 //!
-//! Invariant: it behaves as the store does: transactions compare, a request id is answered once, changes are ordered and complete.
+//! The in-memory store behaves like the real one: transactions compare, request IDs are
+//! deduplicated, and changes are ordered and complete.
 
 use std::{
     collections::BTreeMap,
@@ -21,33 +22,35 @@ use futures_util::{
 use quorate_objects::{kinds::Kind, object::Object, snapshot::Snapshot};
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::{ClusterId, NodeId, RequestId},
     kv::{
         key::Key,
         lease::{Lease, LeaseId},
-        query::{Page, Query, Read},
+        query::{Page, Query, ReadConsistency},
         txn::{Change, Command, CommandOutcome, Document, Outcome, Revision, Txn, Versioned, Write},
         watch::WatchSpec,
     },
     random::Random,
     rpc::{
         ClusterStatus, Logs, Propagation, Reference, TokenInfo,
-        image::{ImageAnswer, ImageRequest, LoadedImage},
+        image::{ImageRequest, ImageResponse, LoadedImage},
     },
 };
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::{
-    backend::{Caller, Changes, Cluster, Deliveries, Desired, Ended, KeyValue, Settings, Unread},
-    pipeline::{Moment, Plan},
+    backend::{
+        ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
+    },
+    pipeline::{RequestContext, WritePlan},
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
 
-pub(crate) fn settings() -> Settings {
-    Settings { cluster: CLUSTER, service_range: (Ipv4Addr::new(10, 213, 0, 0), 16) }
+pub(crate) fn settings() -> ApiSettings {
+    ApiSettings { cluster: CLUSTER, service_range: (Ipv4Addr::new(10, 213, 0, 0), 16) }
 }
 
 /// 2027-01-15T08:00:00Z.
@@ -63,23 +66,23 @@ pub(crate) fn reference(kind: &str, name: &str) -> Reference {
     Reference { kind: kind.to_owned(), namespace: None, name: name.to_owned() }
 }
 
-/// Numbers that never repeat, as bytes.
+/// A deterministic random source that never repeats.
 #[derive(Default)]
-pub(crate) struct Counter(AtomicU64);
+pub(crate) struct CounterRandom(AtomicU64);
 
-impl Random for Counter {
+impl Random for CounterRandom {
     fn fill(&self, buffer: &mut [u8]) {
         for chunk in buffer.chunks_mut(8) {
-            // Spread over all bits, as a real source's are (Fibonacci hashing).
+            // Fibonacci hashing spreads the counter over all bits, like a real random source.
             let number = (self.0.fetch_add(1, Ordering::Relaxed) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             chunk.copy_from_slice(&number.to_le_bytes()[..chunk.len()]);
         }
     }
 }
 
-pub(crate) struct Still;
+pub(crate) struct FixedClock;
 
-impl Clock for Still {
+impl Clock for FixedClock {
     fn now(&self) -> Instant {
         Instant::default()
     }
@@ -89,85 +92,91 @@ impl Clock for Still {
     }
 }
 
-/// One user and one state, without anything async: decide, commit, look.
-pub(crate) struct World {
+/// A synchronous test cluster with one user, which plans and commits requests on a snapshot.
+pub(crate) struct TestCluster {
     pub(crate) snapshot: Snapshot,
     pub(crate) wall: Timestamp,
-    random: Counter,
-    settings: Settings,
+    random: CounterRandom,
+    settings: ApiSettings,
 }
 
-impl World {
-    /// A cluster with the namespace `default` and one node, `n1`, that is ready.
+impl TestCluster {
+    /// Creates a cluster with the namespace `default` and one ready node, `n1`.
     pub(crate) fn new() -> Self {
-        let mut world =
-            Self { snapshot: Snapshot::default(), wall: wall(), random: Counter::default(), settings: settings() };
+        let mut world = Self {
+            snapshot: Snapshot::default(),
+            wall: wall(),
+            random: CounterRandom::default(),
+            settings: settings(),
+        };
         world.put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default", "uid": "ns"}}));
         world.put(node("n1", NodeId(1), "True"));
         world
     }
 
-    pub(crate) fn settings_mut(&mut self) -> &mut Settings {
+    pub(crate) fn settings_mut(&mut self) -> &mut ApiSettings {
         &mut self.settings
     }
 
-    /// Writes an object past the API, as controllers do.
+    /// Writes an object directly, bypassing the API server as controllers do.
     pub(crate) fn put(&mut self, value: Value) {
         let object = Object::from_value(value).unwrap();
-        let kind = Kind::of(object.api_version(), object.kind()).unwrap();
+        let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
         let key = kind.key(object.namespace(), object.name()).unwrap();
         self.snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
     }
 
-    /// Decides without writing.
-    pub(crate) fn try_out(
+    /// Plans a request without committing it.
+    pub(crate) fn dry_run(
         &self,
-        decide: impl FnOnce(&Snapshot, &Moment<'_>) -> Result<Plan, Refusal>,
-    ) -> Result<Plan, Refusal> {
-        let moment = Moment { wall: self.wall, request: self.random.request_id(), settings: &self.settings };
-        decide(&self.snapshot, &moment)
+        decide: impl FnOnce(&Snapshot, &RequestContext<'_>) -> Result<WritePlan, ApiError>,
+    ) -> Result<WritePlan, ApiError> {
+        let context = RequestContext { wall: self.wall, request: self.random.request_id(), settings: &self.settings };
+        decide(&self.snapshot, &context)
     }
 
-    /// Decides and writes.
+    /// Plans and commits a request.
     pub(crate) fn run(
         &mut self,
-        decide: impl FnOnce(&Snapshot, &Moment<'_>) -> Result<Plan, Refusal>,
-    ) -> Result<Plan, Refusal> {
-        let plan = self.try_out(decide)?;
+        decide: impl FnOnce(&Snapshot, &RequestContext<'_>) -> Result<WritePlan, ApiError>,
+    ) -> Result<WritePlan, ApiError> {
+        let plan = self.dry_run(decide)?;
         self.snapshot.commit(&plan.txn).unwrap();
         Ok(plan)
     }
 
-    pub(crate) fn apply(&mut self, value: &Value) -> Result<Plan, Refusal> {
-        self.run(|snapshot, moment| crate::pipeline::apply(&document(value), snapshot, moment))
+    pub(crate) fn apply(&mut self, value: &Value) -> Result<WritePlan, ApiError> {
+        self.run(|snapshot, context| crate::pipeline::apply(&document(value), snapshot, context))
     }
 
-    pub(crate) fn create(&mut self, value: &Value) -> Result<Plan, Refusal> {
-        self.run(|snapshot, moment| crate::pipeline::create(&document(value), snapshot, moment))
+    pub(crate) fn create(&mut self, value: &Value) -> Result<WritePlan, ApiError> {
+        self.run(|snapshot, context| crate::pipeline::create(&document(value), snapshot, context))
     }
 
-    pub(crate) fn replace(&mut self, value: &Value) -> Result<Plan, Refusal> {
-        self.run(|snapshot, moment| crate::pipeline::replace(&document(value), snapshot, moment))
+    pub(crate) fn replace(&mut self, value: &Value) -> Result<WritePlan, ApiError> {
+        self.run(|snapshot, context| crate::pipeline::replace(&document(value), snapshot, context))
     }
 
-    pub(crate) fn patch(&mut self, kind: &str, name: &str, patch: &Value) -> Result<Plan, Refusal> {
-        self.run(|snapshot, moment| crate::pipeline::patch(&reference(kind, name), &document(patch), snapshot, moment))
+    pub(crate) fn patch(&mut self, kind: &str, name: &str, patch: &Value) -> Result<WritePlan, ApiError> {
+        self.run(|snapshot, context| {
+            crate::pipeline::patch(&reference(kind, name), &document(patch), snapshot, context)
+        })
     }
 
-    pub(crate) fn scale(&mut self, kind: &str, name: &str, replicas: u32) -> Result<Plan, Refusal> {
-        self.run(|snapshot, moment| crate::pipeline::scale(&reference(kind, name), replicas, snapshot, moment))
+    pub(crate) fn scale(&mut self, kind: &str, name: &str, replicas: u32) -> Result<WritePlan, ApiError> {
+        self.run(|snapshot, context| crate::pipeline::scale(&reference(kind, name), replicas, snapshot, context))
     }
 
-    pub(crate) fn delete(&mut self, kind: &str, name: &str, grace: Option<u32>) -> Result<Plan, Refusal> {
-        let plan = |snapshot: &Snapshot, moment: &Moment<'_>| {
-            crate::pipeline::delete::plan(&reference(kind, name), grace, Propagation::Background, snapshot, moment)
+    pub(crate) fn delete(&mut self, kind: &str, name: &str, grace: Option<u32>) -> Result<WritePlan, ApiError> {
+        let plan = |snapshot: &Snapshot, context: &RequestContext<'_>| {
+            crate::pipeline::delete::plan(&reference(kind, name), grace, Propagation::Background, snapshot, context)
         };
         self.run(plan)
     }
 
-    /// The stored object, in `default` or cluster-scoped.
+    /// Returns a stored object that is cluster-scoped or in `default`.
     pub(crate) fn get(&self, kind: &str, name: &str) -> Option<Object> {
-        self.snapshot.find(Kind::named(kind).unwrap(), None, name).map(|stored| stored.object.clone())
+        self.snapshot.find(Kind::from_name(kind).unwrap(), None, name).map(|stored| stored.object.clone())
     }
 }
 
@@ -251,9 +260,9 @@ pub(crate) fn config_map(name: &str, data: &Value) -> Value {
 struct State {
     snapshot: Snapshot,
     log: Vec<Change>,
-    answers: BTreeMap<RequestId, Outcome>,
-    /// Committed by someone else just before the next proposal.
-    meanwhile: Vec<Txn>,
+    outcomes: BTreeMap<RequestId, Outcome>,
+    /// Transactions that another client commits just before the next proposal.
+    racing: Vec<Txn>,
 }
 
 impl State {
@@ -279,23 +288,23 @@ impl State {
     }
 }
 
-/// The store, in memory.
-pub(crate) struct Memory {
+/// An in-memory object store.
+pub(crate) struct MemoryStore {
     state: Arc<Mutex<State>>,
     length: watch::Sender<usize>,
 }
 
-impl Memory {
+impl MemoryStore {
     pub(crate) fn new(snapshot: Snapshot) -> Arc<Self> {
         let state = State { snapshot, ..State::default() };
         Arc::new(Self { state: Arc::new(Mutex::new(state)), length: watch::Sender::new(0) })
     }
 
-    pub(crate) fn now(&self) -> Snapshot {
+    pub(crate) fn current(&self) -> Snapshot {
         self.state.lock().unwrap().snapshot.clone()
     }
 
-    /// Writes past the API.
+    /// Commits a transaction directly, bypassing the API server.
     pub(crate) fn commit(&self, txn: &Txn) -> Outcome {
         let mut state = self.state.lock().unwrap();
         let outcome = state.commit(txn);
@@ -303,34 +312,34 @@ impl Memory {
         outcome
     }
 
-    /// Someone else's transaction, which wins the race against the next proposal.
-    pub(crate) fn meanwhile(&self, txn: Txn) {
-        self.state.lock().unwrap().meanwhile.push(txn);
+    /// Queues another client's transaction, which wins the race against the next proposal.
+    pub(crate) fn inject_race(&self, txn: Txn) {
+        self.state.lock().unwrap().racing.push(txn);
     }
 }
 
 #[async_trait]
-impl Desired for Memory {
-    async fn snapshot(&self, _read: Read) -> Result<Arc<Snapshot>, Refusal> {
-        Ok(Arc::new(self.now()))
+impl ObjectStore for MemoryStore {
+    async fn snapshot(&self, _read: ReadConsistency) -> Result<Arc<Snapshot>, ApiError> {
+        Ok(Arc::new(self.current()))
     }
 
-    async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, Refusal> {
-        tokio::task::yield_now().await; // others may come between a decision and its proposal
+    async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ApiError> {
+        tokio::task::yield_now().await; // Let other tasks run between planning and proposing.
         let mut state = self.state.lock().unwrap();
-        if let Some(answer) = state.answers.get(&request) {
-            return Ok(answer.clone());
+        if let Some(response) = state.outcomes.get(&request) {
+            return Ok(response.clone());
         }
-        if let Some(other) = state.meanwhile.pop() {
+        if let Some(other) = state.racing.pop() {
             state.commit(&other);
         }
         let outcome = state.commit(&txn);
-        state.answers.insert(request, outcome.clone());
+        state.outcomes.insert(request, outcome.clone());
         self.length.send_replace(state.log.len());
         Ok(outcome)
     }
 
-    fn changes(&self, after: Revision, _read: Read) -> Changes {
+    fn changes(&self, after: Revision, _read: ReadConsistency) -> ChangeStream {
         let (state, length) = (Arc::clone(&self.state), self.length.subscribe());
         stream::unfold((state, length, after), move |(state, mut length, after)| async move {
             loop {
@@ -349,63 +358,63 @@ impl Desired for Memory {
         .boxed()
     }
 
-    fn at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, Refusal> {
+    fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
         let state = self.state.lock().unwrap();
         let last = state.log.iter().rev().find(|change| change.key == *key && change.revision <= revision);
         Ok(last.and_then(|change| change.now.clone()))
     }
 }
 
-/// A node that knows nothing but logs.
-pub(crate) struct Alone;
+/// A stub backend with canned responses.
+pub(crate) struct StubBackend;
 
 #[async_trait]
-impl KeyValue for Alone {
-    async fn query(&self, _read: Read, _query: &Query) -> Result<Page, Unread> {
+impl KeyValue for StubBackend {
+    async fn query(&self, _read: ReadConsistency, _query: &Query) -> Result<Page, QueryError> {
         Ok(Page::default())
     }
 
-    async fn execute(&self, _command: Command) -> Result<CommandOutcome, Refusal> {
+    async fn execute(&self, _command: Command) -> Result<CommandOutcome, ApiError> {
         Ok(CommandOutcome::Granted)
     }
 
-    async fn watch(&self, _spec: WatchSpec) -> Result<(Revision, Deliveries), Ended> {
+    async fn watch(&self, _spec: WatchSpec) -> Result<(Revision, DeliveryStream), WatchEnd> {
         Ok((Revision(0), stream::pending().boxed()))
     }
 
-    async fn keep_alive(&self, _lease: LeaseId) -> Result<Option<Duration>, Refusal> {
+    async fn keep_alive(&self, _lease: LeaseId) -> Result<Option<Duration>, ApiError> {
         Ok(None)
     }
 
-    async fn lease(&self, _lease: LeaseId) -> Result<Option<Lease>, Refusal> {
+    async fn lease(&self, _lease: LeaseId) -> Result<Option<Lease>, ApiError> {
         Ok(None)
     }
 
-    async fn leases(&self) -> Result<Vec<LeaseId>, Refusal> {
+    async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {
         Ok(Vec::new())
     }
 }
 
 #[async_trait]
-impl Cluster for Alone {
-    async fn status(&self) -> Result<ClusterStatus, Refusal> {
-        Err(Refusal::new(Reason::Unavailable, "no status", "nobody is here"))
+impl ClusterBackend for StubBackend {
+    async fn status(&self) -> Result<ClusterStatus, ApiError> {
+        Err(ApiError::new(Reason::Unavailable, "no status", "the stub has no members"))
     }
 
     fn endpoints(&self) -> Vec<String> {
         vec!["10.99.0.1:7443".to_owned(), "10.99.0.2:7443".to_owned()]
     }
 
-    async fn overview(&self, _forwarded: bool) -> Result<Document, Refusal> {
-        Err(Refusal::new(Reason::Unavailable, "no overview", "nobody is here"))
+    async fn overview(&self, _forwarded: bool) -> Result<Document, ApiError> {
+        Err(ApiError::new(Reason::Unavailable, "no overview", "the stub has no members"))
     }
 
-    async fn usage(&self, forwarded: bool) -> Result<Vec<Document>, Refusal> {
+    async fn usage(&self, forwarded: bool) -> Result<Vec<Document>, ApiError> {
         let nodes = if forwarded { 1 } else { 2 };
         Ok(vec![Document(Bytes::from_static(b"{}")); nodes])
     }
 
-    async fn reasons(&self, object: Key, forwarded: bool) -> Result<Vec<String>, Refusal> {
+    async fn reasons(&self, object: Key, forwarded: bool) -> Result<Vec<String>, ApiError> {
         Ok(vec![format!("{object} {forwarded}")])
     }
 
@@ -414,15 +423,15 @@ impl Cluster for Alone {
         node: String,
         logs: Logs,
         since: Option<Timestamp>,
-    ) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal> {
+    ) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError> {
         let since = since.map(|since| format!(" since {since}")).unwrap_or_default();
         let line = format!("{node} {} {}{since}\n", logs.container.unwrap_or_default(), logs.forwarded);
         let lines = vec![Ok(Bytes::from(line)), Ok(Bytes::from(vec![b'x'; 100_000]))];
-        let broken = Refusal::new(Reason::Unavailable, "the log ended early", "the node went away");
+        let broken = ApiError::new(Reason::Unavailable, "the log ended early", "the node went away");
         Ok(stream::iter(lines.into_iter().chain(logs.follow.then_some(Err(broken)))).boxed())
     }
 
-    async fn backup(&self, _read: Read) -> Result<BoxStream<'static, Result<Bytes, Refusal>>, Refusal> {
+    async fn backup(&self, _read: ReadConsistency) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError> {
         Ok(stream::iter([Ok(Bytes::from_static(b"all of it"))]).boxed())
     }
 
@@ -430,29 +439,29 @@ impl Cluster for Alone {
         &self,
         request: ImageRequest,
         forwarded: bool,
-    ) -> Result<BoxStream<'static, Result<ImageAnswer, Refusal>>, Refusal> {
+    ) -> Result<BoxStream<'static, Result<ImageResponse, ApiError>>, ApiError> {
         let name = format!("{request:?} {forwarded}");
         let images = vec![LoadedImage { name, id: String::new(), nodes: Vec::new() }];
-        Ok(stream::iter([Ok(ImageAnswer::Images(images))]).boxed())
+        Ok(stream::iter([Ok(ImageResponse::Images(images))]).boxed())
     }
 
-    async fn heartbeat(&self, _node: NodeId, _incarnation: u64) -> Result<(), Refusal> {
+    async fn heartbeat(&self, _node: NodeId, _incarnation: u64) -> Result<(), ApiError> {
         Ok(())
     }
 
-    async fn create_token(&self, _request: RequestId, _lifetime: Duration, _uses: u32) -> Result<String, Refusal> {
+    async fn create_token(&self, _request: RequestId, _lifetime: Duration, _uses: u32) -> Result<String, ApiError> {
         Ok("token".to_owned())
     }
 
-    async fn list_tokens(&self) -> Result<Vec<TokenInfo>, Refusal> {
+    async fn list_tokens(&self) -> Result<Vec<TokenInfo>, ApiError> {
         Ok(Vec::new())
     }
 
-    async fn revoke_token(&self, _request: RequestId, _id: String) -> Result<(), Refusal> {
+    async fn revoke_token(&self, _request: RequestId, _id: String) -> Result<(), ApiError> {
         Ok(())
     }
 
-    fn certify(&self, user: &str, signing_request: &[u8]) -> Result<(Bytes, Bytes), Refusal> {
+    fn certify(&self, user: &str, signing_request: &[u8]) -> Result<(Bytes, Bytes), ApiError> {
         Ok((Bytes::from(user.to_owned()), Bytes::copy_from_slice(signing_request)))
     }
 }

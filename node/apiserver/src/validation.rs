@@ -1,8 +1,9 @@
-//! Whether an object makes sense: what the schema cannot say, because it takes more than one field, or a grammar.
+//! Object validation: value syntax and cross-field rules that the schema cannot express.
 //!
-//! Source: kubernetes `pkg/apis/core/validation/validation.go` and `pkg/apis/apps/validation/validation.go`, as far as fields are honoured.
+//! Source: kubernetes `pkg/apis/core/validation/validation.go` and
+//! `pkg/apis/apps/validation/validation.go`, for the supported fields.
 //!
-//! Invariant: all problems are named, not only the first; each names its field.
+//! Invariant: all errors are reported, not only the first, and each names its field.
 
 mod affinity;
 mod apps;
@@ -31,165 +32,167 @@ use quorate_objects::{
 };
 use serde::de::DeserializeOwned;
 
-use crate::errors::{Problem, cut};
+use crate::errors::{FieldError, truncate};
 
-/// Validates a whole object, with its defaults.
-pub(crate) fn object(kind: &Kind, object: &Object) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    metadata(kind, object, &mut problems);
+/// Validates a complete, defaulted object.
+pub(crate) fn object(kind: &Kind, object: &Object) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    metadata(kind, object, &mut errors);
     match (kind.group, kind.kind) {
-        ("", "Pod") => typed(object, &mut problems, pod::object),
-        ("", "Service") => typed(object, &mut problems, core::service),
-        ("", "ConfigMap") => typed(object, &mut problems, core::config_map),
-        ("", "Secret") => typed(object, &mut problems, core::secret),
-        ("", "Node") => typed(object, &mut problems, core::node),
-        ("", "ResourceQuota") => typed(object, &mut problems, quota::quota),
-        ("", "LimitRange") => typed(object, &mut problems, quota::range),
-        ("", "PersistentVolumeClaim") => typed(object, &mut problems, storage::claim),
-        ("apps", "Deployment") => typed(object, &mut problems, apps::deployment),
-        ("apps", "ReplicaSet") => typed(object, &mut problems, apps::replicaset),
-        ("apps", "DaemonSet") => typed(object, &mut problems, apps::daemonset),
-        ("apps", "StatefulSet") => typed(object, &mut problems, apps::statefulset),
-        ("autoscaling", "HorizontalPodAutoscaler") => typed(object, &mut problems, autoscaling::autoscaler),
-        ("policy", "PodDisruptionBudget") => typed(object, &mut problems, policy::budget),
-        ("batch", "Job") => typed(object, &mut problems, batch::job),
+        ("", "Pod") => typed(object, &mut errors, pod::object),
+        ("", "Service") => typed(object, &mut errors, core::service),
+        ("", "ConfigMap") => typed(object, &mut errors, core::config_map),
+        ("", "Secret") => typed(object, &mut errors, core::secret),
+        ("", "Node") => typed(object, &mut errors, core::node),
+        ("", "ResourceQuota") => typed(object, &mut errors, quota::quota),
+        ("", "LimitRange") => typed(object, &mut errors, quota::range),
+        ("", "PersistentVolumeClaim") => typed(object, &mut errors, storage::claim),
+        ("apps", "Deployment") => typed(object, &mut errors, apps::deployment),
+        ("apps", "ReplicaSet") => typed(object, &mut errors, apps::replicaset),
+        ("apps", "DaemonSet") => typed(object, &mut errors, apps::daemonset),
+        ("apps", "StatefulSet") => typed(object, &mut errors, apps::statefulset),
+        ("autoscaling", "HorizontalPodAutoscaler") => typed(object, &mut errors, autoscaling::autoscaler),
+        ("policy", "PodDisruptionBudget") => typed(object, &mut errors, policy::budget),
+        ("batch", "Job") => typed(object, &mut errors, batch::job),
         ("batch", "CronJob") => {
-            batch::template_of_jobs(object, &mut problems);
-            typed(object, &mut problems, batch::cronjob);
+            batch::job_template(object, &mut errors);
+            typed(object, &mut errors, batch::cronjob);
         }
-        ("scheduling.k8s.io", "PriorityClass") => typed(object, &mut problems, scheduling::priority_class),
+        ("scheduling.k8s.io", "PriorityClass") => typed(object, &mut errors, scheduling::priority_class),
         _ => {}
     }
-    problems
+    errors
 }
 
-/// Validates what only matters while an object is made.
-pub(crate) fn new_object(kind: &Kind, object: &Object) -> Vec<Problem> {
-    let mut problems = Vec::new();
+/// Validates the rules that apply only at creation.
+pub(crate) fn new_object(kind: &Kind, object: &Object) -> Vec<FieldError> {
+    let mut errors = Vec::new();
     if (kind.group, kind.kind) == ("batch", "Job") {
-        batch::new_job(object, &mut problems);
+        batch::new_job(object, &mut errors);
     }
-    problems
+    errors
 }
 
-/// Validates what a change does to fields that must not change.
-pub(crate) fn change(kind: &Kind, stored: &Object, next: &Object) -> Vec<Problem> {
-    let mut problems = Vec::new();
+/// Validates that an update leaves immutable fields unchanged.
+pub(crate) fn update(kind: &Kind, stored: &Object, next: &Object) -> Vec<FieldError> {
+    let mut errors = Vec::new();
     let added = next.finalizers().into_iter().find(|name| !stored.finalizers().contains(name));
     if let Some(name) = added.filter(|_| stored.is_terminating()) {
-        let sentence = format!("must not get `{}`: the object is being deleted", cut(name));
-        problems.push(Problem::new("metadata.finalizers", sentence));
+        let message = format!("must not gain `{}` while the object is being deleted", truncate(name));
+        errors.push(FieldError::new("metadata.finalizers", message));
     }
     match (kind.group, kind.kind) {
-        ("", "Pod") => pod_update::change(stored, next, &mut problems),
-        ("", "Service") => core::service_change(stored, next, &mut problems),
-        ("", "ConfigMap") => core::immutable(stored, next, &mut problems),
+        ("", "Pod") => pod_update::update(stored, next, &mut errors),
+        ("", "Service") => core::service_change(stored, next, &mut errors),
+        ("", "ConfigMap") => core::immutable(stored, next, &mut errors),
         ("", "Secret") => {
-            fixed(stored, next, &["type"], &mut problems);
-            core::immutable(stored, next, &mut problems);
+            immutable_field(stored, next, &["type"], &mut errors);
+            core::immutable(stored, next, &mut errors);
         }
-        ("", "PersistentVolumeClaim") => storage::claim_change(stored, next, &mut problems),
-        ("", "PersistentVolume") => storage::volume_change(stored, next, &mut problems),
+        ("", "PersistentVolumeClaim") => storage::claim_change(stored, next, &mut errors),
+        ("", "PersistentVolume") => storage::volume_change(stored, next, &mut errors),
         ("storage.k8s.io", "StorageClass") => {
             for field in ["provisioner", "reclaimPolicy"] {
-                fixed(stored, next, &[field], &mut problems);
+                immutable_field(stored, next, &[field], &mut errors);
             }
         }
         ("apps", "Deployment" | "ReplicaSet" | "DaemonSet") => {
-            fixed(stored, next, &["spec", "selector"], &mut problems);
+            immutable_field(stored, next, &["spec", "selector"], &mut errors);
         }
         ("apps", "StatefulSet") => {
             for field in ["selector", "serviceName", "podManagementPolicy"] {
-                fixed(stored, next, &["spec", field], &mut problems);
+                immutable_field(stored, next, &["spec", field], &mut errors);
             }
-            storage::templates_change(stored, next, &mut problems);
+            storage::templates_change(stored, next, &mut errors);
         }
         ("batch", "Job") => {
             for field in ["completions", "completionMode", "selector", "template", "podFailurePolicy"] {
-                fixed(stored, next, &["spec", field], &mut problems);
+                immutable_field(stored, next, &["spec", field], &mut errors);
             }
         }
         ("scheduling.k8s.io", "PriorityClass") => {
             for field in ["value", "preemptionPolicy"] {
-                fixed(stored, next, &[field], &mut problems);
+                immutable_field(stored, next, &[field], &mut errors);
             }
         }
         _ => {}
     }
-    problems
+    errors
 }
 
-/// What an object does less than in Kubernetes although each of its fields is honoured.
-pub(crate) fn shortcoming(kind: &Kind, object: &Object) -> Option<String> {
-    core::shortcoming(object).filter(|_| kind == &SERVICES)
+/// Returns a warning if an object behaves more restrictively than in Kubernetes, even though all of
+/// its fields are supported.
+pub(crate) fn limitation_warning(kind: &Kind, object: &Object) -> Option<String> {
+    core::limitation_warning(object).filter(|_| kind == &SERVICES)
 }
 
-/// A field that stays as it was when the object was made.
-fn fixed(stored: &Object, next: &Object, path: &[&str], problems: &mut Vec<Problem>) {
+/// Checks that an immutable field is unchanged.
+fn immutable_field(stored: &Object, next: &Object, path: &[&str], errors: &mut Vec<FieldError>) {
     if stored.at(path) != next.at(path) {
-        let problem = Problem::new(&path.join("."), "cannot be changed after creation");
-        problems.push(problem.hint("delete the object and create it anew"));
+        let problem = FieldError::new(&path.join("."), "cannot be changed after creation");
+        errors.push(problem.hint("delete the object and create it again"));
     }
 }
 
-fn typed<T: DeserializeOwned>(object: &Object, problems: &mut Vec<Problem>, validate: fn(&T, &mut Vec<Problem>)) {
+fn typed<T: DeserializeOwned>(object: &Object, errors: &mut Vec<FieldError>, validate: fn(&T, &mut Vec<FieldError>)) {
     match object.view::<T>() {
-        Ok(view) => validate(&view, problems),
-        Err(error) => problems.push(Problem { text: format!("the object cannot be read: {error}"), hint: None }),
+        Ok(view) => validate(&view, errors),
+        Err(error) => errors.push(FieldError { text: format!("failed to parse the object: {error}"), hint: None }),
     }
 }
 
-fn metadata(kind: &Kind, object: &Object, problems: &mut Vec<Problem>) {
+fn metadata(kind: &Kind, object: &Object, errors: &mut Vec<FieldError>) {
     let name = object.name();
     let checked = match (kind.group, kind.kind) {
         ("", "Namespace") => names::label(name),
         ("", "Service") => names::label_1035(name),
         _ => names::subdomain(name),
     };
-    if let Err(sentence) = checked {
-        problems.push(Problem::new("metadata.name", sentence));
+    if let Err(message) = checked {
+        errors.push(FieldError::new("metadata.name", message));
     }
-    if let Some(Err(sentence)) = object.namespace().map(names::label) {
-        problems.push(Problem::new("metadata.namespace", sentence));
+    if let Some(Err(message)) = object.namespace().map(names::label) {
+        errors.push(FieldError::new("metadata.namespace", message));
     }
-    labels("metadata.labels", object.labels(), problems);
+    labels("metadata.labels", object.labels(), errors);
     for key in object.strings(&["metadata", "annotations"]).into_keys() {
         if !is_label_name(&key.to_ascii_lowercase()) {
-            let sentence = format!("has the key `{}`, which is no qualified name", cut(key));
-            problems.push(Problem::new("metadata.annotations", sentence).hint(names::QUALIFIED));
+            let message = format!("has the key `{}`, which is not a qualified name", truncate(key));
+            errors.push(FieldError::new("metadata.annotations", message).hint(names::QUALIFIED_NAME_HINT));
         }
     }
     for name in object.finalizers() {
         let own = [finalizers::FOREGROUND, finalizers::ORPHAN].contains(&name);
         if !own && (!name.contains('/') || !is_label_name(name)) {
-            let sentence = format!("has `{}`, which is no qualified name", cut(name));
-            problems.push(Problem::new("metadata.finalizers", sentence).hint("write `example.com/cleanup`"));
+            let message = format!("has `{}`, which is not a qualified name", truncate(name));
+            errors
+                .push(FieldError::new("metadata.finalizers", message).hint("use a name such as `example.com/cleanup`"));
         }
     }
     let owners = object.owners();
     if owners.iter().filter(|owner| owner.controller).count() > 1 {
-        problems.push(Problem::new("metadata.ownerReferences", "has more than one owner with `controller: true`"));
+        errors.push(FieldError::new("metadata.ownerReferences", "has more than one owner with `controller: true`"));
     }
     if owners
         .iter()
         .any(|owner| [&owner.api_version, &owner.kind, &owner.name, &owner.uid].iter().any(|text| text.is_empty()))
     {
-        problems.push(Problem::new(
+        errors.push(FieldError::new(
             "metadata.ownerReferences",
-            "needs `apiVersion`, `kind`, `name` and `uid` of each owner",
+            "must specify `apiVersion`, `kind`, `name` and `uid` for each owner",
         ));
     }
 }
 
-fn labels<'a>(path: &str, labels: impl IntoIterator<Item = (&'a str, &'a str)>, problems: &mut Vec<Problem>) {
+fn labels<'a>(path: &str, labels: impl IntoIterator<Item = (&'a str, &'a str)>, errors: &mut Vec<FieldError>) {
     for (key, value) in labels {
         if !is_label_name(key) {
-            let sentence = format!("has the key `{}`, which is no qualified name", cut(key));
-            problems.push(Problem::new(path, sentence).hint(names::QUALIFIED));
+            let message = format!("has the key `{}`, which is not a qualified name", truncate(key));
+            errors.push(FieldError::new(path, message).hint(names::QUALIFIED_NAME_HINT));
         }
         if !is_label_value(value) {
-            let sentence = format!("has the value `{}` for `{}`, which is no label value", cut(value), cut(key));
-            problems.push(Problem::new(path, sentence).hint(names::VALUE));
+            let message = format!("has the invalid label value `{}` for `{}`", truncate(value), truncate(key));
+            errors.push(FieldError::new(path, message).hint(names::LABEL_VALUE_HINT));
         }
     }
 }

@@ -1,6 +1,9 @@
-//! What controllers decide on, what they decide, and the list of them.
+//! Controller inputs and outputs, and the list of controllers.
 //!
-//! Invariant: in a merged decision a key is written by at most one transaction, and none compares a key that another writes before it.
+//! Each controller is a pure reconcile function from a snapshot to a decision.
+//!
+//! Invariant: in a merged decision, at most one transaction writes each key, and no transaction
+//! compares a key that an earlier one writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,62 +28,67 @@ use crate::{
         persistent_volume, pod_gc, replicaset, resource_quota, statefulset, taint_eviction, ttl,
     },
     object::edit::add_step,
-    workload::availability::Readiness,
+    workload::availability::ReadinessTracker,
 };
 
-/// What is known when deciding: the agreed objects, and what this leader heard itself.
+/// The input of a controller: the committed objects and the leader's in-memory observations.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
     /// The store, at one revision.
     pub objects: &'a snapshot::Snapshot,
-    /// When each node, by name, was last heard; on the clock of [`Moment::now`].
-    pub heard: &'a BTreeMap<String, Instant>,
-    /// When each node that had been silent was heard again.
-    pub returned: &'a BTreeMap<String, Instant>,
-    /// Nodes that are heard, and yet have taken in nothing for long of what was agreed on, by name.
+    /// Time of each node's last heartbeat, by node name, on the clock of [`ReconcileContext::now`].
+    pub last_heartbeat: &'a BTreeMap<String, Instant>,
+    /// Time at which each node resumed heartbeats after a gap.
+    pub reconnected_at: &'a BTreeMap<String, Instant>,
+    /// Names of nodes that send heartbeats but have not applied committed entries for a long time.
     pub stuck: &'a BTreeSet<String>,
-    /// Since when this node leads. It cannot know what the last leader heard, and counts silence from here.
+    /// Time at which this node became leader. Heartbeats are not replicated, so heartbeat timeouts
+    /// start here.
     pub leading_since: Instant,
-    /// The last leader, and when it last answered this node.
-    pub led_before: Option<(&'a str, Instant)>,
-    /// The cluster's bounds.
+    /// The previous leader and the time of its last response to this node.
+    pub previous_leader: Option<(&'a str, Instant)>,
+    /// The cluster's settings.
     pub settings: &'a Settings,
-    /// What was measured for autoscalers since then.
-    pub recommended: &'a Recommendations,
-    /// For how long pods have been ready. It has followed up to `objects`.
-    pub ready: &'a Readiness,
+    /// The autoscaler recommendations that this leader has recorded.
+    pub recommendations: &'a Recommendations,
+    /// Tracks how long pods have been ready. It is up to date with `objects`.
+    pub ready: &'a ReadinessTracker,
 }
 
 impl Snapshot<'_> {
-    /// When this node began to lead, by what its clock says now.
-    pub(crate) fn began(&self, moment: &Moment<'_>) -> Timestamp {
-        moment.wall.checked_sub(moment.now.since(self.leading_since)).unwrap_or(moment.wall)
+    /// Returns the wall time at which this node became leader, according to its current clock.
+    pub(crate) fn leader_start_time(&self, context: &ReconcileContext<'_>) -> Timestamp {
+        context.wall.checked_sub(context.now.since(self.leading_since)).unwrap_or(context.wall)
     }
 
-    /// The same if nobody is known to have led before: then all machines were off, and their clocks may have been set since. What objects say of a
-    /// time before that is no measure of how long anything has lasted.
-    pub(crate) fn all_began(&self, moment: &Moment<'_>) -> Option<Timestamp> {
-        self.led_before.is_none().then(|| self.began(moment))
+    /// Returns [`Self::leader_start_time`] if no previous leader is known.
+    ///
+    /// In that case the whole cluster was down, and clocks may have been adjusted since. Earlier
+    /// timestamps in objects cannot be used to measure durations.
+    pub(crate) fn cold_start_time(&self, context: &ReconcileContext<'_>) -> Option<Timestamp> {
+        self.previous_leader.is_none().then(|| self.leader_start_time(context))
     }
 }
 
-/// All that may differ between two decisions on one snapshot.
+/// The time and randomness of a reconcile: all that can differ between two decisions on one
+/// snapshot.
 #[derive(Clone, Copy)]
-pub struct Moment<'a> {
-    /// Monotonic time, for silence and deadlines.
+pub struct ReconcileContext<'a> {
+    /// Monotonic time, for heartbeat timeouts and deadlines.
     pub now: Instant,
-    /// Wall time, for what is written into objects and was read from them.
+    /// Wall time, for timestamps in objects.
     pub wall: Timestamp,
-    /// Names and uids of new objects.
+    /// Source of names and UIDs for new objects.
     pub random: &'a dyn Random,
 }
 
-/// Bounds that a cluster may choose.
+/// Cluster-wide controller settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
-    /// A node that was silent this long is unknown, and its pods are replaced. On links that are often cut, 20 s.
+    /// Heartbeat timeout after which a node becomes `Unknown` and its pods are replaced. Use 20 s
+    /// on unreliable links.
     pub unknown_after: Duration,
-    /// How long events are kept.
+    /// Retention period of events.
     pub event_lifetime: Duration,
 }
 
@@ -90,79 +98,83 @@ impl Default for Settings {
     }
 }
 
-/// What should be done.
+/// The output of a controller.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Decision {
-    /// Each stands or falls by itself: one stale object does not hold up the rest. All within the store's limits.
+    /// Independent transactions, so one stale object does not block the others. Each is within the
+    /// store's limits.
     pub operations: Vec<Txn>,
-    /// When to decide again even if nothing changes.
+    /// Time at which to reconcile again even if nothing changes.
     pub wake_at: Option<Instant>,
-    /// Why what waits is waiting, in a sentence for the user, by the key of what waits.
+    /// User-facing explanations of why objects are waiting, by object key.
     pub reasons: BTreeMap<Key, String>,
 }
 
 impl Decision {
-    /// Asks for another decision at `deadline`; the earliest such wish holds.
+    /// Requests another reconcile at `deadline`. The earliest request wins.
     pub(crate) fn wake_at(&mut self, deadline: Instant) {
         self.wake_at = Some(self.wake_at.map_or(deadline, |earlier| earlier.min(deadline)));
     }
 
-    /// Adds a transaction, if it does anything.
+    /// Adds a transaction unless it has no writes.
     pub(crate) fn propose(&mut self, txn: Txn) {
         if !txn.writes.is_empty() {
             self.operations.push(txn);
         }
     }
 
-    /// Adds steps that need not stand or fall together, as many in a transaction as it takes.
+    /// Adds independent steps, packed into as few transactions as the limits allow.
     pub(crate) fn propose_each(&mut self, steps: impl IntoIterator<Item = Txn>) {
-        let mut together = Txn::new();
+        let mut batch = Txn::new();
         for step in steps {
-            if !add_step(&mut together, step.clone(), MAX_TXN) {
-                self.propose(mem::replace(&mut together, step));
+            if !add_step(&mut batch, step.clone(), MAX_TXN) {
+                self.propose(mem::replace(&mut batch, step));
             }
         }
-        self.propose(together);
+        self.propose(batch);
     }
 
-    /// Says why something waits.
+    /// Records why an object is waiting.
     pub(crate) fn explain(&mut self, key: &Key, reason: impl Into<String>) {
         self.reasons.insert(key.clone(), reason.into());
     }
 }
 
-/// Decides about one concern. It is not told what changed.
-pub type Controller = fn(&Snapshot<'_>, &Moment<'_>) -> Decision;
+/// A level-triggered reconcile function. It receives the full snapshot, not the changes.
+pub type Controller = fn(&Snapshot<'_>, &ReconcileContext<'_>) -> Decision;
 
-/// All controllers but the [`Scheduler`](crate::Scheduler), which decides by itself. Where two want to write the same object, the earlier
-/// one does, and the later one decides anew on the outcome: what ends objects goes before what makes them, and who owns before what is owned.
+/// All controllers except the [`Scheduler`](crate::Scheduler), which runs separately.
+///
+/// If two controllers write the same object, the earlier one wins and the later one reconciles
+/// again on the result. Controllers that delete objects come before those that create them, and
+/// owners come before their dependents.
 pub const CONTROLLERS: &[(&str, Controller)] = &[
-    ("namespace", namespace::end_namespaces),
-    ("collect", garbage_collector::collect),
-    ("node_lifecycle", node_lifecycle::watch_nodes),
-    ("evict", taint_eviction::evict),
-    ("evicted", pod_gc::forget),
-    ("autoscaler", autoscaler::scale),
-    ("deployment", deployment::roll_out),
-    ("replicaset", replicaset::keep_replicas),
-    ("daemonset", daemonset::keep_daemons),
-    ("statefulset", statefulset::keep_stateful),
-    ("cronjob", cronjob::run_schedules),
-    ("job", job::run_jobs),
-    ("quota", resource_quota::account),
-    ("volume", persistent_volume::keep_volumes),
-    ("service", load_balancer::tell_addresses),
-    ("disruption", disruption::count_disruptions),
-    ("expire", ttl::expire),
+    ("namespace", namespace::reconcile),
+    ("collect", garbage_collector::reconcile),
+    ("node_lifecycle", node_lifecycle::reconcile),
+    ("evict", taint_eviction::reconcile),
+    ("evicted", pod_gc::reconcile),
+    ("autoscaler", autoscaler::reconcile),
+    ("deployment", deployment::reconcile),
+    ("replicaset", replicaset::reconcile),
+    ("daemonset", daemonset::reconcile),
+    ("statefulset", statefulset::reconcile),
+    ("cronjob", cronjob::reconcile),
+    ("job", job::reconcile),
+    ("quota", resource_quota::reconcile),
+    ("volume", persistent_volume::reconcile),
+    ("service", load_balancer::reconcile),
+    ("disruption", disruption::reconcile),
+    ("expire", ttl::reconcile),
 ];
 
-/// Decides about everything but who runs where.
+/// Runs all controllers except the scheduler and merges their decisions.
 #[must_use]
-pub fn decide(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+pub fn decide(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut merged = Decision::default();
     let mut written = BTreeSet::new();
     for (_, controller) in CONTROLLERS {
-        let decision = controller(snapshot, moment);
+        let decision = controller(snapshot, context);
         for txn in decision.operations {
             let stale = txn.compares.iter().map(|compare| &compare.key).any(|key| written.contains(key))
                 || txn.writes.iter().any(|write| written.contains(write.key()));
@@ -170,7 +182,7 @@ pub fn decide(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
                 continue;
             }
             if txn.operations() > MAX_OPERATIONS || txn.size() > MAX_TXN {
-                let reason = format!("what must be written together has {} bytes, more than {MAX_TXN}", txn.size());
+                let reason = format!("transaction of {} bytes exceeds the limit of {MAX_TXN} bytes", txn.size());
                 merged.reasons.extend(txn.writes.first().map(|write| (write.key().clone(), reason)));
             } else {
                 written.extend(txn.writes.iter().map(|write| write.key().clone()));

@@ -1,11 +1,16 @@
-//! Decides what the cluster should do next: controllers and scheduler, as plain functions.
+//! Controllers and scheduler, as pure reconcile functions.
 //!
-//! A controller takes a snapshot of the store and a moment, and returns transactions, the next deadline, and why what waits is waiting.
-//! The loop around it (in `node`) waits for a change or the deadline, decides, proposes. Nothing is remembered between two decisions but
-//! what the leader heard and saw itself, so a new leader carries on where the last one stopped.
+//! A controller takes a snapshot of the store and a [`ReconcileContext`]. It returns transactions,
+//! the next deadline, and the reasons why objects are waiting. The reconcile loop in `node` waits
+//! for a change or the deadline, runs the controllers and proposes the transactions. The only state
+//! between decisions is the leader's own observations, so a new leader continues where the previous
+//! one stopped.
 //!
-//! Invariant: no IO, no async, no clock. Every transaction compares what it was decided on, so that a decision made twice, or by two
-//! leaders, is carried out once; and a decision on the outcome of its own transactions is empty in the end.
+//! The crate has no I/O, async code or clock.
+//!
+//! Invariant: every transaction compares the state that it was decided on. Decisions are therefore
+//! idempotent: one that is made twice, or by two leaders, takes effect once. Repeated reconciling
+//! converges to an empty decision.
 
 mod controllers;
 mod decision;
@@ -18,7 +23,7 @@ mod testing;
 
 pub use self::{
     controllers::autoscaler::Recommendations,
-    decision::{CONTROLLERS, Controller, Decision, Moment, Settings, Snapshot, decide},
+    decision::{CONTROLLERS, Controller, Decision, ReconcileContext, Settings, Snapshot, decide},
     scheduler::Scheduler,
-    workload::availability::Readiness,
+    workload::availability::ReadinessTracker,
 };

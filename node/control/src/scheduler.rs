@@ -1,14 +1,23 @@
-//! Binds waiting pods to nodes.
+//! Scheduler: binds pending pods to nodes.
 //!
-//! All waiting pods are decided in one pass against a running tally, so that two of them never count on the same room. What is bound and
-//! has not ended counts, also while it ends. Which node is chosen among those that fit: one that no `PreferNoSchedule` speaks against,
-//! that is preferred most, that keeps pods spread as asked, with the fewest pods of the same controller in its zone and on itself, then
-//! the emptiest; for pods that are to be packed, the fullest. One that has the pod's images counts as emptier than it is, or fuller.
+//! All pending pods are scheduled in one pass against a running total, so two pods never claim the
+//! same capacity. A bound pod uses capacity until it has finished, including while it terminates.
 //!
-//! A decision is a function of the objects alone. What follows from them is kept from one decision to the next and only brought up to date,
-//! so that a decision costs what changed, and not the whole cluster.
+//! Feasible nodes are ranked by these criteria, in order:
 //!
-//! Invariant: a pod is bound once and never moved; no node gets more than its `status.allocatable`.
+//! - fewest untolerated `PreferNoSchedule` taints
+//! - highest affinity preference
+//! - most even topology spread
+//! - fewest pods of the same controller in the zone, then on the node
+//! - lowest utilisation, or highest for bin packing, with a bonus for nodes that have the pod's
+//!   images
+//!
+//! A decision depends only on the stored objects. Derived state is cached and updated
+//! incrementally, so the cost of a decision depends on the changes and not on the size of the
+//! cluster.
+//!
+//! Invariant: a pod is bound once and never moved, and no node gets more than its
+//! `status.allocatable`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,19 +36,19 @@ use quorate_proto::kv::{
 };
 
 use self::{
-    cache::Index,
+    cache::SchedulerCache,
     equivalence_class::Presence,
-    pod_info::Pod,
-    preemption::{Leaving, Room},
-    volume_binding::Volumes,
+    pod_info::PodInfo,
+    preemption::{PreemptedPods, Preemption},
+    volume_binding::PodVolumes,
 };
 use crate::{
     controllers::load_balancer,
-    decision::{Decision, Moment},
+    decision::{Decision, ReconcileContext},
     object::{
-        edit::{Condition, add_step, of_condition, set_condition, update},
+        edit::{Condition, add_step, condition_field, set_condition, update},
         event::{self, Event},
-        pod::ask_to_end,
+        pod::mark_terminating,
     },
 };
 
@@ -57,204 +66,215 @@ mod volume_binding;
 
 pub(crate) use self::pod_info::{HostPort, host_ports};
 
-/// The most bindings of one decision. The next decision carries on: this only keeps a proposal queue short.
+/// Maximum number of bindings per decision. It only keeps the proposal queue short: the next
+/// decision continues.
 const MAX_BINDINGS: usize = 256;
 
-/// The most pods that are told anew in one decision why they wait: they must not hold up those that can be bound.
-const MAX_TOLD: usize = 64;
+/// Maximum number of `Unschedulable` status updates per decision, so that they do not delay
+/// bindings.
+const MAX_STATUS_UPDATES: usize = 64;
 
-/// Where a pod says on which node room is being made for it.
+/// The status field that names the node on which a pod is preempting others.
 const NOMINATED: &str = "nominatedNodeName";
 
-/// Binds pods to nodes. Remembers what it derived from the last state it saw.
+/// Binds pods to nodes. Caches state derived from the last snapshot.
 #[derive(Debug, Default)]
 pub struct Scheduler {
-    index: Index,
+    cache: SchedulerCache,
 }
 
-/// One decision in the making.
-struct Pass<'a> {
-    index: &'a mut Index,
-    moment: &'a Moment<'a>,
+/// The state of one scheduling pass.
+struct SchedulingPass<'a> {
+    cache: &'a mut SchedulerCache,
+    context: &'a ReconcileContext<'a>,
     decision: Decision,
-    /// Who was given which place.
-    placed: Vec<(Arc<Pod>, usize, Presence)>,
-    /// Claims that a binding of this pass writes: whoever mounts them too is bound on the next state.
+    /// Pods that this pass has assumed onto a node, with the node's slot.
+    assumed: Vec<(Arc<PodInfo>, usize, Presence)>,
+    /// Claims that a binding in this pass writes. Other pods that mount them wait for the next
+    /// snapshot.
     claimed: BTreeSet<Key>,
-    /// Who is to end for others.
-    leaving: Leaving,
-    /// For each cohort and ground, a pod that found no place since the last one that did, and why.
-    refused: BTreeMap<(usize, usize), (Arc<Pod>, String)>,
+    /// The pods that this pass preempts.
+    preempted: PreemptedPods,
+    /// For each equivalence class and set of node constraints, an unschedulable pod and its reason.
+    /// Cleared whenever a pod is assumed.
+    unschedulable: BTreeMap<(usize, usize), (Arc<PodInfo>, String)>,
     bound: usize,
-    told: usize,
+    status_updates: usize,
 }
 
 impl Scheduler {
-    /// Binds what waits, and says of what does not fit why not.
-    pub fn decide(&mut self, objects: &Snapshot, moment: &Moment<'_>) -> Decision {
-        self.index.follow(objects);
-        let waiting = mem::take(&mut self.index.waiting);
-        let mut pass = Pass {
-            index: &mut self.index,
-            moment,
+    /// Binds pending pods, and reports why the remaining ones are unschedulable.
+    pub fn decide(&mut self, objects: &Snapshot, context: &ReconcileContext<'_>) -> Decision {
+        self.cache.apply_changes(objects);
+        let waiting = mem::take(&mut self.cache.pending);
+        let mut pass = SchedulingPass {
+            cache: &mut self.cache,
+            context,
             decision: Decision::default(),
-            placed: Vec::new(),
+            assumed: Vec::new(),
             claimed: BTreeSet::new(),
-            leaving: Leaving::default(),
-            refused: BTreeMap::new(),
+            preempted: PreemptedPods::default(),
+            unschedulable: BTreeMap::new(),
             bound: 0,
-            told: 0,
+            status_updates: 0,
         };
         for pod in waiting.values() {
             if pass.bound >= MAX_BINDINGS {
                 break;
             }
-            pass.place(pod);
+            pass.schedule_pod(pod);
         }
-        let Pass { decision, placed, .. } = pass;
-        // Whether it comes to that is for the next state to say.
-        placed.iter().for_each(|(pod, place, presence)| self.index.leave(pod, *place, *presence));
-        self.index.waiting = waiting;
+        let SchedulingPass { decision, assumed, .. } = pass;
+        // Undo the assumptions. The next snapshot shows which of them were committed.
+        assumed.iter().for_each(|(pod, slot, presence)| self.cache.remove_from_node(pod, *slot, *presence));
+        self.cache.pending = waiting;
         decision
     }
 }
 
-impl Pass<'_> {
-    fn place(&mut self, pod: &Arc<Pod>) {
-        let (cohort, ground) = (&self.index.cohorts[pod.cohort], &self.index.grounds[pod.ground]);
-        let problem = pod.problem.as_ref().or(cohort.problem.as_ref()).or(ground.problem.as_ref()).cloned();
+impl SchedulingPass<'_> {
+    fn schedule_pod(&mut self, pod: &Arc<PodInfo>) {
+        let (class, constraints) = (&self.cache.classes[pod.class], &self.cache.constraints[pod.constraints]);
+        let problem = pod.problem.as_ref().or(class.problem.as_ref()).or(constraints.problem.as_ref()).cloned();
         if let Some(problem) = problem {
-            return self.refuse(pod, problem, None);
+            return self.mark_unschedulable(pod, problem, None);
         }
-        let objects = self.index.objects.clone();
+        let objects = self.cache.objects.clone();
         if !pod.host_ports.is_empty()
-            && let Some(reason) = load_balancer::hindrance(&pod.stored.object, &pod.host_ports, &objects)
+            && let Some(reason) = load_balancer::host_port_conflict(&pod.stored.object, &pod.host_ports, &objects)
         {
-            return self.refuse(pod, reason, None);
+            return self.mark_unschedulable(pod, reason, None);
         }
-        let volumes = match Volumes::of(&objects, &pod.stored.object) {
+        let volumes = match PodVolumes::from_pod(&objects, &pod.stored.object) {
             Ok(volumes) => volumes,
-            Err(reason) => return self.refuse(pod, reason, None),
+            Err(reason) => return self.mark_unschedulable(pod, reason, None),
         };
         if volumes.keys().any(|claim| self.claimed.contains(claim)) {
             return;
         }
-        let alike = (pod.cohort, pod.ground);
-        if let Some((other, reason)) = self.refused.get(&alike).filter(|_| volumes.is_empty())
-            && other.asks_like(pod)
+        let class_key = (pod.class, pod.constraints);
+        if let Some((other, reason)) = self.unschedulable.get(&class_key).filter(|_| volumes.is_empty())
+            && other.has_same_spec(pod)
         {
             let reason = reason.clone();
-            return self.refuse(pod, reason, None);
+            return self.mark_unschedulable(pod, reason, None);
         }
-        let misfits = match select_node::best(self.index, pod, &volumes) {
-            Ok(place) => return self.bind(pod, &volumes, place),
-            Err(misfits) => misfits.to_string(),
+        let fit_errors = match select_node::select_node(self.cache, pod, &volumes) {
+            Ok(slot) => return self.bind(pod, &volumes, slot),
+            Err(fit_errors) => fit_errors.to_string(),
         };
-        match preemption::make_room(self.index, pod, &volumes, &self.leaving) {
-            Some(room) => self.preempt(pod, &misfits, &room),
+        match preemption::find_preemption(self.cache, pod, &volumes, &self.preempted) {
+            Some(preemption) => self.preempt(pod, &fit_errors, &preemption),
             None => {
-                let is_stuck = rollout_deadlock::is_stuck(self.index, &objects, pod, &volumes);
-                let reason = if is_stuck { format!("{misfits}; {}", rollout_deadlock::ADVICE) } else { misfits };
+                let is_stuck = rollout_deadlock::is_deadlocked(self.cache, &objects, pod, &volumes);
+                let reason = if is_stuck { format!("{fit_errors}; {}", rollout_deadlock::ADVICE) } else { fit_errors };
                 if volumes.is_empty() {
-                    self.refused.insert(alike, (Arc::clone(pod), reason.clone()));
+                    self.unschedulable.insert(class_key, (Arc::clone(pod), reason.clone()));
                 }
-                self.refuse(pod, reason, None);
+                self.mark_unschedulable(pod, reason, None);
             }
         }
     }
 
-    /// Gives a pod a place: nobody else may count on it.
-    fn take(&mut self, pod: &Arc<Pod>, place: usize, presence: Presence) {
-        self.index.enter(pod, place, presence);
-        self.placed.push((Arc::clone(pod), place, presence));
-        self.refused.clear();
+    /// Assumes a pod onto a node, which reserves its resources for the rest of the pass.
+    fn assume(&mut self, pod: &Arc<PodInfo>, slot: usize, presence: Presence) {
+        self.cache.add_to_node(pod, slot, presence);
+        self.assumed.push((Arc::clone(pod), slot, presence));
+        self.unschedulable.clear();
     }
 
-    fn node(&self, place: usize) -> Arc<str> {
-        let machine = self.index.nodes[place].machine.as_ref();
-        machine.map(|machine| Arc::clone(&machine.name)).unwrap_or_default()
+    fn node(&self, slot: usize) -> Arc<str> {
+        let registered = self.cache.nodes[slot].registered.as_ref();
+        registered.map(|registered| Arc::clone(&registered.name)).unwrap_or_default()
     }
 
-    fn bind(&mut self, pod: &Arc<Pod>, volumes: &Volumes<'_>, place: usize) {
+    fn bind(&mut self, pod: &Arc<PodInfo>, volumes: &PodVolumes<'_>, slot: usize) {
         let mut bound = pod.stored.object.clone();
-        bound.set(&["spec", "nodeName"], &*self.node(place));
+        bound.set(&["spec", "nodeName"], &*self.node(slot));
         if bound.at(&["spec", "priority"]).is_none()
-            && let Err(error) = priority::settle(&mut bound, &self.index.objects)
+            && let Err(error) = priority::admit(&mut bound, &self.cache.objects)
         {
-            return self.refuse(pod, error.to_string(), None);
+            return self.mark_unschedulable(pod, error.to_string(), None);
         }
         bound.unset(&["status", NOMINATED]);
         let scheduled = Condition { kind: "PodScheduled", status: "True", reason: "", message: "" };
-        set_condition(&mut bound, scheduled, self.moment.wall);
+        set_condition(&mut bound, scheduled, self.context.wall);
         let mut txn = update(Txn::new(), &pod.stored, &bound);
-        if let Some(machine) = &self.index.nodes[place].machine {
-            // Whoever gives a pod that runs more of a node writes the node: what was left of it before that is gone.
-            txn = txn.expect(machine.stored.key.clone(), Some(machine.stored.modified));
-            txn = volumes.bind(txn, &machine.stored.object, self.moment);
+        if let Some(registered) = &self.cache.nodes[slot].registered {
+            // Compare the Node. An in-place pod resize also writes the Node, which makes a binding
+            // based on the old free capacity stale.
+            txn = txn.expect(registered.stored.key.clone(), Some(registered.stored.modified));
+            txn = volumes.bind(txn, &registered.stored.object, self.context);
             self.claimed.extend(volumes.keys().cloned());
         }
         self.decision.propose(txn);
         self.bound += 1;
-        self.take(pod, place, Presence::Active);
+        self.assume(pod, slot, Presence::Active);
     }
 
-    /// Says why a pod waits, and on which node room is being made for it.
-    fn refuse(&mut self, pod: &Pod, reason: String, nominated: Option<&str>) {
-        if self.told < MAX_TOLD {
-            let txn = explained(pod, &reason, nominated, self.moment);
-            self.told += usize::from(!txn.writes.is_empty());
+    /// Reports a pod as unschedulable, with its nominated node if it is preempting.
+    fn mark_unschedulable(&mut self, pod: &PodInfo, reason: String, nominated: Option<&str>) {
+        if self.status_updates < MAX_STATUS_UPDATES {
+            let txn = unschedulable_update(pod, &reason, nominated, self.context);
+            self.status_updates += usize::from(!txn.writes.is_empty());
             self.decision.propose(txn);
         }
         self.decision.explain(&pod.stored.key, reason);
     }
 
-    /// Ends less important pods, so that a pod fits where they are.
-    fn preempt(&mut self, pod: &Arc<Pod>, misfits: &str, room: &Room) {
-        let node = self.node(room.place);
-        let reason = format!("{misfits}; on {node} room is being made by ending pods of lower priority");
-        self.take(pod, room.place, Presence::Coming);
-        if room.victims.is_empty() {
-            return self.refuse(pod, reason, Some(&node));
+    /// Evicts lower-priority pods so that a pod fits on their node.
+    fn preempt(&mut self, pod: &Arc<PodInfo>, fit_errors: &str, preemption: &Preemption) {
+        let node = self.node(preemption.slot);
+        let reason = format!("{fit_errors}; preempting lower-priority pods on {node}");
+        self.assume(pod, preemption.slot, Presence::Nominated);
+        if preemption.victims.is_empty() {
+            return self.mark_unschedulable(pod, reason, Some(&node));
         }
         let Stored { key, modified, object, .. } = &*pod.stored;
-        let mut txn = explained(pod, &reason, Some(&node), self.moment);
+        let mut txn = unschedulable_update(pod, &reason, Some(&node), self.context);
         if txn.compares.is_empty() {
-            txn = txn.expect(key.clone(), Some(*modified)); // nobody is preempted for a pod that is gone
+            txn = txn.expect(key.clone(), Some(*modified)); // Preempt only if the pending pod still exists unchanged.
         }
         let message = format!(
-            "preempted by pod {}/{}, whose priority is {}",
+            "preempted by pod {}/{} with priority {}",
             object.namespace().unwrap_or_default(),
             object.name(),
             pod.priority.value
         );
-        for victim in room.victims.iter().rev() {
-            let mut leaving = victim.stored.object.clone();
-            ask_to_end(&mut leaving, self.moment.wall);
-            disruption_budget::mark(&mut leaving, disruption_budget::Reason::Preemption, &message, self.moment.wall);
-            let step = update(Txn::new(), &victim.stored, &leaving);
+        for victim in preemption.victims.iter().rev() {
+            let mut terminating = victim.stored.object.clone();
+            mark_terminating(&mut terminating, self.context.wall);
+            disruption_budget::mark_disrupted(
+                &mut terminating,
+                disruption_budget::DisruptionReason::Preemption,
+                &message,
+                self.context.wall,
+            );
+            let step = update(Txn::new(), &victim.stored, &terminating);
             let event =
                 Event { kind: "Normal", reason: "Preempted", message: &message, component: "default-scheduler" };
-            if !add_step(&mut txn, event::tell(step, &leaving, event, self.moment), MAX_TXN) {
-                break; // the next decision asks the others, if they still have to go
+            if !add_step(&mut txn, event::record(step, &terminating, event, self.context), MAX_TXN) {
+                break; // The next decision preempts the remaining victims if that is still necessary.
             }
-            self.leaving.add(victim);
+            self.preempted.add(victim);
         }
         self.decision.propose(txn);
         self.decision.explain(key, reason);
     }
 }
 
-/// Writes down why a pod waits, if that is not what it says already.
-fn explained(pod: &Pod, reason: &str, nominated: Option<&str>, moment: &Moment<'_>) -> Txn {
+/// Returns a transaction that sets a pod's `Unschedulable` condition and nominated node. It is
+/// empty if both are unchanged.
+fn unschedulable_update(pod: &PodInfo, reason: &str, nominated: Option<&str>, context: &ReconcileContext<'_>) -> Txn {
     let before = &pod.stored.object;
-    if of_condition(before, "PodScheduled", "message") == Some(reason)
+    if condition_field(before, "PodScheduled", "message") == Some(reason)
         && before.text(&["status", NOMINATED]) == nominated
     {
         return Txn::new();
     }
     let mut waiting = before.clone();
     let unschedulable = Condition { kind: "PodScheduled", status: "False", reason: "Unschedulable", message: reason };
-    set_condition(&mut waiting, unschedulable, moment.wall);
+    set_condition(&mut waiting, unschedulable, context.wall);
     match nominated {
         Some(node) => waiting.set(&["status", NOMINATED], node),
         None => waiting.unset(&["status", NOMINATED]),

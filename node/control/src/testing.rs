@@ -1,6 +1,9 @@
-//! A cluster in memory for tests: it commits decisions as the store does, and its agents run every pod at once and well.
+//! In-memory cluster for controller tests.
 //!
-//! Invariant: whatever is committed, no node has more than it can take.
+//! Commits decisions as the store does. Its simulated agents start every pod immediately and
+//! successfully.
+//!
+//! Invariant: no commit overcommits the memory of a node.
 
 use std::{
     cell::RefCell,
@@ -14,7 +17,7 @@ use quorate_objects::{
     object::Object,
     pod::is_lost,
     snapshot::{self, Stored},
-    workload::job::identify,
+    workload::job::generate_selector,
 };
 use quorate_proto::{
     clock::{Instant, Timestamp, rfc3339},
@@ -28,16 +31,16 @@ use serde_json::{Value, json};
 
 use crate::{
     controllers::autoscaler::Recommendations,
-    decision::{Controller, Decision, Moment, Settings, Snapshot, decide},
+    decision::{Controller, Decision, ReconcileContext, Settings, Snapshot, decide},
     object::{
         edit::{Condition, set_condition},
         pod::{is_active, is_finished, is_ready, is_terminating, node_name},
     },
     scheduler::Scheduler,
-    workload::availability::Readiness,
+    workload::availability::ReadinessTracker,
 };
 
-/// Numbers that differ, and are the same in every run.
+/// A deterministic random source.
 struct Counter(AtomicU64);
 
 impl Random for Counter {
@@ -52,47 +55,48 @@ impl Random for Counter {
 
 pub(crate) struct Cluster {
     pub(crate) objects: snapshot::Snapshot,
-    pub(crate) heard: BTreeMap<String, Instant>,
-    returned: BTreeMap<String, Instant>,
-    /// Nodes that take in nothing, and so report nothing that counts.
+    pub(crate) last_heartbeat: BTreeMap<String, Instant>,
+    reconnected_at: BTreeMap<String, Instant>,
+    /// Nodes that no longer apply log entries, so their status reports have no effect.
     pub(crate) stuck: BTreeSet<String>,
     pub(crate) leading_since: Instant,
-    pub(crate) led_before: Option<(String, Instant)>,
+    pub(crate) previous_leader: Option<(String, Instant)>,
     pub(crate) settings: Settings,
-    pub(crate) recommended: Recommendations,
-    readiness: Readiness,
+    pub(crate) recommendations: Recommendations,
+    readiness: ReadinessTracker,
     pub(crate) now: Instant,
-    /// How many seconds the clocks of nodes are ahead of the leader's.
-    pub(crate) nodes_ahead: i64,
-    /// Nodes whose agents and heartbeats are cut off.
-    pub(crate) cut: Vec<String>,
+    /// Offset of the nodes' clocks from the leader's, in seconds.
+    pub(crate) node_clock_offset: i64,
+    /// Nodes whose agents and heartbeats cannot reach the leader.
+    pub(crate) partitioned: Vec<String>,
     random: Counter,
     scheduler: RefCell<Scheduler>,
 }
 
 impl Cluster {
-    /// Ready nodes `n1`, `n2` … of 4 CPU, 4 GiB and 20 pods each.
-    pub(crate) fn of_nodes(count: usize) -> Self {
+    /// Creates a cluster of ready nodes `n1`, `n2`, …, each with 4 CPUs, 4 GiB and capacity for 20
+    /// pods.
+    pub(crate) fn with_nodes(count: usize) -> Self {
         let mut cluster = Self {
             objects: snapshot::Snapshot::default(),
-            heard: BTreeMap::new(),
-            returned: BTreeMap::new(),
+            last_heartbeat: BTreeMap::new(),
+            reconnected_at: BTreeMap::new(),
             stuck: BTreeSet::new(),
             leading_since: Instant::default(),
-            led_before: None,
+            previous_leader: None,
             settings: Settings::default(),
-            recommended: Recommendations::default(),
-            readiness: Readiness::default(),
+            recommendations: Recommendations::default(),
+            readiness: ReadinessTracker::default(),
             now: Instant(Duration::from_secs(1000)),
-            nodes_ahead: 0,
-            cut: Vec::new(),
+            node_clock_offset: 0,
+            partitioned: Vec::new(),
             random: Counter(AtomicU64::new(1)),
             scheduler: RefCell::default(),
         };
         for number in 1..=count {
             cluster.apply(node(&format!("n{number}")));
         }
-        cluster.hear();
+        cluster.send_heartbeats();
         cluster
     }
 
@@ -100,40 +104,41 @@ impl Cluster {
         Timestamp::from_second(1_800_000_000).unwrap() + self.now.0
     }
 
-    /// What nodes take for the wall time.
-    fn wall_of_nodes(&self) -> Timestamp {
-        Timestamp::from_second(self.wall().as_second() + self.nodes_ahead).unwrap()
+    /// Returns the wall time on the nodes' clocks.
+    fn node_wall(&self) -> Timestamp {
+        Timestamp::from_second(self.wall().as_second() + self.node_clock_offset).unwrap()
     }
 
-    /// Another node leads from now on. It has seen nothing yet.
+    /// Simulates a leader change. The new leader has no readiness history.
     pub(crate) fn change_leader(&mut self) {
         self.leading_since = self.now;
-        self.readiness = Readiness::default();
-        self.readiness.follow(&self.objects, self.now, self.wall());
+        self.readiness = ReadinessTracker::default();
+        self.readiness.observe(&self.objects, self.now, self.wall());
     }
 
-    pub(crate) fn moment(&self) -> Moment<'_> {
-        Moment { now: self.now, wall: self.wall(), random: &self.random }
+    pub(crate) fn context(&self) -> ReconcileContext<'_> {
+        ReconcileContext { now: self.now, wall: self.wall(), random: &self.random }
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot<'_> {
         Snapshot {
             objects: &self.objects,
-            heard: &self.heard,
-            returned: &self.returned,
+            last_heartbeat: &self.last_heartbeat,
+            reconnected_at: &self.reconnected_at,
             stuck: &self.stuck,
             leading_since: self.leading_since,
-            led_before: self.led_before.as_ref().map(|(leader, at)| (leader.as_str(), *at)),
+            previous_leader: self.previous_leader.as_ref().map(|(leader, at)| (leader.as_str(), *at)),
             settings: &self.settings,
-            recommended: &self.recommended,
+            recommendations: &self.recommendations,
             ready: &self.readiness,
         }
     }
 
-    /// What all controllers and the scheduler decide at the same time, without what the one would find stale after the others.
+    /// Runs all controllers and the scheduler on the same snapshot. Drops bindings that the
+    /// controllers' writes would make stale.
     pub(crate) fn decide(&self) -> Decision {
-        let mut decision = decide(&self.snapshot(), &self.moment());
-        let bindings = self.scheduler.borrow_mut().decide(&self.objects, &self.moment());
+        let mut decision = decide(&self.snapshot(), &self.context());
+        let bindings = self.scheduler.borrow_mut().decide(&self.objects, &self.context());
         let written: BTreeSet<_> =
             decision.operations.iter().flat_map(|txn| &txn.writes).map(Write::key).cloned().collect();
         let is_stale = |txn: &Txn| txn.compares.iter().any(|compare| written.contains(&compare.key));
@@ -142,14 +147,14 @@ impl Cluster {
         decision
     }
 
-    pub(crate) fn decide_by(&self, controller: Controller) -> Decision {
-        controller(&self.snapshot(), &self.moment())
+    pub(crate) fn decide_with(&self, controller: Controller) -> Decision {
+        controller(&self.snapshot(), &self.context())
     }
 
     /// Creates or replaces an object, as the API would.
     pub(crate) fn apply(&mut self, value: Value) -> Key {
         let mut object = Object::from_value(value).unwrap();
-        let kind = Kind::of(object.api_version(), object.kind()).unwrap();
+        let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
         if kind.namespaced && object.namespace().is_none() {
             object.set(&["metadata", "namespace"], "default");
         }
@@ -167,7 +172,7 @@ impl Cluster {
                     object.set(&["metadata", "uid"], self.random.uid());
                 }
                 if *kind == JOBS {
-                    identify(&mut object);
+                    generate_selector(&mut object);
                 }
                 object.set(&["metadata", "generation"], 1);
                 object.set(&["metadata", "creationTimestamp"], rfc3339(self.wall()));
@@ -192,74 +197,76 @@ impl Cluster {
     }
 
     pub(crate) fn get(&self, key: &Key) -> &Stored {
-        self.objects.get(key).unwrap_or_else(|| panic!("there is no {key}"))
+        self.objects.get(key).unwrap_or_else(|| panic!("{key} not found"))
     }
 
     pub(crate) fn commit(&mut self, txn: &Txn) -> Option<Revision> {
         let revision = self.objects.commit(txn).ok();
-        self.readiness.follow(&self.objects, self.now, self.wall());
+        self.readiness.observe(&self.objects, self.now, self.wall());
         self.assert_no_overcommit();
         revision
     }
 
-    /// Commits a decision: how many of its transactions were stale.
-    pub(crate) fn carry_out(&mut self, decision: &Decision) -> usize {
-        let is_taken = |txn: &Txn| txn.operations() <= MAX_OPERATIONS && txn.size() <= MAX_TXN;
-        assert!(decision.operations.iter().all(|txn| is_taken(txn) && !txn.compares.is_empty()));
+    /// Commits a decision and returns the number of stale transactions.
+    pub(crate) fn execute(&mut self, decision: &Decision) -> usize {
+        let is_within_limits = |txn: &Txn| txn.operations() <= MAX_OPERATIONS && txn.size() <= MAX_TXN;
+        assert!(decision.operations.iter().all(|txn| is_within_limits(txn) && !txn.compares.is_empty()));
         decision.operations.iter().filter(|txn| self.commit(txn).is_none()).count()
     }
 
-    /// Decides and commits until nothing is left to do, and looks twice.
+    /// Reconciles and commits until a decision has no operations.
     pub(crate) fn settle(&mut self) -> Decision {
         for _ in 0..500 {
             let decision = self.decide();
             if decision.operations.is_empty() {
                 return decision;
             }
-            assert_eq!(self.carry_out(&decision), 0, "nobody else writes");
+            assert_eq!(self.execute(&decision), 0, "no transaction should be stale without concurrent writers");
         }
-        panic!("it never rests: {:?}", self.decide().operations);
+        panic!("controllers did not converge: {:?}", self.decide().operations);
     }
 
-    /// Decides and lets agents act until nothing moves.
+    /// Alternates controllers and agents until the cluster converges.
     pub(crate) fn run(&mut self) -> Decision {
         for _ in 0..500 {
             let decision = self.settle();
-            if !self.agents_act() {
+            if !self.step_agents() {
                 return decision;
             }
         }
-        panic!("it never rests: {:?}", self.show());
+        panic!("cluster did not converge: {:?}", self.show());
     }
 
-    /// Lets time pass second by second, with heartbeats, decisions and agents.
-    pub(crate) fn pass(&mut self, seconds: u64) -> Decision {
+    /// Advances time in one-second steps, running heartbeats, controllers and agents.
+    pub(crate) fn advance(&mut self, seconds: u64) -> Decision {
         let mut decision = Decision::default();
         for _ in 0..seconds {
             self.now = self.now + Duration::from_secs(1);
-            self.hear();
+            self.send_heartbeats();
             decision = self.run();
         }
         decision
     }
 
-    fn hear(&mut self) {
+    fn send_heartbeats(&mut self) {
         for node in self.objects.list(&NODES) {
-            if !self.cut.iter().any(|cut| cut == node.object.name()) {
-                let before = self.heard.insert(node.object.name().to_owned(), self.now);
+            if !self.partitioned.iter().any(|cut| cut == node.object.name()) {
+                let before = self.last_heartbeat.insert(node.object.name().to_owned(), self.now);
                 if before.is_some_and(|before| self.now.since(before) >= self.settings.unknown_after / 2) {
-                    self.returned.insert(node.object.name().to_owned(), self.now);
+                    self.reconnected_at.insert(node.object.name().to_owned(), self.now);
                 }
             }
         }
     }
 
-    /// What every agent that is not cut off would do now: starts what is bound, ends what should end, says that it is ready itself.
-    pub(crate) fn agents_act(&mut self) -> bool {
+    /// Runs one step of every reachable agent: starts bound pods, stops terminating pods and
+    /// reports its node as ready. Returns whether anything changed.
+    pub(crate) fn step_agents(&mut self) -> bool {
         let mut acted = false;
         let pods: Vec<_> = self.objects.list(&PODS).cloned().collect();
         for pod in pods {
-            let Some(node) = node_name(&pod.object).filter(|node| !self.cut.iter().any(|cut| cut == node)) else {
+            let Some(node) = node_name(&pod.object).filter(|node| !self.partitioned.iter().any(|cut| cut == node))
+            else {
                 continue;
             };
             if self.objects.find(&NODES, None, node).is_none() {
@@ -267,7 +274,7 @@ impl Cluster {
             }
             let broken = pod.object.annotation("test/broken").is_some();
             if is_terminating(&pod.object) {
-                acted |= self.say_gone(&pod);
+                acted |= self.finish_termination(&pod);
             } else if !is_finished(&pod.object) && (!is_ready(&pod.object) || is_lost(&pod.object)) && !broken {
                 self.make_ready(&pod);
                 acted = true;
@@ -275,62 +282,64 @@ impl Cluster {
         }
         let nodes: Vec<_> = self.objects.list(&NODES).cloned().collect();
         for node in nodes {
-            let own = quorate_objects::persistent_volume::on(&self.objects, &node.object)
+            let own = quorate_objects::persistent_volume::on_node(&self.objects, &node.object)
                 .map(|volume| (volume.key.clone(), &volume.object));
-            let leaving = own.filter(|(_, volume)| quorate_objects::persistent_volume::is_to_be_removed(volume));
+            let leaving = own.filter(|(_, volume)| quorate_objects::persistent_volume::should_remove_data(volume));
             let leaving: Vec<_> = leaving.map(|(key, _)| key).collect();
-            if !self.cut.iter().any(|cut| cut == node.object.name()) {
+            if !self.partitioned.iter().any(|cut| cut == node.object.name()) {
                 acted |= !leaving.is_empty();
                 leaving.iter().for_each(|volume| self.remove(volume));
             }
             let unknown = node.object.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown");
             let reports = !self.stuck.contains(node.object.name());
-            if unknown && reports && !self.cut.iter().any(|cut| cut == node.object.name()) {
-                self.say_ready(node.object.name(), "True");
+            if unknown && reports && !self.partitioned.iter().any(|cut| cut == node.object.name()) {
+                self.set_node_ready(node.object.name(), "True");
                 acted = true;
             }
         }
         acted
     }
 
-    /// A pod whose agent has ended it goes, or waits for its finalizers alone.
-    fn say_gone(&mut self, pod: &Stored) -> bool {
+    /// Removes a pod that its agent has stopped. A pod with finalizers gets a zero grace period
+    /// instead.
+    fn finish_termination(&mut self, pod: &Stored) -> bool {
         if pod.object.finalizers().is_empty() {
             self.remove(&pod.key);
             return true;
         }
         let ended = json!({"metadata": {"deletionGracePeriodSeconds": 0}});
-        let said = pod.object.at(&["metadata", "deletionGracePeriodSeconds"]) == Some(&0.into());
-        if !said {
+        let already_reported = pod.object.at(&["metadata", "deletionGracePeriodSeconds"]) == Some(&0.into());
+        if !already_reported {
             self.patch(&pod.key, &ended);
         }
-        !said
+        !already_reported
     }
 
     fn make_ready(&mut self, pod: &Stored) {
         let mut running = pod.object.clone();
         running.merge(&json!({"status": {"phase": "Running", "reason": null, "message": null}}));
         if running.at(&["status", "startTime"]).is_none() {
-            running.set(&["status", "startTime"], rfc3339(self.wall_of_nodes()));
+            running.set(&["status", "startTime"], rfc3339(self.node_wall()));
         }
         let ready = Condition { kind: "Ready", status: "True", reason: "", message: "" };
-        set_condition(&mut running, ready, self.wall_of_nodes());
+        set_condition(&mut running, ready, self.node_wall());
         self.commit(&Txn::new().put(pod.key.clone(), running.to_document()));
     }
 
-    pub(crate) fn say_ready(&mut self, node: &str, status: &str) {
-        self.say(node, "Ready", status);
+    pub(crate) fn set_node_ready(&mut self, node: &str, status: &str) {
+        self.set_node_condition(node, "Ready", status);
     }
 
-    /// Sets a condition of a node, as the node itself would.
-    pub(crate) fn say(&mut self, node: &str, kind: &str, status: &str) {
+    /// Sets a node condition, as the node's agent would.
+    pub(crate) fn set_node_condition(&mut self, node: &str, kind: &str, status: &str) {
         let key = NODES.key(None, node).unwrap();
         let mut changed = self.get(&key).object.clone();
         set_condition(&mut changed, Condition { kind, status, reason: "Said", message: "" }, self.wall());
         self.commit(&Txn::new().put(key, changed.to_document()));
     }
 
-    /// The pods in order of age: `web n1 Ready`, by what their names begin with.
+    /// Returns one line per pod, oldest first, such as `web n1 Ready`. Names are truncated at the
+    /// first dash.
     pub(crate) fn show(&self) -> Vec<String> {
         let mut pods: Vec<_> = self.objects.list(&PODS).collect();
         pods.sort_by_key(|pod| (pod.created, pod.key.clone()));
@@ -385,7 +394,7 @@ pub(crate) fn pod(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": [{"name": "main"}]}})
 }
 
-/// A pod that asks for so many GiB.
+/// Returns a pod that requests `gib` GiB of memory.
 pub(crate) fn large_pod(name: &str, gib: u64) -> Value {
     let mut pod = pod(name);
     pod["spec"]["containers"][0]["resources"] = json!({"requests": {"memory": format!("{gib}Gi")}});
@@ -414,7 +423,7 @@ pub(crate) fn daemonset(name: &str, image: &str) -> Value {
     })
 }
 
-/// A stateful set whose pods have a claim `data` each.
+/// Returns a StatefulSet with a volume claim template named `data`.
 pub(crate) fn statefulset(name: &str, replicas: u64, image: &str) -> Value {
     json!({
         "apiVersion": "apps/v1",
@@ -439,8 +448,8 @@ pub(crate) fn claim(name: &str) -> Value {
     })
 }
 
-/// A pod that mounts a claim.
-pub(crate) fn pod_with(name: &str, claim: &str) -> Value {
+/// Returns a pod that mounts a claim.
+pub(crate) fn pod_with_claim(name: &str, claim: &str) -> Value {
     let mut pod = pod(name);
     pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": claim}}]);
     pod

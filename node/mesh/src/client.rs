@@ -1,80 +1,80 @@
-//! The way in for the command line: streams to any member of the cluster, as a user.
+//! QUIC client for the CLI: opens streams to any cluster member.
 //!
-//! Invariant: only a node of the user's own cluster is spoken to: whoever answers is checked against its authorities.
+//! Invariant: the server's certificate is verified against the CAs of the client's own cluster.
 
 use std::{net::SocketAddr, sync::Arc};
 
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
 };
 use thiserror::Error;
 use tokio_util::task::TaskTracker;
 
 use crate::{
     close_reason::stale_epoch,
-    error::{Tried, because, list},
-    mesh::connection::Close,
+    error::{FailedAttempt, describe_close, list},
+    mesh::connection::CloseReason,
     pki::identity::{Credentials, Identity, IdentityError, UserIdentity},
     quic::{
         alpn::Alpn,
-        outbound::{Failure, Outbound, resolve},
+        outbound::{DialError, Outbound, resolve},
         stream::Stream,
     },
-    tls::Introducer,
+    tls::AnyNodeVerifier,
 };
 
-/// Why no member can be spoken to.
+/// The reason the client cannot talk to any member.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// None of the endpoints answered.
-    #[error("no member of the cluster answered ({})", list(tried))]
+    /// No endpoint responded.
+    #[error("failed to connect to any cluster member ({})", list(tried))]
     Unreachable {
-        /// What was tried.
-        tried: Vec<Tried>,
+        /// The failed connection attempts.
+        tried: Vec<FailedAttempt>,
     },
-    /// Someone answered, of another cluster.
-    #[error("who answers there is of another cluster than this context's ({})", list(tried))]
+    /// An endpoint responded but belongs to another cluster.
+    #[error("the endpoint belongs to a different cluster than this context ({})", list(tried))]
     OtherCluster {
-        /// What was tried.
-        tried: Vec<Tried>,
+        /// The failed connection attempts.
+        tried: Vec<FailedAttempt>,
     },
-    /// The member did not accept our certificate.
-    #[error("the member refused this user's certificate: {because}")]
-    Refused {
-        /// What it said.
+    /// The member rejected the client certificate.
+    #[error("the member rejected this user's certificate: {because}")]
+    Rejected {
+        /// The reason that the member gave.
         because: String,
     },
-    /// There is nothing to try.
+    /// The endpoint list is empty.
     #[error("no endpoint is configured")]
     NoEndpoint,
     /// The certificate cannot be used.
-    #[error("this context's certificate cannot be used")]
+    #[error("this context's certificate is invalid")]
     Identity(#[from] IdentityError),
 }
 
 impl ClientError {
-    /// For the user: `what` was not done because of this, and what to do next.
+    /// Converts to an [`ApiError`] with a hint. `what` describes the failed operation.
     #[must_use]
-    pub fn refusal(&self, what: &str) -> Refusal {
+    pub fn to_api_error(&self, what: &str) -> ApiError {
         let (reason, hint) = match self {
             Self::Unreachable { .. } => (
                 Reason::Unavailable,
-                "check that a member runs there and that UDP reaches it, or name another endpoint",
+                "check that a member is running there and is reachable over UDP, or use another endpoint",
             ),
             Self::OtherCluster { .. } => {
                 (Reason::Unauthorized, "check the endpoints of this context, or use the context of that cluster")
             }
-            Self::Refused { .. } | Self::Identity(_) => {
-                (Reason::Unauthorized, "`quorate context renew` on a node, as root, lets you in again")
+            Self::Rejected { .. } | Self::Identity(_) => {
+                (Reason::Unauthorized, "run `quorate context renew` as root on a node to get a new certificate")
             }
-            Self::NoEndpoint => (Reason::BadRequest, "name one with `--endpoint HOST:PORT`"),
+            Self::NoEndpoint => (Reason::BadRequest, "specify one with `--endpoint HOST:PORT`"),
         };
         let because = match self {
             Self::Identity(error) => format!("{self}: {error}"),
             _ => self.to_string(),
         };
-        Refusal::new(reason, what, because).hint(hint)
+        ApiError::new(reason, what, because).hint(hint)
     }
 }
 
@@ -86,10 +86,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the first endpoint (`host:port`) that answers, trying each for 3 s. Needs a tokio runtime.
+    /// Connects to the first endpoint (`host:port`) that responds, with a 3 s timeout for each.
+    /// Requires a tokio runtime.
     ///
     /// # Errors
-    /// If nobody answers, who answers is of another cluster, or the certificate cannot be used.
+    /// Fails if no endpoint responds, the responder belongs to another cluster, or the certificate
+    /// is invalid.
     pub async fn connect(
         endpoints: &[String],
         identity: &UserIdentity,
@@ -98,10 +100,10 @@ impl Client {
         Self::connect_as(endpoints, &identity.credentials, clock).await
     }
 
-    /// As [`Self::connect`], with a node's identity: for commands given on a node.
+    /// Like [`Self::connect`], but with a node's identity, for commands run on a node.
     ///
     /// # Errors
-    /// As [`Self::connect`].
+    /// Same as [`Self::connect`].
     pub async fn connect_as_node(
         endpoints: &[String],
         identity: &Identity,
@@ -128,13 +130,14 @@ impl Client {
                 }
             };
             for address in resolved {
-                let introducer = Introducer::authorities(&credentials.authorities).map_err(IdentityError::Untrusted)?;
+                let introducer =
+                    AnyNodeVerifier::from_authorities(&credentials.authorities).map_err(IdentityError::Untrusted)?;
                 match Outbound::dial(address, Alpn::Client, Some(credentials), &introducer, &clock).await {
                     Ok(outbound) => return Ok(Self { outbound, address }),
                     Err(failure) => {
-                        other |= matches!(failure, Failure::OtherCluster(_));
-                        let because = failure.because().to_owned();
-                        tried.push(Tried { address: address.to_string(), because });
+                        other |= matches!(failure, DialError::OtherCluster(_));
+                        let because = failure.reason().to_owned();
+                        tried.push(FailedAttempt { address: address.to_string(), because });
                     }
                 }
             }
@@ -142,47 +145,49 @@ impl Client {
         Err(if other { ClientError::OtherCluster { tried } } else { ClientError::Unreachable { tried } })
     }
 
-    /// Which member it is connected to.
+    /// Returns the address of the connected member.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Opens a stream. That the member refuses our certificate shows on the first stream only (TLS 1.3), as an error when it is read;
-    /// [`Self::why_closed`] then tells.
+    /// Opens a stream. With TLS 1.3, a rejected client certificate surfaces only as a read error on
+    /// the first stream. [`Self::close_error`] then returns the cause.
     ///
     /// # Errors
-    /// If the connection is closed: refused, or lost.
+    /// Fails if the connection was rejected or lost.
     pub async fn open(&self) -> Result<Stream, ClientError> {
-        let streams = self.outbound.connection.open_bi().await.map_err(|error| self.closed(&error))?;
+        let streams = self.outbound.connection.open_bi().await.map_err(|error| self.classify_close(&error))?;
         Ok(Stream::new(&self.outbound.connection, TaskTracker::new().token(), streams))
     }
 
-    /// Why the connection ended, if it did: what a failed stream means.
+    /// Returns the reason the connection closed, if it has. This explains a failed stream.
     #[must_use]
-    pub fn why_closed(&self) -> Option<ClientError> {
-        self.outbound.connection.close_reason().map(|reason| self.closed(&reason))
+    pub fn close_error(&self) -> Option<ClientError> {
+        self.outbound.connection.close_reason().map(|reason| self.classify_close(&reason))
     }
 
-    /// The number of the member's epoch, if it closed the connection because we do not belong to it.
+    /// Returns the member's epoch number if it closed the connection because of an epoch mismatch.
     #[must_use]
     pub fn other_epoch(&self) -> Option<u64> {
-        self.outbound.connection.close_reason().as_ref().and_then(stale_epoch::told)
+        self.outbound.connection.close_reason().as_ref().and_then(stale_epoch::parse_peer_epoch)
     }
 
-    /// Closes the connection, and waits until the member was told, at most a fifth of a second.
+    /// Closes the connection and waits up to 200 ms for the member to be notified.
     pub async fn close(self) {
         self.outbound.close().await;
     }
 
-    fn closed(&self, reason: &quinn::ConnectionError) -> ClientError {
-        let because = because(reason);
+    fn classify_close(&self, reason: &quinn::ConnectionError) -> ClientError {
+        let because = describe_close(reason);
         let refused = matches!(reason, quinn::ConnectionError::ConnectionClosed(_))
-            || [Close::Forbidden, Close::NotMember, Close::Expired].iter().any(|close| close.is(reason));
+            || [CloseReason::Forbidden, CloseReason::NotMember, CloseReason::Expired]
+                .iter()
+                .any(|close| close.is(reason));
         if refused {
-            ClientError::Refused { because }
+            ClientError::Rejected { because }
         } else {
-            ClientError::Unreachable { tried: vec![Tried { address: self.address.to_string(), because }] }
+            ClientError::Unreachable { tried: vec![FailedAttempt { address: self.address.to_string(), because }] }
         }
     }
 }

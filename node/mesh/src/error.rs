@@ -1,4 +1,4 @@
-//! Why the port could not be opened, and why a peer could not be reached.
+//! Errors from binding the port, reaching peers and accepting HTTPS connections.
 
 use std::{fmt, io, net::SocketAddr};
 
@@ -7,111 +7,112 @@ use thiserror::Error;
 
 use crate::pki::identity::IdentityError;
 
-/// Why the port is not open.
+/// The reason the UDP port could not be opened.
 #[derive(Debug, Error)]
 pub enum PortError {
-    /// Something else has it.
+    /// Another process is using the address.
     #[error("UDP {listen} is in use: is Quorate running already? Otherwise choose another port")]
     InUse {
         /// The address.
         listen: SocketAddr,
-        /// The system's words.
+        /// The operating system error.
         #[source]
         source: io::Error,
     },
-    /// Not allowed.
-    #[error("UDP {listen} may not be opened by this user: ports below 1024 need root or CAP_NET_BIND_SERVICE")]
+    /// The process lacks permission to bind the port.
+    #[error("permission denied binding UDP {listen}: ports below 1024 require root or CAP_NET_BIND_SERVICE")]
     Permission {
         /// The address.
         listen: SocketAddr,
-        /// The system's words.
+        /// The operating system error.
         #[source]
         source: io::Error,
     },
     /// Not an address of this machine.
     #[error("{} is not an address of this machine: use one of its own, or `[::]` for all", listen.ip())]
-    NotOurs {
+    NotLocal {
         /// The address.
         listen: SocketAddr,
-        /// The system's words.
+        /// The operating system error.
         #[source]
         source: io::Error,
     },
-    /// Anything else.
-    #[error("UDP {listen} cannot be opened")]
+    /// Any other bind error.
+    #[error("failed to bind UDP {listen}")]
     Bind {
         /// The address.
         listen: SocketAddr,
-        /// The system's words.
+        /// The operating system error.
         #[source]
         source: io::Error,
     },
     /// The identity cannot be used.
-    #[error("this node's identity cannot be used")]
+    #[error("this node's identity is invalid")]
     Identity(#[from] IdentityError),
 }
 
-/// An address that was dialled, and what came of it.
+/// A failed connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tried {
+pub struct FailedAttempt {
     /// The address, as it was given.
     pub address: String,
-    /// Why it did not work.
+    /// The cause of the failure.
     pub because: String,
 }
 
-impl fmt::Display for Tried {
+impl fmt::Display for FailedAttempt {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}: {}", self.address, self.because)
     }
 }
 
-/// Shows all that was tried, in the order it was.
-pub(crate) fn list(tried: &[Tried]) -> String {
+/// Formats the failed attempts in order.
+pub(crate) fn list(tried: &[FailedAttempt]) -> String {
     tried.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// Why there is no stream to a peer.
+/// The reason a stream to a peer could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MeshError {
-    /// It is not a member, or not any more.
+    /// The node is not, or is no longer, a member.
     #[error("node {0} is not a member of this cluster")]
     NotMember(NodeId),
-    /// Nobody told where it is, and it has not called.
+    /// No address is known for the node, and it has not connected to this one.
     #[error("no address of node {0} is known yet")]
     NoAddress(NodeId),
-    /// It does not answer anywhere.
+    /// The node did not respond at any address.
     #[error("node {node} cannot be reached ({})", list(tried))]
     Unreachable {
         /// The node.
         node: NodeId,
-        /// Where it was looked for.
-        tried: Vec<Tried>,
+        /// The failed connection attempts.
+        tried: Vec<FailedAttempt>,
     },
-    /// The purpose is not one between nodes.
-    #[error("{0} is not spoken between nodes")]
-    Purpose(crate::Alpn),
-    /// The others hear a later start of this node.
-    #[error("a later start of this node is known to the others, and they hear only that one")]
-    Outlived,
+    /// The ALPN is not a node-to-node protocol.
+    #[error("{0} is not a node-to-node protocol")]
+    UnsupportedAlpn(crate::Alpn),
+    /// Peers have seen a newer incarnation of this node.
+    #[error("duplicate node identity: peers have seen a newer incarnation of this node and reject this one")]
+    StaleIncarnation,
     /// The mesh is stopping.
     #[error("this node is stopping")]
     Stopping,
 }
 
-/// Why nobody was let in over HTTPS.
+/// The reason an HTTPS connection was rejected.
 #[derive(Debug, Error)]
 pub enum HttpsError {
-    /// The other end speaks no such TLS, went away, or has no certificate of this cluster that is good now.
-    #[error("the handshake failed")]
+    /// The peer does not support this TLS version, disconnected, or has no currently valid
+    /// certificate of this cluster.
+    #[error("TLS handshake failed")]
     Handshake(#[source] io::Error),
-    /// Who has the certificate may not ask.
+    /// The certificate's subject may not use HTTPS.
     #[error("{0}")]
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
-/// Says why a connection ended, in words for people.
-pub(crate) fn because(error: &quinn::ConnectionError) -> String {
+/// Describes a connection error for users.
+pub(crate) fn describe_close(error: &quinn::ConnectionError) -> String {
     match error {
         quinn::ConnectionError::TimedOut => "no answer".to_owned(),
         quinn::ConnectionError::ApplicationClosed(close) => {

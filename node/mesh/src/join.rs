@@ -1,9 +1,11 @@
-//! How a machine becomes a member: it proves that it knows a token's secret, and gets a certificate for a key that never left it.
+//! The join protocol: a machine proves that it knows a token's secret and receives a certificate
+//! for its own key.
 //!
-//! The joiner trusts only the authority whose public key the token pins. Its proof is an HMAC over this very TLS session (exported
-//! keying material, RFC 8446 §7.5) and this very request, so it is worth nothing to who replays or relays it.
+//! The private key never leaves the machine, which trusts only the CA that the token pins. The
+//! proof is an HMAC over the TLS session's exported keying material (RFC 8446 §7.5) and the
+//! request, so it cannot be replayed or relayed.
 //!
-//! Invariant: the secret never travels, and no token, proof or verifier is ever logged.
+//! Invariant: the secret is never sent, and no token, proof or verifier is ever logged.
 
 use std::{fmt, net::SocketAddr};
 
@@ -11,7 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_proto::{
     codec::{self, WireError, cap},
-    error::Refusal,
+    error::ApiError,
     ids::{NodeId, RequestId},
     join_token::{Secret, TokenId},
 };
@@ -31,22 +33,23 @@ pub(crate) mod rejoin;
 pub(crate) mod server;
 
 pub use client::{Joiner, join};
-pub use pending::{end, is_begun};
-pub use rejoin::{ReplaceAttempt, ReplaceWish, replace};
+pub use pending::{clear_pending, is_pending};
+pub use rejoin::{RejoinAttempt, RejoinParams, replace};
 
-/// The label of the keying material a proof is bound to.
+/// The TLS exporter label that binds a proof to its session.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-quorate-join/1";
 const VERIFIER_SALT: &[u8] = b"quorate join v1";
 const VERIFIER_INFO: &[u8] = b"verifier";
 
-/// Checks proofs of one token's secret; derived from it, and stored sealed in its place: it is itself enough to join.
+/// The key that verifies proofs of a token's secret. It is derived from the secret and stored in
+/// its place. It must be sealed, because it is sufficient to join.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier([u8; 32]);
 
 impl Verifier {
-    /// The verifier of a secret: HKDF (RFC 5869) with SHA-256, whose output of one block is one HMAC after another.
+    /// Derives the verifier with HKDF-SHA-256 (RFC 5869). A single output block takes two HMACs.
     #[must_use]
-    pub fn of(secret: &Secret) -> Self {
+    pub fn from_secret(secret: &Secret) -> Self {
         let extracted = hmac::sign(&hmac::Key::new(HMAC_SHA256, VERIFIER_SALT), &secret.0);
         let expanding = hmac::Key::new(HMAC_SHA256, extracted.as_ref());
         let mut key = [0; 32];
@@ -54,7 +57,7 @@ impl Verifier {
         Self(key)
     }
 
-    /// A verifier that was stored.
+    /// Restores a stored verifier.
     #[must_use]
     pub const fn from_bytes(key: [u8; 32]) -> Self {
         Self(key)
@@ -86,14 +89,14 @@ impl fmt::Debug for Verifier {
     }
 }
 
-/// Whether an attempt proves that the joiner knows the secret behind `verifier`. Takes the same time for every wrong proof.
+/// Verifies in constant time that an attempt proves knowledge of the secret behind `verifier`.
 #[must_use]
 pub fn check_proof(verifier: &Verifier, attempt: &JoinAttempt) -> bool {
     let key = hmac::Key::new(HMAC_SHA256, &verifier.0);
     hmac::verify(&key, &transcript(&attempt.exporter, &attempt.request), &attempt.proof).is_ok()
 }
 
-/// What a proof is bound to: this very TLS session, and this very request.
+/// Returns the data that a proof covers: the TLS session and the request.
 fn transcript(exporter: &[u8; 32], request: &[u8]) -> Vec<u8> {
     [exporter.as_slice(), digest(&SHA256, request).as_ref()].concat()
 }
@@ -104,51 +107,51 @@ fn exporter(connection: &quinn::Connection) -> Option<[u8; 32]> {
     Some(exporter)
 }
 
-/// What a joiner asks for. Variants are only ever added at the end.
+/// A versioned join request. New variants must be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinRequest {
     /// Since 0.1.
-    V1(Wish),
+    V1(JoinParams),
 }
 
-/// What a joiner wishes to be.
+/// The parameters of a join request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wish {
-    /// A retry carries the same, and spends nothing.
+pub struct JoinParams {
+    /// The idempotency key. A retry does not consume another use of the token.
     pub request: RequestId,
-    /// Which token it holds.
+    /// The token's ID.
     pub token: TokenId,
-    /// A signing request (PKCS #10, DER); only its public key counts.
+    /// A certificate signing request (PKCS #10, DER). Only its public key is used.
     pub signing_request: Bytes,
-    /// The node name it would like.
+    /// The requested node name.
     pub name: String,
-    /// Where it will be.
+    /// The node's advertised addresses.
     pub addresses: Vec<SocketAddr>,
     /// The version of its binary.
     pub build: String,
 }
 
-/// One attempt to join, as the node that received it passes it on to the leader.
+/// A join attempt, as the receiving node forwards it to the leader.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinAttempt {
-    /// The request's bytes as they came: what the proof covers.
+    /// The exact request bytes, which the proof covers.
     pub request: Bytes,
-    /// Keying material of the TLS session it came by.
+    /// The exported keying material of the attempt's TLS session.
     pub exporter: [u8; 32],
     /// The proof.
     pub proof: [u8; 32],
-    /// Where it came from.
+    /// The client's address.
     pub source: SocketAddr,
 }
 
 impl JoinAttempt {
-    /// What is asked for. Nothing of it is to be believed before [`check_proof`].
+    /// Decodes the request. Its contents are untrusted until [`check_proof`] succeeds.
     ///
     /// # Errors
-    /// If the bytes are no request.
-    pub fn wish(&self) -> Result<Wish, WireError> {
-        let JoinRequest::V1(wish) = codec::decode(&self.request, cap::CONTROL)?;
-        Ok(wish)
+    /// Fails if the request is malformed.
+    pub fn params(&self) -> Result<JoinParams, WireError> {
+        let JoinRequest::V1(join_params) = codec::decode(&self.request, cap::CONTROL)?;
+        Ok(join_params)
     }
 }
 
@@ -158,100 +161,103 @@ impl fmt::Debug for JoinAttempt {
     }
 }
 
-/// A member and where it may be.
+/// A member and its candidate addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Who.
+    /// The member's ID.
     pub node: NodeId,
-    /// Where.
+    /// The member's addresses.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// What a joiner is granted, as it is sent.
+/// The wire form of a successful join response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinGrantParts {
-    /// Who it is from now on.
+    /// The assigned node ID.
     pub node: NodeId,
-    /// The node name it got.
+    /// The assigned node name.
     pub name: String,
     /// Its certificate, in DER.
     pub leaf: Bytes,
     /// The cluster's authorities, in DER; the first one signed the certificate.
     pub authorities: Vec<Bytes>,
-    /// The cluster key: the connection is encrypted, and the joiner is a member now.
-    pub cluster_key: SentKey,
-    /// Where the others are.
+    /// The cluster key. It can be sent because the connection is encrypted and the receiver is now
+    /// a member.
+    pub cluster_key: WireClusterKey,
+    /// The other members.
     pub peers: Vec<Peer>,
     /// The cluster's settings, as the daemon writes them.
     pub settings: Bytes,
 }
 
-/// A cluster key on its way. Never shown.
+/// A cluster key in transit. Hidden from `Debug` output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SentKey([u8; 32]);
+pub struct WireClusterKey([u8; 32]);
 
-impl From<&ClusterKey> for SentKey {
+impl From<&ClusterKey> for WireClusterKey {
     fn from(key: &ClusterKey) -> Self {
         Self(*key.as_bytes())
     }
 }
 
-impl From<&SentKey> for ClusterKey {
-    fn from(key: &SentKey) -> Self {
+impl From<&WireClusterKey> for ClusterKey {
+    fn from(key: &WireClusterKey) -> Self {
         Self::from_bytes(key.0)
     }
 }
 
-impl Drop for SentKey {
+impl Drop for WireClusterKey {
     fn drop(&mut self) {
         self.0.zeroize();
     }
 }
 
-impl fmt::Debug for SentKey {
+impl fmt::Debug for WireClusterKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("…")
     }
 }
 
-/// What a joiner has in hand after it joined.
+/// The verified result of a join.
 #[derive(Debug)]
 pub struct JoinGrant {
-    /// Who it is: checked against the pinned authority, not stored yet.
+    /// The new identity, verified against the pinned CA but not yet stored.
     pub identity: Identity,
     /// Its node name.
     pub name: String,
     /// The cluster key.
     pub cluster_key: ClusterKey,
-    /// Where the others are.
+    /// The other members.
     pub peers: Vec<Peer>,
     /// The cluster's settings, as the daemon writes them.
     pub settings: Bytes,
 }
 
-/// Decides on joins: looks the token up, checks the proof, spends the token in one transaction, and signs.
+/// Authorises joins: looks up the token, checks the proof, consumes the token in one transaction
+/// and signs the certificate.
 #[async_trait]
-pub trait Admission: Send + Sync + 'static {
-    /// Decides on one attempt. A retry with the same request id and key gets the same answer and spends nothing. Dropped after 10 s.
-    async fn admit(&self, attempt: JoinAttempt) -> Result<JoinGrantParts, Refusal>;
+pub trait JoinAdmission: Send + Sync + 'static {
+    /// Handles one join attempt idempotently. A retry with the same request ID and key gets the
+    /// same response and consumes nothing. The future is dropped after 10 s.
+    async fn admit(&self, attempt: JoinAttempt) -> Result<JoinGrantParts, ApiError>;
 
-    /// Decides on a member that lost its data and asks for a new id in place of its own. A retry with the same request id gets the same
-    /// id. Dropped after 10 s.
-    async fn replace(&self, attempt: ReplaceAttempt) -> Result<JoinGrantParts, Refusal>;
+    /// Issues a new node ID to a member that lost its data. A retry with the same request ID gets
+    /// the same node ID. The future is dropped after 10 s.
+    async fn replace(&self, attempt: RejoinAttempt) -> Result<JoinGrantParts, ApiError>;
 }
 
-/// The first and only frame of a joiner.
+/// The only frame that a joining client sends.
 #[derive(Serialize, Deserialize)]
-enum Ask {
+enum JoinFrame {
     V1 { request: Bytes, proof: [u8; 32] },
-    Replace(ReplaceWish),
+    Replace(RejoinParams),
 }
 
-/// The answer to it.
+/// The response to a [`JoinFrame`].
 #[derive(Serialize, Deserialize)]
-enum Answer {
+enum JoinResponse {
     Granted(JoinGrantParts),
-    Refused(Refusal),
+    Rejected(ApiError),
 }
 
 #[cfg(test)]

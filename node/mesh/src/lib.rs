@@ -1,9 +1,11 @@
-//! Talks with other nodes: who a node is, how it joins, and one QUIC port for everything between nodes and from clients.
+//! Node-to-node and client transport: identities, the join protocol and a single QUIC port.
 //!
-//! [`Mesh`] owns the port: it accepts, dials and keeps one connection per peer and purpose. [`join`] makes a machine a member,
-//! [`Client`] is the way in for the command line, [`Https`] for other programs, [`Identity`] is what all of it rests on.
+//! [`Mesh`] owns the port. It accepts and dials connections, and maintains one per peer and ALPN.
+//! [`join`] adds a machine to the cluster. [`Client`] connects the CLI, and [`Https`] accepts other
+//! clients. All of them authenticate with an [`Identity`].
 //!
-//! Invariant: identity is a key and an id, never an address (D5). No type of the QUIC, TLS or certificate libraries leaves this crate.
+//! Invariant: a node is identified by its key and ID, never by its address. No QUIC, TLS or
+//! certificate library type is exposed by this crate.
 
 mod client;
 mod close_reason;
@@ -17,9 +19,9 @@ mod testing;
 mod tls;
 
 pub use client::{Client, ClientError};
-pub use close_reason::superseded::LaterStart;
+pub use close_reason::superseded::NewerIncarnation;
 pub use error::{HttpsError, MeshError, PortError};
-pub use mesh::duplicate_check::twin;
+pub use mesh::duplicate_check::find_duplicate;
 pub use mesh::{Config, Handlers, Membership, Mesh, PeerState, Peers, WeakMesh};
 pub use pki::ca::ClusterAuthority;
 pub use pki::certificate::{ANY_NODE, Subject};
@@ -30,4 +32,4 @@ pub use quic::listener::{Caller, Handler, PortInUse};
 pub use quic::stream::{ReceiveStream, SendStream, Stream};
 pub use quic::transport_config::LinkClass;
 pub use tls::https::{Https, HttpsUser};
-pub use tls::insecure::unverified;
+pub use tls::insecure::connect_insecure;

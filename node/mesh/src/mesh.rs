@@ -1,9 +1,11 @@
-//! The mesh: streams to any member by its id, wherever it is now, over one connection per peer and purpose.
+//! The peer mesh: streams to any member by node ID, over one QUIC connection per peer and ALPN.
 //!
-//! A connection comes up when either side first needs it, is found again when it is lost, and lasts until one of the two is no member
-//! any more. Addresses are soft: they are learnt from the cluster's records, from hellos, and from where connections come from.
+//! A connection is established when either side first needs it, is re-established after loss, and
+//! lasts until one side is no longer a member. Addresses are only hints, learnt from the cluster's
+//! records, from handshakes and from the source of incoming connections.
 //!
-//! Invariant: what is between two nodes is keyed by (node id, purpose), never by an address; a connection counts only after both hellos.
+//! Invariant: connections are keyed by (node ID, ALPN), never by address, and are usable only after
+//! both hellos.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +20,7 @@ use quorate_proto::{
     clock::Clock,
     ids::{ClusterId, NodeId},
     kv::txn::Revision,
-    limits::fair_share::Places,
+    limits::fair_share::FairShareLimiter,
     random::Random,
     rpc::handshake::Epoch,
 };
@@ -29,18 +31,18 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
-    address_book::{Addresses, Origin},
-    allow_list::Members,
+    address_book::{AddressBook, AddressSource},
+    allow_list::AllowList,
     connection::Link,
 };
 use crate::{
-    close_reason::superseded::LaterStart,
-    error::{MeshError, PortError, Tried},
-    join::{Admission, server::Acceptor},
+    close_reason::superseded::NewerIncarnation,
+    error::{FailedAttempt, MeshError, PortError},
+    join::{JoinAdmission, server::Acceptor},
     pki::identity::Identity,
     quic::{
         alpn::Alpn,
-        listener::{Door, Handler, Port, PortConfig, PortInUse},
+        listener::{Dispatcher, Handler, ListenerConfig, PortInUse, QuicListener},
         outbound::resolve,
         rate_limit::CONNECTIONS_PER_ADDRESS,
         stream::Stream,
@@ -56,31 +58,33 @@ mod dial;
 pub(crate) mod duplicate_check;
 mod tie_break;
 
-/// How long [`Mesh::open`] waits for a connection to come up.
-const OPEN: Duration = Duration::from_secs(5);
+/// The time that [`Mesh::open`] waits for a connection.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How the mesh is set up.
+/// The mesh configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where to listen; usually `[::]:7443`, which serves IPv4 too.
+    /// The listen address, usually `[::]:7443`, which also serves IPv4.
     pub listen: SocketAddr,
-    /// Where others may dial this node: what its hello says. See [`Mesh::set_addresses`].
+    /// The addresses advertised in this node's hello. See [`Mesh::set_addresses`].
     pub addresses: Vec<SocketAddr>,
-    /// Who this node is.
+    /// This node's identity.
     pub identity: Identity,
-    /// Greater with every start of this node; raised and stored before each. A higher one replaces all connections of a lower one.
+    /// A counter that is incremented and persisted before each start. A higher incarnation replaces
+    /// all connections of a lower one.
     pub incarnation: u64,
-    /// The cluster's epoch, as this node knows it. Nodes of any other are refused.
+    /// This node's cluster epoch. Nodes from other epochs are rejected.
     pub epoch: Epoch,
     /// The version of this binary.
     pub build: String,
-    /// What lies between nodes.
+    /// The type of network between the nodes.
     pub link: transport_config::LinkClass,
-    /// Lets the kernel or the card cut large sends (GSO): three times the speed, and broken on some cards and tunnels.
+    /// Enables generic segmentation offload (GSO). It triples throughput but is broken on some NICs
+    /// and tunnels.
     pub segmentation_offload: bool,
 }
 
-/// Who serves what peers and clients send. A purpose without a handler is not offered.
+/// The handlers for incoming streams. An ALPN without a handler is not offered.
 #[derive(Clone)]
 pub struct Handlers {
     /// Streams opened by nodes on `quorate-peer/1`.
@@ -92,12 +96,13 @@ pub struct Handlers {
     /// DNS over QUIC.
     pub doq: Option<Arc<dyn Handler>>,
     /// Joins.
-    pub admission: Option<Arc<dyn Admission>>,
+    pub admission: Option<Arc<dyn JoinAdmission>>,
 }
 
-/// Knows who is a member.
+/// The source of cluster membership.
 pub trait Membership: Send + Sync + 'static {
-    /// Whether the node is a member now. Asked on every connection, and before every dial.
+    /// Returns whether `node` is currently a member. Called for every connection and before every
+    /// dial.
     fn is_member(&self, node: NodeId) -> bool;
 }
 
@@ -107,32 +112,33 @@ impl<F: Fn(NodeId) -> bool + Send + Sync + 'static> Membership for F {
     }
 }
 
-/// What is known of a peer now.
+/// The current state of a peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerState {
     /// Whether there is a connection for `quorate-peer/1`.
     pub is_up: bool,
-    /// The start of the peer that was last heard.
+    /// The peer's last seen incarnation.
     pub incarnation: u64,
     /// The version of its binary.
     pub build: String,
-    /// Where it may be, what worked last first.
+    /// The peer's candidate addresses, most recently working first.
     pub addresses: Vec<SocketAddr>,
-    /// Where it says it sees us.
-    pub sees_us_at: Option<SocketAddr>,
-    /// By how many seconds its clock is ahead of ours, or behind if there are fewer than none, as far as that shows: while one of us refuses the
-    /// other because its certificate has ended by one clock, and not by the other.
-    pub ahead: Option<i64>,
+    /// This node's address as observed by the peer.
+    pub observed_address: Option<SocketAddr>,
+    /// The seconds by which the peer's clock is ahead, negative if it is behind. Known only while
+    /// one side rejects the other's certificate as expired because of clock skew.
+    pub clock_skew_secs: Option<i64>,
 }
 
-/// All peers ever heard of, and not forgotten.
+/// All known peers that have not been forgotten.
 pub type Peers = Arc<BTreeMap<NodeId, PeerState>>;
 
-/// The mesh. Cheap to clone. Its port stays open until every clone was dropped: what its own handlers lead to holds a [`WeakMesh`].
+/// A handle to the mesh. Cheap to clone. The port stays open until all clones are dropped, so code
+/// reachable from its handlers must hold a [`WeakMesh`].
 #[derive(Clone)]
 pub struct Mesh(Arc<Inner>);
 
-/// The mesh while it is there, for those who must not keep it.
+/// A handle that does not keep the mesh alive.
 #[derive(Clone)]
 pub struct WeakMesh(Weak<Inner>);
 
@@ -150,71 +156,72 @@ struct Inner {
     incarnation: u64,
     epoch: Epoch,
     build: String,
-    port: Arc<Port>,
+    port: Arc<QuicListener>,
     handlers: Handlers,
-    members: Arc<Members>,
+    members: Arc<AllowList>,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-    table: Mutex<Table>,
+    table: Mutex<PeerTable>,
     peers: watch::Sender<Peers>,
-    /// The peers that said, when they last answered, that this node is no member, and how far each had come.
-    refused_by: watch::Sender<BTreeMap<NodeId, Revision>>,
-    /// A later start of this node that a peer knows.
-    later: watch::Sender<Option<LaterStart>>,
+    /// The peers whose last response rejected this node as a non-member, with their revisions.
+    rejected_by: watch::Sender<BTreeMap<NodeId, Revision>>,
+    /// A newer incarnation of this node reported by a peer.
+    newer_incarnation: watch::Sender<Option<NewerIncarnation>>,
     /// The peers that are in a later epoch, each with its number.
     later_epochs: watch::Sender<BTreeMap<NodeId, u64>>,
 }
 
 #[derive(Default)]
-struct Table {
+struct PeerTable {
     own_addresses: Vec<SocketAddr>,
-    addresses: BTreeMap<NodeId, Addresses>,
+    addresses: BTreeMap<NodeId, AddressBook>,
     /// The highest dial number seen between us and a peer.
     dials: BTreeMap<NodeId, u64>,
     slots: BTreeMap<(NodeId, Alpn), Slot>,
 }
 
-/// The one connection to a peer for a purpose, and the one search for it.
+/// The connection to one peer for one ALPN, or the attempt to establish it.
 struct Slot {
-    state: watch::Sender<State>,
-    /// Ends the pause between two searches.
-    hurry: Arc<Notify>,
+    state: watch::Sender<SlotState>,
+    /// Interrupts the backoff between dial attempts.
+    retry_now: Arc<Notify>,
 }
 
 #[derive(Debug, Clone)]
-enum State {
-    /// Nothing there, and nobody looks.
+enum SlotState {
+    /// Not connected and not dialling.
     Idle,
     /// Being dialled.
-    Searching,
-    /// Dialled in vain; dialled again after a pause.
-    Pausing(MeshError),
-    /// There.
+    Dialling,
+    /// The last dial failed and will be retried after a delay.
+    Backoff(MeshError),
+    /// Connected.
     Up(Arc<Link>),
 }
 
 impl Default for Slot {
     fn default() -> Self {
-        Self { state: watch::Sender::new(State::Idle), hurry: Arc::default() }
+        Self { state: watch::Sender::new(SlotState::Idle), retry_now: Arc::default() }
     }
 }
 
 impl Slot {
     fn link(&self) -> Option<Arc<Link>> {
         match &*self.state.borrow() {
-            State::Up(link) => Some(Arc::clone(link)),
+            SlotState::Up(link) => Some(Arc::clone(link)),
             _ => None,
         }
     }
 }
 
 impl Mesh {
-    /// Opens the port and starts to accept. Needs a tokio runtime. Ends when `shutdown` is cancelled; `tasks` then run out.
+    /// Binds the port and starts accepting connections. Requires a tokio runtime. The mesh stops
+    /// and its `tasks` finish when `shutdown` is cancelled.
     ///
     /// # Errors
-    /// If the port cannot be opened, or the identity cannot be used.
+    /// Fails if the port cannot be bound or the identity is invalid.
     pub fn start(
         config: Config,
         handlers: Handlers,
@@ -227,15 +234,15 @@ impl Mesh {
         let mut alpns = vec![Alpn::Peer, Alpn::Data, Alpn::Client];
         alpns.extend(handlers.admission.is_some().then_some(Alpn::Join));
         alpns.extend(handlers.doq.is_some().then_some(Alpn::Doq));
-        let port = PortConfig {
+        let port = ListenerConfig {
             listen: config.listen,
             link: config.link,
             segmentation_offload: config.segmentation_offload,
             alpns,
         };
         let (cluster, node) = (config.identity.cluster, config.identity.node);
-        let port = Arc::new(Port::bind(port, config.identity, Arc::clone(&clock))?);
-        let members = Arc::new(Members::new(members));
+        let port = Arc::new(QuicListener::bind(port, config.identity, Arc::clone(&clock))?);
+        let members = Arc::new(AllowList::new(members));
         let inner = Arc::new(Inner {
             cluster,
             node,
@@ -249,41 +256,42 @@ impl Mesh {
             random,
             tasks: tasks.clone(),
             shutdown: shutdown.clone(),
-            table: Mutex::new(Table { own_addresses: config.addresses, ..Table::default() }),
+            table: Mutex::new(PeerTable { own_addresses: config.addresses, ..PeerTable::default() }),
             peers: watch::Sender::default(),
-            refused_by: watch::Sender::default(),
-            later: watch::Sender::default(),
+            rejected_by: watch::Sender::default(),
+            newer_incarnation: watch::Sender::default(),
             later_epochs: watch::Sender::default(),
         });
-        let door = Arc::new(Door {
+        let dispatcher = Arc::new(Dispatcher {
             acceptor: handlers.admission.clone().map(|admission| Acceptor::new(admission, clock)),
             members,
             epoch: config.epoch,
             handlers,
-            peers: Arc::new(dial::Accepting(Arc::clone(&inner))),
-            handshakes: Places::new(MAX_HANDSHAKES),
-            strangers: Places::new(MAX_HANDSHAKES).each(CONNECTIONS_PER_ADDRESS),
-            known: Places::new(MAX_HANDSHAKES).each(CONNECTIONS_PER_ADDRESS),
+            peers: Arc::new(dial::PeerAcceptor(Arc::clone(&inner))),
+            handshakes: FairShareLimiter::new(MAX_HANDSHAKES),
+            anonymous: FairShareLimiter::new(MAX_HANDSHAKES).with_max_per_address(CONNECTIONS_PER_ADDRESS),
+            authenticated: FairShareLimiter::new(MAX_HANDSHAKES).with_max_per_address(CONNECTIONS_PER_ADDRESS),
             tasks,
             shutdown: shutdown.clone(),
         });
-        inner.tasks.spawn(port.accept(door, shutdown));
+        inner.tasks.spawn(port.accept(dispatcher, shutdown));
         Ok(Self(inner))
     }
 
-    /// The mesh, for those who must not keep it.
+    /// Returns a handle that does not keep the mesh alive.
     #[must_use]
     pub fn downgrade(&self) -> WeakMesh {
         WeakMesh(Arc::downgrade(&self.0))
     }
 
-    /// Lets users in over TCP, for programs that speak no QUIC. Outlives the mesh: it does not keep the port.
+    /// Returns the TLS acceptor for clients without QUIC. It can outlive the mesh and does not hold
+    /// the port open.
     #[must_use]
     pub fn https(&self) -> Https {
         self.0.port.https()
     }
 
-    /// Tells when the port is free again, after the mesh.
+    /// Returns a handle for waiting until the port is released after the mesh is dropped.
     #[must_use]
     pub fn port(&self) -> PortInUse {
         self.0.port.in_use()
@@ -295,91 +303,97 @@ impl Mesh {
         self.0.node
     }
 
-    /// The clock that it goes by.
+    /// Returns the mesh's clock.
     #[must_use]
     pub fn clock(&self) -> &dyn Clock {
         &*self.0.clock
     }
 
-    /// Where the port is open: with the port the system chose, if none was given.
+    /// Returns the bound address, including the port that the system chose if none was configured.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.0.port.local_address()
     }
 
-    /// Opens a stream to a member, for [`Alpn::Peer`] or [`Alpn::Data`]. The other side sees it when something was written.
+    /// Opens an [`Alpn::Peer`] or [`Alpn::Data`] stream to a member. The peer sees the stream after
+    /// the first write.
     ///
-    /// Waits at most 5 s for a connection to come up; while a peer is being looked for in vain it fails at once. Cancel-safe.
+    /// Waits up to 5 s for a connection, but fails immediately while the peer is in dial backoff.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// If the node is no member, nobody knows where it is, or it does not answer where it may be.
+    /// Fails if the node is not a member, has no known address or is unreachable.
     pub async fn open(&self, to: NodeId, alpn: Alpn) -> Result<Stream, MeshError> {
         if !matches!(alpn, Alpn::Peer | Alpn::Data) {
-            return Err(MeshError::Purpose(alpn));
+            return Err(MeshError::UnsupportedAlpn(alpn));
         }
-        match timeout(OPEN, self.0.open(to, alpn)).await {
+        match timeout(OPEN_TIMEOUT, self.0.open(to, alpn)).await {
             Ok(opened) => opened,
             Err(_) => {
-                let tried = Tried { address: "anywhere".to_owned(), because: "no answer within 5 s".to_owned() };
+                let tried =
+                    FailedAttempt { address: "all addresses".to_owned(), because: "no answer within 5 s".to_owned() };
                 Err(MeshError::Unreachable { node: to, tried: vec![tried] })
             }
         }
     }
 
-    /// Tells where a member is, as the cluster's records say. A peer that is being looked for is looked for there at once.
-    pub fn introduce(&self, node: NodeId, addresses: Vec<SocketAddr>) {
+    /// Sets a member's addresses from the cluster's records. A pending dial retries immediately
+    /// with new addresses.
+    pub fn set_recorded_addresses(&self, node: NodeId, addresses: Vec<SocketAddr>) {
         if node != self.0.node {
-            self.0.learn(node, Origin::Recorded, addresses);
+            self.0.learn(node, AddressSource::Recorded, addresses);
         }
     }
 
-    /// Tells where another peer has found a node: only members are looked for there.
-    pub fn found_by_peer(&self, node: NodeId, addresses: Vec<SocketAddr>) {
-        self.0.hear_of(node, Origin::Found, addresses);
+    /// Sets the addresses at which another peer reached `node`. Ignored for non-members.
+    pub fn set_peer_reported_addresses(&self, node: NodeId, addresses: Vec<SocketAddr>) {
+        self.0.learn_if_member(node, AddressSource::PeerReported, addresses);
     }
 
-    /// Tells where somebody on the local network says that a node is: tried last, and only for members.
-    pub fn hear_of(&self, node: NodeId, addresses: Vec<SocketAddr>) {
-        self.0.hear_of(node, Origin::Heard, addresses);
+    /// Sets the addresses announced for `node` on the local network. They are tried last, and
+    /// ignored for non-members.
+    pub fn set_lan_addresses(&self, node: NodeId, addresses: Vec<SocketAddr>) {
+        self.0.learn_if_member(node, AddressSource::LanDiscovery, addresses);
     }
 
-    /// Asks who is at a place, `host:port`, wherever that leads now, and looks for each member there that answers: for places that a person
-    /// named without saying whose they are.
-    pub async fn seek(&self, place: &str) {
-        let addresses = match resolve(place).await {
+    /// Resolves `endpoint` (`host:port`), identifies the node at each address and records the
+    /// address for members. Used for operator-supplied endpoints whose node is unknown.
+    pub async fn probe_endpoint(&self, endpoint: &str) {
+        let addresses = match resolve(endpoint).await {
             Ok(addresses) => addresses,
-            Err(unknown) => return tracing::debug!(%unknown, "nobody is looked for there"),
+            Err(unknown) => return tracing::debug!(%unknown, "failed to resolve peer endpoint"),
         };
-        let asked = addresses.into_iter().map(async |address| match self.0.port.who(address).await {
+        let probes = addresses.into_iter().map(async |address| match self.0.port.identify(address).await {
             Ok(node) => {
-                if !self.0.hear_of(node, Origin::Named, vec![address]) {
-                    tracing::debug!(place, %node, "no other member is there");
+                if !self.0.learn_if_member(node, AddressSource::Configured, vec![address]) {
+                    tracing::debug!(endpoint, %node, "node at endpoint is not another member");
                 }
             }
-            Err(because) => tracing::debug!(place, %address, because, "nobody was found there"),
+            Err(because) => tracing::debug!(endpoint, %address, because, "no node responded at endpoint"),
         });
-        join_all(asked).await;
+        join_all(probes).await;
     }
 
-    /// Says how far the copy of the agreed state has come that membership goes by. Whoever is refused is told.
-    pub fn go_by(&self, revision: impl Fn() -> Revision + Send + Sync + 'static) {
-        self.0.members.go_by(revision);
+    /// Sets the function that returns the revision of the committed state on which membership is
+    /// based. Rejected peers receive that revision.
+    pub fn set_revision_source(&self, revision: impl Fn() -> Revision + Send + Sync + 'static) {
+        self.0.members.set_revision_source(revision);
     }
 
-    /// How far that copy has come now; 0 if there is none yet.
+    /// Returns the revision of the local committed state, or 0 if there is none yet.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.0.members.revision()
     }
 
-    /// Tells who is in the Raft group. They are members for as long as they are in it, also when they were deleted: the very majority that removes
-    /// them may need them.
+    /// Sets the Raft group. Its nodes count as members even after deletion, because the quorum that
+    /// removes them may need their votes.
     pub fn set_group(&self, group: BTreeSet<NodeId>) {
         self.replace(&self.0.members.group, group);
     }
 
-    /// Lets these strangers in, and nobody any more who was let in so before.
-    pub fn let_in(&self, guests: BTreeSet<NodeId>) {
+    /// Replaces the set of temporarily allowed non-members.
+    pub fn set_guests(&self, guests: BTreeSet<NodeId>) {
         self.replace(&self.0.members.guests, guests);
     }
 
@@ -389,9 +403,10 @@ impl Mesh {
         before.difference(&next).for_each(|node| self.forget(*node));
     }
 
-    /// Waits until nodes of this cluster were refused that are no members, as far as this node knows, and tells which. Cancel-safe.
-    pub async fn strangers(&self) -> BTreeSet<NodeId> {
-        self.0.members.noted().await
+    /// Waits until nodes of this cluster have been rejected as non-members, and returns their IDs.
+    /// Cancel-safe.
+    pub async fn take_rejected(&self) -> BTreeSet<NodeId> {
+        self.0.members.take_rejected().await
     }
 
     /// Closes all connections with a node and forgets it, unless it is a member.
@@ -409,20 +424,21 @@ impl Mesh {
                 .flatten()
                 .filter_map(|slot| {
                     let link = slot.link();
-                    slot.hurry.notify_one();
+                    slot.retry_now.notify_one();
                     link
                 })
                 .collect()
         };
         for link in links {
-            self.0.members.refuse(&link.connection);
+            self.0.members.reject(&link.connection);
         }
         self.0
             .peers
             .send_if_modified(|peers| peers.contains_key(&node) && Arc::make_mut(peers).remove(&node).is_some());
     }
 
-    /// Tells where this node may be dialled from now on. What we accepted cannot follow to a new address, so it is dialled anew by us.
+    /// Sets this node's advertised addresses. Inbound connections cannot migrate to a new address,
+    /// so this node redials them.
     pub fn set_addresses(&self, addresses: Vec<SocketAddr>) {
         let changed = {
             let mut table = self.0.table();
@@ -431,51 +447,53 @@ impl Mesh {
             changed
         };
         if changed {
-            self.0.redial(|link| !link.is_ours());
+            self.0.redial(|link| !link.is_outbound());
         }
     }
 
-    /// Moves the port to another local address: when it was bound to one address, and that went away.
+    /// Rebinds the port, for when the specific address it was bound to has disappeared.
     ///
     /// # Errors
-    /// If the new address cannot be opened; the old one stays then.
+    /// Fails and keeps the old socket if the new address cannot be bound.
     pub fn rebind(&self, listen: SocketAddr) -> Result<(), PortError> {
         self.0.port.rebind(listen)?;
-        self.0.redial(|link| !link.is_ours());
+        self.0.redial(|link| !link.is_outbound());
         Ok(())
     }
 
-    /// Takes a renewed certificate, for all connections from now on. Those that there are would be cut with all that they carry when the old one
-    /// ends, so they are dialled anew while it has long to go.
+    /// Uses a renewed certificate for all new connections. Existing connections would be cut when
+    /// the old certificate expires, so they are redialled now.
     ///
     /// # Errors
-    /// If it cannot be used; the old one stays then.
+    /// Fails and keeps the old identity if the new one is invalid.
     pub fn replace_identity(&self, identity: Identity) -> Result<(), PortError> {
         self.0.port.replace_identity(identity)?;
         self.0.redial(|_| true);
         Ok(())
     }
 
-    /// The peers that say that this node is no member of the cluster, or not any more: as each last answered, with the revision that it had come to,
-    /// or 0 if it did not say.
+    /// Watches the peers whose last response rejected this node as a non-member. Each maps to the
+    /// peer's revision, or 0 if it reported none.
     #[must_use]
-    pub fn refused_by(&self) -> watch::Receiver<BTreeMap<NodeId, Revision>> {
-        self.0.refused_by.subscribe()
+    pub fn rejected_by(&self) -> watch::Receiver<BTreeMap<NodeId, Revision>> {
+        self.0.rejected_by.subscribe()
     }
 
-    /// A later start of this node, as soon as a peer says that it knows one. From then on nobody is dialled: this one is heard no more.
+    /// Watches for a peer's report of a newer incarnation of this node. After such a report the
+    /// mesh stops dialling, because peers reject this incarnation.
     #[must_use]
-    pub fn later_start(&self) -> watch::Receiver<Option<LaterStart>> {
-        self.0.later.subscribe()
+    pub fn newer_incarnation(&self) -> watch::Receiver<Option<NewerIncarnation>> {
+        self.0.newer_incarnation.subscribe()
     }
 
-    /// The peers that have shown that they are in a later epoch than this node, each with its number: they went on without it.
+    /// Watches the peers that are in a later epoch than this node, with their epoch numbers. They
+    /// have recovered the cluster without it.
     #[must_use]
     pub fn later_epochs(&self) -> watch::Receiver<BTreeMap<NodeId, u64>> {
         self.0.later_epochs.subscribe()
     }
 
-    /// What is known of all peers, as it changes.
+    /// Watches the state of all peers.
     #[must_use]
     pub fn peers(&self) -> watch::Receiver<Peers> {
         self.0.peers.subscribe()
@@ -483,40 +501,42 @@ impl Mesh {
 }
 
 impl Inner {
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, PeerTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A peer took this node for a member, or refused it as one that is none, at a revision.
-    fn judged(&self, peer: NodeId, refused_at: Option<Revision>) {
-        self.refused_by.send_if_modified(|by| match refused_at {
+    /// Records that `peer` accepted this node as a member, or rejected it at a revision.
+    fn record_membership_verdict(&self, peer: NodeId, rejected_at: Option<Revision>) {
+        self.rejected_by.send_if_modified(|by| match rejected_at {
             Some(revision) => by.insert(peer, revision) != Some(revision),
             None => by.remove(&peer).is_some(),
         });
     }
 
-    /// A peer knows a later start of a node with this identity. What it may say of earlier ones is no news.
-    fn outlived(&self, later: LaterStart) {
-        self.later.send_if_modified(|known| {
-            let is_news = later.incarnation > self.incarnation && Some(later) > *known;
-            if is_news {
+    /// Records a peer's report of a newer incarnation. Reports about older incarnations are
+    /// ignored.
+    fn record_newer_incarnation(&self, later: NewerIncarnation) {
+        self.newer_incarnation.send_if_modified(|known| {
+            let is_new = later.incarnation > self.incarnation && Some(later) > *known;
+            if is_new {
                 *known = Some(later);
             }
-            is_news
+            is_new
         });
     }
 
-    /// A member of the cluster, as its certificate shows, is in the epoch with this number.
-    fn met(&self, peer: NodeId, epoch: u64) {
+    /// Records the epoch number of an authenticated node of this cluster.
+    fn record_peer_epoch(&self, peer: NodeId, epoch: u64) {
         if epoch > self.epoch.number {
             self.later_epochs.send_if_modified(|known| known.insert(peer, epoch) != Some(epoch));
         }
     }
 
-    /// Shows in [`Mesh::peers`] what the table says of a peer now, and what `change` adds.
+    /// Publishes a peer's current table entry to [`Mesh::peers`], after applying `change`.
     ///
-    /// The table is read under the watch's own lock, so that what is shown last is what was true last.
-    fn show(&self, node: NodeId, change: impl FnOnce(&mut PeerState)) {
+    /// The table is read under the watch channel's lock, so the last published state is the latest
+    /// one.
+    fn publish_peer(&self, node: NodeId, change: impl FnOnce(&mut PeerState)) {
         self.peers.send_if_modified(|peers| {
             let mut state = peers.get(&node).cloned().unwrap_or_default();
             change(&mut state);
@@ -534,8 +554,8 @@ impl Inner {
         });
     }
 
-    /// Learns where others say that a node is, if it is another member; whether it is one.
-    fn hear_of(&self, node: NodeId, origin: Origin, addresses: Vec<SocketAddr>) -> bool {
+    /// Records second-hand addresses of `node` if it is another member, and returns whether it is.
+    fn learn_if_member(&self, node: NodeId, origin: AddressSource, addresses: Vec<SocketAddr>) -> bool {
         let is_peer = node != self.node && self.members.is_member(node);
         if is_peer {
             self.learn(node, origin, addresses);
@@ -543,23 +563,23 @@ impl Inner {
         is_peer
     }
 
-    fn learn(&self, node: NodeId, origin: Origin, addresses: Vec<SocketAddr>) {
-        let hurry: Vec<_> = {
+    fn learn(&self, node: NodeId, origin: AddressSource, addresses: Vec<SocketAddr>) {
+        let to_wake: Vec<_> = {
             let mut table = self.table();
             let is_new = table.addresses.entry(node).or_default().learn(origin, addresses);
             let slots = [Alpn::Peer, Alpn::Data].into_iter().filter_map(|alpn| table.slots.get(&(node, alpn)));
-            slots.filter(|_| is_new).map(|slot| (slot.state.clone(), Arc::clone(&slot.hurry))).collect()
+            slots.filter(|_| is_new).map(|slot| (slot.state.clone(), Arc::clone(&slot.retry_now))).collect()
         };
-        self.show(node, |_| {});
-        for (state, hurry) in hurry {
+        self.publish_peer(node, |_| {});
+        for (state, to_wake) in to_wake {
             state.send_if_modified(|state| {
-                let pausing = matches!(state, State::Pausing(_));
-                if pausing {
-                    *state = State::Searching;
+                let in_backoff = matches!(state, SlotState::Backoff(_));
+                if in_backoff {
+                    *state = SlotState::Dialling;
                 }
-                pausing
+                in_backoff
             });
-            hurry.notify_one();
+            to_wake.notify_one();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the tests of this crate share: a clock that stands still, randomness from a seed, a cluster's authority, handlers.
+//! Test fixtures: a manual clock, a seeded RNG, a cluster CA and stream handlers.
 
 use std::{
     net::SocketAddr,
@@ -21,10 +21,11 @@ use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    Caller, ClusterAuthority, Config, Handler, Handlers, Identity, LinkClass, Membership, Mesh, Stream, join::Admission,
+    Caller, ClusterAuthority, Config, Handler, Handlers, Identity, LinkClass, Membership, Mesh, Stream,
+    join::JoinAdmission,
 };
 
-/// 2027-01-15, in the middle of nowhere.
+/// An arbitrary fixed time, 2027-01-15.
 pub(crate) fn wall() -> Timestamp {
     Timestamp::from_second(1_800_000_000).unwrap()
 }
@@ -33,17 +34,17 @@ pub(crate) fn days(days: i64) -> Timestamp {
     Timestamp::from_second(wall().as_second() + days * 86_400).unwrap()
 }
 
-/// A clock that moves only when it is told to.
+/// A clock that moves only when `advance` is called.
 #[derive(Default)]
-pub(crate) struct Still(AtomicU64);
+pub(crate) struct ManualClock(AtomicU64);
 
-impl Still {
+impl ManualClock {
     pub(crate) fn advance(&self, by: Duration) {
         self.0.fetch_add(by.as_secs(), Ordering::SeqCst);
     }
 }
 
-impl Clock for Still {
+impl Clock for ManualClock {
     fn now(&self) -> Instant {
         Instant(Duration::from_secs(self.0.load(Ordering::SeqCst)))
     }
@@ -53,16 +54,16 @@ impl Clock for Still {
     }
 }
 
-/// Numbers from a seed (SplitMix64).
-pub(crate) struct Chance(AtomicU64);
+/// Deterministic random number generator (SplitMix64).
+pub(crate) struct SeededRng(AtomicU64);
 
-impl Chance {
+impl SeededRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(AtomicU64::new(seed))
     }
 }
 
-impl Random for Chance {
+impl Random for SeededRng {
     fn fill(&self, buffer: &mut [u8]) {
         for chunk in buffer.chunks_mut(8) {
             let mut z = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::SeqCst).wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -74,23 +75,23 @@ impl Random for Chance {
 }
 
 pub(crate) fn authority(cluster: u64) -> ClusterAuthority {
-    ClusterAuthority::generate(ClusterId::from(cluster), wall(), &Chance::new(cluster)).unwrap()
+    ClusterAuthority::generate(ClusterId::from(cluster), wall(), &SeededRng::new(cluster)).unwrap()
 }
 
 pub(crate) fn identity(authority: &ClusterAuthority, node: u64) -> Identity {
-    Identity::issue(authority, NodeId::from(node), wall(), &Chance::new(node)).unwrap()
+    Identity::issue(authority, NodeId::from(node), wall(), &SeededRng::new(node)).unwrap()
 }
 
-/// Answers every stream with one frame: who the handler is, who calls, and the frame that came.
+/// Responds to each frame with the handler's name, the caller and the frame's contents.
 pub(crate) struct Echo(pub(crate) &'static str);
 
 #[async_trait]
 impl Handler for Echo {
     async fn stream(&self, caller: Caller, mut stream: Stream) {
-        while let Ok(Some(said)) = stream.read_frame::<String>(cap::CONTROL).await {
+        while let Ok(Some(message)) = stream.read_frame::<String>(cap::CONTROL).await {
             let subject = caller.subject.as_ref().map_or("nobody".to_owned(), ToString::to_string);
-            let answer = format!("{} heard {said} from {subject} for {}", self.0, caller.alpn);
-            if stream.write_frame(&answer, cap::CONTROL).await.is_err() {
+            let response = format!("{} heard {message} from {subject} for {}", self.0, caller.alpn);
+            if stream.write_frame(&response, cap::CONTROL).await.is_err() {
                 return;
             }
         }
@@ -98,27 +99,27 @@ impl Handler for Echo {
     }
 }
 
-/// Says a word and reads the answer.
-pub(crate) async fn ask(stream: &mut Stream, word: &str) -> Result<String, crate::quic::frame::FrameError> {
+/// Sends one frame and reads the response.
+pub(crate) async fn echo_request(stream: &mut Stream, word: &str) -> Result<String, crate::quic::frame::FrameError> {
     stream.write_frame(&word, cap::CONTROL).await?;
-    stream.read_frame(cap::CONTROL).await?.ok_or(crate::quic::frame::FrameError::Ended)
+    stream.read_frame(cap::CONTROL).await?.ok_or(crate::quic::frame::FrameError::UnexpectedEnd)
 }
 
-/// A node of a test's cluster; stops when it is dropped.
-pub(crate) struct Node {
+/// A node of a test cluster. Dropping it shuts it down.
+pub(crate) struct TestNode {
     pub(crate) mesh: Mesh,
     pub(crate) authorities: Vec<bytes::Bytes>,
     pub(crate) tasks: TaskTracker,
     pub(crate) shutdown: CancellationToken,
 }
 
-impl Drop for Node {
+impl Drop for TestNode {
     fn drop(&mut self) {
         self.shutdown.cancel();
     }
 }
 
-impl Node {
+impl TestNode {
     pub(crate) fn id(&self) -> NodeId {
         self.mesh.node()
     }
@@ -127,27 +128,27 @@ impl Node {
         self.mesh.local_address()
     }
 
-    /// Stops it, and waits until everything it started has ended.
+    /// Shuts the node down and waits for all its tasks to exit.
     pub(crate) async fn stop(self) {
         self.shutdown.cancel();
         self.tasks.close();
-        within(self.tasks.wait()).await;
+        with_timeout(self.tasks.wait()).await;
     }
 }
 
-/// How a node is started.
-pub(crate) struct Start {
+/// Startup parameters of a test node.
+pub(crate) struct TestNodeBuilder {
     pub(crate) identity: Identity,
     pub(crate) incarnation: u64,
     pub(crate) epoch: Epoch,
     pub(crate) members: Arc<dyn Membership>,
-    pub(crate) admission: Option<Arc<dyn Admission>>,
+    pub(crate) admission: Option<Arc<dyn JoinAdmission>>,
     pub(crate) data: Arc<dyn Handler>,
-    pub(crate) clock: Arc<Still>,
+    pub(crate) clock: Arc<ManualClock>,
     pub(crate) listen: SocketAddr,
 }
 
-impl Start {
+impl TestNodeBuilder {
     pub(crate) fn new(identity: Identity) -> Self {
         Self {
             identity,
@@ -161,7 +162,7 @@ impl Start {
         }
     }
 
-    pub(crate) fn run(self) -> Node {
+    pub(crate) fn run(self) -> TestNode {
         let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
         let (node, authorities) = (self.identity.node, self.identity.credentials.authorities.clone());
         let config = Config {
@@ -181,20 +182,20 @@ impl Start {
             doq: Some(Arc::new(Echo("doq"))),
             admission: self.admission,
         };
-        let random = Arc::new(Chance::new(node.0 as u64 ^ self.incarnation));
+        let random = Arc::new(SeededRng::new(node.0 as u64 ^ self.incarnation));
         let mesh =
             Mesh::start(config, handlers, self.members, self.clock, random, tasks.clone(), shutdown.clone()).unwrap();
-        Node { mesh, authorities, tasks, shutdown }
+        TestNode { mesh, authorities, tasks, shutdown }
     }
 }
 
-/// A deadline for what must come, however slow the machine.
-pub(crate) async fn within<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), what).await.expect("it did not come within 30 s")
+/// Awaits a future, with a timeout that is generous enough for slow machines.
+pub(crate) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(30), future).await.expect("timed out after 30 s")
 }
 
-/// Waits until the peers are as they should be.
-pub(crate) async fn until(mesh: &Mesh, so: impl Fn(&crate::Peers) -> bool) {
+/// Waits until the peer table satisfies `predicate`.
+pub(crate) async fn wait_for_peers(mesh: &Mesh, predicate: impl Fn(&crate::Peers) -> bool) {
     let mut peers: watch::Receiver<crate::Peers> = mesh.peers();
-    within(peers.wait_for(|peers| so(peers))).await.unwrap();
+    with_timeout(peers.wait_for(|peers| predicate(peers))).await.unwrap();
 }

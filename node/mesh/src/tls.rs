@@ -1,10 +1,11 @@
-//! TLS for every connection: 1.3 only, ring only, no resumption, no early data.
+//! TLS configuration for all connections: TLS 1.3 only, ring only, no resumption and no early data.
 //!
-//! Chains, times and signatures are left to the stock WebPKI verifiers; what a caller may do is decided behind them, in `port.rs`, and so is
-//! whether its certificate has ended.
+//! The standard WebPKI verifiers check chains, validity periods and signatures. Authorisation and
+//! the expiry of a caller's certificate are checked after the handshake, in
+//! `node/mesh/src/quic/listener.rs`.
 //!
-//! Invariant: every connection is verified by itself. A resumed session would skip the client verifier, so none is ever resumed; and
-//! whatever cannot be verified is refused.
+//! Invariant: every connection is verified individually, and rejected if verification fails.
+//! Sessions are never resumed, because resumption skips the client verifier.
 
 pub(crate) mod https;
 pub(crate) mod insecure;
@@ -41,29 +42,30 @@ use crate::{
     quic::alpn::Alpn,
 };
 
-/// HTTP/1.1 by its ALPN (RFC 7301).
+/// ALPN identifier of HTTP/1.1 (RFC 7301).
 const HTTP: &str = "http/1.1";
 
-/// ring, named explicitly: nothing relies on a process-wide default. QUIC's first packets need AES-128-GCM.
+/// Returns the ring provider explicitly, so that nothing depends on a process-wide default. QUIC
+/// Initial packets require AES-128-GCM.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // Containers are asked over older ones too.
+    // TLS 1.2 suites are compiled in only for container probes.
     provider.cipher_suites.retain(|suite| suite.tls13().is_some());
     Arc::new(provider)
 }
 
-/// The wall clock that was passed in, as rustls wants it.
-pub(crate) struct Wall(pub(crate) Arc<dyn Clock>);
+/// Adapts the injected wall clock to rustls' `TimeProvider`.
+pub(crate) struct WallClock(pub(crate) Arc<dyn Clock>);
 
-impl TimeProvider for Wall {
+impl TimeProvider for WallClock {
     fn current_time(&self) -> Option<UnixTime> {
         unix(self.0.wall())
     }
 }
 
-impl fmt::Debug for Wall {
+impl fmt::Debug for WallClock {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Wall")
+        formatter.write_str("WallClock")
     }
 }
 
@@ -72,7 +74,8 @@ fn unix(time: Timestamp) -> Option<UnixTime> {
     Some(UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds)))
 }
 
-/// The key and the chain that is presented: the leaf and the authority that signed it, so that a joiner finds the one it pinned.
+/// Returns the key and the chain to present. The chain includes the issuing CA, so that a joining
+/// node can find the one it pinned.
 pub(crate) fn certified_key(credentials: &Credentials) -> Result<Arc<CertifiedKey>, IdentityError> {
     let chain = std::iter::once(&credentials.leaf).chain(credentials.authorities.first()).map(der).collect();
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(credentials.key.der().to_vec()));
@@ -82,7 +85,8 @@ pub(crate) fn certified_key(credentials: &Credentials) -> Result<Arc<CertifiedKe
     })
 }
 
-/// Checks that a leaf was signed by its first authority and is good at `wall`: a node's for serving, a user's for calling.
+/// Verifies that the leaf was signed by the first CA and is valid at `wall`, as a server
+/// certificate for a node or a client certificate for a user.
 pub(crate) fn check_leaf(credentials: &Credentials, wall: Timestamp) -> Result<(), rustls::Error> {
     let unknown = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
     let leaf = certificate::read_leaf(&credentials.leaf).map_err(|_| unknown())?;
@@ -113,7 +117,8 @@ pub(crate) fn server_verifier(roots: Arc<RootCertStore>) -> Result<Arc<WebPkiSer
         .map_err(|error| rustls::Error::General(error.to_string()))
 }
 
-/// Callers without a certificate get through: joiners and DNS clients. What they may do is decided in `port.rs`.
+/// Returns a verifier that also accepts callers without a certificate: joining nodes and DNS
+/// clients. `node/mesh/src/quic/listener.rs` authorises them.
 pub(crate) fn client_verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
     WebPkiClientVerifier::builder_with_provider(roots, provider())
         .allow_unauthenticated()
@@ -121,11 +126,12 @@ pub(crate) fn client_verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn Clien
         .map_err(|error| rustls::Error::General(error.to_string()))
 }
 
-/// Verifies callers as of the moment at which their certificates end.
+/// Verifies a client certificate as of its `notAfter` time, which defers the expiry check to the
+/// listener.
 #[derive(Debug)]
-pub(crate) struct AtItsEnd(pub(crate) Arc<dyn ClientCertVerifier>);
+pub(crate) struct VerifyAtExpiry(pub(crate) Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for AtItsEnd {
+impl ClientCertVerifier for VerifyAtExpiry {
     fn client_auth_mandatory(&self) -> bool {
         self.0.client_auth_mandatory()
     }
@@ -168,7 +174,7 @@ impl ClientCertVerifier for AtItsEnd {
     }
 }
 
-/// TLS for accepting over QUIC, with the given purposes.
+/// Builds the QUIC server configuration for the given ALPNs.
 pub(crate) fn server(
     credentials: &Credentials,
     verifier: Arc<dyn ClientCertVerifier>,
@@ -176,12 +182,12 @@ pub(crate) fn server(
     clock: Arc<dyn Clock>,
 ) -> Result<QuicServerConfig, IdentityError> {
     let names = alpns.iter().map(|alpn| alpn.name().into()).collect();
-    QuicServerConfig::try_from(accepting(credentials, verifier, names, clock)?)
+    QuicServerConfig::try_from(server_config(credentials, verifier, names, clock)?)
         .map_err(|error| IdentityError::Untrusted(rustls::Error::General(error.to_string())))
 }
 
-/// TLS for accepting HTTP over TCP. Callers without a certificate, or with one that has ended, do not get through: the alert that tells them
-/// why is all that a client of HTTP understands.
+/// Builds the TLS acceptor for HTTP over TCP. A missing or expired certificate fails the handshake,
+/// because a TLS alert is the only explanation that an HTTP client understands.
 pub(crate) fn https(
     credentials: &Credentials,
     roots: Arc<RootCertStore>,
@@ -190,16 +196,16 @@ pub(crate) fn https(
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
         .build()
         .map_err(|error| IdentityError::Untrusted(rustls::Error::General(error.to_string())))?;
-    Ok(TlsAcceptor::from(Arc::new(accepting(credentials, verifier, vec![HTTP.into()], clock)?)))
+    Ok(TlsAcceptor::from(Arc::new(server_config(credentials, verifier, vec![HTTP.into()], clock)?)))
 }
 
-fn accepting(
+fn server_config(
     credentials: &Credentials,
     verifier: Arc<dyn ClientCertVerifier>,
     alpns: Vec<Vec<u8>>,
     clock: Arc<dyn Clock>,
 ) -> Result<rustls::ServerConfig, IdentityError> {
-    let mut config = rustls::ServerConfig::builder_with_details(provider(), Arc::new(Wall(clock)))
+    let mut config = rustls::ServerConfig::builder_with_details(provider(), Arc::new(WallClock(clock)))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(IdentityError::Untrusted)?
         .with_client_cert_verifier(verifier)
@@ -211,14 +217,14 @@ fn accepting(
     Ok(config)
 }
 
-/// TLS for dialling, for one purpose; without credentials, as nobody.
+/// Builds the QUIC client configuration for one ALPN. Without credentials, the client is anonymous.
 pub(crate) fn client(
     credentials: Option<&Credentials>,
     verifier: Arc<dyn ServerCertVerifier>,
     alpn: Alpn,
     clock: Arc<dyn Clock>,
 ) -> Result<QuicClientConfig, IdentityError> {
-    let builder = rustls::ClientConfig::builder_with_details(provider(), Arc::new(Wall(clock)))
+    let builder = rustls::ClientConfig::builder_with_details(provider(), Arc::new(WallClock(clock)))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(IdentityError::Untrusted)?
         .dangerous()
@@ -236,8 +242,9 @@ pub(crate) fn client(
         .map_err(|error| IdentityError::Untrusted(rustls::Error::General(error.to_string())))
 }
 
-/// What a connection's other side presented. Without a certificate, `leaf` is `None`; with a bad name, an error.
-pub(crate) fn presented(connection: &quinn::Connection) -> (Option<Alpn>, Result<Option<Leaf>, IdentityError>) {
+/// Returns the negotiated ALPN and the peer's leaf certificate. The leaf is `None` without a
+/// certificate, and an error if its name is invalid.
+pub(crate) fn handshake_info(connection: &quinn::Connection) -> (Option<Alpn>, Result<Option<Leaf>, IdentityError>) {
     let alpn = connection
         .handshake_data()
         .and_then(|data| data.downcast::<HandshakeData>().ok())
@@ -247,36 +254,37 @@ pub(crate) fn presented(connection: &quinn::Connection) -> (Option<Alpn>, Result
     (alpn, leaf)
 }
 
-/// Verifies a server for someone who knows no node's id: a client with the cluster's authorities, or a joiner with a pin.
+/// Server verifier for callers that know no node ID: a client with the cluster's CAs, or a joining
+/// node with a pin.
 ///
-/// A joiner's authority is found by its pinned public key in the presented chain, and is the only one trusted. Why a server was not
-/// trusted is remembered, since the connection's error carries it as text only.
-pub(crate) struct Introducer {
-    trust: Trust,
+/// With a pin, only the CA in the presented chain that has the pinned public key is trusted. The
+/// verifier stores its last error, because the connection error carries it only as text.
+pub(crate) struct AnyNodeVerifier {
+    trust: TrustAnchor,
     provider: Arc<CryptoProvider>,
     failure: Mutex<Option<rustls::Error>>,
 }
 
-enum Trust {
+enum TrustAnchor {
     Authorities(Arc<WebPkiServerVerifier>),
     Pin([u8; 32]),
 }
 
-impl Introducer {
+impl AnyNodeVerifier {
     pub(crate) fn pinned(pin: [u8; 32]) -> Arc<Self> {
-        Self::new(Trust::Pin(pin))
+        Self::new(TrustAnchor::Pin(pin))
     }
 
-    pub(crate) fn authorities(authorities: &[bytes::Bytes]) -> Result<Arc<Self>, rustls::Error> {
-        Ok(Self::new(Trust::Authorities(server_verifier(roots(authorities)?)?)))
+    pub(crate) fn from_authorities(authorities: &[bytes::Bytes]) -> Result<Arc<Self>, rustls::Error> {
+        Ok(Self::new(TrustAnchor::Authorities(server_verifier(roots(authorities)?)?)))
     }
 
-    fn new(trust: Trust) -> Arc<Self> {
+    fn new(trust: TrustAnchor) -> Arc<Self> {
         Arc::new(Self { trust, provider: provider(), failure: Mutex::new(None) })
     }
 
-    /// Why the last server was not trusted.
-    pub(crate) fn failure(&self) -> Option<rustls::Error> {
+    /// Returns the error of the most recent verification, if it failed.
+    pub(crate) fn last_error(&self) -> Option<rustls::Error> {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -287,8 +295,8 @@ impl Introducer {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verifier = match &self.trust {
-            Trust::Authorities(verifier) => Arc::clone(verifier),
-            Trust::Pin(pin) => {
+            TrustAnchor::Authorities(verifier) => Arc::clone(verifier),
+            TrustAnchor::Pin(pin) => {
                 let pinned = chain.iter().find(|der| certificate::pin(der).is_ok_and(|found| found == *pin));
                 let pinned = pinned.ok_or(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
                 server_verifier(roots(&[bytes::Bytes::copy_from_slice(pinned)])?)?
@@ -298,7 +306,7 @@ impl Introducer {
     }
 }
 
-impl ServerCertVerifier for Introducer {
+impl ServerCertVerifier for AnyNodeVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -336,9 +344,9 @@ impl ServerCertVerifier for Introducer {
     }
 }
 
-impl fmt::Debug for Introducer {
+impl fmt::Debug for AnyNodeVerifier {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Introducer")
+        formatter.write_str("AnyNodeVerifier")
     }
 }
 

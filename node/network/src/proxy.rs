@@ -1,12 +1,14 @@
-//! Carries connections to pods: behind service addresses, behind node ports, and between nodes by the pods' own addresses.
+//! Userspace service proxy for cluster IPs, node ports and pod-to-pod connections between nodes.
 //!
-//! Service addresses are local on every node ([`route`]), so an ordinary listener takes a connection there, picks an endpoint ([`pick`])
-//! and dials it, or opens a stream to the node that runs it and has that node dial it. Every kernel can do that, through any network; and it
-//! refuses connections by itself while there is no endpoint to pick, since nobody listens then.
-//! What is meant for the address of a pod of another node, the kernel hands over to a listener of the same kind ([`capture`]).
+//! Service addresses are local on every node ([`route`]), so an ordinary listener accepts the
+//! connection and selects an endpoint ([`pick`]). It dials a local pod directly, and reaches a
+//! remote pod through a tunnel to that pod's node. This works on any kernel and over any network.
+//! While a service has no endpoints, its port is closed and the kernel refuses connections.
+//! Connections to the IP of a remote pod are redirected to a listener of the same kind
+//! ([`capture`]).
 //!
-//! Invariant: through a service, no connection is opened to a pod that is not ready, unless the service publishes such pods, too; and none that is
-//! open is closed because its pod is leaving.
+//! Invariant: a service never opens a connection to an unready pod, unless it sets
+//! `publishNotReadyAddresses`. An open connection is never closed because its pod is terminating.
 
 pub mod balancer;
 mod config;
@@ -26,8 +28,8 @@ mod udp;
 pub use config::{Config, Limits};
 pub use dial::DialError;
 pub use pod_table::PodAddresses;
-pub use service_proxy::{Health, Traffic};
-pub use service_table::Listen;
-pub use tunnel::header::Status;
-pub use tunnel::server::DeliverError;
-pub use tunnel::{Carrier, CarryError, Receiver, Sender};
+pub use service_proxy::{Proxy, ProxyHealth};
+pub use service_table::ListenAddr;
+pub use tunnel::header::TunnelStatus;
+pub use tunnel::server::TunnelServerError;
+pub use tunnel::{Receiver, Sender, Tunnel, TunnelError};

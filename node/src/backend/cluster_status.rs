@@ -1,6 +1,7 @@
-//! The cluster at a glance, put together from what this node knows and what the leader does.
+//! Cluster health summary, assembled from local state and the leader's view.
 //!
-//! Invariant: what only the leader knows is never guessed: without it, it is missing and the overview says why.
+//! Invariant: fields that only the leader knows are never guessed. Without the leader they are
+//! omitted, and the summary states why.
 
 use std::time::Duration;
 
@@ -17,36 +18,37 @@ use quorate_proto::{
     ids::NodeId,
     kv::txn::Txn,
     rpc::{
-        Answer, Request,
-        cluster_status::{Elections, Overview, OverviewMember, Role, Standing},
+        Request, Response,
+        cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState, Role},
     },
 };
 use quorate_raft::{
-    Room, Status, Timing,
-    membership::{Health, Plan, Tolerance, View},
+    DiskSpace, Status, Timing,
+    membership::{Health, MembershipView, Plan, Tolerance},
 };
 
 use crate::{
     leader::voters,
     membership::registration,
-    peer::{self, LinkError, Links, Opening},
+    peer::{self, LinkError, PeerTransport, StreamHeader},
 };
 
-/// How long the leader may take to answer.
-const LEADER: Duration = Duration::from_secs(2);
+/// Timeout for the leader's response.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a node knows by itself.
+/// Builds the summary from local state only.
 #[must_use]
-pub(crate) fn of(
+pub(crate) fn from_local_state(
     status: &Status,
     snapshot: &Snapshot,
     cluster: quorate_proto::ids::ClusterId,
-    (name, standing): (&str, Standing),
+    (name, standing): (&str, MemberState),
     simulated: bool,
-) -> Overview {
-    let mut members: Vec<_> = status.members.iter().map(|member| described(member, status.leader, snapshot)).collect();
+) -> ClusterHealth {
+    let mut members: Vec<_> =
+        status.members.iter().map(|member| describe_member(member, status.leader, snapshot)).collect();
     members.sort_by(|one, other| one.name.cmp(&other.name));
-    Overview {
+    ClusterHealth {
         cluster,
         answered: name.to_owned(),
         standing,
@@ -59,35 +61,40 @@ pub(crate) fn of(
         tolerance: None,
         next: None,
         waits: Vec::new(),
-        alarms: full(name, status.room).into_iter().collect(),
+        alarms: disk_alarm(name, status.disk_space).into_iter().collect(),
         elections: None,
         problem: None,
     }
 }
 
-/// What is to be said of a node's disk, if it has too little room.
-fn full(name: &str, room: Room) -> Option<String> {
-    let (free, then) = match room {
-        Room::Enough => return None,
-        Room::Low { free } => (free, "while it leads, or is needed for a majority, nothing new is written"),
-        Room::None { free } => (free, "it takes only what frees room"),
+/// Returns an alarm if a node is low on disk space. `add_alarms` deduplicates by the text before "
+/// has ".
+fn disk_alarm(name: &str, space: DiskSpace) -> Option<String> {
+    let (free, then) = match space {
+        DiskSpace::Enough => return None,
+        DiskSpace::Low { free } => (free, "new writes are blocked while it is the leader or is needed for quorum"),
+        DiskSpace::None { free } => (free, "it accepts only writes that free space"),
     };
     Some(format!("the disk of {name} has {} MiB left: {then}", free >> 20))
 }
 
-/// What is to be said of clocks that are so far apart that nodes refuse each other: by how many seconds those of others are ahead of this one's.
-pub(crate) fn apart(own: &str, clocks: &[(NodeId, i64)], snapshot: &Snapshot) -> Vec<String> {
-    let told = clocks.iter().map(|(node, ahead)| {
+/// Returns an alarm for each peer whose clock skew causes rejected connections. `clocks` holds each
+/// peer's offset from this node in seconds.
+pub(crate) fn clock_skew_alarms(own: &str, clocks: &[(NodeId, i64)], snapshot: &Snapshot) -> Vec<String> {
+    let reported = clocks.iter().map(|(node, ahead)| {
         let peer = name_of(snapshot, *node);
         let (behind, other) = if *ahead < 0 { (peer.as_str(), own) } else { (own, peer.as_str()) };
-        let apart = span(ahead.unsigned_abs());
-        format!("the clock of {behind} is {apart} or more behind that of {other}, so one refuses the other: set the one that is wrong")
+        let skew = format_duration(ahead.unsigned_abs());
+        format!(
+            "the clock of {behind} is at least {skew} behind that of {other}, so one rejects the other: correct the \
+             wrong clock"
+        )
     });
-    told.collect()
+    reported.collect()
 }
 
-/// A time in the largest unit of which there is a whole one.
-fn span(seconds: u64) -> String {
+/// Formats a duration in the largest whole unit.
+fn format_duration(seconds: u64) -> String {
     let (count, unit) = match seconds {
         0..3_600 => (seconds / 60, "minute"),
         3_600..86_400 => (seconds / 3_600, "hour"),
@@ -96,92 +103,99 @@ fn span(seconds: u64) -> String {
     format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
 }
 
-/// How fast elections are here.
+/// Returns this node's election timing.
 #[must_use]
-pub(crate) fn elections(timing: Timing) -> Elections {
+pub(crate) fn elections(timing: Timing) -> ElectionTiming {
     let Timing { heartbeat, election_min, election_max } = timing;
-    Elections { heartbeat: millis(heartbeat), shortest: millis(election_min), longest: millis(election_max) }
+    ElectionTiming { heartbeat: millis(heartbeat), shortest: millis(election_min), longest: millis(election_max) }
 }
 
-/// Adds what the leader knows.
-pub(crate) fn add_plan(overview: &mut Overview, view: &View, plan: &Plan, snapshot: &Snapshot) {
+/// Adds the leader's view of member health and its voter plan.
+pub(crate) fn add_plan(overview: &mut ClusterHealth, view: &MembershipView, plan: &Plan, snapshot: &Snapshot) {
     let name = |node| name_of(snapshot, node);
     for member in &mut overview.members {
         let health =
-            if member.id == view.leader { Some(leaders_own(view)) } else { view.health.get(&member.id).copied() };
+            if member.id == view.leader { Some(leader_health(view)) } else { view.health.get(&member.id).copied() };
         let Some(health) = health else { continue };
         member.lag = Some(health.lag);
         member.heard_millis = Some(millis(health.silent_for));
         member.disk_millis = health.delay.map(millis);
-        overview.alarms.extend(full(&member.name, health.room).filter(|_| member.id != view.leader));
+        overview.alarms.extend(disk_alarm(&member.name, health.disk_space).filter(|_| member.id != view.leader));
     }
-    let tolerance = Tolerance::of(view);
+    let tolerance = Tolerance::from_view(view);
     overview.tolerates = tolerance.voters;
-    overview.tolerance = Some(tolerance.tell(name));
+    overview.tolerance = Some(tolerance.describe(name));
     overview.next = plan.step.as_ref().map(|(step, reasons)| {
-        let reasons: Vec<_> = reasons.iter().map(|reason| reason.tell(name)).collect();
-        format!("{}: {}", step.tell(name), reasons.join("; "))
+        let reasons: Vec<_> = reasons.iter().map(|reason| reason.describe(name)).collect();
+        format!("{}: {}", step.describe(name), reasons.join("; "))
     });
-    overview.waits = plan.waits.iter().map(|reason| reason.tell(name)).collect();
+    overview.waits = plan.waits.iter().map(|reason| reason.describe(name)).collect();
     for node in snapshot.list(&NODES).filter(|node| node_leave::is_leaving(&node.object)) {
-        let (name, pods) = (node.object.name(), voters::waits_for(snapshot, node.object.name()));
+        let (name, pods) = (node.object.name(), voters::blocking_pod_count(snapshot, node.object.name()));
         overview.waits.push(match pods {
-            0 => format!("{name} leaves when its vote is taken"),
-            1 => format!("{name} leaves when its last pod has ended{}", forbids(snapshot, name)),
-            pods => format!("{name} leaves when its {pods} pods have ended{}", forbids(snapshot, name)),
+            0 => format!("{name} will leave once it is no longer a voter"),
+            1 => format!("{name} will leave once its last pod has terminated{}", eviction_blocker(snapshot, name)),
+            pods => {
+                format!("{name} will leave once its {pods} pods have terminated{}", eviction_blocker(snapshot, name))
+            }
         });
     }
 }
 
-/// What keeps a pod of a node that leaves from being evicted, if something does.
-fn forbids(snapshot: &Snapshot, node: &str) -> String {
+/// Describes what blocks the eviction of a leaving node's pods, or returns an empty string.
+fn eviction_blocker(snapshot: &Snapshot, node: &str) -> String {
     let pods = snapshot.list(&PODS).map(|pod| &pod.object);
     let mut bound = pods.filter(|pod| node_name(pod) == Some(node));
-    let forbidden = bound.find_map(|pod| disruption_budget::take(Txn::new(), pod, snapshot).err());
+    let forbidden = bound.find_map(|pod| disruption_budget::charge_eviction(Txn::new(), pod, snapshot).err());
     forbidden.map(|forbidden| format!("; {forbidden}")).unwrap_or_default()
 }
 
-/// Asks the leader, and takes over what only it knows.
+/// Queries the leader and merges in the fields that only it knows.
 ///
 /// # Errors
-/// If it does not answer in time, or not with an overview.
-pub(crate) async fn ask(overview: &mut Overview, leader: NodeId, links: &dyn Links) -> Result<(), String> {
-    let question = Request::Overview { forwarded: true };
-    let exchange = peer::ask(links, leader, Opening::Ask, &question, cap::API);
-    let answer = tokio::time::timeout(LEADER, exchange).await;
-    let answer = answer.map_err(|_| format!("it did not answer within {} s", LEADER.as_secs()))?;
-    let document = match answer.map_err(|error: LinkError| chain(&error))? {
-        Answer::Overview(document) => document,
-        Answer::Refused(refusal) => return Err(refusal.because),
-        _ => return Err("it answered something else".to_owned()),
+/// Fails if the leader times out or does not return a summary.
+pub(crate) async fn merge_leader_view(
+    overview: &mut ClusterHealth,
+    leader: NodeId,
+    links: &dyn PeerTransport,
+) -> Result<(), String> {
+    let request = Request::Overview { forwarded: true };
+    let exchange = peer::call(links, leader, StreamHeader::ApiRequest, &request, cap::API);
+    let response = tokio::time::timeout(LEADER_TIMEOUT, exchange).await;
+    let response = response.map_err(|_| format!("no response within {} s", LEADER_TIMEOUT.as_secs()))?;
+    let document = match response.map_err(|error: LinkError| chain(&error))? {
+        Response::Overview(document) => document,
+        Response::Error(refusal) => return Err(refusal.because),
+        _ => return Err("unexpected response".to_owned()),
     };
-    let told: Overview = serde_json::from_slice(&document.0).map_err(|error| error.to_string())?;
-    if let Some(problem) = told.problem {
+    let reported: ClusterHealth = serde_json::from_slice(&document.0).map_err(|error| error.to_string())?;
+    if let Some(problem) = reported.problem {
         return Err(problem);
     }
-    overview.members = told.members;
-    (overview.tolerates, overview.tolerance) = (told.tolerates, told.tolerance);
-    (overview.next, overview.waits) = (told.next, told.waits);
-    add_alarms(&mut overview.alarms, told.alarms);
+    overview.members = reported.members;
+    (overview.tolerates, overview.tolerance) = (reported.tolerates, reported.tolerance);
+    (overview.next, overview.waits) = (reported.next, reported.waits);
+    add_alarms(&mut overview.alarms, reported.alarms);
     Ok(())
 }
 
-/// Adds the leader's alarms: it has also heard of this node's disk, which is told of once.
-fn add_alarms(own: &mut Vec<String>, told: Vec<String>) {
+/// Adds the leader's alarms. The leader also reports this node's disk, so disk alarms are
+/// deduplicated by node.
+fn add_alarms(own: &mut Vec<String>, reported: Vec<String>) {
     let disk = |alarm: &str| alarm.split(" has ").next().map(str::to_owned);
     let known: Vec<_> = own.iter().map(|alarm| disk(alarm)).collect();
-    own.extend(told.into_iter().filter(|alarm| !known.contains(&disk(alarm))));
+    own.extend(reported.into_iter().filter(|alarm| !known.contains(&disk(alarm))));
 }
 
-fn leaders_own(view: &View) -> Health {
-    Health { healthy_for: Some(Duration::ZERO), delay: view.delay, room: view.room, ..Health::default() }
+fn leader_health(view: &MembershipView) -> Health {
+    Health { healthy_for: Some(Duration::ZERO), delay: view.delay, disk_space: view.disk_space, ..Health::default() }
 }
 
-fn described(member: &quorate_raft::Member, leader: Option<NodeId>, snapshot: &Snapshot) -> OverviewMember {
+fn describe_member(member: &quorate_raft::Member, leader: Option<NodeId>, snapshot: &Snapshot) -> MemberHealth {
     let stored = snapshot.list(&NODES).find(|stored| registration::node_id(&stored.object) == Some(member.id));
     let node = stored.map(|stored| &stored.object);
     let text = |path: &[&str]| node.and_then(|node| node.text(path)).map(str::to_owned);
-    OverviewMember {
+    MemberHealth {
         name: node.map_or_else(|| member.id.to_string(), |node| node.name().to_owned()),
         id: member.id,
         role: match member.voter {
@@ -194,7 +208,7 @@ fn described(member: &quorate_raft::Member, leader: Option<NodeId>, snapshot: &S
         lag: None,
         heard_millis: None,
         disk_millis: None,
-        zone: node.and_then(|node| node.label(voters::ZONE)).map(str::to_owned),
+        zone: node.and_then(|node| node.label(voters::ZONE_LABEL)).map(str::to_owned),
         version: text(&["status", "nodeInfo", "kubeletVersion"]),
     }
 }
@@ -212,18 +226,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_clocks_that_are_far_apart_the_one_that_is_behind_is_named() {
+    fn clock_skew_alarm_names_the_clock_that_is_behind() {
         let peer = NodeId(3);
-        let said = |ahead| apart("n1", &[(peer, ahead)], &Snapshot::default()).concat();
+        let alarm_for = |ahead| clock_skew_alarms("n1", &[(peer, ahead)], &Snapshot::default()).concat();
         assert!(
-            said(-35 * 86_400 - 7).starts_with(&format!("the clock of {peer} is 35 days or more behind that of n1,"))
+            alarm_for(-35 * 86_400 - 7)
+                .starts_with(&format!("the clock of {peer} is at least 35 days behind that of n1,"))
         );
-        assert!(said(3_600).starts_with(&format!("the clock of n1 is 1 hour or more behind that of {peer},")));
+        assert!(alarm_for(3_600).starts_with(&format!("the clock of n1 is at least 1 hour behind that of {peer},")));
     }
 
     #[test]
-    fn a_disk_that_is_full_is_told_of_once_though_the_leader_has_heard_of_it() {
-        let full = |name, mebibytes: u64| full(name, Room::Low { free: mebibytes << 20 }).unwrap();
+    fn disk_alarm_is_not_duplicated_by_leader() {
+        let full = |name, mebibytes: u64| disk_alarm(name, DiskSpace::Low { free: mebibytes << 20 }).unwrap();
         let mut alarms = vec![full("n1", 40)];
         add_alarms(&mut alarms, vec![full("n1", 41), full("n2", 50)]);
         assert_eq!(alarms, [full("n1", 40), full("n2", 50)]);

@@ -1,9 +1,11 @@
-//! What users and other nodes ask about images.
+//! Image service for users and peers.
 //!
-//! An archive comes in through any node, whose runtime takes it in; the cluster then agrees on what its names mean, and the other nodes get
-//! the images from each other, by id. No registry and no second copy of the archive is needed for that.
+//! Any node accepts an uploaded archive and imports it into its container runtime. The mapping from
+//! names to image IDs is then committed to the store, and other nodes fetch the images from each
+//! other by ID. This needs neither a registry nor a second copy of the archive.
 //!
-//! Invariant: a request is passed on at most once; whoever waits for something long hears of it every second.
+//! Invariant: a request is forwarded at most once, and a long-running request reports progress
+//! every second.
 
 use std::{
     collections::BTreeSet,
@@ -20,22 +22,22 @@ use futures_util::{
     future::{BoxFuture, join_all},
     stream::{self, BoxStream},
 };
-use quorate_agent::{Agent, Peers, RuntimeError, runtime::Archive};
-use quorate_apiserver::Desired as _;
+use quorate_agent::{Agent, ImagePeers, RuntimeError, runtime::Archive};
+use quorate_apiserver::ObjectStore as _;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     clock::Clock,
     codec::cap,
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     ids::{NodeId, RequestId},
     kv::{
-        query::Read,
+        query::ReadConsistency,
         txn::{Outcome, Revision, Txn},
     },
     random::Random,
     rpc::{
-        Answer, Request,
-        image::{ImageAnswer, ImageRequest, LoadedImage},
+        Request, Response,
+        image::{ImageRequest, ImageResponse, LoadedImage},
     },
 };
 use tokio::{
@@ -46,10 +48,10 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    backend::objects::Agreed,
+    backend::objects::RaftObjectStore,
     local::endpoint_drain,
     membership::registration,
-    peer::{self, Lane, LinkError, Links, Reader, Writer},
+    peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, Writer},
     reconcile_loop::Snapshots,
 };
 
@@ -57,116 +59,118 @@ mod catalog;
 mod peers;
 mod upload;
 
-/// How often whoever waits is told that it goes on.
-const TELL: Duration = Duration::from_secs(1);
-/// How long a node may take to say which images it has.
-const LOOK: Duration = Duration::from_secs(5);
-/// Nodes that are given an image at the same time: more only share the same line.
-const GIVEN: usize = 4;
-/// How often a change is decided anew because the state had changed meanwhile.
-const TRIES: u128 = 16;
+/// Interval between progress responses.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for a peer to accept a request or list its images.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum concurrent outgoing transfers. More would only share the same link.
+const MAX_TRANSFERS: usize = 4;
+/// Maximum attempts of a catalog update that conflicts with concurrent writes.
+const MAX_ATTEMPTS: u128 = 16;
 
-/// The answers to one request.
-type Answers = BoxStream<'static, Result<ImageAnswer, Refusal>>;
+/// The responses to one request.
+type ResponseStream = BoxStream<'static, Result<ImageResponse, ApiError>>;
 
-/// See the module. Cheap to clone.
+/// Handle to the image service. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Images(Arc<Shared>);
+pub(crate) struct ImageService(Arc<Shared>);
 
-/// What it is made of.
-pub(crate) struct Parts {
-    pub(crate) own: NodeId,
+/// Dependencies of the image service.
+pub(crate) struct ImageServiceDeps {
+    pub(crate) local_id: NodeId,
     pub(crate) name: String,
-    pub(crate) agreed: Agreed,
+    pub(crate) objects: RaftObjectStore,
     pub(crate) snapshots: Snapshots,
-    pub(crate) links: Arc<dyn Links>,
-    /// This node's agent, once it is there.
+    pub(crate) links: Arc<dyn PeerTransport>,
+    /// The local agent, set once it has started.
     pub(crate) agent: Arc<OnceCell<Agent>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
 }
 
 struct Shared {
-    parts: Parts,
+    deps: ImageServiceDeps,
     uploads: upload::Uploads,
-    given: Semaphore,
+    transfers: Semaphore,
 }
 
-impl Images {
-    pub(crate) fn new(parts: Parts, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
+impl ImageService {
+    pub(crate) fn new(deps: ImageServiceDeps, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
         let uploads = upload::Uploads::new(tasks.clone(), shutdown.clone());
-        Self(Arc::new(Shared { parts, uploads, given: Semaphore::new(GIVEN) }))
+        Self(Arc::new(Shared { deps, uploads, transfers: Semaphore::new(MAX_TRANSFERS) }))
     }
 
-    /// Answers a request; a `forwarded` one is about this node only.
+    /// Handles a request. A `forwarded` request concerns only this node.
     ///
     /// # Errors
-    /// If it is refused at once.
-    pub(crate) async fn answer(&self, request: ImageRequest, forwarded: bool) -> Result<Answers, Refusal> {
+    /// Fails if the request is rejected before the first response.
+    pub(crate) async fn handle(&self, request: ImageRequest, forwarded: bool) -> Result<ResponseStream, ApiError> {
         let shared = Arc::clone(&self.0);
-        let one = |answer| stream::once(std::future::ready(Ok(answer))).boxed();
+        let one = |response| stream::once(std::future::ready(Ok(response))).boxed();
         match request {
             ImageRequest::Upload { upload, offset, part } => {
-                // Told at once that it is heard, nobody asks another node, which would not know the archive.
+                // Acknowledge immediately so that the client does not fail over to another node,
+                // which would not know the upload.
                 let take = async move {
                     let images = shared.agent()?.images();
-                    shared.uploads.take(upload, offset, part, images).await.map(ImageAnswer::Received)
+                    shared.uploads.write_chunk(upload, offset, part, images).await.map(ImageResponse::Received)
                 };
-                Ok(working(Box::pin(take), Arc::default()))
+                Ok(with_progress(Box::pin(take), Arc::default()))
             }
             ImageRequest::Load { request, upload, size } => {
-                let load = async move { shared.load(request, upload, size).await.map(ImageAnswer::Loaded) };
-                Ok(working(Box::pin(load), Arc::default()))
+                let load = async move { shared.load(request, upload, size).await.map(ImageResponse::Loaded) };
+                Ok(with_progress(Box::pin(load), Arc::default()))
             }
-            ImageRequest::Fetch { node, id } if node == shared.parts.name => {
+            ImageRequest::Fetch { node, id } if node == shared.deps.name => {
                 let arrived = Arc::new(AtomicU64::new(0));
                 let count = Arc::clone(&arrived);
-                let fetch = async move { shared.fetch(&id, &count).await.map(|()| ImageAnswer::Done) };
-                Ok(working(Box::pin(fetch), arrived))
+                let fetch = async move { shared.fetch(&id, &count).await.map(|()| ImageResponse::Done) };
+                Ok(with_progress(Box::pin(fetch), arrived))
             }
             ImageRequest::Fetch { node, id } => {
-                let what = format!("node {node} did not get the image {id}");
-                let known = registration::id_of(&shared.parts.snapshots.borrow(), &node);
+                let what = format!("failed to fetch image {id} on node {node}");
+                let known = registration::id_of(&shared.deps.snapshots.borrow(), &node);
                 let Some(to) = known.filter(|_| !forwarded) else {
-                    return Err(Refusal::new(Reason::NotFound, what, "there is no such node")
-                        .hint("`quorate get nodes` shows what there is"));
+                    return Err(ApiError::new(Reason::NotFound, what, "node not found")
+                        .hint("`quorate get nodes` lists the nodes"));
                 };
-                shared.pass_on(to, ImageRequest::Fetch { node, id }, what).await
+                shared.forward(to, ImageRequest::Fetch { node, id }, what).await
             }
             ImageRequest::List if forwarded => {
-                let mut images = catalog::list(&shared.parts.snapshots.borrow());
-                shared.mark_own(&mut images).await?;
-                Ok(one(ImageAnswer::Images(images)))
+                let mut images = catalog::list(&shared.deps.snapshots.borrow());
+                shared.mark_local(&mut images).await?;
+                Ok(one(ImageResponse::Images(images)))
             }
-            ImageRequest::List => Ok(one(ImageAnswer::Images(shared.list().await?))),
+            ImageRequest::List => Ok(one(ImageResponse::Images(shared.list().await?))),
             ImageRequest::Remove { request, name } => {
-                shared.change(request, |snapshot| Ok((catalog::remove(&name, snapshot)?, ()))).await?;
-                Ok(one(ImageAnswer::Done))
+                shared.update_catalog(request, |snapshot| Ok((catalog::remove(&name, snapshot)?, ()))).await?;
+                Ok(one(ImageResponse::Done))
             }
         }
     }
 
-    /// Gives another node an image, if it may have it and it is here.
+    /// Streams an image to a peer if the peer is authorized and the image is present locally.
     ///
     /// # Errors
-    /// If the stream broke.
-    pub(crate) async fn give(&self, to: NodeId, mut writer: Writer, mut reader: Reader) -> Result<(), LinkError> {
+    /// Fails if the stream breaks.
+    pub(crate) async fn serve_peer(&self, to: NodeId, mut writer: Writer, mut reader: Reader) -> Result<(), LinkError> {
         let (id, revision): (String, Revision) = peer::receive(&mut reader, cap::CONTROL).await?;
-        let (permit, found) = match self.0.given.try_acquire() {
-            Ok(permit) => (Some(permit), self.0.open(to, &id, revision).await),
-            // Whoever asks goes on to another node, or comes again.
+        let (permit, found) = match self.0.transfers.try_acquire() {
+            Ok(permit) => (Some(permit), self.0.export_for_peer(to, &id, revision).await),
+            // The requester tries another node or retries later.
             Err(_) => (None, None),
         };
-        let offer = peers::Offer::of(found.as_ref());
+        let offer = peers::Offer::from_export(found.as_ref());
         peer::send(&mut writer, &offer, cap::CONTROL).await?;
         if let Some(Ok(mut archive)) = found {
             while let Some(piece) = archive.next().await {
                 match piece {
                     Ok(piece) => {
-                        let sent = timeout(peers::STALL, writer.write_all(&piece)).await;
+                        let sent = timeout(peers::STALL_TIMEOUT, writer.write_all(&piece)).await;
                         sent.unwrap_or_else(|late| Err(late.into())).map_err(LinkError::Broken)?;
                     }
-                    // The stream is dropped before its end, so that nobody takes a part for the whole.
+                    // Drop the stream without finishing it, so that the peer cannot mistake a
+                    // partial archive for a complete one.
                     Err(error) => return Err(LinkError::Broken(std::io::Error::other(error))),
                 }
             }
@@ -176,97 +180,100 @@ impl Images {
     }
 }
 
-/// For this node's agent.
+/// Peer-to-peer image source for the local agent.
 #[async_trait]
-impl Peers for Images {
+impl ImagePeers for ImageService {
     async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, Archive), RuntimeError> {
-        let Parts { own, links, snapshots, .. } = &self.0.parts;
+        let ImageServiceDeps { local_id, links, snapshots, .. } = &self.0.deps;
         let snapshot = Arc::clone(&snapshots.borrow());
-        peers::find(&**links, &snapshot, *own, id, except).await
+        peers::fetch_from_peers(&**links, &snapshot, *local_id, id, except).await
     }
 
-    async fn before_us(&self, id: &str) -> bool {
-        let own = self.0.parts.own;
-        let snapshot = Arc::clone(&self.0.parts.snapshots.borrow());
-        let before = endpoint_drain::others(&snapshot, own).into_iter().filter(|node| *node < own);
-        let held = join_all(before.map(|node| self.0.held(node))).await;
+    async fn is_held_by_preceding_node(&self, id: &str) -> bool {
+        let own = self.0.deps.local_id;
+        let snapshot = Arc::clone(&self.0.deps.snapshots.borrow());
+        let before = endpoint_drain::live_peers(&snapshot, own).into_iter().filter(|node| *node < own);
+        let held = join_all(before.map(|node| self.0.list_on_peer(node))).await;
         held.iter().flatten().any(|image| image.id == id && !image.nodes.is_empty())
     }
 }
 
 impl Shared {
-    fn agent(&self) -> Result<&Agent, Refusal> {
+    fn agent(&self) -> Result<&Agent, ApiError> {
         let starting = || {
-            Refusal::new(Reason::Unavailable, "the node's images were not reached", "it is still starting")
+            ApiError::new(Reason::Unavailable, "failed to access the node's images", "the node is still starting")
                 .hint("try again")
         };
-        self.parts.agent.get().ok_or_else(starting)
+        self.deps.agent.get().ok_or_else(starting)
     }
 
-    /// An image for another node, or why it is not given; `None` if that node may not have it, or none can be given.
-    async fn open(&self, to: NodeId, id: &str, revision: Revision) -> Option<Result<Archive, RuntimeError>> {
-        let snapshot = self.parts.agreed.snapshot(Read::AtLeast(revision)).await.ok()?;
+    /// Exports an image for a peer. Returns `None` if the peer is not authorized or this node
+    /// cannot serve images yet.
+    async fn export_for_peer(&self, to: NodeId, id: &str, revision: Revision) -> Option<Result<Archive, RuntimeError>> {
+        let snapshot = self.deps.objects.snapshot(ReadConsistency::AtLeast(revision)).await.ok()?;
         let name = registration::name_of(&snapshot, to)?;
-        if !peers::may_have(&snapshot, &name, id) {
-            tracing::debug!(node = %name, %id, "a node asks for an image that it has no pod for");
+        if !peers::is_authorized(&snapshot, &name, id) {
+            tracing::debug!(node = %name, %id, "denied image request from a node without a matching pod");
             return None;
         }
-        Some(self.agent().ok()?.images().hand_out(id, peers::architecture(&snapshot, &name)).await)
+        Some(self.agent().ok()?.images().export(id, peers::architecture(&snapshot, &name)).await)
     }
 
-    async fn load(&self, request: RequestId, upload: RequestId, size: u64) -> Result<Vec<LoadedImage>, Refusal> {
-        let packed = self.uploads.taken(upload, size).await?;
-        let Parts { random, clock, name, .. } = &self.parts;
+    async fn load(&self, request: RequestId, upload: RequestId, size: u64) -> Result<Vec<LoadedImage>, ApiError> {
+        let packed = self.uploads.finish(upload, size).await?;
+        let ImageServiceDeps { random, clock, name, .. } = &self.deps;
         let decide = |snapshot: &Snapshot| catalog::load(&packed, snapshot, &**random, clock.wall());
-        let mut loaded = self.change(request, decide).await?;
+        let mut loaded = self.update_catalog(request, decide).await?;
         for image in &mut loaded {
             image.nodes.push(name.clone());
         }
         Ok(loaded)
     }
 
-    async fn fetch(&self, id: &str, arrived: &Arc<AtomicU64>) -> Result<(), Refusal> {
-        let what = || format!("node {} did not get the image {id}", self.parts.name);
-        let got = self.agent()?.images().from_peers(id, arrived).await;
+    async fn fetch(&self, id: &str, arrived: &Arc<AtomicU64>) -> Result<(), ApiError> {
+        let what = || format!("failed to fetch image {id} on node {}", self.deps.name);
+        let got = self.agent()?.images().fetch_from_peers(id, arrived).await;
         got.map(drop).map_err(|error| {
             let hint = match error {
-                RuntimeError::Unfit { .. } => "`--selector` names the nodes that get it",
-                _ => "a pod that needs it makes the node try again",
+                RuntimeError::ArchitectureMismatch { .. } => {
+                    "use `--selector` to choose the nodes that receive the image"
+                }
+                _ => "the node retries when a pod needs the image",
             };
-            error.refusal(what()).hint(hint)
+            error.into_api_error(what()).hint(hint)
         })
     }
 
-    /// Decides and proposes, anew as long as the state has changed meanwhile.
-    async fn change<T>(
+    /// Builds a transaction from the current state and proposes it, retrying on conflict.
+    async fn update_catalog<T>(
         &self,
         request: RequestId,
-        decide: impl Fn(&Snapshot) -> Result<(Txn, T), Refusal>,
-    ) -> Result<T, Refusal> {
-        for attempt in 0..TRIES {
-            let snapshot = self.parts.agreed.snapshot(Read::Linearizable).await?;
+        decide: impl Fn(&Snapshot) -> Result<(Txn, T), ApiError>,
+    ) -> Result<T, ApiError> {
+        for attempt in 0..MAX_ATTEMPTS {
+            let snapshot = self.deps.objects.snapshot(ReadConsistency::Linearizable).await?;
             let (txn, done) = decide(&snapshot)?;
             if txn.writes.is_empty() {
                 return Ok(done);
             }
             let id = RequestId(request.0.wrapping_add(attempt));
-            if let Outcome::Applied(revision) = self.parts.agreed.propose(id, txn).await? {
-                // Whoever asks this node for the image next is answered from its snapshot.
-                self.parts.agreed.snapshot(Read::AtLeast(revision)).await?;
+            if let Outcome::Applied(revision) = self.deps.objects.propose(id, txn).await? {
+                // Wait for the local snapshot, which serves the next request for the image.
+                self.deps.objects.snapshot(ReadConsistency::AtLeast(revision)).await?;
                 return Ok(done);
             }
         }
-        let because = format!("others changed the same images {TRIES} times meanwhile");
-        Err(Refusal::new(Reason::Conflict, "nothing was changed", because).hint("try again"))
+        let because = format!("the same images were modified concurrently {MAX_ATTEMPTS} times");
+        Err(ApiError::new(Reason::Conflict, "failed to update the image catalog", because).hint("try again"))
     }
 
-    /// The images that were loaded, each with the nodes that say that they have it.
-    async fn list(&self) -> Result<Vec<LoadedImage>, Refusal> {
-        let snapshot = self.parts.agreed.snapshot(Read::Stale).await?;
+    /// Lists the loaded images, each with the nodes that report having it.
+    async fn list(&self) -> Result<Vec<LoadedImage>, ApiError> {
+        let snapshot = self.deps.objects.snapshot(ReadConsistency::Stale).await?;
         let mut images = catalog::list(&snapshot);
-        self.mark_own(&mut images).await?;
-        let others = endpoint_drain::others(&snapshot, self.parts.own);
-        let held = join_all(others.into_iter().map(|node| self.held(node))).await;
+        self.mark_local(&mut images).await?;
+        let others = endpoint_drain::live_peers(&snapshot, self.deps.local_id);
+        let held = join_all(others.into_iter().map(|node| self.list_on_peer(node))).await;
         for image in held.into_iter().flatten() {
             if let Some(known) = images.iter_mut().find(|known| known.name == image.name && known.id == image.id) {
                 known.nodes.extend(image.nodes);
@@ -276,61 +283,63 @@ impl Shared {
         Ok(images)
     }
 
-    /// The loaded images as another node sees them, with that node where it has them; none if it cannot be asked.
-    async fn held(&self, node: NodeId) -> Vec<LoadedImage> {
-        let what = "a node does not say which images it has".to_owned();
-        let asked = async { self.pass_on(node, ImageRequest::List, what).await?.try_next().await };
-        match timeout(LOOK, asked).await {
-            Ok(Ok(Some(ImageAnswer::Images(images)))) => images,
+    /// Lists the loaded images as `node` sees them, marking those it has. Returns an empty list if
+    /// the node is unreachable.
+    async fn list_on_peer(&self, node: NodeId) -> Vec<LoadedImage> {
+        let what = "failed to list the images of a peer".to_owned();
+        let call = async { self.forward(node, ImageRequest::List, what).await?.try_next().await };
+        match timeout(PEER_TIMEOUT, call).await {
+            Ok(Ok(Some(ImageResponse::Images(images)))) => images,
             _ => Vec::new(),
         }
     }
 
-    /// Says of each image whether it is here.
-    async fn mark_own(&self, images: &mut [LoadedImage]) -> Result<(), Refusal> {
+    /// Adds this node to each image that is present locally.
+    async fn mark_local(&self, images: &mut [LoadedImage]) -> Result<(), ApiError> {
         let held = self.agent()?.images();
         for image in images {
-            let has = held.has(&image.id).await.map_err(|error| error.refusal("the node's images were not listed"))?;
-            image.nodes.extend(has.then(|| self.parts.name.clone()));
+            let has =
+                held.has(&image.id).await.map_err(|error| error.into_api_error("failed to list the node's images"))?;
+            image.nodes.extend(has.then(|| self.deps.name.clone()));
         }
         Ok(())
     }
 
-    /// Asks the node that a request is about.
-    async fn pass_on(&self, to: NodeId, request: ImageRequest, what: String) -> Result<Answers, Refusal> {
+    /// Forwards a request to the node that it concerns.
+    async fn forward(&self, to: NodeId, request: ImageRequest, what: String) -> Result<ResponseStream, ApiError> {
         let request = Request::Image(request);
-        let ask = peer::begin(&*self.parts.links, to, Lane::Peer, &request);
-        let refuse = |because: String| Refusal::new(Reason::Unavailable, what.clone(), because);
-        let streams = match timeout(LOOK, ask).await {
-            Ok(asked) => asked.map_err(|error| refuse(chain(&error)))?,
-            Err(_) => return Err(refuse(format!("it does not answer within {} s", LOOK.as_secs()))),
+        let begin = peer::open_request(&*self.deps.links, to, ConnectionClass::Peer, &request);
+        let refuse = |because: String| ApiError::new(Reason::Unavailable, what.clone(), because);
+        let streams = match timeout(PEER_TIMEOUT, begin).await {
+            Ok(call) => call.map_err(|error| refuse(chain(&error)))?,
+            Err(_) => return Err(refuse(format!("the node did not respond within {} s", PEER_TIMEOUT.as_secs()))),
         };
-        let answers = stream::try_unfold((streams, what), |((writer, mut reader), what)| async move {
-            match peer::receive::<Answer>(&mut reader, cap::API).await {
-                Ok(Answer::Image(answer)) => Ok(Some((answer, ((writer, reader), what)))),
-                Ok(Answer::Refused(refusal)) => Err(refusal),
-                Ok(_) => Err(Refusal::new(Reason::Internal, what, "it answers what was not asked")
-                    .hint("nodes may be of different versions")),
+        let responses = stream::try_unfold((streams, what), |((writer, mut reader), what)| async move {
+            match peer::receive::<Response>(&mut reader, cap::API).await {
+                Ok(Response::Image(response)) => Ok(Some((response, ((writer, reader), what)))),
+                Ok(Response::Error(refusal)) => Err(refusal),
+                Ok(_) => Err(ApiError::new(Reason::Internal, what, "the node sent an unexpected response")
+                    .hint("the nodes may be running different versions")),
                 Err(LinkError::Ended) => Ok(None),
-                Err(error) => Err(Refusal::new(Reason::Unavailable, what, chain(&error))),
+                Err(error) => Err(ApiError::new(Reason::Unavailable, what, chain(&error))),
             }
         });
-        Ok(answers.boxed())
+        Ok(responses.boxed())
     }
 }
 
-/// Tells that work goes on until it is done, and then what came of it.
-fn working(work: BoxFuture<'static, Result<ImageAnswer, Refusal>>, arrived: Arc<AtomicU64>) -> Answers {
-    let begun = stream::once(std::future::ready(Ok(ImageAnswer::Working(0))));
-    let goes_on = stream::unfold(Some(work), move |work| {
+/// Streams progress responses until `work` completes, then its result.
+fn with_progress(work: BoxFuture<'static, Result<ImageResponse, ApiError>>, arrived: Arc<AtomicU64>) -> ResponseStream {
+    let first = stream::once(std::future::ready(Ok(ImageResponse::Working(0))));
+    let progress = stream::unfold(Some(work), move |work| {
         let arrived = Arc::clone(&arrived);
         async move {
             let mut work = work?;
-            match timeout(TELL, &mut work).await {
+            match timeout(PROGRESS_INTERVAL, &mut work).await {
                 Ok(done) => Some((done, None)),
-                Err(_) => Some((Ok(ImageAnswer::Working(arrived.load(Ordering::Relaxed))), Some(work))),
+                Err(_) => Some((Ok(ImageResponse::Working(arrived.load(Ordering::Relaxed))), Some(work))),
             }
         }
     });
-    begun.chain(goes_on).boxed()
+    first.chain(progress).boxed()
 }

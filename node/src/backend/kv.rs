@@ -1,7 +1,7 @@
-//! What users keep in the store, as the API's verbs reach it.
+//! Key-value backend: implements the API server's `KeyValue` trait on the Raft store.
 //!
-//! Invariant: a store's error becomes a refusal that says whether anything may have been done; what the state machine refused is an
-//! outcome, no error.
+//! Store errors become API errors that state whether the operation may have taken effect. A command
+//! that the state machine rejects is returned as an outcome, not as an error.
 
 pub(crate) mod frame_cache;
 
@@ -10,28 +10,28 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
-use quorate_apiserver::{Deliveries, Ended, KeyValue, Unread};
+use quorate_apiserver::{DeliveryStream, KeyValue, QueryError, WatchEnd};
 use quorate_proto::{
     codec::{self, WireError, cap},
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     kv::{
-        conditional_txn::BranchError,
+        conditional_txn::ConditionalTxnError,
         lease::{Lease, LeaseId},
-        query::{Page, Query, Read},
-        txn::{Command, CommandOutcome, CommandRefusal, Revision},
+        query::{Page, Query, ReadConsistency},
+        txn::{Command, CommandOutcome, CommandRejection, Revision},
         watch::{Delivery, WatchSpec},
     },
     rpc::kv::MAX_DELIVERY,
 };
-use quorate_raft::{CommandError, Delivered, RangeWatch, ReadError, Store, WatchError};
+use quorate_raft::{CommandError, RangeWatch, RangeWatchEvent, ReadError, Store, WatchError};
 
-use crate::backend::objects::{not_proposed, not_read, not_watched};
+use crate::backend::objects::{propose_error, read_error, watch_error};
 
-/// The store, for those who keep keys in it.
-pub(crate) struct Kept(Store);
+/// Serves user key-value requests from the store.
+pub(crate) struct KvBackend(Store);
 
-impl Kept {
-    /// In this store.
+impl KvBackend {
+    /// Creates a backend for `store`.
     #[must_use]
     pub(crate) const fn new(store: Store) -> Self {
         Self(store)
@@ -39,124 +39,129 @@ impl Kept {
 }
 
 #[async_trait]
-impl KeyValue for Kept {
-    async fn query(&self, read: Read, query: &Query) -> Result<Page, Unread> {
+impl KeyValue for KvBackend {
+    async fn query(&self, read: ReadConsistency, query: &Query) -> Result<Page, QueryError> {
         self.0.query(read, query).await.map_err(|error| match error {
-            ReadError::Compacted { oldest } => Unread::Compacted { oldest },
-            ReadError::FutureRevision { asked, at } => Unread::FutureRevision { asked, at },
-            error => Unread::Refused(not_read(&error)),
+            ReadError::Compacted { oldest } => QueryError::Compacted { oldest },
+            ReadError::FutureRevision { asked: requested, at: current } => {
+                QueryError::FutureRevision { requested, current }
+            }
+            error => QueryError::Other(read_error(&error)),
         })
     }
 
-    async fn execute(&self, command: Command) -> Result<CommandOutcome, Refusal> {
+    async fn execute(&self, command: Command) -> Result<CommandOutcome, ApiError> {
         match self.0.execute(command).await {
             Ok(outcome) => Ok(outcome),
-            Err(CommandError::Refused(refusal)) => Ok(CommandOutcome::Refused(refusal)),
-            Err(error) => Err(not_executed(&error)),
+            Err(CommandError::Rejected(refusal)) => Ok(CommandOutcome::Rejected(refusal)),
+            Err(error) => Err(command_error(&error)),
         }
     }
 
-    async fn watch(&self, spec: WatchSpec) -> Result<(Revision, Deliveries), Ended> {
-        // If this node is cut off, whoever asks is to ask another.
-        let read = self.0.read(Read::Linearizable).await;
+    async fn watch(&self, spec: WatchSpec) -> Result<(Revision, DeliveryStream), WatchEnd> {
+        // Fail if this node is partitioned, so that the client tries another.
+        let read = self.0.read(ReadConsistency::Linearizable).await;
         read.map_err(|error| {
-            Ended::Refused(Refusal { what: "the watch did not begin".to_owned(), ..not_read(&error) })
+            WatchEnd::Other(ApiError { what: "failed to start the watch".to_owned(), ..read_error(&error) })
         })?;
-        let watch = self.0.watch_range(spec).map_err(|error| ended(&error, None))?;
+        let watch = self.0.watch_range(spec).map_err(|error| watch_end(&error, None))?;
         let after = watch.delivered();
-        let following = Following { watch, cut_off: self.0.cut_off().boxed() };
-        let deliveries = stream::unfold(Some(following), async |state| {
-            let mut following = state?;
-            match following.next().await {
-                Ok(bytes) => Some((Ok(bytes), Some(following))),
+        let active = ActiveWatch { watch, cut_off: self.0.wait_until_partitioned().boxed() };
+        let deliveries = stream::unfold(Some(active), async |state| {
+            let mut active = state?;
+            match active.next().await {
+                Ok(bytes) => Some((Ok(bytes), Some(active))),
                 Err(end) => Some((Err(end), None)),
             }
         });
         Ok((after, deliveries.boxed()))
     }
 
-    async fn keep_alive(&self, lease: LeaseId) -> Result<Option<Duration>, Refusal> {
-        found(self.0.keep_alive(lease).await)
+    async fn keep_alive(&self, lease: LeaseId) -> Result<Option<Duration>, ApiError> {
+        optional_lease(self.0.keep_alive(lease).await)
     }
 
-    async fn lease(&self, lease: LeaseId) -> Result<Option<Lease>, Refusal> {
-        found(self.0.lease(lease).await)
+    async fn lease(&self, lease: LeaseId) -> Result<Option<Lease>, ApiError> {
+        optional_lease(self.0.lease(lease).await)
     }
 
-    async fn leases(&self) -> Result<Vec<LeaseId>, Refusal> {
-        self.0.read(Read::Linearizable).await.map_err(|error| not_read(&error))?;
+    async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {
+        self.0.read(ReadConsistency::Linearizable).await.map_err(|error| read_error(&error))?;
         Ok(self.0.leases())
     }
 }
 
-/// A watch that ends when its node is cut off.
-struct Following {
+/// A watch that ends when its node is partitioned from the leader.
+struct ActiveWatch {
     watch: RangeWatch,
     cut_off: BoxFuture<'static, ()>,
 }
 
-impl Following {
-    /// The next delivery's envelope.
-    async fn next(&mut self) -> Result<Bytes, Ended> {
+impl ActiveWatch {
+    /// Returns the next delivery, encoded.
+    async fn next(&mut self) -> Result<Bytes, WatchEnd> {
         let Self { watch, cut_off } = self;
         let delivered = tokio::select! {
             biased;
             delivered = watch.next() => delivered,
             () = cut_off => {
-                let because = "the node that answered it hears of no leader".to_owned();
-                return Err(Ended::Cancelled { after: watch.delivered(), because });
+                let because = "the serving node has lost contact with the leader".to_owned();
+                return Err(WatchEnd::Cancelled { after: watch.delivered(), because });
             }
         };
-        let delivered = delivered.map_err(|error| ended(&error, Some(watch.delivered())))?;
-        envelope(&delivered, watch.delivered())
+        let delivered = delivered.map_err(|error| watch_end(&error, Some(watch.delivered())))?;
+        encode_delivery(&delivered, watch.delivered())
     }
 }
 
-/// The envelope of what the watch was told when it came to a revision.
-fn envelope(delivered: &Delivered, revision: Revision) -> Result<Bytes, Ended> {
+/// Encodes the delivery for `revision`.
+fn encode_delivery(delivered: &RangeWatchEvent, revision: Revision) -> Result<Bytes, WatchEnd> {
     let envelope = match delivered {
-        Delivered::Update(update) => update.frame(),
-        Delivered::Progress(revision) => codec::encode(&Delivery::Progress(*revision), cap::CONTROL),
+        RangeWatchEvent::Update(update) => update.frame(),
+        RangeWatchEvent::Progress(revision) => codec::encode(&Delivery::Progress(*revision), cap::CONTROL),
     };
     envelope.map_err(|error| {
-        Ended::Refused(match error {
+        WatchEnd::Other(match error {
             WireError::TooLarge { .. } => {
                 let because =
-                    format!("what revision {revision} did there is larger than {MAX_DELIVERY} bytes, the limit");
-                let hint = format!("watch from revision {revision} on, without previous rows or in smaller ranges");
-                Refusal::new(Reason::TooLarge, "the watch ended", because).hint(hint)
+                    format!("the events of revision {revision} in this range exceed the limit of {MAX_DELIVERY} bytes");
+                let hint =
+                    format!("restart the watch from revision {revision}, without previous rows or with smaller ranges");
+                ApiError::new(Reason::TooLarge, "watch terminated", because).hint(hint)
             }
-            error => Refusal::new(Reason::Internal, "the watch ended", chain(&error)),
+            error => ApiError::new(Reason::Internal, "watch terminated", chain(&error)),
         })
     })
 }
 
-/// Why a watch ends that has told everything up to a revision, or has not begun.
-fn ended(error: &WatchError, told: Option<Revision>) -> Ended {
-    match (error, told) {
-        (WatchError::Compacted { oldest }, _) => Ended::Compacted { oldest: *oldest },
-        (error, Some(after)) => Ended::Cancelled { after, because: chain(error) },
-        (error, None) => Ended::Refused(not_watched(error)),
+/// Converts a watch error. `last_delivered` is `None` if the watch never started.
+fn watch_end(error: &WatchError, last_delivered: Option<Revision>) -> WatchEnd {
+    match (error, last_delivered) {
+        (WatchError::Compacted { oldest }, _) => WatchEnd::Compacted { oldest: *oldest },
+        (error, Some(after)) => WatchEnd::Cancelled { after, because: chain(error) },
+        (error, None) => WatchEnd::Other(watch_error(error)),
     }
 }
 
-fn found<T>(left: Result<T, CommandError>) -> Result<Option<T>, Refusal> {
+fn optional_lease<T>(left: Result<T, CommandError>) -> Result<Option<T>, ApiError> {
     match left {
         Ok(left) => Ok(Some(left)),
-        Err(CommandError::Refused(CommandRefusal::NoSuchLease(_))) => Ok(None),
-        Err(error) => Err(not_executed(&error)),
+        Err(CommandError::Rejected(CommandRejection::NoSuchLease(_))) => Ok(None),
+        Err(error) => Err(command_error(&error)),
     }
 }
 
-fn not_executed(error: &CommandError) -> Refusal {
-    let refused = |reason| Refusal::new(reason, "nothing was written", chain(error));
+fn command_error(error: &CommandError) -> ApiError {
+    let refused = |reason| ApiError::new(reason, "the write was rejected", chain(error));
     match error {
-        CommandError::Propose(error) => not_proposed(error),
-        CommandError::Read(error) => not_read(error),
-        CommandError::Branch(BranchError::DuplicateKey(_)) => refused(Reason::Invalid).hint("write each key once"),
-        CommandError::Branch(_) => refused(Reason::TooLarge).hint("make it smaller, or split it"),
-        CommandError::Leases => refused(Reason::TooLarge),
-        CommandError::Ttl(_) | CommandError::Refused(_) => refused(Reason::Invalid),
+        CommandError::Propose(error) => propose_error(error),
+        CommandError::Read(error) => read_error(error),
+        CommandError::Branch(ConditionalTxnError::DuplicateKey(_)) => {
+            refused(Reason::Invalid).hint("write each key once")
+        }
+        CommandError::Branch(_) => refused(Reason::TooLarge).hint("reduce its size or split it"),
+        CommandError::TooManyLeases => refused(Reason::TooLarge),
+        CommandError::Ttl(_) | CommandError::Rejected(_) => refused(Reason::Invalid),
     }
 }
 

@@ -1,6 +1,7 @@
-//! Reads what containers use: those of this node, or of every node by asking each once.
+//! Container resource metrics, read from the local agent or with one request to each node.
 //!
-//! Invariant: nothing is read unless somebody asks, and a node that does not answer in time is named, not waited for.
+//! Metrics are read only on demand. A node that does not respond in time is reported as failed
+//! instead of delaying the result.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,71 +12,71 @@ use quorate_proto::{
     codec::cap,
     error::chain,
     ids::NodeId,
-    rpc::{Answer, Request, metrics::Reading},
+    rpc::{Request, Response, metrics::MetricsSample},
 };
 use tokio::sync::OnceCell;
 
 use crate::{
     membership::registration,
-    node::Own,
-    peer::{self, LinkError, Links, Opening},
+    node::LocalNode,
+    peer::{self, LinkError, PeerTransport, StreamHeader},
     reconcile_loop::Snapshots,
 };
 
-/// How long a node may take to answer.
-const REMOTE: Duration = Duration::from_secs(2);
+/// Timeout for a node's response.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reads what containers use. Cheap to clone.
+/// Reads container resource usage. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Gauge {
+pub(crate) struct MetricsReader {
     /// This node.
-    pub own: Own,
-    /// This node's agent, once it is there.
+    pub local: LocalNode,
+    /// The local agent, set once it has started.
     pub agent: Arc<OnceCell<Agent>>,
-    /// Who else there is.
+    /// Source of the node list.
     pub snapshots: Snapshots,
-    /// The way to them.
-    pub links: Arc<dyn Links>,
+    /// Transport to other nodes.
+    pub links: Arc<dyn PeerTransport>,
 }
 
-impl Gauge {
-    /// What the containers of this node have used.
-    pub(crate) async fn own(&self) -> Reading {
+impl MetricsReader {
+    /// Reads the usage counters of this node's containers.
+    pub(crate) async fn read_local(&self) -> MetricsSample {
         let read = match self.agent.get() {
             Some(agent) => agent.usage().await.map_err(|error| error.to_string()),
-            None => Err("it is still starting".to_owned()),
+            None => Err("the node is still starting".to_owned()),
         };
-        let (node, incarnation) = (self.own.name.clone(), self.own.incarnation);
+        let (node, incarnation) = (self.local.name.clone(), self.local.incarnation);
         match read {
-            Ok(containers) => Reading { node, incarnation, containers, problem: None },
-            Err(problem) => Reading { node, incarnation, containers: Vec::new(), problem: Some(problem) },
+            Ok(containers) => MetricsSample { node, incarnation, containers, problem: None },
+            Err(problem) => MetricsSample { node, incarnation, containers: Vec::new(), problem: Some(problem) },
         }
     }
 
-    /// What the containers of every node have used, by the names of the nodes.
-    pub(crate) async fn all(&self) -> Vec<Reading> {
+    /// Reads the usage counters of all nodes, ordered by node name.
+    pub(crate) async fn read_all(&self) -> Vec<MetricsSample> {
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let reads = snapshot.list(&NODES).map(async |stored| {
             let node = stored.object.name().to_owned();
             let read = match registration::node_id(&stored.object) {
-                Some(id) if id == self.own.node => return self.own().await,
-                Some(id) => self.ask(id).await,
-                None => Err("it is no member".to_owned()),
+                Some(id) if id == self.local.node => return self.read_local().await,
+                Some(id) => self.read_remote(id).await,
+                None => Err("the node is not a member".to_owned()),
             };
-            read.unwrap_or_else(|problem| Reading { node, problem: Some(problem), ..Reading::default() })
+            read.unwrap_or_else(|problem| MetricsSample { node, problem: Some(problem), ..MetricsSample::default() })
         });
         join_all(reads).await
     }
 
-    async fn ask(&self, node: NodeId) -> Result<Reading, String> {
-        let question = Request::Usage { forwarded: true };
-        let exchange = peer::ask(&*self.links, node, Opening::Ask, &question, cap::API);
-        let answer = tokio::time::timeout(REMOTE, exchange).await;
-        let answer = answer.map_err(|_| format!("it did not answer within {} s", REMOTE.as_secs()))?;
-        match answer.map_err(|error: LinkError| chain(&error))? {
-            Answer::Usage(document) => serde_json::from_slice(&document.0).map_err(|error| error.to_string()),
-            Answer::Refused(refusal) => Err(refusal.because),
-            _ => Err("it answered something else".to_owned()),
+    async fn read_remote(&self, node: NodeId) -> Result<MetricsSample, String> {
+        let request = Request::Usage { forwarded: true };
+        let exchange = peer::call(&*self.links, node, StreamHeader::ApiRequest, &request, cap::API);
+        let response = tokio::time::timeout(PEER_TIMEOUT, exchange).await;
+        let response = response.map_err(|_| format!("no response within {} s", PEER_TIMEOUT.as_secs()))?;
+        match response.map_err(|error: LinkError| chain(&error))? {
+            Response::Usage(document) => serde_json::from_slice(&document.0).map_err(|error| error.to_string()),
+            Response::Error(refusal) => Err(refusal.because),
+            _ => Err("unexpected response".to_owned()),
         }
     }
 }

@@ -1,20 +1,20 @@
-//! The agreed state as the API sees it: the store, and this node's newest snapshot of it.
+//! The API server's object store, backed by Raft and this node's latest snapshot.
 //!
-//! Invariant: a snapshot that answers a read is not older than the read allows; a store's error becomes a refusal that says whether
-//! anything may have been done.
+//! Invariant: a snapshot is never older than the read's consistency level allows, and every store
+//! error maps to an API error that states whether the write may have been applied.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream};
-use quorate_apiserver::{Changes, Desired};
+use quorate_apiserver::{ChangeStream, ObjectStore};
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     ids::RequestId,
     kv::{
         key::Key,
-        query::Read,
+        query::ReadConsistency,
         txn::{Outcome, Revision, Txn, Versioned},
     },
     rpc::kv::PREFIX,
@@ -24,25 +24,26 @@ use tokio::sync::watch;
 
 use crate::{membership::registration, reconcile_loop::Snapshots};
 
-/// How long the snapshot may take to follow what the store has applied.
-const CATCH_UP: Duration = Duration::from_secs(3);
+/// Time that the snapshot may take to catch up with the store.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What to do about a node that is behind.
-const ELSEWHERE: &str = "try again, or ask another node";
+/// Hint for errors from a lagging node.
+const LAGGING_HINT: &str = "try again, or use another node";
 
-/// After so many revisions of keys that users keep, one of them is told to those who follow objects: so they can resume from there.
-const STRIDE: u64 = 100;
+/// After this many revisions of user keys, one is delivered to object watchers as a bookmark to
+/// resume from.
+const BOOKMARK_REVISIONS: u64 = 100;
 
-/// The store and this node's snapshots of it.
+/// The Raft store together with this node's snapshots of it.
 #[derive(Clone)]
-pub struct Agreed {
+pub struct RaftObjectStore {
     store: Store,
     snapshots: Snapshots,
     reached: watch::Receiver<Revision>,
 }
 
-impl Agreed {
-    /// Introduces the two; `reached` is the revision of the newest snapshot.
+impl RaftObjectStore {
+    /// Creates the object store. `reached` is the revision of the latest snapshot.
     #[must_use]
     pub const fn new(store: Store, snapshots: Snapshots, reached: watch::Receiver<Revision>) -> Self {
         Self { store, snapshots, reached }
@@ -50,22 +51,24 @@ impl Agreed {
 }
 
 #[async_trait]
-impl Desired for Agreed {
-    async fn snapshot(&self, read: Read) -> Result<Arc<Snapshot>, Refusal> {
-        let revision = self.store.read(read).await.map_err(|error| not_read(&error))?;
+impl ObjectStore for RaftObjectStore {
+    async fn snapshot(&self, read: ReadConsistency) -> Result<Arc<Snapshot>, ApiError> {
+        let revision = self.store.read(read).await.map_err(|error| read_error(&error))?;
         let mut reached = self.reached.clone();
         let newer = reached.wait_for(|reached| *reached >= revision);
-        match tokio::time::timeout(CATCH_UP, newer).await {
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, newer).await {
             Ok(Ok(_)) => Ok(Arc::clone(&self.snapshots.borrow())),
-            Ok(Err(_)) => Err(Refusal::new(Reason::Unavailable, "nothing was read", "the node is stopping")),
-            Err(_) => Err(busy(revision)),
+            Ok(Err(_)) => {
+                Err(ApiError::new(Reason::Unavailable, "failed to read the cluster state", "the node is stopping"))
+            }
+            Err(_) => Err(catch_up_error(revision)),
         }
     }
 
-    async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, Refusal> {
+    async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ApiError> {
         self.store.propose(request, txn).await.map_err(|error| {
-            let mut refusal = not_proposed(&error);
-            if let ProposeError::Full { node, .. } | ProposeError::Refused { node, .. } = error
+            let mut refusal = propose_error(&error);
+            if let ProposeError::DiskFull { node, .. } | ProposeError::Rejected { node, .. } = error
                 && let Some(name) = registration::name_of(&self.snapshots.borrow(), node)
             {
                 refusal.because = refusal.because.replace(&format!("node {node}"), &name);
@@ -74,74 +77,77 @@ impl Desired for Agreed {
         })
     }
 
-    fn changes(&self, after: Revision, read: Read) -> Changes {
+    fn changes(&self, after: Revision, read: ReadConsistency) -> ChangeStream {
         let watch = match self.store.watch(after) {
             Ok(watch) => watch,
-            Err(error) => return stream::iter([Err(not_watched(&error))]).boxed(),
+            Err(error) => return stream::iter([Err(watch_error(&error))]).boxed(),
         };
         let changes = stream::unfold(Some((watch, after)), async |state| {
-            let (mut watch, told) = state?;
-            match watch.next_outside(PREFIX, Revision(told.0.saturating_add(STRIDE))).await {
+            let (mut watch, delivered) = state?;
+            match watch.next_outside(PREFIX, Revision(delivered.0.saturating_add(BOOKMARK_REVISIONS))).await {
                 Ok(changes) => {
-                    let told = watch.delivered();
-                    Some((Ok(changes), Some((watch, told))))
+                    let delivered = watch.delivered();
+                    Some((Ok(changes), Some((watch, delivered))))
                 }
                 Err(WatchError::Stopped) => None,
-                Err(error) => Some((Err(not_watched(&error)), None)),
+                Err(error) => Some((Err(watch_error(&error)), None)),
             }
         });
         match read {
-            Read::Linearizable => changes.take_until(self.store.cut_off()).boxed(),
-            Read::AtLeast(_) | Read::Stale => changes.boxed(),
+            ReadConsistency::Linearizable => changes.take_until(self.store.wait_until_partitioned()).boxed(),
+            ReadConsistency::AtLeast(_) | ReadConsistency::Stale => changes.boxed(),
         }
     }
 
-    fn at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, Refusal> {
-        self.store.at(key, revision).map_err(|error| match error {
-            ReadError::Compacted { .. } => not_watched(&error),
-            error => not_read(&error),
+    fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
+        self.store.get_at(key, revision).map_err(|error| match error {
+            ReadError::Compacted { .. } => watch_error(&error),
+            error => read_error(&error),
         })
     }
 }
 
-fn busy(revision: Revision) -> Refusal {
-    let because = format!("this node has not taken in revision {revision} within {} s", CATCH_UP.as_secs());
-    Refusal::new(Reason::Timeout, "nothing was read", because).hint(ELSEWHERE)
+fn catch_up_error(revision: Revision) -> ApiError {
+    let because = format!("this node did not catch up to revision {revision} within {} s", CATCH_UP_TIMEOUT.as_secs());
+    ApiError::new(Reason::Timeout, "failed to read the cluster state", because).hint(LAGGING_HINT)
 }
 
-pub(crate) fn not_read(error: &ReadError) -> Refusal {
+pub(crate) fn read_error(error: &ReadError) -> ApiError {
     let hint = match error {
-        ReadError::Behind { .. } => ELSEWHERE,
-        _ => "without a quorum only stale answers can be given: see `quorate status`",
+        ReadError::Behind { .. } => LAGGING_HINT,
+        _ => "without a quorum only stale reads are possible: see `quorate status`",
     };
-    Refusal::new(Reason::Unavailable, "nothing was read", chain(error)).hint(hint)
+    ApiError::new(Reason::Unavailable, "failed to read the cluster state", chain(error)).hint(hint)
 }
 
-pub(crate) fn not_watched(error: &dyn std::error::Error) -> Refusal {
-    Refusal::new(Reason::Expired, "the watch ended", chain(error)).hint("list again, and watch from there")
+pub(crate) fn watch_error(error: &dyn std::error::Error) -> ApiError {
+    ApiError::new(Reason::Expired, "the watch expired", chain(error))
+        .hint("list again, then watch from the revision of the list")
 }
 
-pub(crate) fn not_proposed(error: &ProposeError) -> Refusal {
+pub(crate) fn propose_error(error: &ProposeError) -> ApiError {
     let what = match error {
         ProposeError::Unknown | ProposeError::Stopped => "the change was not confirmed",
-        _ => "nothing was written",
+        _ => "failed to write to the store",
     };
     let (reason, hint) = match error {
-        // A store that stops may have handed out what it did not hear back of.
+        // A stopping store may have sent the proposal without receiving its outcome.
         ProposeError::Unknown | ProposeError::Stopped => {
-            (Reason::Timeout, "whether it was done is not known; the same command again is safe")
+            (Reason::Timeout, "the outcome is unknown; it is safe to repeat the same command")
         }
         ProposeError::TooLarge { .. } => (Reason::TooLarge, "make it smaller, or split it"),
-        ProposeError::Full { .. } => (
+        ProposeError::DiskFull { .. } => (
             Reason::StorageFull,
-            "make room on that disk, or delete objects or keys: deletes are taken, and it goes on by itself",
+            "free up space on that disk, or delete objects or keys; deletes are still accepted, and writes resume \
+             automatically",
         ),
-        ProposeError::Refused { .. } => {
-            (Reason::Invalid, "nothing was changed; if `quorate nodes` shows an older version of that node, upgrade it")
-        }
-        _ => (Reason::Unavailable, "nothing was changed; try again, and see `quorate status` for who can be reached"),
+        ProposeError::Rejected { .. } => (
+            Reason::Invalid,
+            "nothing was changed; if `quorate nodes` shows that the node runs an older version, upgrade it",
+        ),
+        _ => (Reason::Unavailable, "nothing was changed; try again, and check `quorate status` for unreachable nodes"),
     };
-    Refusal::new(reason, what, chain(error)).hint(hint)
+    ApiError::new(reason, what, chain(error)).hint(hint)
 }
 
 #[cfg(test)]
@@ -149,20 +155,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_node_that_is_behind_it_is_not_said_that_the_quorum_is_lost() {
-        let behind = not_read(&ReadError::Behind { at: Revision(7), wanted: None });
-        assert_eq!(behind.because, "this node is at revision 7, and did not reach the newest in time");
-        assert_eq!(behind.hint.as_deref(), Some(ELSEWHERE));
-        assert!(not_read(&ReadError::NoQuorum).hint.unwrap().contains("without a quorum"));
+    fn lagging_node_is_not_reported_as_quorum_loss() {
+        let behind = read_error(&ReadError::Behind { at: Revision(7), wanted: None });
+        assert_eq!(behind.because, "this node is at revision 7 and did not reach the latest revision in time");
+        assert_eq!(behind.hint.as_deref(), Some(LAGGING_HINT));
+        assert!(read_error(&ReadError::NoQuorum).hint.unwrap().contains("without a quorum"));
     }
 
     #[test]
-    fn of_a_write_that_a_store_was_stopped_at_it_is_not_said_that_nothing_was_done() {
+    fn write_interrupted_by_shutdown_has_unknown_outcome() {
         for error in [ProposeError::Unknown, ProposeError::Stopped] {
-            let refusal = not_proposed(&error);
+            let refusal = propose_error(&error);
             assert_eq!((refusal.reason, refusal.what.as_str()), (Reason::Timeout, "the change was not confirmed"));
-            assert!(refusal.hint.unwrap().contains("whether it was done is not known"));
+            assert!(refusal.hint.unwrap().contains("the outcome is unknown"));
         }
-        assert_eq!(not_proposed(&ProposeError::NoLeader).reason, Reason::Unavailable);
+        assert_eq!(propose_error(&ProposeError::NoLeader).reason, Reason::Unavailable);
     }
 }

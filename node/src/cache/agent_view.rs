@@ -1,50 +1,54 @@
-//! What the agent of this node is shown of the agreed state: all of it, and nothing that is bound here once the node was removed.
+//! The agent's view of the cluster state: everything, except this node's pods once the node has
+//! been removed.
 //!
-//! A node that was deleted while it was cut off may never hear from the log that its pods run elsewhere. Its peers tell it that it is no
-//! member any more; from then on it is to run nothing of theirs.
+//! A node that was deleted during a partition may never learn from the log that its pods now run
+//! elsewhere. Its peers report that it is no longer a member, and from then on it must not run the
+//! cluster's pods.
 //!
-//! Invariant: pods are withheld only for a standing that was believed (`standing.rs`), never for what is missing in this node's copy.
+//! Invariant: pods are hidden only for a confirmed removal (see
+//! `node/src/membership/member_state.rs`), never because an object is missing from this node's
+//! copy.
 
 use std::sync::Arc;
 
 use quorate_objects::{kinds::PODS, pod::node_name, snapshot::Snapshot};
-use quorate_proto::{kv::txn::Change, rpc::cluster_status::Standing};
+use quorate_proto::{kv::txn::Change, rpc::cluster_status::MemberState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::reconcile_loop::Snapshots;
 
-/// What the agent of the node `own` is shown.
-fn shown(own: &str, snapshot: &Arc<Snapshot>, standing: Standing) -> Arc<Snapshot> {
-    if standing != Standing::Removed {
+/// Returns the snapshot that the agent of node `own` sees.
+fn agent_view(own: &str, snapshot: &Arc<Snapshot>, member_state: MemberState) -> Arc<Snapshot> {
+    if member_state != MemberState::Removed {
         return Arc::clone(snapshot);
     }
     let bound = snapshot.list(&PODS).filter(|pod| node_name(&pod.object) == Some(own));
     let mut without = Snapshot::clone(snapshot);
     for pod in bound {
-        let gone = Change { revision: snapshot.revision(), key: pod.key.clone(), now: None };
-        if let Err(error) = without.apply(&gone) {
-            tracing::error!(%error, "a pod of a node that was removed goes on");
+        let deletion = Change { revision: snapshot.revision(), key: pod.key.clone(), now: None };
+        if let Err(error) = without.apply(&deletion) {
+            tracing::error!(%error, "failed to hide a pod from the agent of a removed node; the pod continues to run");
         }
     }
     Arc::new(without)
 }
 
-/// Shows the agent what it is to run, until the token is cancelled.
-pub(crate) async fn keep(
+/// Publishes the agent's view after each change, until `shutdown` is cancelled.
+pub(crate) async fn run(
     own: String,
     mut snapshots: Snapshots,
-    mut standing: watch::Receiver<Standing>,
+    mut member_state: watch::Receiver<MemberState>,
     agent: watch::Sender<Arc<Snapshot>>,
     shutdown: CancellationToken,
 ) {
     loop {
-        let now = *standing.borrow_and_update();
-        agent.send_replace(shown(&own, &snapshots.borrow_and_update(), now));
+        let now = *member_state.borrow_and_update();
+        agent.send_replace(agent_view(&own, &snapshots.borrow_and_update(), now));
         let changes = async {
             tokio::select! {
                 changed = snapshots.changed() => changed.is_ok(),
-                changed = standing.changed() => changed.is_ok(),
+                changed = member_state.changed() => changed.is_ok(),
             }
         };
         if shutdown.run_until_cancelled(changes).await != Some(true) {
@@ -62,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_node_that_was_removed_is_shown_none_of_its_pods() {
+    fn only_removed_node_has_its_pods_hidden() {
         let mut snapshot = Snapshot::default();
         for (name, node) in [("here", json!("n1")), ("there", json!("n2")), ("waiting", json!(null))] {
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop"}, "spec": {"nodeName": node}});
@@ -70,14 +74,14 @@ mod tests {
             snapshot.commit(&Txn::new().create(PODS.key(Some("shop"), name).unwrap(), pod.to_document())).unwrap();
         }
         let snapshot = Arc::new(snapshot);
-        let names = |standing| {
-            let shown = shown("n1", &snapshot, standing);
-            assert_eq!(shown.revision(), snapshot.revision());
-            shown.list(&PODS).map(|pod| pod.object.name().to_owned()).collect::<Vec<_>>()
+        let names = |member_state| {
+            let view = agent_view("n1", &snapshot, member_state);
+            assert_eq!(view.revision(), snapshot.revision());
+            view.list(&PODS).map(|pod| pod.object.name().to_owned()).collect::<Vec<_>>()
         };
-        for standing in [Standing::Member, Standing::Leaving, Standing::Left] {
-            assert_eq!(names(standing), ["here", "there", "waiting"]);
+        for member_state in [MemberState::Member, MemberState::Leaving, MemberState::Left] {
+            assert_eq!(names(member_state), ["here", "there", "waiting"]);
         }
-        assert_eq!(names(Standing::Removed), ["there", "waiting"]);
+        assert_eq!(names(MemberState::Removed), ["there", "waiting"]);
     }
 }

@@ -1,12 +1,15 @@
-//! The agreed state as names and routes of this node go by it: of its own pods, what its agent sees counts before what the store says.
+//! Local overlay: the cluster state for this node's DNS and routing, in which the agent's view of
+//! local pods overrides the store.
 //!
-//! After a power loss a node may come back alone. Its pods then have new addresses, which nobody can write down without a quorum.
+//! After a power failure a node may come back alone. Its pods then have new addresses, which cannot
+//! be stored without a quorum.
 //!
-//! Invariant: only the address and the readiness of this node's own pods ever differ from the store, and once it has them, nothing does.
+//! Invariant: the overlay differs from the store only in the address and readiness of this node's
+//! own pods, and not at all once the store has caught up.
 
 use std::sync::Arc;
 
-use quorate_agent::Presence;
+use quorate_agent::LocalEndpoint;
 use quorate_objects::{
     kinds::PODS,
     pod::{address, is_ready},
@@ -18,28 +21,28 @@ use tokio::sync::watch;
 
 use crate::reconcile_loop::Snapshots;
 
-/// The newest snapshots, and what this node's agent sees of its pods.
+/// Combines the latest snapshot with the agent's view of this node's pods.
 #[derive(Debug, Clone)]
-pub struct Firsthand {
+pub struct LocalOverlay {
     snapshots: Snapshots,
-    own: watch::Receiver<Vec<Presence>>,
+    own: watch::Receiver<Vec<LocalEndpoint>>,
 }
 
-impl Firsthand {
-    /// Introduces the two.
+impl LocalOverlay {
+    /// Creates an overlay of `own` on `snapshots`.
     #[must_use]
-    pub const fn new(snapshots: Snapshots, own: watch::Receiver<Vec<Presence>>) -> Self {
+    pub const fn new(snapshots: Snapshots, own: watch::Receiver<Vec<LocalEndpoint>>) -> Self {
         Self { snapshots, own }
     }
 
-    /// The newest state.
+    /// Returns the latest state.
     #[must_use]
-    pub fn newest(&mut self) -> Arc<Snapshot> {
+    pub fn latest(&mut self) -> Arc<Snapshot> {
         let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
-        put_right(&snapshot, &self.own.borrow_and_update())
+        apply_overlay(&snapshot, &self.own.borrow_and_update())
     }
 
-    /// Waits for a newer state than the newest that was asked for; `false` if there will be none.
+    /// Waits for a state newer than the last one returned. Returns false if a source has closed.
     pub async fn changed(&mut self) -> bool {
         tokio::select! {
             changed = self.snapshots.changed() => changed.is_ok(),
@@ -48,23 +51,24 @@ impl Firsthand {
     }
 }
 
-/// The snapshot with this node's own pods as they are. Costs a look at each, and more only for those of which the store says otherwise.
-fn put_right(snapshot: &Arc<Snapshot>, own: &[Presence]) -> Arc<Snapshot> {
-    let otherwise: Vec<Change> = own.iter().filter_map(|presence| otherwise(snapshot, presence)).collect();
-    if otherwise.is_empty() {
+/// Applies the actual state of this node's pods to a snapshot. Costs one lookup per pod, and more
+/// only for pods that differ from the store.
+fn apply_overlay(snapshot: &Arc<Snapshot>, own: &[LocalEndpoint]) -> Arc<Snapshot> {
+    let overrides: Vec<Change> = own.iter().filter_map(|presence| override_for(snapshot, presence)).collect();
+    if overrides.is_empty() {
         return Arc::clone(snapshot);
     }
-    let mut right = Snapshot::clone(snapshot);
-    for change in &otherwise {
-        if let Err(error) = right.apply(change) {
-            tracing::error!(%error, "a pod of this node is reached where the store says that it is");
+    let mut overlaid = Snapshot::clone(snapshot);
+    for change in &overrides {
+        if let Err(error) = overlaid.apply(change) {
+            tracing::error!(%error, "failed to overlay the local state of a pod; using its stored address");
         }
     }
-    Arc::new(right)
+    Arc::new(overlaid)
 }
 
-/// A pod as it is, if the store says otherwise.
-fn otherwise(snapshot: &Snapshot, presence: &Presence) -> Option<Change> {
+/// Returns the change that corrects a pod, if the store differs from its actual state.
+fn override_for(snapshot: &Snapshot, presence: &LocalEndpoint) -> Option<Change> {
     let stored = snapshot.find(&PODS, Some(&presence.pod.namespace), &presence.pod.name)?;
     let pod = &stored.object;
     let known = address(pod) == presence.address && is_ready(pod) == presence.ready;
@@ -108,20 +112,20 @@ mod tests {
             "status": {"phase": "Running", "podIP": address, "conditions": [{"type": "Ready", "status": "True"}]}})
     }
 
-    fn seen(name: &str, last: Option<u8>, ready: bool) -> Presence {
+    fn presence(name: &str, last: Option<u8>, ready: bool) -> LocalEndpoint {
         let pod = PodRef { namespace: "shop".to_owned(), name: name.to_owned(), uid: format!("uid-{name}") };
-        Presence { pod, address: last.map(|last| Ipv4Addr::new(10, 214, 1, last)), ready }
+        LocalEndpoint { pod, address: last.map(|last| Ipv4Addr::new(10, 214, 1, last)), ready }
     }
 
-    /// Who is behind the service: the pod's name, the end of its address, whether it is ready.
-    fn behind(snapshot: &Snapshot) -> Vec<(String, u8, bool)> {
+    /// Returns the service's endpoints as (pod name, last address octet, ready).
+    fn service_endpoints(snapshot: &Snapshot) -> Vec<(String, u8, bool)> {
         let service = endpoints::derive(snapshot).remove(0);
         let pods = service.pods.into_iter();
         pods.map(|endpoint| (endpoint.pod, endpoint.address.octets()[3], endpoint.ready)).collect()
     }
 
     #[test]
-    fn a_service_leads_to_where_the_pods_of_this_node_are_and_to_others_where_the_store_says() {
+    fn endpoints_use_local_state_only_for_own_pods() {
         let mut snapshot = Snapshot::default();
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"clusterIP": "10.213.0.20", "selector": {"app": "web"}, "ports": [{"port": 80}]}});
@@ -130,26 +134,29 @@ mod tests {
             create(&mut snapshot, &PODS, pod(name, address));
         }
         let snapshot = Arc::new(snapshot);
-        let right = put_right(&snapshot, &[seen("moved", Some(3), true), seen("starts", None, false)]);
-        assert_eq!(behind(&right), [("moved".to_owned(), 3, true), ("there".to_owned(), 2, true)]);
-        assert_eq!(right.revision(), snapshot.revision());
+        let overlaid = apply_overlay(&snapshot, &[presence("moved", Some(3), true), presence("starts", None, false)]);
+        assert_eq!(service_endpoints(&overlaid), [("moved".to_owned(), 3, true), ("there".to_owned(), 2, true)]);
+        assert_eq!(overlaid.revision(), snapshot.revision());
 
-        let mut earlier = seen("moved", None, false);
+        let mut earlier = presence("moved", None, false);
         earlier.pod.uid = "of an earlier pod".to_owned();
-        for agreed in [seen("moved", Some(2), true), seen("gone", Some(9), true), earlier] {
-            assert!(Arc::ptr_eq(&put_right(&snapshot, &[agreed]), &snapshot), "nothing is to be put right");
+        for unchanged in [presence("moved", Some(2), true), presence("gone", Some(9), true), earlier] {
+            assert!(
+                Arc::ptr_eq(&apply_overlay(&snapshot, &[unchanged]), &snapshot),
+                "the snapshot must be reused when nothing differs"
+            );
         }
     }
 
     #[tokio::test]
-    async fn what_either_side_learns_is_a_newer_state() {
+    async fn overlay_wakes_on_store_or_local_pod_change() {
         let (snapshots, newest) = watch::channel(Arc::new(Snapshot::default()));
         let (own, seen_here) = watch::channel(Vec::new());
-        let mut state = Firsthand::new(newest, seen_here);
-        _ = state.newest();
-        own.send_replace(vec![seen("web", Some(2), true)]);
+        let mut state = LocalOverlay::new(newest, seen_here);
+        _ = state.latest();
+        own.send_replace(vec![presence("web", Some(2), true)]);
         assert!(state.changed().await);
-        _ = state.newest();
+        _ = state.latest();
         snapshots.send_replace(Arc::new(Snapshot::default()));
         assert!(state.changed().await);
         drop(own);

@@ -1,9 +1,11 @@
-//! Renews this node's certificate long before it ends: the authority is in the store, and every node can open it.
+//! Node certificate renewal. Every node can unseal the CA in the store and renews its own
+//! certificate well before expiry.
 //!
-//! A machine that was off for long may learn only from the network how late it is, after its daemon has started. Until its certificate is
-//! renewed then, no other node lets it in.
+//! A machine that was off for a long time may get the correct time from the network only after its
+//! daemon has started. Other nodes reject it until its certificate is renewed.
 //!
-//! Invariant: the key and the node id stay; a new certificate is on disk before it is used.
+//! Invariant: the key and the node ID never change, and a new certificate is on disk before it is
+//! used.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,58 +17,58 @@ use quorate_proto::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{daemon::data_dir::Home, membership::cluster_secrets::Vault, reconcile_loop::Snapshots};
+use crate::{daemon::data_dir::DataDir, membership::cluster_secrets::SecretSealer, reconcile_loop::Snapshots};
 
-/// A certificate with less left than this is renewed: half of its thirty days.
-const LEFT: Duration = Duration::from_secs(15 * 24 * 3600);
-/// How often it is looked at: wall time may jump, and nobody says so.
-const LOOK: Duration = Duration::from_secs(10);
+/// Remaining validity below which a certificate is renewed: half of its thirty days.
+const RENEW_BEFORE: Duration = Duration::from_secs(15 * 24 * 3600);
+/// Interval between checks. Polling is needed because the wall clock can jump without notice.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What renewing needs.
-pub(super) struct Renewal {
+/// The certificate renewal task.
+pub(super) struct CertRenewal {
     pub(super) identity: Identity,
-    pub(super) home: Arc<Home>,
-    pub(super) vault: Vault,
+    pub(super) data_dir: Arc<DataDir>,
+    pub(super) sealer: SecretSealer,
     pub(super) snapshots: Snapshots,
     pub(super) mesh: Mesh,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) random: Arc<dyn Random>,
 }
 
-impl Renewal {
-    /// Renews whenever it is time, until the token is cancelled.
-    pub(super) async fn keep(mut self, shutdown: CancellationToken) {
-        let mut told = None;
+impl CertRenewal {
+    /// Renews the certificate whenever it is due, until `shutdown` is cancelled.
+    pub(super) async fn run(mut self, shutdown: CancellationToken) {
+        let mut last_logged = None;
         loop {
             let wall = self.clock.wall();
             if is_due(self.identity.credentials.not_after, wall) {
                 match self.renew(wall) {
                     Ok(identity) => {
-                        tracing::info!(until = %identity.credentials.not_after, "this node's certificate was renewed");
+                        tracing::info!(until = %identity.credentials.not_after, "renewed the node certificate");
                         self.identity = identity;
-                        told = None;
+                        last_logged = None;
                     }
                     Err(error) => {
                         let error = chain(&*error);
-                        if told.as_ref() != Some(&error) {
-                            tracing::warn!(error, "this node's certificate was not renewed; it is tried again soon");
-                            told = Some(error);
+                        if last_logged.as_ref() != Some(&error) {
+                            tracing::warn!(error, "failed to renew the node certificate; will retry");
+                            last_logged = Some(error);
                         }
                     }
                 }
             }
-            if shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_none() {
+            if shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_none() {
                 return;
             }
         }
     }
 
     fn renew(&self, wall: Timestamp) -> Result<Identity, Box<dyn std::error::Error + Send + Sync>> {
-        let authority = self.vault.authority(&self.snapshots.borrow())?;
+        let authority = self.sealer.authority(&self.snapshots.borrow())?;
         let old = &self.identity.credentials;
         let leaf = authority.issue_node(&old.key.signing_request()?, self.identity.node, wall, &*self.random)?;
         let identity = Identity::assemble(old.key.clone(), leaf, old.authorities.clone(), wall)?;
-        identity.store(self.home.path())?;
+        identity.store(self.data_dir.path())?;
         self.mesh.replace_identity(identity.clone())?;
         Ok(identity)
     }
@@ -74,7 +76,7 @@ impl Renewal {
 
 fn is_due(not_after: Timestamp, wall: Timestamp) -> bool {
     let left = not_after.as_second().saturating_sub(wall.as_second());
-    u64::try_from(left).is_ok_and(|left| left < LEFT.as_secs()) || left < 0
+    u64::try_from(left).is_ok_and(|left| left < RENEW_BEFORE.as_secs()) || left < 0
 }
 
 #[cfg(test)]
@@ -92,9 +94,9 @@ mod tests {
         cluster_config::{ClusterSettings, MAX_VOTERS},
         membership::{
             bootstrap,
-            registration::{self, Moment},
+            registration::{self, CreationContext},
         },
-        testing::{answering, nobody},
+        testing::{pending_handler, start_mesh},
     };
 
     fn at(day: i64) -> Timestamp {
@@ -102,15 +104,15 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_renewed_in_the_second_half_of_its_life_and_after_it() {
+    fn certificate_is_due_in_second_half_and_after_expiry() {
         let due = |day| is_due(at(30), at(day));
         assert_eq!([0, 14, 16, 29, 31].map(due), [false, false, true, true, true]);
     }
 
-    /// The day on a machine's clock.
-    struct Day(AtomicI64);
+    /// A wall clock that is set to a day number.
+    struct DayClock(AtomicI64);
 
-    impl Clock for Day {
+    impl Clock for DayClock {
         fn now(&self) -> Instant {
             Instant::default()
         }
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_learns_only_after_its_start_how_long_it_was_off_has_a_good_certificate_within_a_minute() {
+    async fn certificate_is_renewed_within_a_minute_of_clock_jump() {
         let directory = tempfile::tempdir().unwrap();
         let random: Arc<dyn Random> = Arc::new(SystemRandom);
         let settings = ClusterSettings {
@@ -131,33 +133,33 @@ mod tests {
             zone: "cluster.local".to_owned(),
             max_voters: MAX_VOTERS,
         };
-        let bootstrap::Founding { identity, key, record, .. } =
-            bootstrap::make(settings, "n1", &random, at(0)).unwrap();
-        let moment = Moment { wall: at(0), random: &*random };
+        let bootstrap::NewCluster { identity, key, record, .. } =
+            bootstrap::generate(settings, "n1", &random, at(0)).unwrap();
+        let context = CreationContext { wall: at(0), random: &*random };
         let secrets = record.founding.as_ref().unwrap();
-        let first = registration::found(&record.cluster, secrets, identity.node, "n1", &moment).unwrap();
+        let first = registration::bootstrap(&record.cluster, secrets, identity.node, "n1", &context).unwrap();
         let mut snapshot = Snapshot::default();
         snapshot.commit(&first.txn).unwrap();
         let (_snapshots, newest) = watch::channel(Arc::new(snapshot));
 
-        // It goes on where it was when the machine was switched off.
-        let clock = Arc::new(Day(AtomicI64::new(5)));
+        // The clock resumes from the time at which the machine was switched off.
+        let clock = Arc::new(DayClock(AtomicI64::new(5)));
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let time = Arc::clone(&clock) as Arc<dyn Clock>;
-        let mesh = answering(identity.clone(), nobody(), None, Arc::clone(&time), &stop);
-        let renewal = Renewal {
+        let mesh = start_mesh(identity.clone(), pending_handler(), None, Arc::clone(&time), &stop);
+        let renewal = CertRenewal {
             identity,
-            home: Arc::new(Home::open(directory.path()).unwrap()),
-            vault: Vault::new(key, Arc::clone(&random)),
+            data_dir: Arc::new(DataDir::open(directory.path()).unwrap()),
+            sealer: SecretSealer::new(key, Arc::clone(&random)),
             snapshots: newest,
             mesh,
             clock: time,
             random,
         };
-        tasks.spawn(renewal.keep(stop.clone()));
+        tasks.spawn(renewal.run(stop.clone()));
         let minute = Duration::from_secs(60);
         tokio::time::sleep(minute).await;
-        assert!(Identity::load(directory.path()).is_err(), "there was nothing to renew");
+        assert!(Identity::load(directory.path()).is_err(), "no renewal is due yet");
 
         clock.0.store(100, Ordering::SeqCst);
         tokio::time::sleep(minute).await;

@@ -1,60 +1,73 @@
-//! What a store is told before anybody else may use it: a new cluster's first objects, or that it goes on without its former members.
+//! Initial state of a store: a new cluster's first objects, or the cleanup of former members.
 //!
-//! Invariant: each is done once, whatever interrupts it: the record says that it is still to be done until it was.
+//! Both run before the store serves any other client.
+//!
+//! Invariant: each takes effect exactly once despite crashes, because the node record marks it as
+//! pending until it has completed.
 
 use std::time::Duration;
 
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     ids::NodeId,
-    kv::{query::Read, txn::Outcome},
+    kv::{query::ReadConsistency, txn::Outcome},
 };
 use quorate_raft::Store;
 
-use super::{Daemon, NOT_STARTED, gave_up, not_started};
+use super::{Daemon, NOT_STARTED, fatal_error, startup_error};
 use crate::{
     cache,
-    daemon::data_dir::Record,
-    membership::registration::{self, Moment},
-    recovery::member_cleanup::{self, Heir},
+    daemon::data_dir::NodeRecord,
+    membership::registration::{self, CreationContext},
+    recovery::member_cleanup::{self, SuccessorNode},
 };
 
-/// How long a store that goes on alone may take to lead: many times what an election takes.
-const ALONE: Duration = Duration::from_secs(60);
+/// Time for a restored or recovered store to become leader, which is many election timeouts.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Puts a new cluster's first objects into the store, if that was not done yet.
-pub(super) async fn found(daemon: &Daemon, record: &mut Record, node: NodeId, store: &Store) -> Result<(), Refusal> {
+/// Writes a new cluster's first objects to the store, if that is still pending.
+pub(super) async fn bootstrap_store(
+    daemon: &Daemon,
+    record: &mut NodeRecord,
+    node: NodeId,
+    store: &Store,
+) -> Result<(), ApiError> {
     let Some(secrets) = &record.founding else { return Ok(()) };
-    store.initialize().await.map_err(|error| not_started(&error))?;
-    let moment = Moment { wall: daemon.clock.wall(), random: &*daemon.random };
-    let first = registration::found(&record.cluster, secrets, node, &record.name, &moment)?;
+    store.initialize().await.map_err(|error| startup_error(&error))?;
+    let context = CreationContext { wall: daemon.clock.wall(), random: &*daemon.random };
+    let first = registration::bootstrap(&record.cluster, secrets, node, &record.name, &context)?;
     match store.propose(daemon.random.request_id(), first.txn).await {
-        Ok(Outcome::Applied(_)) => tracing::info!(cluster = %record.cluster.cluster_id, "a cluster was founded"),
-        Ok(Outcome::Stale(_)) => tracing::info!("the cluster was founded before"),
-        Err(error) => return Err(not_started(&error)),
+        Ok(Outcome::Applied(_)) => tracing::info!(cluster = %record.cluster.cluster_id, "bootstrapped a new cluster"),
+        Ok(Outcome::Stale(_)) => tracing::info!("the cluster is already bootstrapped"),
+        Err(error) => return Err(startup_error(&error)),
     }
     record.founding = None;
-    daemon.home.remember(record).map_err(|error| error.refusal(NOT_STARTED))
+    daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))
 }
 
-/// Tells a store that goes on without its former members what that means for its objects, if that was not done yet.
-pub(super) async fn adopt(daemon: &Daemon, record: &mut Record, node: NodeId, store: &Store) -> Result<(), Refusal> {
-    let Some(adoption) = &record.adoption else { return Ok(()) };
+/// Cleans up the objects of former members after a restore or recovery, if that is still pending.
+pub(super) async fn clean_up_former_members(
+    daemon: &Daemon,
+    record: &mut NodeRecord,
+    node: NodeId,
+    store: &Store,
+) -> Result<(), ApiError> {
+    let Some(kind) = &record.adoption else { return Ok(()) };
     let mut status = store.status();
     let leads = status.wait_for(|status| status.leading);
-    if tokio::time::timeout(ALONE, leads).await.is_err() {
-        return Err(gave_up("its store goes on alone, and did not come to lead"));
+    if tokio::time::timeout(LEADER_TIMEOUT, leads).await.is_err() {
+        return Err(fatal_error("the restored or recovered store did not become leader"));
     }
-    let heir = Heir { settings: &record.cluster, node, name: &record.name, adoption };
+    let successor = SuccessorNode { settings: &record.cluster, node, name: &record.name, kind };
     loop {
-        store.read(Read::Linearizable).await.map_err(|error| not_started(&error))?;
-        let snapshot = cache::load(store).map_err(|error| not_started(&error))?;
-        let moment = Moment { wall: daemon.clock.wall(), random: &*daemon.random };
-        let Some(txn) = member_cleanup::next(&snapshot, &heir, &moment)? else { break };
-        // A stale one was decided on what has changed since: it is decided anew.
-        store.propose(daemon.random.request_id(), txn).await.map_err(|error| not_started(&error))?;
+        store.read(ReadConsistency::Linearizable).await.map_err(|error| startup_error(&error))?;
+        let snapshot = cache::load(store).map_err(|error| startup_error(&error))?;
+        let context = CreationContext { wall: daemon.clock.wall(), random: &*daemon.random };
+        let Some(txn) = member_cleanup::next_txn(&snapshot, &successor, &context)? else { break };
+        // A stale transaction is recomputed in the next iteration.
+        store.propose(daemon.random.request_id(), txn).await.map_err(|error| startup_error(&error))?;
     }
-    tracing::info!(epoch = %record.epoch, "the store goes on without its former members");
+    tracing::info!(epoch = %record.epoch, "cleaned up the objects of former members");
     record.adoption = None;
-    daemon.home.remember(record).map_err(|error| error.refusal(NOT_STARTED))
+    daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))
 }

@@ -1,73 +1,78 @@
-//! How this machine becomes a member: it asks to, then writes down who it is.
+//! Joining a cluster: requests membership, then saves the node's identity.
 //!
-//! What it asks by is on its disk until its node runs (`node/mesh/src/join/begun.rs`). So whenever it is switched off in between, the same
-//! command asks again by the same request, and gets the same answer: what was written down of the first one counts for nothing.
+//! The join request stays on disk until the node first runs (see `node/mesh/src/join/pending.rs`),
+//! which makes joining idempotent. After a power failure, the same command repeats the same request
+//! and gets the same response. Any files saved from the first response are discarded.
 //!
-//! Invariant: nothing is thrown away that a node has ever run by, unless `--fresh` says so and the cluster has admitted this machine.
+//! Invariant: files of a node that has ever run are discarded only with `--fresh`, and only after
+//! the cluster has approved the join.
 
 use std::sync::Arc;
 
 use quorate_mesh::join::{self, Joiner};
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     join_token::Token,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{Daemon, NOT_STARTED};
 use crate::{
-    daemon::data_dir::{HomeError, Record},
-    membership::{join_approval::Place, registration},
+    daemon::data_dir::{DataDirError, NodeRecord},
+    membership::{join_approval::JoinSettings, registration},
 };
 
 impl Daemon {
-    /// What this machine remembers of a node, if it is one already; `None` if it is to join, for the first time or again.
-    pub(super) fn joined(&self) -> Result<Option<Record>, Refusal> {
-        let remembered = match self.home.startable() {
-            Err(HomeError::Joining(_)) => self.home.forget().map(|()| None),
-            remembered => remembered,
+    /// Loads the record if this machine is already a node. Returns `None` if it must join, or must
+    /// repeat an interrupted join.
+    pub(super) fn load_joined_record(&self) -> Result<Option<NodeRecord>, ApiError> {
+        let loaded = match self.data_dir.load_for_start() {
+            Err(DataDirError::Joining(_)) => self.data_dir.remove_node().map(|()| None),
+            loaded => loaded,
         };
-        remembered.map_err(|error| error.refusal(NOT_STARTED))
+        loaded.map_err(|error| error.to_api_error(NOT_STARTED))
     }
 
-    /// Joins the cluster of a token and writes down who this node is; with `fresh` in place of what was there.
+    /// Joins the token's cluster and saves this node's identity. With `fresh`, it replaces any
+    /// previous node.
     pub(super) async fn join(
         &self,
         token: &Token,
         fresh: bool,
         shutdown: &CancellationToken,
-    ) -> Result<Record, Refusal> {
-        registration::check_name(&self.name, registration::NOT_JOINED)?;
-        // The token is spent for whoever is admitted, also if nothing of that can be written down.
-        self.home.has_room().map_err(|error| error.refusal(NOT_STARTED))?;
+    ) -> Result<NodeRecord, ApiError> {
+        registration::check_name(&self.name, registration::JOIN_FAILED)?;
+        // Check first, because an approved join consumes the token even if its result cannot be
+        // saved.
+        self.data_dir.check_writable().map_err(|error| error.to_api_error(NOT_STARTED))?;
         let joiner = Joiner {
             name: &self.name,
             addresses: self.addresses.clone(),
             build: env!("CARGO_PKG_VERSION"),
-            home: self.home.path(),
+            data_dir: self.data_dir.path(),
         };
         let grant = join::join(token, joiner, Arc::clone(&self.clock), &*self.random, shutdown).await?;
-        let place: Place = serde_json::from_slice(&grant.settings).map_err(|error| {
-            Refusal::new(Reason::Internal, registration::NOT_JOINED, format!("the answer cannot be used: {error}"))
+        let join_settings: JoinSettings = serde_json::from_slice(&grant.settings).map_err(|error| {
+            ApiError::new(Reason::Internal, registration::JOIN_FAILED, format!("invalid join response: {error}"))
                 .hint("both machines should run the same version of quorate")
         })?;
-        let record = Record {
+        let record = NodeRecord {
             name: grant.name,
             incarnation: 0,
-            pod_range: place.pod_range,
-            cluster: place.cluster,
+            pod_range: join_settings.pod_range,
+            cluster: join_settings.cluster,
             peers: grant.peers,
             founding: None,
             has_store: false,
             left: false,
-            epoch: place.epoch,
+            epoch: join_settings.epoch,
             recovering: None,
             adoption: None,
         };
         if fresh {
-            self.home.forget().map_err(|error| error.refusal(NOT_STARTED))?;
+            self.data_dir.remove_node().map_err(|error| error.to_api_error(NOT_STARTED))?;
         }
-        self.write_down(&grant.identity, &grant.cluster_key, &record)?;
+        self.save_node_files(&grant.identity, &grant.cluster_key, &record)?;
         Ok(record)
     }
 }

@@ -1,17 +1,17 @@
-//! How many files the daemon may have open: as many as its machine lets it.
+//! Open file limit (`RLIMIT_NOFILE`) of the daemon.
 //!
-//! A port of a service is one, and a connection that the node carries is up to two. Who is started in a terminal may have 1024, since there are
-//! programs that can count no further: with those taken by five hundred clients, the store could open none of its own, and the node would end.
-//!
-//! Invariant: what the machine's administrator has set as the most is not exceeded.
+//! Each service port needs one descriptor, and each proxied connection up to two. Shells often set
+//! a soft limit of 1024 for programs that cannot handle more. Five hundred clients would exhaust
+//! that, and the node would exit because the store could not open its files. The daemon therefore
+//! raises the soft limit to the hard limit, and never changes the hard limit.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Raises the limit as far as this process may.
-pub fn raise() {
-    let of_files = Resource::RLIMIT_NOFILE;
-    if let Err(error) = getrlimit(of_files).and_then(|(_, most)| setrlimit(of_files, most, most)) {
-        tracing::warn!(%error, "this daemon may have no more files open than whoever started it");
+/// Raises the soft limit to the hard limit.
+pub fn raise_nofile_limit() {
+    let resource = Resource::RLIMIT_NOFILE;
+    if let Err(error) = getrlimit(resource).and_then(|(_, hard)| setrlimit(resource, hard, hard)) {
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
 }
 
@@ -20,11 +20,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_daemon_that_is_started_with_few_files_may_have_more() {
-        let of_files = Resource::RLIMIT_NOFILE;
-        let (_, most) = getrlimit(of_files).unwrap();
-        setrlimit(of_files, most - 1, most).unwrap();
-        raise();
-        assert_eq!(getrlimit(of_files).unwrap(), (most, most));
+    fn soft_limit_is_raised_to_hard_limit() {
+        let resource = Resource::RLIMIT_NOFILE;
+        let (_, hard) = getrlimit(resource).unwrap();
+        setrlimit(resource, hard - 1, hard).unwrap();
+        raise_nofile_limit();
+        assert_eq!(getrlimit(resource).unwrap(), (hard, hard));
     }
 }

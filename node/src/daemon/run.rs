@@ -1,20 +1,25 @@
-//! Runs a member's node for as long as it can be one: again when it begins anew, or has room again.
+//! The node's supervision loop: restarts the node in the same process for as long as it can be a
+//! member.
 //!
-//! A node that finds its data damaged begins anew as another member (`fenced.rs`), one whose disk is full waits for room, and one whose machine
-//! has moved starts again where it is now; all in this same process, while its containers go on. They stop only where somebody else has the pods:
-//! where the node runs elsewhere, too (`outlived.rs`), or the cluster was recovered without it (`left_behind.rs`).
+//! A node with a corrupt store rejoins under a new ID
+//! (`node/src/daemon/degraded/corrupt_store.rs`), one with a full disk waits for space, and one
+//! whose address has changed restarts at the new address. Its containers keep running throughout.
+//! They are stopped only if another node has the pods: when the identity is in use elsewhere
+//! (`node/src/daemon/degraded/duplicate_identity.rs`), or the cluster was recovered without this
+//! node (`node/src/daemon/degraded/stale_epoch.rs`).
 //!
-//! Invariant: a node begins again only when nothing of it is left: its tasks have ended, its store is closed, its port is free.
+//! Invariant: a node restarts only after its tasks have exited, its store is closed and its port is
+//! free.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use quorate_mesh::{Identity, LaterStart, join};
+use quorate_mesh::{Identity, NewerIncarnation, join};
 use quorate_proto::{
     clock::Timestamp,
-    error::{Reason, Refusal, chain},
-    rpc::cluster_status::Standing,
+    error::{ApiError, Reason, chain},
+    rpc::cluster_status::MemberState,
 };
-use quorate_raft::{FLOOR, Fault, lacks_room};
+use quorate_raft::{FLOOR, Fault, check_free_space};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -22,150 +27,170 @@ use super::{
     Daemon, NOT_STARTED, Settings,
     degraded::{
         corrupt_store,
-        disk_full::{self, Patience},
+        disk_full::{self, RestartBackoff},
         duplicate_identity, stale_epoch,
     },
-    gave_up, not_started, other_name,
-    shutdown::Ending,
-    start::{NotStarted, Started, bind, give_back, start},
+    fatal_error, rename_hint,
+    shutdown::ShutdownHandles,
+    start::{LaunchError, StartedNode, bind, clean_up_network, start},
+    startup_error,
 };
 use crate::{
-    daemon::data_dir::{Fenced, Record},
-    membership::{cluster_secrets::Vault, join_approval},
+    daemon::data_dir::{FenceRecord, NodeRecord},
+    membership::{cluster_secrets::SecretSealer, join_approval},
     peer::local_addresses,
     server::unix_socket,
 };
 
-/// How long a node that has left still answers on this machine.
-const FAREWELL: Duration = Duration::from_secs(2);
+/// Time for which a node that has left still serves local requests.
+const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// How a node's life ends.
-enum Ended {
-    /// It was told to.
+/// The reason why a run of the node ended.
+enum ExitReason {
+    /// Shutdown was requested.
     Stopped,
-    /// Its data is damaged, or the cluster went on without it, and that is written down.
+    /// The store is corrupt or the epoch is stale, and the fence has been persisted.
     Fenced,
-    /// The others know a later start of it.
-    Outlived(LaterStart),
-    /// Its machine is somewhere else than the others were told.
-    Moved(Vec<SocketAddr>),
+    /// Peers have seen a later incarnation of this node.
+    Superseded(NewerIncarnation),
+    /// The machine's addresses differ from the advertised ones.
+    AddressChanged(Vec<SocketAddr>),
 }
 
-/// Runs the node until `shutdown` is cancelled or it cannot go on: again as often as it begins anew, or had no room for something.
-pub(super) async fn run(mut daemon: Daemon, mut record: Record, shutdown: CancellationToken) -> Result<(), Refusal> {
-    if let Some(hint) = other_name(daemon.settings.name.as_deref(), &record.name) {
-        tracing::warn!(hint, "this node stays {}: --name counts only when a machine becomes a node", record.name);
+/// Runs the node until `shutdown` is cancelled or a fatal error occurs. Restarts it after
+/// recoverable failures, including a full disk.
+pub(super) async fn run(
+    mut daemon: Daemon,
+    mut record: NodeRecord,
+    shutdown: CancellationToken,
+) -> Result<(), ApiError> {
+    if let Some(hint) = rename_hint(daemon.settings.name.as_deref(), &record.name) {
+        tracing::warn!(
+            hint,
+            "ignoring --name, which applies only when a machine becomes a node: this node stays {}",
+            record.name
+        );
     }
-    let mut patience = Patience::default();
+    let mut backoff = RestartBackoff::default();
     loop {
         let began = daemon.clock.now();
-        let ended = Box::pin(go_on(&mut daemon, &mut record, &shutdown)).await;
+        let ended = Box::pin(supervise(&mut daemon, &mut record, &shutdown)).await;
         let because = match ended {
-            // One that has left has nothing to start for.
-            Err(refusal) if refusal.reason == Reason::StorageFull && !record.left => refusal.because,
+            // A node that has left has no reason to restart.
+            Err(error) if error.reason == Reason::StorageFull && !record.left => error.because,
             ended => return ended,
         };
-        let pause = patience.after(daemon.clock.now().since(began));
-        if shutdown.run_until_cancelled(disk_full::pause(&daemon, &because, pause)).await.is_none() {
+        let delay = backoff.next_delay(daemon.clock.now().since(began));
+        if shutdown.run_until_cancelled(disk_full::wait_before_restart(&daemon, &because, delay)).await.is_none() {
             return Ok(());
         }
     }
 }
 
-/// Runs the node as [`run`] does, until there is no room for something.
-async fn go_on(daemon: &mut Daemon, record: &mut Record, shutdown: &CancellationToken) -> Result<(), Refusal> {
+/// Runs the node like [`run`], but returns disk-full errors to the caller.
+async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &CancellationToken) -> Result<(), ApiError> {
     if record.incarnation == 0 {
-        // Whoever asks by the request that this node came of gets its id: nobody may, once it has lived.
-        join::end(daemon.home.path()).map_err(|error| not_started(&error))?;
+        // Replaying the join request would yield this node's ID, so remove it before the node first
+        // runs.
+        join::clear_pending(daemon.data_dir.path()).map_err(|error| startup_error(&error))?;
     }
     loop {
-        if let Some(fenced) = daemon.fenced()? {
+        if let Some(fenced) = daemon.load_fence_record()? {
             if fenced.left_behind.is_some() {
-                duplicate_identity::stand_aside(daemon, record, stale_epoch::refusal(&fenced), shutdown).await;
+                duplicate_identity::run_inactive(daemon, record, stale_epoch::stale_epoch_error(&fenced), shutdown)
+                    .await;
                 return Ok(());
             }
-            let answering = answer_fenced(daemon, &fenced, record);
+            let rejecting = serve_fenced(daemon, &fenced, record);
             let renewed = tokio::select! {
-                renewed = daemon.take_new_id(&fenced, record, shutdown) => renewed?,
-                refusal = answering => return Err(refusal),
+                renewed = daemon.obtain_new_id(&fenced, record, shutdown) => renewed?,
+                refusal = rejecting => return Err(refusal),
             };
             let Some(renewed) = renewed else { return Ok(()) };
-            daemon.begin_anew(&fenced, &renewed)?;
+            daemon.reset_store(&fenced, &renewed)?;
             *record = renewed;
         }
         let original = async {
-            room(daemon).await;
-            duplicate_identity::original(daemon, record).await
+            wait_for_store_space(daemon).await;
+            duplicate_identity::find_original(daemon, record).await
         };
         match shutdown.run_until_cancelled(original).await {
             None => return Ok(()),
             Some(Some(address)) => {
-                duplicate_identity::stand_aside(daemon, record, duplicate_identity::copied(address), shutdown).await;
+                duplicate_identity::run_inactive(daemon, record, duplicate_identity::copy_error(address), shutdown)
+                    .await;
                 return Ok(());
             }
             Some(None) => {}
         }
-        match live(daemon, record, shutdown).await? {
-            Ended::Stopped => {
+        match run_once(daemon, record, shutdown).await? {
+            ExitReason::Stopped => {
                 if record.left {
-                    give_back(daemon, record).await;
+                    clean_up_network(daemon, record).await;
                     daemon
-                        .home
-                        .forget_secrets()
-                        .map_err(|error| error.refusal("the cluster's secrets are still here"))?;
+                        .data_dir
+                        .remove_secrets()
+                        .map_err(|error| error.to_api_error("failed to remove the cluster's secrets"))?;
                 }
                 return Ok(());
             }
-            Ended::Fenced => {}
-            Ended::Moved(addresses) => {
-                tracing::warn!(?addresses, "this machine has another address: its node starts again there");
+            ExitReason::Fenced => {}
+            ExitReason::AddressChanged(addresses) => {
+                tracing::warn!(?addresses, "this machine's address changed; restarting the node");
                 daemon.addresses = addresses;
             }
-            Ended::Outlived(later) => {
-                // The next start is the latest, whatever the clock says then.
+            ExitReason::Superseded(later) => {
+                // Make the next incarnation the highest, regardless of the clock.
                 record.incarnation = record.incarnation.max(later.incarnation);
-                daemon.home.remember(record).map_err(|error| error.refusal(NOT_STARTED))?;
-                if later.lives {
-                    duplicate_identity::stand_aside(daemon, record, duplicate_identity::refusal(), shutdown).await;
+                daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
+                if later.is_connected {
+                    duplicate_identity::run_inactive(daemon, record, duplicate_identity::superseded_error(), shutdown)
+                        .await;
                     return Ok(());
                 }
-                tracing::warn!("the others remember a later start of this node, and hear nobody else: it starts again");
+                tracing::warn!(
+                    "peers have seen a later incarnation of this node, which is not running; restarting the node"
+                );
             }
         }
     }
 }
 
-/// Waits until there is room to open the store.
-async fn room(daemon: &Daemon) {
-    disk_full::wait(daemon, || lacks_room(&daemon.home.store(), FLOOR)).await;
+/// Waits until there is enough disk space to open the store.
+async fn wait_for_store_space(daemon: &Daemon) {
+    disk_full::wait_for_space(daemon, || check_free_space(&daemon.data_dir.store(), FLOOR)).await;
 }
 
-/// Tells whoever asks on this machine that the node is fenced; returns only if it cannot.
-async fn answer_fenced(daemon: &Daemon, fenced: &Fenced, record: &Record) -> Refusal {
+/// Rejects local requests because the node is fenced. Returns only if the socket fails.
+async fn serve_fenced(daemon: &Daemon, fenced: &FenceRecord, record: &NodeRecord) -> ApiError {
     match bind(daemon) {
         Ok(listener) => {
-            let alone = corrupt_store::others(fenced, record).is_empty();
-            unix_socket::refuse(&listener, corrupt_store::refusal(fenced, alone)).await
+            let alone = corrupt_store::peer_addresses(fenced, record).is_empty();
+            unix_socket::reject_all(&listener, corrupt_store::fenced_error(fenced, alone)).await
         }
-        Err(refusal) => refusal,
+        Err(error) => error,
     }
 }
 
 /// Runs the node once.
-async fn live(daemon: &Daemon, record: &mut Record, shutdown: &CancellationToken) -> Result<Ended, Refusal> {
-    let identity = Identity::load(daemon.home.path()).map_err(|error| not_started(&error))?;
-    if let Some(lost) = corrupt_store::lost(daemon, record) {
-        return daemon.fence(&identity, &lost).map(|_| Ended::Fenced);
+async fn run_once(
+    daemon: &Daemon,
+    record: &mut NodeRecord,
+    shutdown: &CancellationToken,
+) -> Result<ExitReason, ApiError> {
+    let identity = Identity::load(daemon.data_dir.path()).map_err(|error| startup_error(&error))?;
+    if let Some(lost) = corrupt_store::missing_store(daemon, record) {
+        return daemon.fence(&identity, &lost).map(|_| ExitReason::Fenced);
     }
-    record.incarnation = next_start(record.incarnation, daemon.clock.wall());
-    daemon.home.remember(record).map_err(|error| error.refusal(NOT_STARTED))?;
-    let key = daemon.home.cluster_key().map_err(|error| error.refusal(NOT_STARTED))?;
-    let vault = Vault::new(key, Arc::clone(&daemon.random));
+    record.incarnation = next_incarnation(record.incarnation, daemon.clock.wall());
+    daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
+    let key = daemon.data_dir.cluster_key().map_err(|error| error.to_api_error(NOT_STARTED))?;
+    let sealer = SecretSealer::new(key, Arc::clone(&daemon.random));
 
-    let ending = Ending::default();
-    let started = start(daemon, record, identity.clone(), vault, &ending, shutdown).await;
+    let handles = ShutdownHandles::default();
+    let started = start(daemon, record, identity.clone(), sealer, &handles, shutdown).await;
     if started.is_err()
-        && let Some(store) = ending.store.get()
+        && let Some(store) = handles.store.get()
     {
         store.shutdown().await;
     }
@@ -173,60 +198,66 @@ async fn live(daemon: &Daemon, record: &mut Record, shutdown: &CancellationToken
         Ok(started) => {
             tracing::info!(node = record.name, cluster = %record.cluster.cluster_id, "the node is up");
             let store = started.store.clone();
-            let ended = watch_over(daemon, record, &identity, started, &ending.stop, shutdown).await;
-            tracing::info!("the node stops; its containers go on");
+            let ended = wait_for_exit(daemon, record, &identity, started, &handles.stop, shutdown).await;
+            tracing::info!("stopping the node; its containers continue to run");
             store.shutdown().await;
             ended
         }
-        Err(NotStarted::Damaged(because)) => daemon.fence(&identity, &because).map(|_| Ended::Fenced),
-        Err(NotStarted::Stopped) => Ok(Ended::Stopped),
-        Err(NotStarted::Refused(refusal)) => Err(refusal),
+        Err(LaunchError::Corrupt(because)) => daemon.fence(&identity, &because).map(|_| ExitReason::Fenced),
+        Err(LaunchError::Stopped) => Ok(ExitReason::Stopped),
+        Err(LaunchError::Failed(refusal)) => Err(refusal),
     };
-    ending.wait().await;
+    handles.wait().await;
     result
 }
 
-/// The number of a start: greater than that of the one before, also if the clock was set back; and by the clock, since an older copy of the
-/// directory does not know how many there were, and its peers hear only the latest.
-fn next_start(before: u64, wall: Timestamp) -> u64 {
+/// Returns the incarnation number for a start.
+///
+/// It exceeds the previous one even if the clock was set back. It also follows the clock, because
+/// an older copy of the directory does not know of later starts and peers accept only the highest
+/// incarnation.
+fn next_incarnation(before: u64, wall: Timestamp) -> u64 {
     let now = u64::try_from(wall.as_millisecond()).unwrap_or_default();
     now.max(before.saturating_add(1))
 }
 
-/// Waits for what ends the node, and remembers where its peers are meanwhile.
-async fn watch_over(
+/// Waits for an event that ends this run, and persists peer addresses in the meantime.
+async fn wait_for_exit(
     daemon: &Daemon,
-    record: &mut Record,
+    record: &mut NodeRecord,
     identity: &Identity,
-    started: Started,
+    started: StartedNode,
     stop: &CancellationToken,
     shutdown: &CancellationToken,
-) -> Result<Ended, Refusal> {
-    let Started { store, mut snapshots, mut standing, mut later, survivors } = started;
+) -> Result<ExitReason, ApiError> {
+    let StartedNode { store, mut snapshots, mut member_state, mut later_start, epoch_monitor } = started;
     let mut status = store.status();
     let Settings { listen, advertise, .. } = &daemon.settings;
-    let moved = local_addresses::moved(&daemon.addresses, || local_addresses::told(*listen, advertise));
-    let left_behind = survivors.followed();
-    tokio::pin!(moved, left_behind);
+    let moved = local_addresses::wait_for_address_change(&daemon.addresses, || {
+        local_addresses::to_advertise(*listen, advertise)
+    });
+    let superseded_epoch = epoch_monitor.wait_until_superseded();
+    tokio::pin!(moved, superseded_epoch);
     snapshots.mark_changed();
     let fault = loop {
         tokio::select! {
-            // That it has left is written down also if it is told to stop: it would start again as what it was.
+            // Persist the departure even if shutdown is requested too. Otherwise the node would
+            // restart as a member.
             biased;
-            () = left(&mut standing) => {
+            () = wait_until_left(&mut member_state) => {
                 record.left = true;
-                daemon.home.remember(record).map_err(|error| error.refusal("that this node has left was not written down"))?;
-                shutdown.run_until_cancelled(tokio::time::sleep(FAREWELL)).await;
-                return Ok(Ended::Stopped);
+                daemon.data_dir.save_record(record).map_err(|error| error.to_api_error("failed to record that this node has left"))?;
+                shutdown.run_until_cancelled(tokio::time::sleep(LEAVE_GRACE_PERIOD)).await;
+                return Ok(ExitReason::Stopped);
             }
-            epoch = &mut left_behind => {
+            epoch = &mut superseded_epoch => {
                 stale_epoch::fence(daemon, identity, &store, epoch).await?;
-                return Ok(Ended::Fenced);
+                return Ok(ExitReason::Fenced);
             }
-            () = shutdown.cancelled() => return Ok(Ended::Stopped),
-            addresses = &mut moved => return Ok(Ended::Moved(addresses)),
-            later = started_later(&mut later) => return Ok(Ended::Outlived(later)),
-            () = stop.cancelled() => return Err(gave_up("a part of the node failed; its log says which")),
+            () = shutdown.cancelled() => return Ok(ExitReason::Stopped),
+            addresses = &mut moved => return Ok(ExitReason::AddressChanged(addresses)),
+            later_start = wait_for_later_start(&mut later_start) => return Ok(ExitReason::Superseded(later_start)),
+            () = stop.cancelled() => return Err(fatal_error("a component of the node failed; see the daemon log")),
             failed = status.wait_for(|status| status.fault.is_some()) => {
                 break failed.ok().and_then(|status| status.fault.clone());
             }
@@ -234,46 +265,48 @@ async fn watch_over(
                 let peers = join_approval::peers(&snapshots.borrow_and_update());
                 if !peers.is_empty() && peers != record.peers {
                     record.peers = peers;
-                    // Only a node that loses its store needs it.
-                    if let Err(error) = daemon.home.remember(record) {
-                        tracing::warn!(error = %chain(&error), "where the other nodes are was not written down");
+                    // Not fatal, because the addresses are needed only if the store is lost.
+                    if let Err(error) = daemon.data_dir.save_record(record) {
+                        tracing::warn!(error = %chain(&error), "failed to save peer addresses");
                     }
                 }
             }
         }
     };
     match fault {
-        Some(fault) if fault.is_damage() => {
+        Some(fault) if fault.is_data_loss() => {
             let fenced = daemon.fence(identity, &fault.to_string())?;
-            // Until there is a new id, pods, names and routes go on with what was known last.
+            // Until there is a new ID, pods, DNS and routes keep using the last known state.
             tokio::select! {
                 () = stop.cancelled() => {}
-                renewed = daemon.take_new_id(&fenced, record, shutdown) => match renewed? {
+                renewed = daemon.obtain_new_id(&fenced, record, shutdown) => match renewed? {
                     Some(renewed) => *record = renewed,
-                    None => return Ok(Ended::Stopped),
+                    None => return Ok(ExitReason::Stopped),
                 }
             }
-            Ok(Ended::Fenced)
+            Ok(ExitReason::Fenced)
         }
-        Some(Fault::Full(because)) => Err(Refusal { reason: Reason::StorageFull, ..gave_up(&because) }),
-        fault => Err(gave_up(&fault.map_or_else(|| "the store ended".to_owned(), |fault| fault.to_string()))),
+        Some(Fault::Full(because)) => Err(ApiError { reason: Reason::StorageFull, ..fatal_error(&because) }),
+        fault => Err(fatal_error(
+            &fault.map_or_else(|| "the store stopped unexpectedly".to_owned(), |fault| fault.to_string()),
+        )),
     }
 }
 
 /// Waits until the node has left its cluster.
-async fn left(standing: &mut watch::Receiver<Standing>) {
-    if standing.wait_for(|standing| *standing == Standing::Left).await.is_err() {
-        // Whoever told the standing has ended with the rest of the node.
+async fn wait_until_left(member_state: &mut watch::Receiver<MemberState>) {
+    if member_state.wait_for(|member_state| *member_state == MemberState::Left).await.is_err() {
+        // The sender has stopped with the rest of the node.
         std::future::pending::<()>().await;
     }
 }
 
-/// Waits until a peer says that it knows a later start of this node.
-async fn started_later(told: &mut watch::Receiver<Option<LaterStart>>) -> LaterStart {
-    let later = told.wait_for(Option::is_some).await.ok().and_then(|later| *later);
+/// Waits until a peer reports a later incarnation of this node.
+async fn wait_for_later_start(reports: &mut watch::Receiver<Option<NewerIncarnation>>) -> NewerIncarnation {
+    let later = reports.wait_for(Option::is_some).await.ok().and_then(|later| *later);
     match later {
         Some(later) => later,
-        // The mesh has ended with the rest of the node.
+        // The mesh has stopped with the rest of the node.
         None => std::future::pending().await,
     }
 }
@@ -283,10 +316,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_start_is_later_than_the_one_before_also_when_the_clock_was_set_back() {
+    fn incarnation_increases_even_if_clock_goes_back() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let first = next_start(0, at(1_800_000_000));
-        assert_eq!([at(1_700_000_000), at(-1)].map(|wall| next_start(first, wall)), [first + 1; 2]);
-        assert!(next_start(0, at(1_800_000_001)) > first, "an older copy of the directory knows of no start before");
+        let first = next_incarnation(0, at(1_800_000_000));
+        assert_eq!([at(1_700_000_000), at(-1)].map(|wall| next_incarnation(first, wall)), [first + 1; 2]);
+        assert!(
+            next_incarnation(0, at(1_800_000_001)) > first,
+            "an older copy of the directory must still get a higher incarnation"
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! What has to end before a node may begin again in this same process.
+//! Node shutdown: everything that must stop before the node can restart in the same process.
 //!
-//! Invariant: whoever waits for the ending finds the port free afterwards, or was told that it may not be.
+//! Invariant: after the wait, either the port is free or a warning has been logged.
 
 use std::time::Duration;
 
@@ -9,32 +9,37 @@ use quorate_raft::Store;
 use tokio::{sync::SetOnce, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// How long the parts may take to stop.
-const STOP: Duration = Duration::from_secs(10);
+/// Time that the components have to stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The parts of a node that runs, as far as they have to end.
+/// Handles to the components of a running node that must be stopped.
 #[derive(Default)]
-pub(super) struct Ending {
+pub(super) struct ShutdownHandles {
     pub(super) tasks: TaskTracker,
     pub(super) stop: CancellationToken,
     pub(super) port: SetOnce<PortInUse>,
-    /// Is there once it is open, also if the rest does not start. Whoever runs the node closes it.
+    /// Set once the store is open, even if the rest of the startup fails. The task that runs the
+    /// node closes it.
     pub(super) store: SetOnce<Store>,
 }
 
-impl Ending {
-    /// Stops everything, and waits until it has ended.
+impl ShutdownHandles {
+    /// Stops all tasks and waits for them to exit and for the port to be released.
     pub(super) async fn wait(self) {
         self.stop.cancel();
         self.tasks.close();
         let ended = async {
             self.tasks.wait().await;
             if let Some(port) = self.port.get() {
-                port.freed().await;
+                port.released().await;
             }
         };
-        if timeout(STOP, ended).await.is_err() {
-            tracing::warn!("{} tasks, or the port, did not end within {} s", self.tasks.len(), STOP.as_secs());
+        if timeout(SHUTDOWN_TIMEOUT, ended).await.is_err() {
+            tracing::warn!(
+                "shutdown timed out: {} tasks are still running or the port is still in use after {} s",
+                self.tasks.len(),
+                SHUTDOWN_TIMEOUT.as_secs()
+            );
         }
     }
 }

@@ -1,17 +1,17 @@
-//! Starts a member's node: the port first, then the store, then everything else.
+//! Node startup: opens the port, then the store, then everything else.
 //!
-//! Invariant: streams of others are answered only by parts that are whole; until then they wait.
+//! Invariant: incoming streams wait until the component that serves them is fully initialised.
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use quorate_dns::{Names, Settings as NameSettings};
-use quorate_mesh::{Handlers, Identity, LaterStart, LinkClass, Mesh, WeakMesh};
+use quorate_dns::{Responder, Settings as NameSettings};
+use quorate_mesh::{Handlers, Identity, LinkClass, Mesh, NewerIncarnation, WeakMesh};
 use quorate_network::proxy::kernel::redirect::PodNetwork;
 use quorate_objects::kinds::NODES;
 use quorate_proto::{
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     ids::NodeId,
-    rpc::cluster_status::Standing,
+    rpc::cluster_status::MemberState,
 };
 use quorate_raft::{BALLAST, Config as StoreConfig, Fault, OpenError, Storage, Store, Timing};
 use tokio::{
@@ -22,266 +22,278 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     BRIDGE, Daemon, Engine, NOT_STARTED,
-    cert_renewal::Renewal,
-    degraded::stale_epoch::Survivors,
-    gave_up,
-    initial_state::{adopt, found},
-    not_started,
-    shutdown::Ending,
+    cert_renewal::CertRenewal,
+    degraded::stale_epoch::EpochMonitor,
+    fatal_error,
+    initial_state::{bootstrap_store, clean_up_former_members},
+    shutdown::ShutdownHandles,
+    startup_error,
 };
 use crate::{
-    daemon::data_dir::Record,
+    daemon::data_dir::NodeRecord,
     local::resolv_conf,
     membership::{
-        cluster_secrets::Vault,
-        join_approval::{Gate, LateGate},
+        cluster_secrets::SecretSealer,
+        join_approval::{DeferredJoinApprover, JoinApprover},
         registration,
     },
-    node::{Node, Own, Parts},
+    node::{LocalNode, Node, NodeDeps},
     peer::{
-        mdns::Lan,
-        mesh::{self, MeshLinks, NamesOverQuic, Reception},
+        mdns::MdnsDiscovery,
+        mesh::{self, DoqHandler, MeshTransport, StreamAcceptor},
         raft_transport::RaftNetwork,
     },
     reconcile_loop::Snapshots,
     server::{
-        https::{self, Gateway},
+        https::{self, HttpsServer},
         unix_socket,
     },
     version,
 };
 
-/// A store is usually open by then: whoever asks has waited, and gets an answer.
-const QUICK: Duration = Duration::from_secs(1);
+/// Time within which a store usually opens. Local requests wait this long before they are rejected.
+const OPEN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// What is needed before it is there: the port accepts streams for parts that still have to be built over it.
+/// Slots for components that are created later. The port accepts streams for components that are
+/// themselves built on it.
 #[derive(Default, Clone)]
-struct Later {
+struct DeferredComponents {
     mesh: Arc<SetOnce<WeakMesh>>,
     services: Arc<SetOnce<crate::server::Services>>,
-    gate: Arc<SetOnce<Gate>>,
+    approver: Arc<SetOnce<JoinApprover>>,
     snapshots: Arc<SetOnce<Snapshots>>,
 }
 
-/// What runs.
-pub(super) struct Started {
+/// Handles to a started node.
+pub(super) struct StartedNode {
     pub(super) store: Store,
     pub(super) snapshots: Snapshots,
-    pub(super) standing: watch::Receiver<Standing>,
-    pub(super) later: watch::Receiver<Option<LaterStart>>,
-    pub(super) survivors: Survivors,
+    pub(super) member_state: watch::Receiver<MemberState>,
+    pub(super) later_start: watch::Receiver<Option<NewerIncarnation>>,
+    pub(super) epoch_monitor: EpochMonitor,
 }
 
-/// Why a node does not run.
-pub(super) enum NotStarted {
-    /// Its store is damaged.
-    Damaged(String),
-    /// It was told to stop, and its store was not open yet.
+/// An error from starting a node.
+pub(super) enum LaunchError {
+    /// The store is corrupt.
+    Corrupt(String),
+    /// Shutdown was requested before the store was open.
     Stopped,
-    /// Anything else.
-    Refused(Refusal),
+    /// Any other error.
+    Failed(ApiError),
 }
 
-impl From<Refusal> for NotStarted {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+impl From<ApiError> for LaunchError {
+    fn from(error: ApiError) -> Self {
+        Self::Failed(error)
     }
 }
 
-impl From<OpenError> for NotStarted {
+impl From<OpenError> for LaunchError {
     fn from(error: OpenError) -> Self {
         match error {
-            error if error.is_damage() => Self::Damaged(chain(&error)),
-            OpenError::Newer { .. } => Self::Refused(not_started(&error).hint(
-                "its data is whole: start the newer version again; for the way back, see docs/operating/running.md",
+            error if error.is_corruption() => Self::Corrupt(chain(&error)),
+            OpenError::NewerFormat { .. } => Self::Failed(startup_error(&error).hint(
+                "the data is intact: start the newer version again; to downgrade, see docs/operating/running.md",
             )),
-            error => Self::Refused(not_started(&error)),
+            error => Self::Failed(startup_error(&error)),
         }
     }
 }
 
 /// Opens the local socket.
-pub(super) fn bind(daemon: &Daemon) -> Result<UnixListener, Refusal> {
+pub(super) fn bind(daemon: &Daemon) -> Result<UnixListener, ApiError> {
     unix_socket::bind(&daemon.settings.socket).map_err(|error| {
         let path = daemon.settings.socket.display();
         let hint = match error.kind() {
             std::io::ErrorKind::AddrInUse => {
-                "a machine is one node: stop the other daemon, or start this one with --simulated"
+                "a machine can run only one node: stop the other daemon, or start this one with --simulated"
             }
             _ => "run it as root, or, with --simulated, choose another --data-dir",
         };
-        Refusal::new(Reason::Invalid, NOT_STARTED, format!("the local socket {path} cannot be made: {error}"))
+        ApiError::new(Reason::Invalid, NOT_STARTED, format!("failed to create the local socket {path}: {error}"))
             .hint(hint)
     })
 }
 
-/// Tells whoever asks on this machine why this node does nothing.
-pub(super) async fn refuse(daemon: &Daemon, refusal: Refusal) {
+/// Rejects all requests on the local socket with the given error.
+pub(super) async fn reject_local_requests(daemon: &Daemon, error: ApiError) {
     match bind(daemon) {
-        Ok(listener) => drop(unix_socket::refuse(&listener, refusal).await),
-        Err(refusal) => tracing::warn!(because = refusal.because, "nobody can ask this node why"),
+        Ok(listener) => drop(unix_socket::reject_all(&listener, error).await),
+        Err(error) => {
+            tracing::warn!(because = error.because, "failed to open the local socket to report the node's state")
+        }
     }
 }
 
-/// Tells whoever asks on this machine why there is no answer yet, if the store takes long to open. Goes on until it is dropped.
-async fn refuse_meanwhile(listener: &UnixListener) -> Refusal {
-    tokio::time::sleep(QUICK).await;
-    let because = "its node starts, and still reads what it has kept: all of it, if it was not stopped in good order";
-    let refusal = Refusal::new(Reason::Unavailable, "the request was not done", because);
-    unix_socket::refuse(listener, refusal.hint("the log of the daemon says how far it has come")).await
+/// Rejects local requests with an explanation while the store is slow to open. Runs until it is
+/// dropped.
+async fn reject_while_opening(listener: &UnixListener) -> ApiError {
+    tokio::time::sleep(OPEN_GRACE_PERIOD).await;
+    let because = "the node is starting and still opening its store; after an unclean shutdown it verifies all data \
+        first";
+    let error = ApiError::new(Reason::Unavailable, "failed to handle the request", because);
+    unix_socket::reject_all(listener, error.hint("see the daemon log for progress")).await
 }
 
-/// Waits until the store is open. Nobody who stops the daemon waits for one that takes long: the next start reads it again.
-async fn opened<T>(
+/// Waits until the store is open. Shutdown does not wait for a slow open, because the next start
+/// reads the store again.
+async fn wait_for_store<T>(
     opening: impl Future<Output = Result<T, OpenError>>,
     listener: &UnixListener,
     shutdown: &CancellationToken,
-) -> Result<T, NotStarted> {
+) -> Result<T, LaunchError> {
     let stopped = async {
         shutdown.cancelled().await;
-        // One that is open in a moment is closed in good order.
-        tokio::time::sleep(QUICK).await;
+        // Wait briefly, so that a store that is almost open can be closed cleanly.
+        tokio::time::sleep(OPEN_GRACE_PERIOD).await;
     };
     tokio::select! {
         biased;
         opened = opening => Ok(opened?),
-        refusal = Box::pin(refuse_meanwhile(listener)) => Err(refusal.into()),
-        () = stopped => Err(NotStarted::Stopped),
+        error = Box::pin(reject_while_opening(listener)) => Err(error.into()),
+        () = stopped => Err(LaunchError::Stopped),
     }
 }
 
-/// Starts everything, in order. It goes on to the end also if `shutdown` is cancelled, unless the store takes long to open.
+/// Starts all components in order. Runs to completion even if `shutdown` is cancelled, unless the
+/// store is slow to open.
 pub(super) async fn start(
     daemon: &Daemon,
-    record: &mut Record,
+    record: &mut NodeRecord,
     identity: Identity,
-    vault: Vault,
-    ending: &Ending,
+    sealer: SecretSealer,
+    handles: &ShutdownHandles,
     shutdown: &CancellationToken,
-) -> Result<Started, NotStarted> {
-    let Ending { tasks, stop, .. } = ending;
+) -> Result<StartedNode, LaunchError> {
+    let ShutdownHandles { tasks, stop, .. } = handles;
     let simulated = daemon.settings.engine == Engine::Simulated;
-    let (node, later) = (identity.node, Later::default());
+    let (node, deferred) = (identity.node, DeferredComponents::default());
     let listener = bind(daemon)?;
-    let (names, name_settings) = names(daemon, record, simulated, tasks, stop).await?;
-    let mesh = mesh(daemon, record, identity.clone(), &later, names.clone(), ending)?;
-    // Before the services of the cluster, one of which may ask for the same port. Whoever connects already waits, as over QUIC.
+    let (responder, dns_settings) = start_dns(daemon, record, simulated, tasks, stop).await?;
+    let mesh = start_mesh(daemon, record, identity.clone(), &deferred, responder.clone(), handles)?;
+    // Bind before the cluster's services, one of which may use the same port. Early clients wait,
+    // as they do over QUIC.
     let tcp = https::bind(mesh.local_address());
 
-    let links = Arc::new(MeshLinks::new(Arc::clone(&later.mesh)));
+    let links = Arc::new(MeshTransport::new(Arc::clone(&deferred.mesh)));
     let config = StoreConfig { ballast: BALLAST, ..StoreConfig::new(record.cluster.cluster_id, node, Timing::QUICK) };
     let opening = Box::pin(Store::open(
         config,
-        Storage::Disk(daemon.home.store()),
+        Storage::Disk(daemon.data_dir.store()),
         Arc::new(RaftNetwork::new(Arc::clone(&links) as _)),
         Arc::clone(&daemon.random),
         tasks.clone(),
         stop.clone(),
     ));
-    let store = opened(opening, &listener, shutdown).await?;
-    if ending.store.set(store.clone()).is_err() {
-        return Err(gave_up("the store was opened twice").into());
+    let store = wait_for_store(opening, &listener, shutdown).await?;
+    if handles.store.set(store.clone()).is_err() {
+        return Err(fatal_error("the store was opened twice").into());
     }
     if !record.has_store {
         record.has_store = true;
-        daemon.home.remember(record).map_err(|error| error.refusal(NOT_STARTED))?;
+        daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
     }
-    found(daemon, record, node, &store).await?;
-    adopt(daemon, record, node, &store).await?;
+    bootstrap_store(daemon, record, node, &store).await?;
+    clean_up_former_members(daemon, record, node, &store).await?;
 
-    let own = Own {
+    let local = LocalNode {
         node,
         name: record.name.clone(),
         incarnation: record.incarnation,
         addresses: daemon.addresses.clone(),
         version: version(),
     };
-    let parts = Parts {
-        own,
+    let parts = NodeDeps {
+        local,
         settings: record.cluster.clone(),
-        vault: vault.clone(),
+        sealer: sealer.clone(),
         store: store.clone(),
         links: Arc::clone(&links) as _,
         runtime: daemon.runtime(record.cluster.cluster_id, &record.name, record.pod_range),
         simulated,
         cores: std::thread::available_parallelism().map_or(1, usize::from),
-        names: Some((names, name_settings)),
-        carries: (!simulated).then(|| pod_network(record)),
+        dns: Some((responder, dns_settings)),
+        pod_network: (!simulated).then(|| pod_network(record)),
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
     };
     let running = Node::start(parts, tasks, stop).map_err(|error| {
-        // What was read may be what is damaged.
-        let damage = store.fault().filter(Fault::is_damage);
-        damage.map_or_else(|| NotStarted::Refused(not_started(&error)), |fault| NotStarted::Damaged(fault.to_string()))
+        // The failure may come from reading corrupt data.
+        let corruption = store.fault().filter(Fault::is_data_loss);
+        corruption
+            .map_or_else(|| LaunchError::Failed(startup_error(&error)), |fault| LaunchError::Corrupt(fault.to_string()))
     })?;
-    let renewal = Renewal {
+    let renewal = CertRenewal {
         identity: identity.clone(),
-        home: Arc::clone(&daemon.home),
-        vault: vault.clone(),
+        data_dir: Arc::clone(&daemon.data_dir),
+        sealer: sealer.clone(),
         snapshots: running.snapshots.clone(),
         mesh: mesh.clone(),
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
     };
-    tasks.spawn(renewal.keep(stop.clone()));
-    tasks.spawn(mesh::keep_refused(mesh.clone(), running.refused.clone(), stop.clone()));
-    tasks.spawn(mesh::greet(mesh.clone(), links, store.clone(), running.snapshots.clone(), stop.clone()));
-    let places = daemon.settings.peers.clone();
-    tasks.spawn(mesh::seek(mesh.clone(), places, store.status(), stop.clone()));
+    tasks.spawn(renewal.run(stop.clone()));
+    tasks.spawn(mesh::watch_rejections(mesh.clone(), running.rejected.clone(), stop.clone()));
+    tasks.spawn(mesh::maintain_peers(mesh.clone(), links, store.clone(), running.snapshots.clone(), stop.clone()));
+    let seed_peers = daemon.settings.peers.clone();
+    tasks.spawn(mesh::probe_seeds(mesh.clone(), seed_peers, store.status(), stop.clone()));
     let (cluster, addresses) = (record.cluster.cluster_id, daemon.addresses.clone());
-    let lan = Lan { cluster, addresses, mesh: mesh.clone(), status: store.status() };
-    tasks.spawn(lan.keep(stop.clone()));
-    let later_start = mesh.later_start();
-    let survivors = Survivors::new(&mesh, running.agreed.clone(), Arc::clone(&daemon.random));
+    let lan = MdnsDiscovery { cluster, addresses, mesh: mesh.clone(), status: store.status() };
+    tasks.spawn(lan.run(stop.clone()));
+    let later_start = mesh.newer_incarnation();
+    let epoch_monitor = EpochMonitor::new(&mesh, running.objects.clone(), Arc::clone(&daemon.random));
     if let Some(tcp) = tcp {
         let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
         let services = record.cluster.service_range;
-        let gateway = Gateway::new(mesh.https(), running.services.pods.clone(), services, clock, random);
+        let gateway = HttpsServer::new(mesh.https(), running.services.pods.clone(), services, clock, random);
         tasks.spawn(gateway.serve(tcp, tasks.clone(), stop.clone()));
     }
-    tasks.spawn(mesh::keep_addresses(mesh, running.snapshots.clone(), stop.clone()));
+    tasks.spawn(mesh::sync_addresses(mesh, running.snapshots.clone(), stop.clone()));
     tasks.spawn(unix_socket::serve(listener, running.services.clone(), tasks.clone(), stop.clone()));
-    let gate = Gate::new(running.agreed, vault, record.epoch, Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
-    let (snapshots, standing) = (running.snapshots.clone(), running.standing);
+    let approver =
+        JoinApprover::new(running.objects, sealer, record.epoch, Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
+    let (snapshots, member_state) = (running.snapshots.clone(), running.member_state);
     let set = [
-        later.snapshots.set(running.snapshots).is_ok(),
-        later.services.set(running.services).is_ok(),
-        later.gate.set(gate).is_ok(),
+        deferred.snapshots.set(running.snapshots).is_ok(),
+        deferred.services.set(running.services).is_ok(),
+        deferred.approver.set(approver).is_ok(),
     ];
-    debug_assert!(set.iter().all(|set| *set), "each is set here only, once");
-    Ok(Started { store, snapshots, standing, later: later_start, survivors })
+    debug_assert!(set.iter().all(|set| *set), "each slot is set exactly once");
+    Ok(StartedNode { store, snapshots, member_state, later_start, epoch_monitor })
 }
 
-/// The network of this node's pods. Connections from here to those of other nodes are taken at the address where names are answered, too.
-fn pod_network(record: &Record) -> PodNetwork {
+/// Returns the pod network of this node. Connections to pods of other nodes are intercepted at the
+/// DNS server's address.
+fn pod_network(record: &NodeRecord) -> PodNetwork {
     let cluster = &record.cluster;
-    let (range, own, through) = (cluster.pod_range, record.pod_range, cluster.dns_address());
-    PodNetwork { range, own, services: cluster.service_range, bridge: BRIDGE.to_owned(), through }
+    let (range, node_range, redirect_address) = (cluster.pod_range, record.pod_range, cluster.dns_address());
+    PodNetwork { range, node_range, services: cluster.service_range, bridge: BRIDGE.to_owned(), redirect_address }
 }
 
-/// Makes service addresses local to this machine, and answers names on one of them; a simulated node answers over QUIC only.
-async fn names(
+/// Routes the service range to this machine and starts the DNS server on one of its addresses. A
+/// simulated node serves DNS only over QUIC.
+async fn start_dns(
     daemon: &Daemon,
-    record: &Record,
+    record: &NodeRecord,
     simulated: bool,
     tasks: &TaskTracker,
     stop: &CancellationToken,
-) -> Result<(Names, Arc<NameSettings>), Refusal> {
+) -> Result<(Responder, Arc<NameSettings>), ApiError> {
     let cluster = &record.cluster;
     let (service, pods) = (cluster.service_range, cluster.pod_range);
     let server = cluster.dns_address();
     let settings =
-        NameSettings::new(&cluster.zone, service, pods, server, &record.name).map_err(|error| not_started(&error))?;
+        NameSettings::new(&cluster.zone, service, pods, server, &record.name).map_err(|error| startup_error(&error))?;
     let settings = Arc::new(settings);
     let listen = if simulated {
         Vec::new()
     } else {
-        quorate_network::proxy::kernel::local_route::add(service).await.map_err(|error| error.refusal())?;
+        quorate_network::proxy::kernel::local_route::add(service).await.map_err(|error| error.to_api_error())?;
         vec![SocketAddr::new(server.into(), 53)]
     };
-    let file = Path::new(resolv_conf::FILE);
-    let upstreams = resolv_conf::named(file);
+    let file = Path::new(resolv_conf::RESOLV_CONF);
+    let upstreams = resolv_conf::read_nameservers(file);
     let config = quorate_dns::Config {
         settings: Arc::clone(&settings),
         listen,
@@ -289,43 +301,45 @@ async fn names(
         clients: Vec::new(),
         limits: quorate_dns::Limits::default(),
     };
-    let names = Names::start(config, &*daemon.random, tasks, stop).map_err(|error| {
-        Refusal::new(Reason::Invalid, NOT_STARTED, chain(&error))
-            .hint("another DNS server on port 53 of every address (dnsmasq, bind) must be told to leave this one alone")
+    let responder = Responder::start(config, &*daemon.random, tasks, stop).map_err(|error| {
+        ApiError::new(Reason::Invalid, NOT_STARTED, chain(&error)).hint(
+            "configure any other DNS server that listens on port 53 of all addresses (dnsmasq, bind) to exclude \
+             this address",
+        )
     })?;
-    tasks.spawn(resolv_conf::keep(file, upstreams, names.clone(), stop.clone()));
-    Ok((names, settings))
+    tasks.spawn(resolv_conf::run(file, upstreams, responder.clone(), stop.clone()));
+    Ok((responder, settings))
 }
 
-/// Takes back what was changed of this machine's network for its node, which has left.
-pub(super) async fn give_back(daemon: &Daemon, record: &Record) {
+/// Reverts the network changes made on this machine, after its node has left.
+pub(super) async fn clean_up_network(daemon: &Daemon, record: &NodeRecord) {
     if daemon.settings.engine == Engine::Simulated {
         return;
     }
     if let Err(error) = quorate_network::proxy::kernel::redirect::release(record.cluster.pod_range).await {
-        tracing::warn!(error = %chain(&error), "connections to pods of other nodes are still captured");
+        tracing::warn!(error = %chain(&error), "failed to remove the capture rules for pods of other nodes");
     }
     if let Err(error) = quorate_network::proxy::kernel::local_route::remove(record.cluster.service_range).await {
-        tracing::warn!(error = %chain(&error), "service addresses are still local to this machine");
+        tracing::warn!(error = %chain(&error), "failed to remove the local route for the service range");
     }
 }
 
-fn mesh(
+fn start_mesh(
     daemon: &Daemon,
-    record: &Record,
+    record: &NodeRecord,
     identity: Identity,
-    later: &Later,
-    names: Names,
-    ending: &Ending,
-) -> Result<Mesh, Refusal> {
-    let Ending { tasks, stop, port, .. } = ending;
-    let reception = Arc::new(Reception::new(Arc::clone(&later.services)));
+    deferred: &DeferredComponents,
+    responder: Responder,
+    handles: &ShutdownHandles,
+) -> Result<Mesh, ApiError> {
+    let ShutdownHandles { tasks, stop, port, .. } = handles;
+    let reception = Arc::new(StreamAcceptor::new(Arc::clone(&deferred.services)));
     let handlers = Handlers {
         peer: Arc::clone(&reception) as _,
         data: Arc::clone(&reception) as _,
         client: reception,
-        doq: Some(Arc::new(NamesOverQuic(names))),
-        admission: Some(Arc::new(LateGate(Arc::clone(&later.gate)))),
+        doq: Some(Arc::new(DoqHandler(responder))),
+        admission: Some(Arc::new(DeferredJoinApprover(Arc::clone(&deferred.approver)))),
     };
     let config = quorate_mesh::Config {
         listen: daemon.settings.listen,
@@ -338,24 +352,26 @@ fn mesh(
         segmentation_offload: true,
     };
     let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
-    let members = members(&record.name, record.peers.iter().map(|peer| peer.node).collect(), &later.snapshots);
+    let members =
+        membership_check(&record.name, record.peers.iter().map(|peer| peer.node).collect(), &deferred.snapshots);
     let mesh = Mesh::start(config, handlers, Arc::new(members), clock, random, tasks.clone(), stop.clone()).map_err(
         |error| {
-            Refusal::new(Reason::Invalid, NOT_STARTED, chain(&error))
-                .hint("is another daemon running? else choose another port with --listen")
+            ApiError::new(Reason::Invalid, NOT_STARTED, chain(&error))
+                .hint("check whether another daemon is running, or choose another port with --listen")
         },
     )?;
     for peer in &record.peers {
-        mesh.introduce(peer.node, peer.addresses.clone());
+        mesh.set_recorded_addresses(peer.node, peer.addresses.clone());
     }
-    if port.set(mesh.port()).is_err() || later.mesh.set(mesh.downgrade()).is_err() {
-        return Err(gave_up("the mesh was started twice"));
+    if port.set(mesh.port()).is_err() || deferred.mesh.set(mesh.downgrade()).is_err() {
+        return Err(fatal_error("the mesh was started twice"));
     }
     Ok(mesh)
 }
 
-/// Who is a member: whoever has a node object; until this node has its own, whoever was there when it joined.
-fn members(
+/// Returns the membership predicate: a node is a member if it has a Node object. Until this node
+/// has its own, the peers from its join count instead.
+fn membership_check(
     name: &str,
     peers: BTreeSet<NodeId>,
     snapshots: &Arc<SetOnce<Snapshots>>,
@@ -374,7 +390,7 @@ fn members(
 mod tests {
     use quorate_proto::{
         codec::cap,
-        rpc::{Answer, Request},
+        rpc::{Request, Response},
     };
     use tokio::net::UnixStream;
 
@@ -382,44 +398,49 @@ mod tests {
     use crate::peer;
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_asks_while_the_store_takes_long_to_open_is_told_so() {
+    async fn requests_are_rejected_while_store_opens_slowly() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("api.sock");
         let listener = unix_socket::bind(&path).unwrap();
-        let asked = async {
+        let request = async {
             let mut stream = UnixStream::connect(&path).await.unwrap();
             peer::send(&mut stream, &Request::Endpoints, cap::API).await.unwrap();
-            peer::receive::<Answer>(&mut stream, cap::API).await.unwrap()
+            peer::receive::<Response>(&mut stream, cap::API).await.unwrap()
         };
-        let answer = tokio::select! {
-            answer = asked => answer,
-            refusal = refuse_meanwhile(&listener) => panic!("it ended: {refusal}"),
+        let response = tokio::select! {
+            response = request => response,
+            error = reject_while_opening(&listener) => panic!("the rejection loop exited: {error}"),
         };
-        let told = |refusal: &Refusal| refusal.because.contains("still reads what it has kept");
-        assert!(matches!(&answer, Answer::Refused(refusal) if told(refusal)), "{answer:?}");
+        let is_expected = |error: &ApiError| error.because.contains("still opening its store");
+        assert!(matches!(&response, Response::Error(error) if is_expected(error)), "{response:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_stops_the_daemon_does_not_wait_for_a_store_that_takes_long_to_open() {
+    async fn shutdown_does_not_wait_for_slow_store_open() {
         let directory = tempfile::tempdir().unwrap();
         let listener = unix_socket::bind(&directory.path().join("api.sock")).unwrap();
         let shutdown = CancellationToken::new();
         shutdown.cancel();
         let quick = async {
-            tokio::time::sleep(QUICK / 2).await;
+            tokio::time::sleep(OPEN_GRACE_PERIOD / 2).await;
             Ok("open")
         };
-        assert!(matches!(opened(quick, &listener, &shutdown).await, Ok("open")), "it is to be closed");
+        assert!(
+            matches!(wait_for_store(quick, &listener, &shutdown).await, Ok("open")),
+            "a store that opens quickly must be returned so that it is closed"
+        );
         let slow = std::future::pending::<Result<(), OpenError>>();
-        assert!(matches!(opened(slow, &listener, &shutdown).await, Err(NotStarted::Stopped)));
+        assert!(matches!(wait_for_store(slow, &listener, &shutdown).await, Err(LaunchError::Stopped)));
     }
 
     #[test]
-    fn nobody_is_told_to_set_a_store_aside_that_only_a_newer_version_can_read() {
+    fn newer_store_format_is_not_reported_as_corruption() {
         let source = std::io::Error::new(std::io::ErrorKind::Unsupported, "its format is 9");
-        let newer = OpenError::Newer { path: "/data/store".into(), source };
-        let NotStarted::Refused(refusal) = NotStarted::from(newer) else { panic!("it is not damaged") };
-        assert!(refusal.because.ends_with("run that version: its format is 9"), "{refusal}");
-        assert!(refusal.hint.is_some_and(|hint| hint.starts_with("its data is whole")));
+        let newer = OpenError::NewerFormat { path: "/data/store".into(), source };
+        let LaunchError::Failed(error) = LaunchError::from(newer) else {
+            panic!("a newer format must not be reported as corruption")
+        };
+        assert!(error.because.ends_with("run that version: its format is 9"), "{error}");
+        assert!(error.hint.is_some_and(|hint| hint.starts_with("the data is intact")));
     }
 }

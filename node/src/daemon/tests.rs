@@ -1,4 +1,6 @@
-//! What `up` and `join` make of a data directory, whatever is missing or damaged in it. They are told to stop before they start anything.
+//! Tests of `up` and `join` on data directories with missing or corrupt files.
+//!
+//! The shutdown token is cancelled in advance, so no component starts.
 
 use std::{cell::Cell, collections::BTreeMap, fs, path::Path};
 
@@ -7,18 +9,18 @@ use quorate_proto::join_token::{Secret, TokenId, TokenKind};
 use super::*;
 use crate::cluster_config::MAX_VOTERS;
 
-/// What a directory becomes.
+/// The expected outcome for a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Becomes {
-    /// A new node: of a cluster that it founds, or of the one that it joins.
+enum ExpectedOutcome {
+    /// A new node, which bootstraps or joins a cluster.
     New,
-    /// The node that it was.
+    /// The existing node resumes.
     Same,
-    /// Nothing else than it was, and its owner is told why.
-    Refused,
+    /// The start fails with an explanation, and the directory is unchanged.
+    Rejected,
 }
 
-/// The parts of a node, each with a file that is there if it is: the columns of the table.
+/// The parts of a node, each with a file that represents it. They are the columns of [`TABLE`].
 const PARTS: [(&str, &str); 4] = [
     ("node.json", "node.json"),
     ("cluster.key", "cluster.key"),
@@ -26,12 +28,12 @@ const PARTS: [(&str, &str); 4] = [
     ("store", "store/mark"),
 ];
 
-/// `+` is whole, `-` missing, `x` damaged, and `.` any of these. The first row that fits counts.
-const TABLE: [(&str, Becomes); 3] = [
-    ("----", Becomes::New),
-    // Without its store, or with a damaged one, it is fenced, and filled anew by its peers.
-    ("+++.", Becomes::Same),
-    ("....", Becomes::Refused),
+/// `+` is intact, `-` missing, `x` corrupt, and `.` any of these. The first matching row applies.
+const TABLE: [(&str, ExpectedOutcome); 3] = [
+    ("----", ExpectedOutcome::New),
+    // With a missing or corrupt store, the node is fenced and then replicates from its peers.
+    ("+++.", ExpectedOutcome::Same),
+    ("....", ExpectedOutcome::Rejected),
 ];
 
 pub(super) fn settings(data: &Path) -> Settings {
@@ -56,79 +58,79 @@ pub(super) fn stopped() -> CancellationToken {
     stopped
 }
 
-/// `quorate up`; whether it founded a cluster.
-async fn starts(data: &Path) -> Result<bool, Refusal> {
-    let founded = Cell::new(false);
-    let found = |_| {
-        founded.set(true);
+/// Runs `quorate up` and returns whether it bootstrapped a cluster.
+async fn try_start(data: &Path) -> Result<bool, ApiError> {
+    let bootstrapped = Cell::new(false);
+    let on_bootstrap = |_| {
+        bootstrapped.set(true);
         Ok(())
     };
-    up(settings(data), found, stopped()).await.map(|()| founded.get())
+    up(settings(data), on_bootstrap, stopped()).await.map(|()| bootstrapped.get())
 }
 
-/// A node that has run before, and a token of its cluster.
-pub(super) async fn lived(data: &Path) -> String {
-    assert_eq!(starts(data).await, Ok(true));
-    let home = Home::open(data).unwrap();
-    let record = home.record().unwrap().unwrap();
-    home.remember(&Record { founding: None, has_store: true, ..record }).unwrap();
-    fs::create_dir(home.store()).unwrap();
-    fs::write(home.store().join("mark"), "how far it had come").unwrap();
+/// Creates the data directory of a node that has run before, and returns a token for its cluster.
+pub(super) async fn existing_node(data: &Path) -> String {
+    assert_eq!(try_start(data).await, Ok(true));
+    let data_dir = DataDir::open(data).unwrap();
+    let record = data_dir.record().unwrap().unwrap();
+    data_dir.save_record(&NodeRecord { founding: None, has_store: true, ..record }).unwrap();
+    fs::create_dir(data_dir.store()).unwrap();
+    fs::write(data_dir.store().join("mark"), "how far it had come").unwrap();
     let pin = Identity::load(data).unwrap().pins().unwrap()[0];
     let (id, secret) = (TokenId([1; 5]), Secret([7; 16]));
     Token { kind: TokenKind::Node, pin, id, secret, addresses: Vec::new() }.reveal()
 }
 
-/// Copies a node, each part of it in the state that is told.
+/// Copies a node's directory, leaving each part in the given state.
 fn copy(from: &Path, to: &Path, states: [char; 4]) {
     fs::create_dir(to).unwrap();
     for ((_, file), state) in PARTS.into_iter().zip(states).filter(|(_, state)| *state != '-') {
         fs::create_dir_all(to.join(file).parent().unwrap()).unwrap();
         fs::copy(from.join(file), to.join(file)).unwrap();
         if state == 'x' {
-            let whole = fs::read(from.join(file)).unwrap();
-            fs::write(to.join(file), &whole[..whole.len() / 2]).unwrap();
+            let intact = fs::read(from.join(file)).unwrap();
+            fs::write(to.join(file), &intact[..intact.len() / 2]).unwrap();
         }
     }
 }
 
-/// All that a directory holds, but for the lock.
-fn held(data: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+/// Returns the contents of a data directory, except for the lock file.
+fn dir_contents(data: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
     let paths = entries(data).chain(entries(&data.join("store"))).filter(|path| !path.ends_with("lock"));
     paths.map(|path| (path.clone(), fs::read(path).ok())).collect()
 }
 
 #[tokio::test]
-async fn only_a_whole_node_goes_on_and_only_where_there_was_none_is_one_made() {
+async fn only_intact_node_resumes_and_only_empty_dir_is_new() {
     let directory = tempfile::tempdir().unwrap();
-    let whole = directory.path().join("whole");
-    let token = lived(&whole).await;
+    let intact = directory.path().join("whole");
+    let token = existing_node(&intact).await;
     for number in 0..81 {
-        let states = [27, 9, 3, 1].map(|place| ['+', '-', 'x'][number / place % 3]);
-        let fits = |row: &str| row.chars().zip(states).all(|(wanted, state)| wanted == '.' || wanted == state);
-        let becomes = TABLE.into_iter().find(|(row, _)| fits(row)).unwrap().1;
+        let states = [27, 9, 3, 1].map(|weight| ['+', '-', 'x'][number / weight % 3]);
+        let fits = |row: &str| row.chars().zip(states).all(|(pattern, state)| pattern == '.' || pattern == state);
+        let expected = TABLE.into_iter().find(|(row, _)| fits(row)).unwrap().1;
         for verb in ["up", "join"] {
             let data = directory.path().join(format!("{verb}-{number}"));
-            copy(&whole, &data, states);
-            let before = held(&data);
-            let said = match verb {
-                "up" => starts(&data).await,
+            copy(&intact, &data, states);
+            let before = dir_contents(&data);
+            let result = match verb {
+                "up" => try_start(&data).await,
                 _ => join(settings(&data), &token, false, stopped()).await.map(|()| false),
             };
-            let case = format!("{verb} {states:?}: {said:?}");
-            assert_eq!(held(&data) == before, (becomes, verb) != (Becomes::New, "up"), "{case}");
-            match (becomes, said) {
-                (Becomes::New, Ok(founded)) => assert!(founded, "{case}"),
-                // The token leads nowhere, but it was tried.
-                (Becomes::New, Err(refusal)) => assert!(refusal.because.contains("no member's address"), "{case}"),
-                (Becomes::Same, said) => assert_eq!(said, Ok(false), "{case}"),
-                (Becomes::Refused, said) => {
-                    let refusal = said.unwrap_err();
-                    assert!(refusal.hint.is_some_and(|hint| hint.contains("--fresh")), "{case}");
+            let case = format!("{verb} {states:?}: {result:?}");
+            assert_eq!(dir_contents(&data) == before, (expected, verb) != (ExpectedOutcome::New, "up"), "{case}");
+            match (expected, result) {
+                (ExpectedOutcome::New, Ok(bootstrapped)) => assert!(bootstrapped, "{case}"),
+                // The token has no addresses, but the join was attempted.
+                (ExpectedOutcome::New, Err(error)) => assert!(error.because.contains("no member's address"), "{case}"),
+                (ExpectedOutcome::Same, result) => assert_eq!(result, Ok(false), "{case}"),
+                (ExpectedOutcome::Rejected, result) => {
+                    let error = result.unwrap_err();
+                    assert!(error.hint.is_some_and(|hint| hint.contains("--fresh")), "{case}");
                     for ((part, _), state) in PARTS.into_iter().zip(states).take(3) {
-                        let told = |flaw: &str| refusal.because.contains(&format!("{part} is {flaw}"));
-                        assert_eq!([told("missing"), told("damaged")], [state == '-', state == 'x'], "{case}");
+                        let reports = |flaw: &str| error.because.contains(&format!("{part} is {flaw}"));
+                        assert_eq!([reports("missing"), reports("corrupt")], [state == '-', state == 'x'], "{case}");
                     }
                 }
             }
@@ -137,84 +139,86 @@ async fn only_a_whole_node_goes_on_and_only_where_there_was_none_is_one_made() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_gone_is_missed() {
+async fn missing_store_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    lived(&data).await;
+    existing_node(&data).await;
     fs::remove_dir_all(data.join("store")).unwrap();
     let daemon = Daemon::prepare(settings(&data)).unwrap();
-    let record = daemon.remembered().unwrap().unwrap();
-    assert!(crate::daemon::degraded::corrupt_store::lost(&daemon, &record).unwrap().ends_with("store is missing"));
+    let record = daemon.load_record().unwrap().unwrap();
+    assert!(
+        crate::daemon::degraded::corrupt_store::missing_store(&daemon, &record).unwrap().ends_with("store is missing")
+    );
 }
 
 #[tokio::test]
-async fn a_cluster_whose_founding_was_cut_short_is_founded_anew() {
+async fn interrupted_bootstrap_is_repeated() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path();
-    assert_eq!(starts(data).await, Ok(true));
-    assert_eq!(starts(data).await, Ok(false), "it was founded to the end");
+    assert_eq!(try_start(data).await, Ok(true));
+    assert_eq!(try_start(data).await, Ok(false), "the bootstrap completed");
     for missing in [&["identity.pem"][..], &["cluster.key", "identity.pem"]] {
         for file in missing {
             fs::remove_file(data.join(file)).unwrap();
         }
-        assert_eq!(starts(data).await, Ok(true), "without {missing:?}");
+        assert_eq!(try_start(data).await, Ok(true), "without {missing:?}");
     }
-    // From then on it may hold something.
+    // Once a store exists, it may contain data.
     fs::create_dir(data.join("store")).unwrap();
     fs::remove_file(data.join("identity.pem")).unwrap();
-    assert!(starts(data).await.unwrap_err().because.contains("identity.pem is missing"));
+    assert!(try_start(data).await.unwrap_err().because.contains("identity.pem is missing"));
 }
 
 #[tokio::test]
-async fn a_cluster_is_not_founded_if_nobody_gets_a_way_into_it() {
+async fn bootstrap_is_undone_if_credentials_cannot_be_saved() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path();
-    let taken = |_| Err(Refusal::new(Reason::Conflict, NOT_FOUNDED, "the context is another's"));
+    let taken = |_| Err(ApiError::new(Reason::Conflict, NOT_BOOTSTRAPPED, "the context is another's"));
     assert_eq!(up(settings(data), taken, stopped()).await.unwrap_err().because, "the context is another's");
-    assert_eq!(held(data), BTreeMap::new());
-    assert_eq!(starts(data).await, Ok(true), "as if nothing had been tried");
+    assert_eq!(dir_contents(data), BTreeMap::new());
+    assert_eq!(try_start(data).await, Ok(true), "the failed bootstrap must leave no trace");
 }
 
 #[tokio::test]
-async fn a_name_that_no_node_can_have_is_refused_for_what_was_asked() {
+async fn invalid_node_name_fails_the_bootstrap() {
     let directory = tempfile::tempdir().unwrap();
     let named = Settings { name: Some("My_PC".to_owned()), ..settings(directory.path()) };
-    let refusal = up(named, |_| Ok(()), stopped()).await.unwrap_err();
-    assert_eq!(refusal.what, NOT_FOUNDED);
-    assert!(refusal.because.starts_with("`My_PC` is no node name"), "{refusal}");
+    let error = up(named, |_| Ok(()), stopped()).await.unwrap_err();
+    assert_eq!(error.what, NOT_BOOTSTRAPPED);
+    assert!(error.because.starts_with("`My_PC` is no node name"), "{error}");
 }
 
 #[tokio::test]
-async fn a_node_that_has_left_keeps_no_secrets_and_makes_room_for_another_cluster() {
+async fn departed_node_drops_secrets_and_allows_new_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    let token = lived(&data).await;
-    let home = Home::open(&data).unwrap();
-    let record = home.record().unwrap().unwrap();
-    home.remember(&Record { left: true, ..record }).unwrap();
-    drop(home);
-    let refusal = starts(&data).await.unwrap_err().to_string();
-    assert!(refusal.contains("has left cluster") && refusal.contains("data/node.json first"), "{refusal}");
-    assert_eq!(data_dir::parts(&data), ["node.json"]);
-    let refusal = join(settings(&data), &token, false, stopped()).await.unwrap_err().to_string();
-    assert!(refusal.contains("has left cluster"), "{refusal}");
+    let token = existing_node(&data).await;
+    let data_dir = DataDir::open(&data).unwrap();
+    let record = data_dir.record().unwrap().unwrap();
+    data_dir.save_record(&NodeRecord { left: true, ..record }).unwrap();
+    drop(data_dir);
+    let error = try_start(&data).await.unwrap_err().to_string();
+    assert!(error.contains("has left cluster") && error.contains("data/node.json first"), "{error}");
+    assert_eq!(data_dir::existing_files(&data), ["node.json"]);
+    let error = join(settings(&data), &token, false, stopped()).await.unwrap_err().to_string();
+    assert!(error.contains("has left cluster"), "{error}");
     fs::remove_file(data.join("node.json")).unwrap();
-    assert_eq!(starts(&data).await, Ok(true));
+    assert_eq!(try_start(&data).await, Ok(true));
 }
 
 #[test]
-fn a_node_that_is_given_another_name_says_how_it_would_get_it() {
-    let hint = other_name(Some("web1"), "n2").unwrap();
+fn different_name_yields_rename_hint() {
+    let hint = rename_hint(Some("web1"), "n2").unwrap();
     assert!(hint.contains("`quorate leave n2`") && hint.contains("--fresh --name web1`"), "{hint}");
-    assert_eq!([other_name(Some("n2"), "n2"), other_name(None, "n2")], [None, None]);
+    assert_eq!([rename_hint(Some("n2"), "n2"), rename_hint(None, "n2")], [None, None]);
 }
 
 #[test]
-fn nobody_is_told_to_set_a_directory_aside_below_which_volumes_may_be_mounted() {
+fn hints_never_suggest_moving_the_data_directory() {
     let path = PathBuf::from("/data/node.json");
-    let damaged = data_dir::HomeError::Damaged { path, because: "its checksum does not fit".to_owned() };
-    for refusal in [damaged.refusal(NOT_STARTED), not_started(&damaged)] {
-        let hint = refusal.hint.unwrap();
+    let damaged = data_dir::DataDirError::Corrupt { path, because: "its checksum does not fit".to_owned() };
+    for error in [damaged.to_api_error(NOT_STARTED), startup_error(&damaged)] {
+        let hint = error.hint.unwrap();
         assert!(hint.contains("join TOKEN --fresh") && !hint.contains("aside"), "{hint}");
     }
 }

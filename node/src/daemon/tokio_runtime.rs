@@ -1,28 +1,31 @@
-//! What the daemon's tasks run on.
+//! The daemon's Tokio runtime.
 //!
-//! Invariant: who was just woken waits for all that were ready before. tokio would have it run first, which is quick for two who talk with each
-//! other and dear for many who talk through one: of a thousand watches that are told of one event, and of the answers to all who ask at once,
-//! each would leave in a packet of its own, as the connection's task was woken by the first of them and had nothing else to send yet.
+//! The LIFO slot is disabled, so a newly woken task runs after all tasks that were already ready.
+//! The slot speeds up two tasks that message each other, but defeats batching when many share a
+//! connection. With it, the first writer would wake the connection task before the others had
+//! written. One event for a thousand watches, or the responses to concurrent requests, would then
+//! be sent as one packet each.
 
 use std::{io, time::Duration};
 
 use tokio::runtime::{Builder, Runtime};
 
-/// The runtime of a machine with so many cores.
+/// Builds the runtime for a machine with `cores` cores.
 pub fn runtime(cores: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(workers(cores)).disable_lifo_slot().enable_all().build()
 }
 
-/// How long it is waited for files that are still read or written when the node has stopped.
-const FILES: Duration = Duration::from_secs(2);
+/// Time to wait for blocking file I/O after the node has stopped.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Ends a runtime. Nobody can interrupt the removal of a large volume, and it may take many minutes: whoever starts next begins it again.
-pub fn end(runtime: Runtime) {
-    runtime.shutdown_timeout(FILES);
+/// Shuts the runtime down with a timeout. Removing a large volume cannot be interrupted and may
+/// take many minutes. The next start repeats the removal.
+pub fn shutdown(runtime: Runtime) {
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
 }
 
-/// Threads for all that waits for the network: half of the cores. Containers have the rest; and work that is passed on between threads
-/// costs a switch each time, which is most of what a node with little to do does.
+/// Returns the number of worker threads: half of the cores. The rest is left to containers. Each
+/// handoff between threads also costs a context switch, which dominates on a lightly loaded node.
 const fn workers(cores: usize) -> usize {
     cores.div_ceil(2)
 }
@@ -37,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_many_say_at_once_is_sent_together() {
+    fn concurrent_writes_are_batched_into_one_packet() {
         let tasks = TaskTracker::new();
         let (writes, mut written) = watch::channel(0);
         let (sends, mut sent) = watch::channel((0, 0));
@@ -48,7 +51,7 @@ mod tests {
             }
         };
         let writers = tasks.clone();
-        let story = async move {
+        let scenario = async move {
             writers.spawn(connection);
             yield_now().await;
             for _ in 0..8 {
@@ -57,29 +60,29 @@ mod tests {
             }
         };
         let packets = runtime(1).unwrap().block_on(async {
-            // On the one thread that tasks run on, so that nobody writes before all are ready.
-            tasks.spawn(story);
+            // Spawn from the single worker thread, so that no writer runs before all are ready.
+            tasks.spawn(scenario);
             sent.wait_for(|(_, last)| *last == 8).await.unwrap().0
         });
         assert_eq!(packets, 1);
     }
 
     #[test]
-    fn a_process_ends_although_something_takes_long_on_its_disk() {
+    fn shutdown_does_not_wait_for_slow_blocking_task() {
         let runtime = runtime(1).unwrap();
-        let (begins, has_begun) = mpsc::channel();
-        let (goes_on, ends) = mpsc::channel::<()>();
+        let (started_tx, started_rx) = mpsc::channel();
+        let (release_tx, release_rx) = mpsc::channel::<()>();
         runtime.spawn_blocking(move || {
-            begins.send(()).unwrap();
-            ends.recv()
+            started_tx.send(()).unwrap();
+            release_rx.recv()
         });
-        has_begun.recv().unwrap();
-        let (tells, told) = mpsc::channel();
+        started_rx.recv().unwrap();
+        let (done_tx, done_rx) = mpsc::channel();
         thread::spawn(move || {
-            end(runtime);
-            tells.send(()).unwrap();
+            shutdown(runtime);
+            done_tx.send(()).unwrap();
         });
-        assert!(told.recv_timeout(Duration::from_secs(60)).is_ok());
-        drop(goes_on);
+        assert!(done_rx.recv_timeout(Duration::from_secs(60)).is_ok());
+        drop(release_tx);
     }
 }

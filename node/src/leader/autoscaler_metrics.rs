@@ -1,6 +1,8 @@
-//! While this node leads and there are autoscalers: measures what containers use, and notes what that recommends.
+//! Metrics collection for horizontal pod autoscalers.
 //!
-//! Invariant: without an autoscaler nothing is measured, and nothing that was measured is ever stored.
+//! The leader samples container usage and computes replica recommendations from it.
+//!
+//! Invariant: nothing is sampled unless an autoscaler exists, and samples are never stored.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,46 +13,46 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    backend::metrics::Gauge,
-    reconcile_loop::{Nudge, Snapshots},
+    backend::metrics::MetricsReader,
+    reconcile_loop::{Snapshots, Trigger},
 };
 
-/// How often, as in Kubernetes.
-const EVERY: Duration = Duration::from_secs(15);
+/// Sampling interval, as in Kubernetes.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Measures for autoscalers.
-pub(crate) struct Measuring {
-    /// Reads what containers use.
-    pub gauge: Gauge,
-    /// Where autoscalers are seen.
+/// The task that collects metrics for autoscalers.
+pub(crate) struct AutoscalerMetrics {
+    /// Reads container resource usage.
+    pub gauge: MetricsReader,
+    /// Source of the autoscaler objects.
     pub snapshots: Snapshots,
-    /// Where decisions find what was recommended.
+    /// Publishes recommendations to the controllers.
     pub recommended: watch::Sender<Arc<Recommendations>>,
-    /// Wakes who decides.
-    pub nudge: Nudge,
-    /// Time.
+    /// Wakes the controllers.
+    pub trigger: Trigger,
+    /// Time source.
     pub clock: Arc<dyn Clock>,
 }
 
-impl Measuring {
-    /// Measures until the token is cancelled.
-    pub(crate) async fn keep(self, end: CancellationToken) {
+impl AutoscalerMetrics {
+    /// Collects metrics until `end` is cancelled.
+    pub(crate) async fn run(self, end: CancellationToken) {
         end.run_until_cancelled(self.measure()).await;
     }
 
     async fn measure(mut self) {
         while self.snapshots.wait_for(has_autoscalers).await.is_ok() {
             let (mut meter, mut recommended) = (Meter::default(), Recommendations::default());
-            // One reading says nothing yet.
-            meter.read(self.gauge.all().await);
-            tokio::time::sleep(EVERY).await;
+            // Usage is the difference between two readings, so take a baseline first.
+            meter.record(self.gauge.read_all().await);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
             while has_autoscalers(&self.snapshots.borrow()) {
-                let used = meter.read(self.gauge.all().await);
+                let used = meter.record(self.gauge.read_all().await);
                 let snapshot = Arc::clone(&self.snapshots.borrow());
-                recommended.take(&snapshot, &used, self.clock.now(), self.clock.wall());
+                recommended.record(&snapshot, &used, self.clock.now(), self.clock.wall());
                 self.recommended.send_replace(Arc::new(recommended.clone()));
-                self.nudge.nudge();
-                tokio::time::sleep(EVERY).await;
+                self.trigger.fire();
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
             }
             self.recommended.send_replace(Arc::default());
         }

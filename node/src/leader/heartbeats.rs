@@ -1,9 +1,9 @@
-//! When this node last heard each node: the leader's memory of who lives.
+//! Node heartbeat tracking on the leader.
 //!
-//! Heartbeats are not state: they are never stored, and a new leader counts from its own first moment, since it cannot know what the
-//! last one heard.
+//! Heartbeats are held only in memory and never written to the log. A new leader does not know when
+//! the previous one last received them, so it counts from the start of its own leadership.
 //!
-//! Invariant: instants are of this process' own clock.
+//! Invariant: all instants come from this process's own clock.
 
 use std::{
     collections::BTreeMap,
@@ -13,60 +13,61 @@ use std::{
 
 use quorate_proto::clock::Instant;
 
-use crate::reconcile_loop::Nudge;
+use crate::reconcile_loop::Trigger;
 
-/// Who was heard when.
-pub(crate) struct Heard {
-    nodes: Mutex<BTreeMap<String, Spoke>>,
+/// The time of each node's last heartbeat.
+pub(crate) struct NodeHeartbeats {
+    nodes: Mutex<BTreeMap<String, HeartbeatTimes>>,
     unknown_after: Box<dyn Fn() -> Duration + Send + Sync>,
-    returned: Nudge,
+    returned: Trigger,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Spoke {
+struct HeartbeatTimes {
     last: Instant,
-    /// When it was heard again after it had been silent.
+    /// The time at which heartbeats resumed after a gap.
     returned: Option<Instant>,
 }
 
-impl Heard {
-    /// Nobody was heard yet; `returned` is nudged when a node is heard after a silence of half the time in which it becomes unknown.
+impl NodeHeartbeats {
+    /// Creates an empty tracker. `returned` is triggered by a node's first heartbeat, and by one
+    /// that follows a gap of half of `unknown_after`.
     #[must_use]
-    pub(crate) fn new(unknown_after: impl Fn() -> Duration + Send + Sync + 'static, returned: Nudge) -> Self {
+    pub(crate) fn new(unknown_after: impl Fn() -> Duration + Send + Sync + 'static, returned: Trigger) -> Self {
         Self { nodes: Mutex::new(BTreeMap::new()), unknown_after: Box::new(unknown_after), returned }
     }
 
-    /// After how long a silence a node is unknown, at present.
+    /// Returns the current time without heartbeats after which a node becomes `Unknown`.
     #[must_use]
     pub(crate) fn unknown_after(&self) -> Duration {
         (self.unknown_after)()
     }
 
-    /// A node was heard.
-    pub(crate) fn hear(&self, node: &str, now: Instant) {
+    /// Records a heartbeat.
+    pub(crate) fn record_heartbeat(&self, node: &str, now: Instant) {
         let mut nodes = self.nodes();
         let before = nodes.get(node).copied();
         let silent = before.is_some_and(|before| now.since(before.last) >= self.unknown_after() / 2);
         let returned = if silent { Some(now) } else { before.and_then(|before| before.returned) };
-        nodes.insert(node.to_owned(), Spoke { last: now, returned });
+        nodes.insert(node.to_owned(), HeartbeatTimes { last: now, returned });
         if silent || before.is_none() {
-            self.returned.nudge();
+            self.returned.fire();
         }
     }
 
-    /// When each node was last heard.
+    /// Returns the time of each node's last heartbeat.
     #[must_use]
     pub(crate) fn last(&self) -> BTreeMap<String, Instant> {
-        self.nodes().iter().map(|(node, spoke)| (node.clone(), spoke.last)).collect()
+        self.nodes().iter().map(|(node, times)| (node.clone(), times.last)).collect()
     }
 
-    /// When each node that had been silent was heard again.
+    /// Returns the time at which each node with a gap in its heartbeats resumed them.
     #[must_use]
     pub(crate) fn returned(&self) -> BTreeMap<String, Instant> {
-        self.nodes().iter().filter_map(|(node, spoke)| Some((node.clone(), spoke.returned?))).collect()
+        self.nodes().iter().filter_map(|(node, times)| Some((node.clone(), times.returned?))).collect()
     }
 
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Spoke>> {
+    fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, HeartbeatTimes>> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -76,18 +77,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_heard_again_after_a_silence_wakes_who_decides() {
-        let nudge = Nudge::new();
-        let heard = Heard::new(|| Duration::from_secs(6), nudge.clone());
-        let mut listener = nudge.listen();
+    fn heartbeat_after_gap_triggers_reconcile() {
+        let trigger = Trigger::new();
+        let heartbeats = NodeHeartbeats::new(|| Duration::from_secs(6), trigger.clone());
+        let mut listener = trigger.subscribe();
         let mut woken = |second| {
-            heard.hear("n1", Instant(Duration::from_secs(second)));
+            heartbeats.record_heartbeat("n1", Instant(Duration::from_secs(second)));
             let woken = listener.has_changed().unwrap();
             listener.mark_unchanged();
             woken
         };
         assert_eq!([1, 2, 3, 9, 10].map(&mut woken), [true, false, false, true, false]);
-        assert_eq!(heard.last()["n1"], Instant(Duration::from_secs(10)));
-        assert_eq!(heard.returned()["n1"], Instant(Duration::from_secs(9)));
+        assert_eq!(heartbeats.last()["n1"], Instant(Duration::from_secs(10)));
+        assert_eq!(heartbeats.returned()["n1"], Instant(Duration::from_secs(9)));
     }
 }

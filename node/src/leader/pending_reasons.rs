@@ -1,9 +1,9 @@
-//! Why what waits is waiting, as this node decided last while it led.
+//! Reasons why objects are pending, from the leader's latest decisions.
 //!
-//! Every decision looks at everything that is its business, so its reasons replace those before it. They are derived, like all that is decided: nothing of
-//! them is stored, and a new leader has its own after its first decision.
+//! Each decision covers all of its objects, so its reasons replace the previous ones. Reasons are
+//! derived and never stored. A new leader has its own after its first decision.
 //!
-//! Invariant: what is kept is bounded in number and in length; a node that does not lead knows no reasons, rather than old ones.
+//! Invariant: reasons are bounded in number and length, and a node that is not the leader has none.
 
 use std::{
     collections::BTreeMap,
@@ -12,49 +12,50 @@ use std::{
 
 use quorate_proto::kv::key::Key;
 
-/// The most reasons that are kept.
-const MOST: usize = 4096;
+/// Maximum number of reasons retained per source.
+const MAX_REASONS: usize = 4096;
 
-/// The longest reason, in bytes.
-const LONGEST: usize = 1024;
+/// Maximum length of a reason in bytes.
+const MAX_REASON_LEN: usize = 1024;
 
-/// Who decides.
+/// The component that made a decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Decider {
+pub(crate) enum DecisionSource {
     /// All controllers together.
     Controllers,
     /// The scheduler.
     Scheduler,
 }
 
-/// The reasons of the last decisions.
+/// The pending reasons from the latest decisions.
 #[derive(Debug, Default)]
-pub(crate) struct Reasons {
-    last: Mutex<BTreeMap<Decider, BTreeMap<Key, String>>>,
+pub(crate) struct PendingReasons {
+    last: Mutex<BTreeMap<DecisionSource, BTreeMap<Key, String>>>,
 }
 
-impl Reasons {
-    /// Keeps the reasons of a newer decision.
-    pub(crate) fn keep(&self, decider: Decider, reasons: BTreeMap<Key, String>) {
+impl PendingReasons {
+    /// Replaces the reasons of `source` with those of a newer decision.
+    pub(crate) fn record(&self, source: DecisionSource, reasons: BTreeMap<Key, String>) {
         let short = |(key, mut reason): (Key, String)| {
-            reason.truncate(reason.floor_char_boundary(LONGEST));
+            reason.truncate(reason.floor_char_boundary(MAX_REASON_LEN));
             (key, reason)
         };
-        self.last().insert(decider, reasons.into_iter().take(MOST).map(short).collect());
+        self.last().insert(source, reasons.into_iter().take(MAX_REASONS).map(short).collect());
     }
 
-    /// Forgets them: this node no longer leads.
-    pub(crate) fn forget(&self) {
+    /// Clears all reasons when this node loses leadership.
+    pub(crate) fn clear(&self) {
         self.last().clear();
     }
 
-    /// Why an object waits; empty if it does not. `None` if this node has not decided.
-    pub(crate) fn of(&self, object: &Key) -> Option<Vec<String>> {
+    /// Returns the reasons why `object` is pending, which are empty if it is not. Returns `None` if
+    /// this node has made no decision.
+    pub(crate) fn get(&self, object: &Key) -> Option<Vec<String>> {
         let last = self.last();
         (!last.is_empty()).then(|| last.values().filter_map(|reasons| reasons.get(object).cloned()).collect())
     }
 
-    fn last(&self) -> MutexGuard<'_, BTreeMap<Decider, BTreeMap<Key, String>>> {
+    fn last(&self) -> MutexGuard<'_, BTreeMap<DecisionSource, BTreeMap<Key, String>>> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -70,24 +71,27 @@ mod tests {
     }
 
     #[test]
-    fn the_last_decision_counts_and_no_other() {
-        let reasons = Reasons::default();
-        assert_eq!(reasons.of(&pod(1)), None, "nothing was decided yet");
-        reasons.keep(Decider::Scheduler, [(pod(1), "0 of 3 nodes fit".to_owned())].into());
-        reasons.keep(Decider::Controllers, BTreeMap::new());
-        assert_eq!(reasons.of(&pod(1)).unwrap(), ["0 of 3 nodes fit"]);
-        assert_eq!(reasons.of(&pod(2)).unwrap(), [""; 0]);
-        reasons.keep(Decider::Scheduler, BTreeMap::new());
-        assert_eq!(reasons.of(&pod(1)).unwrap(), [""; 0]);
-        reasons.forget();
-        assert_eq!(reasons.of(&pod(1)), None);
+    fn latest_decision_replaces_earlier_reasons() {
+        let reasons = PendingReasons::default();
+        assert_eq!(reasons.get(&pod(1)), None, "no decision yet");
+        reasons.record(DecisionSource::Scheduler, [(pod(1), "0 of 3 nodes fit".to_owned())].into());
+        reasons.record(DecisionSource::Controllers, BTreeMap::new());
+        assert_eq!(reasons.get(&pod(1)).unwrap(), ["0 of 3 nodes fit"]);
+        assert_eq!(reasons.get(&pod(2)).unwrap(), [""; 0]);
+        reasons.record(DecisionSource::Scheduler, BTreeMap::new());
+        assert_eq!(reasons.get(&pod(1)).unwrap(), [""; 0]);
+        reasons.clear();
+        assert_eq!(reasons.get(&pod(1)), None);
     }
 
     #[test]
-    fn however_much_waits_only_so_much_is_kept() {
-        let reasons = Reasons::default();
-        reasons.keep(Decider::Scheduler, (0..=MOST).map(|number| (pod(number), "é".repeat(LONGEST))).collect());
-        assert_eq!(reasons.of(&pod(0)).unwrap()[0].len(), LONGEST);
-        assert_eq!(reasons.of(&pod(MOST)).unwrap(), [""; 0]);
+    fn reasons_are_bounded_in_number_and_length() {
+        let reasons = PendingReasons::default();
+        reasons.record(
+            DecisionSource::Scheduler,
+            (0..=MAX_REASONS).map(|number| (pod(number), "é".repeat(MAX_REASON_LEN))).collect(),
+        );
+        assert_eq!(reasons.get(&pod(0)).unwrap()[0].len(), MAX_REASON_LEN);
+        assert_eq!(reasons.get(&pod(MAX_REASONS)).unwrap(), [""; 0]);
     }
 }

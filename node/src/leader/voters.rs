@@ -1,6 +1,10 @@
-//! Takes the steps of the voter planner, one at a time, while this node leads; lets nodes that were asked to leave go.
+//! Voter reconciliation on the leader.
 //!
-//! Invariant: each step is taken on the membership it was decided on, or refused; between two changes of the voters the cluster settles.
+//! Executes the voter planner's steps one at a time, and deletes leaving nodes once they are
+//! drained.
+//!
+//! Invariant: a step is applied to the membership that it was planned for, or is rejected. A settle
+//! period separates two voter changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +16,7 @@ use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
     kinds::{NODES, PODS},
     object::Object,
-    pod::{has_ended, node_name},
+    pod::{is_terminated, node_name},
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -24,7 +28,7 @@ use quorate_proto::{
 };
 use quorate_raft::{
     Store, Timing,
-    membership::{Plan, Policy, Reason, Registered, Step, View, plan},
+    membership::{MembershipView, Plan, Policy, Reason, RegisteredNode, Step, plan},
 };
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -35,148 +39,156 @@ use crate::{
     reconcile_loop::Snapshots,
 };
 
-/// How often the planner looks while something may have to be done.
-const LOOK: Duration = Duration::from_secs(1);
-/// How long after a change of voters or of the leader the next may begin.
-const SETTLE: Duration = Duration::from_secs(10);
-/// A lone voter tolerates no failure, so the first others vote as soon as they have shown themselves.
-const STABLE_AT_FIRST: Duration = Duration::from_secs(2);
+/// Interval between planning passes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum delay between changes of the voters or the leader.
+const SETTLE_PERIOD: Duration = Duration::from_secs(10);
+/// Stability period while there is a single voter. A single voter tolerates no failure, so the
+/// first learners are promoted quickly.
+const INITIAL_STABLE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The label that keeps a node from voting.
-const NO_VOTE: (&str, &str) = ("quorate.dev/voter", "never");
-/// The label that tells a node's zone, as in Kubernetes.
-pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
+/// Label and value that exclude a node from voting.
+const NO_VOTE_LABEL: (&str, &str) = ("quorate.dev/voter", "never");
+/// The standard Kubernetes zone label.
+pub(crate) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Plans who votes. Cheap to clone.
+/// Plans and applies changes to the voter set. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Planner {
+pub(crate) struct VoterPlanner {
     store: Store,
     snapshots: Snapshots,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
-    /// When the voters last changed by a step of this node.
+    /// Time of this node's last voter change.
     changed: Arc<Mutex<Option<Instant>>>,
 }
 
-impl Planner {
-    /// For this node.
+impl VoterPlanner {
+    /// Creates a planner for this node.
     #[must_use]
     pub(crate) fn new(store: Store, snapshots: Snapshots, clock: Arc<dyn Clock>, random: Arc<dyn Random>) -> Self {
         Self { store, snapshots, clock, random, changed: Arc::default() }
     }
 
-    /// What the planner sees and what it would do; `None` on a node that does not lead.
+    /// Returns the planner's view and its current plan, or `None` if this node is not the leader.
     #[must_use]
-    pub(crate) fn look(&self) -> Option<(View, Plan)> {
+    pub(crate) fn current_plan(&self) -> Option<(MembershipView, Plan)> {
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let mut view = self.store.view(registered(&snapshot), policy(&snapshot, self.store.timing()))?;
         if view.voters.iter().all(|voters| voters.len() == 1) {
-            view.policy.stable = STABLE_AT_FIRST;
+            view.policy.promote_after = INITIAL_STABLE_PERIOD;
         }
         let mut plan = plan(&view);
-        if let (Some((Step::SetVoters(_) | Step::Transfer(_), _)), Some(left)) = (&plan.step, self.settling()) {
-            plan.waits.push(Reason::Settling { left });
+        if let (Some((Step::SetVoters(_) | Step::Transfer(_), _)), Some(left)) = (&plan.step, self.settle_time_left()) {
+            plan.waits.push(Reason::Cooldown { left });
         }
         Some((view, plan))
     }
 
-    /// How long the cluster still settles.
-    fn settling(&self) -> Option<Duration> {
+    /// Returns the remaining settle time.
+    fn settle_time_left(&self) -> Option<Duration> {
         let changed = (*self.changed.lock().unwrap_or_else(PoisonError::into_inner))?;
-        SETTLE.checked_sub(self.clock.now().since(changed)).filter(|left| !left.is_zero())
+        SETTLE_PERIOD.checked_sub(self.clock.now().since(changed)).filter(|left| !left.is_zero())
     }
 
-    /// Plans and steps until the token is cancelled.
-    pub(crate) async fn keep(self, end: CancellationToken) {
-        while end.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
-            if end.run_until_cancelled(self.pass()).await.is_none() {
+    /// Plans and applies steps until `end` is cancelled.
+    pub(crate) async fn run(self, end: CancellationToken) {
+        while end.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+            if end.run_until_cancelled(self.reconcile()).await.is_none() {
                 return;
             }
         }
     }
 
-    async fn pass(&self) {
-        let Some((view, Plan { step, waits })) = self.look() else { return };
-        let settling = waits.iter().any(|reason| matches!(reason, Reason::Settling { .. }));
+    async fn reconcile(&self) {
+        let Some((view, Plan { step, waits })) = self.current_plan() else { return };
+        let settling = waits.iter().any(|reason| matches!(reason, Reason::Cooldown { .. }));
         if let Some((step, reasons)) = step.filter(|_| !settling) {
-            self.take(&view, step, &reasons).await;
+            self.apply_step(&view, step, &reasons).await;
         }
         let voters = view.voters.into_iter().flatten().collect();
         let departures = departures(&self.snapshots.borrow(), &voters);
         for (node, txn) in departures {
             match self.store.propose(self.random.request_id(), txn).await {
-                Ok(outcome) => tracing::info!(node, ?outcome, "a node left"),
-                Err(error) => tracing::warn!(node, error = %chain(&error), "a node that leaves is not let go yet"),
+                Ok(outcome) => tracing::info!(node, ?outcome, "node left the cluster"),
+                Err(error) => tracing::warn!(node, error = %chain(&error), "failed to remove leaving node"),
             }
         }
     }
 
-    async fn take(&self, view: &View, step: Step, reasons: &[Reason]) {
+    async fn apply_step(&self, view: &MembershipView, step: Step, reasons: &[Reason]) {
         let name = |node| self.name(node);
-        let because = reasons.iter().map(|reason| reason.tell(name)).collect::<Vec<_>>().join("; ");
-        let told = step.tell(name);
+        let because = reasons.iter().map(|reason| reason.describe(name)).collect::<Vec<_>>().join("; ");
+        let description = step.describe(name);
         let settles = matches!(step, Step::SetVoters(_) | Step::Transfer(_));
         match self.store.step(view, step).await {
-            Ok(()) => tracing::info!(because, "the membership changed: {told}"),
-            Err(error) => tracing::warn!(because, error = %chain(&error), "the membership did not change: {told}"),
+            Ok(()) => tracing::info!(because, "changed Raft membership: {description}"),
+            Err(error) => {
+                tracing::warn!(because, error = %chain(&error), "failed to change Raft membership: {description}")
+            }
         }
         if settles {
             *self.changed.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.now());
         }
     }
 
-    /// A node's name; without a node object, its id.
+    /// Returns a node's name, or its ID if it has no Node object.
     pub(crate) fn name(&self, node: NodeId) -> String {
         registration::name_of(&self.snapshots.borrow(), node).unwrap_or_else(|| node.to_string())
     }
 }
 
-/// How many of these nodes will vote in the end, if all are healthy, in a cluster that was founded without saying how many may.
+/// Returns how many of `nodes` will become voters if all are healthy, under the default voter
+/// limit.
 #[must_use]
-pub fn expected(nodes: &[Object]) -> usize {
+pub fn expected_voters(nodes: &[Object]) -> usize {
     Policy::default().voters(nodes.iter().filter(|node| may_vote(node)).count())
 }
 
 fn may_vote(node: &Object) -> bool {
-    let (label, never) = NO_VOTE;
+    let (label, never) = NO_VOTE_LABEL;
     node.label(label) != Some(never) && !node_leave::is_leaving(node)
 }
 
-/// How this cluster judges its nodes, while the leader has such elections.
+/// Returns the cluster's voter policy for the leader's election timing.
 fn policy(snapshot: &Snapshot, elections: Timing) -> Policy {
     let max_voters = ClusterSettings::read(snapshot).map_or(MAX_VOTERS, |settings| settings.max_voters);
-    Policy { max_voters, ..Policy::at(elections) }
+    Policy { max_voters, ..Policy::for_timing(elections) }
 }
 
-/// The nodes of the cluster, as the planner judges them.
-fn registered(snapshot: &Snapshot) -> BTreeMap<NodeId, Registered> {
+/// Returns the registered nodes in the form that the planner takes.
+fn registered(snapshot: &Snapshot) -> BTreeMap<NodeId, RegisteredNode> {
     let entry = |node: &Object| {
-        let registered = Registered { may_vote: may_vote(node), zone: node.label(ZONE).unwrap_or_default().to_owned() };
+        let registered =
+            RegisteredNode { may_vote: may_vote(node), zone: node.label(ZONE_LABEL).unwrap_or_default().to_owned() };
         Some((registration::node_id(node)?, registered))
     };
     snapshot.list(&NODES).filter_map(|stored| entry(&stored.object)).collect()
 }
 
-/// The nodes that were asked to leave, vote no longer and run nothing, by name, and what lets them go.
+/// Returns the name and deletion transaction of each leaving node that no longer votes or runs
+/// pods.
 fn departures(snapshot: &Snapshot, voters: &BTreeSet<NodeId>) -> Vec<(String, Txn)> {
     let leaving = snapshot.list(&NODES).filter(|stored| node_leave::is_leaving(&stored.object));
     let free = leaving.filter(|stored| {
         registration::node_id(&stored.object).is_none_or(|id| !voters.contains(&id))
-            && waits_for(snapshot, stored.object.name()) == 0
+            && blocking_pod_count(snapshot, stored.object.name()) == 0
     });
     free.map(|stored| (stored.object.name().to_owned(), Txn::new().remove(stored.key.clone(), stored.modified)))
         .collect()
 }
 
-/// How many pods a node that leaves must still end. Those that tolerate even its leaving go with it.
-pub(crate) fn waits_for(snapshot: &Snapshot, node: &str) -> usize {
-    let runs =
-        |pod: &Object| node_name(pod) == Some(node) && !has_ended(pod) && (pod.is_terminating() || !tolerates(pod));
+/// Counts the pods that must terminate before `node` can leave. Pods that tolerate the leaving
+/// taint are removed with the node.
+pub(crate) fn blocking_pod_count(snapshot: &Snapshot, node: &str) -> usize {
+    let runs = |pod: &Object| {
+        node_name(pod) == Some(node) && !is_terminated(pod) && (pod.is_terminating() || !tolerates_leaving(pod))
+    };
     snapshot.list(&PODS).filter(|pod| runs(&pod.object)).count()
 }
 
-/// Whether a pod tolerates that its node leaves, for ever.
-fn tolerates(pod: &Object) -> bool {
+/// Returns whether a pod tolerates the leaving taint indefinitely.
+fn tolerates_leaving(pod: &Object) -> bool {
     pod.items(&["spec", "tolerations"]).iter().any(|toleration| {
         let text = |field: &str| toleration.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
         text("key").is_none_or(|key| key == node_leave::TAINT)
@@ -194,14 +206,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_vote_in_the_end_as_may_but_never_an_even_number() {
+    fn expected_voter_count_is_odd_and_capped() {
         let node = |label: Option<&str>| {
-            let labels = label.map(|label| json!({ NO_VOTE.0: label })).unwrap_or_default();
+            let labels = label.map(|label| json!({ NO_VOTE_LABEL.0: label })).unwrap_or_default();
             Object::from_value(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "labels": labels}}))
                 .unwrap()
         };
         let nodes = |all, silent| [vec![node(None); all], vec![node(Some("never")); silent]].concat();
-        let expected = |all, silent| super::expected(&nodes(all, silent));
+        let expected = |all, silent| super::expected_voters(&nodes(all, silent));
         assert_eq!([1, 2, 3, 4, 5, 6, 50].map(|all| expected(all, 0)), [1, 1, 3, 3, 5, 5, 5]);
         assert_eq!((expected(2, 1), expected(3, 4), expected(0, 1)), (1, 3, 1));
     }
@@ -235,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_may_vote_as_was_said_when_the_cluster_was_founded() {
+    fn policy_uses_configured_max_voters() {
         assert_eq!(policy(&Snapshot::default(), Timing::LAN), Policy::default());
         let settings = ClusterSettings {
             cluster_id: quorate_proto::ids::ClusterId(7),
@@ -244,21 +256,21 @@ mod tests {
             zone: "cluster.local".to_owned(),
             max_voters: 7,
         };
-        let mut founded = Snapshot::default();
+        let mut bootstrapped = Snapshot::default();
         let key = CLUSTERS.key(None, crate::cluster_config::CLUSTER).unwrap();
         let object = settings.to_object(&json!({})).unwrap();
-        founded.commit(&Txn::new().create(key, object.to_document())).unwrap();
-        assert_eq!([3, 7, 50].map(|nodes| policy(&founded, Timing::LAN).voters(nodes)), [3, 7, 7]);
+        bootstrapped.commit(&Txn::new().create(key, object.to_document())).unwrap();
+        assert_eq!([3, 7, 50].map(|nodes| policy(&bootstrapped, Timing::LAN).voters(nodes)), [3, 7, 7]);
     }
 
     #[test]
-    fn a_leader_with_slow_elections_waits_longer_until_a_silent_voter_is_replaced() {
-        let silent = |elections| policy(&Snapshot::default(), elections).silent.as_secs();
+    fn slow_elections_delay_replacing_a_silent_voter() {
+        let silent = |elections| policy(&Snapshot::default(), elections).replace_after.as_secs();
         assert_eq!([Timing::QUICK, Timing::CAREFUL, Timing::EDGE].map(silent), [300, 300, 1800]);
     }
 
     #[test]
-    fn a_node_may_vote_unless_it_leaves_or_its_label_says_never() {
+    fn leaving_and_labelled_nodes_may_not_vote() {
         let never = json!({"labels": {"quorate.dev/voter": "never"}});
         let snapshot = snapshot(&[node("n1", 1, &json!({})), node("n2", 2, &never), node("n3", 3, &leaving())]);
         let votes: Vec<_> = registered(&snapshot).into_iter().map(|(id, node)| (id, node.may_vote)).collect();
@@ -266,26 +278,34 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_let_go_when_it_votes_no_longer_and_its_pods_have_ended() {
-        let gone = |objects: &[Value], voters: &[u128]| {
+    fn leaving_node_is_removed_once_demoted_and_drained() {
+        let departing = |objects: &[Value], voters: &[u128]| {
             let voters = voters.iter().copied().map(NodeId).collect();
             departures(&snapshot(objects), &voters).into_iter().map(|(name, _)| name).collect::<Vec<_>>()
         };
         let n2 = || node("n2", 2, &leaving());
-        assert_eq!(gone(&[n2()], &[1, 2, 3]), Vec::<String>::new(), "it votes");
-        assert_eq!(gone(&[n2(), pod("a", &json!([]), "Running")], &[1]), Vec::<String>::new(), "a pod runs");
+        assert_eq!(departing(&[n2()], &[1, 2, 3]), Vec::<String>::new(), "the node is still a voter");
+        assert_eq!(
+            departing(&[n2(), pod("a", &json!([]), "Running")], &[1]),
+            Vec::<String>::new(),
+            "a pod is still running"
+        );
         let some_time = json!([{"operator": "Exists", "tolerationSeconds": 30}]);
-        assert_eq!(gone(&[n2(), pod("a", &some_time, "Running")], &[1]), Vec::<String>::new(), "it ends in time");
+        assert_eq!(
+            departing(&[n2(), pod("a", &some_time, "Running")], &[1]),
+            Vec::<String>::new(),
+            "the toleration is time-limited"
+        );
         let always = json!([{"operator": "Exists"}]);
-        assert_eq!(gone(&[n2(), pod("a", &json!([]), "Succeeded"), pod("b", &always, "Running")], &[1]), ["n2"]);
-        assert_eq!(gone(&[node("n2", 2, &json!({}))], &[1]), Vec::<String>::new(), "nobody asked it to");
+        assert_eq!(departing(&[n2(), pod("a", &json!([]), "Succeeded"), pod("b", &always, "Running")], &[1]), ["n2"]);
+        assert_eq!(departing(&[node("n2", 2, &json!({}))], &[1]), Vec::<String>::new(), "the node is not leaving");
 
         let mut ends = pod("a", &json!([]), "Running");
         ends["metadata"]["deletionTimestamp"] = "2027-01-01T12:00:30Z".into();
         ends["metadata"]["finalizers"] = json!(["example.com/cleanup"]);
         for (grace, free) in [(30, false), (0, true)] {
             ends["metadata"]["deletionGracePeriodSeconds"] = grace.into();
-            assert_eq!(!gone(&[n2(), ends.clone()], &[1]).is_empty(), free, "its containers are gone: {free}");
+            assert_eq!(!departing(&[n2(), ends.clone()], &[1]).is_empty(), free, "containers have stopped: {free}");
         }
     }
 }

@@ -1,17 +1,19 @@
-//! Makes sure that nobody sends new connections to a pod before it is told to stop.
+//! Endpoint draining: waits until no node sends new connections to a pod before the pod is stopped.
 //!
-//! A pod's node asks every other node to say when its names and routes have come as far as the revision that takes the pod away, and
-//! when what it had begun to dial before has arrived. Only then is the pod stopped: so a rolling update drops no request. Questions
-//! that come while others are under way go together.
+//! The pod's node queries every other node. Each responds once its DNS records and routes have
+//! reached the revision that removed the endpoint, and its earlier dials have completed. Only then
+//! is the pod stopped, so a rolling update drops no requests. Requests that queue up together are
+//! batched into one round.
 //!
-//! Invariant: a node says that it has come so far only after it has; one that does not answer within [`PATIENCE`] is not waited for.
+//! Invariant: a node confirms a revision only after reaching it. A node that does not respond
+//! within [`DRAIN_TIMEOUT`] is skipped.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use quorate_agent::Withdrawal;
-use quorate_network::proxy::Traffic;
+use quorate_agent::EndpointDrain;
+use quorate_network::proxy::Proxy;
 use quorate_objects::{kinds::NODES, snapshot::Snapshot};
 use quorate_proto::{codec::cap, ids::NodeId, kv::txn::Revision};
 use tokio::{
@@ -22,110 +24,116 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     membership::registration,
-    peer::{self, LinkError, Links, Opening},
+    peer::{self, LinkError, PeerTransport, StreamHeader},
     reconcile_loop::Snapshots,
 };
 
-/// How long a node is waited for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum time to wait for a node.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Questions that may wait; beyond that, whoever asks waits too.
-const QUEUE: usize = 1024;
+/// Capacity of the request queue. A full queue applies backpressure to the callers.
+const QUEUE_CAPACITY: usize = 1024;
 
-/// How far the routes of this node have come.
+/// Tracks the revision that this node's routes have reached.
 #[derive(Clone)]
-pub(crate) struct Routed {
-    /// Names and routes are those of this revision.
+pub(crate) struct RouteProgress {
+    /// The revision that the DNS records and routes reflect.
     pub(crate) revision: watch::Receiver<Revision>,
-    /// What carries connections; a simulated node has none.
-    pub(crate) traffic: Option<Traffic>,
+    /// The proxy. `None` on a simulated node.
+    pub(crate) proxy: Option<Proxy>,
 }
 
-impl Routed {
-    /// Waits until this node begins no connection to what was taken away by `revision`, and those that had begun have arrived; `false`
-    /// if that is not so within [`PATIENCE`].
-    pub(crate) async fn past(&self, revision: Revision) -> bool {
+impl RouteProgress {
+    /// Waits until this node no longer dials endpoints that were removed by `revision`, and earlier
+    /// dials have completed. Returns `false` if that takes longer than [`DRAIN_TIMEOUT`].
+    pub(crate) async fn wait_for_revision(&self, revision: Revision) -> bool {
         let mut routed = self.revision.clone();
         let past = async {
             let reached = routed.wait_for(|routed| *routed >= revision).await.is_ok();
-            if let Some(traffic) = &self.traffic {
-                traffic.settled().await;
+            if let Some(traffic) = &self.proxy {
+                traffic.wait_for_stale_dials().await;
             }
             reached
         };
-        timeout(PATIENCE, past).await.unwrap_or(false)
+        timeout(DRAIN_TIMEOUT, past).await.unwrap_or(false)
     }
 }
 
-/// A question: which revision, and whom to tell.
-type Question = (Revision, oneshot::Sender<()>);
+/// The revision to drain, and the channel to notify on completion.
+type DrainRequest = (Revision, oneshot::Sender<()>);
 
-/// Asks all nodes for this node's agent.
-pub(crate) struct Withdrawals(mpsc::Sender<Question>);
+/// The agent's handle for requesting an endpoint drain on all nodes.
+pub(crate) struct DrainHandle(mpsc::Sender<DrainRequest>);
 
 #[async_trait]
-impl Withdrawal for Withdrawals {
-    async fn withdrawn(&self, revision: Revision) {
-        let (told, answer) = oneshot::channel();
-        // If nobody answers, this node is stopping, and stops no pod.
-        if self.0.send((revision, told)).await.is_err() || answer.await.is_err() {
+impl EndpointDrain for DrainHandle {
+    async fn wait_until_drained(&self, revision: Revision) {
+        let (done_tx, done_rx) = oneshot::channel();
+        // A closed channel means that this node is shutting down, and it must not stop any pod.
+        if self.0.send((revision, done_tx)).await.is_err() || done_rx.await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Whom to ask, and how.
-pub(crate) struct Asking {
-    pub(crate) own: NodeId,
-    pub(crate) routed: Routed,
-    pub(crate) links: Arc<dyn Links>,
+/// The task that queries all nodes for drain requests.
+pub(crate) struct DrainCoordinator {
+    pub(crate) local_id: NodeId,
+    pub(crate) routed: RouteProgress,
+    pub(crate) links: Arc<dyn PeerTransport>,
     pub(crate) snapshots: Snapshots,
-    questions: mpsc::Receiver<Question>,
+    requests: mpsc::Receiver<DrainRequest>,
 }
 
-impl Asking {
-    /// What asks, and where the agent takes its questions.
-    pub(crate) fn new(own: NodeId, routed: Routed, links: Arc<dyn Links>, snapshots: Snapshots) -> (Self, Withdrawals) {
-        let (sender, questions) = mpsc::channel(QUEUE);
-        (Self { own, routed, links, snapshots, questions }, Withdrawals(sender))
+impl DrainCoordinator {
+    /// Creates the coordinator and the handle that the agent uses.
+    pub(crate) fn new(
+        local_id: NodeId,
+        routed: RouteProgress,
+        links: Arc<dyn PeerTransport>,
+        snapshots: Snapshots,
+    ) -> (Self, DrainHandle) {
+        let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
+        (Self { local_id, routed, links, snapshots, requests }, DrainHandle(sender))
     }
 
-    /// Asks for the agent, until the token is cancelled.
+    /// Processes drain requests until `shutdown` is cancelled.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
-        let mut under_way = FuturesUnordered::new();
-        let mut gathered = Vec::new();
+        let mut in_flight = FuturesUnordered::new();
+        let mut batch = Vec::new();
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                Some(()) = under_way.next() => {}
-                count = self.questions.recv_many(&mut gathered, QUEUE) => {
+                Some(()) = in_flight.next() => {}
+                count = self.requests.recv_many(&mut batch, QUEUE_CAPACITY) => {
                     if count == 0 {
                         return;
                     }
-                    under_way.push(self.round(std::mem::take(&mut gathered)));
+                    in_flight.push(self.round(std::mem::take(&mut batch)));
                 }
             }
         }
     }
 
-    /// Asks every node once for all that have gathered.
-    fn round(&self, questions: Vec<Question>) -> impl Future<Output = ()> + use<> {
-        let revision = questions.iter().map(|(revision, _)| *revision).max().unwrap_or_default();
-        let others = others(&self.snapshots.borrow(), self.own);
+    /// Queries every node once for a batch of requests.
+    fn round(&self, requests: Vec<DrainRequest>) -> impl Future<Output = ()> + use<> {
+        let revision = requests.iter().map(|(revision, _)| *revision).max().unwrap_or_default();
+        let others = live_peers(&self.snapshots.borrow(), self.local_id);
         let (links, routed) = (Arc::clone(&self.links), self.routed.clone());
         async move {
-            let asked = others.into_iter().map(|node| ask(&*links, node, revision));
-            tokio::join!(routed.past(revision), join_all(asked));
-            for (_, told) in questions {
-                // The pod may have ended meanwhile.
-                told.send(()).unwrap_or_default();
+            let queries = others.into_iter().map(|node| query_peer(&*links, node, revision));
+            tokio::join!(routed.wait_for_revision(revision), join_all(queries));
+            for (_, done_tx) in requests {
+                // The receiver is dropped if the pod has terminated in the meantime.
+                done_tx.send(()).unwrap_or_default();
             }
         }
     }
 }
 
-/// The other nodes that the leader hears: they carry connections, and can be asked.
-pub(crate) fn others(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
+/// Returns the other nodes whose heartbeats reach the leader. They proxy connections and can be
+/// queried.
+pub(crate) fn live_peers(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
     let nodes = snapshot.list(&NODES).filter(|node| {
         let ready = node.object.condition("Ready").and_then(|ready| ready.get("status")?.as_str().map(str::to_owned));
         ready.as_deref() != Some("Unknown")
@@ -133,29 +141,29 @@ pub(crate) fn others(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
     nodes.filter_map(|node| registration::node_id(&node.object)).filter(|node| *node != own).collect()
 }
 
-async fn ask(links: &dyn Links, node: NodeId, revision: Revision) {
-    let asked = peer::ask(links, node, Opening::Withdrawal, &revision, cap::CONTROL);
-    match timeout(PATIENCE, asked).await {
+async fn query_peer(links: &dyn PeerTransport, node: NodeId, revision: Revision) {
+    let queries = peer::call(links, node, StreamHeader::Withdrawal, &revision, cap::CONTROL);
+    match timeout(DRAIN_TIMEOUT, queries).await {
         Ok(Ok(true)) => {}
         Ok(Ok(false)) => {
-            tracing::info!(%node, %revision, "a node's routes are behind; it is not waited for any longer");
+            tracing::info!(%node, %revision, "peer's routes are lagging; continuing without it");
         }
-        Ok(Err(error)) => tracing::debug!(%node, %error, "a node was not asked about its routes"),
-        Err(_) => tracing::debug!(%node, %revision, "a node does not say how far its routes have come"),
+        Ok(Err(error)) => tracing::debug!(%node, %error, "failed to query peer's route revision"),
+        Err(_) => tracing::debug!(%node, %revision, "route revision query timed out"),
     }
 }
 
-/// Answers another node's question.
+/// Serves another node's drain query.
 ///
 /// # Errors
-/// If the stream breaks.
-pub(crate) async fn answer(
-    routed: &Routed,
+/// Fails if the stream breaks.
+pub(crate) async fn serve(
+    routed: &RouteProgress,
     writer: &mut peer::Writer,
     reader: &mut peer::Reader,
 ) -> Result<(), LinkError> {
     let revision = peer::receive::<Revision>(reader, cap::CONTROL).await?;
-    peer::send(writer, &routed.past(revision).await, cap::CONTROL).await
+    peer::send(writer, &routed.wait_for_revision(revision).await, cap::CONTROL).await
 }
 
 #[cfg(test)]
@@ -169,7 +177,7 @@ mod tests {
     use tokio_util::task::TaskTracker;
 
     use super::*;
-    use crate::peer::{Lane, Reader, Turn, Writer};
+    use crate::peer::{ConnectionClass, Reader, StreamPriority, Writer};
 
     fn snapshot(nodes: &[(u64, &str)]) -> Arc<Snapshot> {
         let mut snapshot = Snapshot::default();
@@ -184,28 +192,31 @@ mod tests {
         Arc::new(snapshot)
     }
 
-    /// Other nodes, each as far as it says; one that is not listed cannot be reached.
+    /// Fake peers with controllable route revisions. Unlisted nodes are unreachable.
     #[derive(Default)]
-    struct Others {
+    struct FakePeers {
         routed: BTreeMap<NodeId, watch::Sender<Revision>>,
-        asked: Mutex<Vec<NodeId>>,
+        queried: Mutex<Vec<NodeId>>,
         tasks: TaskTracker,
     }
 
     #[async_trait]
-    impl Links for Others {
-        async fn open(&self, to: NodeId, _: Lane, _: Turn) -> Result<(Writer, Reader), LinkError> {
-            self.asked.lock().unwrap().push(to);
+    impl PeerTransport for FakePeers {
+        async fn open(&self, to: NodeId, _: ConnectionClass, _: StreamPriority) -> Result<(Writer, Reader), LinkError> {
+            self.queried.lock().unwrap().push(to);
             let Some(routed) = self.routed.get(&to) else {
                 return Err(LinkError::Unreachable { to, because: "it is dead".to_owned() });
             };
-            let routed = Routed { revision: routed.subscribe(), traffic: None };
+            let routed = RouteProgress { revision: routed.subscribe(), proxy: None };
             let (near, far) = tokio::io::duplex(4096);
             self.tasks.spawn(async move {
                 let (reader, writer) = tokio::io::split(far);
                 let (mut writer, mut reader): (Writer, Reader) = (Box::new(writer), Box::new(reader));
-                assert_eq!(peer::receive::<Opening>(&mut reader, cap::CONTROL).await.unwrap(), Opening::Withdrawal);
-                answer(&routed, &mut writer, &mut reader).await.unwrap();
+                assert_eq!(
+                    peer::receive::<StreamHeader>(&mut reader, cap::CONTROL).await.unwrap(),
+                    StreamHeader::Withdrawal
+                );
+                serve(&routed, &mut writer, &mut reader).await.unwrap();
                 writer.shutdown().await.unwrap();
             });
             let (reader, writer) = tokio::io::split(near);
@@ -213,31 +224,31 @@ mod tests {
         }
     }
 
-    struct Case {
-        others: Arc<Others>,
+    struct Fixture {
+        others: Arc<FakePeers>,
         own: watch::Sender<Revision>,
-        withdrawals: Arc<Withdrawals>,
+        withdrawals: Arc<DrainHandle>,
         _snapshots: watch::Sender<Arc<Snapshot>>,
         _stop: tokio_util::sync::DropGuard,
     }
 
-    /// This node is 1; the others are 2 and 3.
-    fn case(nodes: &[(u64, &str)], reachable: &[u64]) -> Case {
+    /// Creates a fixture in which this node is 1 and the peers are 2 and 3.
+    fn fixture(nodes: &[(u64, &str)], reachable: &[u64]) -> Fixture {
         let routed = reachable.iter().map(|node| (NodeId::from(*node), watch::Sender::new(Revision(1))));
-        let others = Arc::new(Others { routed: routed.collect(), ..Others::default() });
+        let others = Arc::new(FakePeers { routed: routed.collect(), ..FakePeers::default() });
         let own = watch::Sender::new(Revision(1));
         let (snapshots, seen) = watch::channel(snapshot(nodes));
-        let routed = Routed { revision: own.subscribe(), traffic: None };
-        let (asking, withdrawals) = Asking::new(NodeId(1), routed, Arc::clone(&others) as _, seen);
+        let routed = RouteProgress { revision: own.subscribe(), proxy: None };
+        let (asking, withdrawals) = DrainCoordinator::new(NodeId(1), routed, Arc::clone(&others) as _, seen);
         let stop = CancellationToken::new();
         others.tasks.spawn(asking.run(stop.clone()));
-        Case { others, own, withdrawals: Arc::new(withdrawals), _snapshots: snapshots, _stop: stop.drop_guard() }
+        Fixture { others, own, withdrawals: Arc::new(withdrawals), _snapshots: snapshots, _stop: stop.drop_guard() }
     }
 
-    impl Case {
-        /// Whether a pod that was taken away by revision 7 may be stopped within so many seconds.
-        async fn within(&self, seconds: u64) -> bool {
-            timeout(Duration::from_secs(seconds), self.withdrawals.withdrawn(Revision(7))).await.is_ok()
+    impl Fixture {
+        /// Returns whether a pod removed at revision 7 can be stopped within `seconds`.
+        async fn drains_within(&self, seconds: u64) -> bool {
+            timeout(Duration::from_secs(seconds), self.withdrawals.wait_until_drained(Revision(7))).await.is_ok()
         }
 
         fn reach(&self, node: u64, revision: u64) {
@@ -249,37 +260,37 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pod_may_stop_when_every_node_has_forgotten_it_and_not_before() {
-        let case = case(&[(1, "True"), (2, "True"), (3, "False")], &[2, 3]);
+    async fn drain_waits_for_every_node() {
+        let setup = fixture(&[(1, "True"), (2, "True"), (3, "False")], &[2, 3]);
         for node in [3, 1] {
-            case.reach(node, 7);
-            assert!(!case.within(1).await, "another node still sends connections to it");
+            setup.reach(node, 7);
+            assert!(!setup.drains_within(1).await, "another node still routes to the pod");
         }
-        case.reach(2, 6);
-        assert!(!case.within(1).await, "it has not heard of it");
-        case.reach(2, 8);
-        assert!(case.within(1).await);
+        setup.reach(2, 6);
+        assert!(!setup.drains_within(1).await, "node 2 has not reached the revision");
+        setup.reach(2, 8);
+        assert!(setup.drains_within(1).await);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_is_dead_is_not_waited_for_and_one_that_does_not_answer_not_for_long() {
-        let dead = case(&[(1, "True"), (2, "True"), (3, "Unknown")], &[]);
+    async fn drain_skips_dead_nodes_and_times_out_on_silent_ones() {
+        let dead = fixture(&[(1, "True"), (2, "True"), (3, "Unknown")], &[]);
         dead.reach(1, 7);
-        assert!(dead.within(1).await);
-        assert_eq!(*dead.others.asked.lock().unwrap(), [NodeId(2)], "who is not heard is not asked");
-        let silent = case(&[(1, "True"), (2, "True")], &[2]);
+        assert!(dead.drains_within(1).await);
+        assert_eq!(*dead.others.queried.lock().unwrap(), [NodeId(2)], "a node with Ready=Unknown is not queried");
+        let silent = fixture(&[(1, "True"), (2, "True")], &[2]);
         silent.reach(1, 7);
-        assert!(!silent.within(PATIENCE.as_secs() - 1).await);
-        assert!(silent.within(PATIENCE.as_secs() + 1).await);
+        assert!(!silent.drains_within(DRAIN_TIMEOUT.as_secs() - 1).await);
+        assert!(silent.drains_within(DRAIN_TIMEOUT.as_secs() + 1).await);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pods_that_leave_together_are_asked_about_together() {
-        let case = case(&[(1, "True"), (2, "True")], &[2]);
-        case.reach(1, 7);
-        case.reach(2, 7);
-        let all = join_all((0..50).map(|_| case.within(1))).await;
+    async fn concurrent_drains_are_batched() {
+        let setup = fixture(&[(1, "True"), (2, "True")], &[2]);
+        setup.reach(1, 7);
+        setup.reach(2, 7);
+        let all = join_all((0..50).map(|_| setup.drains_within(1))).await;
         assert_eq!(all, [true; 50]);
-        assert!(case.others.asked.lock().unwrap().len() <= 2);
+        assert!(setup.others.queried.lock().unwrap().len() <= 2);
     }
 }

@@ -1,24 +1,27 @@
-//! Tells the leader once a second that this node lives. Never stored, never logged.
+//! Node heartbeat: reports to the leader once a second that this node is alive.
 //!
-//! Invariant: a heartbeat is sent to whoever leads now; none is queued for a leader that cannot be reached.
+//! Heartbeats are never stored or written to the Raft log.
+//!
+//! Invariant: a heartbeat goes to the current leader, and none is queued for an unreachable one.
 
 use std::{sync::Arc, time::Duration};
 
 use quorate_proto::{
     codec::cap,
     ids::NodeId,
-    rpc::{Answer, Request},
+    rpc::{Request, Response},
 };
 use quorate_raft::{Store, Timing};
 use tokio_util::sync::CancellationToken;
 
-use crate::peer::{self, LinkError, Links, Opening};
+use crate::peer::{self, LinkError, PeerTransport, StreamHeader};
 
-/// How often.
-pub(crate) const EVERY: Duration = Duration::from_secs(1);
+/// Interval between heartbeats.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After so long a silence a node is lost, and its pods are replaced: several heartbeats, and more of them where a disk or the way to other
-/// nodes is slow, by the pace of the leader's elections.
+/// Returns the time without heartbeats after which a node is lost and its pods are replaced. It
+/// covers several heartbeats, and more of them if the leader's election timing indicates slow disks
+/// or links.
 pub(crate) fn lost_after(elections: Timing) -> Duration {
     Duration::from_secs(match elections.election_max {
         quick if quick <= Timing::QUICK.election_max => 5,
@@ -27,30 +30,31 @@ pub(crate) fn lost_after(elections: Timing) -> Duration {
     })
 }
 
-/// Sends heartbeats until the token is cancelled. While this node leads, it hears itself; otherwise it is noted when the leader answered.
-pub(crate) async fn keep(
+/// Sends heartbeats until `shutdown` is cancelled. On the leader it calls `record_local` instead.
+/// Other nodes call `on_ack` when the leader responds.
+pub(crate) async fn run(
     store: Store,
-    links: Arc<dyn Links>,
+    links: Arc<dyn PeerTransport>,
     own: NodeId,
     incarnation: u64,
-    hear: impl Fn(),
-    answered: impl Fn(NodeId),
+    record_local: impl Fn(),
+    on_ack: impl Fn(NodeId),
     shutdown: CancellationToken,
 ) {
     let status = store.status();
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
         let leader = status.borrow().leader;
         match leader {
             None => {}
-            Some(leader) if leader == own => hear(),
+            Some(leader) if leader == own => record_local(),
             Some(leader) => {
-                let beat = tokio::time::timeout(EVERY, send(&*links, leader, incarnation));
+                let beat = tokio::time::timeout(HEARTBEAT_INTERVAL, send(&*links, leader, incarnation));
                 match shutdown.run_until_cancelled(beat).await {
-                    Some(Ok(Ok(()))) => answered(leader),
-                    Some(Ok(Err(error))) => tracing::debug!(%error, %leader, "a heartbeat was not heard"),
-                    // It takes too long, or this node stops.
+                    Some(Ok(Ok(()))) => on_ack(leader),
+                    Some(Ok(Err(error))) => tracing::debug!(%error, %leader, "failed to send heartbeat"),
+                    // The request timed out, or this node is stopping.
                     Some(Err(_)) | None => {}
                 }
             }
@@ -58,11 +62,11 @@ pub(crate) async fn keep(
     }
 }
 
-async fn send(links: &dyn Links, leader: NodeId, incarnation: u64) -> Result<(), LinkError> {
+async fn send(links: &dyn PeerTransport, leader: NodeId, incarnation: u64) -> Result<(), LinkError> {
     let beat = Request::Heartbeat { incarnation };
-    match peer::ask(links, leader, Opening::Ask, &beat, cap::API).await? {
-        Answer::Refused(refusal) => tracing::debug!(because = refusal.because, "a heartbeat was refused"),
-        answer => tracing::trace!(?answer, "a heartbeat was heard"),
+    match peer::call(links, leader, StreamHeader::ApiRequest, &beat, cap::API).await? {
+        Response::Error(error) => tracing::debug!(because = error.because, "heartbeat was rejected"),
+        response => tracing::trace!(?response, "heartbeat was acknowledged"),
     }
     Ok(())
 }
@@ -72,8 +76,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_behind_a_slow_link_has_more_time_until_it_is_lost() {
-        let paces = [Timing::QUICK, Timing::LAN, Timing::CAREFUL, Timing::EDGE];
-        assert_eq!(paces.map(|pace| lost_after(pace).as_secs()), [5, 6, 6, 20]);
+    fn slower_timing_extends_node_grace_period() {
+        let timings = [Timing::QUICK, Timing::LAN, Timing::CAREFUL, Timing::EDGE];
+        assert_eq!(timings.map(|timing| lost_after(timing).as_secs()), [5, 6, 6, 20]);
     }
 }

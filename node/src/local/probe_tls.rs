@@ -1,6 +1,6 @@
-//! The agent's way to ask containers over HTTPS: TLS is the mesh's matter.
+//! TLS for the agent's HTTPS probes, provided by the mesh crate.
 //!
-//! Invariant: what is asked this way is not trusted, and told nothing.
+//! The container's certificate is not verified, so nothing secret is sent over these connections.
 
 use std::{io, sync::Arc};
 
@@ -9,12 +9,12 @@ use quorate_agent::{Tls, runtime::Port};
 use quorate_proto::clock::Clock;
 use tokio::net::TcpStream;
 
-/// Speaks TLS with containers.
+/// TLS client for container probes.
 pub(crate) struct ProbeTls(pub(crate) Arc<dyn Clock>);
 
 #[async_trait]
 impl Tls for ProbeTls {
     async fn encrypt(&self, stream: TcpStream, host: &str) -> io::Result<Port> {
-        Ok(Box::new(quorate_mesh::unverified(stream, host.to_owned(), Arc::clone(&self.0)).await?))
+        Ok(Box::new(quorate_mesh::connect_insecure(stream, host.to_owned(), Arc::clone(&self.0)).await?))
     }
 }

@@ -1,42 +1,47 @@
-//! Whom this machine asks for names of others, as it changes: pods' questions go the same way.
+//! Tracks the host's upstream DNS servers in `resolv.conf`, which also serve the pods' external
+//! queries.
 //!
-//! Whatever brings the network up writes that down, and again when the machine gets another network. A daemon that starts before that finds
-//! nobody named, and after a move it would ask those of the old network for ever.
+//! The network manager writes the file when the network comes up and whenever it changes. Without
+//! polling, a daemon that started earlier would have no upstream servers, and one that moved would
+//! query the old ones forever.
 //!
-//! Invariant: where nobody is named any more, those who were named last are asked on.
+//! Invariant: if the file lists no servers, the previous ones stay in use.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
-use quorate_dns::Names;
+use quorate_dns::Responder;
 use quorate_proto::error::chain;
 use tokio_util::sync::CancellationToken;
 
 use crate::peer::local_addresses;
 
-/// Where they are written down (resolv.conf(5)).
-pub(crate) const FILE: &str = "/etc/resolv.conf";
+/// Path of resolv.conf(5).
+pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// How often it is looked there.
-const LOOK: Duration = Duration::from_secs(5);
+/// Interval between reads of the file.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Those who are named now.
+/// Returns the nameservers that the file currently lists.
 #[must_use]
-pub(crate) fn named(file: &Path) -> Vec<SocketAddr> {
+pub(crate) fn read_nameservers(file: &Path) -> Vec<SocketAddr> {
     local_addresses::resolvers(&std::fs::read_to_string(file).unwrap_or_default())
 }
 
-/// Has others than `asked` asked as soon as they are named, until the token is cancelled.
-pub(crate) async fn keep(file: &Path, mut asked: Vec<SocketAddr>, names: Names, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
-        let now = named(file);
-        if now.is_empty() || now == asked {
+/// Polls `file` and updates the DNS forwarder when the nameservers differ from `current`. Runs
+/// until `shutdown` is cancelled.
+pub(crate) async fn run(file: &Path, mut current: Vec<SocketAddr>, names: Responder, shutdown: CancellationToken) {
+    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+        let now = read_nameservers(file);
+        if now.is_empty() || now == current {
             continue;
         }
-        match names.forward_to(&now) {
-            Ok(()) => tracing::info!(resolvers = ?now, "names outside the cluster are asked of others from now on"),
-            Err(error) => tracing::warn!(error = %chain(&error), resolvers = ?now, "names are not asked of these"),
+        match names.set_upstreams(&now) {
+            Ok(()) => tracing::info!(resolvers = ?now, "upstream DNS servers changed"),
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), resolvers = ?now, "failed to switch upstream DNS servers")
+            }
         }
-        asked = now;
+        current = now;
     }
 }
 
@@ -50,15 +55,16 @@ mod tests {
     use super::*;
     use crate::clock::SystemRandom;
 
-    /// Whether there is anybody to ask for names of others: every answer says so (RFC 1035, 4.1.1).
-    async fn forwards(names: &Names) -> bool {
-        let question = [&[0_u8, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 7][..], b"cluster\x05local\0", &[0, 1, 0, 1]].concat();
-        let answer = names.answer(&question, Transport::Tcp, ([127, 0, 0, 1], 9).into()).await.unwrap();
-        answer[3] & 0x80 != 0
+    /// Returns whether an upstream server is configured, from the RA bit of a response (RFC 1035,
+    /// 4.1.1).
+    async fn forwards(names: &Responder) -> bool {
+        let query = [&[0_u8, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 7][..], b"cluster\x05local\0", &[0, 1, 0, 1]].concat();
+        let response = names.handle_message(&query, Transport::Tcp, ([127, 0, 0, 1], 9).into()).await.unwrap();
+        response[3] & 0x80 != 0
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_daemon_that_started_before_the_network_asks_for_names_of_others_once_that_is_there() {
+    async fn forwarding_starts_once_nameservers_appear() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("resolv.conf");
         let range = |text: &str| text.parse().unwrap();
@@ -67,14 +73,14 @@ mod tests {
         let config = Config {
             settings: Arc::new(settings),
             listen: Vec::new(),
-            upstreams: named(&file),
+            upstreams: read_nameservers(&file),
             clients: Vec::new(),
             limits: Limits::default(),
         };
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let names = Names::start(config, &SystemRandom, &tasks, &stop).unwrap();
+        let names = Responder::start(config, &SystemRandom, &tasks, &stop).unwrap();
         let (watched, names_too, stopped) = (file.clone(), names.clone(), stop.clone());
-        tasks.spawn(async move { keep(&watched, Vec::new(), names_too, stopped).await });
+        tasks.spawn(async move { run(&watched, Vec::new(), names_too, stopped).await });
         let minute = Duration::from_secs(60);
         tokio::time::sleep(minute).await;
         assert!(!forwards(&names).await);
@@ -82,7 +88,7 @@ mod tests {
         fs::write(&file, "nameserver 192.168.1.1\n").unwrap();
         tokio::time::sleep(minute).await;
         assert!(forwards(&names).await);
-        // The cable was pulled.
+        // The network goes down.
         fs::write(&file, "").unwrap();
         tokio::time::sleep(minute).await;
         assert!(forwards(&names).await);

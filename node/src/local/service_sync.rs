@@ -1,12 +1,14 @@
-//! Hands what is derived from the store, and from what this node sees of its own pods, to names and traffic, whenever it changes: on every
-//! node, leader or not.
+//! Service sync: publishes endpoints and DNS records to this node's service proxy and DNS server.
 //!
-//! Invariant: names and traffic see states in the store's order; what did not change is not handed on again.
+//! It runs on every node, whenever the store or the state of the node's own pods changes.
+//!
+//! Invariant: the DNS server and the proxy see states in store order, and unchanged data is not
+//! published again.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use quorate_dns::{Names, Settings, Sources, Zone};
-use quorate_network::proxy::{PodAddresses, Traffic};
+use quorate_dns::{Responder, Settings, Sources, Zone};
+use quorate_network::proxy::{PodAddresses, Proxy};
 use quorate_objects::{
     endpoints::{self, Endpoints, HostPort, ServiceEndpoints},
     kinds::{NODES, PODS},
@@ -17,27 +19,27 @@ use quorate_proto::{clock::Clock, kv::txn::Revision, limits::duty_cycle::DutyCyc
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{cache::local_overlay::Firsthand, membership::registration, reconcile_loop::sleep_until};
+use crate::{cache::local_overlay::LocalOverlay, membership::registration, reconcile_loop::sleep_until};
 
-/// Who is handed what is derived.
-pub(crate) struct Derived {
+/// The sync task and its consumers.
+pub(crate) struct ServiceSync {
     /// This node's name.
     pub node: String,
-    /// Answers names; a node whose pods are simulated still does, over QUIC.
-    pub names: Names,
-    /// How its answers are made.
+    /// The DNS responder. A node with simulated pods still serves DNS over QUIC.
+    pub responder: Responder,
+    /// The DNS zone settings.
     pub settings: Arc<Settings>,
-    /// Carries connections; a node whose pods are simulated has none to carry.
-    pub traffic: Option<Traffic>,
-    /// Is told up to which revision all was handed on.
+    /// The service proxy. `None` on a node with simulated pods.
+    pub proxy: Option<Proxy>,
+    /// Reports the revision through which everything has been published.
     pub routed: watch::Sender<Revision>,
-    /// Time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
 }
 
-/// What was handed on last.
+/// The data that was last published.
 #[derive(Default, PartialEq, Eq)]
-struct Last {
+struct PublishedState {
     services: Arc<[ServiceEndpoints]>,
     host_ports: Vec<HostPort>,
     addresses: PodAddresses,
@@ -45,12 +47,13 @@ struct Last {
     nodes: Vec<(String, Ipv4Addr)>,
 }
 
-impl Derived {
-    /// Hands on what is derived from every newer state, until the token is cancelled; from when this node is `known` to the
-    /// cluster, since before that nothing may be denied.
-    pub(crate) async fn keep(
+impl ServiceSync {
+    /// Publishes the data derived from each new state, until `shutdown` is cancelled. It starts
+    /// only once `known` reports that the cluster knows this node, because earlier negative
+    /// responses could be wrong.
+    pub(crate) async fn run(
         self,
-        mut state: Firsthand,
+        mut state: LocalOverlay,
         known: impl Future<Output = bool>,
         shutdown: CancellationToken,
     ) {
@@ -58,19 +61,19 @@ impl Derived {
             return;
         }
         let mut services = Endpoints::default();
-        let (mut last, mut duty): (Option<Last>, _) = (None, DutyCycle::default());
+        let (mut last, mut duty): (Option<PublishedState>, _) = (None, DutyCycle::default());
         loop {
             let begun = self.clock.now();
-            let snapshot = state.newest();
+            let snapshot = state.latest();
             let next = derive(&snapshot, &mut services, &self.node);
             if last.as_ref() != Some(&next) {
                 self.publish(&next, &snapshot);
                 last = Some(next);
             }
             self.routed.send_replace(snapshot.revision());
-            let rested = duty.worked(begun, self.clock.now());
+            let resume_at = duty.record_work(begun, self.clock.now());
             let changed = async {
-                sleep_until(&*self.clock, Some(rested)).await;
+                sleep_until(&*self.clock, Some(resume_at)).await;
                 state.changed().await
             };
             if shutdown.run_until_cancelled(changed).await != Some(true) {
@@ -79,17 +82,17 @@ impl Derived {
         }
     }
 
-    fn publish(&self, next: &Last, snapshot: &Snapshot) {
-        if let Some(traffic) = &self.traffic {
-            traffic.publish(Arc::clone(&next.services), next.host_ports.clone());
-            traffic.publish_pods(next.addresses.clone());
+    fn publish(&self, next: &PublishedState, snapshot: &Snapshot) {
+        if let Some(proxy) = &self.proxy {
+            proxy.publish(Arc::clone(&next.services), next.host_ports.clone());
+            proxy.publish_pods(next.addresses.clone());
         }
         let sources = Sources { services: &next.services, pods: &next.pods, nodes: &next.nodes };
-        self.names.publish(Arc::new(Zone::build(&self.settings, &sources, snapshot.revision().0)));
+        self.responder.publish(Arc::new(Zone::build(&self.settings, &sources, snapshot.revision().0)));
     }
 }
 
-fn derive(snapshot: &Snapshot, services: &mut Endpoints, node: &str) -> Last {
+fn derive(snapshot: &Snapshot, services: &mut Endpoints, node: &str) -> PublishedState {
     let pods = snapshot.list(&PODS).map(|stored| &stored.object).filter(|pod| !is_finished(pod));
     let pods = pods.filter_map(|pod| {
         let address = address(pod)?;
@@ -98,22 +101,23 @@ fn derive(snapshot: &Snapshot, services: &mut Endpoints, node: &str) -> Last {
     let nodes = snapshot
         .list(&NODES)
         .filter_map(|stored| Some((stored.object.name().to_owned(), registration::ipv4(&stored.object)?)));
-    Last {
-        services: services.follow(snapshot),
+    PublishedState {
+        services: services.apply_changes(snapshot),
         host_ports: endpoints::host_ports(snapshot, node),
-        addresses: addresses(snapshot, node),
+        addresses: pod_addresses(snapshot, node),
         pods: pods.collect(),
         nodes: nodes.collect(),
     }
 }
 
-/// Which node has which pods, for whoever knows a pod by its own address: the part of the pod range of each, and the pods of this one.
-fn addresses(snapshot: &Snapshot, node: &str) -> PodAddresses {
+/// Returns the data for routing by pod IP: each node's pod range, and the addresses of this node's
+/// pods.
+fn pod_addresses(snapshot: &Snapshot, node: &str) -> PodAddresses {
     let nodes = snapshot.list(&NODES).map(|stored| &stored.object);
     let nodes = nodes.filter_map(|node| Some((node.name().to_owned(), registration::pod_range(node)?)));
     let pods = snapshot.list(&PODS).map(|stored| &stored.object);
     let own = pods.filter(|pod| node_name(pod) == Some(node) && !is_finished(pod)).filter_map(address);
-    PodAddresses { nodes: nodes.collect(), own: own.collect() }
+    PodAddresses { nodes: nodes.collect(), local: own.collect() }
 }
 
 #[cfg(test)]
@@ -128,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_knows_whose_each_pod_is_and_which_of_its_own_run() {
+    fn pod_addresses_list_node_ranges_and_local_running_pods() {
         let mut snapshot = Snapshot::default();
         let mut create = |kind: &Kind, object: Value| {
             let object = Object::from_value(object).unwrap();
@@ -151,9 +155,9 @@ mod tests {
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status});
             create(&PODS, pod);
         }
-        let known = addresses(&snapshot, "n2");
+        let known = pod_addresses(&snapshot, "n2");
         let parts = [("n1", "10.214.1.0/24"), ("n2", "10.214.2.0/24")];
         assert_eq!(known.nodes, parts.map(|(name, part)| (name.to_owned(), part.parse::<Ipv4Net>().unwrap())));
-        assert_eq!(known.own, BTreeSet::from([Ipv4Addr::new(10, 214, 2, 2)]));
+        assert_eq!(known.local, BTreeSet::from([Ipv4Addr::new(10, 214, 2, 2)]));
     }
 }

@@ -1,6 +1,7 @@
-//! Takes what this node saw to the API: the agent's facts, and the node's own status.
+//! Reports the agent's status updates and the node's own status to the API server.
 //!
-//! Invariant: a report goes through the same pipeline as everybody's requests, as this node and no other.
+//! Invariant: a report passes through the same pipeline as any other request, authenticated as this
+//! node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,101 +16,113 @@ use quorate_proto::{
     error::chain,
     kv::txn::Document,
     random::Random,
-    rpc::{Answer, Fact, Request},
+    rpc::{Request, Response, StatusUpdate},
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    local::node_status::{self, OwnState},
-    node::Own,
+    local::node_status::{self, LocalStatus},
+    node::LocalNode,
     reconcile_loop::Snapshots,
 };
 
-/// How long until the node's own status is told again if that failed.
-const RETRY: Duration = Duration::from_secs(1);
+/// Delay before retrying a failed node status report.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Reports as one node.
+/// Sends reports on behalf of one node.
 pub(crate) struct ApiReporter {
     api: Api,
-    own: Caller,
+    caller: Caller,
     random: Arc<dyn Random>,
 }
 
 impl ApiReporter {
-    /// As this node, to its own API: whoever leads commits it.
+    /// Creates a reporter that calls the local API server as this node. The leader commits the
+    /// writes.
     #[must_use]
-    pub(crate) const fn new(api: Api, own: Caller, random: Arc<dyn Random>) -> Self {
-        Self { api, own, random }
+    pub(crate) const fn new(api: Api, caller: Caller, random: Arc<dyn Random>) -> Self {
+        Self { api, caller, random }
     }
 }
 
 #[async_trait]
 impl Reporter for ApiReporter {
-    async fn report(&self, facts: Vec<Fact>) -> Result<(), ReportError> {
-        let request = Request::Report { request: self.random.request_id(), facts };
-        match self.api.handle(self.own.clone(), request).next().await {
-            Some(Answer::Refused(refusal)) => Err(ReportError(refusal.into())),
+    async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
+        let request = Request::Report { request: self.random.request_id(), updates };
+        match self.api.handle(self.caller.clone(), request).next().await {
+            Some(Response::Error(error)) => Err(ReportError(error.into())),
             Some(_) | None => Ok(()),
         }
     }
 }
 
-/// Tells how this node is, whenever that differs from what its object says, until the token is cancelled. `uncaptured` tells why pods of other
-/// nodes are not reached by their own addresses from here, if they are not; a simulated node has none.
-pub(crate) async fn keep_own_status(
-    own: &Own,
+/// Reports the node's status whenever it differs from the Node object, until `shutdown` is
+/// cancelled. `uncaptured` carries the reason, if any, why remote pods are unreachable by pod IP.
+/// It is `None` on a simulated node.
+pub(crate) async fn sync_node_status(
+    own: &LocalNode,
     mut snapshots: Snapshots,
     agent: &Agent,
-    uncaptured: Option<watch::Receiver<Option<String>>>,
+    capture_error: Option<watch::Receiver<Option<String>>>,
     reporter: &dyn Reporter,
     clock: &dyn Clock,
     shutdown: &CancellationToken,
 ) {
     let hostname = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
     let (mut health, mut info, mut inventory) = (agent.health(), agent.info(), agent.inventory());
-    let (mut pressure, mut uncaptured) = (agent.pressure(), uncaptured.unwrap_or_else(|| watch::channel(None).1));
+    let (mut pressure, mut capture_error) = (agent.pressure(), capture_error.unwrap_or_else(|| watch::channel(None).1));
     let mut retry = None;
-    // The revision of the node's object that said all, as long as nothing changes here.
-    let mut told = None;
+    // Revision at which the Node object was last found current. Reset on any local change.
+    let mut synced = None;
     snapshots.mark_changed();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = snapshots.changed() => if changed.is_err() { return },
-            changed = health.changed() => if changed.is_err() { return } else { told = None },
-            changed = info.changed() => if changed.is_err() { return } else { told = None },
-            changed = inventory.changed() => if changed.is_err() { return } else { told = None },
-            changed = pressure.changed() => if changed.is_err() { return } else { told = None },
-            Ok(()) = uncaptured.changed() => told = None,
-            () = pause(retry) => {}
+            changed = health.changed() => if changed.is_err() { return } else { synced = None },
+            changed = info.changed() => if changed.is_err() { return } else { synced = None },
+            changed = inventory.changed() => if changed.is_err() { return } else { synced = None },
+            changed = pressure.changed() => if changed.is_err() { return } else { synced = None },
+            Ok(()) = capture_error.changed() => synced = None,
+            () = sleep_or_pend(retry) => {}
         }
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
-        let Some(node) = snapshot.find(&NODES, None, &own.name).filter(|node| told != Some(node.modified)) else {
+        let Some(node) = snapshot.find(&NODES, None, &own.name).filter(|node| synced != Some(node.modified)) else {
             continue;
         };
-        let (trouble, known) = (health.borrow_and_update().clone(), info.borrow_and_update().clone());
+        let (runtime_error, known) = (health.borrow_and_update().clone(), info.borrow_and_update().clone());
         let (images, short) = (inventory.borrow_and_update().clone(), pressure.borrow_and_update().clone());
-        let uncaptured = uncaptured.borrow_and_update().clone();
-        let ended = trouble.as_ref().is_some_and(|trouble| trouble.ended);
-        let trouble = trouble.as_ref().map(|trouble| trouble.why.as_str());
-        let trouble = trouble.or_else(|| known.is_none().then_some("the node is still starting"));
+        let capture_error = capture_error.borrow_and_update().clone();
+        let containers_ended = runtime_error.as_ref().is_some_and(|runtime_error| runtime_error.containers_exited);
+        let runtime_error = runtime_error.as_ref().map(|runtime_error| runtime_error.message.as_str());
+        let runtime_error = runtime_error.or_else(|| known.is_none().then_some("the node is still starting"));
         let (info, images, pressure) = (known.as_ref(), images.as_deref(), short.as_ref());
-        let (hostname, addresses, uncaptured) = (&*hostname, &*own.addresses, uncaptured.as_deref());
+        let (hostname, addresses, capture_error) = (&*hostname, &*own.addresses, capture_error.as_deref());
         let version = own.version;
-        let state = OwnState { hostname, version, addresses, info, images, pressure, uncaptured, trouble, ended };
+        let state = LocalStatus {
+            hostname,
+            version,
+            addresses,
+            info,
+            images,
+            pressure,
+            capture_error,
+            runtime_error,
+            containers_ended,
+        };
         retry = match node_status::patch(&node.object, &state, clock.wall()) {
             None => {
-                told = Some(node.modified);
+                synced = Some(node.modified);
                 None
             }
             Some(status) => {
-                let fact = Fact::Node { status: Document(Bytes::from(status.to_string())) };
+                let fact = StatusUpdate::Node { status: Document(Bytes::from(status.to_string())) };
                 match reporter.report(vec![fact]).await {
                     Ok(()) => None,
                     Err(error) => {
-                        tracing::debug!(error = %chain(&error), "the node's status was not told");
-                        Some(RETRY)
+                        tracing::debug!(error = %chain(&error), "failed to report node status");
+                        Some(RETRY_DELAY)
                     }
                 }
             }
@@ -117,7 +130,7 @@ pub(crate) async fn keep_own_status(
     }
 }
 
-async fn pause(duration: Option<Duration>) {
+async fn sleep_or_pend(duration: Option<Duration>) {
     match duration {
         Some(duration) => tokio::time::sleep(duration).await,
         None => std::future::pending().await,

@@ -1,7 +1,8 @@
-//! Founds a cluster: its id, its authority, its key, its first node, its administrator. What it makes is put into the store by the
-//! transaction of [`crate::registration::found`].
+//! Cluster bootstrap: generates the cluster's CA, key, first node and administrator.
 //!
-//! Invariant: the authority's key leaves this file sealed.
+//! The transaction from [`crate::registration::found`] writes the result to the store.
+//!
+//! Invariant: the CA's private key leaves this module only in sealed form.
 
 use std::sync::Arc;
 
@@ -11,59 +12,59 @@ use thiserror::Error;
 
 use crate::{
     cluster_config::{ClusterSettings, SettingsError},
-    daemon::data_dir::Record,
-    membership::cluster_secrets::{SecretError, Vault},
+    daemon::data_dir::NodeRecord,
+    membership::cluster_secrets::{SecretError, SecretSealer},
 };
 
 /// The name of the first user.
 const ADMINISTRATOR: &str = "admin";
 
-/// A new cluster.
+/// The credentials and record of a new cluster.
 #[derive(Debug)]
-pub(crate) struct Founding {
+pub(crate) struct NewCluster {
     /// The first node's identity.
     pub identity: Identity,
     /// The cluster key.
     pub key: ClusterKey,
-    /// What the first node remembers.
-    pub record: Record,
+    /// The first node's record.
+    pub record: NodeRecord,
     /// The first user.
     pub administrator: UserIdentity,
 }
 
-/// Why no cluster was founded.
+/// An error from bootstrapping a cluster.
 #[derive(Debug, Error)]
-pub(crate) enum FoundingError {
-    /// No cluster can have these settings.
+pub(crate) enum BootstrapError {
+    /// The cluster settings are invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// A certificate could not be made.
-    #[error("the cluster's certificates cannot be made")]
+    /// A certificate could not be created.
+    #[error("failed to create the cluster's certificates")]
     Identity(#[from] IdentityError),
     /// A secret could not be sealed.
     #[error(transparent)]
     Secret(#[from] SecretError),
 }
 
-/// Makes a cluster. Nothing is written yet.
+/// Generates a new cluster in memory. Nothing is written.
 ///
 /// # Errors
-/// If the settings are none a cluster can have, or the time is none a certificate can have.
-pub(crate) fn make(
+/// Fails if the settings are invalid, or if the time is out of range for a certificate.
+pub(crate) fn generate(
     settings: ClusterSettings,
     name: &str,
     random: &Arc<dyn Random>,
     wall: Timestamp,
-) -> Result<Founding, FoundingError> {
+) -> Result<NewCluster, BootstrapError> {
     settings.check()?;
     let authority = ClusterAuthority::generate(settings.cluster_id, wall, &**random)?;
     let key = ClusterKey::generate(&**random);
-    let secrets = Vault::new(key.clone(), Arc::clone(random)).keep_authority(&authority)?;
+    let secrets = SecretSealer::new(key.clone(), Arc::clone(random)).seal_authority(&authority)?;
     let identity = Identity::issue(&authority, NodeId(random.id()), wall, &**random)?;
     let administrator = UserIdentity::issue(&authority, ADMINISTRATOR, wall, &**random)?;
-    // The first part of the pod range, as `registration::found` gives it.
+    // The first part of the pod range, which `registration::found` also assigns.
     let pod_range = settings.node_ranges().next().unwrap_or(settings.pod_range);
-    let record = Record {
+    let record = NodeRecord {
         name: name.to_owned(),
         incarnation: 0,
         pod_range,
@@ -76,5 +77,5 @@ pub(crate) fn make(
         recovering: None,
         adoption: None,
     };
-    Ok(Founding { identity, key, record, administrator })
+    Ok(NewCluster { identity, key, record, administrator })
 }

@@ -1,6 +1,8 @@
-//! The cluster's secrets as the store keeps them: sealed with the cluster key, in the spec of the `Cluster` object and of join tokens.
+//! Encryption at rest for cluster secrets, which are sealed with the cluster key and stored in the
+//! spec of the `Cluster` object and of join tokens.
 //!
-//! Invariant: nothing in the store, the log or a snapshot is of use without the cluster key, which is in neither.
+//! Invariant: the sealed secrets in the store, the log and snapshots are useless without the
+//! cluster key, which none of them contains.
 
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use data_encoding::BASE64;
 use quorate_mesh::{ClusterAuthority, ClusterKey, PrivateKey, join::Verifier};
 use quorate_objects::{kinds::CLUSTERS, snapshot::Snapshot};
 use quorate_proto::{
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     random::Random,
 };
 use serde_json::{Value, json};
@@ -16,62 +18,62 @@ use thiserror::Error;
 
 use crate::cluster_config::CLUSTER;
 
-/// What the authority's key is sealed for.
-const AUTHORITY: &str = "authority-key";
+/// Sealing context of the certificate authority's key.
+const AUTHORITY_CONTEXT: &str = "authority-key";
 
-/// Why a secret is not to be had.
+/// An error from sealing or unsealing a cluster secret.
 #[derive(Debug, Error)]
 pub enum SecretError {
-    /// The object does not hold it.
-    #[error("the cluster's object does not hold `{0}`")]
+    /// The object lacks the field.
+    #[error("the Cluster object has no `{0}`")]
     Missing(&'static str),
-    /// It does not open with this node's cluster key.
-    #[error("`{name}` cannot be opened")]
+    /// The secret cannot be unsealed with this node's cluster key.
+    #[error("failed to unseal `{name}`")]
     Sealed {
-        /// Which.
+        /// The secret's field name.
         name: &'static str,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: quorate_mesh::SealError,
     },
-    /// It opened, and is not what it should be.
-    #[error("the certificate authority in the store cannot be used")]
+    /// The unsealed data is not a valid certificate authority.
+    #[error("the stored certificate authority is invalid")]
     Authority(#[source] quorate_mesh::IdentityError),
 }
 
-/// Seals and opens what the store keeps.
+/// Seals and unseals the secrets in the store.
 #[derive(Clone)]
-pub struct Vault {
+pub struct SecretSealer {
     key: ClusterKey,
     random: Arc<dyn Random>,
 }
 
-impl Vault {
-    /// With the cluster key.
+impl SecretSealer {
+    /// Creates a sealer for the cluster key.
     #[must_use]
     pub fn new(key: ClusterKey, random: Arc<dyn Random>) -> Self {
         Self { key, random }
     }
 
-    /// The cluster key itself: for the answer to a join.
+    /// Returns the cluster key, which is sent in a join response.
     #[must_use]
     pub const fn key(&self) -> &ClusterKey {
         &self.key
     }
 
-    /// What the `Cluster` object's spec keeps of the authority.
+    /// Returns the `Cluster` spec fields that hold the authority's certificate and sealed key.
     ///
     /// # Errors
-    /// Never, for an authority that was made or read.
-    pub fn keep_authority(&self, authority: &ClusterAuthority) -> Result<Value, SecretError> {
-        let sealed = self.seal("authority.sealedKey", AUTHORITY, authority.key().der())?;
+    /// Never fails for an authority that was generated or loaded.
+    pub fn seal_authority(&self, authority: &ClusterAuthority) -> Result<Value, SecretError> {
+        let sealed = self.seal("authority.sealedKey", AUTHORITY_CONTEXT, authority.key().der())?;
         Ok(json!({"authority": {"certificate": BASE64.encode(authority.certificate()), "sealedKey": sealed}}))
     }
 
-    /// The authority, with its key, from the `Cluster` object.
+    /// Reads the authority from the `Cluster` object and unseals its key.
     ///
     /// # Errors
-    /// If the object does not hold it, or it does not open.
+    /// Fails if the fields are missing or the key cannot be unsealed.
     pub fn authority(&self, snapshot: &Snapshot) -> Result<ClusterAuthority, SecretError> {
         let cluster = snapshot.find(&CLUSTERS, None, CLUSTER).ok_or(SecretError::Missing("spec"))?;
         let text = |field: &'static str| {
@@ -79,25 +81,25 @@ impl Vault {
             BASE64.decode(text.as_bytes()).map_err(|_| SecretError::Missing(field))
         };
         let source = |source| SecretError::Sealed { name: "authority.sealedKey", source };
-        let key = self.key.open(AUTHORITY, &text("sealedKey")?).map_err(source)?;
+        let key = self.key.open(AUTHORITY_CONTEXT, &text("sealedKey")?).map_err(source)?;
         ClusterAuthority::from_parts(text("certificate")?.into(), PrivateKey::new(key.to_vec()))
             .map_err(SecretError::Authority)
     }
 
-    /// Seals a join token's verifier, for its object.
+    /// Seals a join token's verifier for storage in the token's object.
     ///
     /// # Errors
-    /// Never, for a verifier.
-    pub fn keep_verifier(&self, token: &str, verifier: &Verifier) -> Result<String, SecretError> {
+    /// Never fails for a valid verifier.
+    pub fn seal_verifier(&self, token: &str, verifier: &Verifier) -> Result<String, SecretError> {
         self.seal("verifier", &verifier_context(token), verifier.as_bytes())
     }
 
-    /// Opens a join token's verifier.
+    /// Unseals a join token's verifier.
     ///
     /// # Errors
-    /// If it does not open.
-    pub fn verifier(&self, token: &str, kept: &str) -> Result<Verifier, SecretError> {
-        let sealed = BASE64.decode(kept.as_bytes()).map_err(|_| SecretError::Missing("verifier"))?;
+    /// Fails if the verifier cannot be unsealed.
+    pub fn verifier(&self, token: &str, stored: &str) -> Result<Verifier, SecretError> {
+        let sealed = BASE64.decode(stored.as_bytes()).map_err(|_| SecretError::Missing("verifier"))?;
         let opened = self.key.open(&verifier_context(token), &sealed);
         let opened = opened.map_err(|source| SecretError::Sealed { name: "verifier", source })?;
         let bytes = opened.as_slice().try_into().map_err(|_| SecretError::Missing("verifier"))?;
@@ -114,9 +116,9 @@ fn verifier_context(token: &str) -> String {
     format!("join-token/{token}")
 }
 
-impl From<SecretError> for Refusal {
+impl From<SecretError> for ApiError {
     fn from(error: SecretError) -> Self {
-        Self::new(Reason::Internal, "the cluster's secrets cannot be used on this node", chain(&error))
-            .hint("ask another node; if none can, the store is damaged")
+        Self::new(Reason::Internal, "failed to use the cluster secrets on this node", chain(&error))
+            .hint("try another node; if all nodes fail, the store is corrupt")
     }
 }

@@ -1,9 +1,10 @@
-//! What makes a node that lost its data a new member: the same node object, under a new id. Pure.
+//! Node ID replacement for a node that has lost its data (pure).
 //!
-//! The name, the pod range, the labels and the pods bound to it stay; the id that is given up is no member any more, and leaves the Raft
-//! group as that of a deleted node does.
+//! The Node object keeps its name, pod range, labels and bound pods, and gets a new ID. The old ID
+//! stops being a member and leaves the Raft group like that of a deleted node.
 //!
-//! Invariant: one transaction on what was read gives up the old id and takes the new one; a retry of one that went through changes nothing.
+//! Invariant: one compare-and-swap transaction retires the old ID and assigns the new one. Retrying
+//! a successful request changes nothing.
 
 use std::net::SocketAddr;
 
@@ -13,7 +14,7 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::{ClusterId, NodeId, RequestId},
     kv::txn::Txn,
 };
@@ -24,68 +25,78 @@ use crate::{
     membership::registration::{self, Registration},
 };
 
-/// The annotation that names the id a node gave up, and the request it did so by.
+/// Annotation that records the retired ID and the request that retired it.
 const REPLACED: &str = "quorate.dev/replaced";
 
-/// What is refused when a node does not begin anew.
-pub(crate) const NOT_REPLACED: &str = "this node did not begin anew";
+/// The `what` of every replacement error.
+pub(crate) const REPLACEMENT_FAILED: &str = "failed to rejoin under a new node ID";
 
-/// A node that lost its data.
+/// A request for a new ID from a node that has lost its data.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Loser<'a> {
-    /// The id it gives up: its certificate proves it.
+pub(crate) struct IdReplacement<'a> {
+    /// The ID to retire, proven by the node's certificate.
     pub old: NodeId,
-    /// The id it gets if it was not given one yet.
+    /// The ID to assign, unless an earlier attempt already assigned one.
     pub new: NodeId,
-    /// What it asked by.
+    /// The request ID.
     pub request: RequestId,
-    /// Where it can be reached.
+    /// The node's addresses.
     pub addresses: &'a [SocketAddr],
 }
 
-impl Loser<'_> {
-    fn replaced(&self) -> String {
+impl IdReplacement<'_> {
+    fn annotation(&self) -> String {
         format!("{} {}", self.old, self.request)
     }
 }
 
-/// Finds what a request that went through came to: what a retry is answered with.
-pub(crate) fn replaced(snapshot: &Snapshot, loser: &Loser<'_>) -> Option<Registration> {
-    let replaced = loser.replaced();
+/// Finds the result of an earlier attempt of the same request, which makes retries idempotent.
+pub(crate) fn find_existing(snapshot: &Snapshot, replacement: &IdReplacement<'_>) -> Option<Registration> {
+    let replaced = replacement.annotation();
     let node = snapshot.list(&NODES).find(|stored| stored.object.annotation(REPLACED) == Some(&replaced))?;
-    place(node, registration::node_id(&node.object)?, Txn::new())
+    to_registration(node, registration::node_id(&node.object)?, Txn::new())
 }
 
-/// Gives a node a new id in place of the one it gives up.
+/// Replaces a node's old ID with the new one.
 ///
 /// # Errors
-/// If nobody has that id: the node was deleted, or has begun anew by another request.
-pub(crate) fn replace(snapshot: &Snapshot, cluster: ClusterId, loser: &Loser<'_>) -> Result<Registration, Refusal> {
+/// Fails if no node has the old ID, because the node was deleted or another request replaced the
+/// ID.
+pub(crate) fn replace(
+    snapshot: &Snapshot,
+    cluster: ClusterId,
+    replacement: &IdReplacement<'_>,
+) -> Result<Registration, ApiError> {
     let unknown = || {
-        Refusal::new(Reason::NotFound, NOT_REPLACED, format!("the cluster has no node with the id {}", loser.old))
-            .hint("it was deleted: `quorate token create`, then `quorate join TOKEN --fresh` on its machine")
+        ApiError::new(
+            Reason::NotFound,
+            REPLACEMENT_FAILED,
+            format!("the cluster has no node with ID {}", replacement.old),
+        )
+        .hint("the node was deleted: run `quorate token create`, then `quorate join TOKEN --fresh` on its machine")
     };
     let mut nodes = snapshot.list(&NODES);
-    let node = nodes.find(|stored| registration::node_id(&stored.object) == Some(loser.old)).ok_or_else(unknown)?;
+    let node =
+        nodes.find(|stored| registration::node_id(&stored.object) == Some(replacement.old)).ok_or_else(unknown)?;
     let mut object: Object = node.object.clone();
     object.merge(&json!({
-        "metadata": {"annotations": {REPLACED: loser.replaced()}},
-        "spec": {"providerID": registration::provider_id(cluster, loser.new)},
+        "metadata": {"annotations": {REPLACED: replacement.annotation()}},
+        "spec": {"providerID": registration::provider_id(cluster, replacement.new)},
     }));
-    if !loser.addresses.is_empty() {
+    if !replacement.addresses.is_empty() {
         let mut status = Value::Object(serde_json::Map::new());
-        node_status::put_addresses(&mut status, loser.addresses);
+        node_status::set_addresses(&mut status, replacement.addresses);
         object.merge(&json!({ "status": status }));
     }
     let txn = Txn::new().update(node.key.clone(), node.modified, object.to_document());
-    place(node, loser.new, txn).ok_or_else(|| {
-        let because = format!("node {} has no part of the pod range", node.object.name());
-        Refusal::new(Reason::Internal, NOT_REPLACED, because)
+    to_registration(node, replacement.new, txn).ok_or_else(|| {
+        let because = format!("node {} has no pod range", node.object.name());
+        ApiError::new(Reason::Internal, REPLACEMENT_FAILED, because)
             .hint("delete it with `quorate delete node`, and join with a token")
     })
 }
 
-fn place(stored: &Stored, node: NodeId, txn: Txn) -> Option<Registration> {
+fn to_registration(stored: &Stored, node: NodeId, txn: Txn) -> Option<Registration> {
     let pod_range = registration::pod_range(&stored.object)?;
     Some(Registration { node, name: stored.object.name().to_owned(), pod_range, txn })
 }
@@ -108,41 +119,41 @@ mod tests {
         snapshot
     }
 
-    fn loser(old: u128, new: u128, request: u128) -> Loser<'static> {
-        Loser { old: NodeId(old), new: NodeId(new), request: RequestId(request), addresses: &[] }
+    fn replacement_request(old: u128, new: u128, request: u128) -> IdReplacement<'static> {
+        IdReplacement { old: NodeId(old), new: NodeId(new), request: RequestId(request), addresses: &[] }
     }
 
     #[test]
-    fn a_node_that_begins_anew_keeps_all_but_its_id() {
+    fn replacement_changes_only_the_id() {
         let mut snapshot = cluster();
-        let registration = replace(&snapshot, CLUSTER, &loser(2, 9, 1)).unwrap();
+        let registration = replace(&snapshot, CLUSTER, &replacement_request(2, 9, 1)).unwrap();
         assert_eq!((registration.name.as_str(), registration.node), ("n2", NodeId(9)));
         assert_eq!(registration.pod_range.to_string(), "10.214.2.0/24");
         snapshot.commit(&registration.txn).unwrap();
         assert_eq!(registration::name_of(&snapshot, NodeId(9)).as_deref(), Some("n2"));
-        assert_eq!(registration::name_of(&snapshot, NodeId(2)), None, "the old id is no member any more");
+        assert_eq!(registration::name_of(&snapshot, NodeId(2)), None, "the old ID is no longer a member");
         assert_eq!(snapshot.find(&NODES, None, "n2").unwrap().object.label("disk"), Some("ssd"));
     }
 
     #[test]
-    fn a_retry_gets_the_same_id_and_another_request_gets_none() {
+    fn retry_gets_same_id_and_other_request_fails() {
         let mut snapshot = cluster();
-        assert_eq!(replaced(&snapshot, &loser(2, 9, 1)), None);
-        let first = replace(&snapshot, CLUSTER, &loser(2, 9, 1)).unwrap();
+        assert_eq!(find_existing(&snapshot, &replacement_request(2, 9, 1)), None);
+        let first = replace(&snapshot, CLUSTER, &replacement_request(2, 9, 1)).unwrap();
         snapshot.commit(&first.txn).unwrap();
-        let again = replaced(&snapshot, &loser(2, 10, 1)).unwrap();
+        let again = find_existing(&snapshot, &replacement_request(2, 10, 1)).unwrap();
         assert_eq!(again, Registration { txn: Txn::new(), ..first });
-        let other = loser(2, 10, 2);
-        assert_eq!(replaced(&snapshot, &other), None);
+        let other = replacement_request(2, 10, 2);
+        assert_eq!(find_existing(&snapshot, &other), None);
         let refused = replace(&snapshot, CLUSTER, &other).unwrap_err();
         assert_eq!(refused.reason, Reason::NotFound, "{refused}");
     }
 
     #[test]
-    fn two_requests_at_once_cannot_both_win() {
+    fn only_one_concurrent_replacement_wins() {
         let mut snapshot = cluster();
-        let [one, two] =
-            [1, 2].map(|request| replace(&snapshot, CLUSTER, &loser(2, 9 + request, request)).unwrap().txn);
+        let [one, two] = [1, 2]
+            .map(|request| replace(&snapshot, CLUSTER, &replacement_request(2, 9 + request, request)).unwrap().txn);
         snapshot.commit(&one).unwrap();
         assert!(snapshot.commit(&two).is_err());
     }

@@ -1,45 +1,48 @@
-//! What this node is to its cluster: a member, one that leaves, or one that the others do not know any more.
+//! This node's membership state: member, leaving, left or removed.
 //!
-//! A node that was deleted while it lived may never hear of it from the log: the others stop talking with it when it is out of the Raft
-//! group. They close its connections with the reason, and that is believed when nobody says otherwise for a while.
+//! A running node that is deleted may never see the deletion in its log, because replication stops
+//! once it is out of the Raft group. Its peers close its connections with a reason instead. The
+//! node accepts that reason if no peer contradicts it within a grace period.
 //!
-//! Invariant: a node says that it was removed only when its object was there and is gone, or when every peer that answers says so, of
-//! which one has come at least as far as itself.
+//! Invariant: a node reports itself removed only if its Node object existed and is gone, or if
+//! every reachable peer rejects it and one of them has reached at least its revision.
 
 use std::{sync::Arc, time::Duration};
 
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
-use quorate_proto::{ids::NodeId, rpc::cluster_status::Standing};
+use quorate_proto::{ids::NodeId, rpc::cluster_status::MemberState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{membership::registration, reconcile_loop::Snapshots};
 
-/// How long peers must refuse this node before that is believed: another one may not have answered yet.
-const DISBELIEF: Duration = Duration::from_secs(10);
-/// The same for a node that was asked to leave, and so expects it.
-const EXPECTED: Duration = Duration::from_secs(1);
+/// Time for which peers must keep rejecting this node before it accepts its removal. Another peer
+/// may not have responded yet.
+const REJECTION_GRACE: Duration = Duration::from_secs(10);
+/// The shorter grace period for a leaving node, which expects the rejection.
+const LEAVING_REJECTION_GRACE: Duration = Duration::from_secs(1);
 
-/// What a node is, by its own copy of the agreed state; `refused`: the peers do not know it, for long enough.
+/// Derives the state from the local Node object. `rejected` means that peers have rejected this
+/// node for the full grace period.
 #[must_use]
-fn judge(own: Option<&Object>, before: Standing, refused: bool) -> Standing {
-    let leaving = own.map_or(matches!(before, Standing::Leaving | Standing::Left), node_leave::is_leaving);
-    match (own.is_some() && !refused, leaving) {
-        (true, false) => Standing::Member,
-        (true, true) => Standing::Leaving,
-        (false, true) => Standing::Left,
-        (false, false) => Standing::Removed,
+fn derive_state(own: Option<&Object>, before: MemberState, rejected: bool) -> MemberState {
+    let leaving = own.map_or(matches!(before, MemberState::Leaving | MemberState::Left), node_leave::is_leaving);
+    match (own.is_some() && !rejected, leaving) {
+        (true, false) => MemberState::Member,
+        (true, true) => MemberState::Leaving,
+        (false, true) => MemberState::Left,
+        (false, false) => MemberState::Removed,
     }
 }
 
-/// Keeps the standing until the token is cancelled. `refused` says whether all peers that answer refuse this node, and one of
-/// them must know.
-pub(crate) async fn keep(
+/// Maintains the membership state until `shutdown` is cancelled. `rejected` is true while all
+/// reachable peers reject this node and one of them is up to date.
+pub(crate) async fn run(
     own: NodeId,
     mut snapshots: Snapshots,
-    mut refused: watch::Receiver<bool>,
-    standing: watch::Sender<Standing>,
+    mut rejected: watch::Receiver<bool>,
+    member_state: watch::Sender<MemberState>,
     shutdown: CancellationToken,
 ) {
     let find = |snapshot: &Arc<Snapshot>| {
@@ -50,36 +53,43 @@ pub(crate) async fn keep(
     loop {
         let object = find(&snapshots.borrow_and_update());
         known |= object.is_some();
-        let before = *standing.borrow();
-        let believed = *refused.borrow_and_update() && {
-            let patience = if object.as_ref().is_some_and(node_leave::is_leaving) { EXPECTED } else { DISBELIEF };
+        let before = *member_state.borrow();
+        let confirmed = *rejected.borrow_and_update() && {
+            let grace = if object.as_ref().is_some_and(node_leave::is_leaving) {
+                LEAVING_REJECTION_GRACE
+            } else {
+                REJECTION_GRACE
+            };
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(patience) => true,
-                _ = refused.wait_for(|refused| !refused) => false,
+                () = tokio::time::sleep(grace) => true,
+                _ = rejected.wait_for(|rejected| !rejected) => false,
                 _ = snapshots.changed() => {
-                    // That is looked at next, and may be the last that comes.
+                    // Keep the change pending for the next iteration, because it may be the last
+                    // one.
                     snapshots.mark_changed();
                     false
                 }
             }
         };
-        // Before its object first arrived, a node is a member by its own record.
-        let now = if known || believed { judge(object.as_ref(), before, believed) } else { Standing::Member };
-        let changed = standing.send_if_modified(|standing| std::mem::replace(standing, now) != now);
+        // Until its Node object first arrives, the node trusts its local record that it is a
+        // member.
+        let now =
+            if known || confirmed { derive_state(object.as_ref(), before, confirmed) } else { MemberState::Member };
+        let changed = member_state.send_if_modified(|member_state| std::mem::replace(member_state, now) != now);
         match now {
-            Standing::Removed if changed => tracing::error!(
-                "this node was deleted from the cluster while it lived: the others do not talk with it any more, and its pods run \
-                 elsewhere and end here; to become a node again, run `quorate join TOKEN --fresh` here"
+            MemberState::Removed if changed => tracing::error!(
+                "this node was deleted from the cluster while running: its peers reject it, and its pods are \
+                 stopped here and rescheduled elsewhere; to rejoin, run `quorate join TOKEN --fresh` here"
             ),
-            Standing::Left if changed => tracing::info!("this node has left the cluster"),
-            Standing::Leaving if changed => tracing::info!("this node was asked to leave the cluster"),
+            MemberState::Left if changed => tracing::info!("this node has left the cluster"),
+            MemberState::Leaving if changed => tracing::info!("this node is leaving the cluster"),
             _ => {}
         }
         let changes = async {
             tokio::select! {
                 changed = snapshots.changed() => changed.is_ok(),
-                changed = refused.changed() => changed.is_ok(),
+                changed = rejected.changed() => changed.is_ok(),
             }
         };
         if shutdown.run_until_cancelled(changes).await != Some(true) {
@@ -113,47 +123,49 @@ mod tests {
         Arc::new(snapshot)
     }
 
-    /// What a node thinks it is while its snapshots and its peers say what they do, each for so many seconds.
-    async fn thinks(said: Vec<(Option<Object>, bool, u64)>) -> Vec<Standing> {
-        let (snapshots, receiver) = watch::channel(snapshot(said[0].0.as_ref()));
-        let (refused, refusals) = watch::channel(said[0].1);
-        let (standing, told) = watch::channel(Standing::Member);
+    /// Applies each step (Node object, rejected by peers, duration in seconds) and returns the
+    /// state after each.
+    async fn states_after(steps: Vec<(Option<Object>, bool, u64)>) -> Vec<MemberState> {
+        let (snapshots, receiver) = watch::channel(snapshot(steps[0].0.as_ref()));
+        let (rejected, rejections) = watch::channel(steps[0].1);
+        let (member_state, state_rx) = watch::channel(MemberState::Member);
         let stop = CancellationToken::new();
         let tasks = tokio_util::task::TaskTracker::new();
-        tasks.spawn(keep(NodeId(2), receiver, refusals, standing, stop.clone()));
-        let mut thought = Vec::new();
-        for (object, refuse, seconds) in said {
+        tasks.spawn(run(NodeId(2), receiver, rejections, member_state, stop.clone()));
+        let mut states = Vec::new();
+        for (object, refuse, seconds) in steps {
             snapshots.send_replace(snapshot(object.as_ref()));
-            refused.send_if_modified(|before| std::mem::replace(before, refuse) != refuse);
+            rejected.send_if_modified(|before| std::mem::replace(before, refuse) != refuse);
             tokio::time::sleep(Duration::from_secs(seconds)).await;
-            thought.push(*told.borrow());
+            states.push(*state_rx.borrow());
         }
         stop.cancel();
-        thought
+        states
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_whose_object_goes_after_it_was_asked_to_leave_has_left() {
-        let thought = thinks(vec![(Some(node(false)), false, 1), (Some(node(true)), false, 1), (None, false, 1)]).await;
-        assert_eq!(thought, [Standing::Member, Standing::Leaving, Standing::Left]);
+    async fn leaving_node_has_left_when_its_object_is_deleted() {
+        let states =
+            states_after(vec![(Some(node(false)), false, 1), (Some(node(true)), false, 1), (None, false, 1)]).await;
+        assert_eq!(states, [MemberState::Member, MemberState::Leaving, MemberState::Left]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_hears_only_from_its_peers_that_it_is_gone_believes_them_when_they_all_insist() {
-        let said = vec![(Some(node(false)), true, 8), (Some(node(false)), false, 30), (Some(node(false)), true, 11)];
-        assert_eq!(thinks(said).await, [Standing::Member, Standing::Member, Standing::Removed]);
-        let said = vec![(Some(node(true)), false, 1), (Some(node(true)), true, 2)];
-        assert_eq!(thinks(said).await, [Standing::Leaving, Standing::Left]);
+    async fn peer_rejection_is_accepted_after_grace_period() {
+        let steps = vec![(Some(node(false)), true, 8), (Some(node(false)), false, 30), (Some(node(false)), true, 11)];
+        assert_eq!(states_after(steps).await, [MemberState::Member, MemberState::Member, MemberState::Removed]);
+        let steps = vec![(Some(node(true)), false, 1), (Some(node(true)), true, 2)];
+        assert_eq!(states_after(steps).await, [MemberState::Leaving, MemberState::Left]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_was_deleted_says_so_and_one_that_has_just_joined_does_not() {
-        assert_eq!(thinks(vec![(Some(node(false)), false, 1), (None, false, 1)]).await[1], Standing::Removed);
-        assert_eq!(thinks(vec![(None, true, 5), (Some(node(false)), false, 5)]).await, [Standing::Member; 2]);
+    async fn deleted_node_is_removed_but_new_node_is_not() {
+        assert_eq!(states_after(vec![(Some(node(false)), false, 1), (None, false, 1)]).await[1], MemberState::Removed);
+        assert_eq!(states_after(vec![(None, true, 5), (Some(node(false)), false, 5)]).await, [MemberState::Member; 2]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_a_nodes_object_is_not_missed_while_it_doubts_what_its_peers_say() {
-        assert_eq!(thinks(vec![(Some(node(false)), true, 3), (None, true, 11)]).await[1], Standing::Removed);
+    async fn deletion_during_grace_period_is_not_missed() {
+        assert_eq!(states_after(vec![(Some(node(false)), true, 3), (None, true, 11)]).await[1], MemberState::Removed);
     }
 }

@@ -1,7 +1,8 @@
-//! Which objects a machine's joining makes: its node, its part of the pod range, one use less of its token. Pure.
+//! Node registration: the transaction that creates a joining machine's Node, allocates its pod
+//! range and consumes one use of its token (pure).
 //!
-//! Invariant: all of it is one transaction on what was read: two machines that race for the last use, a name or a range cannot both
-//! win, and a retry of a join that went through changes nothing.
+//! Invariant: registration is one compare-and-swap transaction. Two machines that race for the last
+//! token use, a name or a range cannot both win, and retrying a successful join changes nothing.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -16,7 +17,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::{ClusterId, NodeId},
     kv::txn::Txn,
     random::Random,
@@ -28,59 +29,60 @@ use crate::{
     local::node_status,
 };
 
-/// The annotation that names the token a node joined with, and the hash of the request it joined by.
+/// Annotation that records the join token's ID and the hash of the join request.
 const JOINED_WITH: &str = "quorate.dev/joined-with";
 
-/// What is refused when a machine does not join.
-pub const NOT_JOINED: &str = "this machine did not join the cluster";
+/// The `what` of every join error.
+pub const JOIN_FAILED: &str = "failed to join the cluster";
 
-/// A machine that asks to join.
+/// A machine that requests to join.
 #[derive(Debug, Clone)]
-pub struct Candidate<'a> {
+pub struct JoinCandidate<'a> {
     /// Its node id.
     pub node: NodeId,
-    /// The name it would like, usually its host's.
-    pub wanted_name: &'a str,
-    /// The id of the token it proved to know.
+    /// The requested name, usually the hostname.
+    pub requested_name: &'a str,
+    /// ID of the token that it authenticated with.
     pub token: &'a str,
-    /// The hash of its request, key included: a retry has the same, and nobody else can.
+    /// Hash of the request, including the key. Only a retry of the same request has the same hash.
     pub request: &'a str,
-    /// Where it says it can be reached: the others must find it before it can tell them anything more.
+    /// The addresses that it advertises. Other nodes must reach it before it can report its status.
     pub addresses: &'a [SocketAddr],
 }
 
-impl Candidate<'_> {
+impl JoinCandidate<'_> {
     fn joined_with(&self) -> String {
         format!("{} {}", self.token, self.request)
     }
 }
 
-/// A machine's place in the cluster.
+/// A node's identity and pod range in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
-    /// Who it is.
+    /// The node ID.
     pub node: NodeId,
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// Its part of the pod range.
+    /// The node's share of the pod range.
     pub pod_range: Ipv4Net,
-    /// What makes it so; empty if it is so already.
+    /// The transaction that registers the node. Empty if it is already registered.
     pub txn: Txn,
 }
 
-/// What new objects need of the world.
-pub struct Moment<'a> {
-    /// The time they are made.
+/// Time and randomness for creating objects.
+pub struct CreationContext<'a> {
+    /// The creation timestamp.
     pub wall: Timestamp,
-    /// Where their uids come from.
+    /// Source of UIDs.
     pub random: &'a dyn Random,
 }
 
-/// Finds the token a candidate may join with.
+/// Looks up a join token and checks that it is still valid.
 ///
 /// # Errors
-/// If there is no such token, it is spent or its time is over. Whether its secret was known is to be checked before.
-pub fn usable_token<'a>(snapshot: &'a Snapshot, id: &str, wall: Timestamp) -> Result<&'a Stored, Refusal> {
+/// Fails if the token is unknown, used up or expired. The caller must have verified its secret
+/// already.
+pub fn usable_token<'a>(snapshot: &'a Snapshot, id: &str, wall: Timestamp) -> Result<&'a Stored, ApiError> {
     let stored = snapshot.find(&JOINTOKENS, None, id).ok_or_else(errors::unknown_token)?;
     let expires = stored.object.text(&["spec", "expires"]).unwrap_or_default();
     match expires.parse::<Timestamp>() {
@@ -88,7 +90,7 @@ pub fn usable_token<'a>(snapshot: &'a Snapshot, id: &str, wall: Timestamp) -> Re
         _ => return Err(errors::expired(expires)),
     }
     if uses_left(stored) == 0 {
-        return Err(errors::spent());
+        return Err(errors::token_exhausted());
     }
     Ok(stored)
 }
@@ -97,10 +99,11 @@ fn uses_left(token: &Stored) -> u64 {
     token.object.at(&["spec", "usesLeft"]).and_then(Value::as_u64).unwrap_or_default()
 }
 
-/// Finds the registration of a machine whose request went through already: what a retry is answered with. Once the node has told of itself
-/// there is none: whoever asks then has a copy of the request, and an id under which a node has lived is given to nobody again.
+/// Finds the registration from an earlier attempt of the same request, which makes joins
+/// idempotent. Returns `None` once the node has reported its status: a later request is then a
+/// replay, and an ID that has been in use is never issued again.
 #[must_use]
-pub fn registered(snapshot: &Snapshot, candidate: &Candidate<'_>) -> Option<Registration> {
+pub fn find_existing(snapshot: &Snapshot, candidate: &JoinCandidate<'_>) -> Option<Registration> {
     let joined_with = candidate.joined_with();
     let mut nodes = snapshot.list(&NODES).filter(|stored| stored.object.at(&["status", "nodeInfo"]).is_none());
     let node = nodes.find(|stored| stored.object.annotation(JOINED_WITH) == Some(&joined_with))?;
@@ -108,53 +111,54 @@ pub fn registered(snapshot: &Snapshot, candidate: &Candidate<'_>) -> Option<Regi
     Some(Registration { node: node_id(&node.object)?, name: node.object.name().to_owned(), pod_range, txn: Txn::new() })
 }
 
-/// Registers a machine and spends one use of its token.
+/// Registers a machine and consumes one use of its token.
 ///
 /// # Errors
-/// If the token cannot be used, the name is taken or no name, or the pod range is used up.
+/// Fails if the token is unusable, the name is taken or invalid, or the pod range is exhausted.
 pub fn register(
     snapshot: &Snapshot,
     settings: &ClusterSettings,
-    candidate: &Candidate<'_>,
-    moment: &Moment<'_>,
-) -> Result<Registration, Refusal> {
-    let token = usable_token(snapshot, candidate.token, moment.wall)?;
+    candidate: &JoinCandidate<'_>,
+    context: &CreationContext<'_>,
+) -> Result<Registration, ApiError> {
+    let token = usable_token(snapshot, candidate.token, context.wall)?;
     let mut spent = token.object.clone();
     spent.set(&["spec", "usesLeft"], uses_left(token) - 1);
-    let mut registration = place(snapshot, settings, candidate, moment)?;
+    let mut registration = allocate_node(snapshot, settings, candidate, context)?;
     registration.txn = registration.txn.update(token.key.clone(), token.modified, spent.to_document());
     Ok(registration)
 }
 
-/// Registers the first machine, and makes what every cluster has: its own object, the namespaces and the storage class.
+/// Registers the first machine and creates the built-in objects: the `Cluster` object, the
+/// namespaces, and the priority and storage classes.
 ///
 /// # Errors
-/// If the name is no name.
-pub fn found(
+/// Fails if the name is invalid.
+pub fn bootstrap(
     settings: &ClusterSettings,
     secrets: &Value,
     node: NodeId,
     name: &str,
-    moment: &Moment<'_>,
-) -> Result<Registration, Refusal> {
-    let candidate = Candidate { node, wanted_name: name, token: "", request: "", addresses: &[] };
-    let mut registration = place(&Snapshot::default(), settings, &candidate, moment)?;
-    let cluster = settings.to_object(secrets).ok_or_else(|| internal("the cluster's settings are no object"))?;
+    context: &CreationContext<'_>,
+) -> Result<Registration, ApiError> {
+    let candidate = JoinCandidate { node, requested_name: name, token: "", request: "", addresses: &[] };
+    let mut registration = allocate_node(&Snapshot::default(), settings, &candidate, context)?;
+    let cluster = settings.to_object(secrets).ok_or_else(|| internal("the cluster settings are not a valid object"))?;
     let namespaces = ["default", "kube-system"].map(|name| {
         json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": {"name": name}, "status": {"phase": "Active"}})
     });
     let namespaces = namespaces.into_iter().map(|value| (&NAMESPACES, value));
     let mut txn = registration.txn;
-    for (kind, value) in namespaces.chain(classes()).chain([(&CLUSTERS, cluster.into_value())]) {
-        txn = create(txn, kind, value, moment)?;
+    for (kind, value) in namespaces.chain(builtin_classes()).chain([(&CLUSTERS, cluster.into_value())]) {
+        txn = create(txn, kind, value, context)?;
     }
     registration.txn = txn;
     Ok(registration)
 }
 
-/// The classes that every cluster begins with.
-fn classes() -> impl Iterator<Item = (&'static Kind, Value)> {
-    let priorities = priority::SYSTEM.into_iter().map(|(name, value, purpose)| {
+/// Returns the built-in priority and storage classes.
+fn builtin_classes() -> impl Iterator<Item = (&'static Kind, Value)> {
+    let priorities = priority::SYSTEM_CLASSES.into_iter().map(|(name, value, purpose)| {
         let class = json!({
             "apiVersion": PRIORITYCLASSES.api_version(), "kind": PRIORITYCLASSES.kind, "metadata": {"name": name},
             "value": value, "preemptionPolicy": "PreemptLowerPriority", "description": purpose,
@@ -164,33 +168,38 @@ fn classes() -> impl Iterator<Item = (&'static Kind, Value)> {
     priorities.chain([(&STORAGECLASSES, persistent_volume::class())])
 }
 
-/// Makes the classes in a cluster of an earlier version, which has none at all.
-pub(crate) fn complete(snapshot: &Snapshot, moment: &Moment<'_>) -> Result<Txn, Refusal> {
+/// Creates the built-in classes in a cluster from an earlier version that has none.
+pub(crate) fn create_missing_classes(snapshot: &Snapshot, context: &CreationContext<'_>) -> Result<Txn, ApiError> {
     let has = |kind: &Kind| snapshot.list(kind).next().is_some();
     if !has(&CLUSTERS) || has(&PRIORITYCLASSES) || has(&STORAGECLASSES) {
         return Ok(Txn::new());
     }
-    classes().try_fold(Txn::new(), |txn, (kind, value)| create(txn, kind, value, moment))
+    builtin_classes().try_fold(Txn::new(), |txn, (kind, value)| create(txn, kind, value, context))
 }
 
-/// Gives a machine its place: its node object, under a name and with a part of the pod range that nobody has.
+/// Creates a machine's Node object with an unused name and pod range.
 ///
 /// # Errors
-/// If the name is taken or no name, or the pod range is used up.
-pub(crate) fn place(
+/// Fails if the name is taken or invalid, or the pod range is exhausted.
+pub(crate) fn allocate_node(
     snapshot: &Snapshot,
     settings: &ClusterSettings,
-    candidate: &Candidate<'_>,
-    moment: &Moment<'_>,
-) -> Result<Registration, Refusal> {
-    let name = candidate.wanted_name;
-    check_name(name, NOT_JOINED)?;
+    candidate: &JoinCandidate<'_>,
+    context: &CreationContext<'_>,
+) -> Result<Registration, ApiError> {
+    let name = candidate.requested_name;
+    check_name(name, JOIN_FAILED)?;
     if snapshot.find(&NODES, None, name).is_some() {
         return Err(errors::name_taken(name));
     }
     let pod_range = free_range(snapshot, settings)?;
     let txn = Txn::new();
-    let txn = create(txn, &ADDRESSES, address(&range_name(pod_range), &json!({"kind": "Node", "name": name})), moment)?;
+    let txn = create(
+        txn,
+        &ADDRESSES,
+        address_object(&range_name(pod_range), &json!({"kind": "Node", "name": name})),
+        context,
+    )?;
     let mut node = json!({
         "apiVersion": "v1",
         "kind": NODES.kind,
@@ -202,24 +211,25 @@ pub(crate) fn place(
         "spec": {"podCIDR": pod_range.to_string(), "providerID": provider_id(settings.cluster_id, candidate.node)},
         "status": {"conditions": [{
             "type": "Ready", "status": "False", "reason": "NodeStarting", "message": "the node has not reported yet",
-            "lastTransitionTime": rfc3339(moment.wall),
+            "lastTransitionTime": rfc3339(context.wall),
         }]},
     });
-    node_status::put_addresses(&mut node["status"], candidate.addresses);
-    let txn = create(txn, &NODES, node, moment)?;
+    node_status::set_addresses(&mut node["status"], candidate.addresses);
+    let txn = create(txn, &NODES, node, context)?;
     Ok(Registration { node: candidate.node, name: name.to_owned(), pod_range, txn })
 }
 
-fn free_range(snapshot: &Snapshot, settings: &ClusterSettings) -> Result<Ipv4Net, Refusal> {
+fn free_range(snapshot: &Snapshot, settings: &ClusterSettings) -> Result<Ipv4Net, ApiError> {
     let taken = |range: &Ipv4Net| snapshot.find(&ADDRESSES, None, &range_name(*range)).is_some();
     settings.node_ranges().find(|range| !taken(range)).ok_or_else(|| {
         let because = format!("the pod range {} has no free /{NODE_PREFIX} for another node", settings.pod_range);
-        Refusal::new(Reason::TooLarge, NOT_JOINED, because).hint("remove nodes that are gone: quorate delete node NAME")
+        ApiError::new(Reason::TooLarge, JOIN_FAILED, because)
+            .hint("remove nodes that no longer exist: quorate delete node NAME")
     })
 }
 
-/// The record of an address, or range of them, that is taken. Its name is the address.
-fn address(name: &str, owner: &Value) -> Value {
+/// Builds the object that reserves an address or range. The object is named after the address.
+fn address_object(name: &str, owner: &Value) -> Value {
     json!({"apiVersion": ADDRESSES.api_version(), "kind": ADDRESSES.kind, "metadata": {"name": name}, "spec": {"owner": owner}})
 }
 
@@ -231,25 +241,25 @@ fn create(
     txn: Txn,
     kind: &quorate_objects::kinds::Kind,
     mut value: Value,
-    moment: &Moment<'_>,
-) -> Result<Txn, Refusal> {
-    value["metadata"]["uid"] = moment.random.uid().into();
-    value["metadata"]["creationTimestamp"] = rfc3339(moment.wall).into();
+    context: &CreationContext<'_>,
+) -> Result<Txn, ApiError> {
+    value["metadata"]["uid"] = context.random.uid().into();
+    value["metadata"]["creationTimestamp"] = rfc3339(context.wall).into();
     value["metadata"]["generation"] = 1.into();
     let object = Object::from_value(value).map_err(|error| internal(&error.to_string()))?;
     let key = kind.key(None, object.name()).map_err(|error| internal(&error.to_string()))?;
     Ok(txn.create(key, object.to_document()))
 }
 
-fn internal(because: &str) -> Refusal {
-    Refusal::new(Reason::Internal, NOT_JOINED, because)
+fn internal(because: &str) -> ApiError {
+    ApiError::new(Reason::Internal, JOIN_FAILED, because)
 }
 
-/// Checks that a node can have this name: an RFC 1123 label, since it is part of names that are resolved.
+/// Validates a node name. It must be an RFC 1123 label because it appears in DNS names.
 ///
 /// # Errors
-/// If it cannot: `what` was not done then.
-pub fn check_name(name: &str, what: &str) -> Result<(), Refusal> {
+/// Fails if the name is invalid. `what` describes the failed operation.
+pub fn check_name(name: &str, what: &str) -> Result<(), ApiError> {
     let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_label =
         (1..=63).contains(&name.len()) && name.bytes().all(fits) && !name.starts_with('-') && !name.ends_with('-');
@@ -257,12 +267,13 @@ pub fn check_name(name: &str, what: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     let because = format!(
-        "`{name}` is no node name: up to 63 lower-case letters, digits and `-`, beginning and ending with a letter or digit"
+        "invalid node name `{name}`: must be at most 63 lower-case letters, digits and `-`, and start and end with \
+         a letter or digit"
     );
-    Err(Refusal::new(Reason::Invalid, what, because).hint("give it one: --name n2"))
+    Err(ApiError::new(Reason::Invalid, what, because).hint("specify a name: --name n2"))
 }
 
-/// What `spec.providerID` of a node object says.
+/// Formats a Node's `spec.providerID`.
 #[must_use]
 pub fn provider_id(cluster: ClusterId, node: NodeId) -> String {
     format!("quorate://{cluster}/{node}")
@@ -274,20 +285,20 @@ pub fn node_id(node: &Object) -> Option<NodeId> {
     node.text(&["spec", "providerID"])?.rsplit('/').next()?.parse().ok()
 }
 
-/// The name of the node with an id.
+/// Looks up a node's name by its ID.
 #[must_use]
 pub fn name_of(snapshot: &Snapshot, id: NodeId) -> Option<String> {
     let node = snapshot.list(&NODES).find(|stored| node_id(&stored.object) == Some(id))?;
     Some(node.object.name().to_owned())
 }
 
-/// The id of the node with a name.
+/// Looks up a node's ID by its name.
 #[must_use]
 pub fn id_of(snapshot: &Snapshot, name: &str) -> Option<NodeId> {
     node_id(&snapshot.find(&NODES, None, name)?.object)
 }
 
-/// The address of the node object's machine that was told first, with its port.
+/// Returns a Node's reported addresses in order, each with the node's port.
 #[must_use]
 pub fn addresses(node: &Object) -> Vec<SocketAddr> {
     let port = node.at(&["status", "daemonEndpoints", "kubeletEndpoint", "Port"]).and_then(Value::as_u64);
@@ -300,13 +311,13 @@ pub fn addresses(node: &Object) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// A node's part of the pod range.
+/// Returns a Node's share of the pod range.
 #[must_use]
 pub fn pod_range(node: &Object) -> Option<Ipv4Net> {
     node.text(&["spec", "podCIDR"])?.parse().ok()
 }
 
-/// The first address of a node that is an IPv4 address: what `<node>.node.<zone>` resolves to.
+/// Returns a Node's first IPv4 address, which `<node>.node.<zone>` resolves to.
 #[must_use]
 pub fn ipv4(node: &Object) -> Option<Ipv4Addr> {
     addresses(node).into_iter().find_map(|address| match address.ip() {
@@ -319,9 +330,9 @@ pub fn ipv4(node: &Object) -> Option<Ipv4Addr> {
 mod tests {
     use super::*;
 
-    struct Counting(std::sync::atomic::AtomicU8);
+    struct CountingRandom(std::sync::atomic::AtomicU8);
 
-    impl Random for Counting {
+    impl Random for CountingRandom {
         fn fill(&self, buffer: &mut [u8]) {
             buffer.fill(self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
         }
@@ -341,32 +352,37 @@ mod tests {
         }
     }
 
-    fn founded(uses: u64) -> Snapshot {
-        let random = Counting(0.into());
-        let moment = Moment { wall: at(0), random: &random };
+    fn bootstrapped(uses: u64) -> Snapshot {
+        let random = CountingRandom(0.into());
+        let context = CreationContext { wall: at(0), random: &random };
         let mut snapshot = Snapshot::default();
-        snapshot.commit(&found(&settings(), &json!({}), NodeId(1), "n1", &moment).unwrap().txn).unwrap();
+        snapshot.commit(&bootstrap(&settings(), &json!({}), NodeId(1), "n1", &context).unwrap().txn).unwrap();
         let token = json!({"apiVersion": "quorate.dev/v1", "kind": "JoinToken", "metadata": {"name": "tok"},
             "spec": {"usesLeft": uses, "expires": "1970-01-01T01:00:00Z"}});
-        let txn = create(Txn::new(), &JOINTOKENS, token, &moment).unwrap();
+        let txn = create(Txn::new(), &JOINTOKENS, token, &context).unwrap();
         snapshot.commit(&txn).unwrap();
         snapshot
     }
 
     fn join(snapshot: &mut Snapshot, node: u128, name: &str, second: i64) -> Result<Registration, String> {
-        let random = Counting(9.into());
+        let random = CountingRandom(9.into());
         let addresses = ["10.99.0.2:7443".parse().unwrap()];
-        let candidate =
-            Candidate { node: NodeId(node), wanted_name: name, token: "tok", request: name, addresses: &addresses };
-        let moment = Moment { wall: at(second), random: &random };
-        let registration = register(snapshot, &settings(), &candidate, &moment).map_err(|refusal| refusal.because)?;
+        let candidate = JoinCandidate {
+            node: NodeId(node),
+            requested_name: name,
+            token: "tok",
+            request: name,
+            addresses: &addresses,
+        };
+        let context = CreationContext { wall: at(second), random: &random };
+        let registration = register(snapshot, &settings(), &candidate, &context).map_err(|error| error.because)?;
         snapshot.commit(&registration.txn).unwrap();
         Ok(registration)
     }
 
     #[test]
-    fn each_machine_gets_a_name_and_a_pod_range_of_its_own() {
-        let mut snapshot = founded(2);
+    fn each_node_gets_a_unique_name_and_pod_range() {
+        let mut snapshot = bootstrapped(2);
         assert_eq!(join(&mut snapshot, 2, "n2", 0).unwrap().pod_range.to_string(), "10.214.2.0/24");
         assert_eq!(join(&mut snapshot, 3, "n3", 0).unwrap().pod_range.to_string(), "10.214.3.0/24");
         let ids: Vec<_> = snapshot.list(&NODES).filter_map(|stored| node_id(&stored.object)).collect();
@@ -374,55 +390,56 @@ mod tests {
     }
 
     #[test]
-    fn the_others_know_at_once_where_a_new_machine_is() {
-        let mut snapshot = founded(1);
+    fn registration_records_node_addresses() {
+        let mut snapshot = bootstrapped(1);
         join(&mut snapshot, 2, "n2", 0).unwrap();
         let node = snapshot.find(&NODES, None, "n2").unwrap();
         assert_eq!(addresses(&node.object), ["10.99.0.2:7443".parse().unwrap()]);
     }
 
     #[test]
-    fn a_token_is_good_for_its_uses_and_its_time() {
-        let mut snapshot = founded(1);
+    fn token_is_limited_by_uses_and_expiry() {
+        let mut snapshot = bootstrapped(1);
         assert_eq!(join(&mut snapshot, 2, "n2", 3600).unwrap_err(), "the token expired at 1970-01-01T01:00:00Z");
         join(&mut snapshot, 2, "n2", 0).unwrap();
         assert_eq!(join(&mut snapshot, 3, "n3", 0).unwrap_err(), "the token was used up by another join");
     }
 
     #[test]
-    fn a_retry_of_a_join_that_went_through_is_answered_and_changes_nothing() {
-        let mut snapshot = founded(1);
+    fn join_retry_is_idempotent() {
+        let mut snapshot = bootstrapped(1);
         let first = join(&mut snapshot, 2, "n2", 0).unwrap();
-        let candidate = Candidate { node: NodeId(22), wanted_name: "n2", token: "tok", request: "n2", addresses: &[] };
-        let again = registered(&snapshot, &candidate).unwrap();
+        let candidate =
+            JoinCandidate { node: NodeId(22), requested_name: "n2", token: "tok", request: "n2", addresses: &[] };
+        let again = find_existing(&snapshot, &candidate).unwrap();
         assert_eq!(again, Registration { txn: Txn::new(), ..first });
-        assert_eq!(registered(&snapshot, &Candidate { request: "another key's", ..candidate }), None);
+        assert_eq!(find_existing(&snapshot, &JoinCandidate { request: "another key's", ..candidate }), None);
 
-        // The node lives: whoever has a copy of its request does not get its id.
+        // Once the node is running, a replay of its request does not get its ID.
         let node = snapshot.find(&NODES, None, "n2").unwrap();
-        let mut told = node.object.clone();
-        told.set(&["status", "nodeInfo"], json!({"kernelVersion": "6.1"}));
-        let txn = Txn::new().update(node.key.clone(), node.modified, told.to_document());
+        let mut reported = node.object.clone();
+        reported.set(&["status", "nodeInfo"], json!({"kernelVersion": "6.1"}));
+        let txn = Txn::new().update(node.key.clone(), node.modified, reported.to_document());
         snapshot.commit(&txn).unwrap();
-        assert_eq!(registered(&snapshot, &candidate), None);
+        assert_eq!(find_existing(&snapshot, &candidate), None);
     }
 
     #[test]
-    fn a_name_that_is_taken_or_no_name_is_refused() {
-        let mut snapshot = founded(1);
+    fn taken_or_invalid_name_is_rejected() {
+        let mut snapshot = bootstrapped(1);
         assert_eq!(join(&mut snapshot, 2, "n1", 0).unwrap_err(), "a node named `n1` is already a member");
-        assert!(join(&mut snapshot, 2, "N_2", 0).unwrap_err().starts_with("`N_2` is no node name"));
+        assert!(join(&mut snapshot, 2, "N_2", 0).unwrap_err().starts_with("invalid node name `N_2`"));
     }
 
     #[test]
-    fn two_machines_that_race_for_the_last_use_cannot_both_win() {
-        let mut snapshot = founded(1);
-        let random = Counting(9.into());
-        let moment = Moment { wall: at(0), random: &random };
+    fn only_one_join_wins_the_last_token_use() {
+        let mut snapshot = bootstrapped(1);
+        let random = CountingRandom(9.into());
+        let context = CreationContext { wall: at(0), random: &random };
         let [one, two] = [(2, "n2"), (3, "n3")].map(|(node, name)| {
             let candidate =
-                Candidate { node: NodeId(node), wanted_name: name, token: "tok", request: name, addresses: &[] };
-            register(&snapshot, &settings(), &candidate, &moment).unwrap().txn
+                JoinCandidate { node: NodeId(node), requested_name: name, token: "tok", request: name, addresses: &[] };
+            register(&snapshot, &settings(), &candidate, &context).unwrap().txn
         });
         snapshot.commit(&one).unwrap();
         assert!(snapshot.commit(&two).is_err());

@@ -1,11 +1,14 @@
-//! Nodes on one local network find each other by multicast DNS (RFC 6762, RFC 6763) when no address that they know is good any more:
-//! after all of them got new ones.
+//! Peer discovery by multicast DNS (RFC 6762, RFC 6763).
 //!
-//! A node tells a digest of its cluster's id, its own id and where it is, and nothing that is secret. What is heard is a hint like any
-//! other address: who answers there has to prove who it is, and strangers are not dialled at all.
+//! Lets nodes on one local network find each other when all known addresses are stale, for example
+//! after every node has received a new one.
 //!
-//! Invariant: others are looked for only while nobody leads, or by a node that is fenced, and a node that is not looked for sends nothing after it
-//! has started.
+//! A node advertises a digest of its cluster ID, its node ID and its addresses, none of which is
+//! secret. A discovered address is only a hint: the peer must still authenticate, and non-members
+//! are never dialled.
+//!
+//! Invariant: a node browses only while there is no leader or while it is fenced. After startup, it
+//! sends nothing unless it browses or is queried.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -26,133 +29,137 @@ use tokio_util::sync::CancellationToken;
 
 use crate::peer::local_addresses;
 
-/// The service, as others on the network see it.
+/// The DNS-SD service type.
 const SERVICE: &str = "_quorate._udp.local.";
 
-/// The properties of the service: which cluster, by a digest of its id, and which node.
+/// TXT record keys for the cluster ID digest and the node ID.
 const CLUSTER: &str = "cluster";
 const NODE: &str = "node";
 
-/// Nobody has led for so long before others are looked for: an election is over by then.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Time without a leader before browsing starts. It is long enough for an election to finish.
+const BROWSE_DELAY: Duration = Duration::from_secs(3);
 
-/// How often the interfaces of this machine are looked at, in seconds.
-const INTERFACES: u32 = 60;
+/// Interval between checks of the network interfaces, in seconds.
+const INTERFACE_POLL_SECS: u32 = 60;
 
-/// The most addresses of a node that are heard.
-const MAX_HEARD: usize = 16;
+/// Maximum number of addresses accepted per node.
+const MAX_NODE_ADDRESSES: usize = 16;
 
-/// After so many addresses nobody more is looked for: one that answers is enough.
+/// Discovery stops collecting at this many addresses, because one reachable peer is enough.
 const MAX_FOUND: usize = 16;
 
-/// Tells where a node is, and listens for the others of its cluster.
-pub(crate) struct Lan {
-    /// The cluster.
+/// Advertises this node and discovers the other members of its cluster.
+pub(crate) struct MdnsDiscovery {
+    /// The cluster's ID.
     pub(crate) cluster: ClusterId,
-    /// This node's addresses, as others are told them.
+    /// The addresses that this node advertises.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// Is told what is heard.
+    /// Receives the discovered addresses.
     pub(crate) mesh: Mesh,
-    /// Who leads.
+    /// The store's status, which shows whether there is a leader.
     pub(crate) status: watch::Receiver<Status>,
 }
 
-impl Lan {
-    /// Runs until the token is cancelled. A machine without a network, or on which multicast is not possible, does without.
-    pub(crate) async fn keep(mut self, shutdown: CancellationToken) {
+impl MdnsDiscovery {
+    /// Runs until `shutdown` is cancelled. Returns early on a machine without a network or without
+    /// multicast.
+    pub(crate) async fn run(mut self, shutdown: CancellationToken) {
         let Some(service) = service(self.cluster, self.mesh.node(), &self.addresses) else { return };
         let daemon = match announce(service) {
             Ok(daemon) => daemon,
-            Err(error) => return tracing::warn!(%error, "this node cannot be found by others on its local network"),
+            Err(error) => return tracing::warn!(%error, "failed to advertise this node by mDNS"),
         };
-        if let Some(Err(error)) = shutdown.run_until_cancelled(self.listen(&daemon)).await {
-            tracing::warn!(%error, "others on the local network are not looked for any more");
+        if let Some(Err(error)) = shutdown.run_until_cancelled(self.browse_while_leaderless(&daemon)).await {
+            tracing::warn!(%error, "mDNS peer discovery stopped");
         }
         if let Err(error) = daemon.shutdown() {
-            tracing::debug!(%error, "multicast DNS had ended already");
+            tracing::debug!(%error, "mDNS daemon had already stopped");
         }
     }
 
-    /// Looks for others whenever nobody leads. Returns when the store stops.
-    async fn listen(&mut self, daemon: &ServiceDaemon) -> Result<(), mdns_sd::Error> {
+    /// Browses for peers whenever there is no leader. Returns when the store stops.
+    async fn browse_while_leaderless(&mut self, daemon: &ServiceDaemon) -> Result<(), mdns_sd::Error> {
         loop {
             if self.status.wait_for(|status| status.leader.is_none()).await.is_err() {
                 return Ok(());
             }
-            if timeout(PATIENCE, led(self.status.clone())).await.is_ok() {
+            if timeout(BROWSE_DELAY, wait_for_leader(self.status.clone())).await.is_ok() {
                 continue;
             }
             let found = daemon.browse(SERVICE)?;
-            let hearing = async {
+            let receive = async {
                 while let Ok(event) = found.recv_async().await {
                     if let ServiceEvent::ServiceResolved(service) = event {
-                        self.hear(&service);
+                        self.on_resolved(&service);
                     }
                 }
-                // Too much came at once: what is there is asked for again.
-                sleep(PATIENCE).await;
+                // Too many events arrived at once. Browse again after a delay.
+                sleep(BROWSE_DELAY).await;
             };
             tokio::select! {
-                () = hearing => {}
-                () = led(self.status.clone()) => {}
+                () = receive => {}
+                () = wait_for_leader(self.status.clone()) => {}
             }
             daemon.stop_browse(SERVICE)?;
         }
     }
 
-    fn hear(&self, service: &ResolvedService) {
-        if let Some((node, heard)) = heard(self.cluster, self.mesh.node(), service) {
-            self.mesh.hear_of(node, heard);
+    fn on_resolved(&self, service: &ResolvedService) {
+        if let Some((node, peer_addresses)) = parse_peer(self.cluster, self.mesh.node(), service) {
+            self.mesh.set_lan_addresses(node, peer_addresses);
         }
     }
 }
 
-/// Where other nodes of a cluster say that they are now: for one that has no mesh which could look for them. Listens for some seconds.
-pub(crate) async fn look(cluster: ClusterId, own: NodeId) -> Vec<SocketAddr> {
+/// Browses for a few seconds and returns the addresses of other cluster members. Used by a node
+/// that has no running mesh.
+pub(crate) async fn discover(cluster: ClusterId, own: NodeId) -> Vec<SocketAddr> {
     let mut found = Vec::new();
-    let looking = async {
+    let browse = async {
         let daemon = listener()?;
         let services = daemon.browse(SERVICE)?;
-        let hearing = async {
+        let receive = async {
             while let Ok(event) = services.recv_async().await {
                 if let ServiceEvent::ServiceResolved(service) = event
-                    && let Some((_, heard)) = heard(cluster, own, &service)
+                    && let Some((_, peer_addresses)) = parse_peer(cluster, own, &service)
                     && found.len() < MAX_FOUND
                 {
-                    found.extend(heard);
+                    found.extend(peer_addresses);
                 }
             }
         };
-        // Whoever is there has answered by then.
-        drop(timeout(PATIENCE, hearing).await);
+        // All reachable peers respond within this time.
+        drop(timeout(BROWSE_DELAY, receive).await);
         daemon.shutdown().map(drop)
     };
-    let looked: Result<(), mdns_sd::Error> = looking.await;
-    if let Err(error) = looked {
-        tracing::debug!(%error, "others on the local network are not looked for");
+    let result: Result<(), mdns_sd::Error> = browse.await;
+    if let Err(error) = result {
+        tracing::debug!(%error, "mDNS peer discovery failed");
     }
     found
 }
 
-/// Which other node of this cluster it is that was heard, and where it says that it is.
-fn heard(cluster: ClusterId, own: NodeId, service: &ResolvedService) -> Option<(NodeId, Vec<SocketAddr>)> {
+/// Returns the ID and advertised addresses of a resolved service, if it is another member of
+/// `cluster`.
+fn parse_peer(cluster: ClusterId, own: NodeId, service: &ResolvedService) -> Option<(NodeId, Vec<SocketAddr>)> {
     let property = |name| service.get_property_val_str(name);
-    let node = of_cluster(cluster, property(CLUSTER), property(NODE)).filter(|node| *node != own)?;
+    let node = parse_member_id(cluster, property(CLUSTER), property(NODE)).filter(|node| *node != own)?;
     let addresses = service.get_addresses_v4();
-    let mut heard: Vec<_> =
+    let mut peer_addresses: Vec<_> =
         addresses.into_iter().map(|address| SocketAddr::new(address.into(), service.get_port())).collect();
-    heard.sort_unstable();
-    heard.truncate(MAX_HEARD);
-    tracing::debug!(%node, ?heard, "heard of on the local network");
-    Some((node, heard))
+    peer_addresses.sort_unstable();
+    peer_addresses.truncate(MAX_NODE_ADDRESSES);
+    tracing::debug!(%node, ?peer_addresses, "discovered peer by mDNS");
+    Some((node, peer_addresses))
 }
 
-/// Waits until somebody leads, or nobody tells any more.
-async fn led(mut status: watch::Receiver<Status>) {
+/// Waits until there is a leader or the status channel closes.
+async fn wait_for_leader(mut status: watch::Receiver<Status>) {
     status.wait_for(|status| status.leader.is_some()).await.map(drop).unwrap_or_default();
 }
 
-/// What is told about a node; `None` if it can be reached from its own machine only.
+/// Builds a node's service record. Returns `None` if the node is reachable only from its own
+/// machine.
 fn service(cluster: ClusterId, node: NodeId, addresses: &[SocketAddr]) -> Option<ServiceInfo> {
     let outer = |address: &&SocketAddr| address.is_ipv4() && !address.ip().is_loopback();
     // A service has one port.
@@ -160,35 +167,35 @@ fn service(cluster: ClusterId, node: NodeId, addresses: &[SocketAddr]) -> Option
     let addresses: Vec<IpAddr> =
         addresses.iter().filter(outer).filter(|address| address.port() == port).map(SocketAddr::ip).collect();
     let node = node.to_string();
-    let properties = [(CLUSTER, digest_of(cluster)), (NODE, node.clone())];
+    let properties = [(CLUSTER, cluster_digest(cluster)), (NODE, node.clone())];
     let host = format!("{node}.local.");
     ServiceInfo::new(SERVICE, &node, &host, addresses.as_slice(), port, &properties[..]).ok()
 }
 
-/// Listens on every interface that leads to other machines.
+/// Creates an mDNS daemon on every external interface.
 fn listener() -> Result<ServiceDaemon, mdns_sd::Error> {
     let daemon = ServiceDaemon::new()?;
     daemon.disable_interface(IfKind::All)?;
-    let outer = IfPredicate::new(|interface| local_addresses::leads_outside(&interface.name));
+    let outer = IfPredicate::new(|interface| local_addresses::is_external(&interface.name));
     daemon.enable_interface(IfKind::Predicate(outer))?;
     Ok(daemon)
 }
 
-/// Tells it there, too.
+/// Creates an mDNS daemon and registers `service` with it.
 fn announce(service: ServiceInfo) -> Result<ServiceDaemon, mdns_sd::Error> {
     let daemon = listener()?;
-    daemon.set_ip_check_interval(INTERFACES)?;
+    daemon.set_ip_check_interval(INTERFACE_POLL_SECS)?;
     daemon.register(service)?;
     Ok(daemon)
 }
 
-/// Who it is that was heard, if it says that it belongs to this cluster.
-fn of_cluster(cluster: ClusterId, digest: Option<&str>, node: Option<&str>) -> Option<NodeId> {
-    (digest? == digest_of(cluster)).then(|| node?.parse().ok())?
+/// Parses the advertised node ID if the digest matches `cluster`.
+fn parse_member_id(cluster: ClusterId, digest: Option<&str>, node: Option<&str>) -> Option<NodeId> {
+    (digest? == cluster_digest(cluster)).then(|| node?.parse().ok())?
 }
 
-/// What others may know of a cluster's id.
-fn digest_of(cluster: ClusterId) -> String {
+/// Returns the public digest of a cluster ID.
+fn cluster_digest(cluster: ClusterId) -> String {
     let digest = digest::digest(&digest::SHA256, cluster.to_string().as_bytes());
     HEXLOWER.encode(&digest.as_ref()[..8])
 }
@@ -197,30 +204,30 @@ fn digest_of(cluster: ClusterId) -> String {
 mod tests {
     use super::*;
 
-    const CELLAR: ClusterId = ClusterId(7);
+    const CLUSTER_ID: ClusterId = ClusterId(7);
 
-    fn told(addresses: &[&str]) -> Option<ServiceInfo> {
+    fn advertised(addresses: &[&str]) -> Option<ServiceInfo> {
         let addresses: Vec<SocketAddr> = addresses.iter().map(|address| address.parse().unwrap()).collect();
-        service(CELLAR, NodeId(1), &addresses)
+        service(CLUSTER_ID, NodeId(1), &addresses)
     }
 
     #[test]
-    fn a_node_tells_where_it_is_and_whose_it_is_and_is_understood_by_its_cluster_only() {
-        let told = told(&["127.0.0.1:7443", "192.168.1.4:7443", "10.0.0.4:7443", "10.0.0.5:9"]).unwrap();
-        let mut addresses: Vec<_> = told.get_addresses_v4().into_iter().map(ToString::to_string).collect();
+    fn advertisement_is_recognized_only_by_own_cluster() {
+        let info = advertised(&["127.0.0.1:7443", "192.168.1.4:7443", "10.0.0.4:7443", "10.0.0.5:9"]).unwrap();
+        let mut addresses: Vec<_> = info.get_addresses_v4().into_iter().map(ToString::to_string).collect();
         addresses.sort();
-        assert_eq!((told.get_port(), addresses), (7443, vec!["10.0.0.4".to_owned(), "192.168.1.4".to_owned()]));
-        let property = |name| told.get_property_val_str(name);
-        assert_eq!(of_cluster(CELLAR, property(CLUSTER), property(NODE)), Some(NodeId(1)));
-        assert_eq!(of_cluster(ClusterId(8), property(CLUSTER), property(NODE)), None, "of another cluster");
-        assert_eq!(of_cluster(CELLAR, property(CLUSTER), Some("n1")), None, "no id");
-        assert_eq!(of_cluster(CELLAR, None, property(NODE)), None);
-        assert!(!format!("{told:?}").contains(&CELLAR.to_string()), "the cluster's id itself is nobody's business");
+        assert_eq!((info.get_port(), addresses), (7443, vec!["10.0.0.4".to_owned(), "192.168.1.4".to_owned()]));
+        let property = |name| info.get_property_val_str(name);
+        assert_eq!(parse_member_id(CLUSTER_ID, property(CLUSTER), property(NODE)), Some(NodeId(1)));
+        assert_eq!(parse_member_id(ClusterId(8), property(CLUSTER), property(NODE)), None, "different cluster");
+        assert_eq!(parse_member_id(CLUSTER_ID, property(CLUSTER), Some("n1")), None, "invalid node ID");
+        assert_eq!(parse_member_id(CLUSTER_ID, None, property(NODE)), None);
+        assert!(!format!("{info:?}").contains(&CLUSTER_ID.to_string()), "the cluster ID must not be advertised");
     }
 
     #[test]
-    fn a_node_that_only_its_own_machine_reaches_tells_nothing() {
-        assert!(told(&["127.0.0.1:7443"]).is_none());
-        assert!(told(&[]).is_none());
+    fn loopback_only_node_is_not_advertised() {
+        assert!(advertised(&["127.0.0.1:7443"]).is_none());
+        assert!(advertised(&[]).is_none());
     }
 }

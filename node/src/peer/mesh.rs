@@ -1,8 +1,10 @@
-//! Links over the mesh, and the mesh's streams handed to the parts that answer them.
+//! Peer transport over the QUIC mesh, and dispatch of incoming mesh streams.
 //!
-//! The mesh is there before the parts are: streams that arrive earlier wait for them, as long as whoever opened them does.
+//! The mesh starts before the services. A stream that arrives earlier waits for them for as long as
+//! its opener waits.
 //!
-//! Invariant: who a caller is comes from its certificate; what it may do is decided by the part that answers.
+//! A caller's identity always comes from its certificate. The service that handles the stream
+//! authorizes it.
 
 mod allow_list;
 
@@ -10,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use quorate_apiserver::Caller;
-use quorate_dns::{Names, server::doq};
+use quorate_dns::{Responder, server::doq};
 use quorate_mesh::{Alpn, Handler, Mesh, Peers, Stream, Subject, WeakMesh};
 use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision};
 use quorate_raft::{Status, Store};
@@ -22,23 +24,26 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     membership::join_approval,
-    peer::{self, Lane, LinkError, Links, Opening, Reader, Turn, Whereabouts, Writer},
+    peer::{
+        self, ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority, Writer,
+    },
     reconcile_loop::Snapshots,
-    server::{Services, while_wanted},
+    server::{Services, until_cancelled},
 };
 
-/// How often peers are called on while nobody leads.
-const GREET: Duration = Duration::from_secs(2);
-/// How long they may take to be found and to say where the others are.
-const ANSWER: Duration = Duration::from_secs(10);
-/// How often it is asked meanwhile who is at the places that a person named.
-const SEEK: Duration = Duration::from_secs(5);
+/// Interval between address lookups while there is no leader.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
+/// Timeout for reaching a peer and receiving its lookup response.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between probes of the operator-supplied seed addresses while there is no leader.
+const SEED_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Streams over the mesh.
-pub(crate) struct MeshLinks(Arc<SetOnce<WeakMesh>>);
+/// Opens peer streams over the mesh.
+pub(crate) struct MeshTransport(Arc<SetOnce<WeakMesh>>);
 
-impl MeshLinks {
-    /// Over the mesh, once it is there. The parts that the mesh hands streams to open streams over it, so they do not keep it.
+impl MeshTransport {
+    /// Creates a transport for a mesh that is set later. The reference is weak because the mesh
+    /// owns the services that use this transport.
     #[must_use]
     pub(crate) const fn new(mesh: Arc<SetOnce<WeakMesh>>) -> Self {
         Self(mesh)
@@ -46,60 +51,66 @@ impl MeshLinks {
 }
 
 #[async_trait]
-impl Links for MeshLinks {
-    async fn open(&self, to: NodeId, lane: Lane, turn: Turn) -> Result<(Writer, Reader), LinkError> {
+impl PeerTransport for MeshTransport {
+    async fn open(
+        &self,
+        to: NodeId,
+        class: ConnectionClass,
+        priority: StreamPriority,
+    ) -> Result<(Writer, Reader), LinkError> {
         let unreachable = |because: String| LinkError::Unreachable { to, because };
         let mesh = self.0.get().ok_or_else(|| unreachable("this node is still starting".to_owned()))?;
-        let mesh = mesh.upgrade().ok_or_else(|| unreachable("this node is stopping".to_owned()))?;
-        let alpn = match lane {
-            Lane::Peer => Alpn::Peer,
-            Lane::Data => Alpn::Data,
+        let mesh = mesh.upgrade().ok_or_else(|| unreachable("this node is shutting down".to_owned()))?;
+        let alpn = match class {
+            ConnectionClass::Peer => Alpn::Peer,
+            ConnectionClass::Data => Alpn::Data,
         };
         let stream = mesh.open(to, alpn).await.map_err(|error| unreachable(chain(&error)))?;
         let (send, receive) = stream.into_split();
-        send.set_priority(match turn {
-            Turn::Last => -10,
-            Turn::Usual => 0,
-            Turn::First => 10,
+        send.set_priority(match priority {
+            StreamPriority::Low => -10,
+            StreamPriority::Normal => 0,
+            StreamPriority::High => 10,
         });
         Ok((Box::new(send), Box::new(receive)))
     }
 
-    fn whereabouts(&self, sought: &[NodeId]) -> Whereabouts {
-        let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) else { return Whereabouts::new() };
+    fn peer_addresses(&self, sought: &[NodeId]) -> PeerAddresses {
+        let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) else { return PeerAddresses::new() };
         let peers = Arc::clone(&mesh.peers().borrow());
         let found = peers.iter().filter(|(node, peer)| peer.is_up && sought.contains(node));
         found.map(|(node, peer)| (*node, peer.addresses.clone())).collect()
     }
 
-    fn clocks(&self) -> Vec<(NodeId, i64)> {
+    fn clock_skews(&self) -> Vec<(NodeId, i64)> {
         let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) else { return Vec::new() };
         let peers = Arc::clone(&mesh.peers().borrow());
-        peers.iter().filter_map(|(node, peer)| Some((*node, peer.ahead?))).collect()
+        peers.iter().filter_map(|(node, peer)| Some((*node, peer.clock_skew_secs?))).collect()
     }
 }
 
-/// The other members. A node that knows none, not even itself, has heard nothing from its cluster yet: then whoever was there when it joined.
-fn others(own: NodeId, members: &[NodeId], peers: &Peers) -> Vec<NodeId> {
+/// Returns the other members. An empty `members` means that this node has received no state yet, so
+/// it falls back to the peers that it learned when it joined.
+fn other_members(own: NodeId, members: &[NodeId], peers: &Peers) -> Vec<NodeId> {
     match members.is_empty() {
         true => peers.keys().copied().collect(),
         false => members.iter().copied().filter(|node| *node != own).collect(),
     }
 }
 
-/// The nodes that are not connected with this one.
-fn missing(others: &[NodeId], peers: &Peers) -> Vec<NodeId> {
+/// Returns the nodes that are not connected.
+fn disconnected(others: &[NodeId], peers: &Peers) -> Vec<NodeId> {
     let is_up = |node: &NodeId| peers.get(node).is_some_and(|peer| peer.is_up);
     others.iter().copied().filter(|node| !is_up(node)).collect()
 }
 
-/// Hands the mesh's streams to the parts.
-pub(crate) struct Reception {
+/// Dispatches incoming mesh streams to the services.
+pub(crate) struct StreamAcceptor {
     services: Arc<SetOnce<Services>>,
 }
 
-impl Reception {
-    /// To these parts, once they are there.
+impl StreamAcceptor {
+    /// Creates an acceptor for services that are set later.
     #[must_use]
     pub(crate) const fn new(services: Arc<SetOnce<Services>>) -> Self {
         Self { services }
@@ -107,57 +118,63 @@ impl Reception {
 }
 
 #[async_trait]
-impl Handler for Reception {
+impl Handler for StreamAcceptor {
     async fn stream(&self, caller: quorate_mesh::Caller, stream: Stream) {
         let services = self.services.wait().await;
         let (send, receive) = stream.into_split();
-        // A client has said all it had to say: that it wants no answer any more shows on the way back only.
-        let gone = send.stopped();
+        // A client finishes its send side after the request, so cancellation shows only on the
+        // response side.
+        let cancelled = send.stopped();
         let (writer, reader): (Writer, Reader) = (Box::new(send), Box::new(receive));
-        let lane = match caller.alpn {
-            Alpn::Data => Lane::Data,
-            _ => Lane::Peer,
+        let class = match caller.alpn {
+            Alpn::Data => ConnectionClass::Data,
+            _ => ConnectionClass::Peer,
         };
         let served = match (caller.alpn, caller.subject) {
             (Alpn::Peer | Alpn::Data, Some(Subject::Node(node))) => {
-                services.node(node, lane, writer, reader, gone).await
+                services.serve_peer(node, class, writer, reader, cancelled).await
             }
             (Alpn::Client, Some(Subject::User(name))) => {
-                let served = services.request(Caller::User(name), Some(caller.address), writer, reader);
-                while_wanted(served, gone).await
+                let served = services.serve_request(Caller::User(name), Some(caller.address), writer, reader);
+                until_cancelled(served, cancelled).await
             }
             (Alpn::Client, Some(Subject::Node(node))) => {
-                while_wanted(services.request(Caller::Node { id: node, name: None }, None, writer, reader), gone).await
+                until_cancelled(
+                    services.serve_request(Caller::Node { id: node, name: None }, None, writer, reader),
+                    cancelled,
+                )
+                .await
             }
             _ => return,
         };
         if let Err(error) = served {
-            tracing::debug!(error = %chain(&error), from = %caller.address, "a stream broke off");
+            tracing::debug!(error = %chain(&error), from = %caller.address, "stream failed");
         }
     }
 }
 
-/// Answers DNS over QUIC on the shared port.
-pub(crate) struct NamesOverQuic(pub Names);
+/// Serves DNS over QUIC on the shared port.
+pub(crate) struct DoqHandler(pub Responder);
 
 #[async_trait]
-impl Handler for NamesOverQuic {
+impl Handler for DoqHandler {
     async fn stream(&self, caller: quorate_mesh::Caller, mut stream: Stream) {
         let source = caller.address;
         let Stream { send, receive } = &mut stream;
         if let Err(error) = doq::serve(&self.0, send, receive, source).await {
-            tracing::debug!(%error, from = %source, "a question was not answered");
-            if let Some(code) = error.closes_connection() {
+            tracing::debug!(%error, from = %source, "failed to serve DNS query");
+            if let Some(code) = error.close_code() {
                 stream.close_connection(code);
             }
         }
     }
 }
 
-/// Tells the mesh where members are, and which ones are none any more, as the node objects say; and how far this node has come with these.
-pub(crate) async fn keep_addresses(mesh: Mesh, mut snapshots: Snapshots, shutdown: CancellationToken) {
+/// Syncs member addresses and removals from the Node objects to the mesh, and lets the mesh read
+/// the local revision.
+pub(crate) async fn sync_addresses(mesh: Mesh, mut snapshots: Snapshots, shutdown: CancellationToken) {
     let newest = snapshots.clone();
-    mesh.go_by(move || newest.borrow().revision());
+    mesh.set_revision_source(move || newest.borrow().revision());
     let mut known = BTreeMap::new();
     snapshots.mark_changed();
     while let Some(Ok(())) = shutdown.run_until_cancelled(snapshots.changed()).await {
@@ -166,7 +183,7 @@ pub(crate) async fn keep_addresses(mesh: Mesh, mut snapshots: Snapshots, shutdow
         let next: BTreeMap<_, _> = peers.collect();
         for (node, addresses) in &next {
             if known.get(node) != Some(addresses) {
-                mesh.introduce(*node, addresses.clone());
+                mesh.set_recorded_addresses(*node, addresses.clone());
             }
         }
         for node in known.keys().filter(|node| !next.contains_key(*node)) {
@@ -176,26 +193,29 @@ pub(crate) async fn keep_addresses(mesh: Mesh, mut snapshots: Snapshots, shutdow
     }
 }
 
-/// Whether one of the peers that refuse this node as no member has come at least as far as this node. One that is behind may not have heard yet that
-/// it joined; and a node that has heard nothing from its cluster cannot tell who is behind.
-fn is_told(refused_by: &BTreeMap<NodeId, Revision>, own: Revision) -> bool {
+/// Returns whether a peer that rejects this node as a non-member has reached at least this node's
+/// revision. A lagging peer may not have seen the join yet. A node without any state cannot
+/// determine which side is lagging.
+fn is_removal_confirmed(refused_by: &BTreeMap<NodeId, Revision>, own: Revision) -> bool {
     own > Revision::default() && refused_by.values().any(|known| *known >= own)
 }
 
-/// Tells whether every peer that answers refuses this node, as one that is no member, and one of them must know.
-pub(crate) async fn keep_refused(mesh: Mesh, refused: watch::Sender<bool>, shutdown: CancellationToken) {
-    let (mut by, mut peers) = (mesh.refused_by(), mesh.peers());
+/// Publishes whether all reachable peers reject this node as a non-member, and at least one of them
+/// is up to date.
+pub(crate) async fn watch_rejections(mesh: Mesh, refused: watch::Sender<bool>, shutdown: CancellationToken) {
+    let (mut by, mut peers) = (mesh.rejected_by(), mesh.peers());
     let mut doubted = false;
     loop {
         let any_up = peers.borrow_and_update().values().any(|peer| peer.is_up);
         let refused_by = by.borrow_and_update().clone();
-        let all = !any_up && is_told(&refused_by, mesh.revision());
+        let all = !any_up && is_removal_confirmed(&refused_by, mesh.revision());
         refused.send_if_modified(|refused| std::mem::replace(refused, all) != all);
         let doubts = !any_up && !all && !refused_by.is_empty();
         if doubts && !doubted {
             tracing::warn!(
-                "the nodes that answer do not know this one: either they have not heard yet that it joined, or it was deleted before it \
-                 could hear of it; then run `quorate join TOKEN --fresh` here"
+                "reachable peers do not recognize this node: either they have not seen its join yet, or it was \
+                 deleted before it learned of the deletion; if it was deleted, run `quorate join TOKEN --fresh` \
+                 here"
             );
         }
         doubted = doubts;
@@ -211,23 +231,32 @@ pub(crate) async fn keep_refused(mesh: Mesh, refused: watch::Sender<bool>, shutd
     }
 }
 
-/// Lets in whoever belongs to the cluster, known here or not, and finds others that have moved.
-pub(crate) async fn greet(
+/// Maintains the mesh's allow list and rediscovers peers whose addresses have changed.
+pub(crate) async fn maintain_peers(
     mesh: Mesh,
-    links: Arc<dyn Links>,
+    links: Arc<dyn PeerTransport>,
     store: Store,
     snapshots: Snapshots,
     shutdown: CancellationToken,
 ) {
-    let letting_in = allow_list::keep(&mesh, &*links, store.status(), &snapshots);
-    let calling = call(mesh.clone(), Arc::clone(&links), store, snapshots.clone(), shutdown.clone());
-    tokio::join!(shutdown.run_until_cancelled(letting_in), calling);
+    let allow_list = allow_list::run(&mesh, &*links, store.status(), &snapshots);
+    let lookups = look_up_peers(mesh.clone(), Arc::clone(&links), store, snapshots.clone(), shutdown.clone());
+    tokio::join!(shutdown.run_until_cancelled(allow_list), lookups);
 }
 
-/// Calls on every peer while nobody leads and some are not found, and asks each where it has found these: so nodes that all moved find each
-/// other by the addresses that are still good, and by whoever more of them know. So does a node that has just joined: the others look for it
-/// where it was when it asked to. An election among nodes that are all connected costs nothing.
-async fn call(mesh: Mesh, links: Arc<dyn Links>, store: Store, snapshots: Snapshots, shutdown: CancellationToken) {
+/// Queries every peer for the addresses of disconnected members while there is no leader.
+///
+/// Nodes that have all moved can thus find each other through any address that still works, and
+/// through peers that know more. This also covers a node that has just joined, which the others
+/// know only by the address in its join request. An election among fully connected nodes sends no
+/// queries.
+async fn look_up_peers(
+    mesh: Mesh,
+    links: Arc<dyn PeerTransport>,
+    store: Store,
+    snapshots: Snapshots,
+    shutdown: CancellationToken,
+) {
     let mut status = store.status();
     loop {
         let leaderless = status.wait_for(|status| status.leader.is_none());
@@ -236,38 +265,40 @@ async fn call(mesh: Mesh, links: Arc<dyn Links>, store: Store, snapshots: Snapsh
         }
         let members: Vec<NodeId> = join_approval::peers(&snapshots.borrow()).iter().map(|peer| peer.node).collect();
         let peers = Arc::clone(&mesh.peers().borrow());
-        let others = others(mesh.node(), &members, &peers);
-        let sought = missing(&others, &peers);
+        let others = other_members(mesh.node(), &members, &peers);
+        let sought = disconnected(&others, &peers);
         let called = if sought.is_empty() { &[][..] } else { &others[..] };
         let calls = called.iter().map(async |peer| {
-            let asked = peer::ask::<_, Whereabouts>(&*links, *peer, Opening::Whereabouts, &sought, cap::API);
-            match timeout(ANSWER, asked).await {
-                Ok(Ok(found)) => found.into_iter().for_each(|(node, addresses)| mesh.found_by_peer(node, addresses)),
-                Ok(Err(error)) => tracing::debug!(error = %chain(&error), "a peer was not found"),
-                Err(_) => tracing::debug!(%peer, "a peer did not say where others are"),
+            let lookup = peer::call::<_, PeerAddresses>(&*links, *peer, StreamHeader::AddressLookup, &sought, cap::API);
+            match timeout(LOOKUP_TIMEOUT, lookup).await {
+                Ok(Ok(found)) => {
+                    found.into_iter().for_each(|(node, addresses)| mesh.set_peer_reported_addresses(node, addresses))
+                }
+                Ok(Err(error)) => tracing::debug!(error = %chain(&error), "failed to query peer for addresses"),
+                Err(_) => tracing::debug!(%peer, "address lookup timed out"),
             }
         });
         shutdown.run_until_cancelled(futures_util::future::join_all(calls)).await;
-        shutdown.run_until_cancelled(tokio::time::sleep(GREET)).await;
+        shutdown.run_until_cancelled(tokio::time::sleep(LOOKUP_INTERVAL)).await;
     }
 }
 
-/// Asks at the places that a person named who is there, while nobody leads: so nodes that all moved find each other also where multicast
-/// does not pass.
-pub(crate) async fn seek(
+/// Probes the operator-supplied seed addresses while there is no leader. Nodes that have all moved
+/// can thus find each other on networks without multicast.
+pub(crate) async fn probe_seeds(
     mesh: Mesh,
-    places: Vec<String>,
+    seeds: Vec<String>,
     mut status: watch::Receiver<Status>,
     shutdown: CancellationToken,
 ) {
-    while !places.is_empty() {
+    while !seeds.is_empty() {
         let leaderless = status.wait_for(|status| status.leader.is_none());
         if !matches!(shutdown.run_until_cancelled(leaderless).await, Some(Ok(_))) {
             return;
         }
-        let asked = places.iter().map(|place| mesh.seek(place));
-        shutdown.run_until_cancelled(futures_util::future::join_all(asked)).await;
-        shutdown.run_until_cancelled(tokio::time::sleep(SEEK)).await;
+        let lookup = seeds.iter().map(|seed| mesh.probe_endpoint(seed));
+        shutdown.run_until_cancelled(futures_util::future::join_all(lookup)).await;
+        shutdown.run_until_cancelled(tokio::time::sleep(SEED_PROBE_INTERVAL)).await;
     }
 }
 
@@ -278,18 +309,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_not_heard_from_its_cluster_yet_calls_on_whoever_was_there_when_it_joined() {
+    fn node_without_state_uses_peers_from_join() {
         let [n1, n2, n3] = [1, 2, 3].map(NodeId);
         let peers: Peers = Arc::new([(n1, PeerState::default())].into());
-        assert_eq!(others(n2, &[], &peers), [n1]);
-        assert_eq!(others(n2, &[n1, n2, n3], &peers), [n1, n3]);
+        assert_eq!(other_members(n2, &[], &peers), [n1]);
+        assert_eq!(other_members(n2, &[n1, n2, n3], &peers), [n1, n3]);
     }
 
     #[test]
-    fn nobody_is_looked_for_who_is_connected_and_whoever_is_not_is() {
+    fn only_disconnected_members_are_looked_up() {
         let peer = |node, is_up| (NodeId(node), PeerState { is_up, ..PeerState::default() });
         let looked_for = |peers: &[(NodeId, PeerState)]| {
-            missing(&[NodeId(2), NodeId(3)], &Arc::new(peers.iter().cloned().collect::<BTreeMap<_, _>>()))
+            disconnected(&[NodeId(2), NodeId(3)], &Arc::new(peers.iter().cloned().collect::<BTreeMap<_, _>>()))
         };
         assert_eq!(looked_for(&[peer(2, true), peer(3, true)]), []);
         assert_eq!(looked_for(&[peer(2, true), peer(3, false)]), [NodeId(3)]);
@@ -297,16 +328,16 @@ mod tests {
     }
 
     #[test]
-    fn a_node_believes_that_it_was_removed_only_if_somebody_says_so_who_knows_no_less() {
-        let is_told = |refused_by: &[(u128, u64)], own| {
+    fn removal_is_confirmed_only_by_up_to_date_peer() {
+        let confirmed = |refused_by: &[(u128, u64)], own| {
             let refused_by: BTreeMap<_, _> =
                 refused_by.iter().map(|(node, known)| (NodeId(*node), Revision(*known))).collect();
-            is_told(&refused_by, Revision(own))
+            is_removal_confirmed(&refused_by, Revision(own))
         };
-        assert!(!is_told(&[], 42));
-        assert!(!is_told(&[(1, 40), (3, 41)], 42), "it joined at 42");
-        assert!(is_told(&[(1, 40), (3, 42)], 42));
-        assert!(!is_told(&[(1, 0)], 42), "an older version does not say how far it has come");
-        assert!(!is_told(&[(1, 40)], 0), "it has just joined, and heard nothing yet");
+        assert!(!confirmed(&[], 42));
+        assert!(!confirmed(&[(1, 40), (3, 41)], 42), "the node joined at revision 42");
+        assert!(confirmed(&[(1, 40), (3, 42)], 42));
+        assert!(!confirmed(&[(1, 0)], 42), "an older version does not report its revision");
+        assert!(!confirmed(&[(1, 40)], 0), "the node has just joined and has no state yet");
     }
 }

@@ -1,8 +1,8 @@
-//! Carries the Raft group's messages over links.
+//! Raft network implementation over peer streams.
 //!
-//! A call is a short stream of its own; the append pipe is one long stream of frames.
+//! Each RPC uses its own short stream. The append pipe is one long-lived stream of frames.
 //!
-//! Invariant: answers on a pipe keep the order of their requests, because a stream does.
+//! Invariant: responses on a pipe arrive in request order, because a stream preserves order.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -10,20 +10,20 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt, StreamExt as _};
 use quorate_proto::{codec::cap, error::chain, ids::NodeId};
-use quorate_raft::{Network, NetworkError, Pipe, Urgency};
+use quorate_raft::{MessagePriority, Network, NetworkError, Pipe};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use crate::peer::{self, Lane, LinkError, Links, Opening, Reader, Turn, Writer};
+use crate::peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, StreamPriority, Writer};
 
-/// The Raft group's way to other nodes.
+/// Carries Raft messages to other nodes.
 pub struct RaftNetwork {
-    links: Arc<dyn Links>,
+    links: Arc<dyn PeerTransport>,
 }
 
 impl RaftNetwork {
-    /// Over these links.
+    /// Creates a Raft network on top of `links`.
     #[must_use]
-    pub const fn new(links: Arc<dyn Links>) -> Self {
+    pub const fn new(links: Arc<dyn PeerTransport>) -> Self {
         Self { links }
     }
 }
@@ -34,37 +34,38 @@ impl Network for RaftNetwork {
         &self,
         to: NodeId,
         request: Bytes,
-        urgency: Urgency,
+        urgency: MessagePriority,
         deadline: Duration,
     ) -> Result<Bytes, NetworkError> {
-        let turn = match urgency {
-            Urgency::Bulk => Turn::Last,
-            Urgency::Normal => Turn::Usual,
-            Urgency::Urgent => Turn::First,
+        let priority = match urgency {
+            MessagePriority::Bulk => StreamPriority::Low,
+            MessagePriority::Normal => StreamPriority::Normal,
+            MessagePriority::Urgent => StreamPriority::High,
         };
-        let exchange = peer::ask_bytes(&*self.links, to, (Opening::RaftCall, turn), &request, cap::APPEND);
+        let exchange = peer::call_bytes(&*self.links, to, (StreamHeader::RaftCall, priority), &request, cap::APPEND);
         match tokio::time::timeout(deadline, exchange).await {
-            Ok(answer) => answer.map_err(failed),
+            Ok(response) => response.map_err(network_error),
             Err(_) => Err(NetworkError::TimedOut),
         }
     }
 
     async fn open(&self, to: NodeId) -> Result<Pipe, NetworkError> {
-        let (writer, reader) = peer::open(&*self.links, to, Lane::Peer, Opening::RaftPipe).await.map_err(failed)?;
+        let (writer, reader) =
+            peer::open(&*self.links, to, ConnectionClass::Peer, StreamHeader::RaftPipe).await.map_err(network_error)?;
         Ok(pipe(writer, reader))
     }
 }
 
-/// A stream as a pipe of frames. Closing its sending half ends the peer's receiving one.
+/// Wraps a stream as a pipe of frames. Closing the sending half ends the peer's receiving half.
 #[must_use]
 pub fn pipe(writer: Writer, reader: Reader) -> Pipe {
     let codec = || LengthDelimitedCodec::builder().length_field_type::<u32>().max_frame_length(cap::APPEND).new_codec();
     let broken = |error: io::Error| match error.kind() {
-        // The codec does not name its limit.
+        // The codec's error does not include the limit.
         io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
-            NetworkError::Failed(format!("a frame is beyond the limit of {} bytes", cap::APPEND))
+            NetworkError::Failed(format!("frame exceeds the limit of {} bytes", cap::APPEND))
         }
-        _ => failed(LinkError::Broken(error)),
+        _ => network_error(LinkError::Broken(error)),
     };
     Pipe {
         send: Box::pin(SinkExt::<Bytes>::sink_map_err(FramedWrite::new(writer, codec()), broken)),
@@ -74,8 +75,8 @@ pub fn pipe(writer: Writer, reader: Reader) -> Pipe {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is what `map_err` hands over")]
-fn failed(error: LinkError) -> NetworkError {
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
+fn network_error(error: LinkError) -> NetworkError {
     match error {
         LinkError::Unreachable { .. } => NetworkError::Unreachable(error.to_string()),
         _ => NetworkError::Failed(chain(&error)),
@@ -90,41 +91,50 @@ mod tests {
 
     use super::*;
 
-    /// Reaches nobody, and remembers whose turn it was.
+    /// Fails every connection and records the requested priorities.
     #[derive(Default)]
-    struct Turns(Mutex<Vec<Turn>>);
+    struct PriorityRecorder(Mutex<Vec<StreamPriority>>);
 
     #[async_trait]
-    impl Links for Turns {
-        async fn open(&self, to: NodeId, _: Lane, turn: Turn) -> Result<(Writer, Reader), LinkError> {
-            self.0.lock().unwrap().push(turn);
+    impl PeerTransport for PriorityRecorder {
+        async fn open(
+            &self,
+            to: NodeId,
+            _: ConnectionClass,
+            priority: StreamPriority,
+        ) -> Result<(Writer, Reader), LinkError> {
+            self.0.lock().unwrap().push(priority);
             Err(LinkError::Unreachable { to, because: "it is off".to_owned() })
         }
     }
 
     #[tokio::test]
-    async fn heartbeats_and_votes_go_before_entries_and_these_before_a_snapshot() {
-        let turns = Arc::new(Turns::default());
-        let network = RaftNetwork::new(Arc::clone(&turns) as _);
+    async fn votes_outrank_entries_and_entries_outrank_snapshots() {
+        let priorities = Arc::new(PriorityRecorder::default());
+        let network = RaftNetwork::new(Arc::clone(&priorities) as _);
         let call =
             async |urgency| network.call(NodeId(2), Bytes::new(), urgency, Duration::from_secs(1)).await.is_err();
-        assert!(call(Urgency::Urgent).await && network.open(NodeId(2)).await.is_err() && call(Urgency::Bulk).await);
-        let turns = turns.0.lock().unwrap();
-        assert!(turns.len() == 3 && turns.is_sorted_by(|before, after| before > after), "{turns:?}");
+        assert!(
+            call(MessagePriority::Urgent).await
+                && network.open(NodeId(2)).await.is_err()
+                && call(MessagePriority::Bulk).await
+        );
+        let priorities = priorities.0.lock().unwrap();
+        assert!(priorities.len() == 3 && priorities.is_sorted_by(|before, after| before > after), "{priorities:?}");
     }
 
     #[tokio::test]
-    async fn a_frame_that_is_too_large_for_a_pipe_is_refused_with_the_limit_by_its_length_alone() {
+    async fn oversized_pipe_frame_is_rejected_with_the_limit() {
         let (mut near, far) = tokio::io::duplex(64);
         let (reader, writer) = tokio::io::split(far);
         near.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
         let received = pipe(Box::new(writer), Box::new(reader)).receive.next().await.unwrap();
-        let refused = NetworkError::Failed("a frame is beyond the limit of 4194304 bytes".to_owned());
+        let refused = NetworkError::Failed("frame exceeds the limit of 4194304 bytes".to_owned());
         assert_eq!(received, Err(refused));
     }
 
     #[tokio::test]
-    async fn a_pipe_that_is_closed_one_way_ends_there_and_goes_on_the_other_way() {
+    async fn half_closed_pipe_stays_open_in_other_direction() {
         let (near, far) = tokio::io::duplex(64);
         let ends = [near, far].map(tokio::io::split);
         let [mut near, mut far] = ends.map(|(reader, writer)| pipe(Box::new(writer), Box::new(reader)));

@@ -1,13 +1,16 @@
-//! Backups as files: what one holds, and a new cluster made from it.
+//! Backup files: inspection, and restore into a new cluster.
 //!
 //! ```text
-//! DATA/restoring/store     the store, from the backup; while `restoring` is there without a record, the rest counts for nothing
-//! DATA/store               by a rename
-//! identity, cluster key    new ones: whoever has only the backup cannot pass for a member
-//! node.json                comes last; the first start then removes what belonged to the old members (adoption.rs)
+//! DATA/restoring/store     the store, built from the backup; while `restoring` exists without a
+//!                          record, all other files are ignored
+//! DATA/store               moved into place by a rename
+//! identity, cluster key    newly generated, so that a backup alone cannot impersonate a member
+//! node.json                written last; the first start then removes the old members' objects
+//!                          (member_cleanup.rs)
 //! ```
 //!
-//! Invariant: a file is read whole, and found whole, before anything is made of it; a restore that was interrupted begins anew.
+//! Invariant: the file is read and verified completely before anything is written. An interrupted
+//! restore starts again from the beginning.
 
 use std::{
     fs::{self, File},
@@ -20,7 +23,7 @@ use std::{
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     ids::ClusterId,
     kv::key::Key,
     random::Random,
@@ -28,129 +31,134 @@ use quorate_proto::{
 };
 use quorate_raft::recovery::backup::{self, Backup, BackupError};
 
-pub use quorate_raft::recovery::backup::{Origin, Summary};
+pub use quorate_raft::recovery::backup::{BackupOrigin, BackupSummary};
 
-pub use crate::recovery::member_cleanup::Left;
+pub use crate::recovery::member_cleanup::CleanupSummary;
 use crate::{
     cluster_config::ClusterSettings,
     daemon::{
-        Founded,
-        data_dir::{self, Home, HomeError},
+        BootstrapCredentials,
+        data_dir::{self, DataDir, DataDirError},
     },
     membership::{
-        bootstrap::{self, Founding},
+        bootstrap::{self, NewCluster},
         registration,
     },
     peer::local_addresses,
-    recovery::member_cleanup::{self, Adoption, Heir},
+    recovery::member_cleanup::{self, RecoveryKind, SuccessorNode},
 };
 
-/// What is refused.
-const NOT_RESTORED: &str = "the backup was not restored";
+/// The summary line of restore errors.
+const NOT_RESTORED: &str = "failed to restore the backup";
 
-/// Where a backup is restored to.
+/// The node that a backup is restored to.
 #[derive(Debug, Clone)]
-pub struct Target {
-    /// The data directory of the new cluster's first node: one that holds none.
+pub struct RestoreTarget {
+    /// The data directory of the new cluster's first node. It must not contain a node.
     pub data: PathBuf,
     /// The node's name.
     pub name: String,
-    /// Where it will be reached.
+    /// The node's advertised addresses.
     pub addresses: Vec<SocketAddr>,
 }
 
-impl Target {
-    /// A directory, and what `quorate up` makes of the same settings: this machine's name and addresses where nothing is said.
+impl RestoreTarget {
+    /// Creates a target with the defaults of `quorate up`: this machine's name and addresses,
+    /// unless they are specified.
     #[must_use]
     pub fn new(data: PathBuf, name: Option<String>, listen: SocketAddr, advertise: &[SocketAddr]) -> Self {
         let name = name.unwrap_or_else(local_addresses::host_name);
-        Self { data, name, addresses: local_addresses::told(listen, advertise) }
+        Self { data, name, addresses: local_addresses::to_advertise(listen, advertise) }
     }
 }
 
-/// What a restore comes to.
+/// The result of a restore.
 #[derive(Debug, Clone)]
-pub struct Restoration {
-    /// What the backup holds.
-    pub summary: Summary,
+pub struct RestoreReport {
+    /// The contents of the backup.
+    pub summary: BackupSummary,
     /// The new cluster; `None` in a dry run.
     pub cluster: Option<ClusterId>,
-    /// What of it belonged to the old members.
-    pub left: Left,
+    /// The old members' objects that will be cleaned up.
+    pub cleanup: CleanupSummary,
 }
 
-/// Reads a backup to its end, and says what it holds.
+/// Reads and verifies an entire backup, and returns its summary.
 ///
 /// # Errors
-/// If it is none, or not whole.
-pub fn inspect(source: impl Read, name: &str, what: &str) -> Result<Summary, Refusal> {
+/// Fails if the source is not a backup, or is truncated or corrupt.
+pub fn inspect(source: impl Read, name: &str, what: &str) -> Result<BackupSummary, ApiError> {
     let read = Backup::open(BufReader::new(source)).and_then(|backup| backup.objects(|_, _| {}));
-    read.map_err(|error| unusable(&error, name, what))
+    read.map_err(|error| backup_error(&error, name, what))
 }
 
-/// Makes a cluster of one node from a backup, or with `dry_run` says what that would come to. `founded` is called once, when the node's
-/// files are written, with the way in as an administrator.
+/// Creates a single-node cluster from a backup. With `dry_run`, only reports what a restore would
+/// do.
+///
+/// `on_bootstrap` is called once with the administrator's credentials, after the node's files have
+/// been written.
 ///
 /// # Errors
-/// If the backup is not whole, or the data directory is in use.
+/// Fails if the backup is truncated or corrupt, or if the data directory is in use.
 pub fn restore(
     file: &Path,
-    target: &Target,
+    target: &RestoreTarget,
     dry_run: bool,
     clock: &dyn Clock,
     random: &Arc<dyn Random>,
-    founded: impl FnOnce(Founded) -> Result<(), Refusal>,
-) -> Result<Restoration, Refusal> {
+    on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
+) -> Result<RestoreReport, ApiError> {
     let name = file.display().to_string();
-    let unusable = |error: &BackupError| unusable(error, &name, NOT_RESTORED);
+    let unusable = |error: &BackupError| backup_error(error, &name, NOT_RESTORED);
     let mut source = open(file)?;
     let (summary, snapshot) = load(&source).map_err(|error| match error {
         LoadError::Backup(error) => unusable(&error),
-        LoadError::Object(because) => refuse(Reason::Invalid, format!("{name}: {because}")),
+        LoadError::Object(because) => restore_error(Reason::Invalid, format!("{name}: {because}")),
     })?;
     registration::check_name(&target.name, NOT_RESTORED)?;
     let old = ClusterSettings::read(&snapshot)
-        .ok_or_else(|| refuse(Reason::Invalid, format!("{name}: its state has no record of a cluster")))?;
+        .ok_or_else(|| restore_error(Reason::Invalid, format!("{name}: the backup contains no cluster record")))?;
     let settings = ClusterSettings { cluster_id: ClusterId(random.id()), ..old };
-    let Founding { identity, key, mut record, administrator } =
-        bootstrap::make(settings, &target.name, random, clock.wall())
-            .map_err(|error| refuse(Reason::Invalid, chain(&error)))?;
-    let adoption = Adoption::Restored { secrets: record.founding.take().unwrap_or_default() };
-    let heir = Heir { settings: &record.cluster, node: identity.node, name: &target.name, adoption: &adoption };
-    let left = member_cleanup::left(&snapshot, &heir);
+    let NewCluster { identity, key, mut record, administrator } =
+        bootstrap::generate(settings, &target.name, random, clock.wall())
+            .map_err(|error| restore_error(Reason::Invalid, chain(&error)))?;
+    let adoption = RecoveryKind::Restored { secrets: record.founding.take().unwrap_or_default() };
+    let successor =
+        SuccessorNode { settings: &record.cluster, node: identity.node, name: &target.name, kind: &adoption };
+    let leftovers = member_cleanup::summarize(&snapshot, &successor);
     if dry_run {
-        free(&target.data)?;
-        return Ok(Restoration { summary, cluster: None, left });
+        ensure_unused(&target.data)?;
+        return Ok(RestoreReport { summary, cluster: None, cleanup: leftovers });
     }
 
-    let home = Home::open(&target.data).map_err(|error| not_restored(&error))?;
-    free(&target.data)?;
-    let place = home.restoring();
+    let data_dir = DataDir::open(&target.data).map_err(|error| data_dir_error(&error))?;
+    ensure_unused(&target.data)?;
+    let staging = data_dir.restoring();
     let failed = |path: &Path, error: &io::Error| {
-        refuse(Reason::Internal, format!("{}: {error}", path.display())).hint("check the disk, and run it again")
+        restore_error(Reason::Internal, format!("{}: {error}", path.display())).hint("check the disk, then retry")
     };
-    begin(&home).map_err(|error| failed(&place, &error))?;
+    begin(&data_dir).map_err(|error| failed(&staging, &error))?;
     source.rewind().map_err(|error| failed(file, &error))?;
-    let again = Backup::open(BufReader::new(&source)).map_err(|error| unusable(&error))?;
+    let reopened = Backup::open(BufReader::new(&source)).map_err(|error| unusable(&error))?;
     let cluster = record.cluster.cluster_id;
-    let made = backup::restore(again, &place.join("store"), cluster, identity.node);
-    if made.map_err(|error| refuse(Reason::Internal, chain(&error)))? != summary {
-        return Err(refuse(Reason::Conflict, format!("{name} was changed while it was read")));
+    let restored = backup::restore(reopened, &staging.join("store"), cluster, identity.node);
+    if restored.map_err(|error| restore_error(Reason::Internal, chain(&error)))? != summary {
+        return Err(restore_error(Reason::Conflict, format!("{name} was modified during the restore")));
     }
-    fs::rename(place.join("store"), home.store())
-        .and_then(|()| File::open(home.path())?.sync_all())
-        .map_err(|error| failed(&place, &error))?;
-    identity.store(home.path()).map_err(|error| refuse(Reason::Internal, chain(&error)))?;
-    home.keep_cluster_key(&key).map_err(|error| not_restored(&error))?;
+    fs::rename(staging.join("store"), data_dir.store())
+        .and_then(|()| File::open(data_dir.path())?.sync_all())
+        .map_err(|error| failed(&staging, &error))?;
+    identity.store(data_dir.path()).map_err(|error| restore_error(Reason::Internal, chain(&error)))?;
+    data_dir.save_cluster_key(&key).map_err(|error| data_dir_error(&error))?;
     record.adoption = Some(adoption);
-    home.remember(&record).map_err(|error| not_restored(&error))?;
-    fs::remove_dir_all(&place).map_err(|error| failed(&place, &error))?;
-    founded(Founded { cluster, endpoints: target.addresses.clone(), administrator })?;
-    Ok(Restoration { summary, cluster: Some(cluster), left })
+    data_dir.save_record(&record).map_err(|error| data_dir_error(&error))?;
+    fs::remove_dir_all(&staging).map_err(|error| failed(&staging, &error))?;
+    on_bootstrap(BootstrapCredentials { cluster, endpoints: target.addresses.clone(), administrator })?;
+    Ok(RestoreReport { summary, cluster: Some(cluster), cleanup: leftovers })
 }
 
-fn open(file: &Path) -> Result<File, Refusal> {
-    File::open(file).map_err(|error| refuse(Reason::NotFound, format!("{}: {error}", file.display())))
+fn open(file: &Path) -> Result<File, ApiError> {
+    File::open(file).map_err(|error| restore_error(Reason::NotFound, format!("{}: {error}", file.display())))
 }
 
 enum LoadError {
@@ -158,59 +166,61 @@ enum LoadError {
     Object(String),
 }
 
-/// Reads all objects into memory, where every node has them anyway.
-fn load(source: &File) -> Result<(Summary, Snapshot), LoadError> {
+/// Loads all API objects into memory, where every node holds them anyway.
+fn load(source: &File) -> Result<(BackupSummary, Snapshot), LoadError> {
     let mut rows = Vec::new();
     let backup = Backup::open(BufReader::new(source)).map_err(LoadError::Backup)?;
-    let object = |key: &Key| !kv::is_users(key);
+    let object = |key: &Key| !kv::is_user_key(key);
     let summary = backup.objects(|key, versioned| rows.extend(object(&key).then_some((key, versioned))));
     let summary = summary.map_err(LoadError::Backup)?;
     let snapshot = Snapshot::load(summary.origin.revision, rows).map_err(|error| LoadError::Object(chain(&error)))?;
     Ok((summary, snapshot))
 }
 
-/// Refuses a data directory that holds a node, or anything that might be of one.
-fn free(data: &Path) -> Result<(), Refusal> {
-    let (parts, unfinished) = (data_dir::parts(data), data.join("restoring").exists());
+/// Fails if the data directory contains a node or any part of one.
+fn ensure_unused(data: &Path) -> Result<(), ApiError> {
+    let (parts, unfinished) = (data_dir::existing_files(data), data.join("restoring").exists());
     let because = match parts.as_slice() {
-        ["node.json", ..] => format!("{} holds a node", data.display()),
-        [_, ..] if !unfinished => format!("{} holds a part of a node: {}", data.display(), parts.join(" and ")),
+        ["node.json", ..] => format!("{} already contains a node", data.display()),
+        [_, ..] if !unfinished => format!("{} contains part of a node: {}", data.display(), parts.join(" and ")),
         _ => return Ok(()),
     };
-    Err(refuse(Reason::Conflict, because)
-        .hint("choose another --data-dir, or set this one aside once nothing is mounted below it, as after a reboot"))
+    Err(restore_error(Reason::Conflict, because).hint(
+        "choose another --data-dir, or move this one aside once nothing is mounted below it (for example, after a \
+         reboot)",
+    ))
 }
 
-/// Removes what an interrupted restore left, and says that one begins.
-fn begin(home: &Home) -> io::Result<()> {
-    for left in [home.restoring().join("store"), home.store()] {
-        match fs::remove_dir_all(&left) {
+/// Removes the remains of an interrupted restore and marks the start of a new one.
+fn begin(data_dir: &DataDir) -> io::Result<()> {
+    for leftovers in [data_dir.restoring().join("store"), data_dir.store()] {
+        match fs::remove_dir_all(&leftovers) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    fs::create_dir_all(home.restoring())?;
-    File::open(home.path())?.sync_all()
+    fs::create_dir_all(data_dir.restoring())?;
+    File::open(data_dir.path())?.sync_all()
 }
 
-fn refuse(reason: Reason, because: impl Into<String>) -> Refusal {
-    Refusal::new(reason, NOT_RESTORED, because)
+fn restore_error(reason: Reason, because: impl Into<String>) -> ApiError {
+    ApiError::new(reason, NOT_RESTORED, because)
 }
 
-fn not_restored(error: &HomeError) -> Refusal {
-    error.refusal(NOT_RESTORED)
+fn data_dir_error(error: &DataDirError) -> ApiError {
+    error.to_api_error(NOT_RESTORED)
 }
 
-fn unusable(error: &BackupError, name: &str, what: &str) -> Refusal {
+fn backup_error(error: &BackupError, name: &str, what: &str) -> ApiError {
     let hint = match error {
-        BackupError::Io(_) => "check the file and the disk it is on",
-        BackupError::Foreign => "`quorate backup save FILE` makes one",
-        BackupError::Version(_) | BackupError::Newer(_) => {
-            "use a version of quorate that knows it: `quorate --version`"
+        BackupError::Io(_) => "check the file and its disk",
+        BackupError::NotABackup => "create a backup with `quorate backup save FILE`",
+        BackupError::Version(_) | BackupError::NewerFormat(_) => {
+            "use a version of quorate that supports this format; see `quorate --version`"
         }
         _ => "use another copy, or an older backup",
     };
-    Refusal::new(Reason::Invalid, what, format!("{name}: {}", chain(error))).hint(hint)
+    ApiError::new(Reason::Invalid, what, format!("{name}: {}", chain(error))).hint(hint)
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
-//! How far a survivor's log goes, as one line that a person carries to the next machine. Pure.
+//! A surviving member's log position, as one line that an operator copies between machines (pure).
 //!
-//! `S1.<name>.<term>-<number>.<cluster and epoch>.<check>`, the last two as CRC-32.
+//! The format is `S1.<name>.<term>-<number>.<cluster and epoch>.<check>`. The last two fields are
+//! CRC-32 values.
 //!
-//! Invariant: a line that was cut or mistyped is refused, and so is one of another cluster or epoch: nothing is concluded from either.
+//! Invariant: a truncated or mistyped line is rejected, and lines from different clusters or epochs
+//! are never compared.
 
 use std::{fmt, str::FromStr};
 
@@ -11,70 +13,72 @@ use thiserror::Error;
 
 use super::quorum_loss::Position;
 
-/// What the first version of the line begins with.
-const START: &str = "S1";
+/// Prefix of version 1 of the format.
+const FORMAT_PREFIX: &str = "S1";
 
-/// How far a survivor's log goes.
+/// The log position of a surviving member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Summary {
+pub struct LogSummary {
     /// The node's name.
     pub name: String,
-    /// Where its log ends; `None` if it has no entry.
+    /// The last log entry, or `None` if the log is empty.
     pub last: Option<Position>,
-    /// Which cluster and epoch it is of.
+    /// Checksum of the cluster ID and epoch.
     group: u32,
 }
 
-/// Why nothing can be concluded from a line.
+/// An error from parsing a [`LogSummary`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SummaryError {
-    /// It is something else.
-    #[error("it is no `To compare` line of `quorate cluster recover`")]
-    Shape,
-    /// Its check does not fit.
-    #[error("it is not whole, or was changed: copy the line again")]
-    Check,
+    /// The text is not a summary line.
+    #[error("not a `To compare` line from `quorate cluster recover`")]
+    Malformed,
+    /// The checksum does not match.
+    #[error("the line is truncated or was modified: copy it again")]
+    ChecksumMismatch,
 }
 
-impl Summary {
-    /// Of a node.
+impl LogSummary {
+    /// Creates the summary for a node.
     #[must_use]
     pub fn new(name: &str, last: Option<Position>, cluster: ClusterId, epoch: Epoch) -> Self {
         let group = format!("{cluster} {} {}", epoch.number, epoch.survivor);
         Self { name: name.to_owned(), last, group: crc32fast::hash(group.as_bytes()) }
     }
 
-    /// Whether the two are of one cluster, and of one epoch of it: only then their logs can be compared.
+    /// Returns whether both summaries are from the same cluster and epoch. Only then can their logs
+    /// be compared.
     #[must_use]
-    pub const fn is_of_the_same(&self, other: &Self) -> bool {
+    pub const fn is_comparable_with(&self, other: &Self) -> bool {
         self.group == other.group
     }
 
-    /// The line without its check.
+    /// Formats the line without its checksum.
     fn text(&self) -> String {
         let last = self.last.map_or_else(|| "none".to_owned(), |last| format!("{}-{}", last.term, last.index));
-        format!("{START}.{}.{last}.{:08x}", self.name, self.group)
+        format!("{FORMAT_PREFIX}.{}.{last}.{:08x}", self.name, self.group)
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for LogSummary {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.text();
         write!(formatter, "{text}.{:08x}", crc32fast::hash(text.as_bytes()))
     }
 }
 
-impl FromStr for Summary {
+impl FromStr for LogSummary {
     type Err = SummaryError;
 
     fn from_str(line: &str) -> Result<Self, SummaryError> {
         let line = line.trim();
-        let (text, check) = line.rsplit_once('.').ok_or(SummaryError::Shape)?;
-        let rest = text.strip_prefix(START).and_then(|rest| rest.strip_prefix('.')).ok_or(SummaryError::Shape)?;
+        let (text, check) = line.rsplit_once('.').ok_or(SummaryError::Malformed)?;
+        let rest =
+            text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.strip_prefix('.')).ok_or(SummaryError::Malformed)?;
         if check != format!("{:08x}", crc32fast::hash(text.as_bytes())) {
-            return Err(SummaryError::Check);
+            return Err(SummaryError::ChecksumMismatch);
         }
-        // A name may have dots of its own.
+        // Parse from the right, because a name may contain dots.
         let read = || {
             let (rest, group) = rest.rsplit_once('.')?;
             let (name, last) = rest.rsplit_once('.')?;
@@ -87,7 +91,7 @@ impl FromStr for Summary {
             };
             Some(Self { name: name.to_owned(), last, group: u32::from_str_radix(group, 16).ok()? })
         };
-        read().ok_or(SummaryError::Shape)
+        read().ok_or(SummaryError::Malformed)
     }
 }
 
@@ -97,34 +101,34 @@ mod tests {
 
     use super::*;
 
-    fn summary(name: &str, last: Option<(u64, u64)>) -> Summary {
+    fn summary(name: &str, last: Option<(u64, u64)>) -> LogSummary {
         let last = last.map(|(term, index)| Position { term, index });
-        Summary::new(name, last, ClusterId(7), Epoch::default())
+        LogSummary::new(name, last, ClusterId(7), Epoch::default())
     }
 
     #[test]
-    fn a_line_is_read_back_as_it_was_written() {
+    fn summary_round_trips() {
         for written in [summary("n1", Some((3, 120))), summary("n2.shop.example.org", None)] {
-            assert_eq!(format!(" {written}\n").parse::<Summary>(), Ok(written));
+            assert_eq!(format!(" {written}\n").parse::<LogSummary>(), Ok(written));
         }
     }
 
     #[test]
-    fn nothing_is_concluded_from_a_line_that_is_not_whole() {
-        let whole = summary("n1", Some((3, 120))).to_string();
-        for cut in 0..whole.len() {
-            assert!(whole[..cut].parse::<Summary>().is_err(), "{cut}");
+    fn truncated_or_modified_summary_is_rejected() {
+        let complete = summary("n1", Some((3, 120))).to_string();
+        for cut in 0..complete.len() {
+            assert!(complete[..cut].parse::<LogSummary>().is_err(), "{cut}");
         }
-        assert_eq!(whole.replace("120", "121").parse::<Summary>(), Err(SummaryError::Check));
-        assert_eq!("Last entry:   term 3, number 120".parse::<Summary>(), Err(SummaryError::Shape));
+        assert_eq!(complete.replace("120", "121").parse::<LogSummary>(), Err(SummaryError::ChecksumMismatch));
+        assert_eq!("Last entry:   term 3, number 120".parse::<LogSummary>(), Err(SummaryError::Malformed));
     }
 
     #[test]
-    fn logs_of_other_clusters_and_epochs_are_told_apart() {
+    fn other_cluster_or_epoch_is_not_comparable() {
         let own = summary("n1", None);
-        assert!(own.is_of_the_same(&summary("n2", Some((3, 120)))));
-        let epoch = Epoch::default().after(NodeId(1));
-        assert!(!own.is_of_the_same(&Summary::new("n2", None, ClusterId(7), epoch)));
-        assert!(!own.is_of_the_same(&Summary::new("n2", None, ClusterId(8), Epoch::default())));
+        assert!(own.is_comparable_with(&summary("n2", Some((3, 120)))));
+        let epoch = Epoch::default().successor(NodeId(1));
+        assert!(!own.is_comparable_with(&LogSummary::new("n2", None, ClusterId(7), epoch)));
+        assert!(!own.is_comparable_with(&LogSummary::new("n2", None, ClusterId(8), Epoch::default())));
     }
 }

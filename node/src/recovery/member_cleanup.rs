@@ -1,11 +1,14 @@
-//! What a state is told when it goes on without the members it had: in a new cluster, from a backup, or in a new epoch, on a survivor.
+//! Cleanup of former members after a restore into a new cluster or a recovery into a new epoch
+//! (pure).
 //!
-//! Everything is kept that is a user's. What belonged to the members goes: their node objects and ranges, and with a restored state the
-//! join tokens and the authority. Pods that were bound to a member that is gone have no agent any more: those with an owner are removed,
-//! so that their controllers make them anew; those without are put back to wait for a node.
+//! All user objects are retained. The former members' Node objects and pod ranges are removed, and
+//! after a restore also the join tokens and the CA. Pods bound to a former member have no agent.
+//! Those with a controller are deleted so that it recreates them. The others are unbound and become
+//! pending.
 //!
-//! Invariant: pure, and a step at a time: whatever was done before a crash is seen in the snapshot and not done again. Pods come before
-//! nodes, so that no pod is ever taken for one of a new node that has an old one's name.
+//! Invariant: each step is derived from the snapshot, so the cleanup resumes after a crash without
+//! repeating work. Pods are handled before nodes, so a pod is never attributed to a new node that
+//! reuses an old name.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +20,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::rfc3339,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::NodeId,
     kv::txn::{MAX_OPERATIONS, MAX_TXN, Txn},
 };
@@ -26,119 +29,135 @@ use serde_json::{Value, json};
 
 use crate::{
     cluster_config::{CLUSTER, ClusterSettings},
-    membership::registration::{self, Candidate, Moment},
+    membership::registration::{self, CreationContext, JoinCandidate},
 };
 
-/// How a state came to be without its members. Stored as JSON.
+/// The way in which a state lost its members. Stored as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Adoption {
-    /// From a backup, in a new cluster.
+pub(crate) enum RecoveryKind {
+    /// Restored from a backup into a new cluster.
     Restored {
         /// The new cluster's sealed secrets.
         secrets: Value,
     },
-    /// On a survivor, in a new epoch of the same cluster.
+    /// Recovered on a surviving member, in a new epoch of the same cluster.
     Recovered,
 }
 
-/// Who goes on with the state.
+/// The node that takes over the state.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Heir<'a> {
-    /// The cluster's settings, as they are from now on.
+pub(crate) struct SuccessorNode<'a> {
+    /// The cluster's new settings.
     pub settings: &'a ClusterSettings,
-    /// The only node.
+    /// The ID of the only remaining node.
     pub node: NodeId,
     /// Its name.
     pub name: &'a str,
-    /// How it came to that.
-    pub adoption: &'a Adoption,
+    /// The way in which it obtained the state.
+    pub kind: &'a RecoveryKind,
 }
 
-/// How many things of the members are in a state that goes on without them.
+/// Counts of the objects that the cleanup affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Left {
+pub struct CleanupSummary {
     /// Nodes that are removed.
     pub nodes: usize,
-    /// Pods that are removed, to be made anew by their controllers.
+    /// Pods that are deleted, for their controllers to recreate.
     pub pods: usize,
-    /// Pods without an owner that are put back to wait for a node.
+    /// Pods without a controller that are unbound and become pending.
     pub unbound: usize,
-    /// Join tokens that end.
+    /// Join tokens that are revoked.
     pub tokens: usize,
 }
 
-/// What will be done, in numbers.
-pub(crate) fn left(snapshot: &Snapshot, heir: &Heir<'_>) -> Left {
-    let pods: Vec<_> = stranded(snapshot, heir).collect();
-    let removed = pods.iter().filter(|pod| is_replaced(&pod.object)).count();
-    Left {
-        nodes: gone(snapshot, heir).count(),
+/// Counts the objects that remain to be cleaned up.
+pub(crate) fn summarize(snapshot: &Snapshot, successor: &SuccessorNode<'_>) -> CleanupSummary {
+    let pods: Vec<_> = orphaned_pods(snapshot, successor).collect();
+    let removed = pods.iter().filter(|pod| is_deletable(&pod.object)).count();
+    CleanupSummary {
+        nodes: former_nodes(snapshot, successor).count(),
         pods: removed,
         unbound: pods.len() - removed,
-        tokens: tokens(snapshot, heir).count(),
+        tokens: stale_tokens(snapshot, successor).count(),
     }
 }
 
-/// The next transaction; `None` if nothing is left to be done.
+/// Returns the next cleanup transaction, or `None` if the cleanup is complete.
 ///
 /// # Errors
-/// If the heir can have no place: its name is none, or the pod range is used up.
-pub(crate) fn next(snapshot: &Snapshot, heir: &Heir<'_>, moment: &Moment<'_>) -> Result<Option<Txn>, Refusal> {
-    let pods = packed(stranded(snapshot, heir).map(|pod| let_go(pod, moment)));
+/// Fails if the successor cannot be registered because its name is invalid or the pod range is
+/// exhausted.
+pub(crate) fn next_txn(
+    snapshot: &Snapshot,
+    successor: &SuccessorNode<'_>,
+    context: &CreationContext<'_>,
+) -> Result<Option<Txn>, ApiError> {
+    let pods = pack(orphaned_pods(snapshot, successor).map(|pod| release_pod(pod, context)));
     if pods.is_some() {
         return Ok(pods);
     }
-    let nodes = gone(snapshot, heir).map(|node| both(remove(node), range_of(snapshot, &node.object)));
-    let rest = packed(nodes.chain(tokens(snapshot, heir).map(remove)));
+    let nodes =
+        former_nodes(snapshot, successor).map(|node| merge(remove(node), release_range(snapshot, &node.object)));
+    let rest = pack(nodes.chain(stale_tokens(snapshot, successor).map(remove)));
     if rest.is_some() {
         return Ok(rest);
     }
-    match heir.adoption {
-        Adoption::Recovered => Ok(None),
-        Adoption::Restored { secrets } => found(snapshot, heir, secrets, moment),
+    match successor.kind {
+        RecoveryKind::Recovered => Ok(None),
+        RecoveryKind::Restored { secrets } => bootstrap_txn(snapshot, successor, secrets, context),
     }
 }
 
-/// Members that are gone.
-fn gone<'a>(snapshot: &'a Snapshot, heir: &Heir<'_>) -> impl Iterator<Item = &'a Stored> + use<'a> {
-    let own = heir.node;
+/// Returns the Node objects of former members.
+fn former_nodes<'a>(
+    snapshot: &'a Snapshot,
+    successor: &SuccessorNode<'_>,
+) -> impl Iterator<Item = &'a Stored> + use<'a> {
+    let own = successor.node;
     let nodes = snapshot.list(&NODES).map(AsRef::as_ref);
     nodes.filter(move |node: &&Stored| registration::node_id(&node.object) != Some(own))
 }
 
-/// Pods whose agent is gone: bound to a member that is, or to a node that is not even known.
-fn stranded<'a>(snapshot: &'a Snapshot, heir: &Heir<'_>) -> impl Iterator<Item = &'a Stored> + use<'a> {
-    let gone: BTreeSet<&str> = gone(snapshot, heir).map(|node| node.object.name()).collect();
+/// Returns the pods without an agent: those bound to a former member or to an unknown node.
+fn orphaned_pods<'a>(
+    snapshot: &'a Snapshot,
+    successor: &SuccessorNode<'_>,
+) -> impl Iterator<Item = &'a Stored> + use<'a> {
+    let former: BTreeSet<&str> = former_nodes(snapshot, successor).map(|node| node.object.name()).collect();
     let is_stranded = move |pod: &&Stored| {
-        node_name(&pod.object).is_some_and(|node| gone.contains(node) || snapshot.find(&NODES, None, node).is_none())
+        node_name(&pod.object).is_some_and(|node| former.contains(node) || snapshot.find(&NODES, None, node).is_none())
     };
     snapshot.list(&PODS).map(AsRef::as_ref).filter(is_stranded)
 }
 
-/// Tokens of a cluster that is another now.
-fn tokens<'a>(snapshot: &'a Snapshot, heir: &Heir<'_>) -> impl Iterator<Item = &'a Stored> + use<'a> {
-    let end = matches!(heir.adoption, Adoption::Restored { .. });
+/// Returns the join tokens to revoke, which is all of them after a restore.
+fn stale_tokens<'a>(
+    snapshot: &'a Snapshot,
+    successor: &SuccessorNode<'_>,
+) -> impl Iterator<Item = &'a Stored> + use<'a> {
+    let end = matches!(successor.kind, RecoveryKind::Restored { .. });
     snapshot.list(&JOINTOKENS).map(AsRef::as_ref).filter(move |_| end)
 }
 
-/// Whether somebody makes the pod anew, or nobody wants it any more.
-fn is_replaced(pod: &Object) -> bool {
+/// Returns whether a pod can be deleted, because a controller recreates it or it is already
+/// terminating.
+fn is_deletable(pod: &Object) -> bool {
     pod.controller().is_some() || pod.is_terminating()
 }
 
-/// Removes a pod that will be made anew; puts back one that nobody would make again.
-fn let_go(pod: &Stored, moment: &Moment<'_>) -> Txn {
-    if is_replaced(&pod.object) {
+/// Deletes a pod if it is deletable, and otherwise unbinds it.
+fn release_pod(pod: &Stored, context: &CreationContext<'_>) -> Txn {
+    if is_deletable(&pod.object) {
         return remove(pod);
     }
     let mut waiting = pod.object.clone();
     waiting.unset(&["spec", "nodeName"]);
     waiting.unset(&["status"]);
     waiting.set(&["status", "phase"], "Pending");
-    // Another pod under the same name: containers of the old one are never taken for its own.
-    waiting.set(&["metadata", "uid"], moment.random.uid());
-    waiting.set(&["metadata", "creationTimestamp"], rfc3339(moment.wall));
+    // Assign a new UID, so that the old pod's containers are never mistaken for this pod's.
+    waiting.set(&["metadata", "uid"], context.random.uid());
+    waiting.set(&["metadata", "creationTimestamp"], rfc3339(context.wall));
     Txn::new().update(pod.key.clone(), pod.modified, waiting.to_document())
 }
 
@@ -146,15 +165,15 @@ fn remove(stored: &Stored) -> Txn {
     Txn::new().remove(stored.key.clone(), stored.modified)
 }
 
-/// Frees the part of the pod range that a node had.
-fn range_of(snapshot: &Snapshot, node: &Object) -> Txn {
+/// Frees a node's part of the pod range.
+fn release_range(snapshot: &Snapshot, node: &Object) -> Txn {
     let record = registration::pod_range(node)
         .and_then(|range| snapshot.find(&ADDRESSES, None, &registration::range_name(range)));
     record.map_or_else(Txn::new, |record| remove(record))
 }
 
-/// As many as one transaction may have; `None` if there are none.
-fn packed(steps: impl Iterator<Item = Txn>) -> Option<Txn> {
+/// Merges as many steps as fit in one transaction. Returns `None` if there are none.
+fn pack(steps: impl Iterator<Item = Txn>) -> Option<Txn> {
     let mut packed = Txn::new();
     let (mut operations, mut size) = (0, 0);
     for step in steps {
@@ -163,32 +182,43 @@ fn packed(steps: impl Iterator<Item = Txn>) -> Option<Txn> {
         if !packed.writes.is_empty() && (operations > MAX_OPERATIONS || size > MAX_TXN) {
             break;
         }
-        packed = both(packed, step);
+        packed = merge(packed, step);
     }
     (!packed.writes.is_empty()).then_some(packed)
 }
 
-fn both(mut first: Txn, second: Txn) -> Txn {
+fn merge(mut first: Txn, second: Txn) -> Txn {
     first.compares.extend(second.compares);
     first.writes.extend(second.writes);
     first
 }
 
-/// The new cluster's own records, and its first node's.
-fn found(snapshot: &Snapshot, heir: &Heir<'_>, secrets: &Value, moment: &Moment<'_>) -> Result<Option<Txn>, Refusal> {
+/// Writes the records of the new cluster and of its first node.
+fn bootstrap_txn(
+    snapshot: &Snapshot,
+    successor: &SuccessorNode<'_>,
+    secrets: &Value,
+    context: &CreationContext<'_>,
+) -> Result<Option<Txn>, ApiError> {
     let old = snapshot.find(&CLUSTERS, None, CLUSTER).ok_or_else(|| {
-        Refusal::new(Reason::Invalid, "the backup was not restored", "its state has no record of a cluster")
+        ApiError::new(Reason::Invalid, "failed to restore the backup", "the backup contains no cluster record")
     })?;
     let mut txn = Txn::new();
-    if ClusterSettings::read(snapshot).as_ref() != Some(heir.settings) {
+    if ClusterSettings::read(snapshot).as_ref() != Some(successor.settings) {
         let mut cluster = old.object.clone();
-        cluster.merge(&json!({ "spec": heir.settings }));
+        cluster.merge(&json!({ "spec": successor.settings }));
         cluster.merge(&json!({ "spec": secrets }));
         txn = txn.update(old.key.clone(), old.modified, cluster.to_document());
     }
-    if registration::name_of(snapshot, heir.node).is_none() {
-        let candidate = Candidate { node: heir.node, wanted_name: heir.name, token: "", request: "", addresses: &[] };
-        txn = both(txn, registration::place(snapshot, heir.settings, &candidate, moment)?.txn);
+    if registration::name_of(snapshot, successor.node).is_none() {
+        let candidate = JoinCandidate {
+            node: successor.node,
+            requested_name: successor.name,
+            token: "",
+            request: "",
+            addresses: &[],
+        };
+        txn = merge(txn, registration::allocate_node(snapshot, successor.settings, &candidate, context)?.txn);
     }
     Ok((!txn.writes.is_empty()).then_some(txn))
 }

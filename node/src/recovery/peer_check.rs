@@ -1,6 +1,7 @@
-//! Asks the other members whether the quorum is lost at all, before a survivor goes on without them.
+//! Pre-recovery check that queries the other members to confirm that quorum is really lost.
 //!
-//! Invariant: nothing follows from silence: who does not answer may live where this machine does not reach it.
+//! Silence proves nothing: a member that does not respond may be running where this machine cannot
+//! reach it.
 
 use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -9,48 +10,51 @@ use quorate_mesh::{Client, Identity};
 use quorate_proto::{
     clock::Clock,
     codec::cap,
-    error::{Reason, Refusal},
-    rpc::{Answer, ClusterStatus, Request, handshake::Epoch},
+    error::{ApiError, Reason},
+    rpc::{ClusterStatus, Request, Response, handshake::Epoch},
 };
 use tokio::time::timeout;
 
-use super::quorum_loss::NOT_RECOVERED;
+use super::quorum_loss::RECOVERY_FAILED;
 
-/// How long a member may take to answer that was connected to.
-const ANSWER: Duration = Duration::from_secs(3);
+/// Timeout for a connected member's status response.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How many addresses are tried at once.
-const AT_ONCE: usize = 64;
+/// Maximum number of addresses probed concurrently.
+const MAX_CONCURRENT_PROBES: usize = 64;
 
-/// Why nobody is to go on alone, if one of the members at these addresses knows of a reason.
-pub(super) async fn objection(
+/// Returns an error if a member at one of `addresses` shows that recovery is unsafe.
+pub(super) async fn find_conflict(
     identity: &Identity,
     epoch: Epoch,
     addresses: Vec<SocketAddr>,
     clock: &Arc<dyn Clock>,
-) -> Option<Refusal> {
-    let asked = stream::iter(addresses).map(|address| ask(identity, epoch, address, clock));
-    let mut objections = pin!(asked.buffer_unordered(AT_ONCE).filter_map(std::future::ready));
-    objections.next().await
+) -> Option<ApiError> {
+    let probes = stream::iter(addresses).map(|address| probe(identity, epoch, address, clock));
+    let mut conflicts = pin!(probes.buffer_unordered(MAX_CONCURRENT_PROBES).filter_map(std::future::ready));
+    conflicts.next().await
 }
 
-async fn ask(identity: &Identity, own: Epoch, address: SocketAddr, clock: &Arc<dyn Clock>) -> Option<Refusal> {
+async fn probe(identity: &Identity, own: Epoch, address: SocketAddr, clock: &Arc<dyn Clock>) -> Option<ApiError> {
     let client = Client::connect_as_node(&[address.to_string()], identity, Arc::clone(clock)).await.ok()?;
-    let status = timeout(ANSWER, status(&client)).await.ok().flatten();
+    let status = timeout(STATUS_TIMEOUT, status(&client)).await.ok().flatten();
     let epoch = client.other_epoch().filter(|epoch| *epoch > own.number);
     client.close().await;
     if let Some(epoch) = epoch {
-        let because = format!("that was done on another node: who answers at {address} is in epoch {epoch}");
-        return Some(Refusal::new(Reason::Conflict, NOT_RECOVERED, because).hint(
-            "have this machine join as a new node: `quorate join TOKEN --fresh`; if this one is to go on instead, stop the other first",
+        let because =
+            format!("the cluster was already recovered on another node: the node at {address} is in epoch {epoch}");
+        return Some(ApiError::new(Reason::Conflict, RECOVERY_FAILED, because).hint(
+            "join this machine as a new node: `quorate join TOKEN --fresh`; to recover from this node instead, stop \
+             the other one first",
         ));
     }
     let status = status?;
-    // Who was led by this node may not have noticed yet that it was stopped.
+    // A follower of this node may not have noticed yet that it has stopped.
     status.leader.filter(|leader| *leader != identity.node)?;
-    let because = format!("the quorum is not lost: {} answers, and hears a leader", status.node_name);
-    Some(Refusal::new(Reason::Conflict, NOT_RECOVERED, because).hint(
-        "start this node again with `quorate up`: it catches up by itself; if the leader was lost just now, try again in a minute",
+    let because = format!("quorum is not lost: {} is reachable and has a leader", status.node_name);
+    Some(ApiError::new(Reason::Conflict, RECOVERY_FAILED, because).hint(
+        "restart this node with `quorate up` and it will catch up; if the leader failed only just now, try again in \
+         a minute",
     ))
 }
 
@@ -58,8 +62,8 @@ async fn status(client: &Client) -> Option<ClusterStatus> {
     let mut stream = client.open().await.ok()?;
     stream.write_frame(&Request::Status, cap::API).await.ok()?;
     stream.finish().ok()?;
-    match stream.read_frame::<Answer>(cap::API).await.ok()?? {
-        Answer::Status(status) => Some(status),
+    match stream.read_frame::<Response>(cap::API).await.ok()?? {
+        Response::Status(status) => Some(status),
         _ => None,
     }
 }

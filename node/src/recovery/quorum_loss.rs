@@ -1,12 +1,17 @@
-//! Back from a quorum that is lost for good: what this machine's node has, and how it goes on alone, in a new epoch of its cluster.
+//! Recovery from permanent quorum loss.
+//!
+//! Inspects the local node's data and restarts it as the only member, in a new epoch of its
+//! cluster.
 //!
 //! ```text
-//! node.json: recovering = the new epoch     from here on the daemon does not start before it is done
-//! store: a group of one                     one batch (quorate-raft)
-//! node.json: epoch, adoption                the daemon starts, removes the members it goes on without, and lets others join
+//! node.json: recovering = the new epoch   the daemon refuses to start until recovery finishes
+//! store: single-member group              one atomic batch (quorate-raft)
+//! node.json: epoch, adoption              the daemon starts, removes the lost members and
+//!                                         accepts joins
 //! ```
 //!
-//! Invariant: the daemon does not run meanwhile. After a crash at any step the node is as it was, or the same command finishes it.
+//! Invariant: the daemon is not running during recovery. After a crash at any step, the node is
+//! unchanged or the same command completes the recovery.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -14,102 +19,107 @@ use quorate_mesh::Identity;
 use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     ids::{ClusterId, NodeId},
     rpc::handshake::Epoch,
 };
 use quorate_raft::{Fault, OpenError, recovery::quorum_loss};
 
-pub use quorate_raft::recovery::quorum_loss::{Cut, Position, Survivor};
+pub use quorate_raft::recovery::quorum_loss::{Position, RecoveryPoint, SurvivorState};
 
-pub use crate::recovery::log_position::{Summary, SummaryError};
+pub use crate::recovery::log_position::{LogSummary, SummaryError};
 
 use crate::{
     clock::SystemClock,
-    daemon::data_dir::{Home, HomeError, Record},
+    daemon::data_dir::{DataDir, DataDirError, NodeRecord},
     membership::registration,
-    recovery::member_cleanup::Adoption,
+    recovery::member_cleanup::RecoveryKind,
 };
 
-/// What is refused.
-pub(super) const NOT_RECOVERED: &str = "the cluster was not recovered";
+/// The `what` of every recovery error.
+pub(super) const RECOVERY_FAILED: &str = "failed to recover the cluster";
 
-/// What the node in a data directory has.
+/// The state of a stopped node, read from its data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Survey {
-    /// Its cluster.
+pub struct SurvivorReport {
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Who it is.
+    /// The node ID.
     pub node: NodeId,
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// The epoch it is in.
+    /// The node's epoch.
     pub epoch: Epoch,
-    /// What its store has.
-    pub survivor: Survivor,
-    /// The members' names, of those that its state knows.
+    /// The state of the node's store.
+    pub survivor: SurvivorState,
+    /// Member names, for the members that the store knows.
     pub names: BTreeMap<NodeId, String>,
 }
 
-impl Survey {
-    /// How far its log goes, for whoever compares survivors.
+impl SurvivorReport {
+    /// Returns the node's log position, for comparing surviving members.
     #[must_use]
-    pub fn summary(&self) -> Summary {
-        Summary::new(&self.name, self.survivor.last, self.cluster, self.epoch)
+    pub fn summary(&self) -> LogSummary {
+        LogSummary::new(&self.name, self.survivor.last, self.cluster, self.epoch)
     }
 }
 
-/// A member's data directory that no daemon uses.
-struct Stopped {
-    home: Home,
-    record: Record,
+/// A member's data directory, locked while no daemon is using it.
+struct StoppedNode {
+    data_dir: DataDir,
+    record: NodeRecord,
     identity: Identity,
 }
 
-impl Stopped {
-    fn open(data: &Path) -> Result<Self, Refusal> {
-        let refuse = |error: HomeError| match error {
-            HomeError::Locked(_) => {
-                let because = format!("the daemon runs in {}", data.display());
-                Refusal::new(Reason::Conflict, NOT_RECOVERED, because)
-                    .hint("stop it first, and be sure that the other voters are lost for good: see `quorate status`")
+impl StoppedNode {
+    fn open(data: &Path) -> Result<Self, ApiError> {
+        let refuse = |error: DataDirError| match error {
+            DataDirError::Locked(_) => {
+                let because = format!("a daemon is running in {}", data.display());
+                ApiError::new(Reason::Conflict, RECOVERY_FAILED, because)
+                    .hint("stop it first, and confirm that the other voters are permanently lost: see `quorate status`")
             }
-            error => error.refusal(NOT_RECOVERED),
+            error => error.to_api_error(RECOVERY_FAILED),
         };
         let none = || {
-            Refusal::new(Reason::NotFound, NOT_RECOVERED, format!("{} holds no node", data.display()))
-                .hint("run it on a machine whose node is left, or name its --data-dir")
+            ApiError::new(Reason::NotFound, RECOVERY_FAILED, format!("{} contains no node", data.display()))
+                .hint("run the command on a surviving node, or specify its --data-dir")
         };
-        // Opening would make the directory.
+        // Check first, because opening would create the directory.
         if !data.join("node.json").exists() {
             return Err(none());
         }
-        let home = Home::open(data).map_err(refuse)?;
-        let record = home.record().map_err(refuse)?.ok_or_else(none)?;
-        // Some of these stores still open: older copies, and those that most members contradict. None may pass for the best of the survivors.
-        if let Some(fenced) = home.fenced().map_err(refuse)? {
-            let because = format!("{} is fenced since {}: {}", record.name, fenced.since, fenced.because);
-            return Err(Refusal::new(Reason::Conflict, NOT_RECOVERED, because).hint(format!(
-                "try another survivor, or restore a backup; if there is neither, remove {} to go on with what this one has",
-                home.path().join("fenced.json").display()
+        let data_dir = DataDir::open(data).map_err(refuse)?;
+        let record = data_dir.record().map_err(refuse)?.ok_or_else(none)?;
+        // Some fenced stores still open, such as rolled-back copies and those that diverge from the
+        // majority. They must not be chosen as the best survivor.
+        if let Some(fenced) = data_dir.fence_record().map_err(refuse)? {
+            let because = format!("{} has been fenced since {}: {}", record.name, fenced.since, fenced.because);
+            return Err(ApiError::new(Reason::Conflict, RECOVERY_FAILED, because).hint(format!(
+                "try another surviving node, or restore a backup; if neither exists, remove {} to recover from this \
+                 node's data",
+                data_dir.path().join("fenced.json").display()
             )));
         }
-        let identity = Identity::load(home.path())
-            .map_err(|error| Refusal::new(Reason::Invalid, NOT_RECOVERED, chain(&error)).hint("check --data-dir"))?;
-        Ok(Self { home, record, identity })
+        let identity = Identity::load(data_dir.path())
+            .map_err(|error| ApiError::new(Reason::Invalid, RECOVERY_FAILED, chain(&error)).hint("check --data-dir"))?;
+        Ok(Self { data_dir, record, identity })
     }
 
-    fn look<T>(&self, look: impl FnOnce(&Path, ClusterId, NodeId) -> Result<T, OpenError>) -> Result<T, Refusal> {
-        look(&self.home.store(), self.identity.cluster, self.identity.node).map_err(|error| not_opened(&error))
+    fn with_store<T>(
+        &self,
+        operation: impl FnOnce(&Path, ClusterId, NodeId) -> Result<T, OpenError>,
+    ) -> Result<T, ApiError> {
+        operation(&self.data_dir.store(), self.identity.cluster, self.identity.node).map_err(|error| open_error(&error))
     }
 
-    fn survey(&self) -> Result<Survey, Refusal> {
+    fn inspect(&self) -> Result<SurvivorReport, ApiError> {
         let prefix = NODES.prefix(None);
-        let (survivor, nodes) =
-            self.look(|store, cluster, node| quorum_loss::survey_with(store, cluster, node, &prefix))?;
+        let (survivor, nodes) = self
+            .with_store(|store, cluster, node| quorum_loss::inspect_store_with_keys(store, cluster, node, &prefix))?;
         let objects = nodes.iter().filter_map(|(_, versioned)| Object::from_document(&versioned.document).ok());
         let names = objects.filter_map(|node| Some((registration::node_id(&node)?, node.name().to_owned()))).collect();
-        Ok(Survey {
+        Ok(SurvivorReport {
             cluster: self.identity.cluster,
             node: self.identity.node,
             name: self.record.name.clone(),
@@ -119,71 +129,73 @@ impl Stopped {
         })
     }
 
-    fn remember(&self) -> Result<(), Refusal> {
-        self.home.remember(&self.record).map_err(|error| error.refusal(NOT_RECOVERED))
+    fn save_record(&self) -> Result<(), ApiError> {
+        self.data_dir.save_record(&self.record).map_err(|error| error.to_api_error(RECOVERY_FAILED))
     }
 }
 
-/// A full disk is no reason to give up what is on it: whoever looks at a store needs room for a part of it.
-fn not_opened(error: &OpenError) -> Refusal {
+/// Converts a store error. Inspecting a store needs some free space, so on a full disk the hint is
+/// to free space instead of abandoning the data.
+fn open_error(error: &OpenError) -> ApiError {
     let because = chain(error);
-    let hint = if Fault::tells_of_no_room(&because) {
-        "make room on that disk, and run it again"
+    let hint = if Fault::is_disk_full_message(&because) {
+        "free space on that disk and run the command again"
     } else {
-        "try another survivor; if none is whole, restore a backup: `quorate backup restore FILE`"
+        "try another surviving node; if none is intact, restore a backup: `quorate backup restore FILE`"
     };
-    Refusal::new(Reason::Invalid, NOT_RECOVERED, because).hint(hint)
+    ApiError::new(Reason::Invalid, RECOVERY_FAILED, because).hint(hint)
 }
 
-/// Shows what the node in a data directory has. Changes nothing.
+/// Inspects the node in a data directory without modifying it.
 ///
 /// # Errors
-/// If there is none, a daemon runs in it, or its store is damaged.
-pub fn survey(data: &Path) -> Result<Survey, Refusal> {
-    Stopped::open(data)?.survey()
+/// Fails if there is no node, a daemon is running, or the store is corrupt.
+pub fn inspect(data: &Path) -> Result<SurvivorReport, ApiError> {
+    StoppedNode::open(data)?.inspect()
 }
 
-/// Asks the members that were there when the node in a data directory was last heard whether it may go on without them. Changes nothing.
+/// Checks with the node's last known peers that recovery is safe. Modifies nothing.
 ///
 /// # Errors
-/// If one of them hears a leader, or is in a later epoch; and as [`survey`].
-pub async fn ask_others(data: &Path) -> Result<(), Refusal> {
-    let Stopped { home: _locked, record, identity } = Stopped::open(data)?;
-    // The daemon does not start before what was begun is finished.
+/// Fails if a peer has a leader or is in a later epoch, and for the same reasons as [`inspect`].
+pub async fn check_peers(data: &Path) -> Result<(), ApiError> {
+    let StoppedNode { data_dir: _locked, record, identity } = StoppedNode::open(data)?;
+    // An interrupted recovery must be completed, because the daemon cannot start until then.
     if record.recovering.is_some() {
         return Ok(());
     }
     let others = record.peers.into_iter().filter(|peer| peer.node != identity.node);
     let addresses = others.flat_map(|peer| peer.addresses).collect();
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
-    match crate::recovery::peer_check::objection(&identity, record.epoch, addresses, &clock).await {
-        Some(refusal) => Err(refusal),
+    match crate::recovery::peer_check::find_conflict(&identity, record.epoch, addresses, &clock).await {
+        Some(error) => Err(error),
         None => Ok(()),
     }
 }
 
-/// Makes the node in a data directory the only member of its cluster, in a new epoch. What it has then.
+/// Makes the node in a data directory the only member of its cluster, in a new epoch. Returns its
+/// new state.
 ///
 /// # Errors
-/// If there is none, a daemon runs in it, or its store is damaged or cannot be written.
-pub fn recover(data: &Path, cut: Cut) -> Result<Survey, Refusal> {
-    let mut stopped = Stopped::open(data)?;
-    // What cannot be opened is found out before anything is begun.
-    stopped.survey()?;
+/// Fails if there is no node, a daemon is running, or the store is corrupt or not writable.
+pub fn recover(data: &Path, cut: RecoveryPoint) -> Result<SurvivorReport, ApiError> {
+    let mut stopped = StoppedNode::open(data)?;
+    // Check that the store opens before changing anything.
+    stopped.inspect()?;
     let epoch = match stopped.record.recovering {
         Some(begun) => begun,
-        None => stopped.record.epoch.after(stopped.identity.node),
+        None => stopped.record.epoch.successor(stopped.identity.node),
     };
     stopped.record.recovering = Some(epoch);
-    stopped.remember()?;
-    stopped.look(|store, cluster, node| quorum_loss::recover(store, cluster, node, cut))?;
+    stopped.save_record()?;
+    stopped.with_store(|store, cluster, node| quorum_loss::recover(store, cluster, node, cut))?;
     stopped.record.recovering = None;
     stopped.record.epoch = epoch;
-    stopped.record.adoption = Some(Adoption::Recovered);
-    // Nobody but this node is a member until others join.
+    stopped.record.adoption = Some(RecoveryKind::Recovered);
+    // This node is the only member until others join.
     stopped.record.peers.clear();
-    stopped.remember()?;
-    stopped.survey()
+    stopped.save_record()?;
+    stopped.inspect()
 }
 
 #[cfg(test)]
@@ -193,12 +205,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_has_no_room_to_look_at_a_survivor_is_told_to_make_some_and_not_to_give_it_up() {
-        let told = |error: Errno| {
+    fn full_disk_hint_suggests_freeing_space() {
+        let hint_for = |error: Errno| {
             let (path, source) = ("/var/lib/quorate/store".into(), error.into());
-            not_opened(&OpenError::Io { path, source }).hint.unwrap()
+            open_error(&OpenError::Io { path, source }).hint.unwrap()
         };
-        assert!([Errno::ENOSPC, Errno::EDQUOT].map(told).iter().all(|hint| hint.starts_with("make room on that disk")));
-        assert!(told(Errno::EACCES).contains("another survivor"));
+        assert!(
+            [Errno::ENOSPC, Errno::EDQUOT].map(hint_for).iter().all(|hint| hint.starts_with("free space on that disk"))
+        );
+        assert!(hint_for(Errno::EACCES).contains("another surviving node"));
     }
 }

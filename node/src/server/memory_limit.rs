@@ -1,15 +1,18 @@
-//! Receives requests, and bounds what large ones take of the memory: a client may have 256 of them under way, and there are many clients.
+//! Memory limit for incoming requests.
 //!
-//! Whoever asks while there is no room is refused, and asks again or asks another node. Nobody waits for room: what waits stays in its connection,
-//! and would keep the rest of those from coming that have room already.
+//! Each client may have 256 requests in flight, and there are many clients, so large requests share
+//! a memory budget. A request that does not fit is rejected, and the client retries or tries
+//! another node. Requests never wait for the budget: a waiting request would stay in its
+//! connection's buffer and block the data of requests that already hold a permit.
 //!
-//! Invariant: a large request has room before any memory is taken for it, until it is answered. Small ones need none.
+//! Invariant: a large request holds a permit from before its buffer is allocated until it has been
+//! handled. Small requests need no permit.
 
 use std::{sync::Arc, time::Duration};
 
 use quorate_proto::{
     codec::{self, WireError, cap},
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::Request,
 };
 use tokio::{
@@ -19,71 +22,75 @@ use tokio::{
 
 use crate::peer::{self, LinkError, Reader};
 
-/// Requests of so many bytes need room.
-const LARGE: usize = 16 << 10;
+/// Requests of at least this many bytes need a permit.
+const LARGE_REQUEST_SIZE: usize = 16 << 10;
 
-/// The room of all large requests, in bytes. Some take several times as much while they are decided on.
-const ROOM: usize = 32 << 20;
+/// Memory budget for all large requests, in bytes. Handling a request can take several times its
+/// size.
+const MEMORY_BUDGET: usize = 32 << 20;
 
-/// How long a large request may take to come: it has room meanwhile.
-const ARRIVAL: Duration = Duration::from_secs(60);
+/// Timeout for receiving a large request, which holds its permit meanwhile.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The room of a large request, until this is dropped.
-pub(crate) type Room = Option<OwnedSemaphorePermit>;
+/// A large request's share of the budget, released on drop.
+pub(crate) type MemoryPermit = Option<OwnedSemaphorePermit>;
 
-/// Receives requests. Clones have their room together.
+/// Receives requests within the memory budget. Clones share the budget.
 #[derive(Debug, Clone)]
-pub(crate) struct Receiving(Arc<Semaphore>);
+pub(crate) struct RequestReceiver(Arc<Semaphore>);
 
-impl Default for Receiving {
+impl Default for RequestReceiver {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(ROOM)))
+        Self(Arc::new(Semaphore::new(MEMORY_BUDGET)))
     }
 }
 
-impl Receiving {
-    /// Receives a request, or says why it is refused.
+impl RequestReceiver {
+    /// Receives a request, or returns the error to send to the client.
     ///
     /// # Errors
-    /// If the stream broke.
-    pub(crate) async fn receive(&self, reader: &mut Reader) -> Result<Result<(Request, Room), Refusal>, LinkError> {
+    /// Fails if the stream breaks.
+    pub(crate) async fn receive(
+        &self,
+        reader: &mut Reader,
+    ) -> Result<Result<(Request, MemoryPermit), ApiError>, LinkError> {
         let length = match peer::receive_length(reader, cap::API).await {
-            Err(LinkError::Malformed(error)) => return Ok(Err(not_understood(&error))),
+            Err(LinkError::Malformed(error)) => return Ok(Err(decode_error(&error))),
             length => length?,
         };
-        let (bytes, room) = if length < LARGE {
+        let (bytes, permit) = if length < LARGE_REQUEST_SIZE {
             (peer::receive_body(reader, length).await?, None)
         } else {
-            let Some(room) = self.room(length) else {
+            let Some(permit) = self.try_reserve(length) else {
                 peer::skip_body(reader, length).await?;
-                return Ok(Err(no_room()));
+                return Ok(Err(budget_exhausted()));
             };
-            let body = timeout(ARRIVAL, peer::receive_body(reader, length)).await;
-            (body.map_err(|late| LinkError::Broken(late.into()))??, Some(room))
+            let body = timeout(RECEIVE_TIMEOUT, peer::receive_body(reader, length)).await;
+            (body.map_err(|late| LinkError::Broken(late.into()))??, Some(permit))
         };
         Ok(match codec::decode(&bytes, cap::API) {
-            Ok(request) => Ok((request, room)),
-            Err(error) => Err(not_understood(&error)),
+            Ok(request) => Ok((request, permit)),
+            Err(error) => Err(decode_error(&error)),
         })
     }
 
-    fn room(&self, length: usize) -> Room {
+    fn try_reserve(&self, length: usize) -> MemoryPermit {
         Arc::clone(&self.0).try_acquire_many_owned(u32::try_from(length).ok()?).ok()
     }
 }
 
-fn not_understood(error: &WireError) -> Refusal {
+fn decode_error(error: &WireError) -> ApiError {
     if let WireError::TooLarge { .. } = error {
-        return Refusal::new(Reason::TooLarge, "the request was not done", error.to_string())
-            .hint("make it smaller, or split it");
+        return ApiError::new(Reason::TooLarge, "request rejected", error.to_string())
+            .hint("reduce its size or split it");
     }
-    Refusal::new(Reason::BadRequest, "the request was not understood", error.to_string())
-        .hint("client and node may be of different versions")
+    ApiError::new(Reason::BadRequest, "failed to decode the request", error.to_string())
+        .hint("the client and the node may be running different versions")
 }
 
-fn no_room() -> Refusal {
-    let because = format!("this node is busy with other large ones, which may have {} MiB together", ROOM >> 20);
-    Refusal::new(Reason::Unavailable, "the request was not done", because).hint("try again, or ask another node")
+fn budget_exhausted() -> ApiError {
+    let because = format!("this node's {} MiB memory budget for large requests is exhausted", MEMORY_BUDGET >> 20);
+    ApiError::new(Reason::Unavailable, "request rejected", because).hint("try again, or use another node")
 }
 
 #[cfg(test)]
@@ -94,39 +101,39 @@ mod tests {
 
     use super::*;
 
-    /// Receives a request, and nothing behind it.
-    async fn received(receiving: &Receiving, request: &Request) -> Result<(Request, Room), Refusal> {
+    /// Receives one request and checks that its whole frame was consumed.
+    async fn receive_one(receiver: &RequestReceiver, request: &Request) -> Result<(Request, MemoryPermit), ApiError> {
         let mut reader: Reader = Box::new(Cursor::new(codec::frame(request, cap::API).unwrap()));
-        let received = receiving.receive(&mut reader).await.unwrap();
+        let received = receiver.receive(&mut reader).await.unwrap();
         assert!(matches!(peer::receive_length(&mut reader, cap::API).await, Err(LinkError::Ended)));
         received
     }
 
     #[tokio::test]
-    async fn large_requests_have_so_much_room_together_and_small_ones_need_none() {
-        let receiving = Receiving::default();
+    async fn large_requests_share_budget_and_small_ones_bypass_it() {
+        let receiver = RequestReceiver::default();
         let object = Document(vec![b'x'; 1 << 20].into());
         let large = Request::Create { request: RequestId(1), object, dry_run: false };
-        let mut under_way = Vec::new();
-        let refusal = loop {
-            match received(&receiving, &large).await {
-                Ok(received) => under_way.push(received),
-                Err(refusal) => break refusal,
+        let mut in_flight = Vec::new();
+        let error = loop {
+            match receive_one(&receiver, &large).await {
+                Ok(received) => in_flight.push(received),
+                Err(error) => break error,
             }
         };
-        assert_eq!((under_way.len(), refusal.reason), (31, Reason::Unavailable));
-        assert_eq!(refusal.because, "this node is busy with other large ones, which may have 32 MiB together");
-        assert!(matches!(received(&receiving, &Request::Status).await, Ok((Request::Status, None))));
-        drop(under_way.pop());
-        assert!(received(&receiving, &large).await.is_ok());
+        assert_eq!((in_flight.len(), error.reason), (31, Reason::Unavailable));
+        assert_eq!(error.because, "this node's 32 MiB memory budget for large requests is exhausted");
+        assert!(matches!(receive_one(&receiver, &Request::Status).await, Ok((Request::Status, None))));
+        drop(in_flight.pop());
+        assert!(receive_one(&receiver, &large).await.is_ok());
     }
 
     #[tokio::test]
-    async fn one_that_is_too_large_is_refused_for_that_by_its_length_alone() {
+    async fn oversized_request_is_rejected_by_length_prefix() {
         let length = u32::try_from(cap::API).unwrap() + 1;
         let mut reader: Reader = Box::new(Cursor::new(length.to_be_bytes()));
-        let refusal = Receiving::default().receive(&mut reader).await.unwrap().unwrap_err();
+        let error = RequestReceiver::default().receive(&mut reader).await.unwrap().unwrap_err();
         let because = "a frame of 1638401 bytes is beyond the limit of 1638400";
-        assert_eq!((refusal.reason, refusal.because.as_str()), (Reason::TooLarge, because));
+        assert_eq!((error.reason, error.because.as_str()), (Reason::TooLarge, because));
     }
 }

@@ -1,20 +1,21 @@
-//! Connections with pods: answered by this node's agent, or passed on once to the node that runs the pod.
+//! Streaming connections to pods, served by the local agent or forwarded once to the pod's node.
 //!
-//! Whoever serves a stream hands in what its caller says and takes what the pod answers, both frame by frame; the two directions never
-//! wait for each other, and neither is read faster than it is taken. Streams of the port and of the socket are served here; another way
-//! in does the same with frames of its own.
+//! The stream's server passes in the caller's input and receives the pod's output, frame by frame.
+//! The two directions are independent, and each applies backpressure. This module serves QUIC and
+//! Unix socket streams. Other transports call `PodStreams::relay` with their own framing.
 //!
-//! Invariant: nothing is kept but the frame that is being carried; a caller that goes away ends all that it had begun on the way.
+//! Invariant: only the frame in transit is buffered, and a caller's disconnect ends the connection
+//! on every node.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use quorate_agent::{Agent, Inputs, gone};
+use quorate_agent::{Agent, InputStream, client_disconnected};
 use quorate_apiserver::{Api, Caller};
 use quorate_proto::{
     codec::cap,
-    error::{Reason, Refusal, chain},
-    rpc::{Answer, Request, streaming::Connect},
+    error::{ApiError, Reason, chain},
+    rpc::{Request, Response, streaming::Connect},
 };
 use tokio::{
     io::AsyncWriteExt as _,
@@ -23,33 +24,33 @@ use tokio::{
 
 use crate::{
     membership::registration,
-    peer::{self, Lane, LinkError, Links, Reader, Writer},
+    peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, Writer},
     reconcile_loop::Snapshots,
 };
 
-/// How long it may take to reach the node that runs a pod.
-const REACH: Duration = Duration::from_secs(10);
+/// Timeout for reaching the node that runs a pod.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The way to the pods of all nodes.
+/// Connects callers to pods on any node.
 #[derive(Clone)]
-pub(crate) struct Pods {
-    /// Who may, and where pods are.
+pub(crate) struct PodStreams {
+    /// Authorizes the caller and locates the pod.
     pub(crate) api: Api,
     /// This node's name.
     pub(crate) name: String,
-    /// This node's agent, once it is there.
+    /// The local agent, set once it has started.
     pub(crate) agent: Arc<OnceCell<Agent>>,
-    /// The way to other nodes.
-    pub(crate) links: Arc<dyn Links>,
-    /// Who is who.
+    /// Transport to other nodes.
+    pub(crate) links: Arc<dyn PeerTransport>,
+    /// Resolves node names to IDs.
     pub(crate) snapshots: Snapshots,
 }
 
-impl Pods {
-    /// Serves the rest of a stream on which a connection was asked for.
+impl PodStreams {
+    /// Serves the rest of a stream after its `Connect` request.
     ///
     /// # Errors
-    /// If the stream broke.
+    /// Fails if the stream breaks.
     pub(crate) async fn serve(
         &self,
         caller: &Caller,
@@ -57,107 +58,123 @@ impl Pods {
         mut writer: Writer,
         reader: Reader,
     ) -> Result<(), LinkError> {
-        let (output, mut answers) = mpsc::channel(1);
-        let carried = Box::pin(async {
-            self.carry(caller, connect, inputs(reader), output).await;
+        let (output, mut responses) = mpsc::channel(1);
+        let relayed = Box::pin(async {
+            self.relay(caller, connect, inputs(reader), output).await;
             Ok(())
         });
         let written = async {
-            while let Some(answer) = answers.recv().await {
-                peer::send(&mut writer, &answer, cap::API).await?;
+            while let Some(response) = responses.recv().await {
+                peer::send(&mut writer, &response, cap::API).await?;
             }
             writer.shutdown().await.map_err(LinkError::Broken)
         };
-        // When the writer fails, nobody listens: the rest need not be carried.
-        tokio::try_join!(carried, written).map(drop)
+        // A write error means that the caller has disconnected, so stop relaying.
+        tokio::try_join!(relayed, written).map(drop)
     }
 
-    /// Carries a connection to its end. The last answer says how it ended.
-    pub(crate) async fn carry(&self, caller: &Caller, connect: Connect, input: Inputs, output: mpsc::Sender<Answer>) {
-        let carried = async {
+    /// Relays a connection until it ends. The last response reports the outcome.
+    pub(crate) async fn relay(
+        &self,
+        caller: &Caller,
+        connect: Connect,
+        input: InputStream,
+        output: mpsc::Sender<Response>,
+    ) {
+        let relayed = async {
             let (node, connect) = self.api.connect(caller, connect).await?;
             if node == self.name {
-                self.here(&connect, input, &output).await
+                self.connect_local(&connect, input, &output).await
             } else {
-                self.pass_on(caller, &node, connect, input, &output).await
+                self.forward(caller, &node, connect, input, &output).await
             }
         };
-        if let Err(refusal) = carried.await {
-            // If nobody listens any more, nobody needs to be told.
-            let _ = output.send(Answer::Refused(refusal)).await;
+        if let Err(error) = relayed.await {
+            // The send fails only if the caller has disconnected.
+            let _ = output.send(Response::Error(error)).await;
         }
     }
 
-    async fn here(&self, connect: &Connect, input: Inputs, output: &mpsc::Sender<Answer>) -> Result<(), Refusal> {
+    async fn connect_local(
+        &self,
+        connect: &Connect,
+        input: InputStream,
+        output: &mpsc::Sender<Response>,
+    ) -> Result<(), ApiError> {
         let starting = || {
-            Refusal::new(Reason::Unavailable, connect.undone(), "the pod's node is still starting").hint("try again")
+            ApiError::new(Reason::Unavailable, connect.failure_summary(), "the pod's node is still starting")
+                .hint("try again")
         };
         self.agent.get().ok_or_else(starting)?.connect(connect, input, output).await
     }
 
-    async fn pass_on(
+    async fn forward(
         &self,
         caller: &Caller,
         node: &str,
         connect: Connect,
-        mut input: Inputs,
-        output: &mpsc::Sender<Answer>,
-    ) -> Result<(), Refusal> {
-        let undone = connect.undone();
+        mut input: InputStream,
+        output: &mpsc::Sender<Response>,
+    ) -> Result<(), ApiError> {
+        let undone = connect.failure_summary();
         let refuse = |reason, because: String| {
-            Refusal::new(reason, undone.clone(), because)
+            ApiError::new(reason, undone.clone(), because)
                 .hint(format!("pod {} runs on node {node}: see `quorate get nodes`", connect.pod))
         };
         if matches!(caller, Caller::Node { .. }) {
             return Err(refuse(Reason::NotFound, format!("the pod is not on node {}", self.name)));
         }
         let id = registration::id_of(&self.snapshots.borrow(), node);
-        let id = id.ok_or_else(|| refuse(Reason::NotFound, format!("node {node} is no member any more")))?;
+        let id = id.ok_or_else(|| refuse(Reason::NotFound, format!("node {node} is no longer a member")))?;
         let request = Request::Connect(connect.clone());
-        // What goes through may be much: it is not to stand before agreement.
-        let ask = peer::begin(&*self.links, id, Lane::Data, &request);
-        let (mut writer, mut reader) = tokio::time::timeout(REACH, ask)
+        // Use the data connection, so that bulk traffic does not delay consensus.
+        let opening = peer::open_request(&*self.links, id, ConnectionClass::Data, &request);
+        let (mut writer, mut reader) = tokio::time::timeout(CONNECT_TIMEOUT, opening)
             .await
-            .map_err(|_| refuse(Reason::Unavailable, format!("it did not answer within {} s", REACH.as_secs())))?
+            .map_err(|_| {
+                refuse(Reason::Unavailable, format!("the node did not respond within {} s", CONNECT_TIMEOUT.as_secs()))
+            })?
             .map_err(|error| refuse(Reason::Unavailable, chain(&error)))?;
 
-        let there = async {
-            while let Some(said) = input.next().await {
-                if peer::send(&mut writer, &said?, cap::CONTROL).await.is_err() {
-                    // Nobody listens there any more: what there is still to say comes back, and then the end.
+        let upstream = async {
+            while let Some(frame) = input.next().await {
+                if peer::send(&mut writer, &frame?, cap::CONTROL).await.is_err() {
+                    // The remote side stopped reading. Keep relaying its remaining output until the
+                    // stream ends.
                     return std::future::pending().await;
                 }
             }
-            Err(gone())
+            Err(client_disconnected())
         };
         let back = async {
             loop {
-                match peer::receive::<Answer>(&mut reader, cap::API).await {
-                    Ok(answer) => output.send(answer).await.map_err(|_| gone())?,
+                match peer::receive::<Response>(&mut reader, cap::API).await {
+                    Ok(response) => output.send(response).await.map_err(|_| client_disconnected())?,
                     Err(LinkError::Ended) => return Ok(()),
                     Err(error) => {
                         let because = format!("the connection to node {node} was lost: {}", chain(&error));
-                        return Err(Refusal::new(Reason::Unavailable, "the pod is not heard any more", because));
+                        return Err(ApiError::new(Reason::Unavailable, "lost connection to the pod", because));
                     }
                 }
             }
         };
         tokio::select! {
             ended = back => ended,
-            ended = there => ended,
+            ended = upstream => ended,
         }
     }
 }
 
-/// What the caller says on a stream. It ends with a refusal: whoever has said all it had to say goes on listening with its side open.
-fn inputs(reader: Reader) -> Inputs {
+/// Decodes the caller's input frames. The end of this stream is treated as a disconnect: a caller
+/// with no more input keeps its side open while it reads.
+fn inputs(reader: Reader) -> InputStream {
     let frames = stream::unfold(Some(reader), |reader| async {
         let mut reader = reader?;
         match peer::receive(&mut reader, cap::CONTROL).await {
             Ok(input) => Some((Ok(input), Some(reader))),
             Err(LinkError::Malformed(error)) => {
-                let because = format!("what the caller sent was not understood: {error}");
-                Some((Err(Refusal::new(Reason::BadRequest, "the connection was ended", because)), None))
+                let because = format!("failed to decode client input: {error}");
+                Some((Err(ApiError::new(Reason::BadRequest, "connection closed", because)), None))
             }
             Err(_) => None,
         }

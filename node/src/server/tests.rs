@@ -8,19 +8,19 @@ use tokio::sync::SetOnce;
 use super::*;
 use crate::{
     clock::{SystemClock, SystemRandom},
-    peer::mesh::Reception,
+    peer::mesh::StreamAcceptor,
     server::watch_limit::MAX_WATCHES,
-    testing::{Alone, CLUSTER, answering, namespace, until, watch, within},
+    testing::{CLUSTER, SingleNode, namespace, start_mesh, wait_until, watch, within},
 };
 
 /// Counts the streams that are being served.
-struct Counting {
-    inner: Reception,
+struct CountingHandler {
+    inner: StreamAcceptor,
     open: Arc<AtomicUsize>,
 }
 
 #[async_trait]
-impl Handler for Counting {
+impl Handler for CountingHandler {
     async fn stream(&self, caller: quorate_mesh::Caller, stream: Stream) {
         self.open.fetch_add(1, Ordering::SeqCst);
         self.inner.stream(caller, stream).await;
@@ -28,41 +28,41 @@ impl Handler for Counting {
     }
 }
 
-/// A client's stream that watches, and has its first answer. As the command line does, it says at once that it will ask nothing more.
-async fn watching(client: &Client) -> Stream {
+/// Opens a watch and reads its first response. Like the CLI, it finishes its send side immediately.
+async fn open_watch(client: &Client) -> Stream {
     let mut stream = client.open().await.unwrap();
     stream.write_frame(&watch(), cap::API).await.unwrap();
     stream.finish().unwrap();
-    next(&mut stream).await;
+    next_response(&mut stream).await;
     stream
 }
 
-async fn next(stream: &mut Stream) -> Answer {
+async fn next_response(stream: &mut Stream) -> Response {
     within(stream.read_frame(cap::API)).await.unwrap().unwrap()
 }
 
-/// A node whose port serves clients.
-pub(crate) struct Served {
-    pub(crate) alone: Alone,
-    /// How many streams are being served.
+/// A node that serves clients on its QUIC port.
+pub(crate) struct TestServer {
+    pub(crate) alone: SingleNode,
+    /// Number of streams being served.
     open: Arc<AtomicUsize>,
     user: UserIdentity,
     pub(crate) clock: Arc<SystemClock>,
     pub(crate) mesh: Mesh,
 }
 
-impl Served {
+impl TestServer {
     pub(crate) async fn start() -> Self {
-        let alone = Alone::start().await;
+        let alone = SingleNode::start().await;
         let services = Arc::new(SetOnce::new());
         services.set(alone.node.services.clone()).unwrap_or_default();
         let open = Arc::new(AtomicUsize::new(0));
-        let handler = Arc::new(Counting { inner: Reception::new(services), open: Arc::clone(&open) });
+        let handler = Arc::new(CountingHandler { inner: StreamAcceptor::new(services), open: Arc::clone(&open) });
         let (clock, random) = (Arc::new(SystemClock::start()), Arc::new(SystemRandom));
         let authority = ClusterAuthority::generate(CLUSTER, clock.wall(), &*random).unwrap();
         let identity = Identity::issue(&authority, NodeId(1), clock.wall(), &*random).unwrap();
         let user = UserIdentity::issue(&authority, "ada", clock.wall(), &*random).unwrap();
-        let mesh = answering(identity, handler, None, Arc::clone(&clock) as _, &alone.shutdown);
+        let mesh = start_mesh(identity, handler, None, Arc::clone(&clock) as _, &alone.shutdown);
         Self { alone, open, user, clock, mesh }
     }
 
@@ -73,51 +73,51 @@ impl Served {
 }
 
 #[tokio::test]
-async fn a_client_of_the_port_that_goes_away_ends_its_quiet_watch_at_once_and_nobody_elses() {
-    let served = Served::start().await;
+async fn client_disconnect_ends_only_its_own_idle_watches() {
+    let served = TestServer::start().await;
     let open = &served.open;
     let (client, other) = (served.connect().await, served.connect().await);
-    let mut stays = watching(&client).await;
-    let mut come_and_go = Vec::new();
+    let mut stays = open_watch(&client).await;
+    let mut transient = Vec::new();
     for _ in 0..20 {
-        come_and_go.push(watching(&client).await);
-        come_and_go.push(watching(&other).await);
+        transient.push(open_watch(&client).await);
+        transient.push(open_watch(&other).await);
     }
     assert_eq!(open.load(Ordering::SeqCst), 41);
-    // Some let go of their streams, the others close their connection.
+    // One client drops its streams, and the other closes its connection.
     other.close().await;
-    drop(come_and_go);
-    until(|| open.load(Ordering::SeqCst) == 1).await;
+    drop(transient);
+    wait_until(|| open.load(Ordering::SeqCst) == 1).await;
 
     served.alone.put(namespace("shop")).await;
-    assert!(matches!(next(&mut stays).await, Answer::Table(table) if table.rows.len() == 1));
+    assert!(matches!(next_response(&mut stays).await, Response::Table(table) if table.rows.len() == 1));
     drop(stays);
-    until(|| open.load(Ordering::SeqCst) == 0).await;
+    wait_until(|| open.load(Ordering::SeqCst) == 0).await;
 }
 
 #[tokio::test]
-async fn a_connection_that_has_all_the_watches_it_may_have_is_told_so() {
-    let served = Served::start().await;
+async fn watch_limit_is_enforced_per_connection() {
+    let served = TestServer::start().await;
     let client = served.connect().await;
     let mut watches = Vec::new();
     for _ in 0..MAX_WATCHES {
-        watches.push(watching(&client).await);
+        watches.push(open_watch(&client).await);
     }
     let refused = async |client: &Client| {
         let mut stream = client.open().await.unwrap();
         stream.write_frame(&watch(), cap::API).await.unwrap();
-        match next(&mut stream).await {
-            Answer::Refused(refusal) => Some(refusal.because),
+        match next_response(&mut stream).await {
+            Response::Error(error) => Some(error.because),
             _ => None,
         }
     };
     let because = refused(&client).await;
-    assert_eq!(because.as_deref(), Some("this client has 200 watches, which is the limit"));
-    assert_eq!(refused(&served.connect().await).await, None, "others may watch");
+    assert_eq!(because.as_deref(), Some("this client has reached the limit of 200 watches"));
+    assert_eq!(refused(&served.connect().await).await, None, "other clients can still watch");
 }
 
-/// Makes another node known, `n2`.
-async fn second(alone: &Alone) -> NodeId {
+/// Registers a second node, `n2`.
+async fn register_second_node(alone: &SingleNode) -> NodeId {
     let id = NodeId(2);
     let spec = json!({"providerID": format!("quorate://{CLUSTER}/{id}")});
     alone.put(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2", "uid": "2"}, "spec": spec})).await;
@@ -125,33 +125,35 @@ async fn second(alone: &Alone) -> NodeId {
 }
 
 #[tokio::test]
-async fn a_node_that_hears_no_leader_and_looks_for_others_is_not_heard() {
-    let alone = Alone::start().await;
-    let (id, services) = (second(&alone).await, alone.node.services.clone());
+async fn address_lookup_does_not_count_as_heartbeat() {
+    let alone = SingleNode::start().await;
+    let (id, services) = (register_second_node(&alone).await, alone.node.services.clone());
     let (mut near, far) = tokio::io::duplex(1024);
     let (reader, writer) = tokio::io::split(far);
-    peer::send(&mut near, &Opening::Whereabouts, cap::CONTROL).await.unwrap();
+    peer::send(&mut near, &StreamHeader::AddressLookup, cap::CONTROL).await.unwrap();
     peer::send(&mut near, &Vec::from([NodeId(3)]), cap::CONTROL).await.unwrap();
-    let served = services.node(id, Lane::Peer, Box::new(writer), Box::new(reader), std::future::pending());
+    let served =
+        services.serve_peer(id, ConnectionClass::Peer, Box::new(writer), Box::new(reader), std::future::pending());
     within(served).await.unwrap();
-    assert!(!services.heard.last().contains_key("n2"));
+    assert!(!services.heartbeats.last().contains_key("n2"));
 }
 
 #[tokio::test]
-async fn a_node_that_speaks_is_heard_before_it_is_answered() {
-    let alone = Alone::start().await;
-    let (id, services) = (second(&alone).await, alone.node.services.clone());
-    assert!(!services.heard.last().contains_key("n2"));
+async fn peer_stream_counts_as_heartbeat_before_response() {
+    let alone = SingleNode::start().await;
+    let (id, services) = (register_second_node(&alone).await, alone.node.services.clone());
+    assert!(!services.heartbeats.last().contains_key("n2"));
     let (near, far) = tokio::io::duplex(1024);
     let (reader, writer) = tokio::io::split(far);
     let (_keep, mut near) = tokio::io::split(near);
-    let serving = services.node(id, Lane::Peer, Box::new(writer), Box::new(reader), std::future::pending());
-    let speaks = async {
-        peer::send(&mut near, &Opening::RaftCall, cap::CONTROL).await.unwrap();
-        until(|| services.heard.last().contains_key("n2")).await;
+    let serving =
+        services.serve_peer(id, ConnectionClass::Peer, Box::new(writer), Box::new(reader), std::future::pending());
+    let peer = async {
+        peer::send(&mut near, &StreamHeader::RaftCall, cap::CONTROL).await.unwrap();
+        wait_until(|| services.heartbeats.last().contains_key("n2")).await;
     };
     tokio::select! {
-        () = speaks => {}
-        served = serving => panic!("it asked nothing yet: {served:?}"),
+        () = peer => {}
+        served = serving => panic!("the stream ended before a request was sent: {served:?}"),
     }
 }

@@ -1,10 +1,11 @@
-//! The local socket: requests of root on this machine, without a certificate.
+//! Unix socket server for local root access without a certificate.
 //!
-//! One connection carries one request, framed as on a stream of the port.
+//! Each connection carries one request, framed as on a QUIC stream. A client that closes both
+//! directions cancels its request. A client that only shuts down its write side still receives the
+//! response.
 //!
-//! A client that closes its end whole has gone, and its request ends; one that only says that it will ask nothing more waits on.
-//!
-//! Invariant: only root can connect: the socket is 0600, and the kernel tells who is at the other end.
+//! Invariant: only root or the daemon's own user can connect. The socket has mode 0600, and the
+//! peer's credentials are checked.
 
 use std::{
     fs::Permissions,
@@ -19,8 +20,8 @@ use std::{
 use quorate_apiserver::Caller;
 use quorate_proto::{
     codec::cap,
-    error::{Refusal, chain},
-    rpc::{Answer, Request},
+    error::{ApiError, chain},
+    rpc::{Request, Response},
 };
 use tokio::{
     io::Interest,
@@ -30,22 +31,23 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     peer::{self, LinkError},
-    server::{Services, while_wanted},
+    server::{Services, until_cancelled},
 };
 
-/// How long whoever is refused may take to ask, and to take the answer.
-const ASK: std::time::Duration = std::time::Duration::from_secs(1);
+/// Timeout for a rejected client to send its request, and again to read the error.
+const REJECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// As whom root asks.
-const ROOT: &str = "root";
+/// User name of local callers.
+const ROOT_USER: &str = "root";
 
-/// Opens the socket. One that a daemon left behind is replaced.
+/// Binds the socket, replacing a stale one left by an earlier daemon.
 ///
 /// # Errors
-/// If it cannot be made there, or another daemon has it: one with another data directory.
+/// Fails if the socket cannot be created, or if a daemon with another data directory is listening
+/// on it.
 pub(crate) fn bind(path: &Path) -> io::Result<UnixListener> {
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another daemon answers there"));
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another daemon is listening on this socket"));
     }
     if let Some(directory) = path.parent() {
         std::fs::DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
@@ -59,71 +61,72 @@ pub(crate) fn bind(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Answers every request with a refusal, until it is dropped. A connection that cannot be accepted is tried again.
-pub(crate) async fn refuse(listener: &UnixListener, refusal: Refusal) -> Refusal {
+/// Responds to every request with `error` until the future is dropped. Retries after accept errors.
+pub(crate) async fn reject_all(listener: &UnixListener, refusal: ApiError) -> ApiError {
     loop {
-        let answer = async {
+        let response = async {
             let (mut stream, _) = listener.accept().await?;
-            let ask = peer::receive::<Request>(&mut stream, cap::API);
-            if tokio::time::timeout(ASK, ask).await.is_ok_and(|asked| asked.is_ok()) {
-                let refused = Answer::Refused(refusal.clone());
-                tokio::time::timeout(ASK, peer::send(&mut stream, &refused, cap::API)).await.map(drop)?;
+            let incoming = peer::receive::<Request>(&mut stream, cap::API);
+            if tokio::time::timeout(REJECT_TIMEOUT, incoming).await.is_ok_and(|received| received.is_ok()) {
+                let refused = Response::Error(refusal.clone());
+                tokio::time::timeout(REJECT_TIMEOUT, peer::send(&mut stream, &refused, cap::API)).await.map(drop)?;
             }
             Ok::<_, io::Error>(())
         };
-        if let Err(error) = answer.await {
-            tracing::debug!(%error, "a local request was not answered");
+        if let Err(error) = response.await {
+            tracing::debug!(%error, "failed to respond to local request");
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
     }
 }
 
-/// Serves connections until the token is cancelled.
+/// Serves connections until `shutdown` is cancelled.
 pub(crate) async fn serve(listener: UnixListener, services: Services, tasks: TaskTracker, shutdown: CancellationToken) {
     while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
         let stream = match accepted {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "a local connection was not accepted");
+                tracing::warn!(%error, "failed to accept local connection");
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 continue;
             }
         };
         let own = nix::unistd::geteuid().as_raw();
         if !stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own) {
-            tracing::warn!("a local connection of somebody else than root was refused");
+            tracing::warn!("rejected local connection from a non-root user");
             continue;
         }
         let (services, shutdown) = (services.clone(), shutdown.clone());
         tasks.spawn(async move {
-            if let Some(Err(error)) = shutdown.run_until_cancelled(connection(stream, services)).await {
-                tracing::debug!(error = %chain(&error), "a local request broke off");
+            if let Some(Err(error)) = shutdown.run_until_cancelled(serve_connection(stream, services)).await {
+                tracing::debug!(error = %chain(&error), "local request failed");
             }
         });
     }
 }
 
-async fn connection(stream: UnixStream, services: Services) -> Result<(), LinkError> {
-    let twin = twin(&stream).map_err(LinkError::Broken)?;
+async fn serve_connection(stream: UnixStream, services: Services) -> Result<(), LinkError> {
+    let duplicate = duplicate_socket(&stream).map_err(LinkError::Broken)?;
     let (reader, writer) = stream.into_split();
-    let served = services.request(Caller::User(ROOT.to_owned()), None, Box::new(writer), Box::new(reader));
-    while_wanted(served, hung_up(&twin)).await
+    let served = services.serve_request(Caller::User(ROOT_USER.to_owned()), None, Box::new(writer), Box::new(reader));
+    until_cancelled(served, wait_for_hangup(&duplicate)).await
 }
 
-/// The same connection once more: what is found out on it is not taken from who reads and writes.
-fn twin(stream: &UnixStream) -> io::Result<UnixStream> {
+/// Duplicates the socket, so that polling its readiness does not interfere with the reader and
+/// writer.
+fn duplicate_socket(stream: &UnixStream) -> io::Result<UnixStream> {
     UnixStream::from_std(stream.as_fd().try_clone_to_owned()?.into())
 }
 
-/// Waits until the other end is closed both ways. That there is room to write is no news; that nobody reads is.
-async fn hung_up(twin: &UnixStream) {
-    while let Ok(ready) = twin.ready(Interest::WRITABLE).await {
+/// Waits until the peer has closed both directions. Plain writability is ignored.
+async fn wait_for_hangup(duplicate: &UnixStream) {
+    while let Ok(ready) = duplicate.ready(Interest::WRITABLE).await {
         if ready.is_write_closed() {
             return;
         }
-        // To say that there was no room is how to wait for the next change.
-        let no_room = twin.try_io(Interest::WRITABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
-        debug_assert!(no_room.is_err());
+        // Returning `WouldBlock` clears the readiness, so the next call waits for a new event.
+        let cleared = duplicate.try_io(Interest::WRITABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+        debug_assert!(cleared.is_err());
     }
 }
 

@@ -1,7 +1,10 @@
-//! How many watches a client may have at a time: one with a watch on each of its streams could ask for nothing more, and would wait without
-//! knowing why. A client is a connection to the port; over HTTPS, where each watch takes a connection, an address.
+//! Per-client watch limit.
 //!
-//! Invariant: a client is forgotten with its last watch.
+//! A client with a watch on every one of its streams could not send another request and would hang
+//! without an error. A client is one QUIC connection. Over HTTPS, where each watch uses its own
+//! connection, a client is one address.
+//!
+//! Invariant: a client's entry is removed when its last watch ends.
 
 use std::{
     collections::BTreeMap,
@@ -10,48 +13,53 @@ use std::{
 };
 
 use quorate_proto::{
-    error::{Reason, Refusal},
-    rpc::{Request, kv::StoreRequest},
+    error::{ApiError, Reason},
+    rpc::{Request, kv::KvRequest},
 };
 
-/// The most watches of a client. It has 256 streams, or connections over HTTPS: some are left to ask with.
+/// Maximum number of watches per client. A client has 256 streams or HTTPS connections, so some
+/// remain for other requests.
 pub(crate) const MAX_WATCHES: usize = 200;
 
-/// Counts the watches of clients, by where they come from. Clones count together.
+/// Counts watches per client address. Clones share the counts.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Watching(Arc<Mutex<BTreeMap<SocketAddr, usize>>>);
+pub(crate) struct WatchLimiter(Arc<Mutex<BTreeMap<SocketAddr, usize>>>);
 
-/// A watch that is counted until this is dropped.
+/// A slot for one watch, released on drop.
 #[derive(Debug)]
-pub(crate) struct Counted {
-    all: Watching,
+pub(crate) struct WatchPermit {
+    limiter: WatchLimiter,
     client: SocketAddr,
 }
 
-impl Watching {
-    /// Counts a request if it watches, and is a client's.
+impl WatchLimiter {
+    /// Acquires a permit if `request` is a watch from a client. Returns `None` otherwise.
     ///
     /// # Errors
-    /// If the client has as many watches as it may have.
-    pub(crate) fn begin(&self, client: Option<SocketAddr>, request: &Request) -> Result<Option<Counted>, Refusal> {
+    /// Fails if the client has reached the limit.
+    pub(crate) fn acquire(
+        &self,
+        client: Option<SocketAddr>,
+        request: &Request,
+    ) -> Result<Option<WatchPermit>, ApiError> {
         let watches =
-            matches!(request, Request::Watch(_) | Request::WatchFrom { .. } | Request::Store(StoreRequest::Watch(_)));
+            matches!(request, Request::Watch(_) | Request::WatchFrom { .. } | Request::Store(KvRequest::Watch(_)));
         let Some(client) = client.filter(|_| watches) else { return Ok(None) };
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(client).or_default();
         if *count == MAX_WATCHES {
-            let because = format!("this client has {MAX_WATCHES} watches, which is the limit");
-            let refusal = Refusal::new(Reason::TooManyRequests, "the watch did not begin", because);
-            return Err(refusal.hint("end one of them"));
+            let because = format!("this client has reached the limit of {MAX_WATCHES} watches");
+            let error = ApiError::new(Reason::TooManyRequests, "failed to start the watch", because);
+            return Err(error.hint("close one of the other watches"));
         }
         *count += 1;
-        Ok(Some(Counted { all: self.clone(), client }))
+        Ok(Some(WatchPermit { limiter: self.clone(), client }))
     }
 }
 
-impl Drop for Counted {
+impl Drop for WatchPermit {
     fn drop(&mut self) {
-        let mut counts = self.all.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.limiter.0.lock().unwrap_or_else(PoisonError::into_inner);
         let left = counts.get(&self.client).map_or(0, |count| count - 1);
         match left {
             0 => drop(counts.remove(&self.client)),
@@ -66,17 +74,17 @@ mod tests {
     use crate::testing::watch;
 
     #[test]
-    fn a_client_has_so_many_watches_and_others_are_not_held_up() {
-        let all = Watching::default();
+    fn watch_limit_applies_per_client() {
+        let all = WatchLimiter::default();
         let [one, other] = [1, 2].map(|port| Some(SocketAddr::from(([10, 0, 0, 1], port))));
-        let mut begun: Vec<_> = (0..MAX_WATCHES).map(|_| all.begin(one, &watch()).unwrap()).collect();
-        let refusal = all.begin(one, &watch()).unwrap_err();
-        assert_eq!(refusal.because, "this client has 200 watches, which is the limit");
-        assert!(all.begin(one, &Request::Status).unwrap().is_none(), "it may ask for other things");
-        assert!(all.begin(other, &watch()).unwrap().is_some() && all.begin(None, &watch()).unwrap().is_none());
-        begun.pop();
-        begun.push(all.begin(one, &watch()).unwrap());
-        drop(begun);
+        let mut permits: Vec<_> = (0..MAX_WATCHES).map(|_| all.acquire(one, &watch()).unwrap()).collect();
+        let error = all.acquire(one, &watch()).unwrap_err();
+        assert_eq!(error.because, "this client has reached the limit of 200 watches");
+        assert!(all.acquire(one, &Request::Status).unwrap().is_none(), "other requests are still allowed");
+        assert!(all.acquire(other, &watch()).unwrap().is_some() && all.acquire(None, &watch()).unwrap().is_none());
+        permits.pop();
+        permits.push(all.acquire(one, &watch()).unwrap());
+        drop(permits);
         assert_eq!(*all.0.lock().unwrap(), BTreeMap::new());
     }
 }

@@ -1,11 +1,16 @@
-//! What a namespace lets in: limit ranges fill in and bound what containers ask for, quotas bound all that is there together, the pod
-//! security standards say how much of its node a pod may have, and service accounts as whom it may run.
+//! Admission control for namespaces.
 //!
-//! Whoever makes an object passes it through here, users by the API as well as controllers. Names, units and defaults are Kubernetes'
-//! (`plugin/pkg/admission/limitranger`, `pkg/quota/v1/evaluator/core`).
+//! LimitRanges default and bound container resources, ResourceQuotas bound the namespace's total
+//! usage, the Pod Security Standards restrict a pod's access to its node, and service accounts
+//! determine the identity that a pod runs as.
 //!
-//! Invariant: what is let in is counted in the same transaction, by a write to the quota that compares what it was decided on. Two at
-//! once cannot both take what is left.
+//! Both the API server and the controllers pass the objects they create through this module. Names,
+//! units and defaults follow Kubernetes (`plugin/pkg/admission/limitranger`,
+//! `pkg/quota/v1/evaluator/core`).
+//!
+//! Invariant: an admitted object is charged in the transaction that writes it, by a quota update
+//! that compares the quota's revision. Two concurrent requests therefore cannot both consume the
+//! remaining quota.
 
 use quorate_proto::kv::txn::Txn;
 use thiserror::Error;
@@ -23,93 +28,94 @@ mod resource_quota;
 mod service_account;
 
 use self::{
-    pod_security::{Level, Violations},
-    resource_quota::Charged,
+    pod_security::{SecurityLevel, Violations},
+    resource_quota::QuotaUsage,
 };
 pub use self::{
-    resource_list::Amounts,
-    resource_quota::{counts_in, is_counted, status},
+    resource_list::ResourceList,
+    resource_quota::{is_quota_resource, is_valid_for_scope, with_quota_status},
 };
 
-/// Why something is not let in.
+/// The reason an object was denied admission.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Denied {
-    /// It is out of bounds, or there is no room for it.
+pub enum AdmissionError {
+    /// The object violates a LimitRange or exceeds a ResourceQuota.
     #[error("{0}")]
-    NoRoom(String),
-    /// It would have more of its node than pods of the namespace may.
+    LimitExceeded(String),
+    /// The pod violates the namespace's pod security level.
     #[error("violates {0}")]
-    Insecure(Violations),
-    /// The service account it names is not there.
-    #[error("there is no service account `{0}` in its namespace")]
-    NoAccount(String),
+    PodSecurity(Violations),
+    /// The pod's service account does not exist.
+    #[error("service account `{0}` not found in the pod's namespace")]
+    ServiceAccountNotFound(String),
 }
 
-/// What stands at the door of one namespace.
+/// The admission controllers of one namespace.
 #[derive(Debug)]
 pub struct Admission<'a> {
     snapshot: &'a Snapshot,
-    level: Level,
+    level: SecurityLevel,
     ranges: Vec<&'a Object>,
-    quotas: Vec<Charged<'a>>,
+    quotas: Vec<QuotaUsage<'a>>,
 }
 
 impl<'a> Admission<'a> {
-    /// Of a namespace, as it is in a snapshot.
+    /// Loads the admission state of `namespace` from `snapshot`.
     #[must_use]
-    pub fn to(namespace: &str, snapshot: &'a Snapshot) -> Self {
-        let level = snapshot.find(&NAMESPACES, None, namespace).map(|stored| Level::enforced(&stored.object));
+    pub fn for_namespace(namespace: &str, snapshot: &'a Snapshot) -> Self {
+        let level = snapshot.find(&NAMESPACES, None, namespace).map(|stored| SecurityLevel::enforced(&stored.object));
         let ranges = snapshot.list_in(&LIMITRANGES, namespace).map(|stored| &stored.object).collect();
-        let quotas = snapshot.list_in(&RESOURCEQUOTAS, namespace).map(|stored| Charged::of(stored, snapshot)).collect();
-        Self { snapshot, level: level.unwrap_or(Level::Privileged), ranges, quotas }
+        let quotas =
+            snapshot.list_in(&RESOURCEQUOTAS, namespace).map(|stored| QuotaUsage::new(stored, snapshot)).collect();
+        Self { snapshot, level: level.unwrap_or(SecurityLevel::Privileged), ranges, quotas }
     }
 
-    /// Lets a new object in: fills in what its namespace has for those that do not say, and counts it.
+    /// Admits a new object: applies the namespace's defaults and charges the object to its quotas.
     ///
     /// # Errors
-    /// See [`Denied`]. Then nothing is counted.
-    pub fn create(&mut self, kind: &Kind, object: &mut Object) -> Result<(), Denied> {
+    /// See [`AdmissionError`]. Nothing is charged on error.
+    pub fn admit_create(&mut self, kind: &Kind, object: &mut Object) -> Result<(), AdmissionError> {
         if kind == &PODS {
-            limit_range::fill(&self.ranges, object);
-            service_account::settle(object, self.snapshot).map_err(Denied::NoAccount)?;
-            self.secure(object)?;
+            limit_range::set_defaults(&self.ranges, object);
+            service_account::admit(object, self.snapshot).map_err(AdmissionError::ServiceAccountNotFound)?;
+            self.check_pod_security(object)?;
         }
-        limit_range::check(&self.ranges, kind, object).map_err(Denied::NoRoom)?;
-        resource_quota::charge(&mut self.quotas, kind, None, object).map_err(Denied::NoRoom)
+        limit_range::check(&self.ranges, kind, object).map_err(AdmissionError::LimitExceeded)?;
+        resource_quota::charge(&mut self.quotas, kind, None, object).map_err(AdmissionError::LimitExceeded)
     }
 
-    /// Lets an object become another one of the same name.
+    /// Admits an update of an existing object.
     ///
     /// # Errors
-    /// As [`Self::create`].
-    pub fn change(&mut self, kind: &Kind, before: &Object, after: &Object) -> Result<(), Denied> {
+    /// Same as [`Self::admit_create`].
+    pub fn admit_update(&mut self, kind: &Kind, before: &Object, after: &Object) -> Result<(), AdmissionError> {
         let each = |pod: &Object, field: &str| -> Vec<_> {
             let all =
                 ["initContainers", "containers"].into_iter().flat_map(|list| resource_list::containers(pod, list));
             all.map(|container| container[field].clone()).collect()
         };
-        // What a pod does depends on its image: with another it is as a new one.
+        // A new image changes what the pod runs, so check it like a new pod.
         if kind == &PODS && each(before, "image") != each(after, "image") {
-            self.secure(after)?;
+            self.check_pod_security(after)?;
         }
-        // What is there already stays, whatever was bounded since: only more of it is looked at.
-        let asked = |pod| each(pod, "resources");
-        if before.at(&["spec"]) == after.at(&["spec"]) || kind == &PODS && asked(before) == asked(after) {
+        // Existing usage is exempt from limits added later. Only increases are checked.
+        let resources_of = |pod| each(pod, "resources");
+        if before.at(&["spec"]) == after.at(&["spec"]) || kind == &PODS && resources_of(before) == resources_of(after) {
             return Ok(());
         }
-        limit_range::check(&self.ranges, kind, after).map_err(Denied::NoRoom)?;
-        resource_quota::charge(&mut self.quotas, kind, Some(before), after).map_err(Denied::NoRoom)
+        limit_range::check(&self.ranges, kind, after).map_err(AdmissionError::LimitExceeded)?;
+        resource_quota::charge(&mut self.quotas, kind, Some(before), after).map_err(AdmissionError::LimitExceeded)
     }
 
-    /// Whether a pod keeps to what the namespace enforces.
-    fn secure(&self, pod: &Object) -> Result<(), Denied> {
-        let violations = pod.at(&["spec"]).and_then(|spec| Violations::of(self.level, spec));
-        violations.map_or(Ok(()), |violations| Err(Denied::Insecure(violations)))
+    /// Checks a pod against the namespace's enforced pod security level.
+    fn check_pod_security(&self, pod: &Object) -> Result<(), AdmissionError> {
+        let violations = pod.at(&["spec"]).and_then(|spec| Violations::check(self.level, spec));
+        violations.map_or(Ok(()), |violations| Err(AdmissionError::PodSecurity(violations)))
     }
 
-    /// Adds to a transaction what its objects take of the quotas.
+    /// Adds the quota updates for all admitted objects to `txn`.
     #[must_use]
-    pub fn count(&self, txn: Txn) -> Txn {
+    pub fn add_quota_updates(&self, txn: Txn) -> Txn {
         self.quotas.iter().fold(txn, |txn, quota| quota.write(txn))
     }
 }

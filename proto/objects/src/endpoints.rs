@@ -1,7 +1,7 @@
-//! Who is ready behind each service: derived from services and pods on every node, stored nowhere.
+//! Service endpoints, derived from Services and pods on every node and never stored.
 //!
-//! Invariant: an endpoint is listed if its pod is selected by its service, bound to a node and has an address; whether it gets traffic
-//! is `ready`. A pod that is being deleted is never ready.
+//! Invariant: a pod is an endpoint if the Service selects it, it is bound to a node and it has an
+//! IP. `ready` determines whether it receives traffic, and a terminating pod is never ready.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,46 +23,48 @@ use crate::{
     snapshot::{Difference, Snapshot, Stored},
 };
 
-/// A service, and who stands behind it.
+/// A Service and its endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceEndpoints {
     /// The service's namespace.
     pub namespace: String,
     /// The service's name.
     pub name: String,
-    /// How it is reached.
+    /// The Service's address.
     pub address: ServiceAddress,
-    /// Its ports, each with its endpoints.
+    /// The Service's ports, each with its endpoints.
     pub ports: Vec<PortEndpoints>,
-    /// The pods behind the service, whatever its ports: what a headless service resolves to.
+    /// All selected pods, regardless of ports. A headless Service resolves to these.
     pub pods: Vec<Endpoint>,
-    /// Whether pods that are not ready are named too.
+    /// Whether DNS also publishes unready pods (`publishNotReadyAddresses`).
     pub publish_not_ready: bool,
-    /// To which of its endpoints a connection may go.
+    /// The traffic policies and session affinity.
     pub routing: Routing,
 }
 
-/// To which endpoints of a service a connection may go; without any of these, to all.
+/// A Service's traffic policies and session affinity. By default, a connection may use any
+/// endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Routing {
-    /// Connections to its address stay on their node (`internalTrafficPolicy: Local`).
-    pub inside_stays: bool,
-    /// Connections to a node's own address stay on that node (`externalTrafficPolicy: Local`).
-    pub outside_stays: bool,
-    /// A client stays with its pod (`sessionAffinity: ClientIP`).
-    pub client_stays: bool,
+    /// Connections to the cluster IP use only node-local endpoints
+    /// (`internalTrafficPolicy: Local`).
+    pub internal_local: bool,
+    /// Connections to a node IP use only that node's endpoints (`externalTrafficPolicy: Local`).
+    pub external_local: bool,
+    /// A client's connections go to the same pod (`sessionAffinity: ClientIP`).
+    pub client_ip_affinity: bool,
 }
 
-/// How a service is reached.
+/// The address of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServiceAddress {
-    /// By an address of its own, local on every node.
+    /// A cluster IP, served locally on every node.
     Cluster(Ipv4Addr),
-    /// By its pods' addresses.
+    /// No cluster IP. Clients connect to the pod IPs.
     Headless,
-    /// It is another name (`ExternalName`).
+    /// An alias for another DNS name (`ExternalName`).
     Name(String),
-    /// Not given out yet.
+    /// The cluster IP has not been allocated yet.
     Pending,
 }
 
@@ -75,11 +77,11 @@ pub struct PortEndpoints {
     pub protocol: Protocol,
     /// The service's port.
     pub port: u16,
-    /// The same on every node's own address, for `NodePort` and `LoadBalancer` services.
+    /// The node port of a `NodePort` or `LoadBalancer` Service.
     pub node_port: Option<u16>,
-    /// Whether every node's own address has the port itself, too: for `LoadBalancer` services.
+    /// Whether `port` itself is also exposed on every node IP, as for `LoadBalancer` Services.
     pub on_nodes: bool,
-    /// Where connections go.
+    /// The backends of this port.
     pub endpoints: Vec<PodPort>,
 }
 
@@ -110,39 +112,40 @@ pub struct Endpoint {
     pub address: Ipv4Addr,
     /// The name of the node that runs it.
     pub node: String,
-    /// Whether it gets new connections.
+    /// Whether the pod receives new connections.
     pub ready: bool,
-    /// Whether it is being deleted: it gets no new ones, and is given time for those that it has.
-    pub leaving: bool,
+    /// Whether the pod is terminating. It receives no new connections, and existing ones may drain.
+    pub terminating: bool,
     /// The pod's `spec.hostname`, if its `spec.subdomain` is this service.
     pub hostname: Option<String>,
 }
 
-/// A port of a node that leads to one of its pods: `hostPort`.
+/// A `hostPort` mapping from a node port to one of the node's pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
     /// The pod's namespace.
     pub namespace: String,
     /// `TCP` or `UDP`.
     pub protocol: Protocol,
-    /// Which of the node's addresses it is on; `None`: all.
+    /// The node address to listen on. `None` means all addresses.
     pub address: Option<Ipv4Addr>,
     /// The node's port.
     pub port: u16,
-    /// Where connections go.
+    /// The target pod and port.
     pub endpoint: PodPort,
 }
 
-/// The ports of a node that lead to its pods, ready or not, until they are to be deleted. A pod in the node's own network needs none.
+/// Returns the `hostPort` mappings of a node's non-terminating pods, ready or not. Host-network
+/// pods need no mapping.
 #[must_use]
 pub fn host_ports(snapshot: &Snapshot, node: &str) -> Vec<HostPort> {
     let mut ports = Vec::new();
     for pod in snapshot.list(&PODS).map(|stored| &stored.object) {
-        let in_its_network = || pod.at(&["spec", "hostNetwork"]) == Some(&Value::Bool(true));
-        if node_name(pod) != Some(node) || pod.is_terminating() || in_its_network() {
+        let uses_host_network = || pod.at(&["spec", "hostNetwork"]) == Some(&Value::Bool(true));
+        if node_name(pod) != Some(node) || pod.is_terminating() || uses_host_network() {
             continue;
         }
-        for port in ports_of_pod(pod) {
+        for port in pod_ports(pod) {
             let (Some(on_node), Some(own)) = (number(&port["hostPort"]), number(&port["containerPort"])) else {
                 continue;
             };
@@ -161,7 +164,7 @@ pub fn host_ports(snapshot: &Snapshot, node: &str) -> Vec<HostPort> {
     ports
 }
 
-/// Whether a service has ports of its own on every node that are given out: node ports.
+/// Returns whether node ports are allocated for a Service.
 #[must_use]
 pub fn has_node_ports(service: &Object) -> bool {
     match service.text(&["spec", "type"]) {
@@ -171,9 +174,10 @@ pub fn has_node_ports(service: &Object) -> bool {
     }
 }
 
-/// The ports that a service of type `LoadBalancer` asks for on every node: its own, as with k3s.
+/// Returns the ports that a `LoadBalancer` Service claims on every node. As in k3s, these are its
+/// service ports.
 #[must_use]
-pub fn asked_of_nodes(service: &Object) -> Vec<(Protocol, u16)> {
+pub fn load_balancer_ports(service: &Object) -> Vec<(Protocol, u16)> {
     let balanced = service.text(&["spec", "type"]) == Some("LoadBalancer");
     let ports = service.items(&["spec", "ports"]).iter().filter(|_| balanced);
     let numbered = ports.filter_map(|port| {
@@ -183,12 +187,12 @@ pub fn asked_of_nodes(service: &Object) -> Vec<(Protocol, u16)> {
     numbered.collect()
 }
 
-/// Which service has each port that is asked for on every node: of several, the one that was there first.
+/// Maps each claimed load balancer port to its Service. The oldest Service wins a conflict.
 #[must_use]
-pub fn ports_of_nodes(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16), &Stored> {
+pub fn load_balancer_port_owners(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16), &Stored> {
     let mut owners: BTreeMap<(Protocol, u16), &Stored> = BTreeMap::new();
     for service in snapshot.list(&SERVICES) {
-        for port in asked_of_nodes(&service.object) {
+        for port in load_balancer_ports(&service.object) {
             let owner = owners.entry(port).or_insert(service);
             if service.created < owner.created {
                 *owner = service;
@@ -198,7 +202,7 @@ pub fn ports_of_nodes(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16), &Stored>
     owners
 }
 
-/// A pod that may stand behind services.
+/// A pod that a Service may select.
 struct Candidate<'a> {
     pod: &'a Object,
     labels: BTreeMap<&'a str, &'a str>,
@@ -210,11 +214,12 @@ fn candidates<'a>(snapshot: &'a Snapshot, namespace: &str) -> Vec<Candidate<'a>>
     pods.map(|pod| Candidate { pod, labels: pod.labels() }).collect()
 }
 
-/// The endpoints of every service, kept up with one state after the other.
+/// The endpoints of all Services, updated incrementally from successive snapshots.
 ///
-/// This is done on every node after every change anywhere: so only those services are read that have changed, or of which a pod has. Of pods
-/// is read only what is needed, and no typed view is made of them. Services that cannot be read as what they claim to be are left out: the
-/// API lets none in, so they come from a newer version.
+/// Every node updates this after every change, so it recomputes only the Services that changed or
+/// whose pods changed. It reads only the pod fields it needs and builds no typed views of pods.
+/// Services that fail to deserialize are skipped: validation rejects them, so they can only come
+/// from a newer version.
 #[derive(Debug, Default)]
 pub struct Endpoints {
     seen: Snapshot,
@@ -222,7 +227,7 @@ pub struct Endpoints {
     all: Arc<[ServiceEndpoints]>,
 }
 
-/// The endpoints of every service in one state.
+/// Computes the endpoints of all Services in one snapshot.
 #[must_use]
 pub fn derive(snapshot: &Snapshot) -> Vec<ServiceEndpoints> {
     let mut endpoints = Endpoints::default();
@@ -231,22 +236,23 @@ pub fn derive(snapshot: &Snapshot) -> Vec<ServiceEndpoints> {
 }
 
 impl Endpoints {
-    /// All of them in a newer state: the very same ones if none is another than before.
-    pub fn follow(&mut self, snapshot: &Snapshot) -> Arc<[ServiceEndpoints]> {
+    /// Updates to a newer snapshot and returns all endpoints. Returns the same `Arc` if nothing
+    /// changed.
+    pub fn apply_changes(&mut self, snapshot: &Snapshot) -> Arc<[ServiceEndpoints]> {
         if self.update(snapshot) {
             self.all = self.services.values().cloned().collect();
         }
         Arc::clone(&self.all)
     }
 
-    /// Reads what may be another than before; says whether anything is.
+    /// Recomputes the outdated Services and returns whether any of them changed.
     fn update(&mut self, snapshot: &Snapshot) -> bool {
         let outdated = self.outdated(snapshot);
         self.seen = snapshot.clone();
         if outdated.is_empty() {
             return false;
         }
-        let owners = ports_of_nodes(snapshot);
+        let owners = load_balancer_port_owners(snapshot);
         let mut pods: BTreeMap<&str, Vec<Candidate<'_>>> = BTreeMap::new();
         let mut changed = false;
         for key in outdated {
@@ -254,7 +260,7 @@ impl Endpoints {
                 let service = stored.object.view::<Service>().ok()?;
                 let namespace = stored.object.namespace()?;
                 let pods = pods.entry(namespace).or_insert_with(|| candidates(snapshot, namespace));
-                let mut found = of_service(namespace, &service, pods);
+                let mut found = service_endpoints(namespace, &service, pods);
                 for port in &mut found.ports {
                     port.on_nodes = owners.get(&(port.protocol, port.port)).is_some_and(|owner| owner.key == key);
                 }
@@ -269,17 +275,18 @@ impl Endpoints {
         changed
     }
 
-    /// The services that were written, made or removed since they were read last, and those of which a pod was.
+    /// Returns the Services that were created, updated or deleted since the last update, and those
+    /// that select such a pod.
     fn outdated(&self, snapshot: &Snapshot) -> BTreeSet<Key> {
-        let (mut outdated, mut has_ports_of_nodes) = (BTreeSet::new(), false);
+        let (mut outdated, mut has_load_balancer_ports) = (BTreeSet::new(), false);
         // Pods of one template have the same labels.
         let mut pods: BTreeMap<&str, BTreeSet<BTreeMap<&str, &str>>> = BTreeMap::new();
         for Difference { before, after } in snapshot.changes_since(&self.seen) {
             for stored in before.into_iter().chain(after) {
-                if SERVICES.is_at(&stored.key) {
+                if SERVICES.matches_key(&stored.key) {
                     outdated.insert(stored.key.clone());
-                    has_ports_of_nodes |= !asked_of_nodes(&stored.object).is_empty();
-                } else if PODS.is_at(&stored.key)
+                    has_load_balancer_ports |= !load_balancer_ports(&stored.object).is_empty();
+                } else if PODS.matches_key(&stored.key)
                     && let Some(namespace) = stored.object.namespace()
                 {
                     pods.entry(namespace).or_default().insert(stored.object.labels());
@@ -288,28 +295,28 @@ impl Endpoints {
         }
         for (namespace, pods) in &pods {
             let others = snapshot.list_in(&SERVICES, namespace).filter(|service| !outdated.contains(&service.key));
-            let before_them = others.filter(|service| {
+            let selecting = others.filter(|service| {
                 let selector = service.object.strings(&["spec", "selector"]);
                 pods.iter().any(|labels| selects(&selector, labels))
             });
-            let before_them: Vec<Key> = before_them.map(|service| service.key.clone()).collect();
-            outdated.extend(before_them);
+            let selecting: Vec<Key> = selecting.map(|service| service.key.clone()).collect();
+            outdated.extend(selecting);
         }
-        if has_ports_of_nodes {
-            // A port may have gone from one of them to another.
-            let services = snapshot.list(&SERVICES).filter(|service| !asked_of_nodes(&service.object).is_empty());
+        if has_load_balancer_ports {
+            // A port may have moved from one load balancer to another.
+            let services = snapshot.list(&SERVICES).filter(|service| !load_balancer_ports(&service.object).is_empty());
             outdated.extend(services.map(|service| service.key.clone()));
         }
         outdated
     }
 }
 
-/// Whether pods with these labels stand behind a service with this selector. One without a selector leads nowhere.
+/// Returns whether a Service selector matches pod labels. An empty selector matches nothing.
 fn selects(selector: &BTreeMap<&str, &str>, labels: &BTreeMap<&str, &str>) -> bool {
     !selector.is_empty() && selector.iter().all(|(label, value)| labels.get(label) == Some(value))
 }
 
-fn of_service(namespace: &str, service: &Service, pods: &[Candidate<'_>]) -> ServiceEndpoints {
+fn service_endpoints(namespace: &str, service: &Service, pods: &[Candidate<'_>]) -> ServiceEndpoints {
     let name = service.metadata.name.clone().unwrap_or_default();
     let spec = service.spec.clone().unwrap_or_default();
     let address = match (spec.type_.as_deref(), spec.cluster_ip.as_deref()) {
@@ -319,9 +326,9 @@ fn of_service(namespace: &str, service: &Service, pods: &[Candidate<'_>]) -> Ser
         (_, None) => ServiceAddress::Pending,
     };
     let routing = Routing {
-        inside_stays: spec.internal_traffic_policy.as_deref() == Some("Local"),
-        outside_stays: spec.external_traffic_policy.as_deref() == Some("Local"),
-        client_stays: spec.session_affinity.as_deref() == Some("ClientIP"),
+        internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
+        external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
+        client_ip_affinity: spec.session_affinity.as_deref() == Some("ClientIP"),
     };
     let selector = spec.selector.unwrap_or_default();
     let selector: BTreeMap<&str, &str> =
@@ -331,7 +338,7 @@ fn of_service(namespace: &str, service: &Service, pods: &[Candidate<'_>]) -> Ser
         .filter(|Candidate { labels, .. }| selects(&selector, labels))
         .filter_map(|Candidate { pod, .. }| Some((*pod, endpoint(&name, pod)?)))
         .collect();
-    let ports = spec.ports.unwrap_or_default().iter().filter_map(|port| of_port(port, &selected)).collect();
+    let ports = spec.ports.unwrap_or_default().iter().filter_map(|port| port_endpoints(port, &selected)).collect();
     ServiceEndpoints {
         namespace: namespace.to_owned(),
         name,
@@ -348,22 +355,24 @@ fn endpoint(service: &str, pod: &Object) -> Option<Endpoint> {
         return None;
     }
     let hostname = pod.text(&["spec", "hostname"]).filter(|_| pod.text(&["spec", "subdomain"]) == Some(service));
-    let leaving = pod.is_terminating();
+    let terminating = pod.is_terminating();
     Some(Endpoint {
         pod: pod.name().to_owned(),
         address: address(pod)?,
         node: node_name(pod)?.to_owned(),
-        ready: is_ready(pod) && !leaving,
-        leaving,
+        ready: is_ready(pod) && !terminating,
+        terminating,
         hostname: hostname.map(str::to_owned),
     })
 }
 
-fn of_port(port: &ServicePort, selected: &[(&Object, Endpoint)]) -> Option<PortEndpoints> {
+fn port_endpoints(port: &ServicePort, selected: &[(&Object, Endpoint)]) -> Option<PortEndpoints> {
     let protocol = protocol(port.protocol.as_deref())?;
     let endpoints = selected
         .iter()
-        .filter_map(|(pod, endpoint)| Some(PodPort { endpoint: endpoint.clone(), port: target(port, pod)? }))
+        .filter_map(|(pod, endpoint)| {
+            Some(PodPort { endpoint: endpoint.clone(), port: resolve_target_port(port, pod)? })
+        })
         .collect();
     Some(PortEndpoints {
         name: port.name.clone(),
@@ -375,17 +384,17 @@ fn of_port(port: &ServicePort, selected: &[(&Object, Endpoint)]) -> Option<PortE
     })
 }
 
-/// The protocol of a port by its name, which is TCP if it has none; `None` if it is carried nowhere.
+/// Parses a port's protocol, which defaults to TCP. Returns `None` for unsupported protocols.
 #[must_use]
-pub fn protocol(written: Option<&str>) -> Option<Protocol> {
-    match written {
+pub fn protocol(name_text: Option<&str>) -> Option<Protocol> {
+    match name_text {
         None | Some("TCP") => Some(Protocol::Tcp),
         Some("UDP") => Some(Protocol::Udp),
         Some(_) => None,
     }
 }
 
-fn target(port: &ServicePort, pod: &Object) -> Option<u16> {
+fn resolve_target_port(port: &ServicePort, pod: &Object) -> Option<u16> {
     match &port.target_port {
         None => u16::try_from(port.port).ok(),
         Some(IntOrString::Int(number)) => u16::try_from(*number).ok(),
@@ -393,24 +402,24 @@ fn target(port: &ServicePort, pod: &Object) -> Option<u16> {
     }
 }
 
-/// The port of a pod that has a name.
+/// Resolves a named container port of a pod.
 #[must_use]
 pub fn named_port(pod: &Object, name: &str) -> Option<u16> {
-    number(&ports_of_pod(pod).find(|port| port["name"] == name)?["containerPort"])
+    number(&pod_ports(pod).find(|port| port["name"] == name)?["containerPort"])
 }
 
-/// The ports that the containers of a pod name, and its sidecars: init containers that go on beside them.
-fn ports_of_pod(pod: &Object) -> impl Iterator<Item = &Value> {
+/// Iterates over the ports of a pod's containers and sidecars (restartable init containers).
+fn pod_ports(pod: &Object) -> impl Iterator<Item = &Value> {
     let sidecars = pod.items(&["spec", "initContainers"]).iter().filter(|init| !init["restartPolicy"].is_null());
-    pod.items(&["spec", "containers"]).iter().chain(sidecars).flat_map(ports_of)
+    pod.items(&["spec", "containers"]).iter().chain(sidecars).flat_map(container_ports)
 }
 
-/// The ports that a container of a pod names.
-fn ports_of(container: &Value) -> &[Value] {
+/// Returns the ports that a container declares.
+fn container_ports(container: &Value) -> &[Value] {
     container["ports"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// A port's number, if it is one.
+/// Parses a non-zero port number.
 fn number(port: &Value) -> Option<u16> {
     port.as_u64().and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0)
 }
@@ -424,7 +433,7 @@ mod tests {
 
     fn put(snapshot: &mut Snapshot, value: &Value) {
         let object = Object::from_value(value.clone()).unwrap();
-        let kind = crate::kinds::Kind::of(object.api_version(), object.kind()).unwrap();
+        let kind = crate::kinds::Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
         let key = kind.key(object.namespace(), object.name()).unwrap();
         snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
     }
@@ -447,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_port_leads_to_the_port_of_each_selected_pod() {
+    fn named_target_port_resolves_per_pod() {
         let services = derive(&snapshot(&[service(), pod("a", true), pod("b", false)]));
         let [web] = &services[..] else { panic!("{services:?}") };
         assert_eq!(web.address, ServiceAddress::Cluster(Ipv4Addr::new(10, 213, 0, 20)));
@@ -460,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_port_may_be_one_of_a_sidecar_but_not_of_a_container_that_ends() {
+    fn named_port_resolves_in_sidecar_but_not_init_container() {
         let port_of = |init: Value| {
             let mut pod = pod("a", true);
             pod["spec"]["containers"] = json!([{"name": "web"}]);
@@ -473,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_services_that_ask_for_a_port_of_all_nodes_the_first_has_it() {
+    fn oldest_load_balancer_wins_port_conflict() {
         let balanced = |name: &str| {
             let mut service = service();
             service["metadata"]["name"] = json!(name);
@@ -489,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn only_services_that_changed_or_whose_pods_did_are_read_again() {
+    fn only_affected_services_are_recomputed() {
         let of_type = |kind: &str, name: &str, app: &str| {
             let mut service = service();
             service["metadata"]["name"] = json!(name);
@@ -500,11 +509,15 @@ mod tests {
         let service = |name: &str, app: &str| of_type("ClusterIP", name, app);
         let mut state = snapshot(&[service("db", "db"), service("web", "web"), pod("a", true)]);
         let mut endpoints = Endpoints::default();
-        assert_eq!(endpoints.follow(&state).len(), 2);
+        assert_eq!(endpoints.apply_changes(&state).len(), 2);
         let mut read_after = |change: Value| {
             put(&mut state, &change);
             let read: Vec<_> = endpoints.outdated(&state).iter().map(|key| key.name().to_owned()).collect();
-            assert_eq!(endpoints.follow(&state).to_vec(), derive(&state), "as if all were read: {change}");
+            assert_eq!(
+                endpoints.apply_changes(&state).to_vec(),
+                derive(&state),
+                "must match a full recomputation: {change}"
+            );
             read
         };
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e", "namespace": "default"}});
@@ -517,11 +530,11 @@ mod tests {
 
         assert_eq!(read_after(of_type("LoadBalancer", "second", "web")), ["second"]);
         assert_eq!(read_after(of_type("LoadBalancer", "first", "web")), ["first", "second"]);
-        assert_eq!(read_after(service("second", "web")), ["first", "second"], "it leaves its port to the other");
+        assert_eq!(read_after(service("second", "web")), ["first", "second"], "the port moves to the other service");
     }
 
     #[test]
-    fn a_port_of_a_node_leads_to_its_own_pods_until_they_go() {
+    fn host_ports_include_only_local_non_terminating_pods() {
         let with = |name: &str, change: Value| {
             let mut object = Object::from_value(pod(name, false)).unwrap();
             let ports = json!([{"containerPort": 53, "hostPort": 5353, "protocol": "UDP", "hostIP": "127.0.0.1"}, {"containerPort": 80}]);
@@ -543,15 +556,15 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_is_being_deleted_gets_no_new_connections() {
+    fn terminating_pod_is_not_ready() {
         let mut leaving = pod("a", true);
         leaving["metadata"]["deletionTimestamp"] = json!("2027-01-15T08:00:00Z");
         let services = derive(&snapshot(&[service(), leaving]));
-        assert!(!services[0].pods[0].ready && services[0].pods[0].leaving);
+        assert!(!services[0].pods[0].ready && services[0].pods[0].terminating);
     }
 
     #[test]
-    fn what_is_not_selected_or_has_ended_or_has_no_address_is_no_endpoint() {
+    fn unselected_finished_and_ipless_pods_are_not_endpoints() {
         let mut other = pod("other", true);
         other["metadata"]["labels"]["app"] = json!("db");
         let mut ended = pod("ended", true);

@@ -14,24 +14,24 @@ use crate::{
     snapshot::{Snapshot, Stored},
 };
 
-/// The key of what the cluster knows about a name that a user loaded.
+/// Returns the store key of the record for a loaded image.
 ///
 /// # Errors
-/// If the name is too long for one.
+/// Fails if the name is too long for a key.
 pub fn key(name: &ImageName) -> Result<Key, KeyError> {
     IMAGES.key(None, &name.to_string().replace('/', "|"))
 }
 
-/// The id of the image that a user loaded under a name.
+/// Returns the ID of the image that a user loaded under `name`.
 #[must_use]
-pub fn loaded<'a>(name: &ImageName, snapshot: &'a Snapshot) -> Option<&'a str> {
+pub fn loaded_id<'a>(name: &ImageName, snapshot: &'a Snapshot) -> Option<&'a str> {
     snapshot.get(&key(name).ok()?)?.object.text(&["spec", "id"])
 }
 
-/// What has the template that a pod was made from, and never another: its replica set, its job, or a controller revision of its stateful
-/// set or daemon set. All pods of one take the same images.
+/// Returns the object that holds a pod's immutable template: its ReplicaSet, its Job, or a
+/// ControllerRevision of its StatefulSet or DaemonSet. All pods of that object use the same images.
 #[must_use]
-pub fn template<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a Stored> {
+pub fn template_owner<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a Stored> {
     let owner = pod.controller()?;
     if let Some(kind) = [&REPLICASETS, &JOBS].into_iter().find(|kind| kind.kind == owner.kind) {
         let stored = snapshot.find(kind, pod.namespace(), &owner.name)?;
@@ -45,9 +45,10 @@ pub fn template<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a Stored> 
     })
 }
 
-/// Whether a template has another image for a container than a pod that was made from it: then the pod's was changed by hand.
+/// Returns whether a pod's image for `container` differs from the template's, which means that the
+/// pod was edited.
 #[must_use]
-pub fn was_changed(template: &Object, container: &str, image: &str) -> bool {
+pub fn differs_from_template(template: &Object, container: &str, image: &str) -> bool {
     let mut containers = ["containers", "initContainers"].into_iter().flat_map(|list| {
         let kept = template.items(&["data", "spec", "template", "spec", list]);
         template.items(&["spec", "template", "spec", list]).iter().chain(kept)
@@ -55,20 +56,20 @@ pub fn was_changed(template: &Object, container: &str, image: &str) -> bool {
     containers.any(|of| of["name"] == container && of["image"] != image)
 }
 
-/// The label of a pod that tells its controller revision: with a stateful set the revision's name; with a daemon set a hash, which the
-/// revision has in the same label.
+/// The pod label that identifies its ControllerRevision. For a StatefulSet it holds the revision's
+/// name. For a DaemonSet it holds a hash that the revision carries in the same label.
 pub const REVISION: &str = "controller-revision-hash";
 
-/// Annotations begin so that say which image the containers of a template's pods are made from.
-pub(crate) const AGREED: &str = "images.quorate.dev/";
+/// Prefix of the annotations that pin the container images of a template.
+pub(crate) const PIN_ANNOTATION_PREFIX: &str = "images.quorate.dev/";
 
-/// The annotation for a container.
+/// Returns the annotation key for a container.
 #[must_use]
 pub fn pin_annotation(container: &str) -> String {
-    format!("{AGREED}{container}")
+    format!("{PIN_ANNOTATION_PREFIX}{container}")
 }
 
-/// What the pods of a pod's template agreed on for a container with an image of this name.
+/// Looks up the pin for a container with image `name` in a pod's template.
 #[must_use]
 pub fn pinned_for_pod(
     namespace: &str,
@@ -79,20 +80,23 @@ pub fn pinned_for_pod(
     snapshot: &Snapshot,
 ) -> Option<TemplateImage> {
     let pod = snapshot.find(&PODS, Some(namespace), pod).filter(|stored| stored.object.uid() == uid)?;
-    pinned(&template(&pod.object, snapshot)?.object, container, name)
+    pinned(&template_owner(&pod.object, snapshot)?.object, container, name)
 }
 
-/// What the pods of a template agreed on for a container with an image of this name.
+/// Looks up the pin for a container with image `name` in a template.
 #[must_use]
 pub fn pinned(template: &Object, container: &str, name: &str) -> Option<TemplateImage> {
     parse_pin(template.annotation(&pin_annotation(container))?).filter(|image| image.name == name)
 }
 
-/// All that the pods of a template agreed on.
+/// Returns all pins of a template.
 #[must_use]
 pub fn all_pinned(template: &Object) -> Vec<TemplateImage> {
     let annotations = template.strings(&["metadata", "annotations"]).into_iter();
-    annotations.filter(|(name, _)| name.starts_with(AGREED)).filter_map(|(_, text)| parse_pin(text)).collect()
+    annotations
+        .filter(|(name, _)| name.starts_with(PIN_ANNOTATION_PREFIX))
+        .filter_map(|(_, text)| parse_pin(text))
+        .collect()
 }
 
 fn parse_pin(text: &str) -> Option<TemplateImage> {
@@ -105,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_agreed_on_is_read_again_until_the_name_changes() {
+    fn pin_applies_until_image_name_changes() {
         let source = Some("docker.io/library/web@sha256:00".to_owned());
         for source in [source, None] {
             let image = TemplateImage { name: "web:1".into(), id: "sha256:11".into(), source };

@@ -1,9 +1,9 @@
-//! The registry of kinds as data: what a kind is called, where it lives, what may be done with it, what a table of it shows.
+//! The registry of kinds: names, scope, access and table columns.
 //!
-//! The API, the command line, tables and discovery read it; adding a kind is a row here, a controller and its tests. Rows stand in
-//! `kinds/`, a file per API group.
+//! The API server, the CLI, tables and discovery all read it. Adding a kind takes an entry here, a
+//! controller and tests. The entries are in `kinds/`, one file per API group.
 //!
-//! Invariant: no other place lists kinds; names, plurals and short names are unique.
+//! Invariant: names, plurals and short names are unique. This is the only list of kinds.
 
 mod apps;
 mod autoscaling;
@@ -30,7 +30,7 @@ pub use self::{
     storage::STORAGECLASSES,
 };
 
-/// All kinds, in the order in which they are listed and applied: what others need comes first.
+/// All kinds in listing and apply order, with dependencies first.
 pub const KINDS: &[&Kind] = &[
     &NAMESPACES,
     &NODES,
@@ -61,10 +61,10 @@ pub const KINDS: &[&Kind] = &[
     &IMAGES,
 ];
 
-/// The kinds whose objects have a number of replicas that can be set.
-pub const SCALED: &[&Kind] = &[&DEPLOYMENTS, &REPLICASETS, &STATEFULSETS];
+/// The kinds that have a settable replica count.
+pub const SCALABLE: &[&Kind] = &[&DEPLOYMENTS, &REPLICASETS, &STATEFULSETS];
 
-/// What `all` means to users, in the order in which it is shown, as with `kubectl`.
+/// The kinds in the `all` category, in `kubectl`'s display order.
 pub const ALL: [&Kind; 9] = [
     &PODS,
     &SERVICES,
@@ -77,38 +77,39 @@ pub const ALL: [&Kind; 9] = [
     &JOBS,
 ];
 
-/// One kind.
+/// The registry entry of one kind.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Kind {
     /// The API group; empty for the core group.
     pub group: &'static str,
     /// The served version.
     pub version: &'static str,
-    /// `Pod`.
+    /// The kind name, such as `Pod`.
     pub kind: &'static str,
-    /// `pods`: the resource.
+    /// The resource name, such as `pods`.
     pub plural: &'static str,
-    /// `pod`.
+    /// The singular name, such as `pod`.
     pub singular: &'static str,
-    /// `po`.
+    /// The short names, such as `po`.
     pub short: &'static [&'static str],
     /// Whether its objects live in a namespace.
     pub namespaced: bool,
-    /// Who may change it, and how.
+    /// The operations that users may perform.
     pub access: Access,
     /// The columns of its table, in order.
     pub columns: &'static [Column],
 }
 
-/// Who may do what with a kind.
+/// The operations that users may perform on a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// Users create, change and delete it.
     Full,
-    /// Users read, change and delete it; only the cluster creates it (nodes, persistent volumes).
-    Adopted,
-    /// Users only read it; the cluster writes it (events, controller revisions).
-    Observed,
+    /// Users can read, update and delete objects, but only the cluster creates them (nodes,
+    /// persistent volumes).
+    NoCreate,
+    /// Users can only read objects. The cluster writes them (events, controller revisions).
+    ReadOnly,
     /// Not served: the cluster's own records.
     Internal,
 }
@@ -120,18 +121,18 @@ pub struct Column {
     pub name: &'static str,
     /// Whether it is shown only by `-o wide`.
     pub wide: bool,
-    /// Where its text comes from.
+    /// The source of the column's values.
     pub cell: Cell,
 }
 
-/// Where the text of a cell comes from.
+/// The source of a table cell's text.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Cell {
-    /// The value at a path; what stands for a missing one.
+    /// The value at a path, and the placeholder for a missing value.
     Path(&'static [&'static str], &'static str),
-    /// How long ago the time at a path was: `5m`, `3h12m`, `2d`.
+    /// The age of the timestamp at a path, such as `5m`, `3h12m` or `2d`.
     Age(&'static [&'static str]),
-    /// Computed from the whole object, by the function of this name in `node/api/src/table.rs`.
+    /// Computed from the whole object, by the function of this name in `node/apiserver/src/printers.rs`.
     Computed(&'static str),
 }
 
@@ -142,7 +143,7 @@ impl Kind {
         if self.group.is_empty() { self.version.to_owned() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    /// The kind as messages name it: `pod`, `deployment.apps`.
+    /// Returns the name used in messages, such as `pod` or `deployment.apps`.
     #[must_use]
     pub fn qualified(&self) -> String {
         if self.group.is_empty() { self.singular.to_owned() } else { format!("{}.{}", self.singular, self.group) }
@@ -157,7 +158,7 @@ impl Kind {
         Key::new(self.group, self.plural, namespace, name)
     }
 
-    /// What the keys of this kind begin with; with a namespace, those in it.
+    /// Returns the key prefix of this kind, optionally restricted to one namespace.
     #[must_use]
     pub fn prefix(&self, namespace: Option<&str>) -> String {
         let group = if self.group.is_empty() { "core" } else { self.group };
@@ -167,9 +168,10 @@ impl Kind {
         }
     }
 
-    /// Finds a kind by what a user may write: plural, singular, short name, kind, or any of them with the group (`deployments.apps`).
+    /// Looks up a kind by plural, singular, short name or kind name, optionally with the group
+    /// (`deployments.apps`).
     #[must_use]
-    pub fn named(text: &str) -> Option<&'static Self> {
+    pub fn from_name(text: &str) -> Option<&'static Self> {
         let text = text.to_ascii_lowercase();
         let (name, group) = text.split_once('.').map_or((text.as_str(), None), |(name, group)| (name, Some(group)));
         KINDS.iter().copied().find(|kind| {
@@ -182,19 +184,19 @@ impl Kind {
 
     /// Finds a kind by the `apiVersion` and `kind` of a manifest.
     #[must_use]
-    pub fn of(api_version: &str, kind: &str) -> Option<&'static Self> {
+    pub fn from_type_meta(api_version: &str, kind: &str) -> Option<&'static Self> {
         KINDS.iter().copied().find(|row| row.kind == kind && row.api_version() == api_version)
     }
 
-    /// The kind of the object under a key.
+    /// Returns the kind of the object stored under `key`.
     #[must_use]
-    pub fn at(key: &Key) -> Option<&'static Self> {
-        KINDS.iter().copied().find(|row| row.is_at(key))
+    pub fn from_key(key: &Key) -> Option<&'static Self> {
+        KINDS.iter().copied().find(|row| row.matches_key(key))
     }
 
-    /// Whether the object under a key is of this kind.
+    /// Returns whether `key` belongs to this kind.
     #[must_use]
-    pub fn is_at(&self, key: &Key) -> bool {
+    pub fn matches_key(&self, key: &Key) -> bool {
         self.plural == key.resource() && self.group == key.group()
     }
 }
@@ -221,17 +223,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_is_found_by_every_name_a_user_may_write() {
+    fn kind_is_found_by_all_its_names() {
         for name in ["deployments", "deployment", "deploy", "Deployment", "deployments.apps", "deployment.v1.apps"] {
-            assert_eq!(Kind::named(name), Some(&DEPLOYMENTS), "{name}");
+            assert_eq!(Kind::from_name(name), Some(&DEPLOYMENTS), "{name}");
         }
-        assert_eq!(Kind::named("pods.apps"), None);
-        assert_eq!(Kind::of("apps/v1", "Deployment"), Some(&DEPLOYMENTS));
-        assert_eq!(Kind::of("v1", "Deployment"), None);
+        assert_eq!(Kind::from_name("pods.apps"), None);
+        assert_eq!(Kind::from_type_meta("apps/v1", "Deployment"), Some(&DEPLOYMENTS));
+        assert_eq!(Kind::from_type_meta("v1", "Deployment"), None);
     }
 
     #[test]
-    fn no_name_means_two_kinds() {
+    fn kind_names_are_unique() {
         let mut seen = BTreeSet::new();
         for kind in KINDS {
             let names = [kind.plural, kind.singular].into_iter().chain(kind.short.iter().copied());
@@ -242,17 +244,17 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_prefixes_fit_together() {
+    fn keys_start_with_kind_prefix() {
         for kind in KINDS {
             let key = kind.key(Some("shop"), "x").unwrap();
             assert!(key.as_str().starts_with(&kind.prefix(Some("shop"))));
             assert!(key.as_str().starts_with(&kind.prefix(None)));
-            assert_eq!(Kind::at(&key), Some(*kind));
+            assert_eq!(Kind::from_key(&key), Some(*kind));
         }
     }
 
     #[test]
-    fn no_kind_is_of_the_users_group() {
+    fn no_kind_uses_kv_group() {
         assert!(KINDS.iter().all(|kind| kind.group != quorate_proto::rpc::kv::GROUP));
     }
 }

@@ -1,10 +1,12 @@
-//! Reads manifests: YAML or JSON text → objects, checked against the schema, with file and line in every error.
+//! Manifest parsing: YAML or JSON to schema-checked objects, with file and line in every error.
 //!
-//! JSON is read as the YAML it is. A `List` is taken apart; empty documents are skipped. An object in an older version of its kind is read as
-//! one in the newest. Scalars are those of YAML 1.1, as in Kubernetes: `yes` and `on` are true, `0644` is octal. Aliases and merge keys are
-//! written out, as by `kubectl`, within the same limits: a few lines of them could unfold into gigabytes.
+//! JSON is parsed as YAML. A `List` is flattened and empty documents are skipped. Objects in an
+//! older API version are converted to the storage version. Scalars follow YAML 1.1, as in
+//! Kubernetes: `yes` and `on` are true, and `0644` is octal. Aliases and merge keys are expanded as
+//! by `kubectl`, within size limits, because a few lines could expand to gigabytes.
 //!
-//! Invariant: a text is either read whole or refused; every limit is checked before memory is taken for what is beyond it.
+//! Invariant: a file is parsed completely or rejected. Every limit is checked before memory is
+//! allocated beyond it.
 
 mod error;
 mod yaml;
@@ -14,34 +16,34 @@ use serde_json::Value;
 use crate::{
     meta::version_conversion,
     object::{Object, ObjectError},
-    schema::{self, Path, Problem, Step, Survey, Warning},
+    schema::{self, FieldError, FieldReport, Path, Step, Warning},
 };
 
-pub use self::error::{Flaw, ManifestError};
-use self::yaml::Place;
+pub use self::error::{ManifestDiagnostic, ManifestError};
+use self::yaml::SourceSpan;
 
-/// The largest manifest file, in bytes.
+/// Maximum size of a manifest file in bytes.
 pub const MAX_BYTES: usize = 3 << 19;
 
-/// The most documents in a file, and the most objects.
+/// Maximum number of documents, and of objects, in a file.
 pub const MAX_DOCUMENTS: usize = 1_000;
 
-/// How deep lists and maps may stand in each other.
+/// Maximum nesting depth of lists and maps.
 pub const MAX_DEPTH: usize = 64;
 
-/// The most values (scalars, lists, maps) in a file.
+/// Maximum number of values (scalars, lists, maps) in a file.
 pub const MAX_VALUES: usize = 250_000;
 
 /// An object from a manifest.
 #[derive(Debug, Clone)]
 pub struct ManifestObject {
-    /// The object, as it was written, in the newest version of its kind. Nothing is defaulted.
+    /// The object as written, converted to the storage version. No defaults are applied.
     pub object: Object,
-    /// Where it begins.
+    /// The location where the object starts.
     pub origin: Origin,
-    /// Fields that are stored and do nothing.
+    /// Warnings about fields that are stored but have no effect.
     pub warnings: Vec<Warning>,
-    place: Place,
+    span: SourceSpan,
 }
 
 /// A line of a file.
@@ -54,13 +56,14 @@ pub struct Origin {
 }
 
 impl ManifestObject {
-    /// The line of a field: of its name, or of its item in a list. A field that is not there has the line of what it belongs into.
+    /// Returns the line of a field name or list item. A missing field has the line of its closest
+    /// ancestor.
     #[must_use]
     pub fn line(&self, path: &Path) -> u64 {
-        self.place.line(path)
+        self.span.line(path)
     }
 
-    /// Where a field stands: `web.yaml:14`.
+    /// Returns the location of a field, such as `web.yaml:14`.
     #[must_use]
     pub fn locate(&self, path: &Path) -> Origin {
         Origin { file: self.origin.file.clone(), line: self.line(path) }
@@ -73,50 +76,51 @@ impl std::fmt::Display for Origin {
     }
 }
 
-/// What can be said of an object in a manifest, acceptable or not.
+/// The support report for one manifest object, which may be invalid.
 #[derive(Debug, Clone)]
-pub struct Surveyed {
-    /// What messages call it: `deployment.apps/web`; `None` if it has no name or kind.
+pub struct ManifestReport {
+    /// The name used in messages, such as `deployment.apps/web`. `None` if the name or kind is
+    /// missing.
     pub name: Option<String>,
-    /// The object, if it is one.
+    /// The object, if the value has the required identifying fields.
     pub object: Option<Object>,
-    /// Where it begins.
+    /// The location where the object starts.
     pub origin: Origin,
-    /// What is done with its fields.
-    pub survey: Survey,
-    place: Place,
+    /// The support level of the object's fields.
+    pub survey: FieldReport,
+    span: SourceSpan,
 }
 
-impl Surveyed {
-    /// Where a field stands: `web.yaml:14`.
+impl ManifestReport {
+    /// Returns the location of a field, such as `web.yaml:14`.
     #[must_use]
     pub fn locate(&self, path: &Path) -> Origin {
-        Origin { file: self.origin.file.clone(), line: self.place.line(path) }
+        Origin { file: self.origin.file.clone(), line: self.span.line(path) }
     }
 }
 
-/// Looks at all objects of a file, and says what is done with each of their fields; those that are not acceptable too.
+/// Reports the support level of every field of every object in a file, including invalid objects.
 ///
 /// # Errors
-/// If the text is beyond a limit, as in [`read`], or neither YAML nor JSON.
-pub fn survey(text: &str, file: &str) -> Result<Vec<Surveyed>, ManifestError> {
+/// Fails if the text exceeds a limit (see [`read`]) or is not valid YAML or JSON.
+pub fn survey(text: &str, file: &str) -> Result<Vec<ManifestReport>, ManifestError> {
     let mut surveyed = Vec::new();
-    for (value, place) in yaml::documents(text, file)? {
-        flatten(value, place, &mut |value, place| {
-            let value = version_conversion::renewed(value);
-            let (name, origin) = (named(&value), Origin { file: file.to_owned(), line: place.first_line() });
-            let (object, survey) = match object(value) {
+    for (value, span) in yaml::documents(text, file)? {
+        flatten(value, span, &mut |value, span| {
+            let value = version_conversion::convert_manifest(value);
+            let (name, origin) = (display_name(&value), Origin { file: file.to_owned(), line: span.first_line() });
+            let (object, survey) = match to_object(value) {
                 Ok(object) => {
                     let survey = schema::survey(&object);
                     (Some(object), survey)
                 }
                 Err(error) => {
-                    let (path, message, hint) = flaw_of(&error);
-                    let problem = Problem { path, message, hint: hint.map(str::to_owned) };
-                    (None, Survey { problems: vec![problem], ..Survey::default() })
+                    let (path, message, hint) = describe_error(&error);
+                    let problem = FieldError { path, message, hint: hint.map(str::to_owned) };
+                    (None, FieldReport { errors: vec![problem], ..FieldReport::default() })
                 }
             };
-            surveyed.push(Surveyed { name, object, origin, survey, place });
+            surveyed.push(ManifestReport { name, object, origin, survey, span });
         });
     }
     if surveyed.len() > MAX_DOCUMENTS {
@@ -125,66 +129,71 @@ pub fn survey(text: &str, file: &str) -> Result<Vec<Surveyed>, ManifestError> {
     Ok(surveyed)
 }
 
-/// Reads the one value of a file that holds no objects, but is written like a manifest. `file` is what errors call it.
+/// Parses a file that uses manifest syntax but holds a single value instead of objects. `file` is
+/// the name used in errors.
 ///
 /// # Errors
-/// If the text is beyond a limit, as in [`read`], or neither YAML nor JSON.
-pub fn value(text: &str, file: &str) -> Result<Value, ManifestError> {
+/// Fails if the text exceeds a limit (see [`read`]) or is not valid YAML or JSON.
+pub fn parse_value(text: &str, file: &str) -> Result<Value, ManifestError> {
     let mut documents = yaml::documents(text, file)?;
     Ok(if documents.len() == 1 { documents.remove(0).0 } else { Value::Null })
 }
 
-/// Reads all objects of a file, in the order in which they stand there. `file` is what errors call it.
+/// Parses all objects of a file in order. `file` is the name used in errors.
 ///
 /// # Errors
-/// If the text is beyond a limit ([`MAX_BYTES`], [`MAX_DOCUMENTS`], [`MAX_DEPTH`], [`MAX_VALUES`]) or malformed, or with everything
-/// that is wrong with any of its objects.
+/// Fails if the text is malformed or exceeds a limit ([`MAX_BYTES`], [`MAX_DOCUMENTS`],
+/// [`MAX_DEPTH`], [`MAX_VALUES`]). Otherwise reports all errors in all objects together.
 pub fn read(text: &str, file: &str) -> Result<Vec<ManifestObject>, ManifestError> {
     let mut objects = Vec::new();
-    let mut flaws = Vec::new();
-    for (value, place) in yaml::documents(text, file)? {
-        flatten(value, place, &mut |value, place| match one(value, place, file) {
+    let mut diagnostics = Vec::new();
+    for (value, span) in yaml::documents(text, file)? {
+        flatten(value, span, &mut |value, span| match check_object(value, span, file) {
             Ok(object) => objects.push(object),
-            Err(found) => flaws.extend(found),
+            Err(found) => diagnostics.extend(found),
         });
     }
     if objects.len() > MAX_DOCUMENTS {
         return Err(ManifestError::TooManyObjects { file: file.to_owned(), objects: objects.len() });
     }
-    flaws.sort_by_key(|flaw| flaw.line);
-    if flaws.is_empty() { Ok(objects) } else { Err(ManifestError::Objects { file: file.to_owned(), flaws }) }
+    diagnostics.sort_by_key(|diagnostic| diagnostic.line);
+    if diagnostics.is_empty() {
+        Ok(objects)
+    } else {
+        Err(ManifestError::Objects { file: file.to_owned(), diagnostics })
+    }
 }
 
-/// Takes lists apart (`kind: List` of `apiVersion: v1`), also lists of lists.
-fn flatten(mut value: Value, place: Place, found: &mut impl FnMut(Value, Place)) {
+/// Flattens `v1` `List` objects recursively.
+fn flatten(mut value: Value, span: SourceSpan, found: &mut impl FnMut(Value, SourceSpan)) {
     let is_list = value.get("kind").and_then(Value::as_str) == Some("List");
     match value.get_mut("items").map(Value::take) {
         Some(Value::Array(items)) if is_list => {
-            let places = place.into_items("items");
-            for (item, place) in items.into_iter().zip(places) {
-                flatten(item, place, found);
+            let spans = span.into_items("items");
+            for (item, span) in items.into_iter().zip(spans) {
+                flatten(item, span, found);
             }
         }
         Some(items) => {
             value["items"] = items;
-            found(value, place);
+            found(value, span);
         }
-        None => found(value, place),
+        None => found(value, span),
     }
 }
 
-fn one(value: Value, place: Place, file: &str) -> Result<ManifestObject, Vec<Flaw>> {
-    let value = version_conversion::renewed(value);
-    let name = named(&value);
-    let origin = Origin { file: file.to_owned(), line: place.first_line() };
-    let object = object(value).map_err(|error| vec![no_object(&error, name.as_ref(), &place)])?;
+fn check_object(value: Value, span: SourceSpan, file: &str) -> Result<ManifestObject, Vec<ManifestDiagnostic>> {
+    let value = version_conversion::convert_manifest(value);
+    let name = display_name(&value);
+    let origin = Origin { file: file.to_owned(), line: span.first_line() };
+    let object = to_object(value).map_err(|error| vec![invalid_object(&error, name.as_ref(), &span)])?;
     match schema::check(&object) {
-        Ok(warnings) => Ok(ManifestObject { object, origin, warnings, place }),
+        Ok(warnings) => Ok(ManifestObject { object, origin, warnings, span }),
         Err(problems) => Err(problems
             .into_iter()
-            .map(|problem| Flaw {
+            .map(|problem| ManifestDiagnostic {
                 object: name.clone(),
-                line: place.line(&problem.path),
+                line: span.line(&problem.path),
                 message: problem.message,
                 hint: problem.hint,
             })
@@ -192,46 +201,47 @@ fn one(value: Value, place: Place, file: &str) -> Result<ManifestObject, Vec<Fla
     }
 }
 
-fn no_object(error: &ObjectError, name: Option<&String>, place: &Place) -> Flaw {
-    let (path, message, hint) = flaw_of(error);
-    Flaw { object: name.cloned(), line: place.line(&path), message, hint: hint.map(str::to_owned) }
+fn invalid_object(error: &ObjectError, name: Option<&String>, span: &SourceSpan) -> ManifestDiagnostic {
+    let (path, message, hint) = describe_error(error);
+    ManifestDiagnostic { object: name.cloned(), line: span.line(&path), message, hint: hint.map(str::to_owned) }
 }
 
-/// Takes a value for an object. One that only says how its name begins has an empty one until it is created; texts without a value are empty.
-fn object(mut value: Value) -> Result<Object, ObjectError> {
+/// Converts a value to an object. An object with only `generateName` has an empty name until it is
+/// created. Strings without a value become empty.
+fn to_object(mut value: Value) -> Result<Object, ObjectError> {
     if let Some(Value::Object(metadata)) = value.get_mut("metadata")
         && metadata.contains_key("generateName")
         && metadata.get("name").is_none_or(Value::is_null)
     {
         metadata.insert("name".to_owned(), "".into());
     }
-    schema::fill_texts(&mut value);
+    schema::fill_null_strings(&mut value);
     Object::from_value(value)
 }
 
-/// Why a value is no object: where, what, and what to do.
-fn flaw_of(error: &ObjectError) -> (Path, String, Option<&'static str>) {
+/// Returns the path, message and hint for a value that is not an object.
+fn describe_error(error: &ObjectError) -> (Path, String, Option<&'static str>) {
     match error {
         ObjectError::Missing(field) => {
             let path = field.split('.').map(|name| Step::Field(name.to_owned())).collect();
-            let hint = (*field == "metadata.name").then_some("every object in a manifest has a name of its own");
+            let hint = (*field == "metadata.name").then_some("set `metadata.name` on every object in the manifest");
             (Path(path), error.to_string(), hint)
         }
         ObjectError::NotAMap(_) | ObjectError::Json(_) => {
-            (Path::default(), error.to_string(), Some("a manifest begins with `apiVersion` and `kind`"))
+            (Path::default(), error.to_string(), Some("a manifest must start with `apiVersion` and `kind`"))
         }
     }
 }
 
-/// What messages call an object: `deployment.apps/web`.
-fn named(value: &Value) -> Option<String> {
+/// Returns the name used in messages, such as `deployment.apps/web`.
+fn display_name(value: &Value) -> Option<String> {
     let text = |value: Option<&Value>| Some(value?.as_str()?.to_owned());
     let (version, kind) = (text(value.get("apiVersion"))?, text(value.get("kind"))?);
     let metadata = value.get("metadata")?;
     let name = text(metadata.get("name")).or_else(|| text(metadata.get("generateName")))?;
-    let kind =
-        crate::kinds::Kind::of(&version, &kind).map_or_else(|| kind.to_lowercase(), crate::kinds::Kind::qualified);
-    Some(schema::shown(&format!("{kind}/{name}")))
+    let kind = crate::kinds::Kind::from_type_meta(&version, &kind)
+        .map_or_else(|| kind.to_lowercase(), crate::kinds::Kind::qualified);
+    Some(schema::sanitize(&format!("{kind}/{name}")))
 }
 
 #[cfg(test)]

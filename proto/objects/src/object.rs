@@ -1,9 +1,11 @@
-//! An object: a Kubernetes API object, kept as a canonical JSON document (D1).
+//! Kubernetes API objects, stored as canonical JSON documents.
 //!
-//! Readers take a typed view; writers change the document by a patch, so that fields this binary does not know survive.
-//! `resourceVersion` is not stored: it is the revision that last wrote the key, and added when an object is shown.
+//! Readers use a typed view. Writers patch the document, which preserves fields that this binary
+//! does not know. `resourceVersion` is not stored: it is the revision that last modified the key,
+//! and is added when the object is served.
 //!
-//! Invariant: equal objects have equal bytes on every node: object keys are sorted, numbers and strings written one way.
+//! Invariant: equal objects have equal bytes on every node. Keys are sorted, and numbers and
+//! strings have one encoding.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,45 +18,46 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-use self::field_cache::{Gist, Memo};
+use self::field_cache::{FieldCache, LazyFieldCache};
 
 mod field_cache;
 
-/// The largest object that users may write, in bytes of its canonical JSON. A transaction has room for more, so that whatever was taken can
-/// also be bound, told of and deleted.
+/// Maximum size of a user-written object in bytes of canonical JSON. It is below the transaction
+/// limit so that an accepted object can still be bound, receive status updates and be deleted.
 pub const MAX_OBJECT: usize = MAX_TXN - (128 << 10);
 
-/// The largest that an object becomes by what its node tells of it: what is left is for its end.
-pub const MAX_TOLD: usize = MAX_TXN - (64 << 10);
+/// Maximum size of an object after status updates from its node. The remaining headroom is reserved
+/// for deletion.
+pub const MAX_OBJECT_WITH_STATUS: usize = MAX_TXN - (64 << 10);
 
-/// Where an object says who has to agree before it goes.
+/// The path of an object's finalizers.
 const FINALIZERS: [&str; 2] = ["metadata", "finalizers"];
 
-/// An object. Its `apiVersion`, `kind` and `metadata.name` are there; nothing else is promised.
+/// A Kubernetes object. Only `apiVersion`, `kind` and `metadata.name` are guaranteed to be present.
 ///
-/// A copy shares the document until it is changed: controllers copy an object to make it what it should be, and mostly it
-/// is that already.
+/// Clones are copy-on-write, because controllers clone an object to compute its desired state and
+/// usually change nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
     fields: Arc<Map<String, Value>>,
-    gist: Memo,
+    cache: LazyFieldCache,
 }
 
-/// Why a document is no object.
+/// The reason a document is not a valid object.
 #[derive(Debug, Error)]
 pub enum ObjectError {
     /// Not JSON.
     #[error("not a JSON document")]
     Json(#[from] serde_json::Error),
     /// JSON, but not a map.
-    #[error("an object is a map, this is {0}")]
+    #[error("expected a map, found {0}")]
     NotAMap(&'static str),
     /// A field that every object has is missing or not a string.
     #[error("`{0}` is missing or not a string")]
     Missing(&'static str),
 }
 
-/// Who owns an object, from `metadata.ownerReferences`.
+/// An entry of `metadata.ownerReferences`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owner {
     /// The owner's `apiVersion`.
@@ -70,13 +73,13 @@ pub struct Owner {
 }
 
 impl Object {
-    /// Takes a JSON value for an object.
+    /// Converts a JSON value to an object.
     ///
     /// # Errors
-    /// If it is not a map, or has no `apiVersion`, `kind` or `metadata.name`.
+    /// Fails if the value is not a map or lacks `apiVersion`, `kind` or `metadata.name`.
     pub fn from_value(value: Value) -> Result<Self, ObjectError> {
         let object = match value {
-            Value::Object(fields) => Self { fields: Arc::new(fields), gist: Memo::default() },
+            Value::Object(fields) => Self { fields: Arc::new(fields), cache: LazyFieldCache::default() },
             Value::Null => return Err(ObjectError::NotAMap("null")),
             Value::Bool(_) => return Err(ObjectError::NotAMap("a boolean")),
             Value::Number(_) => return Err(ObjectError::NotAMap("a number")),
@@ -146,21 +149,21 @@ impl Object {
         self.at(path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
-    /// What is asked of it again and again.
-    pub(crate) fn gist(&self) -> &Gist {
-        self.gist.of(self)
+    /// Returns the cache of frequently read fields.
+    pub(crate) fn cached(&self) -> &FieldCache {
+        self.cache.get_or_compute(self)
     }
 
-    /// The document, to be changed: what was read of it before is forgotten.
-    fn change(&mut self) -> &mut Map<String, Value> {
-        self.gist = Memo::default();
+    /// Returns the document for mutation and invalidates the field cache.
+    fn fields_mut(&mut self) -> &mut Map<String, Value> {
+        self.cache = LazyFieldCache::default();
         Arc::make_mut(&mut self.fields)
     }
 
-    /// Sets the value at a path, making maps on the way.
+    /// Sets the value at a path, creating intermediate maps.
     pub fn set(&mut self, path: &[&str], value: impl Into<Value>) {
         let Some((last, parents)) = path.split_last() else { return };
-        let mut map = self.change();
+        let mut map = self.fields_mut();
         for field in parents {
             let slot = map.entry(*field).or_insert_with(|| Value::Object(Map::new()));
             if !slot.is_object() {
@@ -175,7 +178,7 @@ impl Object {
     /// Removes the value at a path.
     pub fn unset(&mut self, path: &[&str]) {
         let Some((last, parents)) = path.split_last() else { return };
-        let mut map = self.change();
+        let mut map = self.fields_mut();
         for field in parents {
             let Some(Value::Object(inner)) = map.get_mut(*field) else { return };
             map = inner;
@@ -202,7 +205,7 @@ impl Object {
                 }
             }
         }
-        let fields = self.change();
+        let fields = self.fields_mut();
         let mut value = Value::Object(std::mem::take(fields));
         merge(&mut value, patch);
         if let Value::Object(map) = value {
@@ -240,7 +243,7 @@ impl Object {
         self.text(&["metadata", "uid"]).unwrap_or_default()
     }
 
-    /// `metadata.generation`: how often the spec changed.
+    /// `metadata.generation`, which increases with every spec change.
     #[must_use]
     pub fn generation(&self) -> i64 {
         self.at(&["metadata", "generation"]).and_then(Value::as_i64).unwrap_or_default()
@@ -271,10 +274,10 @@ impl Object {
         map.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_str()?))).collect()
     }
 
-    /// Whether it names any owner.
+    /// Returns whether the object has any owner reference.
     #[must_use]
     pub fn is_owned(&self) -> bool {
-        self.gist().owned
+        self.cached().owned
     }
 
     /// `metadata.ownerReferences`.
@@ -305,7 +308,7 @@ impl Object {
     /// The uid of the owner that manages this object.
     #[must_use]
     pub fn controller_uid(&self) -> Option<&str> {
-        self.gist().controller.as_deref()
+        self.cached().controller.as_deref()
     }
 
     /// Whether `owner` manages this object.
@@ -342,22 +345,22 @@ impl Object {
         }
     }
 
-    /// `metadata.deletionTimestamp`: set once someone asked for the deletion.
+    /// `metadata.deletionTimestamp`, which is set once deletion has been requested.
     #[must_use]
     pub fn deletion_timestamp(&self) -> Option<&str> {
         self.text(&["metadata", "deletionTimestamp"])
     }
 
-    /// Whether someone asked for the deletion.
+    /// Returns whether deletion has been requested.
     #[must_use]
     pub fn is_terminating(&self) -> bool {
-        self.gist().terminating
+        self.cached().terminating
     }
 
-    /// When it happened last, if it is an event.
+    /// Returns the time of an event's last occurrence, or `None` for other kinds.
     #[must_use]
-    pub fn happened(&self) -> Option<Timestamp> {
-        self.gist().happened
+    pub fn last_event_time(&self) -> Option<Timestamp> {
+        self.cached().last_event_time
     }
 
     /// `metadata.creationTimestamp`.
@@ -366,7 +369,7 @@ impl Object {
         self.text(&["metadata", "creationTimestamp"])
     }
 
-    /// The object as it is shown: with `metadata.resourceVersion`.
+    /// Returns the object as it is served, with `metadata.resourceVersion` set.
     #[must_use]
     pub fn with_resource_version(mut self, revision: Revision) -> Self {
         self.set(&["metadata", "resourceVersion"], revision.to_string());
@@ -407,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_objects_have_equal_bytes_whatever_order_they_were_written_in() {
+    fn canonical_bytes_ignore_key_order() {
         let one = br#"{"kind":"Pod","metadata":{"name":"a","labels":{"x":"1","b":"2"}},"apiVersion":"v1"}"#;
         let two = br#"{"apiVersion":"v1", "metadata":{"labels":{"b":"2","x":"1"},"name":"a"},"kind":"Pod"}"#;
         let [one, two] = [&one[..], two].map(|bytes| object(serde_json::from_slice(bytes).unwrap()).to_document());
@@ -419,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lacks_a_name_or_a_kind_is_no_object() {
+    fn missing_identity_fields_are_rejected() {
         for (value, missing) in [
             (json!({"kind": "Pod", "metadata": {"name": "a"}}), "apiVersion"),
             (json!({"apiVersion": "v1", "metadata": {"name": "a"}}), "kind"),
@@ -433,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_merges_maps_removes_nulls_and_keeps_unknown_fields() {
+    fn merge_removes_nulls_and_preserves_unknown_fields() {
         let mut pod = object(
             json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "labels": {"x": "1"}}, "new": [1]}),
         );
@@ -443,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_the_same_document_until_it_is_changed() {
+    fn clone_is_copy_on_write() {
         let pod = object(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}}));
         let mut copy = pod.clone();
         assert!(std::ptr::eq(pod.as_map(), copy.as_map()));

@@ -1,10 +1,11 @@
-//! Persistent volumes: directories of the nodes, which claims hold and pods mount; and the words by which controllers, nodes and API know
-//! what each may do with them.
+//! Local persistent volumes, and the annotations and finalizers shared by controllers, agents and
+//! the API server.
 //!
-//! A volume is made when the first pod that uses its claim is bound to a node, and stays on that node. Its data is removed by the node
-//! itself, and only when it is told to.
+//! A volume is a directory on a node. It is provisioned when the first pod that uses its claim is
+//! bound, and stays on that node. The node removes the data itself, and only when instructed to.
 //!
-//! Invariant: a volume belongs to a node object by its uid, not by its name: another machine of the same name does not have the data.
+//! Invariant: a volume refers to its node by UID, because another machine with the same name does
+//! not have the data.
 
 use serde_json::{Value, json};
 
@@ -14,24 +15,25 @@ use crate::{
     snapshot::{Snapshot, Stored},
 };
 
-/// The class that every cluster begins with.
+/// The name of the built-in storage class.
 pub const CLASS: &str = "local";
-/// Who makes volumes of it.
+/// The provisioner of the built-in storage class.
 pub const PROVISIONER: &str = "quorate.dev/local";
-/// The annotation of the class that claims get which name none.
+/// The annotation that marks the default storage class.
 pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
-/// The finalizer that keeps a claim while a pod uses it.
+/// The finalizer that protects a claim while a pod uses it.
 pub const CLAIM_IN_USE: &str = "kubernetes.io/pvc-protection";
-/// The finalizer that keeps a volume while a claim holds it.
+/// The finalizer that protects a volume while it is bound to a claim.
 pub const VOLUME_IN_USE: &str = "kubernetes.io/pv-protection";
-/// The finalizer that keeps a volume until its node has removed the data.
-pub const DATA: &str = "quorate.dev/data";
-/// The most claims of each pod of a stateful set: one pod and its claims are made in one transaction.
+/// The finalizer that retains a volume until its node has removed the data.
+pub const DATA_FINALIZER: &str = "quorate.dev/data";
+/// Maximum number of claims per StatefulSet pod. A pod and its claims are created in one
+/// transaction.
 pub const MAX_CLAIMS: usize = 16;
 /// The annotation of a volume with the uid of the node that has it.
 pub const NODE_UID: &str = "quorate.dev/node-uid";
 
-/// The class that every cluster begins with, as an object.
+/// Returns the built-in StorageClass object.
 #[must_use]
 pub fn class() -> Value {
     json!({
@@ -45,7 +47,7 @@ pub fn class() -> Value {
     })
 }
 
-/// Where a volume is on its node, below the daemon's data directory.
+/// Returns a volume's path relative to the daemon's data directory.
 #[must_use]
 pub fn path(volume: &str) -> String {
     format!("pods/volumes/{volume}")
@@ -70,22 +72,23 @@ pub fn node_name(volume: &Object) -> Option<&str> {
     terms.pointer("/0/matchExpressions/0/values/0")?.as_str()
 }
 
-/// Whether a claim holds a volume.
+/// Returns whether a volume is bound to a claim.
 #[must_use]
-pub fn is_held_by(volume: &Object, claim: &Object) -> bool {
+pub fn is_bound_to(volume: &Object, claim: &Object) -> bool {
     volume.text(&["spec", "claimRef", "uid"]).is_some_and(|uid| uid == claim.uid())
 }
 
-/// Whether the data of a volume is to be removed now: it was deleted, its policy is not to keep the data, and no claim holds it any more.
+/// Returns whether a volume's data should be removed now: it is terminating, unbound, and its
+/// reclaim policy is `Delete`.
 #[must_use]
-pub fn is_to_be_removed(volume: &Object) -> bool {
+pub fn should_remove_data(volume: &Object) -> bool {
     volume.is_terminating()
-        && volume.finalizers() == [DATA]
+        && volume.finalizers() == [DATA_FINALIZER]
         && volume.text(&["spec", "persistentVolumeReclaimPolicy"]) == Some("Delete")
 }
 
-/// The volumes whose data a node has.
-pub fn on<'a>(snapshot: &'a Snapshot, node: &'a Object) -> impl Iterator<Item = &'a Stored> {
+/// Iterates over the volumes stored on `node`.
+pub fn on_node<'a>(snapshot: &'a Snapshot, node: &'a Object) -> impl Iterator<Item = &'a Stored> {
     let volumes = snapshot.list(&PERSISTENTVOLUMES).map(AsRef::as_ref);
     volumes.filter(move |volume: &&Stored| is_on(&volume.object, node))
 }
@@ -95,19 +98,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_is_removed_only_from_a_volume_that_was_deleted_and_that_nobody_holds() {
+    fn data_is_removed_only_for_deleted_unbound_volume() {
         let volume = |deleted: bool, finalizers: &[&str], policy: &str| {
             let mut volume = json!({"apiVersion": "v1", "kind": "PersistentVolume",
                 "metadata": {"name": "v", "finalizers": finalizers}, "spec": {"persistentVolumeReclaimPolicy": policy}});
             if deleted {
                 volume["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z".into();
             }
-            is_to_be_removed(&Object::from_value(volume).unwrap())
+            should_remove_data(&Object::from_value(volume).unwrap())
         };
-        assert!(volume(true, &[DATA], "Delete"));
-        assert!(!volume(false, &[DATA], "Delete"));
-        assert!(!volume(true, &[VOLUME_IN_USE, DATA], "Delete"));
-        assert!(!volume(true, &[DATA], "Retain"));
-        assert!(!volume(true, &[DATA], ""));
+        assert!(volume(true, &[DATA_FINALIZER], "Delete"));
+        assert!(!volume(false, &[DATA_FINALIZER], "Delete"));
+        assert!(!volume(true, &[VOLUME_IN_USE, DATA_FINALIZER], "Delete"));
+        assert!(!volume(true, &[DATA_FINALIZER], "Retain"));
+        assert!(!volume(true, &[DATA_FINALIZER], ""));
     }
 }

@@ -1,6 +1,6 @@
-//! What a pod says of itself, wherever that is asked.
+//! Accessors for a pod's node, address and lifecycle state.
 //!
-//! Invariant: a phase that is not known yet is none of an end: the pod counts.
+//! Invariant: a pod whose phase is not yet known is not finished.
 
 pub mod default_container;
 pub mod node_capacity;
@@ -11,48 +11,49 @@ use std::net::Ipv4Addr;
 
 use crate::object::Object;
 
-/// What `status.reason` says of a pod whose node is not heard.
+/// The `status.reason` of a pod whose node is unreachable.
 pub const LOST: &str = "NodeLost";
 
-/// Why a node is not ready whose runtime does not answer, and where no container of a pod runs any more.
+/// The not-ready reason of a node whose runtime is unresponsive and on which no pod container is
+/// running.
 pub const CONTAINERS_ENDED: &str = "ContainersEnded";
 
-/// The annotation of a pod that its user deleted by force: nobody waits for its node if that fails.
+/// The annotation of a force-deleted pod. If its node fails, deletion does not wait for the node.
 pub const FORCED: &str = "quorate.dev/forced";
 
 /// The node a pod is bound to.
 #[must_use]
 pub fn node_name(pod: &Object) -> Option<&str> {
-    pod.gist().node.as_deref()
+    pod.cached().node.as_deref()
 }
 
-/// A pod's own address, once it has one.
+/// Returns the pod's IP address, once it has one.
 #[must_use]
 pub fn address(pod: &Object) -> Option<Ipv4Addr> {
-    pod.gist().address
+    pod.cached().address
 }
 
 /// Whether a pod is ready.
 #[must_use]
 pub fn is_ready(pod: &Object) -> bool {
-    pod.gist().ready
+    pod.cached().ready
 }
 
-/// Whether nobody can tell if a pod still runs: its node is not heard.
+/// Returns whether the pod's state is unknown because its node is unreachable.
 #[must_use]
 pub fn is_lost(pod: &Object) -> bool {
-    pod.gist().lost
+    pod.cached().lost
 }
 
-/// Whether a pod has ended: its containers have ended for good, or its agent has said that none is left. One that was asked to end may still
-/// be there, because of its finalizers: it takes nothing of its node any more.
+/// Returns whether the pod's containers have terminated permanently, or its agent has reported that
+/// none are left. Finalizers may retain such a pod, but it no longer uses node resources.
 #[must_use]
 pub fn is_finished(pod: &Object) -> bool {
-    pod.gist().finished
+    pod.cached().finished
 }
 
-/// Whether nothing of a pod runs any more: it has ended, or it was asked to before it had a node.
+/// Returns whether the pod is finished, or was deleted before it was bound to a node.
 #[must_use]
-pub fn has_ended(pod: &Object) -> bool {
+pub fn is_terminated(pod: &Object) -> bool {
     is_finished(pod) || pod.is_terminating() && node_name(pod).is_none()
 }

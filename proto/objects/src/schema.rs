@@ -1,10 +1,12 @@
-//! Strict decoding: every field of an object is known, has the right type, and is honoured, warned about or refused (D1).
+//! Strict schema validation: every field must be known and well-typed, and is honoured, warned
+//! about or refused.
 //!
-//! Two tables say so. `schema/fields.txt` is derived from Kubernetes' own definitions by `tools/schema/generate`: names, types, how
-//! a patch merges. `schema/labels.txt` is written by hand and reviewed: what Quorate does with each field.
+//! Two tables define the schema. `schema/fields.txt` is generated from Kubernetes' definitions by
+//! `tools/schema/generate` and holds names, types and merge strategies. `schema/labels.txt` is
+//! written and reviewed by hand and holds Quorate's support level for each field.
 //!
-//! Invariant: nothing is silently ignored. A field without a label is refused, and a security-relevant field that is not honoured
-//! is refused, never only warned about.
+//! Invariant: no field is silently ignored. A field without a label is refused, and an unsupported
+//! security-relevant field is refused, never only warned about.
 
 mod field_path;
 mod field_table;
@@ -18,49 +20,49 @@ use serde_json::Value;
 use self::field_table::{Rule, TABLE, TypeRow};
 pub use self::{
     field_path::{Path, Step},
-    field_table::{Label, Merge, Type},
+    field_table::{FieldType, MergeStrategy, SupportLevel},
     openapi::definitions,
-    unsupported_kinds::instead,
-    validate::{MAX_PROBLEMS, Problem, Survey, Warning, check, survey},
+    unsupported_kinds::unsupported_kind_hint,
+    validate::{FieldError, FieldReport, MAX_FIELD_ERRORS, Warning, check, survey},
 };
 pub(crate) use self::{
-    field_path::{one_line, shown},
-    semantic_eq::is_same,
+    field_path::{one_line, sanitize},
+    semantic_eq::semantic_eq,
 };
 use crate::kinds::{Access, KINDS, Kind};
 
 /// A field of a kind, as `quorate check` and the documentation list it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Field {
-    /// Its path from the object's root: `spec.containers[].image`. `[]` stands for any item of a list, `[x…]` for any key of a map
-    /// that begins with x.
+    /// The path from the object's root, such as `spec.containers[].image`. `[]` stands for any list
+    /// item, and `[x…]` for any map key with the prefix x.
     pub path: String,
     /// The type, as `schema/fields.txt` writes it: `string`, `[Container]`, `{quantity}`.
     pub type_name: String,
-    /// Whether the object it stands in is refused without it.
+    /// Whether the parent object requires the field.
     pub required: bool,
-    /// What is done with it.
-    pub label: Label,
-    /// The values that are accepted although the label says otherwise; for maps, the keys.
+    /// The support level.
+    pub label: SupportLevel,
+    /// Values, or keys of a map, that are accepted despite the label.
     pub unless: &'static [&'static str],
-    /// Why it is not honoured; empty if it is.
+    /// The reason the field is not honoured. Empty if it is.
     pub reason: &'static str,
 }
 
 impl Field {
-    const fn of(path: String, type_name: String, required: bool, rule: &'static Rule) -> Self {
+    const fn new(path: String, type_name: String, required: bool, rule: &'static Rule) -> Self {
         let Rule { label, unless, reason, .. } = rule;
         Self { path, type_name, required, label: *label, unless: unless.as_slice(), reason }
     }
 
-    /// What is done with it, as people are told: `refused unless 0.1: that is how far a mean may be off`.
+    /// Formats the support level for users, as `<label> unless <values>: <reason>`.
     #[must_use]
     pub fn support(&self) -> String {
         let label = match self.label {
-            Label::Honoured => "honoured",
-            Label::Server => "set by the cluster",
-            Label::Warned => "warned about",
-            Label::Refused => "refused",
+            SupportLevel::Honoured => "honoured",
+            SupportLevel::Server => "set by the cluster",
+            SupportLevel::Warned => "warned about",
+            SupportLevel::Refused => "refused",
         };
         let unless = if self.unless.is_empty() { String::new() } else { format!(" unless {}", self.unless.join(", ")) };
         let reason = if self.reason.is_empty() { String::new() } else { format!(": {}", self.reason) };
@@ -73,81 +75,85 @@ pub fn kinds() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter().copied().filter(|kind| kind.access != Access::Internal)
 }
 
-/// All fields of a kind, in the order of their paths, down to the first that is not honoured: what is below it shares its fate.
+/// Lists all fields of a kind in path order. It does not descend into unsupported fields, whose
+/// children have the same support level.
 #[must_use]
 pub fn fields(kind: &Kind) -> Vec<Field> {
-    fn below(path: &str, row: &'static TypeRow, fields: &mut Vec<Field>) {
+    fn collect(path: &str, row: &'static TypeRow, fields: &mut Vec<Field>) {
         for (name, field) in &row.fields {
             let mut path = if path.is_empty() { (*name).to_owned() } else { format!("{path}.{name}") };
-            fields.push(Field::of(path.clone(), field.type_.to_string(), field.required, &field.rule));
+            fields.push(Field::new(path.clone(), field.type_.to_string(), field.required, &field.rule));
             for (prefix, rule) in field.keys.iter().rev() {
-                fields.push(Field::of(format!("{path}[{prefix}…]"), Type::String.to_string(), false, rule));
+                fields.push(Field::new(format!("{path}[{prefix}…]"), FieldType::String.to_string(), false, rule));
             }
-            if field.rule.label == Label::Honoured
+            if field.rule.label == SupportLevel::Honoured
                 && let Some((name, suffix)) = field.type_.innermost()
                 && let Some(row) = TABLE.types.get(name)
             {
                 path.push_str(suffix);
-                below(&path, row, fields);
+                collect(&path, row, fields);
             }
         }
     }
     let mut fields = Vec::new();
-    if let Some(row) = TABLE.of(kind) {
-        below("", row, &mut fields);
+    if let Some(row) = TABLE.for_kind(kind) {
+        collect("", row, &mut fields);
     }
     fields
 }
 
-/// How a patch merges the field at a path of field names without indexes: `["spec", "template", "spec", "containers"]` is merged
-/// [`ByKey`](Merge::ByKey) `name`. Below a map, its keys are names too. [`Merge::Replace`] where the table knows no such field.
+/// Returns the merge strategy of the field at `path`, which has no list indexes and includes map
+/// keys. For example, `["spec", "template", "spec",
+/// "containers"]` is merged [`ByKey`](Merge::ByKey) `name`. Unknown fields use [`MergeStrategy::Replace`].
 #[must_use]
-pub fn merge_key(kind: &Kind, path: &[&str]) -> Merge {
-    merging(kind, path).0
+pub fn merge_key(kind: &Kind, path: &[&str]) -> MergeStrategy {
+    merge_info(kind, path).0
 }
 
-/// Whether server-side apply takes the map at a path, or each item of the list there, as one value: selectors, references.
+/// Returns whether server-side apply treats the map at `path`, or each list item there, as atomic.
+/// Selectors and references are examples.
 #[must_use]
 pub fn is_atomic(kind: &Kind, path: &[&str]) -> bool {
-    merging(kind, path).1
+    merge_info(kind, path).1
 }
 
-fn merging(kind: &Kind, path: &[&str]) -> (Merge, bool) {
-    const UNKNOWN: (Merge, bool) = (Merge::Replace, false);
-    let Some(row) = TABLE.of(kind) else { return UNKNOWN };
-    let mut type_ = &Type::Object(row.name);
-    let mut merging = (Merge::Fields, false);
+fn merge_info(kind: &Kind, path: &[&str]) -> (MergeStrategy, bool) {
+    const UNKNOWN: (MergeStrategy, bool) = (MergeStrategy::Replace, false);
+    let Some(row) = TABLE.for_kind(kind) else { return UNKNOWN };
+    let mut type_ = &FieldType::Object(row.name);
+    let mut info = (MergeStrategy::Fields, false);
     for name in path {
-        while let Type::List(item) = type_ {
+        while let FieldType::List(item) = type_ {
             type_ = item;
         }
-        (type_, merging) = match type_ {
-            Type::Map(value) => (&**value, (Merge::of(value), false)),
-            Type::Object(object) => match TABLE.types.get(object).and_then(|row| row.fields.get(name)) {
+        (type_, info) = match type_ {
+            FieldType::Map(value) => (&**value, (MergeStrategy::default_for(value), false)),
+            FieldType::Object(object) => match TABLE.types.get(object).and_then(|row| row.fields.get(name)) {
                 Some(field) => (&field.type_, (field.merge, field.atomic)),
                 None => return UNKNOWN,
             },
             _ => return UNKNOWN,
         };
     }
-    merging
+    info
 }
 
-/// Takes what is `null` in a map of texts for an empty text, as Kubernetes does: `labels: {old: }`.
-pub(crate) fn fill_texts(object: &mut Value) {
-    fn fill(value: &mut Value, type_: &Type) {
+/// Replaces `null` values in string maps with empty strings, as Kubernetes does for
+/// `labels: {old: }`.
+pub(crate) fn fill_null_strings(object: &mut Value) {
+    fn fill(value: &mut Value, type_: &FieldType) {
         match (type_, value) {
-            (Type::List(item), Value::Array(items)) => items.iter_mut().for_each(|value| fill(value, item)),
-            (Type::Map(item), Value::Object(map)) => {
+            (FieldType::List(item), Value::Array(items)) => items.iter_mut().for_each(|value| fill(value, item)),
+            (FieldType::Map(item), Value::Object(map)) => {
                 for value in map.values_mut() {
-                    if value.is_null() && matches!(**item, Type::String | Type::Bytes) {
+                    if value.is_null() && matches!(**item, FieldType::String | FieldType::Bytes) {
                         *value = "".into();
                     } else {
                         fill(value, item);
                     }
                 }
             }
-            (Type::Object(name), Value::Object(map)) => {
+            (FieldType::Object(name), Value::Object(map)) => {
                 for (field, value) in map {
                     if let Some(row) = TABLE.types.get(name).and_then(|row| row.fields.get(field.as_str())) {
                         fill(value, &row.type_);
@@ -158,8 +164,8 @@ pub(crate) fn fill_texts(object: &mut Value) {
         }
     }
     let text = |field: &str| object.get(field).and_then(Value::as_str).unwrap_or_default();
-    if let Some(row) = Kind::of(text("apiVersion"), text("kind")).and_then(|kind| TABLE.of(kind)) {
-        fill(object, &Type::Object(row.name));
+    if let Some(row) = Kind::from_type_meta(text("apiVersion"), text("kind")).and_then(|kind| TABLE.for_kind(kind)) {
+        fill(object, &FieldType::Object(row.name));
     }
 }
 

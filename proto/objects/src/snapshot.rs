@@ -1,9 +1,11 @@
-//! One state of the store, to read and to decide on: every object at one revision, in memory.
+//! Immutable in-memory snapshot of all objects at one store revision.
 //!
-//! Each node keeps the newest from its own watch; controllers, agent, names, routes and the API read it. A clone costs nothing and
-//! never changes.
+//! Each node maintains the latest snapshot from its own watch, like an informer cache. Controllers,
+//! the agent, DNS, routing and the API server read it. Cloning is cheap, and later changes do not
+//! affect a clone.
 //!
-//! Invariant: a snapshot is what the store held at `revision`, no more and no less; changes are applied in the store's order.
+//! Invariant: a snapshot equals the store's contents at `revision`. Changes are applied in store
+//! order.
 
 use std::sync::Arc;
 
@@ -19,10 +21,10 @@ use crate::{
     object::{Object, ObjectError},
 };
 
-/// An object as the store holds it.
+/// A stored object with its key and revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
-    /// Where it lives.
+    /// The object's key.
     pub key: Key,
     /// The object, without `resourceVersion`.
     pub object: Object,
@@ -32,12 +34,12 @@ pub struct Stored {
     pub modified: Revision,
 }
 
-/// One object that two states do not have in common. At least one of them has it.
+/// An object that differs between two snapshots. At least one side is present.
 #[derive(Debug, Clone, Copy)]
 pub struct Difference<'a> {
-    /// As it was in the older state; `None` if it was not there.
+    /// The object in the older snapshot, or `None` if it was created.
     pub before: Option<&'a Arc<Stored>>,
-    /// As it is in the newer state; `None` if it is gone.
+    /// The object in the newer snapshot, or `None` if it was deleted.
     pub after: Option<&'a Arc<Stored>>,
 }
 
@@ -48,22 +50,22 @@ pub struct Snapshot {
     objects: OrdMap<Key, Arc<Stored>>,
 }
 
-/// A stored document is no object.
+/// A stored document is not a valid object.
 #[derive(Debug, Error)]
-#[error("the store holds something that is no object under {key}")]
+#[error("failed to parse the stored object at {key}")]
 pub struct SnapshotError {
-    /// Where.
+    /// The document's key.
     pub key: Key,
-    /// Why.
+    /// The parse error.
     #[source]
     pub source: ObjectError,
 }
 
 impl Stored {
-    /// Reads what the store holds under a key.
+    /// Parses a stored value.
     ///
     /// # Errors
-    /// If the document is no object.
+    /// Fails if the document is not a valid object.
     pub fn new(key: Key, versioned: &Versioned) -> Result<Self, SnapshotError> {
         match Object::from_document(&versioned.document) {
             Ok(object) => Ok(Self { key, object, created: versioned.created, modified: versioned.modified }),
@@ -71,15 +73,15 @@ impl Stored {
         }
     }
 
-    /// The object as it is shown: with `resourceVersion`.
+    /// Returns the object as it is served, with `resourceVersion` set.
     #[must_use]
-    pub fn shown(&self) -> Object {
+    pub fn to_served_object(&self) -> Object {
         self.object.clone().with_resource_version(self.modified)
     }
 }
 
 impl Snapshot {
-    /// The revision this is the state of.
+    /// Returns the snapshot's revision.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
@@ -112,7 +114,8 @@ impl Snapshot {
         self.objects.values()
     }
 
-    /// What differs from an older state: each object as it was there and as it is here, by key. Costs what changed, not what there is.
+    /// Iterates over the differences from an older snapshot in key order. The cost is proportional
+    /// to the number of changes.
     pub fn changes_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = Difference<'a>> {
         older.objects.diff(&self.objects).map(|difference| match difference {
             DiffItem::Add(_, after) => Difference { before: None, after: Some(after) },
@@ -124,7 +127,7 @@ impl Snapshot {
     }
 
     fn range(&self, prefix: String) -> impl Iterator<Item = &Arc<Stored>> + use<'_> {
-        // A prefix is no key itself; the shortest key that begins with it is.
+        // A prefix is not a valid key, so start from the shortest key that has it.
         let start = Key::parse(&format!("{prefix}!")).or_else(|_| Key::parse(&format!("{prefix}!/!"))).ok();
         start.into_iter().flat_map(move |start| {
             let prefix = prefix.clone();
@@ -135,10 +138,10 @@ impl Snapshot {
         })
     }
 
-    /// Puts in what the store held, before the first change is applied.
+    /// Builds a snapshot from the store's rows at `revision`.
     ///
     /// # Errors
-    /// If a document is no object.
+    /// Fails if a document is not a valid object.
     pub fn load(revision: Revision, rows: impl IntoIterator<Item = (Key, Versioned)>) -> Result<Self, SnapshotError> {
         let mut snapshot = Self { revision, objects: OrdMap::new() };
         for (key, versioned) in rows {
@@ -148,10 +151,10 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// Applies one change. Changes come in the store's order, none is left out.
+    /// Applies one change. The caller must pass every change, in store order.
     ///
     /// # Errors
-    /// If the document is no object; the snapshot is then as it was.
+    /// Fails and leaves the snapshot unchanged if the document is not a valid object.
     pub fn apply(&mut self, change: &Change) -> Result<(), SnapshotError> {
         match &change.now {
             Some(versioned) => {
@@ -166,15 +169,15 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Takes in that no object changed up to a revision; an older one changes nothing.
+    /// Advances to `revision` without changing any object. An older revision is ignored.
     pub fn advance(&mut self, revision: Revision) {
         self.revision = self.revision.max(revision);
     }
 
-    /// Applies a transaction as the store would, for pure tests and dry runs: `Err` names the key that is stale.
+    /// Applies a transaction as the store would, for pure tests and dry runs.
     ///
     /// # Errors
-    /// With the key of the first compare that does not hold, or of the first document that is no object.
+    /// Returns the key of the first failed compare or invalid document.
     pub fn commit(&mut self, txn: &quorate_proto::kv::txn::Txn) -> Result<Revision, Key> {
         for compare in &txn.compares {
             if self.get(&compare.key).map(|stored| stored.modified) != compare.seen {
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_holds_the_objects_of_its_kind_and_namespace_and_no_others() {
+    fn list_is_limited_to_kind_and_namespace() {
         let mut snapshot = Snapshot::default();
         for (namespace, name) in [("a", "1"), ("b", "2"), ("a", "3"), ("ab", "4")] {
             let (key, object) = pod(namespace, name);
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn two_states_differ_by_what_was_made_written_and_removed_between_them() {
+    fn diff_reports_creates_updates_and_deletes() {
         let mut snapshot = Snapshot::default();
         for name in ["gone", "same", "written"] {
             let (key, object) = pod("a", name);
@@ -243,19 +246,19 @@ mod tests {
         snapshot.commit(&Txn::new().delete(gone.0)).unwrap();
         snapshot.commit(&Txn::new().create(made.0, made.1.to_document())).unwrap();
         snapshot.commit(&Txn::new().put(written.0, written.1.to_document())).unwrap();
-        let told: Vec<_> = snapshot
+        let changes: Vec<_> = snapshot
             .changes_since(&older)
             .map(|Difference { before, after }| {
                 let modified = |stored: Option<&Arc<Stored>>| stored.map(|stored| stored.modified.0);
                 (before.or(after).unwrap().object.name(), modified(before), modified(after))
             })
             .collect();
-        assert_eq!(told, [("gone", Some(1), None), ("made", None, Some(5)), ("written", Some(3), Some(6))]);
+        assert_eq!(changes, [("gone", Some(1), None), ("made", None, Some(5)), ("written", Some(3), Some(6))]);
         assert_eq!(snapshot.changes_since(&snapshot.clone()).count(), 0);
     }
 
     #[test]
-    fn a_transaction_on_what_has_changed_is_stale_and_writes_nothing() {
+    fn stale_transaction_writes_nothing() {
         let mut snapshot = Snapshot::default();
         let (key, object) = pod("a", "1");
         let first = snapshot.commit(&Txn::new().create(key.clone(), object.to_document())).unwrap();

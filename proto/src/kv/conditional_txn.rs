@@ -1,11 +1,12 @@
-//! Transactions that choose: compares over any property of any range, and what to do if they hold or if not, nested.
+//! Conditional transactions with etcd's `Txn` semantics.
 //!
-//! [`crate::txn::Txn`] is the simple transaction, which all of Quorate's own parts use; this is the general one, with etcd's semantics.
-//! All compares, also nested ones, are made on the state before the transaction; then the operations of the chosen branches are done in
-//! order, under one revision, and each sees what those before it did.
+//! A conditional transaction compares any property of any key range, runs one of two operation
+//! lists, and may nest. Quorate's own components use the simpler [`crate::txn::Txn`]. All compares,
+//! including nested ones, are evaluated against the state before the transaction. The selected
+//! operations then run in order under one revision, and each sees the effects of earlier ones.
 //!
-//! Invariant: [`Branch::check`] holds for every branch that is proposed: it is within the limits, and no key is written twice whichever
-//! way it goes.
+//! Invariant: every proposed transaction passes [`ConditionalTxn::check`]: it is within the limits,
+//! and no execution path writes a key twice.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -25,167 +26,176 @@ mod depth_limit;
 pub(crate) mod op_limit;
 mod validate;
 
-/// How deep branches may be nested.
+/// Maximum nesting depth of conditional transactions.
 pub const MAX_DEPTH: usize = 8;
 
-/// The most compares and operations of a branch with all within: as many as one without any within may have. Every node does what they say,
-/// and their bytes say little about how long that takes.
-pub const MAX_WITHIN: usize = 3 * MAX_OPERATIONS;
+/// Maximum number of compares and operations, including nested ones. It equals the maximum for a
+/// flat transaction. Every node executes them, and their size in bytes is a poor measure of that
+/// cost.
+pub const MAX_TOTAL_OPERATIONS: usize = 3 * MAX_OPERATIONS;
 
-/// The most keys that the deletions of a transaction may delete together.
+/// Maximum number of keys that one transaction may delete.
 pub const MAX_DELETED: usize = 10_000;
 
-/// The most keys that a transaction may look at to compare ranges, to count, and to read what was. A key counts as often as it is looked at.
-pub const MAX_LOOKED_AT: usize = 100_000;
+/// Maximum number of keys that a transaction may scan for range compares, counts and historical
+/// reads. A key counts each time it is scanned.
+pub const MAX_SCANNED_KEYS: usize = 100_000;
 
-/// Does one thing if all compares hold, another if not.
+/// A transaction that runs `then` if all compares succeed and `otherwise` if any fails.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Branch {
-    /// What must hold.
+pub struct ConditionalTxn {
+    /// The conditions to evaluate.
     #[serde(deserialize_with = "op_limit::list")]
     pub compares: Vec<Comparison>,
-    /// Done if all of them hold, and if there are none.
+    /// Operations to run if all compares succeed or there are none.
     #[serde(deserialize_with = "op_limit::list")]
     pub then: Vec<Operation>,
-    /// Done if one does not.
+    /// Operations to run if any compare fails.
     #[serde(deserialize_with = "op_limit::list")]
     pub otherwise: Vec<Operation>,
 }
 
-/// Holds if every key of a range compares so. A range without keys is compared as one key that was never written: its version, revisions
-/// and lease are zero, and no compare of its value holds.
+/// A condition that must hold for every key in a range. An empty range is treated as one absent
+/// key: its version, revisions and lease are zero, and every value compare fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// Which keys.
+    /// The keys to compare.
     pub range: KeyRange,
-    /// How the key's property stands to the target's.
+    /// The required relation between the key's property and the target.
     pub operator: Operator,
-    /// What it is compared with.
+    /// The property and the value to compare it with.
     pub target: Target,
 }
 
-/// How one thing stands to another.
+/// A comparison operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operator {
-    /// The same.
+    /// The property equals the target.
     Equal,
-    /// Not the same.
+    /// The property differs from the target.
     NotEqual,
-    /// Smaller; of values: earlier in the order of bytes.
+    /// The property is less than the target. Values are ordered bytewise.
     Less,
-    /// Larger.
+    /// The property is greater than the target.
     Greater,
 }
 
-/// A property of a key, and what it is compared with.
+/// A property of a key and the value to compare it with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
-    /// The document, byte for byte.
+    /// The document, compared bytewise.
     Value(Document),
-    /// How often it was written since it was created.
+    /// The number of writes since the key was created.
     Version(u64),
-    /// The revision that created it.
+    /// The revision that created the key.
     Created(Revision),
-    /// The revision that last wrote it.
+    /// The revision that last modified the key.
     Modified(Revision),
-    /// The lease it is attached to, in the order of their numbers, no lease first.
+    /// The attached lease, ordered by ID, with `None` first.
     Lease(Option<LeaseId>),
 }
 
-/// One thing to do.
+/// One operation of a conditional transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Creates or replaces.
+    /// Creates or replaces a key.
     Put {
         /// The key.
         key: Key,
-        /// What to store.
+        /// The value to store.
         document: Document,
-        /// The lease it is attached to from now on; `None`: it lives until it is deleted.
+        /// The lease to attach the key to. With `None`, the key never expires.
         lease: Option<LeaseId>,
-        /// Whether the answer holds what was there before.
+        /// Whether to return the previous row.
         previous: bool,
     },
-    /// Deletes every key of a range; with all other deletions of the transaction, at most [`MAX_DELETED`].
+    /// Deletes every key in a range. One transaction may delete at most [`MAX_DELETED`] keys.
     Delete {
-        /// Which keys.
+        /// The keys to delete.
         range: KeyRange,
-        /// Whether the answer holds what was there before.
+        /// Whether to return the deleted rows.
         previous: bool,
     },
-    /// Reads. At present it sees what the operations before it wrote.
+    /// Reads a range. A read at the current revision sees the writes of earlier operations.
     Query(Query),
-    /// Chooses again.
-    Branch(#[serde(deserialize_with = "depth_limit::within")] Branch),
+    /// Runs a nested transaction.
+    Nested(#[serde(deserialize_with = "depth_limit::deserialize_nested")] ConditionalTxn),
 }
 
-/// What a branch came to.
+/// The result of a [`ConditionalTxn`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Branched {
-    /// The revision that wrote, or the present one if nothing was written.
+pub struct ConditionalTxnResult {
+    /// The revision of the write, or the current revision if nothing was written.
     pub revision: Revision,
-    /// Whether all compares held.
+    /// Whether all compares succeeded.
     pub succeeded: bool,
-    /// An answer for each operation that was done. `None` if they are too large for one answer, or were too large to be kept for a retry: the
-    /// transaction was done, and what it found can be read again at its revision.
+    /// One result per executed operation. `None` if the results were too large for one response or
+    /// for the deduplication table. The transaction was still applied, and its reads can be
+    /// repeated at `revision`.
     #[serde(deserialize_with = "op_limit::results")]
     pub results: Option<Vec<OperationResult>>,
 }
 
-/// What one operation came to.
+/// The result of one operation.
 ///
-/// All pages and previous rows of one transaction together are limited as one page is; what is beyond the limit is left out, and said to be.
+/// The pages and previous rows of one transaction share the size limit of a single page. Data
+/// beyond the limit is omitted, and the result indicates the omission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationResult {
-    /// Of a put: what was there before, if that was asked for and there was anything; without its document if that is beyond the limit.
+    /// The result of a put: the previous row, if it was requested and existed. Its document is
+    /// omitted if it exceeds the size limit.
     Put(Option<Row>),
-    /// Of a deletion.
+    /// The result of a delete.
     Deleted {
-        /// How many keys.
+        /// The number of deleted keys.
         count: u64,
-        /// What was there before, if that was asked for: fewer than `count` if they are too large for one answer.
+        /// The deleted rows, if requested. Has fewer than `count` entries if they exceed the size
+        /// limit.
         #[serde(deserialize_with = "bounded_vec::at_most::<20_000, _, _>")]
         previous: Vec<Row>,
     },
-    /// Of a query.
+    /// The result of a query.
     Found(Page),
-    /// Of a branch within: whether its compares held, and an answer for each operation that was done.
-    Branch {
-        /// Whether all compares held.
+    /// The result of a nested transaction.
+    Nested {
+        /// Whether all compares succeeded.
         succeeded: bool,
-        /// The answers.
-        #[serde(deserialize_with = "op_limit::results_within")]
+        /// One result per executed operation.
+        #[serde(deserialize_with = "op_limit::nested_results")]
         results: Vec<OperationResult>,
     },
 }
 
-/// Why a branch is not proposed. [`Branch::check`] finds all of it but [`BranchError::LookedAt`], for which one has to know what there is.
+/// The reason a conditional transaction is rejected before it is proposed.
+/// [`ConditionalTxn::check`] detects all of these except
+/// [`ConditionalTxnError::TooManyKeysScanned`], which depends on the stored data.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum BranchError {
-    /// Too many compares, or operations of one way.
-    #[error("a transaction of {0} operations is beyond the limit of {MAX_OPERATIONS}")]
+pub enum ConditionalTxnError {
+    /// Too many compares, or too many operations on one execution path.
+    #[error("transaction has {0} operations, exceeding the limit of {MAX_OPERATIONS}")]
     Operations(usize),
-    /// Too many compares and operations, over all branches within.
-    #[error("a transaction of {0} compares and operations in all its branches is beyond the limit of {MAX_WITHIN}")]
-    Within(usize),
+    /// Too many compares and operations, including nested ones.
+    #[error(
+        "transaction has {0} compares and operations across all branches, exceeding the limit of \
+         {MAX_TOTAL_OPERATIONS}"
+    )]
+    TotalOperations(usize),
     /// Too large.
-    #[error("a transaction of {0} bytes is beyond the limit of {MAX_TXN}")]
+    #[error("transaction is {0} bytes, exceeding the limit of {MAX_TXN}")]
     Bytes(usize),
     /// Nested too deeply.
-    #[error("branches are nested at most {MAX_DEPTH} deep")]
+    #[error("transaction exceeds the maximum nesting depth of {MAX_DEPTH}")]
     Depth,
-    /// It looks at too much: every node would be busy with that.
-    #[error(
-        "a transaction may look at {MAX_LOOKED_AT} keys, and this one looks at more: compare and count smaller ranges"
-    )]
-    LookedAt,
-    /// One way through it writes a key twice.
+    /// The transaction scans too many keys, which would stall every node.
+    #[error("transaction scans more than the limit of {MAX_SCANNED_KEYS} keys: compare and count smaller ranges")]
+    TooManyKeysScanned,
+    /// One execution path writes a key twice.
     #[error("{0} is written twice in one transaction")]
     DuplicateKey(Key),
 }
 
-impl Branch {
-    /// A branch that does nothing yet.
+impl ConditionalTxn {
+    /// Creates an empty transaction.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -204,14 +214,14 @@ impl Branch {
         self
     }
 
-    /// Adds an operation that is done if all compares hold.
+    /// Adds an operation to run if all compares succeed.
     #[must_use]
     pub fn then(mut self, operation: Operation) -> Self {
         self.then.push(operation);
         self
     }
 
-    /// Adds an operation that is done if a compare does not hold.
+    /// Adds an operation to run if any compare fails.
     #[must_use]
     pub fn otherwise(mut self, operation: Operation) -> Self {
         self.otherwise.push(operation);
@@ -220,13 +230,13 @@ impl Branch {
 }
 
 impl Operation {
-    /// Creates or replaces, without a lease, and asks for nothing back.
+    /// Creates a put that has no lease and does not return the previous row.
     #[must_use]
     pub const fn put(key: Key, document: Document) -> Self {
         Self::Put { key, document, lease: None, previous: false }
     }
 
-    /// Deletes, and asks for nothing but how many.
+    /// Creates a delete that returns only the number of deleted keys.
     #[must_use]
     pub const fn delete(range: KeyRange) -> Self {
         Self::Delete { range, previous: false }
@@ -234,7 +244,7 @@ impl Operation {
 }
 
 impl Operator {
-    /// Whether a key's property stands so to the target's.
+    /// Applies the operator to `property` and `target`.
     #[must_use]
     pub fn holds<T: Ord + ?Sized>(self, property: &T, target: &T) -> bool {
         match self {
@@ -247,7 +257,7 @@ impl Operator {
 }
 
 impl Comparison {
-    /// Whether it holds for one key; `None` is a key that was never written.
+    /// Evaluates the comparison for one key. `None` represents an absent key.
     #[must_use]
     pub fn holds(&self, row: Option<&Row>) -> bool {
         let number = |property: fn(&Row) -> u64, target: u64| self.operator.holds(&row.map_or(0, property), &target);

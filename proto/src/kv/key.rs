@@ -1,49 +1,52 @@
-//! Where an object lives in the store: `/<group>/<resource>/<namespace>/<name>`.
+//! Store keys: `/<group>/<resource>/<namespace>/<name>`.
 //!
-//! The core group is written `core`; cluster-scoped objects have `_` for a namespace, which no namespace can be named.
+//! The core group is written as `core`. Cluster-scoped objects use the namespace `_`, which is not
+//! a valid namespace name.
 //!
-//! Invariant: a key has exactly four parts, none empty, none with a `/`; keys of one kind, and of one namespace of it, are adjacent.
+//! Invariant: a key has exactly four non-empty segments without `/`. Keys of one kind, and of one
+//! namespace within it, sort adjacently.
 
 use std::{borrow::Borrow, fmt, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Visitor};
 use thiserror::Error;
 
-/// What stands for the namespace of a cluster-scoped object.
+/// The namespace segment of cluster-scoped objects.
 pub const CLUSTER_SCOPE: &str = "_";
 
-/// The longest key, in bytes: four names of 253 bytes, as long as Kubernetes lets a name be, and their slashes.
+/// Maximum key length in bytes: four names of Kubernetes' maximum of 253 bytes, each with a slash.
 pub const MAX_KEY: usize = 4 * 254;
 
 /// A key of the store. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<str>);
 
-/// Why a text is no key.
+/// The reason a key is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum KeyError {
-    /// Not four non-empty parts behind a slash each.
-    #[error("a key is `/group/resource/namespace/name`, not `{0}`")]
-    Shape(String),
+    /// The key does not consist of four non-empty, slash-prefixed segments.
+    #[error("invalid key `{0}`: expected `/group/resource/namespace/name`")]
+    Format(String),
     /// Too long.
-    #[error("a key has at most {MAX_KEY} bytes, this one has {0}")]
+    #[error("key is {0} bytes, exceeding the limit of {MAX_KEY}")]
     Length(usize),
 }
 
 impl Key {
-    /// The key of an object; the empty group is the core group, no namespace means cluster-scoped.
+    /// Builds an object's key. An empty group means the core group, and no namespace means cluster
+    /// scope.
     ///
     /// # Errors
-    /// If a part is empty, holds a `/`, or the whole is longer than [`MAX_KEY`].
+    /// Fails if a segment is empty or contains `/`, or if the key is longer than [`MAX_KEY`].
     pub fn new(group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Result<Self, KeyError> {
         let group = if group.is_empty() { "core" } else { group };
         Self::parse(&format!("/{group}/{resource}/{}/{name}", namespace.unwrap_or(CLUSTER_SCOPE)))
     }
 
-    /// Reads a key from its text.
+    /// Parses a key.
     ///
     /// # Errors
-    /// As [`Key::new`].
+    /// Same as [`Key::new`].
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         if text.len() > MAX_KEY {
             return Err(KeyError::Length(text.len()));
@@ -52,10 +55,10 @@ impl Key {
             let mut parts = rest.split('/');
             parts.by_ref().take(4).filter(|part| !part.is_empty()).count() == 4 && parts.next().is_none()
         });
-        if shape { Ok(Self(text.into())) } else { Err(KeyError::Shape(text.to_owned())) }
+        if shape { Ok(Self(text.into())) } else { Err(KeyError::Format(text.to_owned())) }
     }
 
-    /// The whole key as text.
+    /// Returns the key as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -105,7 +108,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Keys are ordered and hashed as their texts are, so that ordered maps of keys can be asked for a range of texts.
+/// Keys compare and hash like their text, so ordered maps of keys support string range lookups.
 impl Borrow<str> for Key {
     fn borrow(&self) -> &str {
         &self.0
@@ -121,8 +124,8 @@ impl Serialize for Key {
 
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Text;
-        impl Visitor<'_> for Text {
+        struct KeyVisitor;
+        impl Visitor<'_> for KeyVisitor {
             type Value = Key;
 
             fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -133,7 +136,7 @@ impl<'de> Deserialize<'de> for Key {
                 Key::parse(text).map_err(E::custom)
             }
         }
-        deserializer.deserialize_str(Text)
+        deserializer.deserialize_str(KeyVisitor)
     }
 }
 
@@ -142,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_gives_back_its_parts() {
+    fn key_exposes_its_segments() {
         let pod = Key::new("", "pods", Some("default"), "web-1").unwrap();
         assert_eq!(pod.as_str(), "/core/pods/default/web-1");
         assert_eq!((pod.group(), pod.resource(), pod.namespace(), pod.name()), ("", "pods", Some("default"), "web-1"));
@@ -151,9 +154,9 @@ mod tests {
     }
 
     #[test]
-    fn what_has_not_four_parts_is_no_key() {
+    fn malformed_keys_are_rejected() {
         for text in ["", "/", "/a/b/c", "a/b/c/d", "/a/b/c/d/e", "/a//c/d", "/a/b/c/"] {
-            assert_eq!(Key::parse(text), Err(KeyError::Shape(text.to_owned())));
+            assert_eq!(Key::parse(text), Err(KeyError::Format(text.to_owned())));
         }
         assert_eq!(Key::parse(&format!("/a/b/c/{}", "x".repeat(MAX_KEY))), Err(KeyError::Length(MAX_KEY + 7)));
     }

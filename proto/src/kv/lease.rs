@@ -1,9 +1,10 @@
-//! Leases: claims that end by themselves unless somebody keeps them alive.
+//! Leases: grants that expire unless they are renewed.
 //!
-//! Keys that are attached to a lease are deleted with it, all in one revision. Whoever holds a lease keeps it alive by telling the leader,
-//! which remembers that in memory only; that a lease has ended is a command like any other.
+//! Keys attached to a lease are deleted with it in one revision. The lease holder sends keep-alives
+//! to the leader, which tracks them only in memory. Expiry is an ordinary Raft command.
 //!
-//! Invariant: a time to live is between [`MIN_TTL`] and [`MAX_TTL`]; nobody measures it with a clock that people set.
+//! Invariant: a TTL is between [`MIN_TTL`] and [`MAX_TTL`], and is never measured with the wall
+//! clock.
 
 use std::num::NonZeroU64;
 
@@ -12,21 +13,21 @@ use thiserror::Error;
 
 use crate::{codec::bounded_vec, kv::key::Key};
 
-/// The shortest time to live, in seconds.
+/// Minimum TTL in seconds.
 pub const MIN_TTL: u64 = 1;
 
-/// The longest time to live, in seconds: a year.
+/// Maximum TTL in seconds: one year.
 pub const MAX_TTL: u64 = 365 * 24 * 3600;
 
-/// The most keys that may be attached to one lease: they are deleted together.
+/// Maximum number of keys attached to one lease. They are all deleted in one revision.
 pub const MAX_LEASE_KEYS: u32 = 10_000;
 
-/// A lease, by the number that whoever asked for it chose. Never zero.
+/// A non-zero lease ID, chosen by the client that requested the lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseId(pub NonZeroU64);
 
 impl LeaseId {
-    /// The lease of a number; `None` for zero, which stands for no lease.
+    /// Creates a lease ID. Returns `None` for zero, which means no lease.
     #[must_use]
     pub fn new(number: u64) -> Option<Self> {
         NonZeroU64::new(number).map(Self)
@@ -39,9 +40,9 @@ impl std::fmt::Display for LeaseId {
     }
 }
 
-/// A time to live that no lease can have.
+/// A TTL outside the allowed range.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("a lease lives for {MIN_TTL} to {MAX_TTL} seconds, not for {0}")]
+#[error("lease TTL must be between {MIN_TTL} and {MAX_TTL} seconds, got {0}")]
 pub struct TtlError(pub u64);
 
 /// Checks a time to live, in seconds.
@@ -52,14 +53,14 @@ pub fn check_ttl(seconds: u64) -> Result<(), TtlError> {
     if (MIN_TTL..=MAX_TTL).contains(&seconds) { Ok(()) } else { Err(TtlError(seconds)) }
 }
 
-/// A lease as it is shown.
+/// A lease as reported to clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Which.
+    /// The lease ID.
     pub id: LeaseId,
-    /// For how long it is granted, in seconds.
+    /// The granted TTL in seconds.
     pub ttl_seconds: u64,
-    /// How long it lives on if nobody keeps it alive, in milliseconds.
+    /// The time until the lease expires without a keep-alive, in milliseconds.
     pub remaining_millis: u64,
     /// The keys that are attached to it, in order; at most [`MAX_LEASE_KEYS`].
     #[serde(deserialize_with = "bounded_vec::at_most::<20_000, _, _>")]
@@ -71,16 +72,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_of_no_or_absurd_length_is_refused_with_the_limits() {
+    fn out_of_range_ttl_is_rejected() {
         for seconds in [0, MAX_TTL + 1, u64::MAX] {
             let error = check_ttl(seconds).unwrap_err();
-            assert_eq!(error.to_string(), format!("a lease lives for 1 to 31536000 seconds, not for {seconds}"));
+            assert_eq!(error.to_string(), format!("lease TTL must be between 1 and 31536000 seconds, got {seconds}"));
         }
         assert_eq!((check_ttl(MIN_TTL), check_ttl(MAX_TTL)), (Ok(()), Ok(())));
     }
 
     #[test]
-    fn zero_is_no_lease_on_the_wire_either() {
+    fn zero_lease_id_does_not_decode() {
         use crate::codec::{self, cap};
         assert_eq!(LeaseId::new(0), None);
         assert!(codec::decode::<LeaseId>(&[codec::VERSION, 0], cap::CONTROL).is_err());

@@ -1,6 +1,7 @@
-//! Questions to the store: the rows of a range, at present or at an older revision, a page at a time.
+//! Paginated range queries at the current or an older MVCC revision.
 //!
-//! Invariant: a page has at most [`MAX_PAGE`] rows and, unless it is one row, [`MAX_PAGE_BYTES`]; whatever is left out, `more` says so.
+//! Invariant: a page has at most [`MAX_PAGE`] rows and, unless it is a single row, at most
+//! [`MAX_PAGE_BYTES`]. `more` is set whenever rows were omitted.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,62 +15,64 @@ use crate::{
     },
 };
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Read {
-    /// Sees every write that was acknowledged before it was asked for.
+pub enum ReadConsistency {
+    /// Observes every write that was acknowledged before the read started.
     Linearizable,
-    /// What this node has, also when it is cut off.
+    /// Reads the node's local state, even if the node is partitioned.
     Stale,
     /// At least this revision.
     AtLeast(Revision),
 }
 
-/// The most rows of one page.
+/// Maximum number of rows in one page.
 pub const MAX_PAGE: u32 = 10_000;
 
-/// The most bytes of one page, unless its only row has more: a page and what surrounds it fit into one frame.
+/// Maximum size of a page in bytes, unless its only row is larger. A page and its envelope fit into
+/// one frame.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
 
-/// Asks for a range.
+/// A range query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Query {
-    /// Which keys.
+    /// The keys to read.
     pub range: KeyRange,
-    /// At most so many rows; 0: as many as a page may have.
+    /// Maximum number of rows. 0 means the page limit.
     pub limit: u32,
-    /// As of this revision; `None`: at present.
+    /// The revision to read at. `None` means the current revision.
     pub at: Option<Revision>,
-    /// What of them.
+    /// The data to return.
     pub select: Select,
 }
 
-/// What a query wants to know of the keys in its range.
+/// The data that a query returns for its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Select {
-    /// Everything.
+    /// Complete rows.
     Rows,
-    /// Everything but the documents.
+    /// Rows without their documents.
     Keys,
-    /// How many there are. Neither the limit nor that of a page applies.
+    /// Only the number of keys. Neither `limit` nor the page limit applies.
     Count,
 }
 
 /// Rows of a range, in the order of their keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Page {
-    /// The store's revision when the question was answered, also if it was about an older one.
+    /// The store's revision when the query ran, even if it read an older revision.
     pub revision: Revision,
     /// The rows.
     #[serde(deserialize_with = "bounded_vec::at_most::<20_000, _, _>")]
     pub rows: Vec<Row>,
-    /// Whether the range has more rows behind these: the next page is of [`KeyRange::after`] the last key, at the same revision.
+    /// Whether more rows follow. To continue, query [`KeyRange::after`] the last key at the same
+    /// revision.
     pub more: bool,
-    /// How many keys there are, for [`Select::Count`]; otherwise how many rows this page has.
+    /// The number of keys for [`Select::Count`], otherwise the number of rows in this page.
     pub count: u64,
 }
 
-/// A key, and what the store knows of it.
+/// A key with its metadata and value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     /// The key.
@@ -78,58 +81,59 @@ pub struct Row {
     pub created: Revision,
     /// The revision that last wrote it.
     pub modified: Revision,
-    /// How often it was written since it was created; 1 at first.
+    /// The number of writes since the key was created, starting at 1.
     pub version: u64,
     /// The lease it is attached to.
     pub lease: Option<LeaseId>,
-    /// Its document; `None` if it was not asked for.
+    /// The value, or `None` if it was not requested.
     pub document: Option<Document>,
 }
 
 impl Query {
-    /// Asks for all rows of a range at present, as many as a page may have.
+    /// Creates a query for the first page of `range` at the current revision.
     #[must_use]
     pub const fn new(range: KeyRange) -> Self {
         Self { range, limit: 0, at: None, select: Select::Rows }
     }
 
-    /// As of a revision.
+    /// Sets the revision to read at.
     #[must_use]
     pub const fn at(mut self, revision: Revision) -> Self {
         self.at = Some(revision);
         self
     }
 
-    /// At most so many rows.
+    /// Sets the maximum number of rows.
     #[must_use]
     pub const fn limit(mut self, rows: u32) -> Self {
         self.limit = rows;
         self
     }
 
-    /// Less than everything.
+    /// Sets the data to return.
     #[must_use]
     pub const fn select(mut self, select: Select) -> Self {
         self.select = select;
         self
     }
 
-    /// How many rows its page has at most.
+    /// Returns the effective row limit.
     #[must_use]
-    pub fn rows(&self) -> u32 {
+    pub fn row_limit(&self) -> u32 {
         if self.limit == 0 { MAX_PAGE } else { self.limit.min(MAX_PAGE) }
     }
 }
 
 impl Row {
-    /// Its document with its revisions; `None` if the document was not asked for.
+    /// Returns the document with its revisions, or `None` if it was not requested.
     #[must_use]
     pub fn versioned(&self) -> Option<Versioned> {
         let document = self.document.clone()?;
         Some(Versioned { document, created: self.created, modified: self.modified })
     }
 
-    /// What it weighs in a page, in bytes: somewhat more than it takes on the wire.
+    /// Returns the bytes that the row counts towards the page limit, slightly more than its encoded
+    /// size.
     #[must_use]
     pub fn weight(&self) -> usize {
         64 + self.key.as_str().len() + self.document.as_ref().map_or(0, |document| document.0.len())

@@ -1,8 +1,9 @@
-//! A range of keys: what a query, a deletion, a compare or a watch is about.
+//! Key ranges for queries, deletes, compares and watches.
 //!
-//! Keys are ordered by their bytes. A range has a first text and an end that is left out; neither needs to be a key itself.
+//! Keys are ordered bytewise. A range is half-open, and its bounds need not be valid keys.
 //!
-//! Invariant: a range ends behind its beginning, also one that was read from the wire, and neither end is longer than [`MAX_BOUND`].
+//! Invariant: the end is greater than the start, and neither is longer than [`MAX_BOUND`]. This
+//! also holds for decoded ranges.
 
 use std::{fmt, ops::Bound};
 
@@ -11,10 +12,11 @@ use thiserror::Error;
 
 use crate::kv::key::{Key, MAX_KEY};
 
-/// The longest beginning or end of a range, in bytes: the end that follows the longest key is one byte longer than it.
+/// Maximum length of a range bound in bytes. The successor of the longest key is one byte longer
+/// than that key.
 pub const MAX_BOUND: usize = MAX_KEY + 1;
 
-/// Keys from `from` up to `to`, which is left out.
+/// The half-open key range from `from` (inclusive) to `to` (exclusive).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Bounds", into = "Bounds")]
 pub struct KeyRange {
@@ -22,23 +24,23 @@ pub struct KeyRange {
     to: Option<String>,
 }
 
-/// Why two texts bound no range.
+/// The reason a range is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RangeError {
-    /// No key could be in it.
-    #[error("a range ends behind its beginning, not at `{to}` when it begins at `{from}`")]
+    /// The end is not greater than the start.
+    #[error("invalid key range: end `{to}` must be greater than start `{from}`")]
     Backwards {
-        /// Where it begins.
+        /// The start of the range.
         from: String,
-        /// Where it ends.
+        /// The end of the range.
         to: String,
     },
     /// Too long.
-    #[error("the ends of a range have at most {MAX_BOUND} bytes, this one has {0}")]
+    #[error("key range bound is {0} bytes, exceeding the limit of {MAX_BOUND}")]
     Length(usize),
 }
 
-/// A range as it is sent.
+/// The unvalidated wire form of a range.
 #[derive(Serialize, Deserialize)]
 struct Bounds {
     from: String,
@@ -52,26 +54,26 @@ impl KeyRange {
         Self { from: key.as_str().to_owned(), to: Some(format!("{key}\0")) }
     }
 
-    /// Every key that begins with a text; with the empty one, all.
+    /// Creates the range of all keys with `prefix`. An empty prefix matches every key.
     ///
     /// # Errors
-    /// If the text is longer than [`MAX_BOUND`].
+    /// Fails if the prefix is longer than [`MAX_BOUND`].
     pub fn prefix(prefix: &str) -> Result<Self, RangeError> {
-        Self::new(prefix.to_owned(), behind_all(prefix))
+        Self::new(prefix.to_owned(), prefix_end(prefix))
     }
 
-    /// From the first text up to the second, which is left out.
+    /// Creates the range from `from` (inclusive) to `to` (exclusive).
     ///
     /// # Errors
-    /// If no key could be in it, or a text is longer than [`MAX_BOUND`].
+    /// Fails if the range is empty or a bound is longer than [`MAX_BOUND`].
     pub fn between(from: &str, to: &str) -> Result<Self, RangeError> {
         Self::new(from.to_owned(), Some(to.to_owned()))
     }
 
-    /// Every key from a text on.
+    /// Creates the range of all keys at or after `from`.
     ///
     /// # Errors
-    /// If the text is longer than [`MAX_BOUND`].
+    /// Fails if `from` is longer than [`MAX_BOUND`].
     pub fn starting_at(from: &str) -> Result<Self, RangeError> {
         Self::new(from.to_owned(), None)
     }
@@ -82,7 +84,8 @@ impl KeyRange {
         Self { from: String::new(), to: None }
     }
 
-    /// What is left of it behind a key: where the next page of a query begins. `None` if nothing is.
+    /// Returns the part of the range after `key`, for the next page of a query. Returns `None` if
+    /// it is empty.
     #[must_use]
     pub fn after(&self, key: &Key) -> Option<Self> {
         let from = format!("{key}\0").max(self.from.clone());
@@ -98,19 +101,19 @@ impl KeyRange {
         }
     }
 
-    /// The text it begins with.
+    /// Returns the inclusive start.
     #[must_use]
     pub fn from(&self) -> &str {
         &self.from
     }
 
-    /// The text it ends before; `None`: it goes on to the last key.
+    /// Returns the exclusive end, or `None` if the range is unbounded.
     #[must_use]
     pub fn to(&self) -> Option<&str> {
         self.to.as_deref()
     }
 
-    /// The two as bounds of keys' texts, for ordered maps.
+    /// Returns the bounds for a range lookup in an ordered map.
     #[must_use]
     pub fn bounds(&self) -> (Bound<&str>, Bound<&str>) {
         (Bound::Included(&self.from), self.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
@@ -122,27 +125,28 @@ impl KeyRange {
         key.as_str() >= self.from.as_str() && self.to.as_deref().is_none_or(|to| key.as_str() < to)
     }
 
-    /// The one key it is, if it was made of one.
+    /// Returns the key if this is a single-key range.
     #[must_use]
     pub fn single(&self) -> Option<Key> {
         let to = self.to.as_deref()?;
         (to.strip_suffix('\0') == Some(&self.from)).then(|| Key::parse(&self.from).ok()).flatten()
     }
 
-    /// Bytes of both ends.
+    /// Returns the total size of both bounds in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.from.len() + self.to.as_ref().map_or(0, String::len)
     }
 }
 
-/// The smallest text behind all that begin with `prefix`; `None` if there is no such text. The order of UTF-8 is that of its characters.
-fn behind_all(prefix: &str) -> Option<String> {
-    let mut kept = prefix.chars();
-    while let Some(last) = kept.next_back() {
-        // The range of characters steps over the surrogates, which are none.
+/// Returns the smallest string greater than all strings with `prefix`, if there is one. UTF-8 byte
+/// order equals character order.
+fn prefix_end(prefix: &str) -> Option<String> {
+    let mut chars = prefix.chars();
+    while let Some(last) = chars.next_back() {
+        // A `char` range skips the surrogates.
         if let Some(next) = (last..=char::MAX).nth(1) {
-            let mut end = kept.as_str().to_owned();
+            let mut end = chars.as_str().to_owned();
             end.push(next);
             return Some(end);
         }
@@ -154,7 +158,7 @@ impl fmt::Display for KeyRange {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.to {
             Some(to) => write!(formatter, "`{}` up to `{to}`", self.from),
-            None => write!(formatter, "`{}` and all behind it", self.from),
+            None => write!(formatter, "`{}` and all later keys", self.from),
         }
     }
 }
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_of_one_key_holds_that_key_alone() {
+    fn single_key_range_contains_only_that_key() {
         let range = KeyRange::key(&key("web"));
         assert!(range.contains(&key("web")));
         assert!(!range.contains(&key("web-1")) && !range.contains(&key("we")));
@@ -194,25 +198,30 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_holds_nothing_is_refused_and_says_why() {
+    fn empty_or_oversized_range_is_rejected() {
         let error = KeyRange::between("/b", "/a").unwrap_err();
-        assert_eq!(error.to_string(), "a range ends behind its beginning, not at `/a` when it begins at `/b`");
+        assert_eq!(error.to_string(), "invalid key range: end `/a` must be greater than start `/b`");
         assert!(KeyRange::between("/a", "/a").is_err());
         let error = KeyRange::prefix(&"x".repeat(MAX_BOUND + 1)).unwrap_err();
-        assert_eq!(error.to_string(), "the ends of a range have at most 1017 bytes, this one has 1018");
+        assert_eq!(error.to_string(), "key range bound is 1018 bytes, exceeding the limit of 1017");
     }
 
     #[test]
-    fn a_range_from_the_wire_is_checked_like_any_other() {
+    fn decoded_range_is_validated() {
         let sent = codec::encode(&("/b", Some("/a")), cap::CONTROL).unwrap();
-        assert!(codec::decode::<KeyRange>(&sent, cap::CONTROL).unwrap_err().to_string().contains("ends behind"));
+        assert!(
+            codec::decode::<KeyRange>(&sent, cap::CONTROL)
+                .unwrap_err()
+                .to_string()
+                .contains("must be greater than start")
+        );
         let range = KeyRange::between("/a", "/b").unwrap();
         let sent = codec::encode(&range, cap::CONTROL).unwrap();
         assert_eq!(codec::decode::<KeyRange>(&sent, cap::CONTROL).unwrap(), range);
     }
 
     #[test]
-    fn the_rest_of_a_range_begins_behind_the_last_key_that_was_seen() {
+    fn after_excludes_last_seen_key() {
         let range = KeyRange::prefix("/core/pods/a/").unwrap();
         let rest = range.after(&key("m")).unwrap();
         assert!(!rest.contains(&key("m")) && rest.contains(&key("m-1")));
@@ -221,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_of_the_last_characters_has_no_end() {
+    fn prefix_of_max_chars_is_unbounded() {
         assert_eq!(KeyRange::prefix("").unwrap(), KeyRange::all());
         assert_eq!(KeyRange::prefix("\u{10ffff}").unwrap().to(), None);
         assert_eq!(KeyRange::prefix("/a\u{d7ff}").unwrap().to(), Some("/a\u{e000}"));
@@ -229,7 +238,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_prefix_holds_exactly_the_keys_that_begin_with_it(prefix in "/[a-c\u{10fffe}\u{10ffff}]{0,3}", name in "[a-c\u{10fffe}\u{10ffff}]{1,4}") {
+        fn prefix_range_matches_starts_with(prefix in "/[a-c\u{10fffe}\u{10ffff}]{0,3}", name in "[a-c\u{10fffe}\u{10ffff}]{1,4}") {
             let key = Key::parse(&format!("/{name}/b/c/d")).unwrap();
             let range = KeyRange::prefix(&prefix).unwrap();
             prop_assert_eq!(range.contains(&key), key.as_str().starts_with(&prefix));

@@ -1,8 +1,10 @@
-//! All that may change the store: commands, and the transactions in them.
+//! Store commands and transactions: the only ways to change the store.
 //!
-//! Both are stored in the log and sent between nodes inside a version byte ([`crate::wire`]); variants are only ever added at the end.
+//! They are stored in the Raft log and sent between nodes in a versioned envelope
+//! ([`crate::wire`]), so new variants must be appended.
 //!
-//! Invariant: everything a command needs is in it. Applying it reads no clock, draws no random number and knows no kinds (D2).
+//! Invariant: applying a command is deterministic. It reads no clock, uses no randomness and does
+//! not depend on object kinds.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,16 +13,16 @@ use thiserror::Error;
 use crate::{
     ids::RequestId,
     kv::{
-        conditional_txn::{Branch, Branched, MAX_DELETED, op_limit},
+        conditional_txn::{ConditionalTxn, ConditionalTxnResult, MAX_DELETED, op_limit},
         key::Key,
         lease::{LeaseId, MAX_LEASE_KEYS},
     },
 };
 
-/// The most compares in one transaction, and the most writes, as in etcd.
+/// Maximum number of compares, and of writes, in one transaction, as in etcd.
 pub const MAX_OPERATIONS: usize = 128;
 
-/// The largest transaction, in bytes of its documents, as in etcd.
+/// Maximum size of a transaction's documents in bytes, as in etcd.
 pub const MAX_TXN: usize = 3 << 19;
 
 /// The store's counter. Every transaction that writes takes one; the first is 1.
@@ -37,57 +39,61 @@ impl std::fmt::Display for Revision {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Document(pub Bytes);
 
-/// Everything that may change the store. Variants are only ever added at the end, never reused.
+/// A command for the Raft state machine. New variants must be appended, and positions are never
+/// reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Applies a transaction once: `request` lets a retry find the answer to its first try.
+    /// Applies a transaction idempotently. A retry with the same `request` gets the original
+    /// outcome.
     Apply {
-        /// Chosen by whoever asked first.
+        /// The idempotency key, chosen by the client.
         request: RequestId,
-        /// What to apply.
+        /// The transaction.
         txn: Txn,
     },
-    /// Applies a transaction that chooses, once.
-    Branch {
-        /// Chosen by whoever asked first.
+    /// Applies a conditional transaction idempotently.
+    Conditional {
+        /// The idempotency key, chosen by the client.
         request: RequestId,
-        /// What to apply.
-        branch: Branch,
+        /// The transaction.
+        branch: ConditionalTxn,
     },
-    /// Lets go of what was before a revision: reads and watches of anything older are refused from then on.
+    /// Compacts the MVCC history before `revision`. Reads and watches of older revisions fail
+    /// afterwards.
     Compact {
-        /// Chosen by whoever asked first.
+        /// The idempotency key, chosen by the client.
         request: RequestId,
         /// The oldest revision that can still be read.
         revision: Revision,
     },
     /// Grants a lease.
     Grant {
-        /// Chosen by whoever asked first.
+        /// The idempotency key, chosen by the client.
         request: RequestId,
-        /// Chosen by whoever asked first, too.
+        /// The lease ID, chosen by the client.
         lease: LeaseId,
-        /// How long it lives unless it is kept alive: [`crate::lease::MIN_TTL`] to [`crate::lease::MAX_TTL`] seconds.
+        /// The TTL, from [`crate::lease::MIN_TTL`] to [`crate::lease::MAX_TTL`] seconds.
         ttl_seconds: u64,
     },
-    /// Ends a lease and deletes every key that is attached to it, under one revision.
+    /// Revokes a lease and deletes its attached keys in one revision.
     Revoke {
-        /// Chosen by whoever asked first.
+        /// The idempotency key, chosen by the client.
         request: RequestId,
-        /// Which.
+        /// The lease to revoke.
         lease: LeaseId,
-        /// Only if it is the one that was granted by this entry of the log: another may have been granted under its number since.
+        /// If set, revokes only the lease granted at this log index, because the ID may have been
+        /// reused since.
         granted: Option<u64>,
     },
 }
 
 impl Command {
-    /// Whose retry it may be.
+    /// Returns the command's idempotency key.
     #[must_use]
     pub const fn request(&self) -> RequestId {
         match self {
             Self::Apply { request, .. }
-            | Self::Branch { request, .. }
+            | Self::Conditional { request, .. }
             | Self::Compact { request, .. }
             | Self::Grant { request, .. }
             | Self::Revoke { request, .. } => *request,
@@ -95,7 +101,7 @@ impl Command {
     }
 }
 
-/// Writes that stand or fall together, and what must hold for them to stand.
+/// An atomic set of writes with preconditions.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Txn {
     /// All must hold, or nothing is written.
@@ -124,62 +130,65 @@ pub enum Write {
     Delete(Key),
 }
 
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Written, at this revision. A transaction that changes nothing answers with the present one.
+    /// The transaction was applied at this revision. A transaction that changes nothing returns the
+    /// current revision.
     Applied(Revision),
-    /// Not written: this key is no longer as it was seen. Decide anew.
+    /// The compare on this key failed and nothing was written. The caller should re-read and retry.
     Stale(Key),
 }
 
-/// What became of a command. Variants are only ever added at the end, never reused; the first two are those of [`Outcome`].
+/// The outcome of a command. New variants must be appended, and positions are never reused. The
+/// first two match [`Outcome`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandOutcome {
-    /// Of a transaction: written, at this revision. One that changes nothing answers with the present one.
+    /// The transaction was applied at this revision. A transaction that changes nothing returns the
+    /// current revision.
     Applied(Revision),
-    /// Of a transaction: not written, since this key is no longer as it was seen.
+    /// The compare on this key failed and nothing was written.
     Stale(Key),
-    /// Of a transaction that chooses.
-    Branched(Branched),
+    /// The result of a conditional transaction.
+    Conditional(ConditionalTxnResult),
     /// The oldest revision that can be read from now on.
     Compacted(Revision),
     /// The lease is granted.
     Granted,
-    /// The lease has ended; the revision that deleted its keys, or the present one if it had none.
+    /// The lease was revoked at this revision, or the current revision if it had no keys.
     Revoked(Revision),
-    /// Nothing was done.
-    Refused(CommandRefusal),
+    /// The command was rejected and had no effect.
+    Rejected(CommandRejection),
 }
 
-/// Why nothing was done: found out by the state machine, the same on every node.
+/// The reason the state machine rejected a command. It is the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum CommandRefusal {
-    /// It is about a revision that is no longer kept.
+pub enum CommandRejection {
+    /// The requested revision has been compacted.
     #[error("revisions before {oldest} are compacted")]
     Compacted {
         /// The oldest revision that can be read.
         oldest: Revision,
     },
-    /// It is about a revision that is yet to come.
-    #[error("revision {asked} is yet to come: the store is at {at}")]
+    /// The requested revision does not exist yet.
+    #[error("revision {requested} is a future revision: the store is at {current}")]
     FutureRevision {
-        /// Which.
-        asked: Revision,
-        /// The newest.
-        at: Revision,
+        /// The requested revision.
+        requested: Revision,
+        /// The current revision.
+        current: Revision,
     },
-    /// There is no such lease: it was never granted, or has ended.
-    #[error("there is no lease {0}: it was never granted, or has ended")]
+    /// The lease was never granted, or has expired or been revoked.
+    #[error("lease {0} not found: it was never granted, or has expired or been revoked")]
     NoSuchLease(LeaseId),
-    /// The lease is granted already.
-    #[error("lease {0} is granted already: choose another number")]
+    /// A lease with this ID already exists.
+    #[error("lease {0} already exists: choose another ID")]
     LeaseExists(LeaseId),
-    /// The lease has all the keys it may have.
-    #[error("lease {0} has {MAX_LEASE_KEYS} keys, which is the limit")]
+    /// The lease has reached its key limit.
+    #[error("lease {0} has reached the limit of {MAX_LEASE_KEYS} keys")]
     LeaseFull(LeaseId),
-    /// A deletion of more keys than a transaction may delete.
-    #[error("a deletion of more than {MAX_DELETED} keys is beyond the limit of {MAX_DELETED}: delete smaller ranges")]
+    /// The transaction deletes too many keys.
+    #[error("transaction deletes more than the limit of {MAX_DELETED} keys: delete smaller ranges")]
     TooManyDeleted,
 }
 
@@ -193,7 +202,7 @@ impl From<Outcome> for CommandOutcome {
 }
 
 impl Txn {
-    /// A transaction that does nothing yet.
+    /// Creates an empty transaction.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -206,19 +215,19 @@ impl Txn {
         self
     }
 
-    /// Creates an object: refused as stale if the key exists.
+    /// Creates an object. The transaction is stale if the key exists.
     #[must_use]
     pub fn create(self, key: Key, document: Document) -> Self {
         self.expect(key.clone(), None).put(key, document)
     }
 
-    /// Replaces an object that was last written at `seen`: refused as stale if it has been written since.
+    /// Replaces an object. The transaction is stale unless the object was last modified at `seen`.
     #[must_use]
     pub fn update(self, key: Key, seen: Revision, document: Document) -> Self {
         self.expect(key.clone(), Some(seen)).put(key, document)
     }
 
-    /// Deletes an object that was last written at `seen`: refused as stale if it has been written since.
+    /// Deletes an object. The transaction is stale unless the object was last modified at `seen`.
     #[must_use]
     pub fn remove(self, key: Key, seen: Revision) -> Self {
         self.expect(key.clone(), Some(seen)).delete(key)
@@ -238,13 +247,15 @@ impl Txn {
         self
     }
 
-    /// Compares or writes, whichever are more; at most [`MAX_OPERATIONS`] are accepted.
+    /// Returns the larger of the compare and write counts, which must not exceed
+    /// [`MAX_OPERATIONS`].
     #[must_use]
-    pub fn longest(&self) -> usize {
+    pub fn max_list_len(&self) -> usize {
         self.compares.len().max(self.writes.len())
     }
 
-    /// Compares and writes together. Whoever makes one transaction of several steps keeps this within [`MAX_OPERATIONS`], which is always taken.
+    /// Returns the sum of compares and writes. Callers that batch steps keep it within
+    /// [`MAX_OPERATIONS`], which is always accepted.
     #[must_use]
     pub fn operations(&self) -> usize {
         self.compares.len() + self.writes.len()
@@ -287,7 +298,7 @@ pub struct Change {
     pub now: Option<Versioned>,
 }
 
-/// A document with the revisions the store knows of it.
+/// A document with its create and modify revisions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioned {
     /// The document.

@@ -1,6 +1,7 @@
-//! Watches: what to be told of, and what one is told.
+//! Watch requests and events of the key-value store.
 //!
-//! Invariant: an [`Update`] is all that one revision did within the watch's range and filters, never a part of it.
+//! Invariant: an [`Update`] contains all events of one revision that match the watch's range and
+//! filters.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,45 +15,46 @@ use crate::{
     },
 };
 
-/// The shortest time after which a watch says how far it has come, in milliseconds.
+/// Minimum interval between progress notifications in milliseconds.
 pub const MIN_PROGRESS: u64 = 100;
 
-/// Asks to be told of changes.
+/// A request to watch a key range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchSpec {
-    /// Of which keys.
+    /// The keys to watch.
     pub range: KeyRange,
-    /// From when on.
+    /// The start position.
     pub from: WatchFrom,
-    /// Leaves puts out.
+    /// Whether to filter out puts.
     pub no_puts: bool,
-    /// Leaves deletions out.
+    /// Whether to filter out deletes.
     pub no_deletes: bool,
-    /// Whether to be told what was there before, too.
+    /// Whether to include the previous rows.
     pub previous: bool,
-    /// Says after so many milliseconds without an update how far the watch has come, at least [`MIN_PROGRESS`]; `None`: never.
+    /// The idle time in milliseconds after which a progress notification is sent, at least
+    /// [`MIN_PROGRESS`]. `None` disables them.
     pub progress_millis: Option<u64>,
 }
 
-/// From when on.
+/// The start position of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchFrom {
-    /// What is newer than the state of the node that is asked.
+    /// After the serving node's current revision.
     Now,
-    /// What is newer than this revision, past or future.
+    /// After this revision, which may be in the past or the future.
     After(Revision),
 }
 
-/// What a watch is told.
+/// A message delivered to a watcher.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Delivery {
-    /// What one revision did.
+    /// The events of one revision.
     Update(Update),
-    /// There is nothing up to this revision that was not delivered: a watch may be resumed after it.
+    /// All events up to this revision were delivered, so the watch can resume after it.
     Progress(Revision),
 }
 
-/// What one revision did.
+/// The events of one revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Update {
     /// The revision.
@@ -62,19 +64,19 @@ pub struct Update {
     pub events: Vec<Event>,
 }
 
-/// What happened to one key.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// The key.
     pub key: Key,
-    /// What it is now; `None` if it was deleted.
+    /// The new row, or `None` if the key was deleted.
     pub now: Option<Row>,
-    /// What it was before. `None` if it did not exist, if that was not asked for, or if that revision is compacted.
+    /// The previous row. `None` if it did not exist, was not requested or has been compacted.
     pub before: Option<Row>,
 }
 
 impl WatchSpec {
-    /// Asks to be told of everything that happens in a range.
+    /// Creates an unfiltered watch on `range`.
     #[must_use]
     pub const fn new(range: KeyRange, from: WatchFrom) -> Self {
         Self { range, from, no_puts: false, no_deletes: false, previous: false, progress_millis: None }
@@ -82,20 +84,20 @@ impl WatchSpec {
 
     /// Whether an event is within range and filters.
     #[must_use]
-    pub fn wants(&self, event: &Event) -> bool {
+    pub fn matches(&self, event: &Event) -> bool {
         let filtered = if event.now.is_some() { self.no_puts } else { self.no_deletes };
         !filtered && self.range.contains(&event.key)
     }
 }
 
 impl Event {
-    /// Whether the key was created by it.
+    /// Returns whether the event created the key.
     #[must_use]
     pub fn is_create(&self) -> bool {
         self.now.as_ref().is_some_and(|row| row.created == row.modified)
     }
 
-    /// What it weighs in a buffer, in bytes.
+    /// Returns the bytes that the event counts towards a buffer limit.
     #[must_use]
     pub fn weight(&self) -> usize {
         let row = |row: &Option<Row>| row.as_ref().map_or(0, Row::weight);
@@ -104,7 +106,7 @@ impl Event {
 }
 
 impl Update {
-    /// The same as changes.
+    /// Converts the events to [`Change`]s.
     pub fn changes(&self) -> impl Iterator<Item = Change> + '_ {
         self.events.iter().map(|event| Change {
             revision: self.revision,

@@ -1,36 +1,36 @@
-//! How much of its machine a loop may take that looks at everything whenever anything changes.
+//! Duty cycle rate limit for loops that rescan all state on every change.
 //!
-//! One that looks again at once would do nothing else while much changes, and take the time from those who cause the changes. One that rests
-//! meanwhile finds all of them at the next look.
+//! Without a delay, such a loop would run continuously under churn and take CPU time from the
+//! writers. With a delay, the next pass handles all accumulated changes at once.
 //!
-//! Invariant: whoever had little to do does not rest, and nobody rests for longer than [`LONGEST`].
+//! Invariant: short bursts of work cause no delay, and no delay exceeds [`MAX_DELAY`].
 
 use std::time::Duration;
 
 use crate::clock::Instant;
 
-/// A loop may take one part in so many of the time.
-const PART: u32 = 10;
+/// A loop may be busy for one part in this many of the elapsed time.
+const DUTY_DIVISOR: u32 = 10;
 
-/// So much time counts as rested beforehand: a tenth of it may be worked at one go.
+/// Idle time credited in advance. It allows a burst of work one tenth as long.
 const CREDIT: Duration = Duration::from_millis(200);
 
-/// The longest rest.
-pub const LONGEST: Duration = Duration::from_millis(150);
+/// Maximum delay between passes.
+pub const MAX_DELAY: Duration = Duration::from_millis(150);
 
-/// What a loop has worked, and whether that is made up for.
+/// Tracks a loop's busy time and computes the delay that compensates for it.
 #[derive(Debug, Default)]
 pub struct DutyCycle {
-    /// When it is.
-    even: Instant,
+    /// The time at which all recorded work is compensated.
+    balanced_at: Instant,
 }
 
 impl DutyCycle {
-    /// Takes note of a piece of work; when the next one may begin, which may be at once.
-    pub fn worked(&mut self, begun: Instant, ended: Instant) -> Instant {
-        let even = self.even.max(begun) + ended.since(begun) * PART;
-        self.even = even.min(ended + CREDIT + LONGEST);
-        self.even - CREDIT
+    /// Records one pass and returns the earliest start of the next, which may be in the past.
+    pub fn record_work(&mut self, started: Instant, ended: Instant) -> Instant {
+        let even = self.balanced_at.max(started) + ended.since(started) * DUTY_DIVISOR;
+        self.balanced_at = even.min(ended + CREDIT + MAX_DELAY);
+        self.balanced_at - CREDIT
     }
 }
 
@@ -43,22 +43,22 @@ mod tests {
     }
 
     #[test]
-    fn a_few_short_looks_follow_each_other_at_once_and_many_take_a_tenth_of_the_time() {
-        let (mut duty, mut now, mut rested) = (DutyCycle::default(), at(1000), Vec::new());
+    fn allows_burst_then_limits_to_ten_percent() {
+        let (mut duty, mut now, mut delayed) = (DutyCycle::default(), at(1000), Vec::new());
         for _ in 0..100 {
             let ended = now + Duration::from_millis(5);
-            let next = duty.worked(now, ended).max(ended);
-            rested.push(next > ended);
+            let next = duty.record_work(now, ended).max(ended);
+            delayed.push(next > ended);
             now = next;
         }
-        assert_eq!(rested.iter().position(|rested| *rested), Some(4));
+        assert_eq!(delayed.iter().position(|delayed| *delayed), Some(4));
         assert_eq!(now.since(at(1000)), Duration::from_millis(100 * 5 * 10 - 200));
     }
 
     #[test]
-    fn one_long_look_is_followed_by_no_more_than_the_longest_rest_and_forgotten_after_that() {
+    fn long_pass_delays_at_most_max_delay() {
         let mut duty = DutyCycle::default();
-        assert_eq!(duty.worked(at(1000), at(9000)), at(9000) + LONGEST);
-        assert!(duty.worked(at(9500), at(9510)) <= at(9510));
+        assert_eq!(duty.record_work(at(1000), at(9000)), at(9000) + MAX_DELAY);
+        assert!(duty.record_work(at(9500), at(9510)) <= at(9510));
     }
 }

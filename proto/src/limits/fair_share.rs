@@ -1,10 +1,13 @@
-//! Who holds how much of what there is only so much of: connections, handshakes, questions that wait for others.
+//! Fair-share concurrency limiter, keyed by client IP, for connections, handshakes and forwarded
+//! DNS queries.
 //!
-//! An address gets another place only while more are free than it has, as queues share the memory of a switch (Choudhury and Hahne: Dynamic Queue
-//! Length Thresholds for Shared-Memory Packet Switches, 1998). One that is alone may have half of them, and it takes many to leave nothing for others.
+//! Unlike a rate limit, it bounds the permits held at one time. A client gets a permit only while
+//! more permits are free than it already holds. One client can therefore take at most half, and
+//! exhausting the limiter takes many clients. See Choudhury and Hahne, "Dynamic Queue Length
+//! Thresholds for Shared-Memory Packet Switches" (1998).
 //!
-//! Invariant: no more places are taken than there are, in all and by one address; each is given back when it is dropped. An address that holds none
-//! is forgotten, so that counting itself cannot fill the memory.
+//! Invariant: neither the total nor the per-address limit is exceeded, and dropping a permit
+//! releases it. An address without permits has no entry, so memory use is bounded.
 
 use std::{
     collections::BTreeMap,
@@ -12,74 +15,74 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Places, and how many of them each address has taken. Clones share them.
+/// A pool of permits with per-address accounting. Clones share the pool.
 #[derive(Debug, Clone)]
-pub struct Places {
-    all: usize,
-    each: usize,
-    taken: Arc<Mutex<Taken>>,
+pub struct FairShareLimiter {
+    capacity: usize,
+    max_per_address: usize,
+    counts: Arc<Mutex<PermitCounts>>,
 }
 
-/// One that is taken, until this is dropped.
+/// A permit, released on drop.
 #[derive(Debug)]
-pub struct Place {
-    places: Places,
+pub struct Permit {
+    limiter: FairShareLimiter,
     address: IpAddr,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct PermitCounts {
     all: usize,
-    by: BTreeMap<IpAddr, usize>,
+    by_address: BTreeMap<IpAddr, usize>,
 }
 
-impl Places {
-    /// So many in all.
+impl FairShareLimiter {
+    /// Creates a limiter with `all` permits in total.
     #[must_use]
-    pub fn new(all: usize) -> Self {
-        Self { all, each: all, taken: Arc::default() }
+    pub fn new(capacity: usize) -> Self {
+        Self { capacity, max_per_address: capacity, counts: Arc::default() }
     }
 
-    /// Of these, so many at most for each address.
+    /// Limits each address to at most `max` permits.
     #[must_use]
-    pub fn each(self, most: usize) -> Self {
-        Self { each: most, ..self }
+    pub fn with_max_per_address(self, max: usize) -> Self {
+        Self { max_per_address: max, ..self }
     }
 
-    /// Takes a place, if there is one for this address.
+    /// Acquires a permit, or returns `None` if the address has reached its share.
     #[must_use]
-    pub fn take(&self, address: IpAddr) -> Option<Place> {
+    pub fn try_acquire(&self, address: IpAddr) -> Option<Permit> {
         let address = address.to_canonical();
         let mut taken = self.lock();
-        let (own, free) = (taken.by.get(&address).copied().unwrap_or_default(), self.all - taken.all);
-        if own >= self.each.min(free) {
+        let (own, free) = (taken.by_address.get(&address).copied().unwrap_or_default(), self.capacity - taken.all);
+        if own >= self.max_per_address.min(free) {
             return None;
         }
         taken.all += 1;
-        taken.by.insert(address, own + 1);
-        Some(Place { places: self.clone(), address })
+        taken.by_address.insert(address, own + 1);
+        Some(Permit { limiter: self.clone(), address })
     }
 
-    /// How many are taken.
+    /// Returns the number of permits in use.
     #[must_use]
-    pub fn taken(&self) -> usize {
+    pub fn in_use(&self) -> usize {
         self.lock().all
     }
 
-    fn lock(&self) -> MutexGuard<'_, Taken> {
-        // No count is left half changed by a panic.
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, PermitCounts> {
+        // A panic cannot leave the counts partly updated.
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.places.lock();
-        let Taken { all, by } = &mut *taken;
+        let mut taken = self.limiter.lock();
+        let PermitCounts { all, by_address } = &mut *taken;
         *all -= 1;
-        match by.get_mut(&self.address) {
+        match by_address.get_mut(&self.address) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => _ = by.remove(&self.address),
+            _ => _ = by_address.remove(&self.address),
         }
     }
 }
@@ -93,29 +96,29 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_is_given_back_and_nobody_is_remembered_for_it() {
-        let places = Places::new(2).each(1);
+    fn dropped_permit_is_released_and_address_forgotten() {
+        let limiter = FairShareLimiter::new(2).with_max_per_address(1);
         let [one, other, third] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"].map(address);
-        let first = places.take(one);
-        assert!(first.is_some() && places.take(one).is_none());
-        let second = places.take(other);
-        assert!(second.is_some() && places.take(third).is_none());
+        let first = limiter.try_acquire(one);
+        assert!(first.is_some() && limiter.try_acquire(one).is_none());
+        let second = limiter.try_acquire(other);
+        assert!(second.is_some() && limiter.try_acquire(third).is_none());
         drop((first, second));
-        assert_eq!((places.taken(), places.lock().by.len()), (0, 0));
-        assert!(places.take(one).is_some());
+        assert_eq!((limiter.in_use(), limiter.lock().by_address.len()), (0, 0));
+        assert!(limiter.try_acquire(one).is_some());
     }
 
     #[test]
-    fn whoever_takes_all_that_it_gets_leaves_as_many_for_others() {
-        let places = Places::new(1024);
-        let all_of = |last: u8| std::iter::from_fn(|| places.take([10, 0, 0, last].into())).collect::<Vec<_>>();
+    fn one_address_takes_at_most_half_of_free_permits() {
+        let limiter = FairShareLimiter::new(1024);
+        let all_of = |last: u8| std::iter::from_fn(|| limiter.try_acquire([10, 0, 0, last].into())).collect::<Vec<_>>();
         assert_eq!([1, 2, 3].map(all_of).map(|held| held.len()), [512, 256, 128]);
     }
 
     #[test]
-    fn an_ipv4_address_seen_through_an_ipv6_socket_is_the_same_address() {
-        let places = Places::new(2).each(1);
-        let _held = places.take(address("10.0.0.1"));
-        assert!(places.take(address("::ffff:10.0.0.1")).is_none());
+    fn ipv4_mapped_address_counts_as_ipv4() {
+        let limiter = FairShareLimiter::new(2).with_max_per_address(1);
+        let _held = limiter.try_acquire(address("10.0.0.1"));
+        assert!(limiter.try_acquire(address("::ffff:10.0.0.1")).is_none());
     }
 }

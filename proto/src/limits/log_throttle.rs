@@ -1,6 +1,6 @@
-//! How often the log warns of what anybody can cause as often as they like.
+//! Rate limit for log warnings that remote peers can trigger at will.
 //!
-//! Invariant: the first time is always told, and never two within a minute.
+//! Invariant: the first warning is always logged, and at most one is logged per minute.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -9,24 +9,24 @@ use std::{
 
 use crate::clock::Instant;
 
-/// How long nothing is told again.
-const QUIET: Duration = Duration::from_secs(60);
+/// Minimum time between two warnings.
+const MIN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Lets one warning through, and then none for a minute.
+/// Allows one warning per minute.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    told: Mutex<Option<Instant>>,
+    last_logged: Mutex<Option<Instant>>,
 }
 
 impl Throttle {
-    /// Whether to warn now; if so, that counts as told.
+    /// Returns whether to log a warning now, and if so records it.
     #[must_use]
     pub fn allows(&self, now: Instant) -> bool {
-        // No time is left half written by a panic.
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let allowed = told.is_none_or(|at| now.since(at) >= QUIET);
+        // A panic cannot leave the timestamp partly written.
+        let mut logged = self.last_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let allowed = logged.is_none_or(|at| now.since(at) >= MIN_INTERVAL);
         if allowed {
-            *told = Some(now);
+            *logged = Some(now);
         }
         allowed
     }
@@ -37,9 +37,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happens_every_second_is_told_once_a_minute() {
+    fn allows_one_warning_per_minute() {
         let throttle = Throttle::default();
-        let told = (5..180).filter(|second| throttle.allows(Instant(Duration::from_secs(*second))));
-        assert_eq!(told.collect::<Vec<_>>(), [5, 65, 125]);
+        let logged = (5..180).filter(|second| throttle.allows(Instant(Duration::from_secs(*second))));
+        assert_eq!(logged.collect::<Vec<_>>(), [5, 65, 125]);
     }
 }

@@ -1,8 +1,9 @@
-//! The cluster at a glance: who belongs to it, who leads and votes, what may be lost now, and what is about to change.
+//! Cluster health summary: membership, leader and voters, fault tolerance and pending changes.
 //!
-//! Sent as JSON, so that fields may be added. What only the leader knows is missing from what another node tells by itself.
+//! It is sent as JSON so that fields can be added. Fields that only the leader knows are absent
+//! when another node responds on its own.
 //!
-//! Invariant: whatever is not known is absent, never zero.
+//! Invariant: an unknown value is absent, never zero.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,16 +12,16 @@ use crate::{
     kv::txn::Revision,
 };
 
-/// The answer to [`crate::request::Request::Overview`].
+/// The response to [`crate::request::Request::Overview`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Overview {
+pub struct ClusterHealth {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The name of the node that answers.
+    /// The name of the responding node.
     pub answered: String,
-    /// What this node is to the cluster.
-    pub standing: Standing,
+    /// The responding node's membership state.
+    pub standing: MemberState,
     /// The leader's name, as far as the node knows.
     pub leader: Option<String>,
     /// The Raft term.
@@ -30,83 +31,84 @@ pub struct Overview {
     /// Whether pods are simulated.
     pub simulated: bool,
     /// All members of the Raft group, by name.
-    pub members: Vec<OverviewMember>,
-    /// How many voters may be lost now, whichever they are, without stopping writes.
+    pub members: Vec<MemberHealth>,
+    /// The number of arbitrary voters that can fail now without losing quorum.
     pub tolerates: Option<usize>,
-    /// The same in a sentence.
+    /// The fault tolerance as a sentence.
     pub tolerance: Option<String>,
-    /// The next change of the membership, and why.
+    /// The next membership change and its reason.
     pub next: Option<String>,
-    /// What waits, and for what: a sentence each.
+    /// Blocked operations and what they wait for, one sentence each.
     #[serde(default)]
     pub waits: Vec<String>,
-    /// What somebody has to do something about, of the node that answers and of the leader: a sentence each.
+    /// Problems of the responding node and the leader that need operator action, one sentence each.
     #[serde(default)]
     pub alarms: Vec<String>,
-    /// How fast elections are on the node that answers.
-    pub elections: Option<Elections>,
-    /// Why what only the leader knows is missing.
+    /// The election timing of the responding node.
+    pub elections: Option<ElectionTiming>,
+    /// The reason the leader's information is missing.
     pub problem: Option<String>,
 }
 
-/// How fast elections are, in milliseconds.
+/// Raft election timing in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Elections {
-    /// Between two heartbeats of a leader.
+pub struct ElectionTiming {
+    /// The leader's heartbeat interval.
     pub heartbeat: u64,
-    /// The shortest time without one before a node stands for election.
+    /// The minimum election timeout.
     pub shortest: u64,
-    /// The longest.
+    /// The maximum election timeout.
     pub longest: u64,
 }
 
-/// What a node is to its cluster, as it knows itself.
+/// A node's view of its own cluster membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Standing {
-    /// It belongs to it.
+pub enum MemberState {
+    /// The node is a member.
     Member,
-    /// It was asked to leave, and does.
+    /// The node is leaving on request.
     Leaving,
-    /// It has left.
+    /// The node has left.
     Left,
-    /// It was deleted while it lived: the others do not talk with it any more.
+    /// The node was deleted while it was running. Its peers reject it.
     Removed,
 }
 
-/// What a member does in the Raft group.
+/// A member's role in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Role {
-    /// Leads, and votes.
+    /// The leader, which is also a voter.
     Leader,
-    /// Votes.
+    /// A voting follower.
     Voter,
-    /// Receives the log, without a vote.
+    /// A member that replicates the log but does not vote.
     Learner,
 }
 
 /// A member of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct OverviewMember {
-    /// Its name; without a node object, its id.
+pub struct MemberHealth {
+    /// The node name, or the ID if there is no Node object.
     pub name: String,
-    /// Its id.
+    /// The node ID.
     pub id: NodeId,
-    /// What it does.
+    /// The Raft role.
     pub role: Role,
     /// Its node's `Ready` condition: `True`, `False` or `Unknown`.
     pub ready: Option<String>,
-    /// Whether it was asked to leave.
+    /// Whether the member is leaving the cluster.
     #[serde(default)]
     pub leaving: bool,
-    /// By how many entries its log is behind the leader's.
+    /// The number of log entries by which the member trails the leader.
     pub lag: Option<u64>,
-    /// How long ago the leader last heard it, in milliseconds.
+    /// The time since the leader last had contact with the member, in milliseconds.
     pub heard_millis: Option<u64>,
-    /// How long entries take of late until they are on its disk, as the leader sees it, in milliseconds.
+    /// The member's recent latency for persisting entries, as measured by the leader, in
+    /// milliseconds.
     pub disk_millis: Option<u64>,
     /// Its zone.
     pub zone: Option<String>,

@@ -1,6 +1,8 @@
-//! The first frame each side of a connection between nodes sends: who it is, and how to tell this connection from others.
+//! The node-to-node handshake: the first frame that each side sends, with its identity and a
+//! connection number.
 //!
-//! Invariant: who the peer is comes from its certificate; a hello that says otherwise ends the connection.
+//! Invariant: the peer's identity comes from its certificate. A hello that contradicts it closes
+//! the connection.
 
 use std::{fmt, net::SocketAddr};
 
@@ -11,33 +13,33 @@ use crate::{
     ids::{ClusterId, NodeId},
 };
 
-/// The most addresses a node tells of itself.
+/// Maximum number of addresses that a node advertises.
 pub const MAX_ADDRESSES: usize = 16;
 
-/// Sent by both sides, the dialling one first. Variants are only ever added at the end.
+/// The handshake frame, sent by the dialling side first. New variants must be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hello {
-    /// Since 0.1; from a node of the first epoch.
-    V1(Introduction),
-    /// Since 0.1; from a node of any later epoch.
+    /// Since 0.1. Sent by nodes in the first epoch.
+    V1(PeerInfo),
+    /// Since 0.1. Sent by nodes in any later epoch.
     V2 {
-        /// Its epoch.
+        /// The sender's epoch.
         epoch: Epoch,
-        /// Who it is.
-        introduction: Introduction,
+        /// The sender's identity.
+        introduction: PeerInfo,
     },
 }
 
 impl Hello {
-    /// The hello of a node of an epoch.
+    /// Creates the hello variant for `epoch`.
     #[must_use]
-    pub fn new(epoch: Epoch, introduction: Introduction) -> Self {
+    pub fn new(epoch: Epoch, introduction: PeerInfo) -> Self {
         if epoch == Epoch::default() { Self::V1(introduction) } else { Self::V2 { epoch, introduction } }
     }
 
-    /// What it says.
+    /// Returns the epoch and the peer information.
     #[must_use]
-    pub fn into_parts(self) -> (Epoch, Introduction) {
+    pub fn into_parts(self) -> (Epoch, PeerInfo) {
         match self {
             Self::V1(introduction) => (Epoch::default(), introduction),
             Self::V2 { epoch, introduction } => (epoch, introduction),
@@ -45,20 +47,22 @@ impl Hello {
     }
 }
 
-/// An age of a cluster. A new one begins whenever a survivor goes on alone because the quorum was lost for good; nodes of different
-/// epochs are of one cluster, and must not agree on anything any more.
+/// A recovery generation of a cluster. A new epoch starts when a surviving member recovers the
+/// cluster after permanent quorum loss. Nodes in different epochs share a cluster ID but must never
+/// form one Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Epoch {
-    /// How many began before; 0 for the one the cluster was founded in.
+    /// The number of earlier epochs. The cluster is bootstrapped in epoch 0.
     pub number: u64,
-    /// The node that began it, so that two survivors which both go on alone are told apart; zero in the first.
+    /// The node that started the epoch, which distinguishes two independent recoveries. Zero in
+    /// epoch 0.
     pub survivor: NodeId,
 }
 
 impl Epoch {
-    /// The epoch that this survivor begins.
+    /// Returns the next epoch, started by `survivor`.
     #[must_use]
-    pub const fn after(self, survivor: NodeId) -> Self {
+    pub const fn successor(self, survivor: NodeId) -> Self {
         Self { number: self.number + 1, survivor }
     }
 }
@@ -67,29 +71,31 @@ impl fmt::Display for Epoch {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.number {
             0 => formatter.write_str("0"),
-            number => write!(formatter, "{number}, begun by node {}", self.survivor),
+            number => write!(formatter, "{number}, started by node {}", self.survivor),
         }
     }
 }
 
-/// What a node says of itself.
+/// A node's self-description in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Introduction {
-    /// The cluster it belongs to.
+pub struct PeerInfo {
+    /// The sender's cluster.
     pub cluster: ClusterId,
-    /// Who it is: as in its certificate.
+    /// The sender's ID, which must match its certificate.
     pub node: NodeId,
-    /// Counts its starts, and is stored: a higher one replaces all connections of a lower one.
+    /// A persistent counter of the sender's starts. A higher incarnation replaces all connections
+    /// of a lower one.
     pub incarnation: u64,
-    /// From the dialling side: this connection's number among all between the two nodes. From the other side: the same number back.
+    /// The sequence number of this connection between the two nodes. The dialling side chooses it
+    /// and the other side echoes it.
     pub dial: u64,
-    /// The version of its binary.
+    /// The version of the sender's binary.
     pub build: String,
-    /// Where it may be dialled, at most [`MAX_ADDRESSES`].
+    /// The sender's advertised addresses, at most [`MAX_ADDRESSES`].
     #[serde(deserialize_with = "bounded_vec::at_most::<256, _, _>")]
     pub addresses: Vec<SocketAddr>,
-    /// Where it sees the other side.
+    /// The receiver's address as observed by the sender.
     pub seen: SocketAddr,
-    /// Its wall clock, in seconds since the Unix epoch: for a warning about clocks that disagree, nothing else.
+    /// The sender's wall clock as a Unix timestamp. Used only for clock skew warnings.
     pub wall: i64,
 }

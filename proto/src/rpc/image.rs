@@ -1,12 +1,15 @@
-//! Images: how they are named, and what is asked of nodes about them.
+//! Image references, image pinning and the image RPCs.
 //!
-//! A name is read as the Docker Engine reads it (`distribution/reference`): `web` is `docker.io/library/web:latest`. An id is the digest
-//! of what the image is made of, `sha256:…`: whoever has the id can check what it is given, whoever gave it.
+//! Names are parsed as by the Docker Engine (`distribution/reference`): `web` means
+//! `docker.io/library/web:latest`. An image ID is a content digest (`sha256:…`), so a node can
+//! verify an image regardless of its source.
 //!
-//! What a name means is agreed in two ways: a user loads an image for the whole cluster ([`loaded`]), or the first pod of a template says
-//! what it got, and the others take the same ([`TemplateImage`]).
+//! A name is pinned to an ID in two ways. A user can load the image for the whole cluster
+//! ([`loaded_id`]), or the first pod of a template records the image it resolved and the other pods
+//! use the same one ([`TemplateImage`]).
 //!
-//! Invariant: two texts that mean the same image have the same [`ImageName`]; nodes give each other images by id, never by name.
+//! Invariant: equivalent references parse to the same [`ImageName`]. Nodes transfer images by ID,
+//! never by name.
 
 use std::{fmt, str::FromStr};
 
@@ -16,14 +19,14 @@ use thiserror::Error;
 
 use crate::{codec::bounded_vec, ids::RequestId};
 
-/// The registry of names that name none.
-const HUB: &str = "docker.io";
-/// The longest name without tag and digest, in bytes.
+/// The default registry.
+const DEFAULT_REGISTRY: &str = "docker.io";
+/// Maximum length of a name in bytes, excluding tag and digest.
 const MAX_NAME: usize = 255;
-/// The longest tag, in bytes.
+/// Maximum length of a tag in bytes.
 const MAX_TAG: usize = 128;
-/// The most bytes of an archive in one request.
-pub const PIECE: usize = 1 << 20;
+/// Maximum archive bytes in one upload request.
+pub const UPLOAD_CHUNK_SIZE: usize = 1 << 20;
 
 /// The name of an image: registry, repository, and a tag or a digest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,42 +37,42 @@ pub struct ImageName {
     digest: Option<String>,
 }
 
-/// Why a text names no image.
+/// The reason an image reference is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ImageNameError {
-    /// Nothing is there.
-    #[error("it is empty")]
+    /// The reference is empty.
+    #[error("the image name is empty")]
     Empty,
-    /// Capitals are allowed in tags only.
-    #[error("the repository `{0}` must be in lower case")]
-    Capitals(String),
-    /// A part is not what it can be.
-    #[error("`{text}` is no {part}")]
-    Part {
-        /// Which part.
+    /// The repository contains uppercase letters, which are allowed only in tags.
+    #[error("repository name `{0}` must be lowercase")]
+    Uppercase(String),
+    /// A component is invalid.
+    #[error("invalid {part} `{text}`")]
+    InvalidComponent {
+        /// The name of the component.
         part: &'static str,
-        /// What is there.
+        /// The invalid text.
         text: String,
     },
     /// Too long.
-    #[error("the name has {0} bytes, the limit is {MAX_NAME}")]
+    #[error("image name is {0} bytes, exceeding the limit of {MAX_NAME}")]
     Length(usize),
 }
 
 impl ImageName {
-    /// Where it comes from: `docker.io`, `registry.example.com:5000`.
+    /// Returns the registry, such as `docker.io` or `registry.example.com:5000`.
     #[must_use]
     pub fn registry(&self) -> &str {
         &self.registry
     }
 
-    /// What it is called there: `library/web`.
+    /// Returns the repository, such as `library/web`.
     #[must_use]
     pub fn repository(&self) -> &str {
         &self.repository
     }
 
-    /// The digest of its manifest, if it is named by that: such a name means the same image for ever.
+    /// Returns the manifest digest, if the reference has one. Such a reference is immutable.
     #[must_use]
     pub fn digest(&self) -> Option<&str> {
         self.digest.as_deref()
@@ -92,21 +95,22 @@ impl FromStr for ImageName {
             _ => (rest, None),
         };
         let (registry, path) = match rest.split_once('/') {
-            Some((host, path)) if host.contains(['.', ':']) || host == "localhost" || has_capitals(host) => {
+            Some((host, path)) if host.contains(['.', ':']) || host == "localhost" || has_uppercase(host) => {
                 (checked("registry", host, is_host)?, path.to_owned())
             }
-            _ => (HUB.to_owned(), rest.to_owned()),
+            _ => (DEFAULT_REGISTRY.to_owned(), rest.to_owned()),
         };
-        let registry = if registry == "index.docker.io" { HUB.to_owned() } else { registry };
-        let repository = if registry == HUB && !path.contains('/') { format!("library/{path}") } else { path };
+        let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY.to_owned() } else { registry };
+        let repository =
+            if registry == DEFAULT_REGISTRY && !path.contains('/') { format!("library/{path}") } else { path };
         if registry.len() + 1 + repository.len() > MAX_NAME {
             return Err(ImageNameError::Length(registry.len() + 1 + repository.len()));
         }
-        if has_capitals(&repository) {
-            return Err(ImageNameError::Capitals(rest.to_owned()));
+        if has_uppercase(&repository) {
+            return Err(ImageNameError::Uppercase(rest.to_owned()));
         }
         if !repository.split('/').all(is_component) {
-            return Err(ImageNameError::Part { part: "repository", text: rest.to_owned() });
+            return Err(ImageNameError::InvalidComponent { part: "repository", text: rest.to_owned() });
         }
         let tag = tag.or_else(|| digest.is_none().then(|| "latest".to_owned()));
         Ok(Self { registry, repository, tag, digest })
@@ -117,7 +121,7 @@ impl fmt::Display for ImageName {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}/{}", self.registry, self.repository)?;
         match (&self.digest, &self.tag) {
-            // The digest says all; the tag beside it is for people.
+            // The digest identifies the image. An accompanying tag is only informational.
             (Some(digest), _) => write!(formatter, "@{digest}"),
             (None, Some(tag)) => write!(formatter, ":{tag}"),
             (None, None) => Ok(()),
@@ -125,14 +129,15 @@ impl fmt::Display for ImageName {
     }
 }
 
-/// The image that all pods of a template take for a container.
+/// The pinned image of one container, used by all pods of a template.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemplateImage {
-    /// As the template names it: where that was changed by hand, what was agreed on before means nothing.
+    /// The name in the template. The pin no longer applies if the name is edited.
     pub name: String,
-    /// Its id.
+    /// The image ID.
     pub id: String,
-    /// Its name by digest, under which its registry has it; `None` if it came from none.
+    /// The digest reference for pulling the image from its registry. `None` if it did not come from
+    /// a registry.
     pub source: Option<String>,
 }
 
@@ -144,10 +149,10 @@ impl fmt::Display for TemplateImage {
 }
 
 fn checked(part: &'static str, text: &str, good: fn(&str) -> bool) -> Result<String, ImageNameError> {
-    if good(text) { Ok(text.to_owned()) } else { Err(ImageNameError::Part { part, text: text.to_owned() }) }
+    if good(text) { Ok(text.to_owned()) } else { Err(ImageNameError::InvalidComponent { part, text: text.to_owned() }) }
 }
 
-fn has_capitals(text: &str) -> bool {
+fn has_uppercase(text: &str) -> bool {
     text.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
@@ -193,66 +198,71 @@ fn is_component(text: &str) -> bool {
             .all(|between| matches!(between, b"." | b"_" | b"__") || between.iter().all(|byte| *byte == b'-'))
 }
 
-/// Asked of any node by a user, and passed on once to the node it is about.
+/// An image request. A client may send it to any node, which forwards it at most once to the target
+/// node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageRequest {
-    /// The next part of an archive as `docker save` makes it; of one upload, one at a time. Answer: `Received`.
+    /// Uploads the next chunk of a `docker save` archive. Chunks of one upload are sent
+    /// sequentially. Response: `Received`.
     Upload {
-        /// Which upload.
+        /// The upload ID.
         upload: RequestId,
-        /// Where in the archive the part begins.
+        /// The chunk's offset in the archive.
         offset: u64,
-        /// At most [`PIECE`] bytes; none at the end of the archive.
+        /// At most [`UPLOAD_CHUNK_SIZE`] bytes. Empty at the end of the archive.
         part: Bytes,
     },
-    /// Has the node that got an archive take in what is in it, and the cluster know it by its names. Answer: `Working`, then `Loaded`.
+    /// Imports an uploaded archive on the node that received it and registers its image names in
+    /// the cluster. Responses: `Working`, then `Loaded`.
     Load {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
-        /// Which upload.
+        /// The upload ID.
         upload: RequestId,
-        /// How long the archive is.
+        /// The archive size in bytes.
         size: u64,
     },
-    /// Has a node get a loaded image from another. Answer: `Working` at once and while it lasts, then `Done`.
+    /// Makes a node fetch a loaded image from a peer. Responses: `Working` immediately and
+    /// periodically, then `Done`.
     Fetch {
         /// The node's name.
         node: String,
         /// The image's id.
         id: String,
     },
-    /// The images that were loaded, and which nodes that can be asked have them. Answer: `Images`.
+    /// Lists the loaded images and the reachable nodes that have them. Response: `Images`.
     List,
-    /// Lets a loaded image go: nodes may remove it when no pod template names it. Answer: `Done`.
+    /// Unregisters a loaded image. Nodes may remove it once no pod template references it.
+    /// Response: `Done`.
     Remove {
-        /// Retries carry the same.
+        /// The idempotency key.
         request: RequestId,
-        /// Its name.
+        /// The image name.
         name: String,
     },
 }
 
-/// One answer about images.
+/// A response to an [`ImageRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ImageAnswer {
-    /// The archive is here up to this byte: what is to come next.
+pub enum ImageResponse {
+    /// The number of bytes received, which is the offset of the next chunk.
     Received(u64),
-    /// It goes on; so many bytes have arrived.
+    /// Progress, as the number of bytes transferred.
     Working(u64),
-    /// What was in the archive.
+    /// The images in the archive.
     Loaded(#[serde(deserialize_with = "bounded_vec::at_most::<50_000, _, _>")] Vec<LoadedImage>),
-    /// What there is.
+    /// All loaded images.
     Images(#[serde(deserialize_with = "bounded_vec::at_most::<50_000, _, _>")] Vec<LoadedImage>),
     /// Done.
     Done,
 }
 
-/// An image that a user gave the cluster.
+/// An image that a user loaded into the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LoadedImage {
-    /// Its name, in full: `docker.io/library/web:1`; empty if it has none.
+    /// The normalised name, such as `docker.io/library/web:1`. Empty for an unnamed image.
     pub name: String,
-    /// Its id.
+    /// The image ID.
     pub id: String,
     /// The nodes that have it, by name.
     #[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")]
@@ -263,14 +273,14 @@ pub struct LoadedImage {
 mod tests {
     use super::*;
 
-    fn full(text: &str) -> String {
+    fn normalized(text: &str) -> String {
         text.parse::<ImageName>().map_or_else(|error| format!("error: {error}"), |name| name.to_string())
     }
 
     #[test]
-    fn a_name_is_read_as_the_docker_engine_reads_it() {
+    fn names_parse_like_docker_engine() {
         let digest = format!("sha256:{}", "0a".repeat(32));
-        for (text, meant) in [
+        for (text, expected) in [
             ("web", "docker.io/library/web:latest"),
             ("web:1", "docker.io/library/web:1"),
             ("team/web", "docker.io/team/web:latest"),
@@ -279,27 +289,27 @@ mod tests {
             ("r.example:5000/a/b__c/d-e:V1.2", "r.example:5000/a/b__c/d-e:V1.2"),
             ("[::1]:5000/web", "[::1]:5000/web:latest"),
         ] {
-            assert_eq!(full(text), meant);
-            assert_eq!(full(meant), meant, "what is meant is read as itself");
+            assert_eq!(normalized(text), expected);
+            assert_eq!(normalized(expected), expected, "normalisation must be idempotent");
         }
-        assert_eq!(full(&format!("web:1@{digest}")), format!("docker.io/library/web@{digest}"));
+        assert_eq!(normalized(&format!("web:1@{digest}")), format!("docker.io/library/web@{digest}"));
     }
 
     #[test]
-    fn what_names_no_image_is_told_with_the_part_that_is_wrong() {
+    fn invalid_name_reports_bad_component() {
         for (text, error) in [
-            ("", "it is empty"),
-            ("Web:1", "the repository `Web` must be in lower case"),
-            ("web:", "`` is no tag"),
-            ("web:-1", "`-1` is no tag"),
-            ("web@sha256:00", "`sha256:00` is no digest"),
-            ("a b", "`a b` is no repository"),
-            ("web/", "`web/` is no repository"),
-            ("a..b/web", "`a..b` is no registry"),
-            ("web___1", "`web___1` is no repository"),
+            ("", "the image name is empty"),
+            ("Web:1", "repository name `Web` must be lowercase"),
+            ("web:", "invalid tag ``"),
+            ("web:-1", "invalid tag `-1`"),
+            ("web@sha256:00", "invalid digest `sha256:00`"),
+            ("a b", "invalid repository `a b`"),
+            ("web/", "invalid repository `web/`"),
+            ("a..b/web", "invalid registry `a..b`"),
+            ("web___1", "invalid repository `web___1`"),
         ] {
-            assert_eq!(full(text), format!("error: {error}"));
+            assert_eq!(normalized(text), format!("error: {error}"));
         }
-        assert_eq!(full(&"x".repeat(300)), "error: the name has 318 bytes, the limit is 255");
+        assert_eq!(normalized(&"x".repeat(300)), "error: image name is 318 bytes, exceeding the limit of 255");
     }
 }

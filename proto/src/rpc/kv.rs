@@ -1,9 +1,11 @@
-//! The store's own verbs, for whoever keeps keys of their own in it: query, execute, watch, leases.
+//! The key-value API for users: queries, commands, watches and leases.
 //!
-//! They reach the keys of the group [`GROUP`] alone, `/kv/<bucket>/<namespace or _>/<name>`, and the leases of users; the cluster's
-//! objects live beside them, and are read and changed by the other requests only.
+//! It reaches only user leases and the keys of the group [`GROUP`],
+//! `/kv/<bucket>/<namespace or _>/<name>`. The cluster's objects are in the same store, but are
+//! accessible only through the object requests.
 //!
-//! Invariant: [`StoreRequest::check`] holds for whatever reaches the store by these verbs.
+//! Invariant: every request that reaches the store through this API has passed
+//! [`KvRequest::check`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,203 +14,206 @@ use thiserror::Error;
 use crate::{
     codec::bounded_vec,
     kv::{
-        conditional_txn::{Branch, MAX_DEPTH, Operation, op_limit},
+        conditional_txn::{ConditionalTxn, MAX_DEPTH, Operation, op_limit},
         key::Key,
         lease::{Lease, LeaseId},
-        query::{Page, Query, Read},
+        query::{Page, Query, ReadConsistency},
         range::KeyRange,
         txn::{Command, CommandOutcome, Revision, Txn},
         watch::{MIN_PROGRESS, WatchSpec},
     },
 };
 
-/// The group of the keys that users keep. No kind is of it.
+/// The group of user keys. No kind belongs to it.
 pub const GROUP: &str = "kv";
 
-/// How those keys begin.
+/// The prefix of user keys.
 pub const PREFIX: &str = "/kv/";
 
-/// The first text behind all of those keys.
+/// The exclusive upper bound of user keys.
 pub const END: &str = "/kv0";
 
-/// The largest number of a user's lease, as in etcd, whose numbers have a sign. Those beyond are the cluster's own.
+/// Maximum ID of a user lease, matching etcd's signed IDs. Higher IDs are reserved for the cluster.
 pub const MAX_LEASE: u64 = i64::MAX as u64;
 
-/// The largest delivery that a watch is told, in bytes of its envelope.
+/// Maximum encoded size of one watch delivery in bytes.
 pub const MAX_DELIVERY: usize = crate::codec::cap::APPEND;
 
-/// The most bytes of a delivery in one answer: a larger one comes in several.
-pub const PIECE: usize = 1 << 20;
+/// Maximum bytes of a delivery in one response. Larger deliveries are split.
+pub const CHUNK_SIZE: usize = 1 << 20;
 
-/// Asked of any node by a user.
+/// A key-value request from a user to any node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StoreRequest {
-    /// The rows of a range. Answer: `Page`, `Compacted` or `FutureRevision`.
+pub enum KvRequest {
+    /// Reads a range. Response: `Page`, `Compacted` or `FutureRevision`.
     Query {
-        /// How fresh.
-        read: Read,
-        /// Which rows.
+        /// The required consistency.
+        read: ReadConsistency,
+        /// The range query.
         query: Query,
     },
-    /// Has a command committed. Answer: `Outcome`.
-    Execute(#[serde(deserialize_with = "op_limit::asked")] Command),
-    /// Tells of changes in a range. Answer: `Watching`, then `Watched` until either side ends it; by the node, with `Compacted` or
-    /// `Cancelled`.
+    /// Commits a command. Response: `Outcome`.
+    Execute(#[serde(deserialize_with = "op_limit::client_command")] Command),
+    /// Watches a range. Responses: `WatchCreated`, then `WatchChunk` until either side closes the
+    /// stream. The server closes it with `Compacted` or `Cancelled`.
     Watch(WatchSpec),
-    /// Gives a lease its full time again. Answer: `Kept`.
+    /// Renews a lease for its full TTL. Response: `Renewed`.
     KeepAlive(LeaseId),
-    /// What a lease has left, and what is attached to it. Answer: `Lease`.
+    /// Gets a lease's remaining time and attached keys. Response: `Lease`.
     TimeToLive(LeaseId),
-    /// Which leases there are. Answer: `Leases`.
+    /// Lists all user leases. Response: `Leases`.
     Leases,
 }
 
-/// One answer of the store's.
+/// A response to a [`KvRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StoreAnswer {
-    /// The rows that were asked for.
+pub enum KvResponse {
+    /// The result of a query.
     Page(Page),
-    /// What became of a command; also that it was committed and refused.
+    /// The outcome of a committed command, which may be a rejection.
     Outcome(CommandOutcome),
-    /// A watch has begun: it tells of all that is newer than this revision.
-    Watching(Revision),
-    /// The envelope of a [`crate::watch::Delivery`], or a piece of it: encoded once for all who watch.
-    Watched {
-        /// At most [`PIECE`] bytes.
+    /// The watch has started and delivers all changes after this revision.
+    WatchCreated(Revision),
+    /// All or part of an encoded [`crate::watch::Delivery`], which is encoded once for all
+    /// watchers.
+    WatchChunk {
+        /// At most [`CHUNK_SIZE`] bytes.
         bytes: Bytes,
-        /// Whether the next answer continues the envelope.
+        /// Whether the next response continues this delivery.
         more: bool,
     },
-    /// What was asked for is no longer kept; of a watch, its end. A watch begins again from the present state, or after this revision.
+    /// The requested revision has been compacted. This ends a watch, which must restart from the
+    /// current state or after `oldest`.
     Compacted {
-        /// The oldest revision that can be read. What it changed is gone, so a watch begins after it.
+        /// The oldest readable revision. Its own changes are no longer available, so a watch must
+        /// start after it.
         oldest: Revision,
     },
-    /// A query of a revision that is yet to come.
+    /// The query's revision does not exist yet.
     FutureRevision {
-        /// Which.
-        asked: Revision,
-        /// The newest.
-        at: Revision,
+        /// The requested revision.
+        requested: Revision,
+        /// The current revision.
+        current: Revision,
     },
-    /// The end of a watch that its node does not go on with; another one may.
+    /// The node cancelled the watch. It can be resumed on another node.
     Cancelled {
-        /// Everything up to this revision was told: the watch may be resumed after it.
+        /// All changes up to this revision were delivered, so the watch can resume after it.
         after: Revision,
-        /// Why.
+        /// The reason for the cancellation.
         because: String,
     },
-    /// For how many seconds a lease lives from now on unless it is kept alive again; `None`: there is no such lease.
-    Kept(Option<u64>),
-    /// A lease, with those of its keys that are users'.
+    /// The renewed TTL in seconds, or `None` if the lease does not exist.
+    Renewed(Option<u64>),
+    /// A lease with its attached user keys.
     Lease {
-        /// `None`: there is no such lease.
+        /// `None` if the lease does not exist.
         lease: Option<Lease>,
-        /// Whether it has more keys than [`PIECE`] bytes hold.
+        /// Whether the key list was truncated to [`CHUNK_SIZE`] bytes.
         more: bool,
     },
-    /// The leases of users.
+    /// The user leases.
     Leases {
-        /// By number.
+        /// The lease IDs in ascending order.
         #[serde(deserialize_with = "bounded_vec::at_most::<200_000, _, _>")]
         leases: Vec<LeaseId>,
-        /// Whether there are more than [`PIECE`] bytes hold.
+        /// Whether the list was truncated to [`CHUNK_SIZE`] bytes.
         more: bool,
     },
 }
 
-/// Why the store's verbs leave something alone, whoever asks.
+/// The reason the key-value API rejects a request, regardless of the user.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum StoreLimit {
-    /// A key of the cluster's.
-    #[error("the key `{0}` is not one of `{PREFIX}<bucket>/<namespace or _>/<name>`")]
+pub enum KvRequestError {
+    /// The key is not a user key.
+    #[error("key `{0}` is outside the user keyspace `{PREFIX}<bucket>/<namespace or _>/<name>`")]
     Key(Key),
-    /// A range that holds keys of the cluster's, or might.
-    #[error("the range of {0} does not lie within `{PREFIX}` up to `{END}`")]
+    /// The range could contain keys other than user keys.
+    #[error("range {0} is not within the user keyspace `{PREFIX}` up to `{END}`")]
     Range(KeyRange),
-    /// A lease of the cluster's.
-    #[error("the lease {0} is beyond {max:016x}, the largest of a user's", max = MAX_LEASE)]
+    /// The lease ID is reserved for the cluster.
+    #[error("lease ID {0} exceeds the maximum user lease ID {max:016x}", max = MAX_LEASE)]
     Lease(LeaseId),
-    /// Branches in branches in branches.
-    #[error("branches are nested at most {MAX_DEPTH} deep")]
+    /// The transaction is nested too deeply.
+    #[error("transaction exceeds the maximum nesting depth of {MAX_DEPTH}")]
     Depth,
-    /// A watch that is to say all the time how far it has come.
-    #[error("a watch says how far it has come every {MIN_PROGRESS} ms at most, not every {0} ms")]
+    /// The watch's progress interval is too short.
+    #[error("watch progress interval must be at least {MIN_PROGRESS} ms, got {0} ms")]
     Progress(u64),
 }
 
-impl StoreRequest {
-    /// Whether it is about nothing but what users keep: every key, range and lease in it is looked at.
+impl KvRequest {
+    /// Checks that every key, range and lease in the request belongs to users.
     ///
     /// # Errors
-    /// The first that is not.
-    pub fn check(&self) -> Result<(), StoreLimit> {
+    /// Returns the first violation.
+    pub fn check(&self) -> Result<(), KvRequestError> {
         match self {
-            Self::Query { query, .. } => range(&query.range),
+            Self::Query { query, .. } => check_range(&query.range),
             Self::Execute(command) => match command {
-                Command::Apply { txn, .. } => transaction(txn),
-                Command::Branch { branch, .. } => within(branch, MAX_DEPTH),
-                Command::Grant { lease: id, .. } | Command::Revoke { lease: id, .. } => lease(*id),
-                // What is compacted is the whole store's past, and no key.
+                Command::Apply { txn, .. } => check_txn(txn),
+                Command::Conditional { branch, .. } => check_conditional_txn(branch, MAX_DEPTH),
+                Command::Grant { lease: id, .. } | Command::Revoke { lease: id, .. } => check_lease(*id),
+                // Compaction applies to the MVCC history of the whole store and names no key.
                 Command::Compact { .. } => Ok(()),
             },
             Self::Watch(WatchSpec { progress_millis: Some(millis), .. }) if *millis < MIN_PROGRESS => {
-                Err(StoreLimit::Progress(*millis))
+                Err(KvRequestError::Progress(*millis))
             }
-            Self::Watch(spec) => range(&spec.range),
-            Self::KeepAlive(id) | Self::TimeToLive(id) => lease(*id),
-            // Nobody is told of the cluster's own.
+            Self::Watch(spec) => check_range(&spec.range),
+            Self::KeepAlive(id) | Self::TimeToLive(id) => check_lease(*id),
+            // The response omits the cluster's own leases.
             Self::Leases => Ok(()),
         }
     }
 }
 
-/// Whether a key is one that users keep.
+/// Returns whether `key` is a user key.
 #[must_use]
-pub fn is_users(key: &Key) -> bool {
+pub fn is_user_key(key: &Key) -> bool {
     key.as_str().starts_with(PREFIX)
 }
 
-/// Whether a lease is one of users', and not of the cluster's own.
+/// Returns whether `lease` is a user lease and not reserved for the cluster.
 #[must_use]
-pub fn is_users_lease(lease: LeaseId) -> bool {
+pub fn is_user_lease(lease: LeaseId) -> bool {
     lease.0.get() <= MAX_LEASE
 }
 
-/// Whether a range could hold no key but those that users keep.
+/// Returns whether `range` can contain only user keys.
 #[must_use]
-pub fn is_users_range(range: &KeyRange) -> bool {
+pub fn is_user_range(range: &KeyRange) -> bool {
     range.from().starts_with(PREFIX) && range.to().is_some_and(|to| to <= END)
 }
 
-fn key(key: &Key) -> Result<(), StoreLimit> {
-    if is_users(key) { Ok(()) } else { Err(StoreLimit::Key(key.clone())) }
+fn check_key(key: &Key) -> Result<(), KvRequestError> {
+    if is_user_key(key) { Ok(()) } else { Err(KvRequestError::Key(key.clone())) }
 }
 
-fn range(range: &KeyRange) -> Result<(), StoreLimit> {
-    if is_users_range(range) { Ok(()) } else { Err(StoreLimit::Range(range.clone())) }
+fn check_range(range: &KeyRange) -> Result<(), KvRequestError> {
+    if is_user_range(range) { Ok(()) } else { Err(KvRequestError::Range(range.clone())) }
 }
 
-fn lease(lease: LeaseId) -> Result<(), StoreLimit> {
-    if is_users_lease(lease) { Ok(()) } else { Err(StoreLimit::Lease(lease)) }
+fn check_lease(lease: LeaseId) -> Result<(), KvRequestError> {
+    if is_user_lease(lease) { Ok(()) } else { Err(KvRequestError::Lease(lease)) }
 }
 
-fn transaction(txn: &Txn) -> Result<(), StoreLimit> {
+fn check_txn(txn: &Txn) -> Result<(), KvRequestError> {
     let compared = txn.compares.iter().map(|compare| &compare.key);
-    compared.chain(txn.writes.iter().map(crate::kv::txn::Write::key)).try_for_each(key)
+    compared.chain(txn.writes.iter().map(crate::kv::txn::Write::key)).try_for_each(check_key)
 }
 
-fn within(branch: &Branch, depth: usize) -> Result<(), StoreLimit> {
-    let depth = depth.checked_sub(1).ok_or(StoreLimit::Depth)?;
-    branch.compares.iter().try_for_each(|comparison| range(&comparison.range))?;
+fn check_conditional_txn(branch: &ConditionalTxn, depth: usize) -> Result<(), KvRequestError> {
+    let depth = depth.checked_sub(1).ok_or(KvRequestError::Depth)?;
+    branch.compares.iter().try_for_each(|comparison| check_range(&comparison.range))?;
     branch.then.iter().chain(&branch.otherwise).try_for_each(|operation| match operation {
         Operation::Put { key: name, lease: attached, .. } => {
-            key(name)?;
-            attached.map_or(Ok(()), lease)
+            check_key(name)?;
+            attached.map_or(Ok(()), check_lease)
         }
-        Operation::Delete { range: deleted, .. } => range(deleted),
-        Operation::Query(query) => range(&query.range),
-        Operation::Branch(branch) => within(branch, depth),
+        Operation::Delete { range: deleted, .. } => check_range(deleted),
+        Operation::Query(query) => check_range(&query.range),
+        Operation::Nested(branch) => check_conditional_txn(branch, depth),
     })
 }
 
@@ -227,11 +232,11 @@ mod tests {
 
     const REQUEST: RequestId = RequestId(1);
 
-    fn users(name: &str) -> Key {
+    fn user_key(name: &str) -> Key {
         Key::new(GROUP, "bench", None, name).unwrap()
     }
 
-    fn clusters() -> Key {
+    fn cluster_key() -> Key {
         Key::new("", "pods", Some("default"), "web").unwrap()
     }
 
@@ -239,25 +244,25 @@ mod tests {
         Document(Bytes::from_static(b"v"))
     }
 
-    fn why(request: &StoreRequest) -> String {
+    fn error_message(request: &KvRequest) -> String {
         request.check().err().map(|limit| limit.to_string()).unwrap_or_default()
     }
 
     #[test]
-    fn a_range_is_the_users_only_if_no_other_key_could_be_in_it() {
-        let asked = |range| why(&StoreRequest::Watch(WatchSpec::new(range, WatchFrom::Now)));
+    fn range_must_be_within_user_keyspace() {
+        let watch_error = |range| error_message(&KvRequest::Watch(WatchSpec::new(range, WatchFrom::Now)));
         for range in [
             KeyRange::prefix(PREFIX),
             KeyRange::prefix("/kv/bench/_/a"),
             KeyRange::between("/kv/a", "/kv/b"),
             KeyRange::between("/kv/", END),
-            Ok(KeyRange::key(&users("a"))),
+            Ok(KeyRange::key(&user_key("a"))),
         ] {
-            assert_eq!(asked(range.unwrap()), "");
+            assert_eq!(watch_error(range.unwrap()), "");
         }
         for range in [
             Ok(KeyRange::all()),
-            Ok(KeyRange::key(&clusters())),
+            Ok(KeyRange::key(&cluster_key())),
             KeyRange::prefix("/kv"),
             KeyRange::prefix("/"),
             KeyRange::starting_at("/kv/a"),
@@ -267,70 +272,79 @@ mod tests {
             KeyRange::between("/kv/a", "/rbac/"),
         ] {
             let range = range.unwrap();
-            let expected = format!("the range of {range} does not lie within `/kv/` up to `/kv0`");
-            assert_eq!(asked(range), expected);
+            let expected = format!("range {range} is not within the user keyspace `/kv/` up to `/kv0`");
+            assert_eq!(watch_error(range), expected);
         }
     }
 
     #[test]
-    fn a_watch_does_not_say_all_the_time_how_far_it_has_come() {
+    fn short_progress_interval_is_rejected() {
         let every = |millis| {
-            let spec = WatchSpec::new(KeyRange::key(&users("a")), WatchFrom::Now);
-            why(&StoreRequest::Watch(WatchSpec { progress_millis: Some(millis), ..spec }))
+            let spec = WatchSpec::new(KeyRange::key(&user_key("a")), WatchFrom::Now);
+            error_message(&KvRequest::Watch(WatchSpec { progress_millis: Some(millis), ..spec }))
         };
         assert_eq!(every(MIN_PROGRESS), "");
-        assert_eq!(every(1), "a watch says how far it has come every 100 ms at most, not every 1 ms");
+        assert_eq!(every(1), "watch progress interval must be at least 100 ms, got 1 ms");
     }
 
     #[test]
-    fn every_leaf_of_a_transaction_is_looked_at_however_deep_it_is() {
-        let inner = |operation| Branch::new().then(Operation::Branch(Branch::new().otherwise(operation)));
-        let execute = |branch| why(&StoreRequest::Execute(Command::Branch { request: REQUEST, branch }));
+    fn nested_operations_are_checked_at_every_depth() {
+        let inner =
+            |operation| ConditionalTxn::new().then(Operation::Nested(ConditionalTxn::new().otherwise(operation)));
+        let execute = |branch| error_message(&KvRequest::Execute(Command::Conditional { request: REQUEST, branch }));
         let lease = LeaseId::new(MAX_LEASE + 1).unwrap();
         let put = |key, lease| Operation::Put { key, document: document(), lease, previous: false };
-        assert_eq!(execute(inner(put(users("a"), LeaseId::new(MAX_LEASE)))), "");
+        assert_eq!(execute(inner(put(user_key("a"), LeaseId::new(MAX_LEASE)))), "");
         for branch in [
-            inner(put(clusters(), None)),
-            inner(put(users("a"), Some(lease))),
+            inner(put(cluster_key(), None)),
+            inner(put(user_key("a"), Some(lease))),
             inner(Operation::delete(KeyRange::all())),
-            inner(Operation::Query(Query::new(KeyRange::key(&clusters())))),
-            Branch::new().when(&clusters(), Operator::Equal, Target::Version(0)),
-            inner(Operation::Branch(Branch::new().when_all(KeyRange::all(), Operator::Equal, Target::Version(0)))),
+            inner(Operation::Query(Query::new(KeyRange::key(&cluster_key())))),
+            ConditionalTxn::new().when(&cluster_key(), Operator::Equal, Target::Version(0)),
+            inner(Operation::Nested(ConditionalTxn::new().when_all(
+                KeyRange::all(),
+                Operator::Equal,
+                Target::Version(0),
+            ))),
         ] {
             assert_ne!(execute(branch.clone()), "", "{branch:?}");
         }
-        let mut deep = Branch::new();
+        let mut deep = ConditionalTxn::new();
         for _ in 0..MAX_DEPTH {
-            deep = Branch::new().then(Operation::Branch(deep));
+            deep = ConditionalTxn::new().then(Operation::Nested(deep));
         }
-        assert_eq!(execute(deep), "branches are nested at most 8 deep");
+        assert_eq!(execute(deep), "transaction exceeds the maximum nesting depth of 8");
     }
 
     #[test]
-    fn a_simple_transaction_compares_and_writes_users_keys_only() {
-        let execute = |txn| why(&StoreRequest::Execute(Command::Apply { request: REQUEST, txn }));
-        assert_eq!(execute(Txn::new().create(users("a"), document()).delete(users("b"))), "");
-        let refused = "the key `/core/pods/default/web` is not one of `/kv/<bucket>/<namespace or _>/<name>`";
-        assert_eq!(execute(Txn::new().put(clusters(), document())), refused);
-        assert_eq!(execute(Txn::new().delete(clusters())), refused);
-        assert_eq!(execute(Txn::new().expect(clusters(), None).put(users("a"), document())), refused);
+    fn simple_txn_is_limited_to_user_keys() {
+        let execute = |txn| error_message(&KvRequest::Execute(Command::Apply { request: REQUEST, txn }));
+        assert_eq!(execute(Txn::new().create(user_key("a"), document()).delete(user_key("b"))), "");
+        let refused = "key `/core/pods/default/web` is outside the user keyspace `/kv/<bucket>/<namespace or \
+            _>/<name>`";
+        assert_eq!(execute(Txn::new().put(cluster_key(), document())), refused);
+        assert_eq!(execute(Txn::new().delete(cluster_key())), refused);
+        assert_eq!(execute(Txn::new().expect(cluster_key(), None).put(user_key("a"), document())), refused);
     }
 
     #[test]
-    fn the_clusters_leases_are_out_of_reach() {
+    fn cluster_leases_are_rejected() {
         let own = LeaseId::new(MAX_LEASE).unwrap();
         let clusters = LeaseId::new(MAX_LEASE + 1).unwrap();
         let commands = |lease| {
             [
-                StoreRequest::Execute(Command::Grant { request: REQUEST, lease, ttl_seconds: 5 }),
-                StoreRequest::Execute(Command::Revoke { request: REQUEST, lease, granted: None }),
-                StoreRequest::KeepAlive(lease),
-                StoreRequest::TimeToLive(lease),
+                KvRequest::Execute(Command::Grant { request: REQUEST, lease, ttl_seconds: 5 }),
+                KvRequest::Execute(Command::Revoke { request: REQUEST, lease, granted: None }),
+                KvRequest::KeepAlive(lease),
+                KvRequest::TimeToLive(lease),
             ]
         };
         assert!(commands(own).iter().all(|request| request.check().is_ok()));
         for request in commands(clusters) {
-            assert_eq!(why(&request), "the lease 8000000000000000 is beyond 7fffffffffffffff, the largest of a user's");
+            assert_eq!(
+                error_message(&request),
+                "lease ID 8000000000000000 exceeds the maximum user lease ID 7fffffffffffffff"
+            );
         }
     }
 }

@@ -1,116 +1,122 @@
-//! What containers use: counters, as the nodes that run them read them, and what two readings say together.
+//! Container metrics: cumulative counters from nodes, and usage computed from two samples.
 //!
-//! Nodes only count. Whoever asks keeps the last reading and compares the next one with it, so that nobody's question changes what
-//! another is told, and nothing is measured while nobody asks. Readings are sent as JSON, so that fields may be added.
+//! Nodes only report counters. Each client stores its previous sample and computes rates itself, so
+//! clients do not affect each other and nothing is measured without a request. Samples are sent as
+//! JSON so that fields can be added.
 //!
-//! Invariant: times are compared only if they are of one clock: that of the same node since the same start of its daemon.
+//! Invariant: timestamps are compared only within one node and one incarnation of its daemon.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// Readings that are further apart say nothing about now.
-const LONGEST: Duration = Duration::from_secs(120);
+/// Maximum time between two samples for their rate to count as current.
+const MAX_SAMPLE_GAP: Duration = Duration::from_secs(120);
 
-/// What a node read of its containers: an answer to [`crate::request::Request::Usage`].
+/// One node's container counters, in response to [`crate::request::Request::Usage`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Reading {
+pub struct MetricsSample {
     /// The node's name.
     pub node: String,
-    /// Counts the starts of its daemon.
+    /// The daemon's incarnation, which counts its starts.
     #[serde(default)]
     pub incarnation: u64,
-    /// The containers that ran.
+    /// The running containers.
     #[serde(default)]
-    pub containers: Vec<Counted>,
-    /// Why it could not tell; it has no containers then.
+    pub containers: Vec<ContainerCounters>,
+    /// The reason the node could not collect metrics. `containers` is then empty.
     #[serde(default)]
     pub problem: Option<String>,
 }
 
-/// What one container has used up, and holds.
+/// The CPU and memory counters of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Counted {
-    /// The runtime's id of it.
+pub struct ContainerCounters {
+    /// The runtime's container ID.
     pub id: String,
     /// The uid of its pod.
     pub pod: String,
     /// Its name in the pod.
     pub container: String,
-    /// When it was read, in microseconds on the node's clock.
+    /// The sample time in microseconds on the node's clock.
     pub at: u64,
-    /// The CPU time it has had since it began, in microseconds.
+    /// The cumulative CPU time in microseconds.
     pub cpu: u64,
-    /// The memory it cannot do without (its working set), in bytes.
+    /// The memory working set in bytes.
     pub memory: u64,
 }
 
-/// What a container uses, as two readings say.
+/// A container's usage, computed from two samples.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Used {
+pub struct ContainerUsage {
     /// The name of its node.
     pub node: String,
     /// The uid of its pod.
     pub pod: String,
     /// Its name in the pod.
     pub container: String,
-    /// Thousandths of a core, as the mean between the readings, rounded up.
+    /// The mean CPU usage between the samples in millicores, rounded up.
     pub cpu: i64,
-    /// Bytes, at the later reading.
+    /// The memory usage in the later sample, in bytes.
     pub memory: i64,
-    /// How far the readings were apart.
-    pub over: Duration,
+    /// The time between the samples.
+    pub window: Duration,
 }
 
-/// Remembers the last reading of each node.
+/// Stores each node's last sample and computes usage from it.
 #[derive(Debug, Default)]
 pub struct Meter {
-    last: BTreeMap<String, Reading>,
+    last: BTreeMap<String, MetricsSample>,
 }
 
 impl Meter {
-    /// Takes in the newest reading of every node, and says what the containers that were in the last one, too, used since.
+    /// Records the latest sample of every node and returns the usage of containers that were also
+    /// in the previous one.
     ///
-    /// A node that could not tell is compared with its last reading when it can again; one that is not named any more is forgotten.
-    pub fn read(&mut self, readings: Vec<Reading>) -> Vec<Used> {
+    /// A node that reports an error keeps its previous sample. A node missing from `readings` is
+    /// forgotten.
+    pub fn record(&mut self, readings: Vec<MetricsSample>) -> Vec<ContainerUsage> {
         let mut last = std::mem::take(&mut self.last);
         let mut used = Vec::new();
         for reading in readings {
             let before = last.remove(&reading.node);
-            let kept = match before {
+            let retained = match before {
                 Some(before) if reading.problem.is_some() => before,
                 Some(before) => {
-                    used.extend(compared(&before, &reading));
+                    used.extend(usage_between(&before, &reading));
                     reading
                 }
                 None => reading,
             };
-            self.last.insert(kept.node.clone(), kept);
+            self.last.insert(retained.node.clone(), retained);
         }
         used
     }
 }
 
-fn compared<'a>(before: &'a Reading, now: &'a Reading) -> impl Iterator<Item = Used> + use<'a> {
+fn usage_between<'a>(
+    before: &'a MetricsSample,
+    now: &'a MetricsSample,
+) -> impl Iterator<Item = ContainerUsage> + use<'a> {
     let same_clock = before.incarnation == now.incarnation;
-    let known: BTreeMap<&str, &Counted> =
-        before.containers.iter().map(|counted| (counted.id.as_str(), counted)).collect();
-    now.containers.iter().filter(move |_| same_clock).filter_map(move |counted| {
-        let earlier = known.get(counted.id.as_str())?;
-        let over = Duration::from_micros(counted.at.checked_sub(earlier.at)?);
-        if over.is_zero() || over > LONGEST {
+    let known: BTreeMap<&str, &ContainerCounters> =
+        before.containers.iter().map(|counters| (counters.id.as_str(), counters)).collect();
+    now.containers.iter().filter(move |_| same_clock).filter_map(move |counters| {
+        let earlier = known.get(counters.id.as_str())?;
+        let window = Duration::from_micros(counters.at.checked_sub(earlier.at)?);
+        if window.is_zero() || window > MAX_SAMPLE_GAP {
             return None;
         }
-        let cpu = u128::from(counted.cpu.checked_sub(earlier.cpu)?) * 1000;
-        Some(Used {
+        let cpu = u128::from(counters.cpu.checked_sub(earlier.cpu)?) * 1000;
+        Some(ContainerUsage {
             node: now.node.clone(),
-            pod: counted.pod.clone(),
-            container: counted.container.clone(),
-            cpu: i64::try_from(cpu.div_ceil(over.as_micros())).unwrap_or(i64::MAX),
-            memory: i64::try_from(counted.memory).unwrap_or(i64::MAX),
-            over,
+            pod: counters.pod.clone(),
+            container: counters.container.clone(),
+            cpu: i64::try_from(cpu.div_ceil(window.as_micros())).unwrap_or(i64::MAX),
+            memory: i64::try_from(counters.memory).unwrap_or(i64::MAX),
+            window,
         })
     })
 }
@@ -121,48 +127,55 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    fn container(id: &str, at: u64, cpu: u64) -> Counted {
+    fn container(id: &str, at: u64, cpu: u64) -> ContainerCounters {
         let (pod, container) = (format!("uid-{id}"), "app".to_owned());
-        Counted { id: id.to_owned(), pod, container, at, cpu, memory: 64 << 20 }
+        ContainerCounters { id: id.to_owned(), pod, container, at, cpu, memory: 64 << 20 }
     }
 
-    fn reading(incarnation: u64, containers: &[Counted]) -> Reading {
-        Reading { node: "n1".to_owned(), incarnation, containers: containers.to_vec(), problem: None }
+    fn reading(incarnation: u64, containers: &[ContainerCounters]) -> MetricsSample {
+        MetricsSample { node: "n1".to_owned(), incarnation, containers: containers.to_vec(), problem: None }
     }
 
-    fn cpu(used: &[Used]) -> Vec<(&str, i64)> {
+    fn cpu(used: &[ContainerUsage]) -> Vec<(&str, i64)> {
         used.iter().map(|used| (used.pod.as_str(), used.cpu)).collect()
     }
 
     #[test]
-    fn two_readings_make_a_rate_and_one_makes_none() {
+    fn rate_requires_two_samples() {
         let mut meter = Meter::default();
-        assert_eq!(meter.read(vec![reading(1, &[container("a", SECOND, 0)])]), []);
-        let used = meter.read(vec![reading(1, &[container("a", 3 * SECOND, SECOND), container("b", 3 * SECOND, 9)])]);
-        assert_eq!(cpu(&used), [("uid-a", 500)], "`b` was not there before");
-        assert_eq!((used[0].memory, used[0].over), (64 << 20, Duration::from_secs(2)));
+        assert_eq!(meter.record(vec![reading(1, &[container("a", SECOND, 0)])]), []);
+        let used = meter.record(vec![reading(1, &[container("a", 3 * SECOND, SECOND), container("b", 3 * SECOND, 9)])]);
+        assert_eq!(cpu(&used), [("uid-a", 500)], "`b` has no previous sample");
+        assert_eq!((used[0].memory, used[0].window), (64 << 20, Duration::from_secs(2)));
         let used =
-            meter.read(vec![reading(1, &[container("a", 4 * SECOND, SECOND + 1), container("b", 4 * SECOND, 9)])]);
-        assert_eq!(cpu(&used), [("uid-a", 1), ("uid-b", 0)], "whoever uses some is seen to");
+            meter.record(vec![reading(1, &[container("a", 4 * SECOND, SECOND + 1), container("b", 4 * SECOND, 9)])]);
+        assert_eq!(cpu(&used), [("uid-a", 1), ("uid-b", 0)], "any non-zero usage must round up");
     }
 
     #[test]
-    fn a_node_that_could_not_tell_is_measured_since_its_last_reading() {
+    fn failed_sample_keeps_previous_one() {
         let mut meter = Meter::default();
-        meter.read(vec![reading(1, &[container("a", 0, 0)])]);
-        let silent =
-            Reading { node: "n1".to_owned(), problem: Some("it did not answer".to_owned()), ..Reading::default() };
-        assert_eq!(meter.read(vec![silent]), []);
-        assert_eq!(cpu(&meter.read(vec![reading(1, &[container("a", 30 * SECOND, 3 * SECOND)])])), [("uid-a", 100)]);
+        meter.record(vec![reading(1, &[container("a", 0, 0)])]);
+        let silent = MetricsSample {
+            node: "n1".to_owned(),
+            problem: Some("it did not answer".to_owned()),
+            ..MetricsSample::default()
+        };
+        assert_eq!(meter.record(vec![silent]), []);
+        assert_eq!(cpu(&meter.record(vec![reading(1, &[container("a", 30 * SECOND, 3 * SECOND)])])), [("uid-a", 100)]);
     }
 
     #[test]
-    fn readings_of_two_clocks_and_readings_far_apart_are_not_compared() {
+    fn restart_or_long_gap_yields_no_rate() {
         let mut meter = Meter::default();
-        meter.read(vec![reading(1, &[container("a", SECOND, 0)])]);
-        assert_eq!(meter.read(vec![reading(2, &[container("a", 5 * SECOND, SECOND)])]), [], "the daemon began anew");
-        assert_eq!(meter.read(vec![reading(2, &[container("a", 500 * SECOND, SECOND)])]), []);
-        assert_eq!(meter.read(Vec::new()), []);
-        assert_eq!(meter.read(vec![reading(2, &[container("a", 501 * SECOND, SECOND)])]), [], "the node was forgotten");
+        meter.record(vec![reading(1, &[container("a", SECOND, 0)])]);
+        assert_eq!(meter.record(vec![reading(2, &[container("a", 5 * SECOND, SECOND)])]), [], "the daemon restarted");
+        assert_eq!(meter.record(vec![reading(2, &[container("a", 500 * SECOND, SECOND)])]), []);
+        assert_eq!(meter.record(Vec::new()), []);
+        assert_eq!(
+            meter.record(vec![reading(2, &[container("a", 501 * SECOND, SECOND)])]),
+            [],
+            "the node was forgotten"
+        );
     }
 }

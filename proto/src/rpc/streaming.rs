@@ -1,10 +1,12 @@
-//! Connections with pods: a command in a container, its main process, its files, a port.
+//! Streaming pod connections: exec, attach, file copy and port forwarding.
 //!
-//! They are asked for on a stream of their own, by [`Request::Connect`](crate::request::Request::Connect). From then on both sides speak
-//! at their own pace: the caller in [`Input`] frames, the pod in [`Answer`](crate::request::Answer) frames, the last of which says how it
-//! ended. Whatever serves them to other clients translates these frames, and needs to know nothing else.
+//! A client opens a dedicated stream with [`Request::Connect`](crate::request::Request::Connect).
+//! The stream is then full duplex. The client sends [`Input`] frames and the pod sends
+//! [`Response`](crate::request::Response) frames, the last of which reports the outcome. Adapters
+//! for other protocols only need to translate these frames.
 //!
-//! Invariant: an end is said. Who stops speaking without having said it has gone, and what it was about to say is not taken for whole.
+//! Each direction ends with an explicit final frame. A stream that closes without one means that
+//! the peer disconnected and the data is incomplete.
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -12,88 +14,93 @@ use thiserror::Error;
 
 use crate::codec::bounded_vec;
 
-/// The most bytes of data in one frame; frames of [`Input`] have the cap [`CONTROL`](crate::wire::cap::CONTROL).
+/// Maximum payload of one data frame in bytes. [`Input`] frames use the
+/// [`CONTROL`](crate::wire::cap::CONTROL) size limit.
 pub const MAX_DATA: usize = 32 << 10;
 
-/// The most words of a command, the program among them: more than `kubectl` can ask for, which has them all in one URL.
-pub const MAX_WORDS: usize = 8192;
+/// Maximum number of command arguments, including the program. This is more than `kubectl` can fit
+/// into its request URL.
+pub const MAX_ARGS: usize = 8192;
 
-/// A command has so many words, which are more than [`MAX_WORDS`].
+/// A command has more than [`MAX_ARGS`] arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("a command of {0} words is beyond the limit of {MAX_WORDS}")]
-pub struct TooManyWords(pub usize);
+#[error("command has {0} arguments, exceeding the limit of {MAX_ARGS}")]
+pub struct TooManyArgs(pub usize);
 
-/// With which pod a connection is, and what for.
+/// A request to open a stream to a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connect {
     /// The pod's namespace.
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
-    /// The container; a port needs none. Otherwise [the pod's default](crate::container) is meant without one, which older versions refuse
-    /// to choose of several.
+    /// The container, which port forwarding does not need. `None` selects [the default
+    /// container](crate::container), but older versions reject it for pods with several containers.
     pub container: Option<String>,
-    /// What for.
-    pub purpose: Purpose,
-    /// Set by the node that a user asked, when it passes the request on: that user's name. What a node asks is not passed on again.
-    pub asked_by: Option<String>,
+    /// The kind of stream.
+    pub purpose: StreamKind,
+    /// The name of the requesting user, set by the node that forwards the request. A request from a
+    /// node is never forwarded again.
+    pub requested_by: Option<String>,
 }
 
-/// What a connection with a pod is for.
+/// The kind of a pod stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
-    /// Runs a command in the container. Answer: `Data` and `Stderr` as it writes, then `Exited`.
+pub enum StreamKind {
+    /// Runs a command in the container. Responses: `Data` and `Stderr`, then `Exited`.
     Exec {
-        /// The program and its arguments, at most [`MAX_WORDS`]; no shell reads them.
+        /// The program and its arguments, at most [`MAX_ARGS`]. They are not passed through a
+        /// shell.
         #[serde(deserialize_with = "words")]
         command: Vec<String>,
-        /// It reads what the caller sends; otherwise it has nothing to read.
+        /// Whether to connect the client's input to stdin. Otherwise stdin is empty.
         stdin: bool,
-        /// It has a terminal, and writes all to `Data`.
+        /// Whether to allocate a terminal. All output is then sent as `Data`.
         tty: bool,
     },
-    /// Joins the container's main process. Answer: `Data` and `Stderr` as it writes, then `End`.
+    /// Attaches to the container's main process. Responses: `Data` and `Stderr`, then `End`.
     Attach {
-        /// It reads what the caller sends, if the container was made to read.
+        /// Whether to forward the client's input. Requires a container with `stdin` enabled.
         stdin: bool,
     },
-    /// Reads a file, or a directory with all in it. Answer: `Data`, together a tar archive whose first entry is what was asked for, then
-    /// `End`.
+    /// Reads a file or directory tree. Responses: `Data` frames of a tar archive whose first entry
+    /// is the requested path, then `End`.
     Read {
-        /// Its path in the container.
+        /// The path in the container.
         path: String,
     },
-    /// Writes files: the caller sends a tar archive. Answer: `End`, when all is written.
+    /// Extracts a tar archive that the client sends. Response: `End` once everything is written.
     Write {
-        /// The directory that the archive's entries are put in. It exists.
+        /// The existing directory to extract into.
         path: String,
     },
-    /// Connects to a port of the pod. Answer: `Data`, then `End` when the pod has said all it had to say; it may still listen.
+    /// Connects to a port of the pod. Responses: `Data`, then `End` when the pod closes its sending
+    /// side. The pod may still be reading.
     Port(u16),
 }
 
-/// What the caller of a connection says.
+/// A frame sent by the client of a pod stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Input {
-    /// Bytes for whoever listens, at most [`MAX_DATA`].
+    /// Input data, at most [`MAX_DATA`] bytes.
     Data(Bytes),
-    /// There are no more of them.
+    /// End of input.
     End,
-    /// The caller's terminal has this size.
+    /// The new size of the client's terminal.
     Resize(TerminalSize),
 }
 
 /// The size of a terminal, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TerminalSize {
-    /// Characters in a line.
+    /// The width in characters.
     pub columns: u16,
-    /// Lines.
+    /// The height in lines.
     pub rows: u16,
 }
 
-impl Purpose {
-    /// One word for it, which tells nothing of what is said.
+impl StreamKind {
+    /// Returns a one-word name that reveals nothing about the stream's contents.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -107,34 +114,34 @@ impl Purpose {
 }
 
 impl Connect {
-    /// What did not happen if the connection is refused.
+    /// Describes the failed operation, for the `what` of an error.
     #[must_use]
-    pub fn undone(&self) -> String {
+    pub fn failure_summary(&self) -> String {
         let pod = &self.pod;
         match &self.purpose {
-            Purpose::Exec { .. } => format!("no command was run in pod/{pod}"),
-            Purpose::Attach { .. } => format!("pod/{pod} was not attached to"),
-            Purpose::Read { path } => format!("{path} was not copied from pod/{pod}"),
-            Purpose::Write { path } => format!("nothing was copied to {path} in pod/{pod}"),
-            Purpose::Port(port) => format!("port {port} of pod/{pod} was not connected"),
+            StreamKind::Exec { .. } => format!("failed to exec in pod/{pod}"),
+            StreamKind::Attach { .. } => format!("failed to attach to pod/{pod}"),
+            StreamKind::Read { path } => format!("failed to copy {path} from pod/{pod}"),
+            StreamKind::Write { path } => format!("failed to copy to {path} in pod/{pod}"),
+            StreamKind::Port(port) => format!("failed to connect to port {port} of pod/{pod}"),
         }
     }
 }
 
-/// Looks at how many words a command has.
+/// Checks a command's argument count.
 ///
 /// # Errors
-/// If they are too many.
-pub const fn check_words(words: usize) -> Result<(), TooManyWords> {
-    if words > MAX_WORDS { Err(TooManyWords(words)) } else { Ok(()) }
+/// Fails if the count exceeds [`MAX_ARGS`].
+pub const fn check_arg_count(words: usize) -> Result<(), TooManyArgs> {
+    if words > MAX_ARGS { Err(TooManyArgs(words)) } else { Ok(()) }
 }
 
 fn words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    bounded_vec::list(deserializer, check_words)
+    bounded_vec::list(deserializer, check_arg_count)
 }
 
-/// Cuts bytes into pieces that fit a frame.
-pub fn pieces(mut bytes: Bytes) -> impl Iterator<Item = Bytes> + Send {
+/// Splits `bytes` into chunks that each fit into one frame.
+pub fn frame_chunks(mut bytes: Bytes) -> impl Iterator<Item = Bytes> + Send {
     std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(bytes.len().min(MAX_DATA))))
 }
 
@@ -144,25 +151,25 @@ mod tests {
     use crate::codec::{self, cap};
 
     #[test]
-    fn bytes_are_cut_into_frames_that_fit_and_none_is_lost() {
+    fn chunks_fit_frames_and_preserve_data() {
         let bytes = Bytes::from((0..100_000_u32).flat_map(u32::to_le_bytes).collect::<Vec<u8>>());
-        let cut: Vec<_> = pieces(bytes.clone()).collect();
+        let cut: Vec<_> = frame_chunks(bytes.clone()).collect();
         assert_eq!(cut.concat(), bytes);
         for piece in cut {
             codec::frame(&Input::Data(piece), cap::CONTROL).unwrap();
         }
-        assert_eq!(pieces(Bytes::new()).count(), 0);
+        assert_eq!(frame_chunks(Bytes::new()).count(), 0);
     }
 
     #[test]
-    fn a_command_of_too_many_words_is_refused_before_any_of_them_is_read() {
+    fn too_many_args_are_rejected_before_decoding() {
         let frame = |words| {
-            let purpose = Purpose::Exec { command: vec![String::new(); words], stdin: false, tty: false };
+            let purpose = StreamKind::Exec { command: vec![String::new(); words], stdin: false, tty: false };
             codec::encode(&purpose, cap::API).unwrap()
         };
-        codec::decode::<Purpose>(&frame(MAX_WORDS), cap::API).unwrap();
-        // The version, what it is for, and that there are a million words: none follows.
-        let error = codec::decode::<Purpose>(&frame(1_000_000)[..7], cap::API).unwrap_err();
-        assert_eq!(error.to_string(), "malformed: a command of 1000000 words is beyond the limit of 8192");
+        codec::decode::<StreamKind>(&frame(MAX_ARGS), cap::API).unwrap();
+        // Keep only the version, the variant and the length prefix of one million.
+        let error = codec::decode::<StreamKind>(&frame(1_000_000)[..7], cap::API).unwrap_err();
+        assert_eq!(error.to_string(), "malformed: command has 1000000 arguments, exceeding the limit of 8192");
     }
 }

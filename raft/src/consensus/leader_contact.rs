@@ -1,9 +1,10 @@
-//! When the leader was last heard.
+//! Leader liveness, based on the time of the last contact.
 //!
-//! openraft forgets a leader only when it votes for another node; and one that first asks whether the others would vote for it, and
-//! reaches nobody, never does. It would take a leader for alive that it has not heard for hours.
+//! openraft forgets a leader only when it votes for another node, and with pre-vote an isolated
+//! node never does. It would keep reporting a leader that it has not reached for hours.
 //!
-//! Invariant: a leader counts only while it is heard, and counts again as soon as it is.
+//! Invariant: a leader counts only while its messages arrive, and counts again as soon as they
+//! resume.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -13,47 +14,48 @@ use std::{
 use quorate_proto::ids::NodeId;
 use tokio::{sync::Notify, time::Instant};
 
-use crate::consensus::runtime::Pacer;
+use crate::consensus::runtime::TimeScaler;
 
-/// A leader counts for so long after it was heard, at least: whoever follows wakes as often to look.
-const LEAST: Duration = Duration::from_secs(2);
+/// Minimum time for which a leader counts after the last contact. Followers wake at this interval
+/// to check.
+const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When the leader was last heard.
+/// Tracks the last contact with the leader.
 #[derive(Debug)]
-pub(crate) struct Heard {
+pub(crate) struct LeaderContact {
     last: Mutex<Option<(NodeId, Instant)>>,
-    news: Notify,
-    pacer: Arc<Pacer>,
+    new_contact: Notify,
+    pacer: Arc<TimeScaler>,
 }
 
-impl Heard {
-    pub(crate) fn new(pacer: Arc<Pacer>) -> Self {
-        Self { last: Mutex::default(), news: Notify::new(), pacer }
+impl LeaderContact {
+    pub(crate) fn new(pacer: Arc<TimeScaler>) -> Self {
+        Self { last: Mutex::default(), new_contact: Notify::new(), pacer }
     }
 
-    /// A node led, a moment ago.
-    pub(crate) fn note(&self, leader: NodeId) {
+    /// Records a message from the leader.
+    pub(crate) fn record(&self, leader: NodeId) {
         let before = self.last().replace((leader, Instant::now()));
-        if before.is_none_or(|(of, at)| of != leader || at.elapsed() >= self.trust()) {
-            self.news.notify_one();
+        if before.is_none_or(|(node, at)| node != leader || at.elapsed() >= self.contact_timeout()) {
+            self.new_contact.notify_one();
         }
     }
 
-    /// Until when a node counts as the leader; `None` if it does not.
-    pub(crate) fn until(&self, leader: NodeId) -> Option<Instant> {
-        let (_, at) = self.last().filter(|(of, _)| *of == leader)?;
-        let until = at + self.trust();
+    /// Returns the time until which `leader` counts as the leader, or `None` if it does not.
+    pub(crate) fn valid_until(&self, leader: NodeId) -> Option<Instant> {
+        let (_, at) = self.last().filter(|(node, _)| *node == leader)?;
+        let until = at + self.contact_timeout();
         (until > Instant::now()).then_some(until)
     }
 
-    /// Waits until one is heard that did not count.
-    pub(crate) async fn news(&self) {
-        self.news.notified().await;
+    /// Waits for contact with a leader that is new or had timed out.
+    pub(crate) async fn wait_for_new_contact(&self) {
+        self.new_contact.notified().await;
     }
 
-    /// For how long a leader counts after it was heard.
-    fn trust(&self) -> Duration {
-        LEAST.max(self.pacer.timing().election_max * 2)
+    /// Returns the time for which a leader counts after the last contact.
+    fn contact_timeout(&self) -> Duration {
+        MIN_CONTACT_TIMEOUT.max(self.pacer.timing().election_max * 2)
     }
 
     fn last(&self) -> MutexGuard<'_, Option<(NodeId, Instant)>> {
@@ -69,21 +71,24 @@ mod tests {
     use crate::config::Timing;
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_counts_while_it_is_heard_and_again_when_it_is_heard_again() {
-        let heard = Heard::new(Arc::new(Pacer::new(Timing::QUICK)));
+    async fn leader_times_out_and_recovers_on_contact() {
+        let contact = LeaderContact::new(Arc::new(TimeScaler::new(Timing::QUICK)));
         let (leader, other) = (NodeId(1), NodeId(2));
-        assert_eq!(heard.until(leader), None, "nobody was heard yet");
-        heard.note(leader);
-        heard.news().await;
-        assert_eq!((heard.until(leader), heard.until(other)), (Some(Instant::now() + LEAST), None));
-        advance(LEAST / 2).await;
-        heard.note(leader);
-        let quiet = timeout(Duration::from_millis(1), heard.news()).await;
-        assert!(quiet.is_err(), "it counted already");
-        advance(LEAST).await;
-        assert_eq!(heard.until(leader), None);
-        heard.note(leader);
-        heard.news().await;
-        assert!(heard.until(leader).is_some());
+        assert_eq!(contact.valid_until(leader), None, "no contact yet");
+        contact.record(leader);
+        contact.wait_for_new_contact().await;
+        assert_eq!(
+            (contact.valid_until(leader), contact.valid_until(other)),
+            (Some(Instant::now() + MIN_CONTACT_TIMEOUT), None)
+        );
+        advance(MIN_CONTACT_TIMEOUT / 2).await;
+        contact.record(leader);
+        let quiet = timeout(Duration::from_millis(1), contact.wait_for_new_contact()).await;
+        assert!(quiet.is_err(), "the leader had not timed out");
+        advance(MIN_CONTACT_TIMEOUT).await;
+        assert_eq!(contact.valid_until(leader), None);
+        contact.record(leader);
+        contact.wait_for_new_contact().await;
+        assert!(contact.valid_until(leader).is_some());
     }
 }

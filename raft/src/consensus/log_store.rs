@@ -1,8 +1,9 @@
-//! The Raft log: what openraft reads and writes of it.
+//! Raft log store: the implementation of openraft's log storage traits.
 //!
-//! Entries are readable the moment `append` returns, from a tail kept in memory; the writer makes them durable and says so later.
+//! Entries are readable from an in-memory tail as soon as `append` returns. The writer makes them
+//! durable and reports that later.
 //!
-//! Invariant: every entry is in the tail or in the engine: from [`Tail::start`] on in the tail, below it in the engine.
+//! Invariant: entries from [`Tail::start`] on are in the tail, and earlier ones are in the engine.
 
 use std::{
     collections::VecDeque,
@@ -23,15 +24,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
     consensus::{
-        sync_latency::Delay,
+        sync_latency::LocalLatency,
         type_config::{self, Entry, TypeConfig},
     },
-    integrity::ack_history::Promise,
+    integrity::ack_history::AckedState,
     record::{self, LogId, Vote},
     storage::{
         Engine, View,
         columns::{self, Column},
-        look,
+        with_view,
     },
     testing::mutants::{self, Mutant},
 };
@@ -41,164 +42,178 @@ mod size_index;
 mod writer;
 
 use self::{
-    high_water_mark::Mark,
-    size_index::{Weights, weight},
+    high_water_mark::HighWaterMark,
+    size_index::{SizeIndex, entry_size},
 };
-use writer::{Job, Writer};
+use writer::{Job, LogWriter};
 
-/// Durable entries stay in memory until there are so many bytes of them, or the log rests: replication and applying read them there.
-const TAIL: usize = 4 << 20;
+/// Durable entries stay cached for replication and apply until they exceed this many bytes or the
+/// log is idle.
+const TAIL_CACHE_SIZE: usize = 4 << 20;
 
-/// Entries are read in pieces of about so many bytes, and at least one.
-const PIECE: usize = 1 << 20;
+/// Approximate size of one read, in bytes. A read returns at least one entry.
+const READ_CHUNK_SIZE: usize = 1 << 20;
 
-/// The log. Clones read and write the same one.
+/// The Raft log. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Log {
-    /// Whose it is, if it waits for a disk.
+pub(crate) struct LogStore {
+    /// The local node's ID, if the log is on a real disk.
     node: Option<NodeId>,
     engine: Arc<dyn Engine>,
     jobs: mpsc::Sender<Job>,
     tail: Arc<Mutex<Tail>>,
-    delay: Arc<Delay>,
-    reach: watch::Receiver<Reach>,
+    latency: Arc<LocalLatency>,
+    durable_end: watch::Receiver<LogEnd>,
 }
 
-/// Up to where a log reaches. Of two, the greater is the later one.
+/// The end of the log, ordered by time even across truncations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Reach {
-    /// How often the log was cut before.
-    cuts: u64,
-    /// The index of the entry that comes next.
+struct LogEnd {
+    /// Number of truncations so far.
+    truncations: u64,
+    /// Index of the next entry.
     next: u64,
 }
 
-/// Tells which entries are durable; like [`Log::kept`], it lets the writer end.
-pub(crate) struct Synced {
+/// Waits for entries to become durable. Unlike a [`LogStore`] clone, it does not keep the writer
+/// alive.
+pub(crate) struct SyncWaiter {
     tail: Arc<Mutex<Tail>>,
-    reach: watch::Receiver<Reach>,
+    durable_end: watch::Receiver<LogEnd>,
 }
 
-/// The end of the log in memory, and what is known about all of it.
+/// The cached end of the log, and the metadata of the whole log.
 #[derive(Debug, Default)]
 struct Tail {
     vote: Option<Vote>,
     purged: Option<LogId>,
     last: Option<LogId>,
-    /// How often entries were cut off its end.
-    cuts: u64,
+    /// Number of times the log was truncated.
+    truncations: u64,
     committed: Option<LogId>,
-    /// Goes with the writer's next batch, once the log has come there; for as long as others follow, it is no reason for one.
-    unsaved: Option<LogId>,
+    /// A commit index that is not saved yet. It is written with the next batch that includes its
+    /// entry, and does not trigger a write of its own while appends continue.
+    unsaved_commit: Option<LogId>,
     /// The index of the first entry of the log.
     first: u64,
     entries: VecDeque<Entry>,
     /// The index of the first entry in memory, or of the next one to come.
     start: u64,
     bytes: usize,
-    /// Bytes of log since the last snapshot was asked for.
+    /// Bytes appended since the last snapshot was requested.
     grown: u64,
-    /// What the entries of the whole log weigh.
-    weights: Weights,
+    /// Entry sizes for the whole log.
+    sizes: SizeIndex,
 }
 
-/// What opening the log found.
-pub(crate) struct Found {
+/// The log state loaded at startup.
+pub(crate) struct LoadedLogState {
     pub(crate) vote: Option<Vote>,
     pub(crate) purged: Option<LogId>,
     pub(crate) last: Option<LogId>,
     pub(crate) committed: Option<LogId>,
 }
 
-/// What [`Log::kept`] returns.
-pub(crate) type Kept = Box<dyn Fn() -> Promise + Send + Sync>;
+/// Returned by [`LogStore::acked_state_reader`].
+pub(crate) type AckedStateReader = Box<dyn Fn() -> AckedState + Send + Sync>;
 
-/// What [`Log::purged`] returns.
-pub(crate) type Purged = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
+/// Returned by [`LogStore::purged`].
+pub(crate) type PurgedReader = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
 
-/// What [`Log::committed`] returns.
-pub(crate) type Committed = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
+/// Returned by [`LogStore::committed`].
+pub(crate) type CommittedReader = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
 
-/// What [`Log::open`] returns beside the log: the writer's loop, to be run where its waiting does no harm.
+/// The writer loop that [`LogStore::open`] returns. It must run where blocking is acceptable.
 pub(crate) type WriterLoop = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
-impl Log {
-    /// Reads and checks the log. Nothing is written before the returned loop runs.
+impl LogStore {
+    /// Loads and verifies the log. Nothing is written until the returned loop runs.
     ///
     /// # Errors
-    /// If an entry is damaged or missing.
-    pub(crate) fn open(engine: Arc<dyn Engine>, mark: Option<Mark>) -> io::Result<(Self, WriterLoop)> {
-        let tail = look(&*engine, |view| load(view))?;
-        let (synced, reach) = watch::channel(tail.reach(tail.last));
+    /// Fails if an entry is corrupt or missing.
+    pub(crate) fn open(engine: Arc<dyn Engine>, mark: Option<HighWaterMark>) -> io::Result<(Self, WriterLoop)> {
+        let tail = with_view(&*engine, |view| load(view))?;
+        let (synced, durable_end) = watch::channel(tail.end_after(tail.last));
         let tail = Arc::new(Mutex::new(tail));
-        let (jobs, queued) = mpsc::channel(writer::QUEUE);
-        let delay = Arc::new(Delay::default());
-        let node = mark.as_ref().map(|mark| mark.level().node);
-        let (engine_too, tail_too, delay_too) = (Arc::clone(&engine), Arc::clone(&tail), Arc::clone(&delay));
-        let writer =
-            Writer { jobs: queued, engine: engine_too, mark, tail: tail_too, delay: delay_too, synced, moved: None };
-        Ok((Self { node, engine, jobs, tail, delay, reach }, Box::pin(writer.run())))
+        let (jobs, queued) = mpsc::channel(writer::QUEUE_CAPACITY);
+        let latency = Arc::new(LocalLatency::default());
+        let node = mark.as_ref().map(|mark| mark.contents().node);
+        let (engine_too, tail_too, delay_too) = (Arc::clone(&engine), Arc::clone(&tail), Arc::clone(&latency));
+        let writer = LogWriter {
+            jobs: queued,
+            engine: engine_too,
+            mark,
+            tail: tail_too,
+            latency: delay_too,
+            synced,
+            dirty_since: None,
+        };
+        Ok((Self { node, engine, jobs, tail, latency, durable_end }, Box::pin(writer.run())))
     }
 
-    /// Tells which entries are durable.
-    pub(crate) fn synced(&self) -> Synced {
-        Synced { tail: Arc::clone(&self.tail), reach: self.reach.clone() }
+    /// Returns a handle for waiting until entries are durable.
+    pub(crate) fn sync_waiter(&self) -> SyncWaiter {
+        SyncWaiter { tail: Arc::clone(&self.tail), durable_end: self.durable_end.clone() }
     }
 
-    /// The vote, where the log begins and ends, and how far it is known to be committed, as they were read.
-    pub(crate) fn found(&self) -> Found {
+    /// Returns the vote, the log's bounds and the known commit index, as loaded.
+    pub(crate) fn loaded_state(&self) -> LoadedLogState {
         let tail = self.tail();
-        Found { vote: tail.vote, purged: tail.purged, last: tail.last, committed: tail.committed }
+        LoadedLogState { vote: tail.vote, purged: tail.purged, last: tail.last, committed: tail.committed }
     }
 
-    /// Says at any time how much of what this node promised is in the log; unlike a clone of it, this lets the writer end.
-    pub(crate) fn kept(&self) -> Kept {
+    /// Returns a function that reads the log's current vote and last log ID. Unlike a clone of the
+    /// log, it does not keep the writer alive.
+    pub(crate) fn acked_state_reader(&self) -> AckedStateReader {
         let tail = Arc::clone(&self.tail);
         Box::new(move || {
             let tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
-            Promise::new(tail.vote, tail.last.max(tail.purged))
+            AckedState::new(tail.vote, tail.last.max(tail.purged))
         })
     }
 
-    /// Says at any time up to which entry the log was let go of; like [`Log::kept`], it lets the writer end.
-    pub(crate) fn purged(&self) -> Purged {
+    /// Returns a function that reads the last purged log ID, without keeping the writer alive.
+    pub(crate) fn purged(&self) -> PurgedReader {
         let tail = Arc::clone(&self.tail);
         Arc::new(move || tail.lock().unwrap_or_else(PoisonError::into_inner).purged)
     }
 
-    /// Says at any time up to which entry it is known to be committed; like [`Log::kept`], it lets the writer end.
-    pub(crate) fn committed(&self) -> Committed {
+    /// Returns a function that reads the last known committed log ID, without keeping the writer
+    /// alive.
+    pub(crate) fn committed(&self) -> CommittedReader {
         let tail = Arc::clone(&self.tail);
         Arc::new(move || tail.lock().unwrap_or_else(PoisonError::into_inner).committed)
     }
 
-    /// Entries from `from` on, up to `to`, which is left out: as many as are read at once, and none only if there is none.
+    /// Reads one chunk of the entries in `from..to`. The result is empty only if the range has no
+    /// entries.
     ///
     /// # Errors
-    /// If they cannot be read.
-    pub(crate) fn piece(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        self.read(from, to, PIECE)
+    /// Fails if the entries cannot be read.
+    pub(crate) fn read_chunk(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+        self.read(from, to, READ_CHUNK_SIZE)
     }
 
-    /// How long it takes, of late, until entries are on the disk.
-    pub(crate) fn delay(&self) -> Arc<Delay> {
-        Arc::clone(&self.delay)
+    /// Returns the tracker of this node's sync latency.
+    pub(crate) fn latency(&self) -> Arc<LocalLatency> {
+        Arc::clone(&self.latency)
     }
 
-    /// Bytes of log that were appended since [`Log::restart_growth`].
+    /// Returns the bytes appended since [`LogStore::reset_growth`].
     pub(crate) fn growth(&self) -> u64 {
         self.tail().grown
     }
 
-    /// Begins to count anew.
-    pub(crate) fn restart_growth(&self) {
+    /// Resets the growth counter.
+    pub(crate) fn reset_growth(&self) {
         self.tail().grown = 0;
     }
 
-    /// Up to which entry the log may go, so that of what is `settled` so many entries stay at most, and so many bytes; `None`: all may stay.
-    pub(crate) fn surplus(&self, settled: u64, entries: u64, bytes: u64) -> Option<u64> {
+    /// Returns the index up to which to purge, so that at most `entries` entries and `bytes` bytes
+    /// remain up to `persisted`. Returns `None` if no purge is needed.
+    pub(crate) fn purge_target(&self, persisted: u64, entries: u64, bytes: u64) -> Option<u64> {
         let tail = self.tail();
-        let upto = settled.checked_sub(entries).max(tail.weights.surplus(settled, bytes));
+        let upto = persisted.checked_sub(entries).max(tail.sizes.purge_target(persisted, bytes));
         upto.filter(|upto| tail.purged.is_none_or(|purged| purged.index < *upto))
     }
 
@@ -207,32 +222,36 @@ impl Log {
     }
 
     async fn queue(&self, job: Job) -> io::Result<()> {
-        // A job that cannot be queued holds a callback, which no error can carry.
+        // The rejected job holds a callback, so it cannot be included in the error.
         self.jobs.send(job).await.map_err(|_| io::Error::other("the log writer has stopped"))
     }
 
-    /// The entries from `from` up to `to` (left out), until they come to `limit` bytes; at least one, if there is any.
+    /// Reads the entries in `from..to`, up to `limit` bytes. Returns at least one entry if the
+    /// range has any.
     fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
-        let (from, below, cached, cuts) = {
+        let (from, below, cached, truncations) = {
             let tail = self.tail();
             let from = from.max(tail.first);
             let to = to.min(tail.last.map_or(0, |id| id.index + 1));
             let cached = if to > tail.start { tail.copy(from.max(tail.start), to, limit) } else { Vec::new() };
-            (from, to.min(tail.start), cached, tail.cuts)
+            (from, to.min(tail.start), cached, tail.truncations)
         };
         if from >= below {
             return Ok(cached);
         }
-        let (mut entries, full) = look(&*self.engine, |view| scan(view, from, below, limit))?;
+        let (mut entries, full) = with_view(&*self.engine, |view| scan(view, from, below, limit))?;
         if !full {
             if entries.len() as u64 != below - from {
                 let tail = self.tail();
-                if tail.cuts > cuts {
-                    // Whoever sends entries may go on for a moment when another node leads already, and has them cut off.
+                if tail.truncations > truncations {
+                    // A replication task may briefly keep reading after a new leader has truncated
+                    // these entries.
                     return Ok(entries);
                 }
                 if tail.first <= from {
-                    return Err(record::damaged(format!("entries between {from} and {below} are missing")));
+                    return Err(record::corruption_error(format!(
+                        "log entries between {from} and {below} are missing"
+                    )));
                 }
             }
             entries.extend(cached);
@@ -241,43 +260,44 @@ impl Log {
     }
 }
 
-impl Synced {
-    /// Waits until the entry that the log has at an index is durable, and all before it.
+impl SyncWaiter {
+    /// Waits until the current entry at `index` and all earlier ones are durable.
     ///
     /// # Errors
-    /// If the writer has stopped.
+    /// Fails if the writer has stopped.
     pub(crate) async fn wait(&mut self, index: u64) -> io::Result<()> {
-        self.reaches(index + 1).await
+        self.wait_for_end(index + 1).await
     }
 
-    /// Waits until all that was cut off the end of the log is gone for good.
+    /// Waits until all truncations so far are durable.
     ///
     /// # Errors
-    /// If the writer has stopped.
-    pub(crate) async fn cut(&mut self) -> io::Result<()> {
-        self.reaches(0).await
+    /// Fails if the writer has stopped.
+    pub(crate) async fn wait_for_truncation(&mut self) -> io::Result<()> {
+        self.wait_for_end(0).await
     }
 
-    async fn reaches(&mut self, next: u64) -> io::Result<()> {
-        // Ids would lie: what was written there may be a newer entry, which was cut off for this one.
-        let cuts = self.tail.lock().unwrap_or_else(PoisonError::into_inner).cuts;
-        let wanted = Reach { cuts, next };
-        let synced = self.reach.wait_for(|reach| *reach >= wanted).await;
+    async fn wait_for_end(&mut self, next: u64) -> io::Result<()> {
+        // Comparing log IDs would be wrong: the durable entry at this index may be a newer one that
+        // was truncated in favour of this one.
+        let truncations = self.tail.lock().unwrap_or_else(PoisonError::into_inner).truncations;
+        let target = LogEnd { truncations, next };
+        let synced = self.durable_end.wait_for(|durable_end| *durable_end >= target).await;
         synced.map(drop).map_err(|_| io::Error::other("the log writer has stopped"))
     }
 
-    /// For who applies what was never appended.
+    /// Returns a waiter that treats every entry as durable, for tests that apply without appending.
     #[cfg(test)]
-    pub(crate) fn everything() -> Self {
-        let (_, reach) = watch::channel(Reach { cuts: u64::MAX, next: u64::MAX });
-        Self { tail: Arc::default(), reach }
+    pub(crate) fn all_durable() -> Self {
+        let (_, durable_end) = watch::channel(LogEnd { truncations: u64::MAX, next: u64::MAX });
+        Self { tail: Arc::default(), durable_end }
     }
 }
 
 impl Tail {
-    /// Up to where the log reaches with an entry that it has.
-    fn reach(&self, last: Option<LogId>) -> Reach {
-        Reach { cuts: self.cuts, next: last.map_or(0, |id| id.index + 1) }
+    /// Returns the log end that follows the entry `last`.
+    fn end_after(&self, last: Option<LogId>) -> LogEnd {
+        LogEnd { truncations: self.truncations, next: last.map_or(0, |id| id.index + 1) }
     }
 
     fn copy(&self, from: u64, to: u64, limit: usize) -> Vec<Entry> {
@@ -285,10 +305,10 @@ impl Tail {
         let mut size = 0;
         let mut entries = Vec::new();
         for entry in self.entries.iter().skip(skip).take_while(|entry| entry.log_id.index < to) {
-            if size > 0 && size + weight(entry) > limit {
+            if size > 0 && size + entry_size(entry) > limit {
                 break;
             }
-            size += weight(entry);
+            size += entry_size(entry);
             entries.push(entry.clone());
         }
         entries
@@ -301,34 +321,35 @@ impl Tail {
         if self.last.is_none() {
             self.first = id.index;
         }
-        let weight = weight(&entry);
+        let weight = entry_size(&entry);
         self.bytes += weight;
         self.grown += weight as u64;
-        self.weights.push(id.index, weight as u64);
+        self.sizes.push(id.index, weight as u64);
         self.last = Some(id);
         self.entries.push_back(entry);
     }
 
-    /// Forgets entries that are in the engine, the oldest first, until so many bytes are left.
-    fn written(&mut self, upto: Reach, left: usize) {
-        // Once entries were cut off, what the engine has in their places may be older than what is here.
-        while self.cuts == upto.cuts && self.bytes > left {
+    /// Evicts entries that the engine has, oldest first, until at most `left` bytes remain.
+    fn evict_written(&mut self, upto: LogEnd, left: usize) {
+        // After a truncation, the engine may still hold the older entries at these indexes.
+        while self.truncations == upto.truncations && self.bytes > left {
             match self.entries.front() {
-                Some(entry) if entry.log_id.index < upto.next => self.forget_front(),
+                Some(entry) if entry.log_id.index < upto.next => self.evict_front(),
                 _ => break,
             }
         }
     }
 
-    /// Gives back the memory of what the engine has: nothing more is written, and whoever is behind reads it there.
-    fn rest(&mut self, written: Reach) {
-        self.written(written, 0);
+    /// Evicts all written entries and frees their memory when the log is idle. Lagging followers
+    /// read from the engine.
+    fn release_memory(&mut self, written: LogEnd) {
+        self.evict_written(written, 0);
         self.entries.shrink_to_fit();
     }
 
-    fn forget_front(&mut self) {
+    fn evict_front(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
-            self.bytes -= weight(&entry);
+            self.bytes -= entry_size(&entry);
             self.start = entry.log_id.index + 1;
         }
     }
@@ -336,19 +357,19 @@ impl Tail {
     fn truncate(&mut self, after: Option<LogId>) {
         let next = after.map_or(0, |id| id.index + 1);
         while let Some(entry) = self.entries.pop_back_if(|entry| entry.log_id.index >= next) {
-            self.bytes -= weight(&entry);
+            self.bytes -= entry_size(&entry);
         }
-        self.weights.truncate(next);
+        self.sizes.truncate(next);
         self.start = self.start.min(next);
         self.last = after;
-        self.cuts += 1;
+        self.truncations += 1;
     }
 
     fn purge(&mut self, upto: LogId) {
         while self.entries.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
-            self.forget_front();
+            self.evict_front();
         }
-        self.weights.purge(upto.index);
+        self.sizes.purge(upto.index);
         self.purged = self.purged.max(Some(upto));
         self.first = self.first.max(upto.index + 1);
         if self.last.is_none_or(|last| last.index <= upto.index) {
@@ -358,7 +379,7 @@ impl Tail {
     }
 }
 
-impl RaftLogReader<TypeConfig> for Log {
+impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -368,7 +389,7 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        self.read(from, to, PIECE)
+        self.read(from, to, READ_CHUNK_SIZE)
     }
 
     async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
@@ -377,9 +398,9 @@ impl RaftLogReader<TypeConfig> for Log {
     {
         let (from, to) = bounds(&range);
         let log = self.clone();
-        let pieces = stream::unfold(from, move |from| {
-            let piece = if from < to { log.read(from, to, PIECE) } else { Ok(Vec::new()) };
-            let (items, next): (Vec<io::Result<Entry>>, u64) = match piece {
+        let chunks = stream::unfold(from, move |from| {
+            let chunk = if from < to { log.read(from, to, READ_CHUNK_SIZE) } else { Ok(Vec::new()) };
+            let (items, next): (Vec<io::Result<Entry>>, u64) = match chunk {
                 Ok(entries) => {
                     let next = entries.last().map_or(to, |entry| entry.log_id.index + 1);
                     (entries.into_iter().map(Ok).collect(), next)
@@ -388,7 +409,7 @@ impl RaftLogReader<TypeConfig> for Log {
             };
             std::future::ready(if items.is_empty() { None } else { Some((stream::iter(items), next)) })
         });
-        Box::pin(pieces.flatten())
+        Box::pin(chunks.flatten())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<type_config::Vote>> {
@@ -396,7 +417,7 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 }
 
-impl RaftLogStorage<TypeConfig> for Log {
+impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
@@ -421,7 +442,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_committed(&mut self, committed: Option<type_config::LogId>) -> io::Result<()> {
         let mut tail = self.tail();
         tail.committed = committed.map(LogId::from);
-        tail.unsaved = tail.committed;
+        tail.unsaved_commit = tail.committed;
         Ok(())
     }
 
@@ -439,7 +460,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             let mut tail = self.tail();
             for entry in entries {
                 let row = record::Entry::from(&entry);
-                rows.push((row.id.index, record::seal(&row)?));
+                rows.push((row.id.index, record::encode_checksummed(&row)?));
                 tail.push(entry, row.id);
             }
             tail.last
@@ -449,8 +470,9 @@ impl RaftLogStorage<TypeConfig> for Log {
                 let awaited = rows.len() == 1 && self.node.is_some_and(|node| node != last.node);
                 self.queue(Job::Append { rows, last, done }).await?;
                 if awaited {
-                    // Its leader waits for this disk, and where no other core is free, the writer waits for this one. What is
-                    // left to do here can be done while the disk is busy.
+                    // The leader is waiting for this sync, and without a free core the writer is
+                    // waiting for this thread. The remaining work here can overlap with the disk
+                    // I/O.
                     std::thread::yield_now();
                 }
                 Ok(())
@@ -478,12 +500,12 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 }
 
-/// Up to which entry the log is gone.
+/// Reads the last purged log ID.
 pub(crate) fn purged(view: &dyn View) -> io::Result<Option<LogId>> {
     view.get(Column::LogMeta, b"purged")?.map(|row| record::decode(&row)).transpose()
 }
 
-/// Reads what is known about the log, and checks that nothing of it is damaged or missing.
+/// Loads the log's metadata and verifies that no entry is corrupt or missing.
 fn load(view: &dyn View) -> io::Result<Tail> {
     let vote = view.get(Column::LogMeta, b"vote")?.map(|row| record::decode(&row)).transpose()?;
     let vote = vote.filter(|_| !mutants::is(Mutant::VoteForgotten));
@@ -492,32 +514,34 @@ fn load(view: &dyn View) -> io::Result<Tail> {
         view.get(Column::LogMeta, b"committed")?.map(|row| record::decode(&row)).transpose()?;
     let mut last = purged;
     let mut reached = committed <= purged;
-    let (mut grown, mut weights) = (0, Weights::default());
+    let (mut grown, mut sizes) = (0, SizeIndex::default());
     let first = purged.map_or(0, |id| id.index + 1);
     view.scan(Column::RaftLog, &columns::log_key(first), None, &mut |key, row| {
-        let index = columns::log_index(key).ok_or_else(|| record::damaged("a key of raft_log".to_owned()))?;
-        let entry: record::Entry = record::unseal(row)
-            .map_err(|error| record::damaged(format!("entry {index} of the log is damaged: {error}")))?;
+        let index =
+            columns::log_index(key).ok_or_else(|| record::corruption_error("invalid raft_log key".to_owned()))?;
+        let entry: record::Entry = record::decode_checksummed(row)
+            .map_err(|error| record::corruption_error(format!("log entry {index} is corrupt: {error}")))?;
         let expected = last.map_or(0, |last| last.index + 1);
         if index != expected || entry.id.index != index {
-            return Err(record::damaged(format!("entry {expected} of the log is missing")));
+            return Err(record::corruption_error(format!("log entry {expected} is missing")));
         }
         if last > Some(entry.id) {
-            return Err(record::damaged(format!("entry {index} of the log is older than the one before it")));
+            return Err(record::corruption_error(format!("log entry {index} has a lower log ID than its predecessor")));
         }
         last = Some(entry.id);
         reached |= last == committed;
         grown += row.len() as u64;
-        weights.push(index, row.len() as u64);
+        sizes.push(index, row.len() as u64);
         Ok(ControlFlow::Continue(()))
     })?;
     let start = last.map_or(0, |last| last.index + 1);
-    // An earlier version could write it before the entry: what is in that place then may be another one.
+    // Older versions could save the commit index before its entry, so the entry at that index may
+    // be a different one.
     let committed = committed.filter(|_| reached);
-    Ok(Tail { vote, purged, last, committed, first, start, grown, weights, ..Tail::default() })
+    Ok(Tail { vote, purged, last, committed, first, start, grown, sizes, ..Tail::default() })
 }
 
-/// Entries of the engine, and whether the limit cut them short.
+/// Reads entries from the engine. Also returns whether the size limit was reached.
 fn scan(view: &dyn View, from: u64, to: u64, limit: usize) -> io::Result<(Vec<Entry>, bool)> {
     let mut entries = Vec::new();
     let mut size = 0;
@@ -528,7 +552,7 @@ fn scan(view: &dyn View, from: u64, to: u64, limit: usize) -> io::Result<(Vec<En
             return Ok(ControlFlow::Break(()));
         }
         size += row.len();
-        entries.push(record::unseal::<record::Entry>(row)?.restore()?);
+        entries.push(record::decode_checksummed::<record::Entry>(row)?.into_openraft()?);
         Ok(ControlFlow::Continue(()))
     })?;
     Ok((entries, full || size >= limit))

@@ -1,10 +1,13 @@
-//! The runtime openraft is told to use: tokio, with random numbers from one seed, at the pace of its store, and with fewer awakenings.
+//! Async runtime for openraft: tokio with a seeded RNG, scaled time and fewer wakeups.
 //!
-//! openraft wakes five times between two heartbeats to look whether one is due, and so does every node that only listens: most of what an
-//! idle node would do. That wait is made by [`AsyncRuntime::sleep_until`], as is one more, of a microsecond, which stays as it is.
+//! openraft's ticker wakes five times per heartbeat interval, on followers too, which would be most
+//! of an idle node's work. The ticker uses [`AsyncRuntime::sleep_until`], so this runtime lengthens
+//! those sleeps. openraft's only other use of it is a sleep of one microsecond, which is left
+//! unchanged.
 //!
-//! Invariant: a heartbeat is late by less than [`LEAST`], and no short wait ends before what it waits for: whoever looks again would find the
-//! same time, and look forever where time passes only while nobody runs.
+//! Invariant: a heartbeat is late by less than [`MIN_TICK`], and a short sleep never ends before
+//! its deadline. Otherwise the caller would see the same time again and spin forever under a paused
+//! clock.
 
 use std::{future::Future, io, sync::Arc, time::Duration};
 
@@ -13,38 +16,40 @@ use openraft_rt_tokio::TokioRuntime;
 
 mod scaled_time;
 
-pub(crate) use scaled_time::Pacer;
+pub(crate) use scaled_time::TimeScaler;
 
 type Seeded = DeterministicRng<TokioRuntime>;
 
-/// Between two looks at what is due. The shortest heartbeat, and a little more, so that the next look finds it due.
-const LEAST: Duration = Duration::from_millis(80);
+/// Minimum interval between ticks. It is slightly above the shortest heartbeat interval, so the
+/// next tick finds a heartbeat due.
+const MIN_TICK: Duration = Duration::from_millis(80);
 
-/// Between two looks at most. openraft reckons the next from its start, in two steps: were the pace to change between those, it would be days away.
-const MOST: Duration = Duration::from_secs(1);
+/// Maximum interval between ticks. openraft computes the next tick from its start time in two
+/// steps. If the timing profile changed between them, the tick could be days away.
+const MAX_TICK: Duration = Duration::from_secs(1);
 
-/// What is due within this is waited for as it is.
-const SOON: Duration = Duration::from_millis(1);
+/// Sleeps shorter than this are not adjusted.
+const EXACT_SLEEP_LIMIT: Duration = Duration::from_millis(1);
 
-/// Where openraft's tasks run.
+/// The runtime for openraft's tasks.
 #[derive(Debug)]
 pub(crate) struct Runtime(Seeded);
 
 impl Runtime {
-    /// Has openraft's random numbers follow from a seed, and its waits from a pace, within a future and what it spawns.
-    pub(crate) fn scope<F: Future>(seed: u64, pacer: Arc<Pacer>, future: F) -> impl Future<Output = F::Output> {
-        Seeded::scope(seed, scaled_time::paced(Some(pacer), future))
+    /// Runs a future, and the tasks that it spawns, with the given RNG seed and time scale.
+    pub(crate) fn scope<F: Future>(seed: u64, scaler: Arc<TimeScaler>, future: F) -> impl Future<Output = F::Output> {
+        Seeded::scope(seed, scaled_time::with_scaler(Some(scaler), future))
     }
 
-    /// How long something lasts at present that openraft has said of a call.
-    pub(crate) fn stretched(duration: Duration) -> Duration {
-        scaled_time::stretched(duration)
+    /// Scales one of openraft's RPC timeouts by the current timing profile.
+    pub(crate) fn scaled(duration: Duration) -> Duration {
+        scaled_time::scaled(duration)
     }
 }
 
-/// How long is waited for what is due after `left`.
-fn wait(left: Duration) -> Duration {
-    if left < SOON { left } else { left.clamp(LEAST, MOST) }
+/// Returns the time to sleep for a deadline that is `left` away.
+fn tick_delay(left: Duration) -> Duration {
+    if left < EXACT_SLEEP_LIMIT { left } else { left.clamp(MIN_TICK, MAX_TICK) }
 }
 
 impl AsyncRuntime for Runtime {
@@ -61,7 +66,7 @@ impl AsyncRuntime for Runtime {
     type Mutex<T: OptionalSend + 'static> = <Seeded as AsyncRuntime>::Mutex<T>;
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        Seeded::sleep(wait(deadline.left()))
+        Seeded::sleep(tick_delay(deadline.remaining()))
     }
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
@@ -69,20 +74,21 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Seeded::spawn(scaled_time::paced(scaled_time::pacer(), future))
+        Seeded::spawn(scaled_time::with_scaler(scaled_time::current_scaler(), future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        // Between two tries to reach a node: one that is back is to catch up soon at every pace.
+        // openraft uses this for reconnect backoff. It is not scaled, so a returning node catches
+        // up quickly under every profile.
         Seeded::sleep(duration)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        Seeded::timeout(scaled_time::stretched(duration), future)
+        Seeded::timeout(scaled_time::scaled(duration), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        Seeded::timeout(deadline.left(), future)
+        Seeded::timeout(deadline.remaining(), future)
     }
 
     fn select2<A, B>(a: A, b: B) -> impl Future<Output = Select2<A::Output, B::Output>> + OptionalSend
@@ -157,14 +163,17 @@ mod tests {
     use crate::config::Timing;
 
     #[test]
-    fn the_next_look_after_a_heartbeat_finds_another_one_due() {
-        assert!(LEAST > Timing::QUICK.heartbeat && wait(Duration::from_millis(15)) == LEAST);
-        assert!(LEAST + Timing::QUICK.heartbeat < Timing::QUICK.election_min, "one that is late is in time");
-        assert_eq!([900, 86_400_000].map(|millis| wait(Duration::from_millis(millis)).as_millis()), [900, 1000]);
+    fn tick_after_heartbeat_finds_next_heartbeat_due() {
+        assert!(MIN_TICK > Timing::QUICK.heartbeat && tick_delay(Duration::from_millis(15)) == MIN_TICK);
+        assert!(
+            MIN_TICK + Timing::QUICK.heartbeat < Timing::QUICK.election_min,
+            "a late heartbeat must arrive before the election timeout"
+        );
+        assert_eq!([900, 86_400_000].map(|millis| tick_delay(Duration::from_millis(millis)).as_millis()), [900, 1000]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_wait_ends_before_what_it_waits_for() {
+    async fn sleep_never_ends_before_deadline() {
         type Instant = <Runtime as AsyncRuntime>::Instant;
         for microseconds in [1, 300, 999, 15_000, 50_000] {
             let due = Instant::now() + Duration::from_micros(microseconds);

@@ -1,7 +1,8 @@
-//! The state machine as openraft drives it: applies entries in batches, and installs snapshots.
+//! Raft state machine for openraft: applies entries in batches and installs snapshots.
 //!
-//! Invariant: an answer is sent, and a change shown to watches, only after the batch it belongs to was applied; and that only after the
-//! entries it comes from were durable. What survives a crash is then never ahead of its log.
+//! Invariant: responses and watch events are sent only after their batch is applied, and a batch is
+//! applied only after its entries are durable in the log. The state that survives a crash is
+//! therefore never ahead of its log.
 
 use std::{io, sync::Arc};
 
@@ -13,76 +14,85 @@ use openraft::{
 
 use crate::{
     consensus::{
-        log_store::Synced,
+        log_store::SyncWaiter,
         type_config::{self, Entry, Payload, Reply, Snapshot, SnapshotMeta, TypeConfig},
     },
-    mvcc::{self, Applied, Applying, Cache, Count, Meta, Present},
+    mvcc::{self, ApplyBatch, ApplyCache, ApplyResult, KeyCache, KeyCounter, Meta},
     record,
     snapshot::{
         self,
-        builder::{Image, Images},
+        builder::{LazySnapshot, SnapshotBuilder},
     },
-    storage::{Batch, Engine, Row, View, columns::Column, format, look, look_if_asked},
+    storage::{Batch, Engine, Row, View, columns::Column, format, with_lazy_view, with_view},
     testing::mutants::{self, Mutant},
     watch::{Feed, Progress},
 };
 
-/// Entries are applied in batches of at most so many bytes, and so many entries.
+/// Limits on the bytes and entries in one apply batch.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ENTRIES: usize = 512;
 
-/// So many entries are first tried without a look at the engine. Of more, one is likely to need it, and all that was done before is done again.
-const FEW: usize = 16;
+/// Batches up to this size are first tried without opening an engine view. A larger batch is likely
+/// to need one, and would then have to be applied again from the start.
+const SMALL_BATCH: usize = 16;
 
 /// The state machine.
-pub(crate) struct State {
+pub(crate) struct StateMachine {
     engine: Arc<dyn Engine>,
-    images: Images,
+    images: SnapshotBuilder,
     feed: Arc<Feed>,
-    synced: Synced,
+    synced: SyncWaiter,
     meta: Meta,
-    /// What of the state is in memory; read when the first entries are applied.
-    cache: Option<Cache>,
-    /// The part of that which whoever reads uses, too.
-    present: Arc<Present>,
+    /// In-memory cache of the state, loaded when the first entries are applied.
+    cache: Option<ApplyCache>,
+    /// The part of the cache that is shared with readers.
+    present: Arc<KeyCache>,
 }
 
-impl State {
-    pub(crate) fn new(engine: Arc<dyn Engine>, images: Images, feed: Arc<Feed>, synced: Synced, meta: Meta) -> Self {
-        let present = Arc::new(Present::new(meta.revision));
+impl StateMachine {
+    pub(crate) fn new(
+        engine: Arc<dyn Engine>,
+        images: SnapshotBuilder,
+        feed: Arc<Feed>,
+        synced: SyncWaiter,
+        meta: Meta,
+    ) -> Self {
+        let present = Arc::new(KeyCache::new(meta.revision));
         Self { engine, images, feed, synced, meta, cache: None, present }
     }
 
-    /// What is known of the present of keys.
-    pub(crate) fn present(&self) -> Arc<Present> {
+    /// Returns the shared cache of current key values.
+    pub(crate) fn present(&self) -> Arc<KeyCache> {
         Arc::clone(&self.present)
     }
 
-    async fn commit(&mut self, entries: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> io::Result<()> {
+    async fn apply_batch(&mut self, entries: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> io::Result<()> {
         let records: Vec<record::Entry> = entries.iter().map(|(entry, _)| record::Entry::from(entry)).collect();
         if let Some(last) = records.last().filter(|_| !mutants::is(Mutant::StateAheadOfLog)) {
-            // They may be committed by others, and be read from memory, while the disk of this node is still busy with those before.
+            // Other nodes may have committed these entries, which are then read from memory while
+            // this node's disk is still syncing earlier ones.
             self.synced.wait(last.id.index).await?;
         }
         let mut cache = match self.cache.take() {
             Some(cache) => cache,
-            None => look(&*self.engine, |view| Cache::load(view, &self.meta))?.sharing(self.present()),
+            None => with_view(&*self.engine, |view| ApplyCache::load(view, &self.meta))?.with_key_cache(self.present()),
         };
         let previous = self.feed.wants_previous();
-        let apply = |view: &dyn View| -> io::Result<(Applied, Vec<_>)> {
-            let mut applying = Applying::new(view, self.meta.clone()).with(&cache).with_previous(previous);
+        let apply = |view: &dyn View| -> io::Result<(ApplyResult, Vec<_>)> {
+            let mut applying = ApplyBatch::new(view, self.meta.clone()).with_cache(&cache).with_previous(previous);
             let replies = records.iter().map(|entry| applying.apply(entry)).collect::<io::Result<_>>()?;
             Ok((applying.finish()?, replies))
         };
         let engine = &*self.engine;
         let (mut applied, replies) =
-            if records.len() <= FEW { look_if_asked(engine, apply)? } else { look(engine, apply)? };
+            if records.len() <= SMALL_BATCH { with_lazy_view(engine, apply)? } else { with_view(engine, apply)? };
         if mutants::is(Mutant::AppliedOutsideBatch) {
             let mut early = Batch::default();
             applied.meta.store(&mut early)?;
             self.engine.apply(early)?;
         }
-        // Before it is told: whoever waits for that looks there first, and must not find what was before.
+        // Update the cache before publishing. Readers that are waiting for this revision check the
+        // cache first and must not see old values.
         cache.write(&*self.engine, &mut applied)?;
         self.meta = applied.meta.clone();
         self.cache = Some(cache);
@@ -96,77 +106,79 @@ impl State {
     }
 }
 
-/// How far a state has come.
+/// Returns the progress recorded in the state's metadata.
 pub(crate) fn progress(meta: &Meta) -> Progress {
     let Meta { applied, revision, hash, compacted, .. } = *meta;
-    Progress { applied, revision, hash, compacted, answered: meta.answers.end }
+    Progress { applied, revision, hash, compacted, completed_requests: meta.outcomes.end }
 }
 
-impl RaftStateMachine<TypeConfig> for State {
-    type SnapshotData = Image;
-    type SnapshotBuilder = Images;
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = LazySnapshot;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<type_config::LogId>, type_config::StoredMembership)> {
-        Ok((self.meta.applied.map(type_config::LogId::from), self.meta.membership.clone().restore()?))
+        Ok((self.meta.applied.map(type_config::LogId::from), self.meta.membership.clone().into_openraft()?))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut gathered = Vec::new();
+        let mut pending = Vec::new();
         let mut size = 0;
         while let Some(entry) = entries.next().await {
             let entry = entry?;
             if let Payload::Normal(command) = &entry.0.payload {
                 size += command.0.len();
             }
-            gathered.push(entry);
-            if size >= BATCH_BYTES || gathered.len() >= BATCH_ENTRIES {
-                self.commit(std::mem::take(&mut gathered)).await?;
+            pending.push(entry);
+            if size >= BATCH_BYTES || pending.len() >= BATCH_ENTRIES {
+                self.apply_batch(std::mem::take(&mut pending)).await?;
                 size = 0;
             }
         }
-        if gathered.is_empty() { Ok(()) } else { self.commit(gathered).await }
+        if pending.is_empty() { Ok(()) } else { self.apply_batch(pending).await }
     }
 
-    async fn get_snapshot_builder(&mut self) -> Images {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.images.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Image) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: LazySnapshot) -> io::Result<()> {
         let (header, rows) = image.file().await?.read()?;
         if header.last.map(type_config::LogId::from) != meta.last_log_id {
-            return Err(record::damaged("a snapshot of another entry than it was announced as".to_owned()));
+            return Err(record::corruption_error("snapshot does not end at the announced log entry".to_owned()));
         }
         let mut batch = Batch::default();
-        let left = |key: &[u8]| key == format::ROW || key == b"membership" && mutants::is(Mutant::MembershipKept);
-        for (key, value) in header.meta.into_iter().filter(|(key, _)| !left(key)) {
+        let is_skipped = |key: &[u8]| key == format::ROW || key == b"membership" && mutants::is(Mutant::MembershipKept);
+        for (key, value) in header.meta.into_iter().filter(|(key, _)| !is_skipped(key)) {
             batch.put(Column::StateMeta, key, value);
         }
-        // Entries that contradict the snapshot were cut off before: on the disk, too, or it would have both after a crash.
-        self.synced.cut().await?;
+        // Conflicting entries were already truncated. Wait until that is durable, or a crash could
+        // leave both them and the snapshot.
+        self.synced.wait_for_truncation().await?;
         let engine = Arc::clone(&self.engine);
         let mut installed = self.images.installed().await;
         *installed += 1;
-        self.present.replaced(None);
+        self.present.reset(None);
         let install = move || -> io::Result<Option<u64>> {
-            let mut count = Count::default();
+            let mut count = KeyCounter::default();
             let counted = |row: io::Result<Row>| {
-                let row = row.and_then(|row| count.row(&row).map(|()| row));
-                // Damage in the file is none of the state that it is to replace, which is there until the last row has come.
+                let row = row.and_then(|row| count.add_row(&row).map(|()| row));
+                // A corrupt snapshot file must not be reported as a corrupt store. The old state
+                // stays in place until the last row has been read.
                 row.map_err(io::Error::other)
             };
-            engine.replace(&mut rows.filter(snapshot::is_kept).map(counted), batch)?;
+            engine.replace(&mut rows.filter(snapshot::should_install).map(counted), batch)?;
             Ok(count.keys())
         };
-        let keys = self.images.wait(install).await?;
-        let (meta, leases) = look(&*self.engine, |view| Ok((Meta::load(view)?, mvcc::leases(view)?)))?;
-        self.images.note(&meta);
-        // The next batch writes it down.
+        let keys = self.images.run_blocking(install).await?;
+        let (meta, leases) = with_view(&*self.engine, |view| Ok((Meta::load(view)?, mvcc::leases(view)?)))?;
+        self.images.record_persisted(&meta);
+        // The next batch persists the key count.
         self.meta = Meta { keys, ..meta };
         self.cache = None;
-        self.present.replaced(Some(self.meta.revision));
+        self.present.reset(Some(self.meta.revision));
         self.feed.reset(progress(&self.meta), leases.into_iter().collect());
         Ok(())
     }

@@ -1,9 +1,11 @@
-//! How long members take, of late, until entries are on their disks.
+//! Sync latency tracking: the recent time that each member takes to make entries durable.
 //!
-//! Measured where entries are sent anyway, so that measuring costs nothing; an idle cluster measures nothing and keeps what it knew.
+//! Samples come from normal replication, so measuring adds no traffic. An idle cluster takes no
+//! samples and retains its last estimate.
 //!
-//! Invariant: one slow write among quick ones changes nothing: what counts is the middle one of the last three. Only one that takes longer
-//! than any on a healthy disk counts by itself, as there may never be a next one.
+//! Invariant: the estimate is the median of the last three samples, so a single slow write has no
+//! effect. The exception is a write that takes longer than any on a healthy disk, because no
+//! further sample may follow it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,106 +19,107 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Longer than a healthy disk ever takes.
-pub(crate) const STALLED: Duration = Duration::from_secs(3);
+/// A write that takes this long indicates a stalled disk.
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 
-/// How long each of the other members takes.
+/// Sync latency of each of the other members.
 #[derive(Debug, Default)]
-pub(crate) struct Delays(Mutex<BTreeMap<NodeId, Recent>>);
+pub(crate) struct PeerLatencies(Mutex<BTreeMap<NodeId, RecentSamples>>);
 
-/// How long this node takes itself.
+/// Sync latency of this node.
 #[derive(Debug, Default)]
-pub(crate) struct Delay(Mutex<Own>);
+pub(crate) struct LocalLatency(Mutex<LocalSamples>);
 
 #[derive(Debug, Default)]
-struct Own {
-    recent: Recent,
-    began: Option<Instant>,
-    /// How many writes there were since their mean was taken, and how long they took together.
+struct LocalSamples {
+    recent: RecentSamples,
+    write_started: Option<Instant>,
+    /// Number and total duration of the writes since the mean was last taken.
     writes: u32,
-    together: Duration,
+    total: Duration,
 }
 
-/// The last three times.
+/// The last three samples.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Recent(VecDeque<Duration>);
+pub(crate) struct RecentSamples(VecDeque<Duration>);
 
-impl Delays {
-    /// A member took so long.
-    pub(crate) fn note(&self, node: NodeId, took: Duration) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default().note(took);
+impl PeerLatencies {
+    /// Records a sample for a member.
+    pub(crate) fn record(&self, node: NodeId, elapsed: Duration) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default().record(elapsed);
     }
 
-    /// How long a member takes; `None` before it was measured three times.
-    pub(crate) fn of(&self, node: NodeId) -> Option<Duration> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node)?.middle()
+    /// Returns a member's latency, or `None` with fewer than three samples.
+    pub(crate) fn get(&self, node: NodeId) -> Option<Duration> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node)?.median()
     }
 }
 
-impl Delay {
-    /// Something is about to be written.
+impl LocalLatency {
+    /// Marks the start of a write.
     pub(crate) fn begin(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).began = Some(Instant::now());
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).write_started = Some(Instant::now());
     }
 
-    /// It is written.
+    /// Marks the end of the write and records its duration.
     pub(crate) fn end(&self) {
         let mut own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(took) = own.began.take().map(|began| began.elapsed()) {
-            own.recent.note(took);
+        if let Some(elapsed) = own.write_started.take().map(|began| began.elapsed()) {
+            own.recent.record(elapsed);
             own.writes = own.writes.saturating_add(1);
-            own.together += took;
+            own.total += elapsed;
         }
     }
 
-    /// It is written, and says nothing about how long others take.
-    pub(crate) fn forget(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).began = None;
+    /// Discards the current write, because its duration is not representative.
+    pub(crate) fn discard(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).write_started = None;
     }
 
-    /// How long it takes; `None` before it was measured three times. What is still being written counts for the time it has taken, if
-    /// that is longer than what it would push out.
-    pub(crate) fn now(&self) -> Option<Duration> {
+    /// Returns the latency, or `None` with fewer than three samples. A write in progress counts
+    /// with its elapsed time if that raises the estimate.
+    pub(crate) fn estimate(&self) -> Option<Duration> {
         let own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let writing = own.began.map_or(Duration::ZERO, |began| began.elapsed());
-        if writing >= STALLED {
+        let writing = own.write_started.map_or(Duration::ZERO, |began| began.elapsed());
+        if writing >= STALL_THRESHOLD {
             return Some(writing);
         }
-        let known = own.recent.middle()?;
+        let known = own.recent.median()?;
         let mut with_this = own.recent.clone();
-        with_this.note(writing);
-        with_this.middle().map(|middle| middle.max(known))
+        with_this.record(writing);
+        with_this.median().map(|median| median.max(known))
     }
 
-    /// How long a write took on average since this was asked last; `None` if there was none.
+    /// Returns the mean write duration since the previous call, or `None` if there were no writes.
     pub(crate) fn take_mean(&self) -> Option<Duration> {
         let mut own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut own.together).checked_div(std::mem::take(&mut own.writes))
+        std::mem::take(&mut own.total).checked_div(std::mem::take(&mut own.writes))
     }
 }
 
-impl Recent {
-    /// Takes the place of the oldest.
-    pub(crate) fn note(&mut self, took: Duration) {
+impl RecentSamples {
+    /// Records a sample, replacing the oldest.
+    pub(crate) fn record(&mut self, elapsed: Duration) {
         self.0.truncate(2);
-        self.0.push_front(took);
+        self.0.push_front(elapsed);
     }
 
-    /// The least of them, so that neither a handshake nor a moment's trouble counts; `None` while there are fewer.
-    pub(crate) fn least(&self) -> Option<Duration> {
+    /// Returns the minimum, which filters out handshakes and brief spikes, or `None` with fewer
+    /// than three samples.
+    pub(crate) fn minimum(&self) -> Option<Duration> {
         self.0.iter().min().copied().filter(|_| self.0.len() == 3)
     }
 
-    fn middle(&self) -> Option<Duration> {
+    fn median(&self) -> Option<Duration> {
         let mut sorted: Vec<Duration> = self.0.iter().copied().collect();
         sorted.sort_unstable();
         sorted.get(1).copied().filter(|_| sorted.len() == 3)
     }
 }
 
-/// What was sent on a pipe and is not acknowledged.
+/// Unacknowledged messages on a replication stream.
 #[derive(Debug)]
-pub(crate) struct Outstanding {
+pub(crate) struct InFlightTracker {
     queue: Mutex<Queue>,
     filled: Notify,
     limit: Duration,
@@ -125,41 +128,42 @@ pub(crate) struct Outstanding {
 #[derive(Debug, Default)]
 struct Queue {
     sent: VecDeque<Instant>,
-    /// When there last was an acknowledgement, or none was due.
-    moved: Option<Instant>,
+    /// Time of the last acknowledgement, or of the first send after the queue was empty.
+    last_progress: Option<Instant>,
 }
 
-impl Outstanding {
-    /// Nothing yet. A pipe on which nothing is acknowledged for `limit` though something is due is [`Outstanding::overdue`].
+impl InFlightTracker {
+    /// Creates an empty tracker. The stream is [`InFlightTracker::overdue`] once messages are in
+    /// flight for `limit` without any acknowledgement.
     pub(crate) fn new(limit: Duration) -> Self {
         Self { queue: Mutex::default(), filled: Notify::new(), limit }
     }
 
-    /// Something is about to be sent.
+    /// Records that a message is about to be sent.
     pub(crate) fn send(&self) {
         let now = Instant::now();
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         if queue.sent.is_empty() {
-            queue.moved = Some(now);
+            queue.last_progress = Some(now);
             self.filled.notify_one();
         }
         queue.sent.push_back(now);
     }
 
-    /// The oldest was acknowledged; how long that took.
+    /// Acknowledges the oldest message and returns its latency.
     pub(crate) fn acknowledge(&self) -> Option<Duration> {
         let now = Instant::now();
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        queue.moved = Some(now);
+        queue.last_progress = Some(now);
         queue.sent.pop_front().map(|sent| now.duration_since(sent))
     }
 
-    /// Waits until nothing was acknowledged for too long.
+    /// Waits until no acknowledgement has arrived for `limit` while messages are in flight.
     pub(crate) async fn overdue(&self) {
         loop {
             let due = {
                 let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-                queue.moved.filter(|_| !queue.sent.is_empty()).map(|moved| moved + self.limit)
+                queue.last_progress.filter(|_| !queue.sent.is_empty()).map(|last_progress| last_progress + self.limit)
             };
             match due {
                 Some(due) if due <= Instant::now() => return,
@@ -175,25 +179,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_slow_write_among_quick_ones_is_no_slow_disk() {
-        let delays = Delays::default();
-        let took = |millis: u64| {
-            delays.note(NodeId(1), Duration::from_millis(millis));
-            delays.of(NodeId(1)).map(|delay| delay.as_millis())
+    fn single_slow_write_does_not_raise_latency() {
+        let latencies = PeerLatencies::default();
+        let elapsed = |millis: u64| {
+            latencies.record(NodeId(1), Duration::from_millis(millis));
+            latencies.get(NodeId(1)).map(|delay| delay.as_millis())
         };
-        let told = [2, 3, 2, 900, 2, 900, 900, 2, 2].map(took);
-        assert_eq!(told, [None, None, Some(2), Some(3), Some(2), Some(900), Some(900), Some(900), Some(2)]);
+        let reported = [2, 3, 2, 900, 2, 900, 900, 2, 2].map(elapsed);
+        assert_eq!(reported, [None, None, Some(2), Some(3), Some(2), Some(900), Some(900), Some(900), Some(2)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_that_became_slow_is_noticed_during_its_second_slow_write() {
-        let delay = Delay::default();
+    async fn slow_disk_is_detected_during_second_slow_write() {
+        let delay = LocalLatency::default();
         let write = async |millis: u64| {
             delay.begin();
             tokio::time::sleep(Duration::from_millis(millis)).await;
-            let told = delay.now().map(|delay| delay.as_millis());
+            let reported = delay.estimate().map(|delay| delay.as_millis());
             delay.end();
-            told
+            reported
         };
         assert_eq!([write(2).await, write(2).await, write(2).await], [None; 3]);
         assert_eq!([write(2000).await, write(150).await], [Some(2), Some(150)]);
@@ -202,22 +206,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_that_hangs_is_noticed_during_its_first_write() {
-        let delay = Delay::default();
+    async fn stalled_disk_is_detected_during_first_write() {
+        let delay = LocalLatency::default();
         delay.begin();
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(delay.now(), None);
+        assert_eq!(delay.estimate(), None);
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert!(delay.now() >= Some(STALLED));
-        delay.forget();
-        assert_eq!(delay.now(), None);
+        assert!(delay.estimate() >= Some(STALL_THRESHOLD));
+        delay.discard();
+        assert_eq!(delay.estimate(), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pipe_that_moves_is_never_overdue_and_one_that_stands_still_is() {
-        let pipe = Outstanding::new(Duration::from_secs(3));
+    async fn stream_is_overdue_only_without_progress() {
+        let pipe = InFlightTracker::new(Duration::from_secs(3));
         let idle = tokio::time::timeout(Duration::from_secs(60), pipe.overdue()).await;
-        assert!(idle.is_err(), "nothing is due");
+        assert!(idle.is_err(), "nothing is in flight");
         for _ in 0..10 {
             pipe.send();
             pipe.send();

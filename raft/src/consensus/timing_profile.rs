@@ -1,10 +1,13 @@
-//! How fast elections may be, by what disks and links are measured to take. Pure.
+//! Adaptive election timing: selects a timing profile from measured disk and network latency
+//! (pure).
 //!
-//! Every node decides for itself, and none is quicker than its leader. Nodes may differ for a while: that costs elections, never agreement, since
-//! nothing that is agreed on rests on how long something took.
+//! Each node selects its own profile, but never a faster one than its leader's. Nodes may disagree
+//! for a while. This can cause extra elections but cannot break consensus, because safety does not
+//! depend on timing.
 //!
-//! Invariant: a pace is given up the moment it does not fit, and a quicker one taken up only with room to spare, after a while, and one at a time:
-//! a heartbeat that was planned at the pace before is still in time at the next.
+//! Invariant: a node slows down as soon as its profile no longer fits. It speeds up only with
+//! headroom, after a delay and one step at a time, so a heartbeat scheduled under the previous
+//! profile is still on time under the next.
 
 use std::time::Duration;
 
@@ -13,114 +16,125 @@ use tokio::time::Instant;
 
 use crate::config::Timing;
 
-/// For so long there must have been room for a quicker pace before the next one is taken up.
-const CALM: Duration = Duration::from_secs(60);
+/// Time for which a faster profile must fit with headroom before the node moves to the next faster
+/// one.
+const SPEEDUP_DELAY: Duration = Duration::from_secs(60);
 
-/// How fast elections are. The quickest first; sent to other nodes, so nothing may come in between.
+/// Election timing profile, fastest first. The variant index is sent to peers, so do not insert
+/// variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Pace {
-    /// Quick disks on a quick local network.
+pub(crate) enum TimingProfile {
+    /// Fast disks on a fast local network.
     Quick,
     /// A local network with ordinary disks.
     Lan,
-    /// Slow disks, or links between towns.
+    /// Slow disks, or links between cities.
     Careful,
     /// Slower disks, or links between countries.
     Wan,
-    /// Memory cards, and links between continents or through the air.
+    /// Memory cards, and intercontinental or wireless links.
     Edge,
 }
 
-/// What a node knows of its cluster's disks and links.
+/// A node's view of disk and network latency in its cluster.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Measured {
-    /// Itself, and the members that have answered lately.
-    pub(crate) members: Vec<Member>,
-    /// How many vote, whether they have answered or not.
+pub(crate) struct ClusterLatency {
+    /// This node and the members that responded recently.
+    pub(crate) members: Vec<MemberLatency>,
+    /// Number of voters, including unresponsive ones.
     pub(crate) voters: usize,
-    /// The pace of the leader, if that is another node.
-    pub(crate) leader: Option<Pace>,
+    /// The leader's profile, if another node is the leader.
+    pub(crate) leader: Option<TimingProfile>,
 }
 
-/// What a member usually takes; nothing, as far as that is not known.
+/// Typical latencies of a member. Unknown values are zero.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Member {
+pub(crate) struct MemberLatency {
     pub(crate) voter: bool,
-    /// To have entries on its disk.
+    /// Time to sync entries to its disk.
     pub(crate) sync: Duration,
-    /// From the node that measures, and back.
+    /// Round-trip time from the measuring node.
     pub(crate) round_trip: Duration,
 }
 
-/// A node's pace.
+/// A node's current timing profile.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Chosen {
-    pub(crate) pace: Pace,
-    /// Since when there has been room for a quicker one.
-    calm: Option<Instant>,
+pub(crate) struct ProfileSelection {
+    pub(crate) profile: TimingProfile,
+    /// Time since which a faster profile has fitted with headroom.
+    headroom_since: Option<Instant>,
 }
 
-impl Pace {
+impl TimingProfile {
     const ALL: [Self; 5] = [Self::Quick, Self::Lan, Self::Careful, Self::Wan, Self::Edge];
 
-    /// So many times as long as at the quickest pace everything takes: twice as long as at the one before.
-    pub(crate) const fn stretch(self) -> u32 {
+    /// Returns the factor applied to the durations of the fastest profile. It doubles with each
+    /// profile.
+    pub(crate) const fn scale_factor(self) -> u32 {
         1 << self as u32
     }
 
-    const fn quicker(self) -> Self {
+    const fn faster(self) -> Self {
         Self::ALL[(self as usize).saturating_sub(1)]
     }
 
-    /// The quickest one that fits, or else the slowest.
-    fn fitting(quickest: Timing, fits: impl Fn(Timing) -> bool) -> Self {
-        Self::ALL.into_iter().find(|pace| fits(quickest.at(*pace))).unwrap_or(Self::Edge)
+    /// Returns the fastest profile that fits, or the slowest if none does.
+    fn fastest_fitting(fastest: Timing, fits: impl Fn(Timing) -> bool) -> Self {
+        Self::ALL.into_iter().find(|pace| fits(fastest.scaled(*pace))).unwrap_or(Self::Edge)
     }
 }
 
-impl Measured {
-    /// The quickest pace at which all is well, also if everything took so many times as long.
-    fn needs(&self, quickest: Timing, room: u32) -> Pace {
-        // A majority is to answer in time. One slow voter holds up nobody for as long as the others are there.
+impl ClusterLatency {
+    /// Returns the fastest profile that would fit if all latencies were multiplied by `headroom`.
+    fn required_profile(&self, fastest: Timing, headroom: u32) -> TimingProfile {
+        // A quorum must respond in time. One slow voter delays nothing while the others are
+        // available.
         let voters = self.members.iter().filter(|member| member.voter);
-        let mut paces: Vec<Pace> = voters.map(|voter| Pace::fitting(quickest, |at| voter.votes(at, room))).collect();
-        paces.sort_unstable();
-        let majority = paces.get(self.voters / 2).or(paces.last()).copied();
-        // All are to be heard, or they would never come to vote; but no learner holds up a failover for many seconds, where there can be one.
-        let heard = self.members.iter().map(|member| {
-            let pace = Pace::fitting(quickest, |at| member.is_heard(at, room));
-            if member.voter || self.voters == 1 { pace } else { pace.min(Pace::Careful) }
+        let mut profiles: Vec<TimingProfile> = voters
+            .map(|voter| TimingProfile::fastest_fitting(fastest, |at| voter.fits_as_voter(at, headroom)))
+            .collect();
+        profiles.sort_unstable();
+        let majority = profiles.get(self.voters / 2).or(profiles.last()).copied();
+        // Every member must get its heartbeat responses back in time, or it could never become a
+        // voter. If failover is possible, however, a learner must not delay it by many seconds.
+        let reachable = self.members.iter().map(|member| {
+            let pace = TimingProfile::fastest_fitting(fastest, |at| member.fits_heartbeat(at, headroom));
+            if member.voter || self.voters == 1 { pace } else { pace.min(TimingProfile::Careful) }
         });
-        majority.max(heard.max()).max(self.leader).unwrap_or(Pace::Quick)
+        majority.max(reachable.max()).max(self.leader).unwrap_or(TimingProfile::Quick)
     }
 }
 
-impl Member {
-    /// Whether it answers in time though it takes several times as long now and then. Heartbeats are answered after whatever is being synced; and
-    /// candidates get in each other's way unless they learn of each other much sooner than they stand for election.
-    fn votes(&self, timing: Timing, room: u32) -> bool {
-        (self.sync + self.round_trip) * room * 5 <= timing.heartbeat * 2
-            && self.round_trip * room * 10 <= timing.election_min
+impl MemberLatency {
+    /// Returns whether the member responds in time as a voter, even if its latency occasionally
+    /// spikes severalfold. Heartbeat responses wait for the sync in progress. Candidates split the
+    /// vote unless the round trip is much shorter than the election timeout.
+    fn fits_as_voter(&self, timing: Timing, headroom: u32) -> bool {
+        (self.sync + self.round_trip) * headroom * 5 <= timing.heartbeat * 2
+            && self.round_trip * headroom * 10 <= timing.election_min
     }
 
-    /// Whether most heartbeats are back before the next is due: a later answer does not count.
-    fn is_heard(&self, timing: Timing, room: u32) -> bool {
-        self.round_trip * room * 3 <= timing.heartbeat * 2
+    /// Returns whether most heartbeat responses arrive before the next heartbeat is due. Later
+    /// responses are ignored.
+    fn fits_heartbeat(&self, timing: Timing, headroom: u32) -> bool {
+        self.round_trip * headroom * 3 <= timing.heartbeat * 2
     }
 }
 
-impl Chosen {
-    /// While nothing is measured.
-    pub(crate) const FIRST: Self = Self { pace: Pace::Quick, calm: None };
+impl ProfileSelection {
+    /// The selection before any latency has been measured.
+    pub(crate) const INITIAL: Self = Self { profile: TimingProfile::Quick, headroom_since: None };
 
-    /// What follows from what is measured now.
-    pub(crate) fn next(self, measured: &Measured, quickest: Timing, now: Instant) -> Self {
-        if measured.needs(quickest, 2) >= self.pace {
-            return Self { pace: measured.needs(quickest, 1).max(self.pace), calm: None };
+    /// Returns the selection updated with the latest measurements.
+    pub(crate) fn updated(self, measured: &ClusterLatency, fastest: Timing, now: Instant) -> Self {
+        if measured.required_profile(fastest, 2) >= self.profile {
+            return Self { profile: measured.required_profile(fastest, 1).max(self.profile), headroom_since: None };
         }
-        match self.calm {
-            Some(since) if now.duration_since(since) >= CALM => Self { pace: self.pace.quicker(), calm: Some(now) },
-            calm => Self { pace: self.pace, calm: calm.or(Some(now)) },
+        match self.headroom_since {
+            Some(since) if now.duration_since(since) >= SPEEDUP_DELAY => {
+                Self { profile: self.profile.faster(), headroom_since: Some(now) }
+            }
+            calm => Self { profile: self.profile, headroom_since: calm.or(Some(now)) },
         }
     }
 }
@@ -131,91 +145,130 @@ mod tests {
 
     use super::*;
 
-    /// Voters with syncs and round trips of so many milliseconds, of which all answer.
-    fn voters(members: &[(u64, u64)]) -> Measured {
-        let member = |(sync, round_trip): &(u64, u64)| Member {
+    /// Builds responsive voters from (sync, round trip) latencies in milliseconds.
+    fn voters(members: &[(u64, u64)]) -> ClusterLatency {
+        let member = |(sync, round_trip): &(u64, u64)| MemberLatency {
             voter: true,
             sync: Duration::from_millis(*sync),
             round_trip: Duration::from_millis(*round_trip),
         };
-        Measured { members: members.iter().map(member).collect(), voters: members.len(), leader: None }
+        ClusterLatency { members: members.iter().map(member).collect(), voters: members.len(), leader: None }
     }
 
-    fn with_learner(mut measured: Measured, sync: u64, round_trip: u64) -> Measured {
-        measured.members.push(Member { voter: false, ..voters(&[(sync, round_trip)]).members[0] });
+    fn with_learner(mut measured: ClusterLatency, sync: u64, round_trip: u64) -> ClusterLatency {
+        measured.members.push(MemberLatency { voter: false, ..voters(&[(sync, round_trip)]).members[0] });
         measured
     }
 
-    fn pace(measured: &Measured) -> Pace {
-        Chosen::FIRST.next(measured, Timing::QUICK, Instant::now()).pace
+    fn initial_profile(measured: &ClusterLatency) -> TimingProfile {
+        ProfileSelection::INITIAL.updated(measured, Timing::QUICK, Instant::now()).profile
     }
 
     #[test]
-    fn disks_and_links_say_how_fast_elections_may_be() {
-        let alike = |sync, round_trip| pace(&voters(&[(sync, 0), (sync, round_trip), (sync, round_trip)]));
-        assert_eq!([alike(4, 1), alike(29, 1), alike(30, 1)], [Pace::Quick, Pace::Quick, Pace::Lan]);
-        assert_eq!([alike(60, 20), alike(110, 10), alike(900, 150)], [Pace::Careful, Pace::Careful, Pace::Edge]);
-        assert_eq!(alike(2, 25), Pace::Lan, "the shortest election takes ten ways there and back");
-        assert_eq!(pace(&Measured::default()), Pace::Quick, "it is no member yet");
+    fn profile_follows_disk_and_network_latency() {
+        let alike = |sync, round_trip| initial_profile(&voters(&[(sync, 0), (sync, round_trip), (sync, round_trip)]));
+        assert_eq!(
+            [alike(4, 1), alike(29, 1), alike(30, 1)],
+            [TimingProfile::Quick, TimingProfile::Quick, TimingProfile::Lan]
+        );
+        assert_eq!(
+            [alike(60, 20), alike(110, 10), alike(900, 150)],
+            [TimingProfile::Careful, TimingProfile::Careful, TimingProfile::Edge]
+        );
+        assert_eq!(alike(2, 25), TimingProfile::Lan, "the minimum election timeout must cover ten round trips");
+        assert_eq!(initial_profile(&ClusterLatency::default()), TimingProfile::Quick, "the node is not a member yet");
     }
 
     #[test]
-    fn one_slow_disk_counts_only_when_it_is_needed_for_a_majority() {
-        assert_eq!(pace(&voters(&[(1, 0), (1, 1), (500, 1)])), Pace::Quick);
-        assert_eq!(pace(&Measured { voters: 3, ..voters(&[(1, 0), (500, 1)]) }), Pace::Edge);
-        assert_eq!(pace(&Measured { voters: 5, ..voters(&[(1, 0), (50, 1)]) }), Pace::Lan, "there is no majority");
-        assert_eq!(pace(&with_learner(voters(&[(1, 0)]), 500, 1)), Pace::Quick, "it does not vote");
+    fn slow_disk_counts_only_when_needed_for_quorum() {
+        assert_eq!(initial_profile(&voters(&[(1, 0), (1, 1), (500, 1)])), TimingProfile::Quick);
+        assert_eq!(initial_profile(&ClusterLatency { voters: 3, ..voters(&[(1, 0), (500, 1)]) }), TimingProfile::Edge);
+        assert_eq!(
+            initial_profile(&ClusterLatency { voters: 5, ..voters(&[(1, 0), (50, 1)]) }),
+            TimingProfile::Lan,
+            "no quorum responds"
+        );
+        assert_eq!(
+            initial_profile(&with_learner(voters(&[(1, 0)]), 500, 1)),
+            TimingProfile::Quick,
+            "a learner does not vote"
+        );
     }
 
     #[test]
-    fn a_node_that_is_far_away_is_heard_but_no_learner_makes_a_failover_take_many_seconds() {
+    fn distant_learner_slows_profile_only_up_to_careful() {
         let near = || voters(&[(1, 0), (1, 1), (1, 1)]);
-        let paces = [50, 100, 200, 700].map(|round_trip| pace(&with_learner(near(), 1, round_trip)));
-        assert_eq!(paces, [Pace::Quick, Pace::Lan, Pace::Careful, Pace::Careful]);
-        assert_eq!(pace(&with_learner(voters(&[(1, 0)]), 1, 700)), Pace::Edge, "nobody could take over anyway");
-        assert_eq!(pace(&voters(&[(1, 0), (1, 1), (1, 350)])), Pace::Wan, "it may be needed at any moment");
+        let profiles = [50, 100, 200, 700].map(|round_trip| initial_profile(&with_learner(near(), 1, round_trip)));
+        assert_eq!(
+            profiles,
+            [TimingProfile::Quick, TimingProfile::Lan, TimingProfile::Careful, TimingProfile::Careful]
+        );
+        assert_eq!(
+            initial_profile(&with_learner(voters(&[(1, 0)]), 1, 700)),
+            TimingProfile::Edge,
+            "a single voter cannot fail over"
+        );
+        assert_eq!(
+            initial_profile(&voters(&[(1, 0), (1, 1), (1, 350)])),
+            TimingProfile::Wan,
+            "a voter may be needed at any time"
+        );
     }
 
     #[test]
-    fn nobody_is_quicker_than_the_leader() {
-        assert_eq!(pace(&Measured { leader: Some(Pace::Careful), ..voters(&[(1, 0)]) }), Pace::Careful);
+    fn follower_is_never_faster_than_leader() {
+        assert_eq!(
+            initial_profile(&ClusterLatency { leader: Some(TimingProfile::Careful), ..voters(&[(1, 0)]) }),
+            TimingProfile::Careful
+        );
     }
 
     #[test]
-    fn a_node_becomes_careful_at_once_and_quick_again_step_by_step_with_room_to_spare() {
-        let (began, mut chosen) = (Instant::now(), Chosen::FIRST);
+    fn profile_slows_at_once_and_speeds_up_stepwise() {
+        let (began, mut chosen) = (Instant::now(), ProfileSelection::INITIAL);
         let mut at = |second, sync| {
-            chosen = chosen.next(&voters(&[(sync, 0)]), Timing::QUICK, began + Duration::from_secs(second));
-            chosen.pace
+            chosen = chosen.updated(&voters(&[(sync, 0)]), Timing::QUICK, began + Duration::from_secs(second));
+            chosen.profile
         };
-        assert_eq!([at(0, 200), at(10, 1), at(69, 1), at(70, 1)], [Pace::Wan, Pace::Wan, Pace::Wan, Pace::Careful]);
-        assert_eq!([at(100, 50), at(130, 1), at(189, 1)], [Pace::Careful; 3], "it was not calm all the while");
-        assert_eq!([at(190, 1), at(200, 28), at(900, 28)], [Pace::Lan; 3], "it would only just fit");
-        assert_eq!([at(910, 14), at(970, 14)], [Pace::Lan, Pace::Quick]);
+        assert_eq!(
+            [at(0, 200), at(10, 1), at(69, 1), at(70, 1)],
+            [TimingProfile::Wan, TimingProfile::Wan, TimingProfile::Wan, TimingProfile::Careful]
+        );
+        assert_eq!(
+            [at(100, 50), at(130, 1), at(189, 1)],
+            [TimingProfile::Careful; 3],
+            "the headroom period was interrupted"
+        );
+        assert_eq!(
+            [at(190, 1), at(200, 28), at(900, 28)],
+            [TimingProfile::Lan; 3],
+            "the faster profile has no headroom"
+        );
+        assert_eq!([at(910, 14), at(970, 14)], [TimingProfile::Lan, TimingProfile::Quick]);
     }
 
     #[test]
-    fn a_heartbeat_that_is_late_is_still_within_the_lease_of_the_next_quicker_pace() {
-        for pace in Pace::ALL {
-            let (before, after) = (Timing::QUICK.at(pace), Timing::QUICK.at(pace.quicker()));
+    fn late_heartbeat_fits_lease_of_next_faster_profile() {
+        for pace in TimingProfile::ALL {
+            let (before, after) = (Timing::QUICK.scaled(pace), Timing::QUICK.scaled(pace.faster()));
             assert!(before.heartbeat * 3 / 2 < after.election_max, "{pace:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn while_nothing_changes_a_pace_that_fits_is_found_and_kept(
+        fn profile_converges_under_constant_latency(
             members in prop::collection::vec((0..300_u64, 0..150_u64), 1..8),
-            before in prop::sample::select(&Pace::ALL[..]),
+            before in prop::sample::select(&TimingProfile::ALL[..]),
         ) {
             let (measured, began) = (voters(&members), Instant::now());
-            let mut chosen = Chosen { pace: before, calm: None };
-            let paces = [0, 1, 2, 3, 4, 5].map(|minutes| {
-                chosen = chosen.next(&measured, Timing::QUICK, began + CALM * minutes);
-                chosen.pace
+            let mut chosen = ProfileSelection { profile: before, headroom_since: None };
+            let profiles = [0, 1, 2, 3, 4, 5].map(|minutes| {
+                chosen = chosen.updated(&measured, Timing::QUICK, began + SPEEDUP_DELAY * minutes);
+                chosen.profile
             });
-            prop_assert!(paces.is_sorted_by(|before, after| before >= after) && paces[4] == paces[5], "{paces:?}");
-            prop_assert!(paces[5] >= measured.needs(Timing::QUICK, 1));
+            prop_assert!(profiles.is_sorted_by(|before, after| before >= after) && profiles[4] == profiles[5], "{profiles:?}");
+            prop_assert!(profiles[5] >= measured.required_profile(Timing::QUICK, 1));
         }
     }
 }

@@ -1,6 +1,7 @@
-//! The types openraft is told to use.
+//! Type configuration for openraft.
 //!
-//! Nothing here is written to disk or sent: `record.rs` has our own types for that, since openraft's serde output is no stable format.
+//! These types are never stored or sent, because openraft's serde output is not a stable format.
+//! `record.rs` defines the types for that.
 
 use std::fmt;
 
@@ -12,8 +13,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use crate::consensus::runtime::Runtime;
 
 openraft::declare_raft_types!(
-    /// Membership carries no addresses: those are soft state, learnt and re-learnt (D5). Random numbers come from one seed, so that a
-    /// simulated run repeats.
+    /// The membership has no addresses, because they change and are discovered at run time. Random
+    /// numbers come from one seed, so that a simulation is reproducible.
     pub(crate) TypeConfig:
         D = Proposal,
         R = Reply,
@@ -30,9 +31,9 @@ pub(crate) type Payload = alias::PayloadOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<NodeId, openraft::EmptyNode>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, crate::snapshot::builder::Image>;
+pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, crate::snapshot::builder::LazySnapshot>;
 
-/// A command as the log carries it: its envelope, encoded once by whoever proposed it.
+/// A command as the log stores it: its envelope, encoded once by the proposing node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
@@ -42,7 +43,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying an entry answers: an outcome for a command; nothing for what Raft writes for itself, nor for a command that may have been
-/// done so long ago that nobody knows any more.
+/// The result of applying an entry: the outcome of a command. It is `None` for Raft's own entries,
+/// and for a command whose first attempt is older than the deduplication window.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reply(pub(crate) Option<CommandOutcome>);

@@ -1,10 +1,12 @@
-//! What nodes have promised each other, as those remember it who were told: who has less than it promised runs on an older copy of its files.
+//! Acknowledgement history of peers, used to detect a node whose disk was rolled back.
 //!
-//! A promise is a vote, and the last entry that was acknowledged under it. Over all runs of a node it only grows: votes do, and while a
-//! vote stands, nothing of what was acknowledged under it leaves the log. (What is cut off because another one leads goes under a newer
-//! vote.) So a node that has less has lost something, and a healthy one never has less, however it was killed.
+//! A node's acknowledged state is its vote and the last entry that it acknowledged under that vote.
+//! It increases monotonically across restarts: votes only increase, and entries acknowledged under
+//! a vote stay in the log while that vote is current. (A new leader truncates entries only under a
+//! newer vote.) A node whose state is lower than its peers remember has therefore lost data and
+//! runs on an older copy of its files. A crash alone never causes this.
 //!
-//! Invariant: all of this is in memory, and nothing is ever written for it.
+//! Invariant: the history is held only in memory and causes no disk writes.
 
 use std::{
     collections::BTreeMap,
@@ -17,27 +19,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::{LogId, Vote};
 
-/// What others may count on. Greater ones came later.
+/// The vote and log position that a node has acknowledged to its peers. Later states compare
+/// greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub(crate) struct Promise {
+pub(crate) struct AckedState {
     /// The term and the node that it voted for.
     vote: Option<(u64, NodeId)>,
-    /// The last entry that is on its disk.
+    /// The last entry persisted on the node's disk.
     last: Option<LogId>,
 }
 
-impl Promise {
+impl AckedState {
     pub(crate) fn new(vote: Option<Vote>, last: Option<LogId>) -> Self {
         Self { vote: vote.map(|vote| (vote.term, vote.node)), last }
     }
 
-    /// The same, if the disk has an entry besides: a state may be there without its log.
-    pub(crate) fn with(self, entry: Option<LogId>) -> Self {
+    /// Raises the last entry to `entry`. The state machine may be ahead of the log.
+    pub(crate) fn with_entry(self, entry: Option<LogId>) -> Self {
         Self { last: self.last.max(entry), ..self }
     }
 }
 
-impl fmt::Display for Promise {
+impl fmt::Display for AckedState {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.vote {
             None => formatter.write_str("no vote")?,
@@ -50,37 +53,38 @@ impl fmt::Display for Promise {
     }
 }
 
-/// The promises of all nodes, as far as this one was told.
+/// The highest acknowledged state that this node has seen for each node.
 #[derive(Debug, Default)]
-pub(crate) struct Promises(Mutex<BTreeMap<NodeId, Promise>>);
+pub(crate) struct AckHistory(Mutex<BTreeMap<NodeId, AckedState>>);
 
-impl Promises {
-    /// A node has promised this, now or before.
-    pub(crate) fn note(&self, node: NodeId, promise: Promise) {
-        let mut promises = self.promises();
+impl AckHistory {
+    /// Records an acknowledged state, unless a higher one is already known.
+    pub(crate) fn record(&self, node: NodeId, promise: AckedState) {
+        let mut promises = self.lock();
         let known = promises.entry(node).or_default();
         *known = promise.max(*known);
     }
 
-    /// What a node has promised, as far as that is known here.
-    pub(crate) fn of(&self, node: NodeId) -> Promise {
-        self.promises().get(&node).copied().unwrap_or_default()
+    /// Returns the highest known acknowledged state of a node.
+    pub(crate) fn get(&self, node: NodeId) -> AckedState {
+        self.lock().get(&node).copied().unwrap_or_default()
     }
 
-    /// All of them.
-    pub(crate) fn all(&self) -> BTreeMap<NodeId, Promise> {
-        self.promises().clone()
+    /// Returns the acknowledged states of all nodes.
+    pub(crate) fn all(&self) -> BTreeMap<NodeId, AckedState> {
+        self.lock().clone()
     }
 
-    /// Takes over what another node remembers. Nodes that do not belong to the cluster are forgotten: they have gone for good.
-    pub(crate) fn learn(&self, told: BTreeMap<NodeId, Promise>, belongs: impl Fn(NodeId) -> bool) {
-        for (node, promise) in told.into_iter().filter(|(node, _)| belongs(*node)) {
-            self.note(node, promise);
+    /// Merges another node's history. Drops nodes that are not members, because they have left
+    /// permanently.
+    pub(crate) fn merge(&self, remote: BTreeMap<NodeId, AckedState>, is_member: impl Fn(NodeId) -> bool) {
+        for (node, promise) in remote.into_iter().filter(|(node, _)| is_member(*node)) {
+            self.record(node, promise);
         }
-        self.promises().retain(|node, _| belongs(*node));
+        self.lock().retain(|node, _| is_member(*node));
     }
 
-    fn promises(&self) -> MutexGuard<'_, BTreeMap<NodeId, Promise>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, AckedState>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -89,44 +93,44 @@ impl Promises {
 mod tests {
     use super::*;
 
-    fn promise(term: u64, last: Option<(u64, u64)>) -> Promise {
+    fn promise(term: u64, last: Option<(u64, u64)>) -> AckedState {
         let last = last.map(|(term, index)| LogId { term, node: NodeId(1), index });
-        Promise::new(Some(Vote { term, node: NodeId(1), committed: false }), last)
+        AckedState::new(Some(Vote { term, node: NodeId(1), committed: false }), last)
     }
 
     #[test]
-    fn what_is_remembered_of_a_node_never_grows_less() {
-        let promises = Promises::default();
+    fn acked_state_never_decreases() {
+        let promises = AckHistory::default();
         let node = NodeId(7);
-        assert_eq!(promises.of(node), Promise::default());
+        assert_eq!(promises.get(node), AckedState::default());
         for promise in [promise(2, Some((2, 9))), promise(2, Some((2, 3))), promise(1, Some((1, 50)))] {
-            promises.note(node, promise);
-            assert_eq!(promises.of(node), self::promise(2, Some((2, 9))));
+            promises.record(node, promise);
+            assert_eq!(promises.get(node), self::promise(2, Some((2, 9))));
         }
     }
 
     #[test]
-    fn what_others_remember_is_taken_over_but_for_nodes_that_have_gone() {
+    fn merge_takes_newer_states_and_drops_non_members() {
         let [older, newer] = [promise(1, None), promise(2, None)];
-        let (here, gone) = (Promises::default(), NodeId(9));
-        here.note(NodeId(1), newer);
-        here.note(gone, older);
-        here.learn([(NodeId(1), older), (NodeId(2), newer), (gone, newer)].into(), |node| node != gone);
+        let (here, gone) = (AckHistory::default(), NodeId(9));
+        here.record(NodeId(1), newer);
+        here.record(gone, older);
+        here.merge([(NodeId(1), older), (NodeId(2), newer), (gone, newer)].into(), |node| node != gone);
         assert_eq!(here.all(), [(NodeId(1), newer), (NodeId(2), newer)].into());
     }
 
     #[test]
-    fn entries_that_another_leader_cut_off_were_promised_under_an_older_vote() {
+    fn truncation_under_newer_vote_is_not_data_loss() {
         let (acknowledged, cut_off) = (promise(2, Some((2, 9))), promise(3, Some((1, 4))));
-        assert!(cut_off > acknowledged, "it has lost nothing");
-        assert!(promise(2, Some((2, 8))) < acknowledged, "it has lost an entry");
-        assert!(promise(1, Some((2, 9))) < acknowledged, "it has lost its vote");
+        assert!(cut_off > acknowledged, "no data was lost");
+        assert!(promise(2, Some((2, 8))) < acknowledged, "an entry was lost");
+        assert!(promise(1, Some((2, 9))) < acknowledged, "the vote was lost");
     }
 
     #[test]
-    fn a_promise_is_told_in_words() {
-        assert_eq!(Promise::default().to_string(), "no vote");
-        let told = promise(2, Some((1, 9))).to_string();
-        assert_eq!(told, format!("a vote for {} in term 2 and entry 9 of term 1", NodeId(1)));
+    fn acked_state_displays_vote_and_entry() {
+        assert_eq!(AckedState::default().to_string(), "no vote");
+        let remote = promise(2, Some((1, 9))).to_string();
+        assert_eq!(remote, format!("a vote for {} in term 2 and entry 9 of term 1", NodeId(1)));
     }
 }

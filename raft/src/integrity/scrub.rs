@@ -1,9 +1,10 @@
-//! Reads everything a store keeps, and compares what must agree: damage that nobody happens to read is found before it spreads.
+//! Background scrub: reads all stored data to detect latent corruption before it spreads.
 //!
-//! The running hash covers what was applied, not what became of it on the disk. So the history (`kv_hist`) is compared with the order of its
-//! revisions (`kv_rev`), and with how many keys there are: rows that were lost whole, which no checksum sees, leave a difference.
+//! The running hash covers the changes that were applied, not what is on disk now. The scrub
+//! therefore cross-checks the MVCC history (`kv_hist`) against the revision index (`kv_rev`) and
+//! the key count. This detects missing rows, which no checksum can.
 //!
-//! Invariant: a scrub changes nothing; what it reads does not push anything out of the caches.
+//! Invariant: a scrub modifies nothing and evicts nothing from the caches.
 
 use std::{io, ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -12,38 +13,39 @@ use tokio::{runtime::Handle, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    integrity::fault::is_damage,
-    mvcc::{self, Count, Current, Meta},
+    integrity::fault::is_corruption,
+    mvcc::{self, KeyCounter, KeyVersion, Meta},
     record,
-    snapshot::{MAX_BYTES, SnapshotFile, Vault},
+    snapshot::{MAX_BYTES, SnapshotFile, SnapshotStore},
     storage::{
         Engine, View,
         columns::{self, Column},
-        look,
+        with_view,
     },
 };
 
-/// How often everything is read.
-const EVERY: Duration = Duration::from_secs(24 * 3600);
+/// Interval between scrubs.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// The log says so of a state that has come to so many bytes: one that is twice as large is sent to nobody.
-const LARGE: u64 = MAX_BYTES / 2;
+/// State size in bytes at which a warning is logged. A state twice as large cannot be sent as a
+/// snapshot.
+const SIZE_WARNING_BYTES: u64 = MAX_BYTES / 2;
 
-/// After so many bytes a scrub lets others go first: it reads at most 20 MiB a second.
-const STEP: usize = 1 << 20;
-const PAUSE: Duration = Duration::from_millis(50);
+/// Bytes read between pauses. This limits a scrub to 20 MiB/s.
+const THROTTLE_BYTES: usize = 1 << 20;
+const THROTTLE_DELAY: Duration = Duration::from_millis(50);
 
-/// Whoever waits until all is read is told how far that has come each time after so many bytes: some seconds on a slow disk.
-const TOLD: usize = 256 << 20;
+/// Bytes read between progress reports, which is a few seconds on a slow disk.
+const PROGRESS_BYTES: usize = 256 << 20;
 
-/// Rows, however many: two sums are equal if their rows are, and hardly otherwise. The order does not matter.
+/// Order-independent checksum of a set of rows. Different sets are unlikely to collide.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Sum {
+struct RowChecksum {
     rows: u64,
     hashes: u64,
 }
 
-impl Sum {
+impl RowChecksum {
     fn add(&mut self, key: &[u8], value: &[u8]) {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&(key.len() as u64).to_be_bytes());
@@ -54,166 +56,178 @@ impl Sum {
     }
 }
 
-/// What is called with the bytes of each row that was read: it may wait, or end the scrub by an error.
-pub(crate) type Pace<'a> = dyn FnMut(usize) -> io::Result<()> + 'a;
+/// Callback that receives the size of each row read. It may block, or abort the scrub by returning
+/// an error.
+pub(crate) type Throttle<'a> = dyn FnMut(usize) -> io::Result<()> + 'a;
 
-/// Reads everything once a day; what it finds raises the fence. After a process was killed it begins at once, with all but the state: that was
-/// read before the store was opened.
-pub(crate) async fn keep(
+/// Scrubs the store once a day and fences it if corruption is found. After an unclean shutdown the
+/// first scrub starts immediately and skips the state, which was verified when the store was
+/// opened.
+pub(crate) async fn run(
     engine: Arc<dyn Engine>,
-    vault: Vault,
-    mut killed: bool,
+    snapshots: SnapshotStore,
+    mut unclean_shutdown: bool,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 ) {
-    let mut pause = if killed { Duration::ZERO } else { EVERY };
-    while shutdown.run_until_cancelled(sleep(pause)).await.is_some() {
-        pause = EVERY;
-        let with_state = !std::mem::take(&mut killed);
-        let (engine, vault, shutdown) = (Arc::clone(&engine), vault.clone(), shutdown.clone());
-        let read = tasks.spawn_blocking(move || all(&*engine, &vault, with_state, &mut gently(shutdown))).await;
+    let mut delay = if unclean_shutdown { Duration::ZERO } else { SCRUB_INTERVAL };
+    while shutdown.run_until_cancelled(sleep(delay)).await.is_some() {
+        delay = SCRUB_INTERVAL;
+        let with_state = !std::mem::take(&mut unclean_shutdown);
+        let (engine, snapshots, shutdown) = (Arc::clone(&engine), snapshots.clone(), shutdown.clone());
+        let read = tasks
+            .spawn_blocking(move || verify_all(&*engine, &snapshots, with_state, &mut rate_limited(shutdown)))
+            .await;
         match read {
-            Ok(Ok(())) => tracing::info!("everything that is kept was read, and is whole"),
-            Ok(Err(error)) => tracing::warn!(%error, "what is kept was not read to its end"),
-            Err(error) => tracing::warn!(%error, "the scrub ended"),
+            Ok(Ok(())) => tracing::info!("scrub completed without finding corruption"),
+            Ok(Err(error)) => tracing::warn!(%error, "scrub did not complete"),
+            Err(error) => tracing::warn!(%error, "scrub task failed"),
         }
     }
 }
 
-/// Checks everything, or all but the state.
+/// Verifies all stored data. The state is skipped unless `with_state` is set.
 ///
 /// # Errors
-/// If something is damaged or missing, or the pace ends it.
-fn all(engine: &dyn Engine, vault: &Vault, with_state: bool, pace: &mut Pace<'_>) -> io::Result<()> {
+/// Fails if data is corrupt or missing, or if `throttle` aborts the scrub.
+fn verify_all(
+    engine: &dyn Engine,
+    snapshots: &SnapshotStore,
+    with_state: bool,
+    throttle: &mut Throttle<'_>,
+) -> io::Result<()> {
     let mut size = 0;
-    look(engine, |view| {
+    with_view(engine, |view| {
         if with_state {
-            state(view, &mut |bytes| {
+            verify_state(view, &mut |bytes| {
                 size += bytes as u64;
-                pace(bytes)
+                throttle(bytes)
             })?;
         }
-        rest(view, pace)
+        verify_other_columns(view, throttle)
     })?;
-    if let Some(alarm) = too_large(size) {
+    if let Some(alarm) = size_warning(size) {
         tracing::warn!("{alarm}");
     }
-    match vault.current()?.map_or(Ok(()), |kept| snapshot(&kept, pace)) {
-        // It was removed, and said so. All that is kept is whole.
-        Err(error) if is_damage(&error) => Ok(()),
+    match snapshots.current()?.map_or(Ok(()), |file| verify_snapshot(&file, throttle)) {
+        // The corrupt snapshot has been removed and logged. The remaining data is intact.
+        Err(error) if is_corruption(&error) => Ok(()),
         read => read,
     }
 }
 
-/// What is to be said of a state of so many bytes, if anything.
-fn too_large(size: u64) -> Option<String> {
+/// Returns a warning if a state of `size` bytes approaches the snapshot size limit.
+fn size_warning(size: u64) -> Option<String> {
     let [has, most] = [size, MAX_BYTES].map(|bytes| bytes >> 30);
-    (size >= LARGE).then(|| {
+    (size >= SIZE_WARNING_BYTES).then(|| {
         format!(
-            "the state has {has} GiB: with {most} GiB, no node gets it any more that is new or was away for long; delete what is not needed"
+            "the store holds {has} GiB: at {most} GiB, new or long-absent nodes can no longer receive a snapshot; \
+             delete unneeded data"
         )
     })
 }
 
-/// A pace that leaves the disk to others most of the time, and ends with the store.
-fn gently(shutdown: CancellationToken) -> impl FnMut(usize) -> io::Result<()> {
+/// Returns a throttle that leaves the disk idle most of the time and aborts on shutdown.
+fn rate_limited(shutdown: CancellationToken) -> impl FnMut(usize) -> io::Result<()> {
     let mut read = 0;
     move |bytes| {
         read += bytes;
-        if read >= STEP {
+        if read >= THROTTLE_BYTES {
             read = 0;
-            Handle::current().block_on(shutdown.run_until_cancelled(sleep(PAUSE)));
+            Handle::current().block_on(shutdown.run_until_cancelled(sleep(THROTTLE_DELAY)));
         }
         if shutdown.is_cancelled() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     }
 }
 
-/// A pace that holds up nothing, and tells now and then how many bytes were read.
-pub(crate) fn telling(mut tell: impl FnMut(usize)) -> impl FnMut(usize) -> io::Result<()> {
-    let (mut read, mut next) = (0, TOLD);
+/// Returns a throttle that never blocks and periodically reports the number of bytes read.
+pub(crate) fn with_progress(mut report: impl FnMut(usize)) -> impl FnMut(usize) -> io::Result<()> {
+    let (mut read, mut next) = (0, PROGRESS_BYTES);
     move |bytes| {
         read += bytes;
         if read >= next {
-            tell(read);
-            next = read + TOLD;
+            report(read);
+            next = read + PROGRESS_BYTES;
         }
         Ok(())
     }
 }
 
-/// Checks the state: every row of it, and that its columns agree. How many keys there are, if that can be said.
+/// Verifies every row of the state and the consistency of its column families. Returns the key
+/// count, if it can be determined.
 ///
 /// # Errors
-/// If something is damaged or missing, or the pace ends it.
-pub(crate) fn state(view: &dyn View, pace: &mut Pace<'_>) -> io::Result<Option<u64>> {
+/// Fails if data is corrupt or missing, or if `throttle` aborts the scrub.
+pub(crate) fn verify_state(view: &dyn View, throttle: &mut Throttle<'_>) -> io::Result<Option<u64>> {
     let meta = Meta::load(view)?;
-    let (mut versions, mut count) = (Sum::default(), Count::default());
+    let (mut versions, mut count) = (RowChecksum::default(), KeyCounter::default());
     let mut before: Vec<u8> = Vec::new();
-    view.sweep(Column::History, &mut |key, row| {
-        let version = columns::version_of(key);
+    view.scan_verified(Column::History, &mut |key, row| {
+        let version = columns::parse_version_key(key);
         let version = version.and_then(|(name, revision)| Some((columns::unescape(name)?, revision)));
-        let (name, revision) = version.ok_or_else(|| record::damaged("a key of kv_hist".to_owned()))?;
-        let version: Option<Current> = record::decode(row)?;
-        count.version();
+        let (name, revision) = version.ok_or_else(|| record::corruption_error("invalid key in kv_hist".to_owned()))?;
+        let version: Option<KeyVersion> = record::decode(row)?;
+        count.add_version();
         if revision > meta.compacted {
             versions.add(&name, &revision_row(revision, version.is_none()));
         }
-        // Whoever is sent the state is sent the newest version twice.
+        // A snapshot contains the latest version of each key twice.
         let times = if name == before { 1 } else { 2 };
         before = name;
-        pace(times * (key.len() + row.len()))?;
+        throttle(times * (key.len() + row.len()))?;
         Ok(ControlFlow::Continue(()))
     })?;
 
-    let mut operations = Sum::default();
-    view.sweep(Column::Revisions, &mut |key, row| {
-        let (revision, _) = columns::revision_of(key).ok_or_else(|| record::damaged("a key of kv_rev".to_owned()))?;
-        let (name, deleted, before) = mvcc::operation(row)?;
-        count.operation(deleted, before);
+    let mut operations = RowChecksum::default();
+    view.scan_verified(Column::Revisions, &mut |key, row| {
+        let (revision, _) = columns::parse_revision_key(key)
+            .ok_or_else(|| record::corruption_error("invalid key in kv_rev".to_owned()))?;
+        let (name, deleted, before) = mvcc::decode_operation(row)?;
+        count.add_operation(deleted, before);
         if revision > meta.compacted {
             operations.add(name.as_str().as_bytes(), &revision_row(revision, deleted));
         }
-        pace(key.len() + row.len())?;
+        throttle(key.len() + row.len())?;
         Ok(ControlFlow::Continue(()))
     })?;
     if operations != versions {
-        return Err(record::damaged(format!(
-            "the revisions have {} operations, the history {} versions, or other ones",
+        return Err(record::corruption_error(format!(
+            "revision index does not match history: {} operations, {} versions",
             operations.rows, versions.rows
         )));
     }
-    // What is older than the last compaction may be in the history alone.
+    // Versions older than the last compaction may exist only in the history.
     meta.keys.map_or(Ok(()), |keys| count.check(keys))?;
     Ok(count.keys())
 }
 
-/// Reads every row of the columns that [`state`] does not.
+/// Reads every row of the column families that [`verify_state`] does not cover.
 ///
 /// # Errors
-/// If something is damaged, or the pace ends it.
-pub(crate) fn rest(view: &dyn View, pace: &mut Pace<'_>) -> io::Result<()> {
+/// Fails if data is corrupt, or if `throttle` aborts the scrub.
+pub(crate) fn verify_other_columns(view: &dyn View, throttle: &mut Throttle<'_>) -> io::Result<()> {
     for column in Column::ALL {
         if matches!(column, Column::History | Column::Revisions) {
             continue;
         }
-        view.sweep(column, &mut |key, row| {
+        view.scan_verified(column, &mut |key, row| {
             if column == Column::RaftLog {
-                record::unseal::<record::Entry>(row)?;
+                record::decode_checksummed::<record::Entry>(row)?;
             }
-            pace(key.len() + row.len())?;
+            throttle(key.len() + row.len())?;
             Ok(ControlFlow::Continue(()))
         })?;
     }
     Ok(())
 }
 
-/// Reads every block of a snapshot.
+/// Verifies every block of a snapshot.
 ///
 /// # Errors
-/// If something is damaged, or the pace ends it.
-pub(crate) fn snapshot(snapshot: &SnapshotFile, pace: &mut Pace<'_>) -> io::Result<()> {
+/// Fails if data is corrupt, or if `throttle` aborts the scrub.
+pub(crate) fn verify_snapshot(snapshot: &SnapshotFile, throttle: &mut Throttle<'_>) -> io::Result<()> {
     for index in 0..snapshot.blocks() {
-        pace(snapshot.block(index)?.len())?;
+        throttle(snapshot.block(index)?.len())?;
     }
     snapshot.verify().map(drop)
 }

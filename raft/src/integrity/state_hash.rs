@@ -1,75 +1,78 @@
-//! The hashes of a state at its newest revisions, and what it means that other nodes have the same, or others (pure).
+//! State hashes of recent revisions, and divergence detection by comparing them across members
+//! (pure).
 //!
-//! Invariant: a node is taken to be wrong only if more than half of all members have one and the same other hash.
+//! Invariant: a node counts as diverged only if a majority of all members agree on a different
+//! hash.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_proto::kv::txn::Revision;
 
-/// So many revisions back a node still knows what its hash was: longer than nodes are apart that hear each other.
-const KEPT: usize = 4096;
+/// Number of revisions whose hashes are retained, which exceeds the lag between connected nodes.
+const HASHES_RETAINED: usize = 4096;
 
-/// The hashes at the newest revisions, oldest first, without a gap.
+/// The hashes of the most recent revisions, contiguous and oldest first.
 #[derive(Debug)]
-pub(crate) struct Hashes(VecDeque<(Revision, u32)>);
+pub(crate) struct HashHistory(VecDeque<(Revision, u32)>);
 
-impl Hashes {
-    /// Of a state as it was found: what was before is not known.
-    pub(crate) fn found(revision: Revision, hash: u32) -> Self {
+impl HashHistory {
+    /// Starts a history at the loaded state. Earlier hashes are unknown.
+    pub(crate) fn starting_at(revision: Revision, hash: u32) -> Self {
         Self(VecDeque::from([(revision, hash)]))
     }
 
-    /// Adds what the next revisions made of it.
+    /// Appends the hashes of the following revisions.
     pub(crate) fn add(&mut self, newer: impl IntoIterator<Item = (Revision, u32)>) {
         self.0.extend(newer);
-        let old = self.0.len().saturating_sub(KEPT);
+        let old = self.0.len().saturating_sub(HASHES_RETAINED);
         self.0.drain(..old);
     }
 
-    /// The newest revision, and its hash.
+    /// Returns the newest revision and its hash.
     pub(crate) fn newest(&self) -> Option<(Revision, u32)> {
         self.0.back().copied()
     }
 
-    /// The hash at a revision, if it is known.
+    /// Returns the hash at a revision, if it is retained.
     pub(crate) fn at(&self, revision: Revision) -> Option<u32> {
         let (oldest, _) = self.0.front()?;
-        let place = usize::try_from(revision.0.checked_sub(oldest.0)?).ok()?;
-        self.0.get(place).map(|(_, hash)| *hash)
+        let offset = usize::try_from(revision.0.checked_sub(oldest.0)?).ok()?;
+        self.0.get(offset).map(|(_, hash)| *hash)
     }
 }
 
-/// What a comparison says of the node that made it.
+/// The result of a hash comparison for the local node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Too few have answered.
+pub(crate) enum HashVerdict {
+    /// Too few members responded.
     Unknown,
-    /// Most members have what it has, and nobody has anything else.
-    Agreed,
-    /// Most members agree on another hash: it is wrong.
-    Wrong {
-        /// Theirs.
+    /// A majority has this node's hash, and no member reported another.
+    Consistent,
+    /// A majority agrees on a different hash, so this node has diverged.
+    Diverged {
+        /// The majority's hash.
         agreed: u32,
     },
-    /// Most members have what it has, and somebody else is wrong.
-    Right,
-    /// Somebody is wrong, and it is not known who.
+    /// A majority has this node's hash, and another member has diverged.
+    PeerDiverged,
+    /// The hashes differ, but none has a majority.
     Split,
 }
 
-/// Judges a node by its own hash at a revision and those of the members that have answered, of so many `members` in all.
-pub(crate) fn judge(own: u32, others: &[u32], members: usize) -> Verdict {
-    let most = members / 2 + 1;
+/// Compares this node's hash at a revision with those of the members that responded. `members` is
+/// the size of the cluster.
+pub(crate) fn compare_hashes(own: u32, others: &[u32], members: usize) -> HashVerdict {
+    let majority = members / 2 + 1;
     let mut counts: BTreeMap<u32, usize> = BTreeMap::from([(own, 1)]);
     for hash in others {
         *counts.entry(*hash).or_default() += 1;
     }
-    match counts.iter().find(|(_, count)| **count >= most) {
-        Some((hash, _)) if *hash != own => Verdict::Wrong { agreed: *hash },
-        Some(_) if counts.len() > 1 => Verdict::Right,
-        Some(_) => Verdict::Agreed,
-        None if counts.len() > 1 => Verdict::Split,
-        None => Verdict::Unknown,
+    match counts.iter().find(|(_, count)| **count >= majority) {
+        Some((hash, _)) if *hash != own => HashVerdict::Diverged { agreed: *hash },
+        Some(_) if counts.len() > 1 => HashVerdict::PeerDiverged,
+        Some(_) => HashVerdict::Consistent,
+        None if counts.len() > 1 => HashVerdict::Split,
+        None => HashVerdict::Unknown,
     }
 }
 
@@ -78,26 +81,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_wrong_only_if_most_members_agree_against_it() {
-        assert_eq!(judge(1, &[1, 1], 3), Verdict::Agreed);
-        assert_eq!(judge(1, &[1], 3), Verdict::Agreed, "one does not answer");
-        assert_eq!(judge(1, &[], 3), Verdict::Unknown);
-        assert_eq!(judge(1, &[2, 2], 3), Verdict::Wrong { agreed: 2 });
-        assert_eq!(judge(2, &[2, 1], 3), Verdict::Right, "another one is wrong, and says so itself");
-        assert_eq!(judge(1, &[2], 2), Verdict::Split, "of two, either may be wrong");
-        assert_eq!(judge(1, &[2, 3], 3), Verdict::Split);
-        assert_eq!(judge(1, &[2, 2], 5), Verdict::Split, "two of five are not most");
-        assert_eq!(judge(1, &[], 1), Verdict::Agreed);
+    fn node_diverges_only_against_a_majority() {
+        assert_eq!(compare_hashes(1, &[1, 1], 3), HashVerdict::Consistent);
+        assert_eq!(compare_hashes(1, &[1], 3), HashVerdict::Consistent, "one member does not respond");
+        assert_eq!(compare_hashes(1, &[], 3), HashVerdict::Unknown);
+        assert_eq!(compare_hashes(1, &[2, 2], 3), HashVerdict::Diverged { agreed: 2 });
+        assert_eq!(
+            compare_hashes(2, &[2, 1], 3),
+            HashVerdict::PeerDiverged,
+            "another member has diverged and detects that itself"
+        );
+        assert_eq!(compare_hashes(1, &[2], 2), HashVerdict::Split, "with two members, either may have diverged");
+        assert_eq!(compare_hashes(1, &[2, 3], 3), HashVerdict::Split);
+        assert_eq!(compare_hashes(1, &[2, 2], 5), HashVerdict::Split, "two of five are not a majority");
+        assert_eq!(compare_hashes(1, &[], 1), HashVerdict::Consistent);
     }
 
     #[test]
-    fn hashes_are_known_for_the_newest_revisions() {
-        let mut hashes = Hashes::found(Revision(7), 70);
+    fn history_retains_only_recent_revisions() {
+        let mut hashes = HashHistory::starting_at(Revision(7), 70);
         hashes.add((8..=9).map(|revision| (Revision(revision), revision as u32 * 10)));
         assert_eq!([6, 7, 9, 10].map(|revision| hashes.at(Revision(revision))), [None, Some(70), Some(90), None]);
         hashes.add((10..=20_000).map(|revision| (Revision(revision), 1)));
         assert_eq!(hashes.newest(), Some((Revision(20_000), 1)));
         assert_eq!(hashes.at(Revision(9)), None);
-        assert_eq!(hashes.0.len(), KEPT);
+        assert_eq!(hashes.0.len(), HASHES_RETAINED);
     }
 }

@@ -1,6 +1,6 @@
-//! Chooses the set of voters that is wanted now, and the step towards it.
+//! Voter selection: chooses the desired voter set and the step towards it.
 //!
-//! Invariant: a set that was chosen is chosen again, as long as nothing else changes: the planner comes to rest.
+//! Invariant: the same input yields the same set again, so the planner converges.
 
 use std::{
     cmp::Reverse,
@@ -9,59 +9,60 @@ use std::{
 
 use quorate_proto::ids::NodeId;
 
-use super::{Plan, Reason, Step, View, heir_among, odd, slowness};
+use super::{MembershipView, Plan, Reason, Step, best_successor_among, latency_rank, round_down_to_odd};
 
-/// The set of voters as it is being changed, why, and what waits.
-struct Choice<'v> {
-    view: &'v View,
-    /// Who votes now.
+/// A voter set under construction, with the reasons for its changes and for deferred ones.
+struct VoterSelection<'v> {
+    view: &'v MembershipView,
+    /// The current voters.
     voters: &'v BTreeSet<NodeId>,
-    /// Who is to vote.
+    /// The desired voters.
     next: BTreeSet<NodeId>,
-    /// Learners that may become voters now.
+    /// Learners that can be promoted now.
     candidates: BTreeSet<NodeId>,
     reasons: Vec<Reason>,
     waits: Vec<Reason>,
 }
 
-/// The step that is due among the voters.
-pub(super) fn choose(view: &View, voters: &BTreeSet<NodeId>) -> Plan {
+/// Plans the next change to the voter set.
+pub(super) fn choose(view: &MembershipView, voters: &BTreeSet<NodeId>) -> Plan {
     let needed = voters.len() / 2 + 1;
     if !view.has_majority(voters) {
-        let wait = Reason::NoMajority { healthy: view.healthy(voters), needed };
+        let wait = Reason::NoMajority { healthy: view.healthy_count(voters), needed };
         return Plan { step: None, waits: vec![wait] };
     }
-    let mut choice = Choice::new(view, voters);
-    if let Some(step) = choice.succeed() {
+    let mut choice = VoterSelection::new(view, voters);
+    if let Some(step) = choice.transfer_from_leaving_leader() {
         return Plan { step: Some((step, choice.reasons)), waits: choice.waits };
     }
-    choice.replace_silent();
+    choice.replace_unhealthy();
     choice.grow();
     choice.spread();
-    let whole = choice.make_odd();
-    let Choice { next, mut reasons, mut waits, .. } = choice;
-    if next == *voters || !whole {
+    let is_odd = choice.make_odd();
+    let VoterSelection { next, mut reasons, mut waits, .. } = choice;
+    if next == *voters || !is_odd {
         waits.extend(reasons.into_iter().filter(|reason| !matches!(reason, Reason::Surplus(_))));
         return Plan { step: None, waits };
     }
     if !view.has_majority(&next) {
-        waits.push(Reason::NoMajority { healthy: view.healthy(&next), needed: next.len() / 2 + 1 });
+        waits.push(Reason::NoMajority { healthy: view.healthy_count(&next), needed: next.len() / 2 + 1 });
         waits.extend(reasons);
         return Plan { step: None, waits };
     }
-    reasons.extend(next.difference(voters).copied().filter(|_| voters.len() < next.len()).map(Reason::Grows));
+    reasons.extend(next.difference(voters).copied().filter(|_| voters.len() < next.len()).map(Reason::Promoted));
     Plan { step: Some((Step::SetVoters(next), reasons)), waits }
 }
 
-impl<'v> Choice<'v> {
-    fn new(view: &'v View, voters: &'v BTreeSet<NodeId>) -> Self {
+impl<'v> VoterSelection<'v> {
+    fn new(view: &'v MembershipView, voters: &'v BTreeSet<NodeId>) -> Self {
         let (next, leaving): (BTreeSet<_>, BTreeSet<_>) = voters.iter().partition(|node| view.may_vote(**node));
         let reason = |node: NodeId| match view.registered.contains_key(&node) {
-            true => Reason::Excused(node),
+            true => Reason::Ineligible(node),
             false => Reason::Deleted(node),
         };
         let learners = view.learners.iter().copied().filter(|node| view.may_vote(*node));
-        let stable = |node: &NodeId| view.health(*node).healthy_for.is_some_and(|time| time >= view.policy.stable);
+        let stable =
+            |node: &NodeId| view.health(*node).healthy_for.is_some_and(|time| time >= view.policy.promote_after);
         Self {
             view,
             voters,
@@ -72,17 +73,18 @@ impl<'v> Choice<'v> {
         }
     }
 
-    /// Hands leadership over if the leader is to vote no longer; a leader is never taken away while another could lead first.
-    fn succeed(&mut self) -> Option<Step> {
+    /// Transfers leadership if the leader must stop voting. The leader is never demoted while
+    /// another voter could take over first.
+    fn transfer_from_leaving_leader(&mut self) -> Option<Step> {
         if self.next.contains(&self.view.leader) {
             return None;
         }
-        let heir = heir_among(self.view, self.next.iter().copied());
-        if let Some(heir) = heir {
-            return Some(Step::Transfer(heir));
+        let target = best_successor_among(self.view, self.next.iter().copied());
+        if let Some(target) = target {
+            return Some(Step::Transfer(target));
         }
         if self.candidates.is_empty() {
-            // A cluster whose every voter leaves keeps the one it has.
+            // If every voter is leaving, the leader stays.
             self.next.insert(self.view.leader);
             self.waits.push(Reason::NoSuccessor(self.view.leader));
             self.waits.append(&mut self.reasons);
@@ -90,17 +92,19 @@ impl<'v> Choice<'v> {
         None
     }
 
-    /// Gives the places of voters that were silent, or far behind, for too long to others.
-    fn replace_silent(&mut self) {
+    /// Replaces voters that have been unreachable or lagging for too long.
+    fn replace_unhealthy(&mut self) {
         let silent: Vec<_> = self.next.iter().copied().filter(|node| *node != self.view.leader).collect();
         for node in silent {
-            let quiet = self.view.health(node);
-            if quiet.healthy_for.is_some() {
+            let health = self.view.health(node);
+            if health.healthy_for.is_some() {
                 continue;
             }
-            if quiet.unhealthy_for < self.view.policy.silent {
-                self.waits
-                    .push(Reason::Silent { node, left: self.view.policy.silent.saturating_sub(quiet.unhealthy_for) });
+            if health.unhealthy_for < self.view.policy.replace_after {
+                self.waits.push(Reason::Unhealthy {
+                    node,
+                    left: self.view.policy.replace_after.saturating_sub(health.unhealthy_for),
+                });
             } else if let Some(by) = self.take_best() {
                 self.next.remove(&node);
                 self.next.insert(by);
@@ -111,61 +115,64 @@ impl<'v> Choice<'v> {
         }
     }
 
-    /// Lets more vote, as many as may and are stable; an odd number in all.
+    /// Promotes as many stable, eligible learners as the policy allows, keeping the total odd.
     fn grow(&mut self) {
-        let most = odd(self.view.policy.max_voters.max(1));
-        let room = most.saturating_sub(self.next.len()).min(self.candidates.len());
-        let added = if (self.next.len() + room).is_multiple_of(2) { room.saturating_sub(1) } else { room };
+        let max_voters = round_down_to_odd(self.view.policy.max_voters.max(1));
+        let slots = max_voters.saturating_sub(self.next.len()).min(self.candidates.len());
+        let added = if (self.next.len() + slots).is_multiple_of(2) { slots.saturating_sub(1) } else { slots };
         for _ in 0..added {
             let best = self.take_best();
             self.next.extend(best);
         }
-        if self.next.len() < most {
-            self.waits.extend(self.emerging());
+        if self.next.len() < max_voters {
+            self.waits.extend(self.pending_learners());
             let spare = self.candidates.iter().copied().map(Reason::Spare);
             self.waits.extend(spare.filter(|_| !self.next.len().is_multiple_of(2)));
         }
     }
 
-    /// Moves one vote from a zone that has at least two more of them than another in which somebody could vote.
+    /// Moves one vote out of a zone that has at least two more voters than a zone with a candidate.
     fn spread(&mut self) {
         if self.next != *self.voters {
             return;
         }
-        let crowd = self.crowds();
-        let crowded = |node: &NodeId| crowd.get(self.view.zone(*node)).copied().unwrap_or_default();
+        let per_zone = self.voters_per_zone();
+        let zone_voters = |node: &NodeId| per_zone.get(self.view.zone(*node)).copied().unwrap_or_default();
         let Some(by) =
-            self.candidates.iter().copied().filter(|node| !self.view.zone(*node).is_empty()).min_by_key(crowded)
+            self.candidates.iter().copied().filter(|node| !self.view.zone(*node).is_empty()).min_by_key(zone_voters)
         else {
             return;
         };
         let movable =
             self.next.iter().copied().filter(|node| *node != self.view.leader && !self.view.zone(*node).is_empty());
-        let Some(node) = movable.max_by_key(|node| (crowded(node), Reverse(self.view.is_healthy(*node)), *node)) else {
+        let Some(node) = movable.max_by_key(|node| (zone_voters(node), Reverse(self.view.is_healthy(*node)), *node))
+        else {
             return;
         };
-        if crowded(&node) >= crowded(&by) + 2 {
+        if zone_voters(&node) >= zone_voters(&by) + 2 {
             self.next.remove(&node);
             self.next.insert(by);
             self.reasons.push(Reason::Spread { node, by, zone: self.view.zone(by).to_owned() });
         }
     }
 
-    /// Sees to it that the number of voters is odd; `false` if it is better to wait for somebody who can vote soon.
+    /// Makes the voter count odd. Returns false if it is better to wait for a learner that will
+    /// soon be stable.
     ///
-    /// Who is not healthy goes first, then who would be new, then who is in the most crowded zone, then the slowest; never the leader.
+    /// Drops an unhealthy node first, then one that would be a new voter, then one in the fullest
+    /// zone, then the slowest. Never drops the leader.
     fn make_odd(&mut self) -> bool {
         if !self.next.len().is_multiple_of(2) {
             return true;
         }
-        if self.emerging().next().is_some() {
+        if self.pending_learners().next().is_some() {
             return false;
         }
-        let crowd = self.crowds();
+        let per_zone = self.voters_per_zone();
         let rank = |node: &NodeId| {
-            let crowded = crowd.get(self.view.zone(*node)).copied().unwrap_or_default();
-            let slowness = slowness(self.view.health(*node));
-            (self.view.is_healthy(*node), self.voters.contains(node), Reverse((crowded, slowness)), Reverse(*node))
+            let zone_voters = per_zone.get(self.view.zone(*node)).copied().unwrap_or_default();
+            let slowness = latency_rank(self.view.health(*node));
+            (self.view.is_healthy(*node), self.voters.contains(node), Reverse((zone_voters, slowness)), Reverse(*node))
         };
         let out = self.next.iter().copied().filter(|node| *node != self.view.leader).min_by_key(rank);
         let Some(out) = out else { return false };
@@ -176,32 +183,33 @@ impl<'v> Choice<'v> {
         true
     }
 
-    /// Learners that will be stable soon, and when.
-    fn emerging(&self) -> impl Iterator<Item = Reason> + use<'v> {
+    /// Returns the learners that will soon be stable, with the remaining time.
+    fn pending_learners(&self) -> impl Iterator<Item = Reason> + use<'v> {
         let (view, next) = (self.view, self.next.clone());
         let learners = view.learners.iter().copied().filter(move |node| view.may_vote(*node) && !next.contains(node));
         learners.filter_map(|node| {
-            let left = view.policy.stable.checked_sub(view.health(node).healthy_for?)?;
+            let left = view.policy.promote_after.checked_sub(view.health(node).healthy_for?)?;
             (!left.is_zero()).then_some(Reason::Unstable { node, left })
         })
     }
 
-    /// How many are to vote in each zone.
-    fn crowds(&self) -> BTreeMap<&'v str, usize> {
-        let mut crowds = BTreeMap::new();
+    /// Counts the desired voters in each zone.
+    fn voters_per_zone(&self) -> BTreeMap<&'v str, usize> {
+        let mut counts = BTreeMap::new();
         for node in &self.next {
-            *crowds.entry(self.view.zone(*node)).or_default() += 1;
+            *counts.entry(self.view.zone(*node)).or_default() += 1;
         }
-        crowds
+        counts
     }
 
-    /// The candidate whose zone has the fewest voters, the quickest and then the longest healthy of those.
+    /// Takes the candidate whose zone has the fewest voters. Ties go to the fastest, then to the
+    /// one that has been healthy longest.
     fn take_best(&mut self) -> Option<NodeId> {
-        let crowd = self.crowds();
+        let per_zone = self.voters_per_zone();
         let rank = |node: &NodeId| {
             let health = self.view.health(*node);
-            let crowded = crowd.get(self.view.zone(*node)).copied().unwrap_or_default();
-            (crowded, slowness(health), Reverse(health.healthy_for), *node)
+            let zone_voters = per_zone.get(self.view.zone(*node)).copied().unwrap_or_default();
+            (zone_voters, latency_rank(health), Reverse(health.healthy_for), *node)
         };
         let best = self.candidates.iter().copied().min_by_key(rank)?;
         self.candidates.remove(&best);

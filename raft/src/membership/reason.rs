@@ -1,6 +1,7 @@
-//! Why a step is taken, or waits: facts for a program, a sentence for a person.
+//! Reasons for membership steps and for deferring them, as data and as text.
 //!
-//! Invariant: a sentence names every node it is about, and says what would change it where somebody can.
+//! Invariant: a message names every node that it concerns, and suggests a remedy if the operator
+//! has one.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,163 +9,172 @@ use quorate_proto::ids::NodeId;
 
 use super::Step;
 
-/// Why something is done, or waits.
+/// The reason for a membership step, or for deferring one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reason {
-    /// A change of the voters was begun and not ended.
+    /// A voter change was started but not completed.
     Unfinished,
     /// The node is new.
     Joined(NodeId),
-    /// The node's object is gone: somebody deleted it.
+    /// The node's Node object was deleted.
     Deleted(NodeId),
-    /// The node is not to vote: it leaves, or is labelled so.
-    Excused(NodeId),
-    /// The node comes to vote, so that more may be lost.
-    Grows(NodeId),
+    /// The node is ineligible: it is leaving or is labelled as a non-voter.
+    Ineligible(NodeId),
+    /// The node is promoted to increase fault tolerance.
+    Promoted(NodeId),
     /// The node would make the number of voters even.
     Surplus(NodeId),
-    /// The node was silent, or far behind, for too long.
+    /// The node was unreachable or lagging for too long.
     Replaced {
-        /// Which.
+        /// The replaced voter.
         node: NodeId,
-        /// Who votes instead.
+        /// Its replacement.
         by: NodeId,
     },
     /// The leader's disk is slow, and another voter's is not.
     SlowDisk {
         /// The leader.
         node: NodeId,
-        /// How long entries take there.
-        own: Duration,
-        /// Who is to lead instead.
-        heir: NodeId,
-        /// How long entries take with that one, the way there and back included.
-        its: Duration,
+        /// The leader's time to persist entries.
+        leader_latency: Duration,
+        /// The transfer target.
+        target: NodeId,
+        /// The target's time to persist entries, including the round trip.
+        target_latency: Duration,
     },
     /// The leader's disk is nearly full, and another voter's is not.
     FullDisk {
         /// The leader.
         node: NodeId,
-        /// Bytes that are free there.
+        /// Free bytes on the leader's disk.
         free: u64,
-        /// Who is to lead instead.
-        heir: NodeId,
+        /// The transfer target.
+        target: NodeId,
     },
     /// Too many voters are in one zone.
     Spread {
-        /// One of those.
+        /// A voter in that zone.
         node: NodeId,
-        /// Who votes instead.
+        /// Its replacement.
         by: NodeId,
-        /// Where that one is.
+        /// The replacement's zone.
         zone: String,
     },
-    /// Waits: too few of those who vote, or are to vote, are healthy.
+    /// Deferred: too few of the current or desired voters are healthy.
     NoMajority {
-        /// How many are.
+        /// The number of healthy voters.
         healthy: usize,
-        /// How many must be.
+        /// The size of a quorum.
         needed: usize,
     },
-    /// Waits: the leader is not to vote, and nobody can take over.
+    /// Deferred: the leader must stop voting, but no node can take over.
     NoSuccessor(NodeId),
-    /// Waits: the node has not been healthy for long enough to vote.
+    /// Deferred: the node has not been healthy for long enough to vote.
     Unstable {
-        /// Which.
+        /// The learner.
         node: NodeId,
-        /// For how much longer it must be.
+        /// The remaining time for which it must stay healthy.
         left: Duration,
     },
-    /// Waits: the voter is not heard, or far behind, and will be replaced if that lasts.
-    Silent {
-        /// Which.
+    /// Deferred: the voter is unreachable or lagging, and will be replaced if that continues.
+    Unhealthy {
+        /// The voter.
         node: NodeId,
-        /// How much longer it has.
+        /// The time until it is replaced.
         left: Duration,
     },
-    /// Waits: the voter was silent, or far behind, for too long, and nobody can vote instead.
+    /// Deferred: the voter has been unreachable or lagging for too long, but there is no
+    /// replacement.
     NoReplacement(NodeId),
-    /// Waits: the node could vote, but not without making the number of voters even.
+    /// Deferred: promoting the node would make the number of voters even.
     Spare(NodeId),
-    /// Waits: the last change of the voters is not long enough ago.
-    Settling {
-        /// How long is left.
+    /// Deferred: the last voter change is too recent.
+    Cooldown {
+        /// The remaining cooldown.
         left: Duration,
     },
 }
 
 impl Reason {
-    /// The reason as half a sentence; `name` names nodes.
-    pub fn tell(&self, name: impl Fn(NodeId) -> String) -> String {
+    /// Formats the reason as a clause. `name` maps node IDs to names.
+    pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
         match self {
-            Self::Unfinished => "it was begun, and broke off".to_owned(),
+            Self::Unfinished => "an earlier change was interrupted".to_owned(),
             Self::Joined(node) => format!("{} is new", name(*node)),
             Self::Deleted(node) => format!("{} was deleted", name(*node)),
-            Self::Excused(node) => format!("{} leaves, or its label says that it is not to vote", name(*node)),
-            Self::Grows(node) => format!("{} can vote, so that more nodes may be lost", name(*node)),
+            Self::Ineligible(node) => format!("{} is leaving or is labelled as a non-voter", name(*node)),
+            Self::Promoted(node) => format!("promoting {} increases fault tolerance", name(*node)),
             Self::Surplus(node) => format!("with {} the number of voters would be even", name(*node)),
             Self::Replaced { node, by } => {
-                format!("{} was not healthy for too long, and {} can vote instead", name(*node), name(*by))
+                format!("{} was unhealthy for too long, and {} can replace it", name(*node), name(*by))
             }
-            Self::SlowDisk { node, own, heir, its } => format!(
-                "entries take {} ms until they are on the disk of {}, and {} ms with {}",
-                own.as_millis(),
+            Self::SlowDisk { node, leader_latency, target, target_latency } => format!(
+                "persisting entries takes {} ms on {}, but {} ms on {}",
+                leader_latency.as_millis(),
                 name(*node),
-                its.as_millis(),
-                name(*heir)
+                target_latency.as_millis(),
+                name(*target)
             ),
-            Self::FullDisk { node, free, heir } => {
-                format!("the disk of {} has {} MiB left, and {} has room", name(*node), free >> 20, name(*heir))
+            Self::FullDisk { node, free, target } => {
+                format!(
+                    "the disk of {} has only {} MiB free, and {} has enough space",
+                    name(*node),
+                    free >> 20,
+                    name(*target)
+                )
             }
             Self::Spread { node, by, zone } => {
                 format!("{} is in a zone with more voters than zone {zone}, where {} can vote", name(*node), name(*by))
             }
             Self::NoMajority { healthy, needed } => {
-                format!("only {healthy} of the {needed} voters that are needed for a majority are healthy")
+                format!("only {healthy} of the {needed} voters needed for quorum are healthy")
             }
             Self::NoSuccessor(node) => {
-                format!("{} is not to vote any more, but no other node has been healthy for long enough", name(*node))
+                format!("{} must stop voting, but no other node has been healthy for long enough", name(*node))
             }
             Self::Unstable { node, left } => {
-                format!("{} may vote when it has been healthy for {} s more", name(*node), seconds(*left))
+                format!("{} can become a voter after staying healthy for another {} s", name(*node), seconds(*left))
             }
-            Self::Silent { node, left } => {
+            Self::Unhealthy { node, left } => {
                 format!(
-                    "{} is not healthy; its vote goes to another if that lasts {} s more",
+                    "{} is unhealthy and will be replaced as a voter in {} s unless it recovers",
                     name(*node),
                     seconds(*left)
                 )
             }
             Self::NoReplacement(node) => {
                 format!(
-                    "{} was not healthy for too long, but no other node can vote in its place: delete it, or add a node",
+                    "{} has been unhealthy for too long, but no other node can replace it as a voter: delete it, or \
+                     add a node",
                     name(*node)
                 )
             }
-            Self::Spare(node) => format!("{} could vote, but the number of voters stays odd: add a node", name(*node)),
-            Self::Settling { left } => {
-                format!("the voters changed lately: the next change is due in {} s", seconds(*left))
+            Self::Spare(node) => {
+                format!("{} is eligible to vote, but the number of voters must stay odd: add a node", name(*node))
+            }
+            Self::Cooldown { left } => {
+                format!("the voters changed recently: the next change is due in {} s", seconds(*left))
             }
         }
     }
 }
 
 impl Step {
-    /// What the step is, as half a sentence; `name` names nodes.
-    pub fn tell(&self, name: impl Fn(NodeId) -> String) -> String {
+    /// Formats the step as a clause. `name` maps node IDs to names.
+    pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
         let list = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| name(*node)).collect::<Vec<_>>().join(", ");
         match self {
-            Self::Finish => "the change of the voters is to be ended".to_owned(),
-            Self::AddLearner(node) => format!("{} is to receive the log, without a vote", name(*node)),
-            Self::SetVoters(voters) if voters.len() == 1 => format!("only {} is to vote", list(voters)),
-            Self::SetVoters(voters) => format!("{} are to vote", list(voters)),
-            Self::Remove(nodes) => format!("{} is to be removed", list(nodes)),
-            Self::Transfer(to) => format!("{} is to lead", name(*to)),
+            Self::Finish => "completing the voter change".to_owned(),
+            Self::AddLearner(node) => format!("adding {} as a learner", name(*node)),
+            Self::SetVoters(voters) if voters.len() == 1 => format!("making {} the only voter", list(voters)),
+            Self::SetVoters(voters) => format!("changing the voters to {}", list(voters)),
+            Self::Remove(nodes) => format!("removing {}", list(nodes)),
+            Self::Transfer(to) => format!("transferring leadership to {}", name(*to)),
         }
     }
 }
 
-/// Whole seconds, rounded up: what is said to be over is over.
+/// Rounds up to whole seconds, so that a wait has ended when the reported time has passed.
 fn seconds(time: Duration) -> u64 {
     time.as_secs() + u64::from(time.subsec_nanos() > 0)
 }
@@ -174,9 +184,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_says_how_long_it_still_lasts_at_most() {
+    fn remaining_wait_is_rounded_up() {
         let reason = Reason::Unstable { node: NodeId(4), left: Duration::from_millis(23_001) };
-        let told = reason.tell(|node| format!("n{}", node.0));
-        assert_eq!(told, "n4 may vote when it has been healthy for 24 s more");
+        let message = reason.describe(|node| format!("n{}", node.0));
+        assert_eq!(message, "n4 can become a voter after staying healthy for another 24 s");
     }
 }

@@ -1,4 +1,4 @@
-//! What the planner does, and what it never does.
+//! Tests for the membership planner.
 
 mod walk;
 
@@ -14,43 +14,50 @@ const DEAD: Health = silent(600);
 const fn healthy(seconds: u64) -> Health {
     let healthy_for = Some(Duration::from_secs(seconds));
     let none = Duration::ZERO;
-    Health { healthy_for, unhealthy_for: none, silent_for: none, lag: 0, delay: None, room: Room::Enough }
+    Health { healthy_for, unhealthy_for: none, silent_for: none, lag: 0, delay: None, disk_space: DiskSpace::Enough }
 }
 
 const fn silent(seconds: u64) -> Health {
     let time = Duration::from_secs(seconds);
-    Health { healthy_for: None, unhealthy_for: time, silent_for: time, lag: 0, delay: None, room: Room::Enough }
+    Health {
+        healthy_for: None,
+        unhealthy_for: time,
+        silent_for: time,
+        lag: 0,
+        delay: None,
+        disk_space: DiskSpace::Enough,
+    }
 }
 
 fn ids(nodes: &[u64]) -> BTreeSet<NodeId> {
     nodes.iter().copied().map(NodeId::from).collect()
 }
 
-/// Node 1 leads; all are registered, in one zone.
-fn view(voters: &[u64], others: &[(u64, Health)]) -> View {
+/// Builds a view in which node 1 leads and all nodes are registered in one zone.
+fn view(voters: &[u64], others: &[(u64, Health)]) -> MembershipView {
     let learners = others.iter().map(|(node, _)| *node).filter(|node| !voters.contains(node)).collect::<Vec<_>>();
     let all = voters.iter().chain(&learners).copied().collect::<Vec<_>>();
-    let registered = Registered { may_vote: true, zone: String::new() };
-    View {
+    let registered = RegisteredNode { may_vote: true, zone: String::new() };
+    MembershipView {
         leader: NodeId(1),
         voters: vec![ids(voters)],
         learners: ids(&learners),
         health: others.iter().map(|(node, health)| (NodeId::from(*node), *health)).collect(),
         delay: None,
-        room: Room::Enough,
+        disk_space: DiskSpace::Enough,
         registered: ids(&all).into_iter().map(|node| (node, registered.clone())).collect(),
         policy: Policy::default(),
     }
 }
 
-/// The next step without its reasons.
-fn step(view: &View) -> Option<Step> {
+/// Returns the next step without its reasons.
+fn step(view: &MembershipView) -> Option<Step> {
     plan(view).step.map(|(step, _)| step)
 }
 
-/// Why what waits does, as sentences.
-fn waits(view: &View) -> Vec<String> {
-    plan(view).waits.iter().map(|reason| reason.tell(name)).collect()
+/// Returns the messages for deferred changes.
+fn waits(view: &MembershipView) -> Vec<String> {
+    plan(view).waits.iter().map(|reason| reason.describe(name)).collect()
 }
 
 fn name(node: NodeId) -> String {
@@ -58,7 +65,7 @@ fn name(node: NodeId) -> String {
 }
 
 #[test]
-fn one_node_grows_to_three_at_once_and_never_to_two() {
+fn voters_grow_from_one_to_three_never_two() {
     assert_eq!(step(&view(&[1], &[(2, STABLE)])), None);
     assert_eq!(step(&view(&[1], &[(2, STABLE), (3, FRESH)])), None);
     assert_eq!(step(&view(&[1], &[(2, STABLE), (3, STABLE)])), Some(Step::SetVoters(ids(&[1, 2, 3]))));
@@ -67,14 +74,14 @@ fn one_node_grows_to_three_at_once_and_never_to_two() {
 }
 
 #[test]
-fn a_change_that_was_begun_is_ended_first() {
+fn unfinished_change_is_completed_first() {
     let mut view = view(&[1, 2, 3], &[(2, STABLE), (3, STABLE)]);
     view.voters.push(ids(&[1]));
     assert_eq!(step(&view), Some(Step::Finish));
 }
 
 #[test]
-fn a_new_node_becomes_a_learner_and_one_that_left_is_removed() {
+fn new_node_becomes_learner_and_deleted_node_is_removed() {
     let mut view = view(&[1], &[(2, FRESH)]);
     let registered = view.registered[&NodeId(1)].clone();
     view.registered.insert(NodeId(9), registered);
@@ -84,7 +91,7 @@ fn a_new_node_becomes_a_learner_and_one_that_left_is_removed() {
 }
 
 #[test]
-fn a_voter_that_is_silent_stays_until_it_can_be_replaced() {
+fn unhealthy_voter_stays_until_replaceable() {
     assert_eq!(step(&view(&[1, 2, 3], &[(2, STABLE), (3, DEAD)])), None);
     assert_eq!(step(&view(&[1, 2, 3], &[(2, STABLE), (3, QUIET), (4, STABLE)])), None);
     let replaced = view(&[1, 2, 3], &[(2, STABLE), (3, DEAD), (4, STABLE)]);
@@ -92,10 +99,10 @@ fn a_voter_that_is_silent_stays_until_it_can_be_replaced() {
 }
 
 #[test]
-fn a_voter_behind_a_slow_link_keeps_its_vote_while_that_link_is_down_for_less_than_half_an_hour() {
+fn edge_timing_delays_replacement_to_thirty_minutes() {
     let after = |seconds, elections| {
         let view = view(&[1, 2, 3], &[(2, STABLE), (3, silent(seconds)), (4, STABLE)]);
-        step(&View { policy: Policy::at(elections), ..view })
+        step(&MembershipView { policy: Policy::for_timing(elections), ..view })
     };
     let replaced = Some(Step::SetVoters(ids(&[1, 2, 4])));
     for elections in [Timing::QUICK, Timing::LAN, Timing::CAREFUL] {
@@ -105,14 +112,14 @@ fn a_voter_behind_a_slow_link_keeps_its_vote_while_that_link_is_down_for_less_th
 }
 
 #[test]
-fn nothing_is_changed_while_a_majority_is_not_healthy() {
+fn no_change_without_healthy_majority() {
     assert_eq!(step(&view(&[1, 2, 3], &[(2, DEAD), (3, DEAD), (4, STABLE), (5, STABLE)])), None);
 }
 
 #[test]
-fn a_leader_that_is_to_leave_hands_over_first() {
+fn leaving_leader_transfers_leadership_first() {
     let mut view = view(&[1, 2, 3], &[(2, STABLE), (3, STABLE)]);
-    view.registered.insert(NodeId(1), Registered { may_vote: false, zone: String::new() });
+    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, zone: String::new() });
     assert_eq!(step(&view), Some(Step::Transfer(NodeId(2))));
 }
 
@@ -121,106 +128,110 @@ fn voters_are_spread_over_zones() {
     let mut view = view(&[1], &[(2, STABLE), (3, STABLE), (4, STABLE)]);
     view.policy.max_voters = 3;
     for (node, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
-        view.registered.insert(NodeId(node), Registered { may_vote: true, zone: zone.to_owned() });
+        view.registered.insert(NodeId(node), RegisteredNode { may_vote: true, zone: zone.to_owned() });
     }
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[1, 3, 4]))));
 }
 
 #[test]
-fn a_voter_that_is_deleted_leaves_and_no_second_voter_stays_alone_with_the_first() {
+fn deleting_one_of_three_voters_shrinks_to_one() {
     let mut view = view(&[1, 2, 3], &[(2, STABLE), (3, DEAD)]);
     view.registered.remove(&NodeId(3));
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[1]))));
-    let told: Vec<_> = plan(&view).step.unwrap().1.iter().map(|reason| reason.tell(name)).collect();
-    assert_eq!(told, ["n3 was deleted", "with n2 the number of voters would be even"]);
+    let messages: Vec<_> = plan(&view).step.unwrap().1.iter().map(|reason| reason.describe(name)).collect();
+    assert_eq!(messages, ["n3 was deleted", "with n2 the number of voters would be even"]);
     view.voters = vec![ids(&[1])];
     view.learners = ids(&[2, 3]);
     assert_eq!(step(&view), Some(Step::Remove(ids(&[3]))));
 }
 
 #[test]
-fn a_voter_that_is_deleted_makes_room_for_a_node_that_can_vote_soon() {
+fn deleted_voter_waits_for_learner_that_is_almost_stable() {
     let mut view = view(&[1, 2, 3], &[(2, STABLE), (3, DEAD), (4, healthy(6))]);
     view.registered.remove(&NodeId(3));
-    assert_eq!(step(&view), None, "three voters of which two live are better than one");
-    assert_eq!(waits(&view), ["n4 may vote when it has been healthy for 24 s more", "n3 was deleted"]);
+    assert_eq!(step(&view), None, "three voters with two alive are better than one voter");
+    assert_eq!(waits(&view), ["n4 can become a voter after staying healthy for another 24 s", "n3 was deleted"]);
     view.health.insert(NodeId(4), STABLE);
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[1, 2, 4]))));
 }
 
 #[test]
-fn of_five_voters_of_which_one_leaves_the_one_that_is_not_healthy_goes_too() {
+fn shrinking_from_five_drops_the_unhealthy_voter() {
     let mut view = view(&[1, 2, 3, 4, 5], &[(2, STABLE), (3, QUIET), (4, STABLE), (5, STABLE)]);
-    view.registered.insert(NodeId(5), Registered { may_vote: false, zone: String::new() });
+    view.registered.insert(NodeId(5), RegisteredNode { may_vote: false, zone: String::new() });
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[1, 2, 4]))));
 }
 
 #[test]
-fn a_leader_that_leaves_hands_over_to_the_voter_that_is_least_behind_and_quickest() {
+fn transfer_prefers_least_lag_then_lowest_latency() {
     let mut view = view(&[1, 2, 3, 4, 5], &[(2, QUIET), (3, STABLE), (4, STABLE), (5, STABLE)]);
-    view.registered.insert(NodeId(1), Registered { may_vote: false, zone: String::new() });
+    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, zone: String::new() });
     let health = |lag, millis| Health { lag, delay: Some(Duration::from_millis(millis)), ..STABLE };
     view.health.extend([(NodeId(3), health(4000, 1)), (NodeId(4), health(3, 90)), (NodeId(5), health(9, 5))]);
     assert_eq!(step(&view), Some(Step::Transfer(NodeId(5))));
-    assert_eq!(heir(&view), Some(NodeId(5)));
+    assert_eq!(best_successor(&view), Some(NodeId(5)));
 }
 
 #[test]
-fn a_lone_voter_that_leaves_is_replaced_by_the_other_node_once_that_can_vote() {
+fn leaving_sole_voter_is_replaced_once_learner_is_stable() {
     let mut view = view(&[1], &[(2, FRESH)]);
-    view.registered.insert(NodeId(1), Registered { may_vote: false, zone: String::new() });
+    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, zone: String::new() });
     assert_eq!(step(&view), None);
-    assert_eq!(waits(&view)[0], "n1 is not to vote any more, but no other node has been healthy for long enough");
+    assert_eq!(waits(&view)[0], "n1 must stop voting, but no other node has been healthy for long enough");
     view.health.insert(NodeId(2), STABLE);
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[2]))));
 }
 
 #[test]
-fn quick_disks_vote_rather_than_slow_ones() {
+fn fast_disks_are_preferred_as_voters() {
     let health = |millis| Health { delay: Some(Duration::from_millis(millis)), ..STABLE };
     let view = view(&[1], &[(2, health(400)), (3, health(3)), (4, health(5))]);
     assert_eq!(
-        step(&View { policy: Policy { max_voters: 3, ..view.policy }, ..view }),
+        step(&MembershipView { policy: Policy { max_voters: 3, ..view.policy }, ..view }),
         Some(Step::SetVoters(ids(&[1, 3, 4])))
     );
 }
 
 #[test]
-fn a_leader_whose_own_disk_is_the_slow_one_hands_over_and_does_not_get_it_back() {
+fn leader_transfers_only_if_its_disk_is_much_slower() {
     let millis = |millis| Some(Duration::from_millis(millis));
     let health = |delay| Health { delay: millis(delay), ..STABLE };
-    let slow = View { delay: millis(2000), ..view(&[1, 2, 3], &[(2, health(30)), (3, health(4))]) };
+    let slow = MembershipView { delay: millis(2000), ..view(&[1, 2, 3], &[(2, health(30)), (3, health(4))]) };
     assert_eq!(step(&slow), Some(Step::Transfer(NodeId(3))));
-    let told: Vec<_> = plan(&slow).step.unwrap().1.iter().map(|reason| reason.tell(name)).collect();
-    assert_eq!(told, ["entries take 2000 ms until they are on the disk of n1, and 4 ms with n3"]);
-    // The others' disks are as slow, or this one is not slow enough to matter.
+    let messages: Vec<_> = plan(&slow).step.unwrap().1.iter().map(|reason| reason.describe(name)).collect();
+    assert_eq!(messages, ["persisting entries takes 2000 ms on n1, but 4 ms on n3"]);
+    // No transfer if the other disks are similarly slow, or if the leader's disk is below the
+    // threshold.
     assert_eq!(
-        step(&View { health: [(NodeId(2), health(400)), (NodeId(3), health(300))].into(), ..slow.clone() }),
+        step(&MembershipView { health: [(NodeId(2), health(400)), (NodeId(3), health(300))].into(), ..slow.clone() }),
         None
     );
-    assert_eq!(step(&View { delay: millis(90), ..slow.clone() }), None);
+    assert_eq!(step(&MembershipView { delay: millis(90), ..slow.clone() }), None);
     let behind = Health { lag: 9000, healthy_for: None, ..health(4) };
-    assert_eq!(step(&View { health: [(NodeId(2), behind), (NodeId(3), behind)].into(), ..slow }), None);
+    assert_eq!(step(&MembershipView { health: [(NodeId(2), behind), (NodeId(3), behind)].into(), ..slow }), None);
 }
 
 #[test]
-fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_room_however_slow() {
-    let full = Room::Low { free: 41 << 20 };
-    let health = |millis, room| Health { delay: Some(Duration::from_millis(millis)), room, ..STABLE };
-    let nearly_full = View { room: full, ..view(&[1, 2, 3], &[(2, health(1, full)), (3, health(900, Room::Enough))]) };
+fn full_leader_transfers_to_voter_with_space_even_if_slow() {
+    let full = DiskSpace::Low { free: 41 << 20 };
+    let health = |millis, disk_space| Health { delay: Some(Duration::from_millis(millis)), disk_space, ..STABLE };
+    let nearly_full = MembershipView {
+        disk_space: full,
+        ..view(&[1, 2, 3], &[(2, health(1, full)), (3, health(900, DiskSpace::Enough))])
+    };
     assert_eq!(step(&nearly_full), Some(Step::Transfer(NodeId(3))));
-    let told: Vec<_> = plan(&nearly_full).step.unwrap().1.iter().map(|reason| reason.tell(name)).collect();
-    assert_eq!(told, ["the disk of n1 has 41 MiB left, and n3 has room"]);
-    let nobody_has = [(NodeId(2), health(1, full)), (NodeId(3), health(1, full))].into();
-    assert_eq!(step(&View { health: nobody_has, ..nearly_full }), None);
+    let messages: Vec<_> = plan(&nearly_full).step.unwrap().1.iter().map(|reason| reason.describe(name)).collect();
+    assert_eq!(messages, ["the disk of n1 has only 41 MiB free, and n3 has enough space"]);
+    let all_full = [(NodeId(2), health(1, full)), (NodeId(3), health(1, full))].into();
+    assert_eq!(step(&MembershipView { health: all_full, ..nearly_full }), None);
 }
 
 #[test]
-fn a_vote_moves_to_a_zone_that_has_none_from_one_that_has_two() {
+fn vote_moves_from_crowded_zone_to_empty_zone() {
     let mut view = view(&[1, 2, 3], &[(2, STABLE), (3, STABLE), (4, STABLE)]);
     view.policy.max_voters = 3;
     for (node, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
-        view.registered.insert(NodeId(node), Registered { may_vote: true, zone: zone.to_owned() });
+        view.registered.insert(NodeId(node), RegisteredNode { may_vote: true, zone: zone.to_owned() });
     }
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[1, 3, 4]))));
     view.health.insert(NodeId(4), FRESH);
@@ -228,56 +239,63 @@ fn a_vote_moves_to_a_zone_that_has_none_from_one_that_has_two() {
 }
 
 #[test]
-fn whatever_waits_says_why() {
-    let told = |view: View| waits(&view).join("; ");
-    assert_eq!(told(view(&[1], &[(2, STABLE)])), "n2 could vote, but the number of voters stays odd: add a node");
+fn every_deferred_change_has_a_reason() {
+    let messages = |view: MembershipView| waits(&view).join("; ");
     assert_eq!(
-        told(view(&[1, 2, 3], &[(2, STABLE), (3, silent(290))])),
-        "n3 is not healthy; its vote goes to another if that lasts 10 s more"
+        messages(view(&[1], &[(2, STABLE)])),
+        "n2 is eligible to vote, but the number of voters must stay odd: add a node"
     );
     assert_eq!(
-        told(view(&[1, 2, 3], &[(2, STABLE), (3, DEAD)])),
-        "n3 was not healthy for too long, but no other node can vote in its place: delete it, or add a node"
+        messages(view(&[1, 2, 3], &[(2, STABLE), (3, silent(290))])),
+        "n3 is unhealthy and will be replaced as a voter in 10 s unless it recovers"
     );
     assert_eq!(
-        told(view(&[1, 2, 3], &[(2, DEAD), (3, DEAD)])),
-        "only 1 of the 2 voters that are needed for a majority are healthy"
+        messages(view(&[1, 2, 3], &[(2, STABLE), (3, DEAD)])),
+        "n3 has been unhealthy for too long, but no other node can replace it as a voter: delete it, or add a node"
+    );
+    assert_eq!(
+        messages(view(&[1, 2, 3], &[(2, DEAD), (3, DEAD)])),
+        "only 1 of the 2 voters needed for quorum are healthy"
     );
 }
 
 #[test]
-fn what_may_be_lost_is_said_in_a_sentence() {
-    let told = |view: View| Tolerance::of(&view).tell(name);
-    assert_eq!(told(view(&[1], &[])), "no loss of n1, the only voter: writes would stand still until it is back");
+fn fault_tolerance_is_described() {
+    let messages = |view: MembershipView| Tolerance::from_view(&view).describe(name);
+    assert_eq!(messages(view(&[1], &[])), "no loss of n1, the only voter: writes would stop until it is back");
     assert_eq!(
-        told(view(&[1], &[(2, STABLE)])),
-        "no loss of n1, the only voter: writes would stand still until it is back; nodes that do not vote may be lost"
+        messages(view(&[1], &[(2, STABLE)])),
+        "no loss of n1, the only voter: writes would stop until it is back; non-voting nodes may be lost"
     );
-    assert_eq!(told(view(&[1, 2, 3], &[(2, STABLE), (3, STABLE)])), "the loss of any one of the 3 voters");
+    assert_eq!(messages(view(&[1, 2, 3], &[(2, STABLE), (3, STABLE)])), "the loss of any one of the 3 voters");
     assert_eq!(
-        told(view(&[1, 2, 3], &[(2, STABLE), (3, DEAD)])),
-        "no loss of a voter: 2 of the 3 must be healthy, and no more are (n3 is not healthy)"
+        messages(view(&[1, 2, 3], &[(2, STABLE), (3, DEAD)])),
+        "no loss of a voter: quorum needs 2 of the 3, and there is no spare (n3 is not healthy)"
     );
     assert_eq!(
-        told(view(&[1, 2, 3, 4, 5], &[(2, STABLE), (3, DEAD), (4, STABLE), (5, STABLE)])),
+        messages(view(&[1, 2, 3, 4, 5], &[(2, STABLE), (3, DEAD), (4, STABLE), (5, STABLE)])),
         "the loss of any other one of the 5 voters (n3 is not healthy)"
     );
     assert_eq!(
-        told(view(&[1, 2, 3], &[(2, DEAD), (3, DEAD)])),
-        "writes stand still: 2 of the 3 voters must be healthy (n2, n3 are not healthy)"
+        messages(view(&[1, 2, 3], &[(2, DEAD), (3, DEAD)])),
+        "no quorum, writes are blocked: 2 of the 3 voters must be healthy (n2, n3 are not healthy)"
     );
-    let full = Health { room: Room::Low { free: 1 }, ..STABLE };
+    let full = Health { disk_space: DiskSpace::Low { free: 1 }, ..STABLE };
     assert_eq!(
-        told(view(&[1, 2, 3], &[(2, STABLE), (3, full)])),
-        "no loss of a voter: 2 of the 3 must be healthy, and no more are (n3 has no room)"
+        messages(view(&[1, 2, 3], &[(2, STABLE), (3, full)])),
+        "no loss of a voter: quorum needs 2 of the 3, and there is no spare (n3 is low on disk space)"
     );
     assert_eq!(
-        told(View { room: full.room, ..view(&[1, 2, 3, 4, 5], &[(2, STABLE), (3, DEAD), (4, STABLE), (5, STABLE)]) }),
-        "no loss of a voter: 3 of the 5 must be healthy, and no more are (n3 is not healthy; n1 has no room)"
+        messages(MembershipView {
+            disk_space: full.disk_space,
+            ..view(&[1, 2, 3, 4, 5], &[(2, STABLE), (3, DEAD), (4, STABLE), (5, STABLE)])
+        }),
+        "no loss of a voter: quorum needs 3 of the 5, and there is no spare (n3 is not healthy; n1 is low on disk \
+         space)"
     );
     let mut changing = view(&[1, 2, 3], &[(2, STABLE), (3, DEAD)]);
     changing.voters.push(ids(&[1]));
-    assert_eq!(Tolerance::of(&changing).voters, Some(0), "the set that can lose the fewest counts");
+    assert_eq!(Tolerance::from_view(&changing).voters, Some(0), "the least tolerant voter set decides");
 }
 
 fn health() -> impl Strategy<Value = Health> {
@@ -286,17 +304,17 @@ fn health() -> impl Strategy<Value = Health> {
 
 proptest! {
     #[test]
-    fn leadership_that_was_handed_over_for_a_slow_or_full_disk_does_not_come_back(
+    fn disk_based_transfer_does_not_flap(
         disks in prop::collection::vec((1..5000_u64, any::<bool>()), 3),
     ) {
         let delay = |node: u64| Some(Duration::from_millis(disks[node as usize - 1].0));
-        let room = |node: u64| if disks[node as usize - 1].1 { Room::Enough } else { Room::Low { free: 1 } };
+        let room = |node: u64| if disks[node as usize - 1].1 { DiskSpace::Enough } else { DiskSpace::Low { free: 1 } };
         let led_by = |leader: u64| {
             let others = (1..=3).filter(|node| *node != leader);
-            let health = |node| (node, Health { delay: delay(node), room: room(node), ..STABLE });
+            let health = |node| (node, Health { delay: delay(node), disk_space: room(node), ..STABLE });
             let others: Vec<_> = others.map(health).collect();
-            let leads = View { leader: NodeId::from(leader), ..view(&[1, 2, 3], &others) };
-            View { delay: delay(leader), room: room(leader), ..leads }
+            let leads = MembershipView { leader: NodeId::from(leader), ..view(&[1, 2, 3], &others) };
+            MembershipView { delay: delay(leader), disk_space: room(leader), ..leads }
         };
         if let Some(Step::Transfer(to)) = step(&led_by(1)) {
             prop_assert_eq!(step(&led_by(u64::try_from(to.0).unwrap())), None);
@@ -304,7 +322,7 @@ proptest! {
     }
 
     #[test]
-    fn no_step_makes_voters_even_or_loses_a_majority(
+    fn steps_keep_voters_odd_and_majority_healthy(
         voters in prop_oneof![Just(1_u64), Just(3), Just(5), Just(7)],
         healths in prop::collection::vec(health(), 9),
         may in prop::collection::vec(any::<bool>(), 10),
@@ -315,7 +333,7 @@ proptest! {
         let mut view = view(&(1..=voters).collect::<Vec<_>>(), &others);
         view.policy.max_voters = max_voters;
         for ((registered, may_vote), zone) in view.registered.values_mut().zip(may).zip(zones) {
-            *registered = Registered { may_vote, zone: zone.to_string() };
+            *registered = RegisteredNode { may_vote, zone: zone.to_string() };
         }
         let healthy = |node: &NodeId| *node == view.leader || view.health[node].healthy_for.is_some();
         let majority = |set: &BTreeSet<NodeId>| set.iter().filter(|node| healthy(node)).count() * 2 > set.len();

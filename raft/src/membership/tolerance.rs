@@ -1,39 +1,40 @@
-//! How many nodes may be lost now without stopping writes.
+//! Fault tolerance: the number of nodes that can fail now without blocking writes.
 //!
-//! Invariant: what is said to be tolerated is tolerated whichever of the voters are lost.
+//! Invariant: the reported number holds regardless of which voters fail.
 
 use std::collections::BTreeSet;
 
 use quorate_proto::ids::NodeId;
 
-use super::View;
+use super::MembershipView;
 
-/// What a cluster can lose.
+/// The current fault tolerance of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tolerance {
-    /// How many more of the voters that are healthy may be lost; `None`: a majority is not healthy already.
+    /// Number of further healthy voters that can fail, or `None` if the quorum is already lost.
     pub voters: Option<usize>,
     /// The voters that are not healthy.
     pub unhealthy: BTreeSet<NodeId>,
-    /// Those that are, but whose disks have too little room for anything new.
+    /// The healthy voters that have too little disk space for new data.
     pub full: BTreeSet<NodeId>,
-    /// All voters: of both sets while they change.
+    /// All voters, from both sets during joint consensus.
     pub all: BTreeSet<NodeId>,
-    /// How many must be healthy, in the set that can lose the fewest.
+    /// The quorum size of the least tolerant voter set.
     pub needed: usize,
-    /// Whether other nodes are there that could be lost without any harm to writes.
-    pub others: bool,
+    /// Whether there are non-voting nodes, whose loss does not affect writes.
+    pub has_learners: bool,
 }
 
 impl Tolerance {
-    /// What the cluster of a view can lose.
+    /// Computes the fault tolerance of a view.
     #[must_use]
-    pub fn of(view: &View) -> Self {
+    pub fn from_view(view: &MembershipView) -> Self {
         let all: BTreeSet<NodeId> = view.voters.iter().flatten().copied().collect();
         let (healthy, unhealthy): (BTreeSet<_>, BTreeSet<_>) =
             all.iter().copied().partition(|node| view.is_healthy(*node));
-        let full: BTreeSet<_> = healthy.iter().copied().filter(|node| view.room(*node).short().is_some()).collect();
-        // Whose disk is full holds up nobody, but cannot take the place of one that is lost.
+        let full: BTreeSet<_> =
+            healthy.iter().copied().filter(|node| view.disk_space_of(*node).shortage().is_some()).collect();
+        // A voter with a full disk blocks nothing, but cannot stand in for a failed one.
         let spare = |set: &BTreeSet<NodeId>| {
             let able = set.intersection(&healthy).filter(|node| !full.contains(*node)).count();
             view.has_majority(set).then(|| able.saturating_sub(set.len() / 2 + 1))
@@ -44,13 +45,13 @@ impl Tolerance {
             unhealthy,
             full,
             needed: tightest.map_or(0, |set| set.len() / 2 + 1),
-            others: view.learners.iter().any(|node| !all.contains(node)),
+            has_learners: view.learners.iter().any(|node| !all.contains(node)),
             all,
         }
     }
 
-    /// The same in a plain sentence; `name` names nodes.
-    pub fn tell(&self, name: impl Fn(NodeId) -> String) -> String {
+    /// Formats the tolerance for display. `name` maps node IDs to names.
+    pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
         let list = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| name(*node)).collect::<Vec<_>>().join(", ");
         let state = |nodes: &BTreeSet<NodeId>, one: &str, several: &str| match nodes.len() {
             0 => None,
@@ -58,21 +59,24 @@ impl Tolerance {
             _ => Some(format!("{} {several}", list(nodes))),
         };
         let unhealthy = state(&self.unhealthy, "is not healthy", "are not healthy");
-        let full = state(&self.full, "has no room", "have no room");
+        let full = state(&self.full, "is low on disk space", "are low on disk space");
         let down = unhealthy.into_iter().chain(full).collect::<Vec<_>>().join("; ");
         let down = if down.is_empty() { down } else { format!(" ({down})") };
-        let rest = if self.others { "; nodes that do not vote may be lost" } else { "" };
+        let rest = if self.has_learners { "; non-voting nodes may be lost" } else { "" };
         match (self.voters, self.all.len()) {
             (None, _) => {
-                format!("writes stand still: {} of the {} voters must be healthy{down}", self.needed, self.all.len())
+                format!(
+                    "no quorum, writes are blocked: {} of the {} voters must be healthy{down}",
+                    self.needed,
+                    self.all.len()
+                )
             }
-            (Some(_), 1) => format!(
-                "no loss of {}, the only voter: writes would stand still until it is back{rest}",
-                list(&self.all)
-            ),
+            (Some(_), 1) => {
+                format!("no loss of {}, the only voter: writes would stop until it is back{rest}", list(&self.all))
+            }
             (Some(0), voters) => {
                 format!(
-                    "no loss of a voter: {} of the {voters} must be healthy, and no more are{down}{rest}",
+                    "no loss of a voter: quorum needs {} of the {voters}, and there is no spare{down}{rest}",
                     self.needed
                 )
             }

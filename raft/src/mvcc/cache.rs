@@ -1,8 +1,10 @@
-//! What of the state is in memory: most transactions and most questions are about keys that were written lately, and to find their rows by
-//! reading costs more than all else a node does for them. Large values are not here: few would fit, and whoever writes does not ask for them.
+//! Cache of recently used keys. Most transactions and queries concern recently written keys, and
+//! reading their rows from disk would dominate their cost. Large values are not cached, because few
+//! would fit and writers do not need them.
 //!
-//! Invariant: what is here is what the state has as of the revision that stands beside it, and that is no older than what anybody was told to be
-//! applied. What somebody has read is taken in only if nothing was written since, and all of it goes while another state is installed.
+//! Invariant: the cache matches the state at its recorded revision, which is at least as new as any
+//! revision reported as applied. A read result is inserted only if no write has happened since, and
+//! the cache is cleared during a snapshot install.
 
 use std::{
     fmt, io,
@@ -12,113 +14,115 @@ use std::{
 use quick_cache::{Weighter, unsync};
 use quorate_proto::kv::{key::Key, txn::Revision};
 
-use super::{Applied, Known, Meta, Outline};
+use super::{ApplyResult, DedupIndex, KeyMeta, Meta};
 use crate::storage::{Engine, View};
 
-/// Rows are kept, without large values, until they weigh so much together, in bytes: 100,000 small ones do.
-const WEIGHT: u64 = 48 << 20;
+/// Cache capacity in bytes, excluding large values. It holds about 100,000 small rows.
+const CAPACITY_BYTES: u64 = 48 << 20;
 
-/// What a row weighs beside its key and its document, in bytes, about.
-const ROW: u64 = 160;
+/// Approximate size of a row apart from its key and document, in bytes.
+const ROW_OVERHEAD: u64 = 160;
 
-/// The guess of how many rows there will be, which decides on nothing but what is remembered of those that were let go of.
-const ROWS: usize = 4096;
+/// Estimated number of rows. It only sizes the cache's history of evicted keys.
+const ESTIMATED_ROWS: usize = 4096;
 
-/// What of the state is in memory for whoever applies entries.
+/// In-memory state for applying entries.
 #[derive(Debug)]
-pub(crate) struct Cache {
-    /// Whose answers are kept: of all of them.
-    pub(super) answers: Known,
-    rows: Arc<Present>,
+pub(crate) struct ApplyCache {
+    /// Index of all retained request outcomes.
+    pub(super) dedup: DedupIndex,
+    rows: Arc<KeyCache>,
 }
 
-/// What keys hold, or that they are not there: for whoever applies entries, and for whoever reads.
-pub(crate) struct Present(Mutex<Rows>);
+/// Cache of current key versions and of absent keys, shared by the apply path and readers.
+pub(crate) struct KeyCache(Mutex<CachedRows>);
 
-struct Rows {
-    /// None while another state is installed.
+struct CachedRows {
+    /// `None` while a snapshot is being installed.
     revision: Option<Revision>,
-    rows: unsync::Cache<Key, Option<Outline>, Bytes>,
+    rows: unsync::Cache<Key, Option<KeyMeta>, RowWeighter>,
 }
 
-/// Weighs a row.
+/// Computes a row's weight in bytes.
 #[derive(Debug, Clone, Copy)]
-struct Bytes;
+struct RowWeighter;
 
-impl Weighter<Key, Option<Outline>> for Bytes {
-    fn weight(&self, key: &Key, row: &Option<Outline>) -> u64 {
-        ROW + key.as_str().len() as u64 + row.as_ref().map_or(0, |row| row.held() as u64)
+impl Weighter<Key, Option<KeyMeta>> for RowWeighter {
+    fn weight(&self, key: &Key, row: &Option<KeyMeta>) -> u64 {
+        ROW_OVERHEAD + key.as_str().len() as u64 + row.as_ref().map_or(0, |row| row.resident_bytes() as u64)
     }
 }
 
-impl Cache {
-    /// Reads what has to be known of a state before entries are applied to it.
+impl ApplyCache {
+    /// Loads the in-memory state that applying entries requires.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// Fails if the state cannot be read.
     pub(crate) fn load(view: &dyn View, meta: &Meta) -> io::Result<Self> {
-        Ok(Self { answers: Known::load(view, meta)?, rows: Arc::new(Present::new(meta.revision)) })
+        Ok(Self { dedup: DedupIndex::load(view, meta)?, rows: Arc::new(KeyCache::new(meta.revision)) })
     }
 
-    /// The same, with what keys hold in one place for it and for whoever reads.
-    pub(crate) fn sharing(self, rows: Arc<Present>) -> Self {
+    /// Uses a key cache that is shared with readers.
+    pub(crate) fn with_key_cache(self, rows: Arc<KeyCache>) -> Self {
         Self { rows, ..self }
     }
 
-    /// What is known of a key's present.
-    pub(super) fn row(&self, key: &Key) -> Option<Option<Outline>> {
+    /// Returns a key's cached state, or `None` on a cache miss.
+    pub(super) fn row(&self, key: &Key) -> Option<Option<KeyMeta>> {
         self.rows.rows().rows.get(key).cloned()
     }
 
-    /// Writes what applying entries came to, and takes it in.
+    /// Writes an apply result to the engine and updates the cache.
     ///
     /// # Errors
-    /// If it cannot be written.
-    pub(crate) fn write(&mut self, engine: &dyn Engine, applied: &mut Applied) -> io::Result<()> {
-        // Nobody is answered from here until both are done: who has seen the one would else be told what was before the other.
+    /// Fails if the write fails.
+    pub(crate) fn write(&mut self, engine: &dyn Engine, applied: &mut ApplyResult) -> io::Result<()> {
+        // Hold the lock across both updates. Otherwise a reader could see the new state in the
+        // engine and then the old one in the cache.
         let mut rows = self.rows.rows();
         engine.apply(std::mem::take(&mut applied.batch))?;
         for (key, row) in std::mem::take(&mut applied.rows) {
-            rows.rows.insert(key, row.map(|row| Outline::from(row).kept()));
+            rows.rows.insert(key, row.map(|row| KeyMeta::from(row).without_large_value()));
         }
         rows.revision = Some(applied.meta.revision);
         drop(rows);
-        self.answers.note(std::mem::take(&mut applied.answered));
+        self.dedup.apply_update(std::mem::take(&mut applied.dedup_update));
         Ok(())
     }
 }
 
-impl Present {
-    /// Of a state at a revision; nothing is known of it yet.
+impl KeyCache {
+    /// Creates an empty cache for a state at `revision`.
     pub(crate) fn new(revision: Revision) -> Self {
-        let rows = unsync::Cache::with_weighter(ROWS, WEIGHT, Bytes);
-        Self(Mutex::new(Rows { revision: Some(revision), rows }))
+        let rows = unsync::Cache::with_weighter(ESTIMATED_ROWS, CAPACITY_BYTES, RowWeighter);
+        Self(Mutex::new(CachedRows { revision: Some(revision), rows }))
     }
 
-    /// Forgets everything: another state takes the place of this one. Once it has, its revision is told.
-    pub(crate) fn replaced(&self, revision: Option<Revision>) {
+    /// Clears the cache for a snapshot install. Pass `None` when it starts, and the new revision
+    /// when it completes.
+    pub(crate) fn reset(&self, revision: Option<Revision>) {
         let mut rows = self.rows();
         rows.rows.clear();
         rows.revision = revision;
     }
 
-    /// What a key holds, and at which revision that is so, if it is known.
-    pub(crate) fn held(&self, key: &Key) -> Option<(Revision, Option<Outline>)> {
-        let rows = self.unless_written()?;
+    /// Returns a key's cached state and the revision at which it is valid.
+    pub(crate) fn get(&self, key: &Key) -> Option<(Revision, Option<KeyMeta>)> {
+        let rows = self.try_rows()?;
         Some((rows.revision?, rows.rows.get(key)?.clone()))
     }
 
-    /// Takes in what a key was found to hold at a revision, unless something was written since.
-    pub(crate) fn found(&self, key: &Key, (revision, row): &(Revision, Option<Outline>)) {
-        if let Some(mut rows) = self.unless_written()
+    /// Caches the result of a read at a revision, unless a write has happened since.
+    pub(crate) fn insert_read(&self, key: &Key, (revision, row): &(Revision, Option<KeyMeta>)) {
+        if let Some(mut rows) = self.try_rows()
             && rows.revision == Some(*revision)
         {
-            rows.rows.insert(key.clone(), row.clone().map(Outline::kept));
+            rows.rows.insert(key.clone(), row.clone().map(KeyMeta::without_large_value));
         }
     }
 
-    /// What is here, unless somebody is busy with it: whoever reads does not wait for a disk.
-    fn unless_written(&self) -> Option<MutexGuard<'_, Rows>> {
+    /// Locks the cache if it is free. Readers must not wait for a writer's disk I/O.
+    fn try_rows(&self) -> Option<MutexGuard<'_, CachedRows>> {
         match self.0.try_lock() {
             Ok(rows) => Some(rows),
             Err(TryLockError::Poisoned(rows)) => Some(rows.into_inner()),
@@ -126,42 +130,43 @@ impl Present {
         }
     }
 
-    fn rows(&self) -> MutexGuard<'_, Rows> {
+    fn rows(&self) -> MutexGuard<'_, CachedRows> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl fmt::Debug for Present {
+impl fmt::Debug for KeyCache {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows = self.rows();
-        formatter.debug_struct("Present").field("rows", &rows.rows.len()).field("bytes", &rows.rows.weight()).finish()
+        formatter.debug_struct("KeyCache").field("rows", &rows.rows.len()).field("bytes", &rows.rows.weight()).finish()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::Current;
+    use crate::mvcc::KeyVersion;
 
     #[test]
-    fn what_was_read_before_something_was_written_is_not_taken_for_the_present() {
+    fn stale_read_is_not_cached() {
         let key = Key::new("", "pods", Some("default"), "a").unwrap();
-        let held = |revision| {
-            let row = Current { created: Revision(1), modified: Revision(1), version: 1, lease: 0, value: "1".into() };
-            (Revision(revision), Some(Outline::from(row)))
+        let read_at = |revision| {
+            let row =
+                KeyVersion { created: Revision(1), modified: Revision(1), version: 1, lease: 0, value: "1".into() };
+            (Revision(revision), Some(KeyMeta::from(row)))
         };
-        let present = Present::new(Revision(2));
-        assert_eq!(present.held(&key), None);
-        present.found(&key, &held(1));
-        assert_eq!(present.held(&key), None);
-        present.found(&key, &held(2));
-        assert_eq!(present.held(&key), Some(held(2)));
+        let cache = KeyCache::new(Revision(2));
+        assert_eq!(cache.get(&key), None);
+        cache.insert_read(&key, &read_at(1));
+        assert_eq!(cache.get(&key), None);
+        cache.insert_read(&key, &read_at(2));
+        assert_eq!(cache.get(&key), Some(read_at(2)));
 
-        // While another state is installed, nobody knows.
-        present.replaced(None);
-        present.found(&key, &held(2));
-        assert_eq!(present.held(&key), None);
-        present.replaced(Some(Revision(9)));
-        assert_eq!(present.held(&key), None);
+        // Nothing is cached during a snapshot install.
+        cache.reset(None);
+        cache.insert_read(&key, &read_at(2));
+        assert_eq!(cache.get(&key), None);
+        cache.reset(Some(Revision(9)));
+        assert_eq!(cache.get(&key), None);
     }
 }

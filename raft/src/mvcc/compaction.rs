@@ -1,16 +1,18 @@
-//! Compaction: sweeping away what nobody may read any more.
+//! Physical compaction: garbage collection of MVCC versions below the compacted revision.
 //!
-//! Every node sweeps for itself, in small steps, whenever `compacted_rev` is ahead of what `kv_rev` still holds: so it goes on after a
-//! restart, or after a Raft snapshot was installed, without remembering anything.
+//! Each node compacts independently, in small steps, whenever `compacted_rev` is ahead of the
+//! oldest row in `kv_rev`. It needs no saved progress to resume after a restart or a snapshot
+//! install.
 //!
-//! Invariant: operations are swept in their order. Once one is, its key has no older version, and none at all if it was a deletion: what
-//! is newer hides what was removed, whether or not later steps are ever taken. A step done twice does no more than done once.
+//! Invariant: operations are compacted in order. After an operation is compacted, its key has no
+//! older version, and no version at all if it was a deletion. Newer versions hide the removed ones
+//! whether or not later steps run. Each step is idempotent.
 
 use std::{io, ops::ControlFlow};
 
 use quorate_proto::kv::txn::Revision;
 
-use super::{Meta, Operation};
+use super::{Meta, RevisionOp};
 use crate::{
     record,
     storage::{
@@ -19,26 +21,29 @@ use crate::{
     },
 };
 
-/// A step of a sweep.
-pub(crate) struct Step {
-    /// What it removes.
+/// One step of physical compaction.
+pub(crate) struct CompactionStep {
+    /// The deletions of this step.
     pub(crate) batch: Batch,
-    /// Where the next one begins.
+    /// The key at which the next step starts.
     pub(crate) next: Vec<u8>,
 }
 
-/// The next step of a sweep, of at most so many operations, which begins where the last one says; `None` if nothing is left from there on.
+/// Computes the next step, covering at most `operations` operations from `from`. Returns `None` if
+/// nothing is left.
 ///
-/// The first one begins at an empty key, as any may: but whoever begins there passes over all that was removed lately.
-pub(crate) fn sweep(view: &dyn View, from: &[u8], operations: usize) -> io::Result<Option<Step>> {
+/// The first step starts at the empty key. Any step may do so, but it then has to skip the
+/// tombstones of earlier steps.
+pub(crate) fn compaction_step(view: &dyn View, from: &[u8], operations: usize) -> io::Result<Option<CompactionStep>> {
     let compacted = Meta::load(view)?.compacted;
     let end = columns::revision_key(Revision(compacted.0 + 1), 0);
     let mut batch = Batch::default();
     let mut range: Option<(Vec<u8>, Vec<u8>)> = None;
-    let mut swept = 0;
+    let mut count = 0;
     view.scan(Column::Revisions, from, Some(&end), &mut |key, row| {
-        let (revision, _) = columns::revision_of(key).ok_or_else(|| record::damaged("a key of kv_rev".to_owned()))?;
-        let (operation, before) = Operation::read(row)?;
+        let (revision, _) = columns::parse_revision_key(key)
+            .ok_or_else(|| record::corruption_error("invalid kv_rev key".to_owned()))?;
+        let (operation, before) = RevisionOp::read(row)?;
         let name = operation.key.as_str();
         let older = match before {
             Some(Revision(0)) => None,
@@ -54,17 +59,19 @@ pub(crate) fn sweep(view: &dyn View, from: &[u8], operations: usize) -> io::Resu
         let mut next = key.to_vec();
         next.push(0);
         range.get_or_insert_with(|| (key.to_vec(), Vec::new())).1 = next;
-        swept += 1;
-        Ok(if swept < operations { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        count += 1;
+        Ok(if count < operations { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(range.map(|(first, next)| {
-        // Not from the beginning: ranges that overlap cost RocksDB the square of how many there are, whenever it reads the column.
+        // Delete only this step's range. Overlapping range tombstones make every RocksDB read of
+        // the column quadratic in their number.
         batch.delete_range(Column::Revisions, first, next.clone());
-        Step { batch, next }
+        CompactionStep { batch, next }
     }))
 }
 
-/// Where the newest version of a key before a revision is kept: to look for it takes ten times as long as all else.
+/// Finds the `kv_hist` key of the newest version before a revision. This lookup takes ten times as
+/// long as the rest of the work.
 fn version_before(view: &dyn View, key: &str, revision: Revision) -> io::Result<Option<Vec<u8>>> {
     let Some(before) = revision.0.checked_sub(1) else { return Ok(None) };
     let from = columns::history_key(key, Revision(before));

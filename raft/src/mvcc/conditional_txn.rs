@@ -1,88 +1,92 @@
-//! Transactions that choose, as the state machine does them.
+//! Conditional transactions (etcd's `Txn`) in the state machine.
 //!
-//! First every compare on the way is made, on the state before the transaction; then the chosen operations are done on a draft, in order.
+//! All compares on the chosen path are evaluated first, against the state before the transaction.
+//! The chosen operations then run in order on a write set.
 //!
-//! Invariant: a transaction that is refused leaves no trace: its draft is dropped. What it answers is no larger than one page.
+//! Invariant: a rejected transaction has no effect, because its write set is dropped. A response is
+//! no larger than one page.
 
 use std::{collections::BTreeMap, io};
 
 use quorate_proto::kv::{
-    conditional_txn::{Branch, Branched, Comparison, MAX_DELETED, Operation, OperationResult, Target},
+    conditional_txn::{
+        Comparison, ConditionalTxn, ConditionalTxnResult, MAX_DELETED, Operation, OperationResult, Target,
+    },
     key::Key,
     lease::{LeaseId, MAX_LEASE_KEYS},
     query::Query,
     range::KeyRange,
-    txn::{CommandOutcome, CommandRefusal, Document},
+    txn::{CommandOutcome, CommandRejection, Document},
 };
 
-use super::{Applying, Draft, read::Budget};
+use super::{ApplyBatch, WriteSet, read::PageBudget};
 use crate::testing::mutants::{self, Mutant};
 
 mod cost;
 
-pub(crate) use cost::looks_at_too_much;
+pub(crate) use cost::exceeds_scan_limit;
 
-/// Which way a branch goes.
-struct Way<'b> {
+/// The path that a conditional transaction takes.
+struct TxnPath<'b> {
     succeeded: bool,
-    steps: Vec<Step<'b>>,
+    steps: Vec<TxnStep<'b>>,
 }
 
-enum Step<'b> {
-    Do(&'b Operation),
-    Branch(Way<'b>),
+enum TxnStep<'b> {
+    Operation(&'b Operation),
+    Branch(TxnPath<'b>),
 }
 
-/// What a transaction has come to so far.
-struct Run {
-    draft: Draft,
-    budget: Budget,
-    /// How many keys its deletions have deleted.
+/// The state of a transaction during execution.
+struct TxnState {
+    write_set: WriteSet,
+    budget: PageBudget,
+    /// Number of keys deleted so far.
     deleted: usize,
-    /// How many keys leases have got that they did not have.
+    /// Number of keys newly attached to each lease.
     attached: BTreeMap<LeaseId, u32>,
 }
 
-/// Why a transaction goes no further.
-enum Stop {
-    Refused(CommandRefusal),
+/// The reason why a transaction aborts.
+enum TxnAbort {
+    Rejected(CommandRejection),
     Failed(io::Error),
 }
 
-impl From<io::Error> for Stop {
+impl From<io::Error> for TxnAbort {
     fn from(error: io::Error) -> Self {
         Self::Failed(error)
     }
 }
 
-impl From<CommandRefusal> for Stop {
-    fn from(refusal: CommandRefusal) -> Self {
-        Self::Refused(refusal)
+impl From<CommandRejection> for TxnAbort {
+    fn from(error: CommandRejection) -> Self {
+        Self::Rejected(error)
     }
 }
 
-impl Applying<'_> {
-    /// Applies a transaction that chooses.
-    pub(super) fn branch(&mut self, branch: &Branch) -> io::Result<CommandOutcome> {
-        let way = self.choose(branch)?;
-        let mut run = Run {
-            draft: Draft::new(self.next_revision()),
-            budget: Budget::default(),
+impl ApplyBatch<'_> {
+    /// Applies a conditional transaction.
+    pub(super) fn conditional_txn(&mut self, branch: &ConditionalTxn) -> io::Result<CommandOutcome> {
+        let path = self.choose_path(branch)?;
+        let mut run = TxnState {
+            write_set: WriteSet::new(self.next_revision()),
+            budget: PageBudget::default(),
             deleted: 0,
             attached: BTreeMap::new(),
         };
-        match self.walk(&mut run, &way) {
+        match self.execute_path(&mut run, &path) {
             Ok(results) => {
-                let revision = self.commit(run.draft)?;
-                let (succeeded, results) = (way.succeeded, Some(results));
-                Ok(CommandOutcome::Branched(Branched { revision, succeeded, results }))
+                let revision = self.commit(run.write_set)?;
+                let (succeeded, results) = (path.succeeded, Some(results));
+                Ok(CommandOutcome::Conditional(ConditionalTxnResult { revision, succeeded, results }))
             }
-            Err(Stop::Refused(refusal)) => Ok(CommandOutcome::Refused(refusal)),
-            Err(Stop::Failed(error)) => Err(error),
+            Err(TxnAbort::Rejected(refusal)) => Ok(CommandOutcome::Rejected(refusal)),
+            Err(TxnAbort::Failed(error)) => Err(error),
         }
     }
 
-    fn choose<'b>(&self, branch: &'b Branch) -> io::Result<Way<'b>> {
+    fn choose_path<'b>(&self, branch: &'b ConditionalTxn) -> io::Result<TxnPath<'b>> {
         let mut succeeded = true;
         for comparison in &branch.compares {
             if !self.holds(comparison)? {
@@ -92,10 +96,10 @@ impl Applying<'_> {
         }
         let operations = if succeeded { &branch.then } else { &branch.otherwise };
         let step = |operation: &'b Operation| match operation {
-            Operation::Branch(within) => self.choose(within).map(Step::Branch),
-            operation => Ok(Step::Do(operation)),
+            Operation::Nested(nested) => self.choose_path(nested).map(TxnStep::Branch),
+            operation => Ok(TxnStep::Operation(operation)),
         };
-        Ok(Way { succeeded, steps: operations.iter().map(step).collect::<io::Result<_>>()? })
+        Ok(TxnPath { succeeded, steps: operations.iter().map(step).collect::<io::Result<_>>()? })
     }
 
     fn holds(&self, comparison: &Comparison) -> io::Result<bool> {
@@ -103,12 +107,12 @@ impl Applying<'_> {
             let row = if matches!(comparison.target, Target::Value(_)) {
                 self.current(&key)?.map(|row| row.row(&key))
             } else {
-                self.outline(&key)?.map(|row| row.into_row(&key))
+                self.key_meta(&key)?.map(|row| row.into_row(&key))
             };
             return Ok(comparison.holds(row.as_ref()));
         }
         let (mut all, mut any) = (true, false);
-        self.each(None, &comparison.range, &mut |key, row| {
+        self.for_each_in_range(None, &comparison.range, &mut |key, row| {
             any = true;
             all = comparison.holds(Some(&row.row(key)));
             Ok(if all { std::ops::ControlFlow::Continue(()) } else { std::ops::ControlFlow::Break(()) })
@@ -116,78 +120,78 @@ impl Applying<'_> {
         Ok(if any { all } else { comparison.holds(None) })
     }
 
-    fn walk(&self, run: &mut Run, way: &Way<'_>) -> Result<Vec<OperationResult>, Stop> {
-        let mut results = Vec::with_capacity(way.steps.len());
-        for step in &way.steps {
+    fn execute_path(&self, run: &mut TxnState, path: &TxnPath<'_>) -> Result<Vec<OperationResult>, TxnAbort> {
+        let mut results = Vec::with_capacity(path.steps.len());
+        for step in &path.steps {
             results.push(match step {
-                Step::Branch(within) => {
-                    OperationResult::Branch { succeeded: within.succeeded, results: self.walk(run, within)? }
+                TxnStep::Branch(nested) => {
+                    OperationResult::Nested { succeeded: nested.succeeded, results: self.execute_path(run, nested)? }
                 }
-                Step::Do(Operation::Put { key, document, lease, previous }) => {
-                    let is_told = *previous && !mutants::is(Mutant::PreviousForgotten);
-                    let before = if is_told { run.draft.current(self, key)? } else { None };
+                TxnStep::Operation(Operation::Put { key, document, lease, previous }) => {
+                    let wants_previous = *previous && !mutants::is(Mutant::PreviousForgotten);
+                    let before = if wants_previous { run.write_set.current(self, key)? } else { None };
                     self.put(run, key, document, *lease)?;
-                    OperationResult::Put(before.map(|row| run.budget.cut(row.row(key))))
+                    OperationResult::Put(before.map(|row| run.budget.fit_row(row.row(key))))
                 }
-                Step::Do(Operation::Delete { range, previous }) => self.delete(run, range, *previous)?,
-                Step::Do(Operation::Query(query)) => OperationResult::Found(self.find(run, query)?),
-                // Chosen already.
-                Step::Do(Operation::Branch(_)) => continue,
+                TxnStep::Operation(Operation::Delete { range, previous }) => self.delete(run, range, *previous)?,
+                TxnStep::Operation(Operation::Query(query)) => OperationResult::Found(self.find(run, query)?),
+                // `choose_path` has already turned these into steps.
+                TxnStep::Operation(Operation::Nested(_)) => continue,
             });
         }
         Ok(results)
     }
 
-    fn put(&self, run: &mut Run, key: &Key, document: &Document, lease: Option<LeaseId>) -> Result<(), Stop> {
+    fn put(&self, run: &mut TxnState, key: &Key, document: &Document, lease: Option<LeaseId>) -> Result<(), TxnAbort> {
         if let Some(lease) = lease {
-            let row = self.lease(lease)?.ok_or(CommandRefusal::NoSuchLease(lease))?;
-            if run.draft.outline(self, key)?.is_none_or(|row| row.lease != lease.0.get()) {
+            let row = self.lease(lease)?.ok_or(CommandRejection::NoSuchLease(lease))?;
+            if run.write_set.key_meta(self, key)?.is_none_or(|row| row.lease != lease.0.get()) {
                 let attached = run.attached.entry(lease).or_default();
                 if row.keys.saturating_add(*attached) >= MAX_LEASE_KEYS {
-                    return Err(CommandRefusal::LeaseFull(lease).into());
+                    return Err(CommandRejection::LeaseFull(lease).into());
                 }
                 *attached += 1;
             }
         }
-        Ok(run.draft.put(self, key, document, lease)?)
+        Ok(run.write_set.put(self, key, document, lease)?)
     }
 
-    fn delete(&self, run: &mut Run, range: &KeyRange, previous: bool) -> Result<OperationResult, Stop> {
-        let Run { draft, budget, deleted, .. } = run;
-        let most = MAX_DELETED - *deleted;
-        let (mut keys, mut shown, mut room) = (Vec::new(), Vec::new(), previous);
+    fn delete(&self, run: &mut TxnState, range: &KeyRange, previous: bool) -> Result<OperationResult, TxnAbort> {
+        let TxnState { write_set, budget, deleted, .. } = run;
+        let limit = MAX_DELETED - *deleted;
+        let (mut keys, mut previous_rows, mut has_budget) = (Vec::new(), Vec::new(), previous);
         if !previous && let Some(key) = range.single() {
-            // What it holds may be large, and nobody asks for it.
-            keys.extend(draft.outline(self, &key)?.map(|_| key));
+            // The value may be large and is not needed.
+            keys.extend(write_set.key_meta(self, &key)?.map(|_| key));
         } else {
-            self.each(Some(&*draft), range, &mut |key, row| {
+            self.for_each_in_range(Some(&*write_set), range, &mut |key, row| {
                 keys.push(key.clone());
-                // All documents together may be more than there is memory.
-                if room {
+                // The deleted documents may not all fit in memory.
+                if has_budget {
                     let row = row.row(key);
-                    room = budget.take(row.weight());
-                    if room {
-                        shown.push(row);
+                    has_budget = budget.take(row.weight());
+                    if has_budget {
+                        previous_rows.push(row);
                     }
                 }
-                let full = keys.len() > most;
+                let full = keys.len() > limit;
                 Ok(if full { std::ops::ControlFlow::Break(()) } else { std::ops::ControlFlow::Continue(()) })
             })?;
         }
-        if keys.len() > most {
-            return Err(CommandRefusal::TooManyDeleted.into());
+        if keys.len() > limit {
+            return Err(CommandRejection::TooManyDeleted.into());
         }
         *deleted += keys.len();
         for key in &keys {
-            draft.delete(self, key)?;
+            write_set.delete(self, key)?;
         }
-        Ok(OperationResult::Deleted { count: keys.len() as u64, previous: shown })
+        Ok(OperationResult::Deleted { count: keys.len() as u64, previous: previous_rows })
     }
 
-    fn find(&self, run: &mut Run, query: &Query) -> Result<quorate_proto::kv::query::Page, Stop> {
-        if let Some(refusal) = self.refuses(query) {
-            return Err(refusal.into());
+    fn find(&self, run: &mut TxnState, query: &Query) -> Result<quorate_proto::kv::query::Page, TxnAbort> {
+        if let Some(error) = self.check_query(query) {
+            return Err(error.into());
         }
-        Ok(self.page(Some(&run.draft), query, &mut run.budget)?)
+        Ok(self.page(Some(&run.write_set), query, &mut run.budget)?)
     }
 }

@@ -1,11 +1,14 @@
-//! Exactly once: what became of a request is kept for its retries.
+//! Request deduplication: stores the outcome of each request, which makes retries idempotent.
 //!
-//! Answers have places, counted in the order of applying. Those of entries that were applied together are in one row of `dedup`: nodes
-//! cut rows differently, and forget the same answers at the same entries all the same.
+//! Outcomes have sequence numbers in apply order. Outcomes of entries applied together share a
+//! `dedup` row. Nodes may split rows differently, but they evict the same outcomes at the same
+//! entries.
 //!
-//! Invariant: what is kept is bounded, in number by [`ANSWERS`] and each in size by [`MAX_KEPT`], in the order of applying and never by a
-//! clock. A request that is found here is not done again, nor is one whose answer may have been here and is kept no longer: it says how
-//! many places there were when the node that proposes it tried it first. When a client did, that node does not know.
+//! Invariant: the table is bounded by [`MAX_OUTCOMES`] entries of at most [`MAX_OUTCOME_SIZE`]
+//! bytes, and evicts in apply order, never by time. A request found here is not executed again, nor
+//! is one whose outcome may have been evicted. To detect that, a request carries the sequence
+//! number at the proposing node's first attempt. That node does not know when the client first
+//! tried.
 
 use std::{
     collections::VecDeque,
@@ -18,12 +21,12 @@ use hashbrown::HashTable;
 use quorate_proto::{
     ids::RequestId,
     kv::{
-        conditional_txn::Branched,
+        conditional_txn::ConditionalTxnResult,
         txn::{Command, CommandOutcome},
     },
 };
 
-use super::{Applying, Meta};
+use super::{ApplyBatch, Meta};
 use crate::{
     record,
     storage::{
@@ -33,231 +36,244 @@ use crate::{
     testing::mutants::{self, Mutant},
 };
 
-/// So many answers are kept for retries, in the order of applying: at a thousand writes a second, those of the last minute. Tests keep
-/// fewer, to see what becomes of the others.
-pub(crate) const ANSWERS: u64 = if cfg!(test) { 1024 } else { 65_536 };
+/// Number of outcomes retained for retries, which covers one minute at 1,000 writes per second.
+/// Tests retain fewer in order to exercise eviction.
+pub(crate) const MAX_OUTCOMES: u64 = if cfg!(test) { 1024 } else { 65_536 };
 
-/// The largest answer that is kept whole, in bytes. What a transaction read is left out of a larger one: all answers together then take
-/// no more than 256 MiB, and a retry can read it again.
-pub(super) const MAX_KEPT: usize = 4 << 10;
+/// Maximum size of an outcome that is stored in full, in bytes. A larger one omits the
+/// transaction's read results, which a retry can read again. This bounds the table at 256 MiB.
+pub(super) const MAX_OUTCOME_SIZE: usize = 4 << 10;
 
-/// A row has at most so many answers: it is read whole for one of them.
-const TOGETHER: usize = 64;
+/// Maximum outcomes per row. A lookup decodes the whole row.
+const OUTCOMES_PER_ROW: usize = 64;
 
-/// Whose answers are kept, and where, in memory: nearly every request is new, and to find that out by reading costs more than to do it.
+/// In-memory index of the stored outcomes. Nearly every request is new, and establishing that on
+/// disk would cost more than executing it.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
-    /// The places of the answers.
-    places: Range<u64>,
-    /// Whose they are.
+pub(crate) struct DedupIndex {
+    /// Sequence numbers of the retained outcomes.
+    sequences: Range<u64>,
+    /// Their request IDs, in order.
     order: VecDeque<RequestId>,
-    /// The newest place of each request, found by the hash of its id.
+    /// The newest sequence number of each request, keyed by the hash of its ID.
     newest: HashTable<u64>,
     hasher: RandomState,
-    /// Where rows begin: each reaches to the next one.
+    /// The first sequence number of each row. A row extends to the start of the next.
     rows: VecDeque<u64>,
 }
 
-/// What applying some entries does to the answers that are kept.
+/// The changes that a batch makes to the deduplication index.
 #[derive(Debug, Default)]
-pub(crate) struct Answered {
-    /// Those that come in, in order.
+pub(crate) struct DedupUpdate {
+    /// The new requests, in order.
     requests: Vec<RequestId>,
-    /// Where their rows begin.
+    /// The first sequence number of each new row.
     rows: Vec<u64>,
-    /// How many are let go of, from the oldest on.
-    forgotten: usize,
+    /// Number of oldest outcomes to evict.
+    evicted: usize,
 }
 
-impl Known {
-    /// Reads whose answers are kept in a view.
+impl DedupIndex {
+    /// Builds the index from a view.
     ///
     /// # Errors
-    /// If they cannot be read, or some are missing.
+    /// Fails if outcomes are unreadable or missing.
     pub(crate) fn load(view: &dyn View, meta: &Meta) -> io::Result<Self> {
-        let kept = meta.answers.clone();
-        let mut known = Self { places: kept.start..kept.start, ..Self::default() };
-        // The first format had a row for each place, and one for each answer.
-        let (from, to) = (columns::place_key(kept.start), columns::place_key(kept.end));
+        let retained = meta.outcomes.clone();
+        let mut dedup = Self { sequences: retained.start..retained.start, ..Self::default() };
+        // Format 1 had one row per sequence number and one per outcome.
+        let (from, to) = (columns::sequence_key(retained.start), columns::sequence_key(retained.end));
         view.scan(Column::Dedup, &from, Some(&to), &mut |_, row| {
-            known.add(record::decode(row)?);
+            dedup.add(record::decode(row)?);
             Ok(ControlFlow::Continue(()))
         })?;
-        let (from, to) = (columns::answers_key(0), columns::answers_key(kept.end));
+        let (from, to) = (columns::dedup_key(0), columns::dedup_key(retained.end));
         view.scan(Column::Dedup, &from, Some(&to), &mut |key, row| {
-            let first = columns::answers_of(key).ok_or_else(|| record::damaged("a key of dedup".to_owned()))?;
+            let first = columns::parse_dedup_key(key)
+                .ok_or_else(|| record::corruption_error("invalid dedup key".to_owned()))?;
             let row: Vec<(RequestId, CommandOutcome)> = record::decode(row)?;
-            known.rows.push_back(first);
-            for (place, (request, _)) in (first..).zip(row) {
-                if place >= kept.start {
-                    known.add(request);
+            dedup.rows.push_back(first);
+            for (sequence, (request, _)) in (first..).zip(row) {
+                if sequence >= retained.start {
+                    dedup.add(request);
                 }
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        if known.places != kept {
-            return Err(record::damaged(format!("answers between {} and {} are missing", kept.start, kept.end)));
+        if dedup.sequences != retained {
+            return Err(record::corruption_error(format!(
+                "request outcomes between {} and {} are missing",
+                retained.start, retained.end
+            )));
         }
-        Ok(known)
+        Ok(dedup)
     }
 
-    /// Takes in what a batch did, once it was written.
-    pub(crate) fn note(&mut self, answered: Answered) {
-        self.rows.extend(answered.rows);
-        // Those that go make room for those that come: there would else be room for twice as many.
-        let before = answered.forgotten.min(self.order.len());
-        self.forget(before);
-        answered.requests.into_iter().for_each(|request| self.add(request));
-        self.forget(answered.forgotten - before);
-        while self.rows.get(1).is_some_and(|next| *next <= self.places.start) {
+    /// Updates the index after a batch has been written.
+    pub(crate) fn apply_update(&mut self, update: DedupUpdate) {
+        self.rows.extend(update.rows);
+        // Evict before inserting, or the collections would grow to twice the capacity.
+        let before = update.evicted.min(self.order.len());
+        self.evict(before);
+        update.requests.into_iter().for_each(|request| self.add(request));
+        self.evict(update.evicted - before);
+        while self.rows.get(1).is_some_and(|next| *next <= self.sequences.start) {
             self.rows.pop_front();
         }
     }
 
-    /// Whether the answer to a request is kept.
-    pub(crate) fn has(&self, request: RequestId) -> bool {
-        self.place(request).is_some()
+    /// Returns `true` if the request's outcome is retained.
+    pub(crate) fn contains(&self, request: RequestId) -> bool {
+        self.sequence_of(request).is_some()
     }
 
-    /// The newest place of a request, if its answer is kept.
-    fn place(&self, request: RequestId) -> Option<u64> {
-        let is_its = |place: &u64| whose(&self.order, *place - self.places.start) == Some(&request);
-        self.newest.find(self.hasher.hash_one(request), is_its).copied()
+    /// Returns the newest sequence number of a request, if its outcome is retained.
+    fn sequence_of(&self, request: RequestId) -> Option<u64> {
+        let matches_request =
+            |sequence: &u64| request_at(&self.order, *sequence - self.sequences.start) == Some(&request);
+        self.newest.find(self.hasher.hash_one(request), matches_request).copied()
     }
 
     fn add(&mut self, request: RequestId) {
-        let Self { places, order, newest, hasher, .. } = self;
-        let (first, place) = (places.start, places.end);
+        let Self { sequences, order, newest, hasher, .. } = self;
+        let (first, sequence) = (sequences.start, sequences.end);
         order.push_back(request);
-        places.end += 1;
+        sequences.end += 1;
         let hash = hasher.hash_one(request);
-        match newest.find_mut(hash, |older| whose(order, *older - first) == Some(&request)) {
-            Some(older) => *older = place,
+        match newest.find_mut(hash, |older| request_at(order, *older - first) == Some(&request)) {
+            Some(older) => *older = sequence,
             None => {
-                let again = |place: &u64| whose(order, *place - first).map_or(0, |request| hasher.hash_one(request));
-                newest.insert_unique(hash, place, again);
+                let rehash =
+                    |sequence: &u64| request_at(order, *sequence - first).map_or(0, |request| hasher.hash_one(request));
+                newest.insert_unique(hash, sequence, rehash);
             }
         }
     }
 
-    /// Lets go of so many answers, the oldest ones.
-    fn forget(&mut self, answers: usize) {
-        for request in self.order.drain(..answers.min(self.order.len())) {
-            let place = self.places.start;
-            // It may have been forgotten, done again, and have a newer place.
-            if let Ok(oldest) = self.newest.find_entry(self.hasher.hash_one(request), |newest| *newest == place) {
+    /// Evicts the `count` oldest outcomes.
+    fn evict(&mut self, count: usize) {
+        for request in self.order.drain(..count.min(self.order.len())) {
+            let sequence = self.sequences.start;
+            // The request may have been evicted and executed again, with a newer sequence number.
+            if let Ok(oldest) = self.newest.find_entry(self.hasher.hash_one(request), |newest| *newest == sequence) {
                 oldest.remove();
             }
-            self.places.start += 1;
+            self.sequences.start += 1;
         }
     }
 
-    /// The answer to a request, if it is kept in the view, from a place on.
-    fn answer(&self, view: &dyn View, request: RequestId, from: u64) -> io::Result<Option<CommandOutcome>> {
-        let Some(place) = self.place(request).filter(|place| *place >= from) else { return Ok(None) };
-        let missing = || record::damaged(format!("the answer at place {place} is missing"));
-        let after = self.rows.partition_point(|first| *first <= place);
+    /// Reads a request's outcome from the view, if its sequence number is at least `from`.
+    fn read_outcome(&self, view: &dyn View, request: RequestId, from: u64) -> io::Result<Option<CommandOutcome>> {
+        let Some(sequence) = self.sequence_of(request).filter(|sequence| *sequence >= from) else { return Ok(None) };
+        let missing =
+            || record::corruption_error(format!("the request outcome with sequence number {sequence} is missing"));
+        let after = self.rows.partition_point(|first| *first <= sequence);
         let Some(first) = after.checked_sub(1).and_then(|row| self.rows.get(row)).copied() else {
             let row = view.get(Column::Dedup, &columns::request_key(request))?.ok_or_else(missing)?;
             return record::decode(&row).map(Some);
         };
-        let row = view.get(Column::Dedup, &columns::answers_key(first))?.ok_or_else(missing)?;
+        let row = view.get(Column::Dedup, &columns::dedup_key(first))?.ok_or_else(missing)?;
         let row: Vec<(RequestId, CommandOutcome)> = record::decode(&row)?;
-        let found = usize::try_from(place - first).ok().and_then(|at| row.into_iter().nth(at));
-        let (_, outcome) = found.filter(|(of, _)| *of == request).ok_or_else(missing)?;
+        let found = usize::try_from(sequence - first).ok().and_then(|at| row.into_iter().nth(at));
+        let (_, outcome) = found.filter(|(id, _)| *id == request).ok_or_else(missing)?;
         Ok(Some(outcome))
     }
 }
 
-impl<'a> Applying<'a> {
-    /// Does what a command says, unless it was done before; its outcome in both cases. `None` if nobody knows any more whether it was.
+impl<'a> ApplyBatch<'a> {
+    /// Executes a command unless it has run before, and returns its outcome in both cases. Returns
+    /// `None` if it is no longer known whether it has run.
     ///
-    /// `since` is how many requests had been answered when it was tried first. Whoever does not say it tries only once.
-    pub(super) fn once(
+    /// `since` is the number of requests that had completed at the first attempt. A proposer that
+    /// omits it never retries.
+    pub(super) fn execute_once(
         &mut self,
         command: &Command,
         since: Option<u64>,
         index: u64,
     ) -> io::Result<Option<CommandOutcome>> {
         let request = command.request();
-        if let Some(outcome) = self.answer(request)?.filter(|_| !mutants::is(Mutant::RequestForgotten)) {
+        if let Some(outcome) = self.stored_outcome(request)?.filter(|_| !mutants::is(Mutant::RequestForgotten)) {
             return Ok(Some(outcome));
         }
-        // Had it been done, its answer would have a place from there on.
-        if since.is_some_and(|since| since < self.meta.answers.start) {
+        // An earlier execution would have a sequence number of at least `since`.
+        if since.is_some_and(|since| since < self.meta.outcomes.start) {
             return Ok(None);
         }
         let outcome = self.execute(command, index)?;
-        self.answers.insert(request, self.answered.len());
-        self.answered.push((request, kept(&outcome)?));
-        let kept = &mut self.meta.answers;
-        kept.end += 1;
-        kept.start = kept.start.max(kept.end.saturating_sub(self.limit));
+        self.outcome_index.insert(request, self.outcomes.len());
+        self.outcomes.push((request, trim_outcome(&outcome)?));
+        let retained = &mut self.meta.outcomes;
+        retained.end += 1;
+        retained.start = retained.start.max(retained.end.saturating_sub(self.limit));
         Ok(Some(outcome))
     }
 
-    /// The answer to a request, if it is kept. Nodes apply the same entries in different batches: an answer is forgotten from an entry on, not
-    /// from the next batch on.
-    fn answer(&self, request: RequestId) -> io::Result<Option<CommandOutcome>> {
-        let from = self.meta.answers.start;
-        let Some(new) = self.answers.get(&request).copied() else {
-            return self.known()?.answer(self.view, request, from);
+    /// Returns a request's outcome, if it is retained. Nodes batch entries differently, so eviction
+    /// takes effect per entry, not per batch.
+    fn stored_outcome(&self, request: RequestId) -> io::Result<Option<CommandOutcome>> {
+        let from = self.meta.outcomes.start;
+        let Some(new) = self.outcome_index.get(&request).copied() else {
+            return self.dedup_index()?.read_outcome(self.view, request, from);
         };
-        let is_kept = self.stored.answers.end + new as u64 >= from;
-        Ok(self.answered.get(new).filter(|_| is_kept).map(|(_, outcome)| outcome.clone()))
+        let is_retained = self.stored.outcomes.end + new as u64 >= from;
+        Ok(self.outcomes.get(new).filter(|_| is_retained).map(|(_, outcome)| outcome.clone()))
     }
 
-    fn known(&self) -> io::Result<&'a Known> {
-        let known = self.cache.map(|cache| &cache.answers).filter(|known| known.places == self.stored.answers);
-        known.ok_or_else(|| io::Error::other("what is in memory is of another state"))
+    fn dedup_index(&self) -> io::Result<&'a DedupIndex> {
+        let dedup = self.cache.map(|cache| &cache.dedup).filter(|dedup| dedup.sequences == self.stored.outcomes);
+        dedup.ok_or_else(|| io::Error::other("the deduplication index does not match the state"))
     }
 
-    /// Adds the rows of the answers that came in to the batch, and deletes those of which no answer is kept any more.
-    pub(super) fn store_answers(&mut self) -> io::Result<Answered> {
-        if self.answered.is_empty() {
-            return Ok(Answered::default());
+    /// Adds the rows of the new outcomes to the batch, and deletes the rows whose outcomes are all
+    /// evicted.
+    pub(super) fn store_outcomes(&mut self) -> io::Result<DedupUpdate> {
+        if self.outcomes.is_empty() {
+            return Ok(DedupUpdate::default());
         }
-        let (known, kept) = (self.known()?, &self.meta.answers);
+        let (dedup, retained) = (self.dedup_index()?, &self.meta.outcomes);
         let mut rows = Vec::new();
-        for (first, row) in (self.stored.answers.end..).step_by(TOGETHER).zip(self.answered.chunks(TOGETHER)) {
-            if first + row.len() as u64 > kept.start {
-                self.batch.put(Column::Dedup, columns::answers_key(first), record::encode(&row)?);
+        for (first, row) in
+            (self.stored.outcomes.end..).step_by(OUTCOMES_PER_ROW).zip(self.outcomes.chunks(OUTCOMES_PER_ROW))
+        {
+            if first + row.len() as u64 > retained.start {
+                self.batch.put(Column::Dedup, columns::dedup_key(first), record::encode(&row)?);
                 rows.push(first);
             }
         }
-        let ends = known.rows.iter().skip(1).chain(&rows).copied();
-        for (first, end) in known.rows.iter().zip(ends) {
-            if end > kept.start {
+        let ends = dedup.rows.iter().skip(1).chain(&rows).copied();
+        for (first, end) in dedup.rows.iter().zip(ends) {
+            if end > retained.start {
                 break;
             }
-            self.batch.delete(Column::Dedup, columns::answers_key(*first));
+            self.batch.delete(Column::Dedup, columns::dedup_key(*first));
         }
-        let first = known.rows.front().copied().unwrap_or(self.stored.answers.end);
-        delete_singly(&mut self.batch, known, kept.start.min(first));
-        let requests = std::mem::take(&mut self.answered).into_iter().map(|(request, _)| request).collect();
-        let forgotten = usize::try_from(kept.start - self.stored.answers.start).map_err(io::Error::other)?;
-        Ok(Answered { requests, rows, forgotten })
+        let first = dedup.rows.front().copied().unwrap_or(self.stored.outcomes.end);
+        delete_legacy_rows(&mut self.batch, dedup, retained.start.min(first));
+        let requests = std::mem::take(&mut self.outcomes).into_iter().map(|(request, _)| request).collect();
+        let evicted = usize::try_from(retained.start - self.stored.outcomes.start).map_err(io::Error::other)?;
+        Ok(DedupUpdate { requests, rows, evicted })
     }
 }
 
-/// Whose answer stands so many places behind the first.
-fn whose(order: &VecDeque<RequestId>, behind: u64) -> Option<&RequestId> {
-    order.get(usize::try_from(behind).ok()?)
+/// Returns the request at `offset` from the oldest retained one.
+fn request_at(order: &VecDeque<RequestId>, offset: u64) -> Option<&RequestId> {
+    order.get(usize::try_from(offset).ok()?)
 }
 
-/// Deletes the rows that the first format had for the answers before a place.
-fn delete_singly(batch: &mut Batch, known: &Known, before: u64) {
-    for (place, request) in (known.places.start..before).zip(&known.order) {
+/// Deletes the format 1 rows of the outcomes before a sequence number.
+fn delete_legacy_rows(batch: &mut Batch, dedup: &DedupIndex, before: u64) {
+    for (sequence, request) in (dedup.sequences.start..before).zip(&dedup.order) {
         batch.delete(Column::Dedup, columns::request_key(*request));
-        batch.delete(Column::Dedup, columns::place_key(place));
+        batch.delete(Column::Dedup, columns::sequence_key(sequence));
     }
 }
 
-/// What is kept of an outcome.
-fn kept(outcome: &CommandOutcome) -> io::Result<CommandOutcome> {
+/// Returns the form in which an outcome is stored.
+fn trim_outcome(outcome: &CommandOutcome) -> io::Result<CommandOutcome> {
     match outcome {
-        CommandOutcome::Branched(branched) if record::encode(outcome)?.len() > MAX_KEPT => {
-            Ok(CommandOutcome::Branched(Branched { results: None, ..branched.clone() }))
+        CommandOutcome::Conditional(branched) if record::encode(outcome)?.len() > MAX_OUTCOME_SIZE => {
+            Ok(CommandOutcome::Conditional(ConditionalTxnResult { results: None, ..branched.clone() }))
         }
         _ => Ok(outcome.clone()),
     }
@@ -267,28 +283,28 @@ fn kept(outcome: &CommandOutcome) -> io::Result<CommandOutcome> {
 mod tests {
     use super::*;
 
-    fn answered(requests: impl IntoIterator<Item = u128>, forgotten: usize) -> Answered {
-        Answered { requests: requests.into_iter().map(RequestId).collect(), rows: Vec::new(), forgotten }
+    fn dedup_update(requests: impl IntoIterator<Item = u128>, evicted: usize) -> DedupUpdate {
+        DedupUpdate { requests: requests.into_iter().map(RequestId).collect(), rows: Vec::new(), evicted }
     }
 
     #[test]
-    fn there_is_room_for_no_more_requests_than_are_remembered() {
-        let (mut known, kept) = (Known::default(), ANSWERS as usize);
+    fn capacity_does_not_exceed_the_limit() {
+        let (mut dedup, retained) = (DedupIndex::default(), MAX_OUTCOMES as usize);
         for batch in 0..100 {
-            let forgotten = (known.order.len() + 100).saturating_sub(kept);
-            known.note(answered(batch * 100..(batch + 1) * 100, forgotten));
+            let evicted = (dedup.order.len() + 100).saturating_sub(retained);
+            dedup.apply_update(dedup_update(batch * 100..(batch + 1) * 100, evicted));
         }
-        assert_eq!((known.order.len(), known.order.capacity()), (kept, kept));
-        let remembered: Vec<u128> = (0..10_000).filter(|request| known.has(RequestId(*request))).collect();
-        assert_eq!(remembered, (10_000 - kept as u128..10_000).collect::<Vec<_>>());
+        assert_eq!((dedup.order.len(), dedup.order.capacity()), (retained, retained));
+        let remembered: Vec<u128> = (0..10_000).filter(|request| dedup.contains(RequestId(*request))).collect();
+        assert_eq!(remembered, (10_000 - retained as u128..10_000).collect::<Vec<_>>());
     }
 
     #[test]
-    fn a_request_that_was_forgotten_and_done_again_is_known_by_its_newest_place() {
-        let mut known = Known::default();
-        known.note(answered([1, 2, 3, 1], 2));
-        assert_eq!([1, 2, 3].map(|request| known.place(RequestId(request))), [Some(3), None, Some(2)]);
-        known.note(answered([4, 2], 2));
-        assert_eq!([1, 2, 3, 4].map(|request| known.place(RequestId(request))), [None, Some(5), None, Some(4)]);
+    fn reexecuted_request_uses_its_newest_sequence() {
+        let mut dedup = DedupIndex::default();
+        dedup.apply_update(dedup_update([1, 2, 3, 1], 2));
+        assert_eq!([1, 2, 3].map(|request| dedup.sequence_of(RequestId(request))), [Some(3), None, Some(2)]);
+        dedup.apply_update(dedup_update([4, 2], 2));
+        assert_eq!([1, 2, 3, 4].map(|request| dedup.sequence_of(RequestId(request))), [None, Some(5), None, Some(4)]);
     }
 }

@@ -1,76 +1,80 @@
-//! How many keys there are, as their versions tell: so it is noticed when one was lost whole, which no checksum sees.
+//! Key count derived from the stored versions. It detects rows that were lost entirely, which no
+//! checksum can.
 //!
-//! The state machine keeps the number beside the hash, and only what makes or deletes a key changes it. A sweep does not: with each
-//! operation go just those versions that it stands for here.
+//! The state machine stores the count next to the hash, and only creating or deleting a key changes
+//! it. Physical compaction does not, because each operation is removed together with the versions
+//! that it accounts for here.
 //!
-//! Invariant: `kv_hist` has one version for each key that is there, and besides those that a sweep of all that is left in `kv_rev` would
-//! remove.
+//! Invariant: `kv_hist` has one version per live key, plus those that compacting all of `kv_rev`
+//! would remove.
 
 use std::io;
 
 use quorate_proto::kv::txn::Revision;
 
-use super::operation;
+use super::decode_operation;
 use crate::{
     record,
     storage::{Row, columns::Column},
 };
 
-/// Versions and operations that were looked at.
+/// Tally of the versions and operations scanned so far.
 #[derive(Debug, Default)]
-pub(crate) struct Count {
+pub(crate) struct KeyCounter {
     versions: u64,
-    /// So many of the versions go with the operations.
-    past: u64,
-    /// Whether an operation does not say what it replaced, as in the first two formats: how many go with it is then not known.
-    is_unsure: bool,
+    /// Number of versions that compacting the operations would remove.
+    historical: u64,
+    /// Whether an operation lacks its previous revision, as in formats 1 and 2, which makes
+    /// `historical` unknown.
+    is_incomplete: bool,
 }
 
-impl Count {
-    /// Takes a version into account.
-    pub(crate) const fn version(&mut self) {
+impl KeyCounter {
+    /// Counts a version.
+    pub(crate) const fn add_version(&mut self) {
         self.versions += 1;
     }
 
-    /// Takes an operation into account: whether it deleted its key, and the revision of what it replaced.
-    pub(crate) fn operation(&mut self, deleted: bool, before: Option<Revision>) {
-        self.past += u64::from(deleted) + u64::from(before > Some(Revision(0)));
-        self.is_unsure |= before.is_none();
+    /// Counts an operation, given whether it deleted its key and the revision that it replaced.
+    pub(crate) fn add_operation(&mut self, deleted: bool, before: Option<Revision>) {
+        self.historical += u64::from(deleted) + u64::from(before > Some(Revision(0)));
+        self.is_incomplete |= before.is_none();
     }
 
-    /// Takes a row of the state into account, whatever it is.
+    /// Counts a state row of any column.
     ///
     /// # Errors
-    /// If it is an operation that cannot be read.
-    pub(crate) fn row(&mut self, row: &Row) -> io::Result<()> {
+    /// Fails if the row is an operation that cannot be decoded.
+    pub(crate) fn add_row(&mut self, row: &Row) -> io::Result<()> {
         match row.column {
-            Column::History => self.version(),
+            Column::History => self.add_version(),
             Column::Revisions => {
-                let (_, deleted, before) = operation(&row.value)?;
-                self.operation(deleted, before);
+                let (_, deleted, before) = decode_operation(&row.value)?;
+                self.add_operation(deleted, before);
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// How many keys there are, once all versions and operations were looked at; `None` if that cannot be said.
+    /// Returns the number of keys after a complete scan, or `None` if it cannot be determined.
     ///
-    /// A version that was lost before anybody counted is missing here, too. Should more be missing than there are keys, the number goes on
-    /// below zero from its other end, and what is added to it later comes out right all the same.
+    /// A version that was lost before the first count is missing here too. If more versions are
+    /// missing than there are keys, the count wraps around, and later additions still give the
+    /// right result.
     pub(crate) const fn keys(&self) -> Option<u64> {
-        if self.is_unsure { None } else { Some(self.versions.wrapping_sub(self.past)) }
+        if self.is_incomplete { None } else { Some(self.versions.wrapping_sub(self.historical)) }
     }
 
-    /// Checks that there are as many versions as belong to so many keys.
+    /// Checks that the number of versions matches a key count.
     ///
     /// # Errors
-    /// If there are more or fewer.
+    /// Fails if there are too many or too few versions.
     pub(crate) fn check(&self, keys: u64) -> io::Result<()> {
-        let (found, expected) = (self.versions, keys.wrapping_add(self.past));
-        if self.is_unsure || found == expected {
+        let (found, expected) = (self.versions, keys.wrapping_add(self.historical));
+        if self.is_incomplete || found == expected {
             return Ok(());
         }
-        Err(record::damaged(format!("the history has {found} versions, and {expected} belong there")))
+        Err(record::corruption_error(format!("the MVCC history has {found} versions, expected {expected}")))
     }
 }

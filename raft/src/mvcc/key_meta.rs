@@ -1,7 +1,7 @@
-//! What has to be known of a key to write it: everything but a large value.
+//! Key metadata: everything needed to write a key, without a large value.
 //!
-//! Invariant: a value that is missing here is in the store, as the key's present version. Whoever wants it reads it there; it is never taken for an
-//! empty one.
+//! Invariant: a value omitted here is in the store as the key's current version. It is read from
+//! there when needed, and never treated as empty.
 
 use bytes::Bytes;
 use quorate_proto::kv::{
@@ -11,54 +11,54 @@ use quorate_proto::kv::{
     txn::{Document, Revision},
 };
 
-use super::Current;
+use super::KeyVersion;
 
-/// Values of up to so many bytes are kept in memory with their rows.
-const SMALL: usize = 512;
+/// Values up to this size, in bytes, are cached with their rows.
+const MAX_CACHED_VALUE: usize = 512;
 
-/// What a key holds, perhaps without its value.
+/// A key's current version, possibly without its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Outline {
+pub(crate) struct KeyMeta {
     pub(super) created: Revision,
     pub(super) modified: Revision,
     pub(super) version: u64,
     pub(super) lease: u64,
-    /// Bytes of the value, wherever that is.
+    /// Size of the value in bytes, even if it is omitted.
     pub(super) size: usize,
-    /// `None` if it has to be read in the store.
+    /// `None` if the value must be read from the store.
     value: Option<Bytes>,
 }
 
-impl From<Current> for Outline {
-    fn from(row: Current) -> Self {
-        let Current { created, modified, version, lease, value } = row;
+impl From<KeyVersion> for KeyMeta {
+    fn from(row: KeyVersion) -> Self {
+        let KeyVersion { created, modified, version, lease, value } = row;
         Self { created, modified, version, lease, size: value.len(), value: Some(value) }
     }
 }
 
-impl Outline {
-    /// As it is kept in memory: without a large value.
-    pub(super) fn kept(self) -> Self {
-        Self { value: self.value.filter(|value| value.len() <= SMALL), ..self }
+impl KeyMeta {
+    /// Drops a large value, for caching.
+    pub(super) fn without_large_value(self) -> Self {
+        Self { value: self.value.filter(|value| value.len() <= MAX_CACHED_VALUE), ..self }
     }
 
-    /// Whether the value is here.
-    pub(crate) const fn is_whole(&self) -> bool {
+    /// Returns `true` if the value is present.
+    pub(crate) const fn has_value(&self) -> bool {
         self.value.is_some()
     }
 
-    /// Bytes of the value that are in memory.
-    pub(super) fn held(&self) -> usize {
+    /// Returns the bytes of the value that are in memory.
+    pub(super) fn resident_bytes(&self) -> usize {
         self.value.as_ref().map_or(0, Bytes::len)
     }
 
-    /// With its value; `None` if that is not here.
-    pub(super) fn whole(self) -> Option<Current> {
+    /// Converts to a full version, or returns `None` if the value is omitted.
+    pub(super) fn into_version(self) -> Option<KeyVersion> {
         let Self { created, modified, version, lease, value, .. } = self;
-        Some(Current { created, modified, version, lease, value: value? })
+        Some(KeyVersion { created, modified, version, lease, value: value? })
     }
 
-    /// As it is told; without a document if the value is not here.
+    /// Converts to an API row, without a document if the value is omitted.
     pub(super) fn into_row(self, key: &Key) -> Row {
         Row {
             key: key.clone(),

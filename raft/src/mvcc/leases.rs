@@ -1,8 +1,11 @@
-//! Leases in the state machine: granted, attached to, ended by commands only. Nothing here knows how long a lease has left.
+//! Leases in the state machine. Only commands grant, attach and revoke them, and the remaining TTL
+//! is not tracked here.
 //!
-//! `lease` holds a row for each lease, by its number, and an empty one for each key that is attached to it, by number and key.
+//! The `lease` column has one row per lease, keyed by ID, and one empty row per attached key, keyed
+//! by ID and key.
 //!
-//! Invariant: a key is attached to the lease that its present row names and to no other, and a lease counts its keys.
+//! Invariant: a key is attached to exactly the lease that its current version names, and each
+//! lease's key count is accurate.
 
 use std::{io, ops::ControlFlow};
 
@@ -10,66 +13,68 @@ use bytes::Bytes;
 use quorate_proto::kv::{
     key::Key,
     lease::{LeaseId, MAX_TTL, MIN_TTL},
-    txn::{CommandOutcome, CommandRefusal},
+    txn::{CommandOutcome, CommandRejection},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Applying, Draft, stored_key};
+use super::{ApplyBatch, WriteSet, stored_key};
 use crate::{
     record,
     storage::{View, columns::Column},
 };
 
-/// A lease, in `lease`.
+/// A lease's row in the `lease` column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LeaseRow {
     pub(crate) ttl_seconds: u64,
-    /// The entry of the log that granted it: tells it from another that had its number before.
+    /// Index of the log entry that granted the lease, which distinguishes it from an earlier lease
+    /// with the same ID.
     pub(crate) granted: u64,
-    /// How many keys are attached to it.
+    /// Number of attached keys.
     pub(crate) keys: u32,
 }
 
-/// A lease was granted, or (`None`) has ended.
+/// A lease grant, or a revocation if the row is `None`.
 pub(crate) type LeaseChange = (LeaseId, Option<LeaseRow>);
 
-impl Applying<'_> {
+impl ApplyBatch<'_> {
     /// Grants a lease.
     pub(super) fn grant(&mut self, lease: LeaseId, ttl_seconds: u64, granted: u64) -> io::Result<CommandOutcome> {
         if self.lease(lease)?.is_some() {
-            return Ok(CommandOutcome::Refused(CommandRefusal::LeaseExists(lease)));
+            return Ok(CommandOutcome::Rejected(CommandRejection::LeaseExists(lease)));
         }
-        // Whoever proposes has checked it; a log that was written otherwise is still applied the same everywhere.
+        // The proposer validates the TTL. Clamping makes any other log apply identically on every
+        // node.
         let row = LeaseRow { ttl_seconds: ttl_seconds.clamp(MIN_TTL, MAX_TTL), granted, keys: 0 };
         self.leases.insert(lease, Some(row));
         self.granted.push((lease, Some(row)));
         Ok(CommandOutcome::Granted)
     }
 
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     pub(super) fn revoke(&mut self, lease: LeaseId, granted: Option<u64>) -> io::Result<CommandOutcome> {
         let row = self.lease(lease)?.filter(|row| granted.is_none_or(|granted| granted == row.granted));
         if row.is_none() {
-            return Ok(CommandOutcome::Refused(CommandRefusal::NoSuchLease(lease)));
+            return Ok(CommandOutcome::Rejected(CommandRejection::NoSuchLease(lease)));
         }
-        let mut keys = attached(self.view, lease)?;
+        let mut keys = attached_keys(self.view, lease)?;
         keys.retain(|key| self.attached.get(&(lease, key.clone())) != Some(&false));
-        for ((_, key), _) in self.attached.iter().filter(|((of, _), attached)| *of == lease && **attached) {
+        for ((_, key), _) in self.attached.iter().filter(|((owner, _), attached)| *owner == lease && **attached) {
             keys.push(key.clone());
         }
         keys.sort();
         keys.dedup();
-        let mut draft = Draft::new(self.next_revision());
+        let mut write_set = WriteSet::new(self.next_revision());
         for key in &keys {
-            draft.delete(self, key)?;
+            write_set.delete(self, key)?;
         }
-        let revision = self.commit(draft)?;
+        let revision = self.commit(write_set)?;
         self.leases.insert(lease, None);
         self.granted.push((lease, None));
         Ok(CommandOutcome::Revoked(revision))
     }
 
-    /// A key leaves one lease for another.
+    /// Moves a key from one lease to another.
     pub(super) fn attach(&mut self, key: &Key, from: Option<LeaseId>, to: Option<LeaseId>) -> io::Result<()> {
         if from == to {
             return Ok(());
@@ -94,7 +99,7 @@ impl Applying<'_> {
         }
     }
 
-    /// Adds what became of leases to the batch.
+    /// Adds the lease changes to the batch.
     pub(super) fn store_leases(&mut self) -> io::Result<()> {
         for (lease, row) in std::mem::take(&mut self.leases) {
             match row {
@@ -112,13 +117,13 @@ impl Applying<'_> {
     }
 }
 
-/// All leases, by number.
+/// Returns all leases, ordered by ID.
 pub(crate) fn leases(view: &dyn View) -> io::Result<Vec<(LeaseId, LeaseRow)>> {
     let mut found = Vec::new();
     view.scan(Column::Lease, &[], None, &mut |key, row| {
         if let Ok(number) = <[u8; 8]>::try_from(key) {
             let lease = LeaseId::new(u64::from_be_bytes(number));
-            let lease = lease.ok_or_else(|| record::damaged("a lease without a number".to_owned()))?;
+            let lease = lease.ok_or_else(|| record::corruption_error("invalid lease ID 0".to_owned()))?;
             found.push((lease, record::decode(row)?));
         }
         Ok(ControlFlow::Continue(()))
@@ -126,10 +131,10 @@ pub(crate) fn leases(view: &dyn View) -> io::Result<Vec<(LeaseId, LeaseRow)>> {
     Ok(found)
 }
 
-/// The keys that are attached to a lease, in order.
-pub(crate) fn attached(view: &dyn View, lease: LeaseId) -> io::Result<Vec<Key>> {
+/// Returns the keys attached to a lease, in order.
+pub(crate) fn attached_keys(view: &dyn View, lease: LeaseId) -> io::Result<Vec<Key>> {
     let mut from = lease_key(lease);
-    let end = crate::storage::columns::end_of(&from);
+    let end = crate::storage::columns::prefix_end(&from);
     // The lease's own row comes first.
     from.push(0);
     let mut keys = Vec::new();

@@ -1,6 +1,7 @@
-//! What the state machine knows about itself: the rows of `sm_meta`.
+//! State machine metadata: the rows of `sm_meta`.
 //!
-//! Invariant: these rows are written in the same batch as the data they describe, and read from the same view.
+//! Invariant: these rows are written in the same batch as the data they describe, and read from the
+//! same view.
 
 use std::{io, ops::Range};
 
@@ -13,26 +14,28 @@ use crate::{
     storage::{Batch, View, columns::Column},
 };
 
-/// The name of the row with the hash, and the number of keys before it: up to format 4, and in snapshots, the hash alone.
-const HASH: &[u8] = b"hash";
+/// Key of the row that holds the key count followed by the state hash. Up to format 4, and in
+/// snapshots, it holds only the hash.
+const HASH_ROW: &[u8] = b"hash";
 
-/// The rows of `sm_meta`, but for the generation, which belongs to the engine.
+/// The rows of `sm_meta`, except the generation, which belongs to the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Meta {
     /// The last entry that was applied.
     pub(crate) applied: Option<LogId>,
-    /// The membership as of then.
+    /// The membership as of that entry.
     pub(crate) membership: StoredMembership,
-    /// The newest revision; 0 before the first.
+    /// The newest revision, or 0 before the first write.
     pub(crate) revision: Revision,
-    /// Revisions up to this one cannot be replayed any more; 0 while all can.
+    /// Revisions up to this one can no longer be replayed. 0 before the first compaction.
     pub(crate) compacted: Revision,
-    /// Over all changes: equal on all nodes at equal revisions.
+    /// Running hash of all changes, equal on all nodes at the same revision.
     pub(crate) hash: u32,
-    /// How many keys there are, as [`Count`](super::Count) has it; `None` until somebody has counted.
+    /// Number of keys as defined by [`KeyCounter`](super::KeyCounter), or `None` until they have
+    /// been counted.
     pub(crate) keys: Option<u64>,
-    /// The places of the answers that are kept.
-    pub(crate) answers: Range<u64>,
+    /// Sequence numbers of the retained request outcomes.
+    pub(crate) outcomes: Range<u64>,
 }
 
 impl Default for Meta {
@@ -47,18 +50,18 @@ impl Default for Meta {
             compacted: Revision(0),
             hash: 0,
             keys: Some(0),
-            answers: 0..0,
+            outcomes: 0..0,
         }
     }
 }
 
 impl Meta {
-    /// Reads the rows; those of an empty store are the default.
+    /// Reads the rows. An empty store yields the default.
     pub(crate) fn load(view: &dyn View) -> io::Result<Self> {
         let default = Self::default();
-        let (keys, hash) = match view.get(Column::StateMeta, HASH)? {
+        let (keys, hash) = match view.get(Column::StateMeta, HASH_ROW)? {
             Some(row) => {
-                let (keys, hash) = record::number(&row);
+                let (keys, hash) = record::split_number(&row);
                 (keys, record::decode(hash)?)
             }
             None => (default.keys, default.hash),
@@ -70,17 +73,17 @@ impl Meta {
             compacted: read(view, "compacted_rev")?.unwrap_or(default.compacted),
             hash,
             keys,
-            answers: read(view, "answers")?.unwrap_or(default.answers),
+            outcomes: read(view, "answers")?.unwrap_or(default.outcomes),
         })
     }
 
-    /// Reads the newest revision alone.
+    /// Reads only the newest revision.
     pub(crate) fn revision(view: &dyn View) -> io::Result<Revision> {
         Ok(read(view, "rev")?.unwrap_or_default())
     }
 
-    /// The rows as a snapshot carries them. They do not say how many keys there are, which older versions would not understand: whoever takes
-    /// the snapshot counts.
+    /// Returns the rows for a snapshot. They omit the key count, which older versions cannot parse,
+    /// so the receiver counts the keys itself.
     pub(crate) fn rows(&self) -> io::Result<Vec<(Vec<u8>, Bytes)>> {
         Ok(vec![
             row("applied", &self.applied)?,
@@ -88,21 +91,21 @@ impl Meta {
             row("rev", &self.revision)?,
             row("compacted_rev", &self.compacted)?,
             row("hash", &self.hash)?,
-            row("answers", &self.answers)?,
+            row("answers", &self.outcomes)?,
         ])
     }
 
-    /// Adds the rows that are no longer as they were before to a batch: the others are in the store already.
+    /// Adds the rows that changed since `before` to a batch.
     pub(crate) fn store_since(&self, before: &Self, batch: &mut Batch) -> io::Result<()> {
-        // Most batches change neither of these, and the membership is the largest row of all.
+        // Most batches change neither of these, and the membership is the largest row.
         let (membership, compacted) = (self.membership != before.membership, self.compacted != before.compacted);
         let changed = [
             Some(row("applied", &self.applied)?),
             membership.then(|| row("membership", &self.membership)).transpose()?,
             Some(row("rev", &self.revision)?),
             compacted.then(|| row("compacted_rev", &self.compacted)).transpose()?,
-            Some((HASH.to_vec(), self.counted()?)),
-            Some(row("answers", &self.answers)?),
+            Some((HASH_ROW.to_vec(), self.encode_hash_row()?)),
+            Some(row("answers", &self.outcomes)?),
         ];
         for (key, value) in changed.into_iter().flatten() {
             batch.put(Column::StateMeta, key, value);
@@ -110,8 +113,9 @@ impl Meta {
         Ok(())
     }
 
-    /// The hash as the store has it: behind the number of keys. A row of its own would make each write dearer.
-    fn counted(&self) -> io::Result<Bytes> {
+    /// Encodes the key count and the hash in one row, because a separate row would make every write
+    /// more expensive.
+    fn encode_hash_row(&self) -> io::Result<Bytes> {
         match self.keys {
             Some(keys) => record::encode_numbered(keys, &self.hash),
             None => record::encode(&self.hash),

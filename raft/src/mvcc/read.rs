@@ -1,6 +1,7 @@
-//! Reading the key space: at present, at an older revision, what changed since, and whether it is whole.
+//! MVCC reads: current and historical queries, watch replay, and the history integrity check.
 //!
-//! Invariant: what is read is of one revision; nothing older than `compacted_rev` is ever answered, whether it was swept away or not.
+//! Invariant: every read sees a single revision. Reads before `compacted_rev` are rejected, whether
+//! or not physical compaction has removed the data.
 
 use std::{cell::Cell, collections::BTreeMap, io, ops::ControlFlow};
 
@@ -10,12 +11,12 @@ use quorate_proto::{
         key::Key,
         query::{MAX_PAGE, MAX_PAGE_BYTES, Page, Query, Row, Select},
         range::KeyRange,
-        txn::{CommandRefusal, Revision, Versioned},
+        txn::{CommandRejection, Revision, Versioned},
         watch::{Event, Update, WatchSpec},
     },
 };
 
-use super::{Applying, Current, Draft, Meta, Operation, Outline, stored_key};
+use super::{ApplyBatch, KeyMeta, KeyVersion, Meta, RevisionOp, WriteSet, stored_key};
 use crate::{
     record,
     storage::{
@@ -25,27 +26,27 @@ use crate::{
     testing::mutants::{self, Mutant},
 };
 
-/// No revision is newer.
+/// A revision that is later than any other.
 const NEWEST: Revision = Revision(u64::MAX);
 
-/// Whoever has passed over so many versions of one key looks for the next one instead: that costs about as much.
-const PASSED: u32 = 16;
+/// After skipping this many versions of one key, a scan seeks instead, which costs about the same.
+const MAX_SKIPPED_VERSIONS: u32 = 16;
 
-/// What an answer may still hold.
-pub(super) struct Budget {
+/// The remaining row and byte limits of a response.
+pub(super) struct PageBudget {
     rows: u32,
     bytes: usize,
     used: bool,
 }
 
-impl Default for Budget {
+impl Default for PageBudget {
     fn default() -> Self {
         Self { rows: MAX_PAGE, bytes: MAX_PAGE_BYTES, used: false }
     }
 }
 
-impl Budget {
-    /// Whether there is room for so many bytes more; the first row always fits.
+impl PageBudget {
+    /// Charges one row of `weight` bytes, and returns `true` if it fits. The first row always fits.
     pub(super) fn take(&mut self, weight: usize) -> bool {
         let fits = self.rows > 0 && (!self.used || weight <= self.bytes);
         if fits {
@@ -56,35 +57,40 @@ impl Budget {
         fits
     }
 
-    /// A row, without its document if there is no room for that.
-    pub(super) fn cut(&mut self, row: Row) -> Row {
+    /// Returns the row, without its document if that exceeds the budget.
+    pub(super) fn fit_row(&mut self, row: Row) -> Row {
         if self.take(row.weight()) { row } else { Row { document: None, ..row } }
     }
 }
 
-/// What is called for each row.
-type Each<'a> = dyn FnMut(&Key, &Current) -> io::Result<ControlFlow<()>> + 'a;
+/// Callback for each key and its version.
+type KeyVisitor<'a> = dyn FnMut(&Key, &KeyVersion) -> io::Result<ControlFlow<()>> + 'a;
 
-impl Applying<'_> {
-    /// Why a query cannot be answered.
-    pub(super) fn refuses(&self, query: &Query) -> Option<CommandRefusal> {
-        let (oldest, at) = (self.meta.compacted, self.meta.revision);
-        query.at.and_then(|asked| {
-            if asked > at {
-                Some(CommandRefusal::FutureRevision { asked, at })
-            } else if asked < oldest {
-                Some(CommandRefusal::Compacted { oldest })
+impl ApplyBatch<'_> {
+    /// Returns an error if the query's revision is compacted or in the future.
+    pub(super) fn check_query(&self, query: &Query) -> Option<CommandRejection> {
+        let (oldest, current) = (self.meta.compacted, self.meta.revision);
+        query.at.and_then(|requested| {
+            if requested > current {
+                Some(CommandRejection::FutureRevision { requested, current })
+            } else if requested < oldest {
+                Some(CommandRejection::Compacted { oldest })
             } else {
                 None
             }
         })
     }
 
-    /// Answers a query. At present it sees what is drafted.
-    pub(super) fn page(&self, draft: Option<&Draft>, query: &Query, budget: &mut Budget) -> io::Result<Page> {
+    /// Executes a query. A query at the current revision also sees the write set.
+    pub(super) fn page(
+        &self,
+        write_set: Option<&WriteSet>,
+        query: &Query,
+        budget: &mut PageBudget,
+    ) -> io::Result<Page> {
         let mut page = Page { revision: self.meta.revision, ..Page::default() };
-        let limit = query.rows() as usize;
-        let mut take = |key: &Key, row: &Current| {
+        let limit = query.row_limit() as usize;
+        let mut take = |key: &Key, row: &KeyVersion| {
             if query.select == Select::Count {
                 page.count += 1;
                 return Ok(ControlFlow::Continue(()));
@@ -102,72 +108,79 @@ impl Applying<'_> {
             Ok(ControlFlow::Continue(()))
         };
         match query.at {
-            None => self.each(draft, &query.range, &mut take)?,
-            Some(at) if at >= self.base => self.each_at(at, &query.range, &mut take)?,
-            Some(at) => history(self.view, at, &query.range, &mut take)?,
+            None => self.for_each_in_range(write_set, &query.range, &mut take)?,
+            Some(at) if at >= self.base => self.for_each_at(at, &query.range, &mut take)?,
+            Some(at) => scan_at(self.view, at, &query.range, &mut take)?,
         }
         Ok(page)
     }
 
-    /// The rows of a range at present, in order, with what is drafted.
-    pub(super) fn each(&self, draft: Option<&Draft>, range: &KeyRange, each: &mut Each<'_>) -> io::Result<()> {
+    /// Visits the current rows of a range in order, including the write set.
+    pub(super) fn for_each_in_range(
+        &self,
+        write_set: Option<&WriteSet>,
+        range: &KeyRange,
+        each: &mut KeyVisitor<'_>,
+    ) -> io::Result<()> {
         if let Some(key) = range.single() {
-            // To pass over its older versions would take longer than all else.
-            let row = match draft {
-                Some(draft) => draft.current(self, &key)?,
+            // Use a point lookup, because skipping the key's older versions would dominate the
+            // cost.
+            let row = match write_set {
+                Some(write_set) => write_set.current(self, &key)?,
                 None => self.current(&key)?,
             };
             return row.map_or(Ok(()), |row| each(&key, &row).map(drop));
         }
-        let mut over: BTreeMap<&str, Option<&Current>> = BTreeMap::new();
-        for rows in [Some(&self.rows), draft.map(|draft| &draft.after)].into_iter().flatten() {
-            over.extend(rows.range::<str, _>(range.bounds()).map(|(key, row)| (key.as_str(), row.as_ref())));
+        let mut overlay: BTreeMap<&str, Option<&KeyVersion>> = BTreeMap::new();
+        for rows in [Some(&self.rows), write_set.map(|write_set| &write_set.after)].into_iter().flatten() {
+            overlay.extend(rows.range::<str, _>(range.bounds()).map(|(key, row)| (key.as_str(), row.as_ref())));
         }
-        merged(self.view, &over, range, each)
+        scan_merged(self.view, &overlay, range, each)
     }
 
-    /// The rows of a range at a revision that is no older than the view: with what these entries did up to then.
-    fn each_at(&self, at: Revision, range: &KeyRange, each: &mut Each<'_>) -> io::Result<()> {
-        let mut done: BTreeMap<&str, Option<Current>> = BTreeMap::new();
+    /// Visits the rows of a range at a revision no older than the view, including this batch's
+    /// changes up to that revision.
+    fn for_each_at(&self, at: Revision, range: &KeyRange, each: &mut KeyVisitor<'_>) -> io::Result<()> {
+        let mut changes: BTreeMap<&str, Option<KeyVersion>> = BTreeMap::new();
         for update in self.updates.iter().take_while(|update| update.revision <= at) {
             for event in update.events.iter().filter(|event| range.contains(&event.key)) {
-                done.insert(event.key.as_str(), event.now.as_ref().map(Current::of));
+                changes.insert(event.key.as_str(), event.now.as_ref().map(KeyVersion::from_row));
             }
         }
-        let over = done.iter().map(|(key, row)| (*key, row.as_ref())).collect();
-        merged(self.view, &over, range, each)
+        let overlay = changes.iter().map(|(key, row)| (*key, row.as_ref())).collect();
+        scan_merged(self.view, &overlay, range, each)
     }
 }
 
-/// The rows of a view, with others in their place or between them.
-fn merged(
+/// Visits the rows of a view merged with an overlay, whose rows replace or interleave with them.
+fn scan_merged(
     view: &dyn View,
-    over: &BTreeMap<&str, Option<&Current>>,
+    overlay: &BTreeMap<&str, Option<&KeyVersion>>,
     range: &KeyRange,
-    each: &mut Each<'_>,
+    each: &mut KeyVisitor<'_>,
 ) -> io::Result<()> {
-    let mut over = over.iter().peekable();
+    let mut overlay = overlay.iter().peekable();
     let ended = Cell::new(false);
-    let mut emit = |key: &Key, row: &Current| {
+    let mut emit = |key: &Key, row: &KeyVersion| {
         let flow = each(key, row)?;
         ended.set(flow.is_break());
         io::Result::Ok(flow)
     };
-    history(view, NEWEST, range, &mut |key, row| {
-        while let Some((before, row)) = over.next_if(|(before, _)| **before < key.as_str()) {
+    scan_at(view, NEWEST, range, &mut |key, row| {
+        while let Some((before, row)) = overlay.next_if(|(before, _)| **before < key.as_str()) {
             if let Some(row) = row
                 && emit(&stored_key(before.as_bytes())?, row)?.is_break()
             {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        match over.next_if(|(same, _)| **same == key.as_str()) {
+        match overlay.next_if(|(same, _)| **same == key.as_str()) {
             Some((_, Some(row))) => emit(key, row),
             Some((_, None)) => Ok(ControlFlow::Continue(())),
             None => emit(key, row),
         }
     })?;
-    for (key, row) in over {
+    for (key, row) in overlay {
         if let Some(row) = row
             && (ended.get() || emit(&stored_key(key.as_bytes())?, row)?.is_break())
         {
@@ -177,34 +190,40 @@ fn merged(
     Ok(())
 }
 
-/// The rows of a range as they were at a revision, in order.
-fn history(view: &dyn View, at: Revision, range: &KeyRange, each: &mut Each<'_>) -> io::Result<()> {
+/// Visits the rows of a range at a revision, in order.
+fn scan_at(view: &dyn View, at: Revision, range: &KeyRange, each: &mut KeyVisitor<'_>) -> io::Result<()> {
     let to = range.to().map(columns::history_start);
-    versions(view, at, columns::history_start(range.from()), to.as_deref(), each)
+    scan_versions(view, at, columns::history_start(range.from()), to.as_deref(), each)
 }
 
-/// The same of a range of `kv_hist`.
-fn versions(view: &dyn View, at: Revision, from: Vec<u8>, to: Option<&[u8]>, each: &mut Each<'_>) -> io::Result<()> {
+/// Like [`scan_at`], for a range of `kv_hist` keys.
+fn scan_versions(
+    view: &dyn View,
+    at: Revision,
+    from: Vec<u8>,
+    to: Option<&[u8]>,
+    each: &mut KeyVisitor<'_>,
+) -> io::Result<()> {
     let (mut from, mut seen) = (Some(from), Vec::new());
     while let Some(start) = from.take() {
-        let mut passed = 0;
+        let mut skipped = 0;
         view.scan(Column::History, &start, to, &mut |key, row| {
-            let damaged = || record::damaged("a key of kv_hist".to_owned());
-            let (name, revision) = columns::version_of(key).ok_or_else(damaged)?;
+            let corrupt = || record::corruption_error("invalid kv_hist key".to_owned());
+            let (name, revision) = columns::parse_version_key(key).ok_or_else(corrupt)?;
             let is_older = name == seen;
             if is_older || revision > at {
-                passed += 1;
-                if passed < PASSED {
+                skipped += 1;
+                if skipped < MAX_SKIPPED_VERSIONS {
                     return Ok(ControlFlow::Continue(()));
                 }
                 let last = if is_older { Revision(0) } else { at };
                 from = Some(columns::version_key(name.to_vec(), last));
                 return Ok(ControlFlow::Break(()));
             }
-            passed = 0;
+            skipped = 0;
             name.clone_into(&mut seen);
-            match record::decode::<Option<Current>>(row)? {
-                Some(row) => each(&stored_key(&columns::unescape(name).ok_or_else(damaged)?)?, &row),
+            match record::decode::<Option<KeyVersion>>(row)? {
+                Some(row) => each(&stored_key(&columns::unescape(name).ok_or_else(corrupt)?)?, &row),
                 None => Ok(ControlFlow::Continue(())),
             }
         })?;
@@ -212,17 +231,18 @@ fn versions(view: &dyn View, at: Revision, from: Vec<u8>, to: Option<&[u8]>, eac
     Ok(())
 }
 
-/// Answers a query, or says why it cannot be answered.
-pub(crate) fn query(view: &dyn View, query: &Query) -> io::Result<Result<Page, CommandRefusal>> {
-    let state = Applying::new(view, Meta::load(view)?);
-    match state.refuses(query) {
-        Some(refusal) => Ok(Err(refusal)),
-        None => state.page(None, query, &mut Budget::default()).map(Ok),
+/// Executes a query, or returns the reason for rejecting it.
+pub(crate) fn query(view: &dyn View, query: &Query) -> io::Result<Result<Page, CommandRejection>> {
+    let state = ApplyBatch::new(view, Meta::load(view)?);
+    match state.check_query(query) {
+        Some(error) => Ok(Err(error)),
+        None => state.page(None, query, &mut PageBudget::default()).map(Ok),
     }
 }
 
-/// The page that says what one key holds: whole, unless the query asks for no documents.
-pub(crate) fn page_of_one(revision: Revision, row: Option<Outline>, query: &Query, key: &Key) -> Page {
+/// Builds the page for a single key. `row` must include its value unless the query selects no
+/// documents.
+pub(crate) fn single_key_page(revision: Revision, row: Option<KeyMeta>, query: &Query, key: &Key) -> Page {
     let mut page = Page { revision, ..Page::default() };
     let Some(row) = row else { return page };
     page.count = 1;
@@ -236,37 +256,37 @@ pub(crate) fn page_of_one(revision: Revision, row: Option<Outline>, query: &Quer
     page
 }
 
-/// What a key holds.
-pub(crate) fn present(view: &dyn View, key: &Key) -> io::Result<Option<Current>> {
-    held(view, key, NEWEST)
+/// Reads a key's current version.
+pub(crate) fn current_version(view: &dyn View, key: &Key) -> io::Result<Option<KeyVersion>> {
+    version_at(view, key, NEWEST)
 }
 
-/// What every key holds that is there, in order.
-pub(crate) fn each_present(view: &dyn View, each: &mut Each<'_>) -> io::Result<()> {
-    versions(view, NEWEST, Vec::new(), None, each)
+/// Visits the current version of every live key, in order.
+pub(crate) fn for_each_current(view: &dyn View, each: &mut KeyVisitor<'_>) -> io::Result<()> {
+    scan_versions(view, NEWEST, Vec::new(), None, each)
 }
 
-/// All keys that begin with a prefix, as of the present.
+/// Returns the current revision and all keys with a prefix.
 pub(crate) fn rows(view: &dyn View, prefix: &str) -> io::Result<(Revision, Vec<(Key, Versioned)>)> {
     let start = columns::history_start(prefix);
-    let end = columns::end_of(&start);
-    found(view, [(start, end)])
+    let end = columns::prefix_end(&start);
+    collect_ranges(view, [(start, end)])
 }
 
-/// All keys that do not begin with a prefix, as of the present.
+/// Returns the current revision and all keys without a prefix.
 pub(crate) fn rows_outside(view: &dyn View, prefix: &str) -> io::Result<(Revision, Vec<(Key, Versioned)>)> {
     let start = columns::history_start(prefix);
-    let behind = columns::end_of(&start).map(|end| (end, None));
-    found(view, [(Vec::new(), Some(start))].into_iter().chain(behind))
+    let behind = columns::prefix_end(&start).map(|end| (end, None));
+    collect_ranges(view, [(Vec::new(), Some(start))].into_iter().chain(behind))
 }
 
-fn found(
+fn collect_ranges(
     view: &dyn View,
     ranges: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>,
 ) -> io::Result<(Revision, Vec<(Key, Versioned)>)> {
     let mut found = Vec::new();
     for (from, to) in ranges {
-        versions(view, NEWEST, from, to.as_deref(), &mut |key, row| {
+        scan_versions(view, NEWEST, from, to.as_deref(), &mut |key, row| {
             found.push((key.clone(), row.versioned()));
             Ok(ControlFlow::Continue(()))
         })?;
@@ -274,41 +294,41 @@ fn found(
     Ok((Meta::revision(view)?, found))
 }
 
-/// What a key held at a revision.
-pub(crate) enum Past {
-    /// This, or nothing.
-    Held(Option<Versioned>),
-    /// The oldest revision that can still be read.
+/// The result of reading a key at an earlier revision.
+pub(crate) enum HistoricalRead {
+    /// The key's value, or `None` if it did not exist.
+    Value(Option<Versioned>),
+    /// The revision is compacted. Holds the oldest readable revision.
     Compacted(Revision),
 }
 
-/// Looks up what a key held at a revision.
-pub(crate) fn at(view: &dyn View, key: &Key, revision: Revision) -> io::Result<Past> {
+/// Reads a key at a revision.
+pub(crate) fn read_at(view: &dyn View, key: &Key, revision: Revision) -> io::Result<HistoricalRead> {
     let oldest = Meta::load(view)?.compacted;
     if revision < oldest {
-        return Ok(Past::Compacted(oldest));
+        return Ok(HistoricalRead::Compacted(oldest));
     }
-    Ok(Past::Held(held(view, key, revision)?.as_ref().map(Current::versioned)))
+    Ok(HistoricalRead::Value(version_at(view, key, revision)?.as_ref().map(KeyVersion::versioned)))
 }
 
-fn held(view: &dyn View, key: &Key, revision: Revision) -> io::Result<Option<Current>> {
+fn version_at(view: &dyn View, key: &Key, revision: Revision) -> io::Result<Option<KeyVersion>> {
     let row = view.version(&columns::history_key(key.as_str(), revision))?;
     row.map_or(Ok(None), |row| record::decode(&row))
 }
 
-/// Why changes cannot be replayed.
+/// The result of replaying changes.
 pub(crate) enum Replay {
-    /// By revision, at least one if there is any.
+    /// The updates by revision, with at least one if any exist.
     Updates(Vec<Update>),
-    /// The oldest revision that can still be replayed from.
+    /// The revision is compacted. Holds the oldest revision from which replay is possible.
     Compacted(Revision),
 }
 
-/// An operation, its revision, and that of what was there before, if its row says it.
-type Done = (Revision, Operation, Option<Revision>);
+/// A revision, one of its operations, and the previous revision if the row has one.
+type ReplayedOp = (Revision, RevisionOp, Option<Revision>);
 
-/// What happened after a revision, of whole revisions, until it comes to `limit` bytes; with what was there before, where a watch that
-/// wants to know it wants the event.
+/// Returns the complete revisions after `after`, until they total `limit` bytes. Events that match
+/// `previous` include their previous values.
 pub(crate) fn replay(
     view: &dyn View,
     after: Revision,
@@ -319,50 +339,52 @@ pub(crate) fn replay(
     if after < meta.compacted {
         return Ok(Replay::Compacted(meta.compacted));
     }
-    let mut operations: Vec<Done> = Vec::new();
+    let mut operations: Vec<ReplayedOp> = Vec::new();
     let from = columns::revision_key(Revision(after.0.saturating_add(1)), 0);
     let mut revisions = Vec::new();
     let mut size = 0;
     view.scan(Column::Revisions, &from, None, &mut |key, row| {
-        let (revision, _) = columns::revision_of(key).ok_or_else(|| record::damaged("a key of kv_rev".to_owned()))?;
+        let (revision, _) = columns::parse_revision_key(key)
+            .ok_or_else(|| record::corruption_error("invalid kv_rev key".to_owned()))?;
         if let Some((last, ..)) = operations.last()
             && *last != revision
         {
-            let whole = update(view, *last, std::mem::take(&mut operations), previous)?;
-            size += whole.events.iter().map(Event::weight).sum::<usize>();
-            revisions.push(whole);
+            let complete = build_update(view, *last, std::mem::take(&mut operations), previous)?;
+            size += complete.events.iter().map(Event::weight).sum::<usize>();
+            revisions.push(complete);
             if size >= limit {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        let (operation, before) = Operation::read(row)?;
+        let (operation, before) = RevisionOp::read(row)?;
         if !(operation.deleted && mutants::is(Mutant::DeletionUnwatched)) {
             operations.push((revision, operation, before));
         }
         Ok(ControlFlow::Continue(()))
     })?;
     if let Some((last, ..)) = operations.last() {
-        revisions.push(update(view, *last, operations, previous)?);
+        revisions.push(build_update(view, *last, operations, previous)?);
     }
     Ok(Replay::Updates(revisions))
 }
 
-fn update(
+fn build_update(
     view: &dyn View,
     revision: Revision,
-    operations: Vec<Done>,
+    operations: Vec<ReplayedOp>,
     previous: Option<&WatchSpec>,
 ) -> io::Result<Update> {
     let (mut events, mut bytes) = (Vec::with_capacity(operations.len()), 0);
-    for (_, Operation { key, .. }, before) in operations {
-        let now = version(view, &key, revision)?.map(|row| row.row(&key));
+    for (_, RevisionOp { key, .. }, before) in operations {
+        let now = exact_version(view, &key, revision)?.map(|row| row.row(&key));
         let mut event = Event { key, now, before: None };
-        // What is larger than any frame is not delivered, so the rest need not be read: it may be more than there is memory.
-        if bytes <= cap::APPEND && previous.is_some_and(|spec| spec.wants(&event)) {
+        // An update larger than a frame is never delivered, so skip the remaining values, which may
+        // not fit in memory.
+        if bytes <= cap::APPEND && previous.is_some_and(|spec| spec.matches(&event)) {
             let before = match before {
                 Some(Revision(0)) => None,
-                Some(before) => version(view, &event.key, before)?,
-                None => held(view, &event.key, Revision(revision.0 - 1))?,
+                Some(before) => exact_version(view, &event.key, before)?,
+                None => version_at(view, &event.key, Revision(revision.0 - 1))?,
             };
             bytes += before.as_ref().map_or(0, |row| row.value.len());
             event.before = before.map(|row| row.row(&event.key));
@@ -372,22 +394,23 @@ fn update(
     Ok(Update { revision, events })
 }
 
-/// What a revision made of a key.
-fn version(view: &dyn View, key: &Key, revision: Revision) -> io::Result<Option<Current>> {
+/// Reads the version that a revision wrote to a key.
+fn exact_version(view: &dyn View, key: &Key, revision: Revision) -> io::Result<Option<KeyVersion>> {
     let row = view.get(Column::History, &columns::history_key(key.as_str(), revision))?;
-    record::decode(&row.ok_or_else(|| record::damaged(format!("{key} has no revision {revision}")))?)
+    record::decode(&row.ok_or_else(|| record::corruption_error(format!("{key} has no revision {revision}")))?)
 }
 
-/// Checks that no revision is missing: a batch that was lost while a later one was kept leaves a gap.
+/// Checks that no revision is missing. A gap means that a batch was lost while a later one
+/// survived.
 pub(crate) fn check(view: &dyn View) -> io::Result<Meta> {
     let meta = Meta::load(view)?;
     let mut last = meta.compacted;
     let from = columns::revision_key(Revision(last.0 + 1), 0);
     view.scan(Column::Revisions, &from, None, &mut |key, _| {
-        let (revision, place) =
-            columns::revision_of(key).ok_or_else(|| record::damaged("a key of kv_rev".to_owned()))?;
-        if revision != last && (revision.0 != last.0 + 1 || place != 0) {
-            return Err(record::damaged(format!("revision {} is missing", last.0 + 1)));
+        let (revision, position) = columns::parse_revision_key(key)
+            .ok_or_else(|| record::corruption_error("invalid kv_rev key".to_owned()))?;
+        if revision != last && (revision.0 != last.0 + 1 || position != 0) {
+            return Err(record::corruption_error(format!("revision {} is missing", last.0 + 1)));
         }
         last = revision;
         Ok(ControlFlow::Continue(()))
@@ -395,6 +418,9 @@ pub(crate) fn check(view: &dyn View) -> io::Result<Meta> {
     if last == meta.revision {
         Ok(meta)
     } else {
-        Err(record::damaged(format!("the state is at revision {}, its history at {last}", meta.revision)))
+        Err(record::corruption_error(format!(
+            "the state is at revision {}, but its history ends at {last}",
+            meta.revision
+        )))
     }
 }

@@ -1,10 +1,10 @@
-//! The state machine on rows in memory.
+//! Tests of the state machine on in-memory storage.
 
 #![allow(
     clippy::unwrap_used,
-    reason = "a test that cannot go on has failed; clippy does not know all of this for tests"
+    reason = "panicking fails the test, and clippy does not recognise all of this module as test code"
 )]
-#![cfg_attr(not(test), allow(dead_code, unused_imports, reason = "`make fuzz` needs a part of it"))]
+#![cfg_attr(not(test), allow(dead_code, unused_imports, reason = "`make fuzz` uses part of this module"))]
 
 use std::ops::ControlFlow;
 
@@ -16,23 +16,23 @@ use quorate_proto::{
 use super::*;
 use crate::{
     record::{Entry, LogId},
-    storage::{Engine, Memory, look},
+    storage::{Engine, MemoryEngine, with_view},
 };
 
 pub(crate) mod differential;
 mod limits;
 mod reference;
 
-/// A machine on rows in memory.
+/// A state machine on in-memory storage.
 #[derive(Default)]
-struct Machine {
-    rows: Memory,
+struct TestMachine {
+    rows: MemoryEngine,
     index: u64,
     limit: Option<u64>,
-    cache: Option<Cache>,
+    cache: Option<ApplyCache>,
 }
 
-impl Machine {
+impl TestMachine {
     /// Applies transactions as one batch.
     fn apply(&mut self, txns: &[(u128, Txn)]) -> Vec<Outcome> {
         let command = |(request, txn): &(u128, Txn)| Command::Apply { request: RequestId(*request), txn: txn.clone() };
@@ -47,28 +47,28 @@ impl Machine {
 
     /// Applies commands as one batch.
     fn execute(&mut self, commands: &[Command]) -> Vec<CommandOutcome> {
-        let limit = self.limit.unwrap_or(ANSWERS);
+        let limit = self.limit.unwrap_or(MAX_OUTCOMES);
         let outcomes = apply(&self.rows, &mut self.cache, self.index, commands, limit);
         self.index += commands.len() as u64;
         outcomes
     }
 
-    fn one(&mut self, request: u128, txn: Txn) -> Outcome {
+    fn apply_one(&mut self, request: u128, txn: Txn) -> Outcome {
         self.apply(&[(request, txn)]).remove(0)
     }
 
     fn meta(&self) -> Meta {
-        look(&self.rows, |view| check(view)).unwrap()
+        with_view(&self.rows, |view| check(view)).unwrap()
     }
 
     fn names(&self) -> Vec<(String, u64, u64)> {
-        let (_, rows) = look(&self.rows, |view| rows(view, "/core/pods/")).unwrap();
+        let (_, rows) = with_view(&self.rows, |view| rows(view, "/core/pods/")).unwrap();
         let row = |(key, row): (Key, Versioned)| (key.name().to_owned(), row.created.0, row.modified.0);
         rows.into_iter().map(row).collect()
     }
 
     fn replayed(&self, after: u64, limit: usize) -> Vec<(u64, String, bool)> {
-        match look(&self.rows, |view| replay(view, Revision(after), limit, None)).unwrap() {
+        match with_view(&self.rows, |view| replay(view, Revision(after), limit, None)).unwrap() {
             Replay::Updates(revisions) => revisions
                 .iter()
                 .flat_map(|update| update.changes())
@@ -79,43 +79,44 @@ impl Machine {
     }
 }
 
-/// Applies commands as one batch, from an entry of the log on: the same batch whatever of the state is in memory.
+/// Applies commands as one batch starting at log index `index`, and asserts that a warm and a cold
+/// cache produce the same batch.
 fn apply(
     rows: &dyn Engine,
-    cache: &mut Option<Cache>,
+    cache: &mut Option<ApplyCache>,
     index: u64,
     commands: &[Command],
     limit: u64,
 ) -> Vec<CommandOutcome> {
-    let (mut kept, (mut applied, outcomes)) = look(rows, |view| {
+    let (mut retained, (mut applied, outcomes)) = with_view(rows, |view| {
         let meta = Meta::load(view)?;
-        let fresh = Cache::load(view, &meta)?;
-        let kept = cache.take().map_or_else(|| Cache::load(view, &meta), Ok)?;
-        let read = run(Applying::new(view, meta.clone()).with(&fresh), index, commands, limit)?;
-        let done = run(Applying::new(view, meta).with(&kept), index, commands, limit)?;
+        let fresh = ApplyCache::load(view, &meta)?;
+        let retained = cache.take().map_or_else(|| ApplyCache::load(view, &meta), Ok)?;
+        let read = run(ApplyBatch::new(view, meta.clone()).with_cache(&fresh), index, commands, limit)?;
+        let done = run(ApplyBatch::new(view, meta).with_cache(&retained), index, commands, limit)?;
         assert_eq!((&done.0.batch.ops, &done.1), (&read.0.batch.ops, &read.1));
-        Ok((kept, done))
+        Ok((retained, done))
     })
     .unwrap();
-    kept.write(rows, &mut applied).unwrap();
-    *cache = Some(kept);
+    retained.write(rows, &mut applied).unwrap();
+    *cache = Some(retained);
     outcomes
 }
 
 fn run(
-    mut applying: Applying<'_>,
+    mut apply_batch: ApplyBatch<'_>,
     index: u64,
     commands: &[Command],
     limit: u64,
-) -> std::io::Result<(Applied, Vec<CommandOutcome>)> {
-    applying.limit = limit;
+) -> std::io::Result<(ApplyResult, Vec<CommandOutcome>)> {
+    apply_batch.limit = limit;
     let mut outcomes = Vec::new();
     for (offset, command) in commands.iter().enumerate() {
         let id = LogId { term: 1, node: NodeId(1), index: index + offset as u64 };
         let entry = Entry { id, body: Body::Command(record::encode(command)?) };
-        outcomes.extend(applying.apply(&entry)?);
+        outcomes.extend(apply_batch.apply(&entry)?);
     }
-    Ok((applying.finish()?, outcomes))
+    Ok((apply_batch.finish()?, outcomes))
 }
 
 fn pod(name: &str) -> Key {
@@ -127,28 +128,29 @@ fn text(text: &'static str) -> Document {
 }
 
 #[test]
-fn a_transaction_takes_one_revision_and_is_seen_whole() {
-    let mut machine = Machine::default();
+fn transaction_is_atomic_and_takes_one_revision() {
+    let mut machine = TestMachine::default();
     let both = Txn::new().put(pod("a"), text("1")).put(pod("b"), text("1"));
-    assert_eq!(machine.one(1, both), Outcome::Applied(Revision(1)));
+    assert_eq!(machine.apply_one(1, both), Outcome::Applied(Revision(1)));
     let change = Txn::new().put(pod("a"), text("2")).delete(pod("b")).put(pod("c"), text("2"));
-    assert_eq!(machine.one(2, change), Outcome::Applied(Revision(2)));
+    assert_eq!(machine.apply_one(2, change), Outcome::Applied(Revision(2)));
     assert_eq!(machine.names(), [("a".to_owned(), 1, 2), ("c".to_owned(), 2, 2)]);
     let seen = [(1, "a", true), (1, "b", true), (2, "a", true), (2, "b", false), (2, "c", true)];
     assert_eq!(machine.replayed(0, usize::MAX), seen.map(|(revision, name, put)| (revision, name.to_owned(), put)));
 }
 
 #[test]
-fn a_key_is_looked_up_as_it_was_at_a_revision() {
-    let mut machine = Machine::default();
-    machine.one(1, Txn::new().put(pod("a"), text("1")).put(pod("ab"), text("other")));
-    machine.one(2, Txn::new().put(pod("b"), text("2")));
-    machine.one(3, Txn::new().put(pod("a"), text("3")));
-    machine.one(4, Txn::new().delete(pod("a")));
-    let at = |name: &str, revision| match look(&machine.rows, |view| at(view, &pod(name), Revision(revision))).unwrap()
+fn key_is_readable_at_earlier_revisions() {
+    let mut machine = TestMachine::default();
+    machine.apply_one(1, Txn::new().put(pod("a"), text("1")).put(pod("ab"), text("other")));
+    machine.apply_one(2, Txn::new().put(pod("b"), text("2")));
+    machine.apply_one(3, Txn::new().put(pod("a"), text("3")));
+    machine.apply_one(4, Txn::new().delete(pod("a")));
+    let at = |name: &str, revision| match with_view(&machine.rows, |view| read_at(view, &pod(name), Revision(revision)))
+        .unwrap()
     {
-        Past::Held(held) => held.map(|held| (held.document, held.created.0, held.modified.0)),
-        Past::Compacted(oldest) => panic!("compacted up to {oldest}"),
+        HistoricalRead::Value(value) => value.map(|value| (value.document, value.created.0, value.modified.0)),
+        HistoricalRead::Compacted(oldest) => panic!("compacted up to {oldest}"),
     };
     let seen = [0, 1, 2, 3, 4].map(|revision| at("a", revision));
     assert_eq!(seen, [None, Some((text("1"), 1, 1)), Some((text("1"), 1, 1)), Some((text("3"), 1, 3)), None]);
@@ -157,7 +159,7 @@ fn a_key_is_looked_up_as_it_was_at_a_revision() {
 
 #[test]
 fn entries_of_one_batch_see_each_other() {
-    let mut machine = Machine::default();
+    let mut machine = TestMachine::default();
     let create = Txn::new().create(pod("a"), text("1"));
     let update = Txn::new().update(pod("a"), Revision(1), text("2"));
     let outcomes = machine.apply(&[(1, create.clone()), (2, create.clone()), (3, update), (1, create)]);
@@ -170,33 +172,36 @@ fn entries_of_one_batch_see_each_other() {
 }
 
 #[test]
-fn what_changes_nothing_takes_no_revision() {
-    let mut machine = Machine::default();
-    machine.one(1, Txn::new().put(pod("a"), text("1")));
-    assert_eq!(machine.one(2, Txn::new().delete(pod("b"))), Outcome::Applied(Revision(1)));
-    assert_eq!(machine.one(3, Txn::new().put(pod("b"), text("1")).delete(pod("b"))), Outcome::Applied(Revision(1)));
+fn no_op_transaction_takes_no_revision() {
+    let mut machine = TestMachine::default();
+    machine.apply_one(1, Txn::new().put(pod("a"), text("1")));
+    assert_eq!(machine.apply_one(2, Txn::new().delete(pod("b"))), Outcome::Applied(Revision(1)));
+    assert_eq!(
+        machine.apply_one(3, Txn::new().put(pod("b"), text("1")).delete(pod("b"))),
+        Outcome::Applied(Revision(1))
+    );
     assert_eq!(machine.meta().revision, Revision(1));
 }
 
 #[test]
-fn a_key_written_twice_in_one_transaction_changes_once() {
-    let mut machine = Machine::default();
-    machine.one(1, Txn::new().put(pod("a"), text("1")).put(pod("b"), text("1")).put(pod("a"), text("2")));
+fn two_writes_to_a_key_form_one_change() {
+    let mut machine = TestMachine::default();
+    machine.apply_one(1, Txn::new().put(pod("a"), text("1")).put(pod("b"), text("1")).put(pod("a"), text("2")));
     let seen = [(1, "a", true), (1, "b", true)];
     assert_eq!(machine.replayed(0, usize::MAX), seen.map(|(revision, name, put)| (revision, name.to_owned(), put)));
 }
 
 #[test]
-fn a_retry_is_answered_as_its_first_try_until_enough_others_came_after() {
-    let mut machine = Machine { limit: Some(3), ..Machine::default() };
-    let first = machine.one(1, Txn::new().put(pod("a"), text("1")));
+fn retry_returns_first_outcome_until_evicted() {
+    let mut machine = TestMachine { limit: Some(3), ..TestMachine::default() };
+    let first = machine.apply_one(1, Txn::new().put(pod("a"), text("1")));
     for request in 2..=3 {
-        machine.one(request, Txn::new().put(pod("b"), text("1")));
+        machine.apply_one(request, Txn::new().put(pod("b"), text("1")));
     }
-    assert_eq!(machine.one(1, Txn::new().put(pod("a"), text("2"))), first);
-    machine.one(4, Txn::new().put(pod("b"), text("1")));
-    assert_eq!(machine.one(1, Txn::new().put(pod("a"), text("2"))), Outcome::Applied(Revision(5)));
-    let kept = look(&machine.rows, |view| {
+    assert_eq!(machine.apply_one(1, Txn::new().put(pod("a"), text("2"))), first);
+    machine.apply_one(4, Txn::new().put(pod("b"), text("1")));
+    assert_eq!(machine.apply_one(1, Txn::new().put(pod("a"), text("2"))), Outcome::Applied(Revision(5)));
+    let retained = with_view(&machine.rows, |view| {
         let mut count = 0;
         view.scan(Column::Dedup, &[], None, &mut |_, _| {
             count += 1;
@@ -204,19 +209,19 @@ fn a_retry_is_answered_as_its_first_try_until_enough_others_came_after() {
         })?;
         Ok(count)
     });
-    assert_eq!(kept.unwrap(), 3, "a row for each that was applied alone");
+    assert_eq!(retained.unwrap(), 3, "one row per request that was applied in its own batch");
 }
 
 #[test]
-fn a_request_is_forgotten_at_the_same_entry_whichever_batches_nodes_apply() {
+fn eviction_does_not_depend_on_batching() {
     let put = |request: u128| Command::Apply { request: RequestId(request), txn: Txn::new().put(pod("a"), text("1")) };
     let revisions = |batches: &[&[u128]]| {
-        let mut machine = Machine { limit: Some(2), ..Machine::default() };
+        let mut machine = TestMachine { limit: Some(2), ..TestMachine::default() };
         let outcomes =
             batches.iter().flat_map(|batch| machine.execute(&batch.iter().copied().map(put).collect::<Vec<_>>()));
         (outcomes.collect::<Vec<_>>(), machine.meta().hash)
     };
-    // The third request pushes the first one out, which then comes again.
+    // The third request evicts the first, which is then retried.
     let apart = revisions(&[&[1, 2], &[3], &[1]]);
     for batches in [&[&[1, 2][..], &[3, 1]][..], &[&[1, 2, 3], &[1]], &[&[1, 2, 3, 1]], &[&[1], &[2, 3, 1]]] {
         assert_eq!(revisions(batches), apart, "{batches:?}");
@@ -224,52 +229,54 @@ fn a_request_is_forgotten_at_the_same_entry_whichever_batches_nodes_apply() {
 }
 
 #[test]
-fn what_may_have_been_done_and_forgotten_is_not_done_whichever_batches_nodes_apply() {
-    // Requests, and how many had been answered when each was tried first. Two answers are kept.
+fn possibly_evicted_request_is_never_executed() {
+    // Each request with the number that had completed at its first attempt. Two outcomes are
+    // retained.
     let tried: [(u128, u64); 6] = [(1, 0), (2, 0), (3, 2), (1, 0), (4, 1), (5, 0)];
-    let entry = |(index, (request, answered))| {
+    let entry = |(index, (request, completed))| {
         let command = Command::Apply { request: RequestId(request), txn: Txn::new().put(pod("a"), text("1")) };
-        let command = record::since(answered, &record::encode(&command).unwrap());
+        let command = record::with_dedup_position(completed, &record::encode(&command).unwrap());
         Entry { id: LogId { term: 1, node: NodeId(1), index }, body: Body::Command(command) }
     };
     for sizes in [&[6][..], &[1; 6], &[3, 3], &[2, 4], &[4, 2]] {
-        let (rows, mut entries, mut done) = (Memory::new(), (0..).zip(tried).map(entry), Vec::new());
+        let (rows, mut entries, mut done) = (MemoryEngine::new(), (0..).zip(tried).map(entry), Vec::new());
         for size in sizes {
             let entries: Vec<_> = entries.by_ref().take(*size).collect();
-            let batch = look(&rows, |view| {
+            let batch = with_view(&rows, |view| {
                 let meta = Meta::load(view)?;
-                let cache = Cache::load(view, &meta)?;
-                let mut applying = Applying::new(view, meta).with(&cache);
-                applying.limit = 2;
+                let cache = ApplyCache::load(view, &meta)?;
+                let mut apply_batch = ApplyBatch::new(view, meta).with_cache(&cache);
+                apply_batch.limit = 2;
                 for entry in &entries {
-                    done.push(applying.apply(entry)?.is_some());
+                    done.push(apply_batch.apply(entry)?.is_some());
                 }
-                Ok(applying.finish()?.batch)
+                Ok(apply_batch.finish()?.batch)
             });
             rows.apply(batch.unwrap()).unwrap();
         }
-        // The last one was never done, but nobody can know that; of the one before it would still be known.
+        // The last request never ran, but that cannot be proven. The outcome of the one before it
+        // would still be retained.
         assert_eq!(done, [true, true, true, false, true, false], "{sizes:?}");
     }
 }
 
 #[test]
-fn a_replay_in_pieces_keeps_revisions_whole() {
-    let mut machine = Machine::default();
+fn chunked_replay_never_splits_a_revision() {
+    let mut machine = TestMachine::default();
     for request in 1..=5 {
-        machine.one(request, Txn::new().put(pod("a"), text("1")).put(pod("b"), text("1")));
+        machine.apply_one(request, Txn::new().put(pod("a"), text("1")).put(pod("b"), text("1")));
     }
-    let piece = machine.replayed(1, 1);
-    assert_eq!(piece.iter().map(|(revision, ..)| *revision).collect::<Vec<_>>(), [2, 2]);
+    let chunk = machine.replayed(1, 1);
+    assert_eq!(chunk.iter().map(|(revision, ..)| *revision).collect::<Vec<_>>(), [2, 2]);
     assert!(machine.replayed(5, 1).is_empty());
 }
 
 #[test]
-fn equal_histories_have_equal_hashes_and_others_have_not() {
+fn hashes_match_only_for_equal_histories() {
     let history = |last: &'static str| {
-        let mut machine = Machine::default();
-        machine.one(1, Txn::new().put(pod("a"), text("1")));
-        machine.one(2, Txn::new().put(pod("a"), text(last)));
+        let mut machine = TestMachine::default();
+        machine.apply_one(1, Txn::new().put(pod("a"), text("1")));
+        machine.apply_one(2, Txn::new().put(pod("a"), text(last)));
         machine.meta().hash
     };
     assert_eq!(history("2"), history("2"));
@@ -277,27 +284,27 @@ fn equal_histories_have_equal_hashes_and_others_have_not() {
 }
 
 #[test]
-fn a_revision_that_is_missing_is_noticed() {
+fn missing_revision_is_detected() {
     for (from, to) in [(2, 3), (1, 2), (3, 4)] {
-        let mut machine = Machine::default();
+        let mut machine = TestMachine::default();
         for request in 1..=3 {
-            machine.one(request, Txn::new().put(pod("a"), text("1")));
+            machine.apply_one(request, Txn::new().put(pod("a"), text("1")));
         }
         let mut hole = Batch::default();
         let key = |revision| columns::revision_key(Revision(revision), 0);
         hole.delete_range(Column::Revisions, key(from), key(to));
         machine.rows.apply(hole).unwrap();
-        assert!(look(&machine.rows, |view| check(view)).is_err(), "revision {from}");
+        assert!(with_view(&machine.rows, |view| check(view)).is_err(), "revision {from}");
     }
 }
 
 #[test]
-fn a_power_cut_takes_only_what_was_not_synced() {
-    let mut machine = Machine::default();
-    machine.one(1, Txn::new().put(pod("a"), text("1")));
-    machine.rows.settle().unwrap();
-    machine.one(2, Txn::new().put(pod("b"), text("1")));
-    let machine = Machine { rows: machine.rows.crash(), ..Machine::default() };
+fn power_loss_drops_only_unpersisted_changes() {
+    let mut machine = TestMachine::default();
+    machine.apply_one(1, Txn::new().put(pod("a"), text("1")));
+    machine.rows.persist_state().unwrap();
+    machine.apply_one(2, Txn::new().put(pod("b"), text("1")));
+    let machine = TestMachine { rows: machine.rows.crash(), ..TestMachine::default() };
     assert_eq!(machine.names(), [("a".to_owned(), 1, 1)]);
     assert_eq!(machine.meta().revision, Revision(1));
 }

@@ -1,7 +1,9 @@
-//! What a transaction comes to, before it takes its revision.
+//! A transaction's write set, before it is committed as a revision.
 //!
-//! Invariant: a key that is written twice is one change: the last write, at the place of the first. Of what was there before, no more is in
-//! memory than [`RECENT`] bytes, however much a transaction deletes or replaces: every node would fall over it, and again when it starts.
+//! Invariant: two writes to a key form one change, with the value of the last and the position of
+//! the first. At most [`MAX_RECENT_BYTES`] bytes of previous values are held in memory, however
+//! much a transaction deletes or replaces. Otherwise every node could run out of memory, and again
+//! on each restart.
 
 use std::{collections::BTreeMap, io};
 
@@ -11,37 +13,37 @@ use quorate_proto::kv::{
     txn::{Document, Revision},
 };
 
-use super::{Applying, Current, Outline, RECENT};
+use super::{ApplyBatch, KeyMeta, KeyVersion, MAX_RECENT_BYTES};
 use crate::testing::mutants::{self, Mutant};
 
 /// The writes of one transaction.
-pub(super) struct Draft {
+pub(super) struct WriteSet {
     revision: Revision,
-    /// What is written, and what was there before the transaction.
-    order: Vec<(Key, Before)>,
-    /// Bytes of the documents in `order`.
-    held: usize,
-    pub(super) after: BTreeMap<Key, Option<Current>>,
+    /// The written keys in order, with their state before the transaction.
+    order: Vec<(Key, PreviousState)>,
+    /// Total size of the documents in `order`, in bytes.
+    held_bytes: usize,
+    pub(super) after: BTreeMap<Key, Option<KeyVersion>>,
 }
 
-/// What was there before a transaction.
-pub(super) enum Before {
-    Known(Option<Outline>),
-    /// It is read again when its turn comes.
+/// A key's state before the transaction.
+pub(super) enum PreviousState {
+    Known(Option<KeyMeta>),
+    /// Not held in memory, and read again at commit.
     Unread,
 }
 
-/// What a transaction makes of a key.
-pub(super) struct Change {
+/// A transaction's change to one key.
+pub(super) struct KeyChange {
     pub(super) key: Key,
-    pub(super) before: Before,
-    pub(super) next: Option<Current>,
+    pub(super) before: PreviousState,
+    pub(super) next: Option<KeyVersion>,
 }
 
-impl Current {
-    /// What a key is once a revision has written a document to it.
-    pub(super) fn written(
-        before: Option<&Outline>,
+impl KeyVersion {
+    /// Returns the version that results from writing `document` at `revision`.
+    pub(super) fn after_put(
+        before: Option<&KeyMeta>,
         revision: Revision,
         document: &Document,
         lease: Option<LeaseId>,
@@ -56,67 +58,67 @@ impl Current {
     }
 }
 
-impl Draft {
+impl WriteSet {
     pub(super) const fn new(revision: Revision) -> Self {
-        Self { revision, order: Vec::new(), held: 0, after: BTreeMap::new() }
+        Self { revision, order: Vec::new(), held_bytes: 0, after: BTreeMap::new() }
     }
 
     /// Creates or replaces a key.
     pub(super) fn put(
         &mut self,
-        state: &Applying<'_>,
+        state: &ApplyBatch<'_>,
         key: &Key,
         document: &Document,
         lease: Option<LeaseId>,
     ) -> io::Result<()> {
-        let before = self.outline(state, key)?;
-        let next = Current::written(before.as_ref(), self.revision, document, lease);
+        let before = self.key_meta(state, key)?;
+        let next = KeyVersion::after_put(before.as_ref(), self.revision, document, lease);
         self.set(key, before, Some(next));
         Ok(())
     }
 
     /// Deletes a key.
-    pub(super) fn delete(&mut self, state: &Applying<'_>, key: &Key) -> io::Result<()> {
-        let before = self.outline(state, key)?;
+    pub(super) fn delete(&mut self, state: &ApplyBatch<'_>, key: &Key) -> io::Result<()> {
+        let before = self.key_meta(state, key)?;
         self.set(key, before, None);
         Ok(())
     }
 
-    /// The revision, and what becomes of each key, in the order of the transaction.
-    pub(super) fn changed(mut self) -> (Revision, Vec<Change>) {
-        let change = |(key, before): (Key, Before)| {
+    /// Returns the revision and the changes, in transaction order.
+    pub(super) fn into_changes(mut self) -> (Revision, Vec<KeyChange>) {
+        let change = |(key, before): (Key, PreviousState)| {
             let next = self.after.remove(&key).flatten();
-            Change { key, before, next }
+            KeyChange { key, before, next }
         };
         (self.revision, self.order.into_iter().map(change).collect())
     }
 
-    /// What a key is after the writes so far.
-    pub(super) fn current(&self, state: &Applying<'_>, key: &Key) -> io::Result<Option<Current>> {
+    /// Returns a key's version after the writes so far.
+    pub(super) fn current(&self, state: &ApplyBatch<'_>, key: &Key) -> io::Result<Option<KeyVersion>> {
         match self.after.get(key) {
             Some(row) => Ok(row.clone()),
             None => state.current(key),
         }
     }
 
-    /// The same, without its value if that is not in memory.
-    pub(super) fn outline(&self, state: &Applying<'_>, key: &Key) -> io::Result<Option<Outline>> {
+    /// Like [`Self::current`], but with the value only if it is in memory.
+    pub(super) fn key_meta(&self, state: &ApplyBatch<'_>, key: &Key) -> io::Result<Option<KeyMeta>> {
         match self.after.get(key) {
-            Some(row) => Ok(row.clone().map(Outline::from)),
-            None => state.outline(key),
+            Some(row) => Ok(row.clone().map(KeyMeta::from)),
+            None => state.key_meta(key),
         }
     }
 
-    fn set(&mut self, key: &Key, before: Option<Outline>, next: Option<Current>) {
+    fn set(&mut self, key: &Key, before: Option<KeyMeta>, next: Option<KeyVersion>) {
         if self.after.insert(key.clone(), next).is_some() {
             return;
         }
-        let held = self.held + before.as_ref().map_or(0, Outline::held);
-        let before = if held <= RECENT {
-            self.held = held;
-            Before::Known(before)
+        let held = self.held_bytes + before.as_ref().map_or(0, KeyMeta::resident_bytes);
+        let before = if held <= MAX_RECENT_BYTES {
+            self.held_bytes = held;
+            PreviousState::Known(before)
         } else {
-            Before::Unread
+            PreviousState::Unread
         };
         self.order.push((key.clone(), before));
     }
@@ -129,36 +131,36 @@ mod tests {
         mvcc::Meta,
         record,
         storage::{
-            Batch, Engine as _, Memory,
+            Batch, Engine as _, MemoryEngine,
             columns::{self, Column},
-            look,
+            with_view,
         },
     };
 
     #[test]
-    fn what_a_transaction_deletes_is_not_in_memory_all_at_once() {
-        let (memory, mut rows) = (Memory::new(), Batch::default());
+    fn previous_values_in_memory_are_bounded() {
+        let (memory, mut rows) = (MemoryEngine::new(), Batch::default());
         let key = |number: usize| Key::new("", "pods", Some("default"), &number.to_string()).unwrap();
-        let sizes = [RECENT / 2, RECENT / 2, RECENT / 2, 1, 0];
+        let sizes = [MAX_RECENT_BYTES / 2, MAX_RECENT_BYTES / 2, MAX_RECENT_BYTES / 2, 1, 0];
         for (number, size) in sizes.into_iter().enumerate() {
             let value = vec![b'x'; size].into();
-            let row = Current { created: Revision(1), modified: Revision(1), version: 1, lease: 0, value };
+            let row = KeyVersion { created: Revision(1), modified: Revision(1), version: 1, lease: 0, value };
             let version = columns::history_key(key(number).as_str(), row.modified);
             rows.put(Column::History, version, record::encode(&Some(row)).unwrap());
         }
         memory.apply(rows).unwrap();
-        let held = look(&memory, |view| {
-            let (state, mut draft) = (Applying::new(view, Meta::default()), Draft::new(Revision(2)));
+        let held = with_view(&memory, |view| {
+            let (state, mut write_set) = (ApplyBatch::new(view, Meta::default()), WriteSet::new(Revision(2)));
             for number in 0..sizes.len() {
-                assert!(state.outline(&key(number))?.is_some());
-                draft.delete(&state, &key(number))?;
+                assert!(state.key_meta(&key(number))?.is_some());
+                write_set.delete(&state, &key(number))?;
             }
-            let size = |change: Change| match change.before {
-                Before::Known(before) => before.map(|row| row.size),
-                Before::Unread => None,
+            let size = |change: KeyChange| match change.before {
+                PreviousState::Known(before) => before.map(|row| row.size),
+                PreviousState::Unread => None,
             };
-            Ok(draft.changed().1.into_iter().map(size).collect::<Vec<_>>())
+            Ok(write_set.into_changes().1.into_iter().map(size).collect::<Vec<_>>())
         });
-        assert_eq!(held.unwrap(), [Some(RECENT / 2), Some(RECENT / 2), None, None, Some(0)]);
+        assert_eq!(held.unwrap(), [Some(MAX_RECENT_BYTES / 2), Some(MAX_RECENT_BYTES / 2), None, None, Some(0)]);
     }
 }

@@ -1,13 +1,17 @@
-//! What makes a node the only member of its group, whatever was before: a group begins from a state that is there already.
+//! Force-new-cluster: makes a node the only member of a Raft group that starts from existing state.
 //!
-//! openraft has no such step. The rows say what such a group would have come to by itself: all entries up to one are in the state and no
-//! longer in the log, and the membership as of that entry is this node.
+//! openraft has no such operation, so this module writes the rows that such a group would have
+//! produced: all entries up to a given one are applied and purged, and the membership at that entry
+//! is this node.
 //!
-//! The state may lack what its clients have seen. If it used those revisions again, a watch that goes on from one would miss what is new, and a
-//! compare with one might hold for what nobody has looked at. So it goes on much later, and all before is compacted. How much later depends on
-//! the node: where two survivors of one group went on by mistake, neither has revisions that clients of the other have seen.
+//! The state may lack revisions that clients have seen. If those were reused, a resumed watch would
+//! miss events, and a compare could succeed against a value that the client never read. The
+//! revision is therefore bumped far ahead, and all earlier history is compacted. The size of the
+//! bump depends on the node ID, so two members that are mistakenly recovered independently do not
+//! use each other's revisions.
 //!
-//! Invariant: the rows are written in one batch with the state they speak of, or before anybody sees it.
+//! Invariant: the rows are written in the same batch as the state they describe, or before that
+//! state becomes visible.
 
 use std::io;
 
@@ -23,53 +27,56 @@ use crate::{
     },
 };
 
-/// The rows of `sm_meta` that belong to the members, not to the state.
-pub(crate) const OF_MEMBERS: [&[u8]; 2] = [b"applied", b"membership"];
+/// The `sm_meta` rows that describe the Raft group instead of the key-value state.
+pub(crate) const MEMBERSHIP_ROWS: [&[u8]; 2] = [b"applied", b"membership"];
 
-/// The rows of `sm_meta` that say how far a state has come, and from where on it can be read.
-const OF_REVISIONS: [&[u8]; 2] = [b"rev", b"compacted_rev"];
+/// The `sm_meta` rows that hold the current and the compacted revision.
+const REVISION_ROWS: [&[u8]; 2] = [b"rev", b"compacted_rev"];
 
-/// At least so many revisions are left out: those of eleven days, at a thousand a second. They are less than half of 2³²: the zone's serial number
-/// is a revision's lower half, and with more it would seem to go back.
-pub(crate) const LEAP: u64 = 1_000_000_000;
+/// Minimum revision bump: eleven days at 1,000 revisions per second. It is less than half of 2³²,
+/// because the DNS zone serial is the revision's low 32 bits and a larger step would appear to go
+/// backwards.
+pub(crate) const MIN_REVISION_BUMP: u64 = 1_000_000_000;
 
-/// What is left out besides is a multiple of this, 2³², of which the serial number has nothing: it takes a survivor fifty days, at a thousand
-/// revisions a second, to come to where the next one went on.
-const APART: u64 = 1 << 32;
+/// The node-specific part of the bump is a multiple of 2³², which leaves the zone serial unchanged.
+/// At 1,000 revisions per second, a recovered member needs fifty days to reach the next slot.
+const BUMP_SLOT_SIZE: u64 = 1 << 32;
 
-/// There are so many places to go on at. With more, a hundred recoveries could bring revisions to 2⁵³, where numbers in JSON are no longer exact.
-const PLACES: u128 = 1 << 14;
+/// Number of bump slots. With more, a hundred recoveries could push revisions to 2⁵³, where JSON
+/// numbers lose precision.
+const BUMP_SLOTS: u128 = 1 << 14;
 
-/// Adds the rows: the state holds all up to `last`, and `node` alone goes on from there.
-pub(crate) fn rows(batch: &mut Batch, node: NodeId, last: LogId, vote: Vote) -> io::Result<()> {
+/// Adds the rows that mark all entries up to `last` as applied and make `node` the only member.
+pub(crate) fn force_single_member(batch: &mut Batch, node: NodeId, last: LogId, vote: Vote) -> io::Result<()> {
     let mut put = |column, name: &[u8], row: Bytes| batch.put(column, name.to_vec(), row);
     put(Column::LogMeta, b"vote", record::encode(&vote)?);
     put(Column::LogMeta, b"purged", record::encode(&last)?);
     put(Column::LogMeta, b"committed", record::encode(&last)?);
     let membership = Membership { voters: vec![[node].into()], members: [node].into() };
     let membership = StoredMembership { log: Some(last), membership };
-    some(batch, &Meta { applied: Some(last), membership, ..Meta::default() }, &OF_MEMBERS)?;
+    put_meta_rows(batch, &Meta { applied: Some(last), membership, ..Meta::default() }, &MEMBERSHIP_ROWS)?;
     batch.delete_range(Column::RaftLog, columns::log_key(0), columns::log_key(u64::MAX));
     Ok(())
 }
 
-/// How many revisions are left out where `node` goes on alone. Its id is random, so two nodes seldom have the same place.
-pub(crate) const fn leap_of(node: NodeId) -> u64 {
-    LEAP + (node.0 % PLACES) as u64 * APART
+/// Returns the revision bump for `node`. Node IDs are random, so two nodes rarely share a slot.
+pub(crate) const fn revision_bump(node: NodeId) -> u64 {
+    MIN_REVISION_BUMP + (node.0 % BUMP_SLOTS) as u64 * BUMP_SLOT_SIZE
 }
 
-/// Adds the rows by which a state that has come to a revision goes on, on `node`, after all that its clients may have seen. No key changes.
+/// Adds the rows that advance the revision on `node` past any that clients may have seen. No key
+/// changes.
 ///
 /// # Errors
-/// If no revision is so late: the newest is none that was ever come to.
-pub(crate) fn leap(batch: &mut Batch, node: NodeId, newest: Revision) -> io::Result<()> {
-    let later = newest.0.checked_add(leap_of(node)).map(Revision);
-    let revision = later.ok_or_else(|| record::damaged(format!("no state comes to revision {newest}")))?;
-    some(batch, &Meta { revision, compacted: revision, ..Meta::default() }, &OF_REVISIONS)
+/// Fails if the revision would overflow, which means that `newest` is corrupt.
+pub(crate) fn bump_revision(batch: &mut Batch, node: NodeId, newest: Revision) -> io::Result<()> {
+    let later = newest.0.checked_add(revision_bump(node)).map(Revision);
+    let revision = later.ok_or_else(|| record::corruption_error(format!("revision {newest} is implausibly high")))?;
+    put_meta_rows(batch, &Meta { revision, compacted: revision, ..Meta::default() }, &REVISION_ROWS)
 }
 
-/// Adds some of the rows of `sm_meta`, by their names.
-fn some(batch: &mut Batch, meta: &Meta, names: &[&[u8]]) -> io::Result<()> {
+/// Adds the `sm_meta` rows with the given names.
+fn put_meta_rows(batch: &mut Batch, meta: &Meta, names: &[&[u8]]) -> io::Result<()> {
     for (name, row) in meta.rows()?.into_iter().filter(|(name, _)| names.contains(&name.as_slice())) {
         batch.put(Column::StateMeta, name, row);
     }
@@ -81,24 +88,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn survivors_go_on_far_from_each_other_and_the_serial_number_of_the_zone_goes_on_by_as_much_on_each() {
-        let nodes = [0, 1, 2, 0x7d3f_a90c, PLACES - 1].map(NodeId);
+    fn bumps_are_far_apart_and_advance_zone_serial_equally() {
+        let nodes = [0, 1, 2, 0x7d3f_a90c, BUMP_SLOTS - 1].map(NodeId);
         for (index, node) in nodes.into_iter().enumerate() {
-            let leap = leap_of(node);
-            assert_eq!(u64::from(leap as u32), LEAP, "{node}");
+            let bump = revision_bump(node);
+            assert_eq!(u64::from(bump as u32), MIN_REVISION_BUMP, "{node}");
             for other in &nodes[..index] {
-                assert!(leap.abs_diff(leap_of(*other)) >= APART, "{node} and {other}");
+                assert!(bump.abs_diff(revision_bump(*other)) >= BUMP_SLOT_SIZE, "{node} and {other}");
             }
         }
     }
 
     #[test]
-    fn revisions_do_not_come_to_their_end_however_often_a_cluster_is_recovered() {
-        let longest = leap_of(NodeId(u128::MAX));
-        assert!(100 * longest < 1 << 53, "JSON has other numbers than were meant");
-        assert!(10_000 * longest < i64::MAX as u64 / 10, "etcd's clients know no later ones");
+    fn repeated_recoveries_do_not_exhaust_revisions() {
+        let longest = revision_bump(NodeId(u128::MAX));
+        assert!(100 * longest < 1 << 53, "revisions must stay exact as JSON numbers");
+        assert!(10_000 * longest < i64::MAX as u64 / 10, "revisions must fit the i64 of etcd clients");
         let mut batch = Batch::default();
-        assert!(leap(&mut batch, NodeId(1), Revision(u64::MAX - LEAP)).is_err());
+        assert!(bump_revision(&mut batch, NodeId(1), Revision(u64::MAX - MIN_REVISION_BUMP)).is_err());
         assert!(batch.ops.is_empty());
     }
 }

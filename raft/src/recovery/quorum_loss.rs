@@ -1,9 +1,11 @@
-//! Back from a quorum that is lost for good: a survivor goes on alone, with what it has.
+//! Recovery from permanent quorum loss: turns a surviving member into a single-node cluster.
 //!
-//! Only a person can know that the others will not return, so nothing here is ever done by itself. The store is not running meanwhile.
+//! Only an operator can know that the other members will not return, so recovery never runs
+//! automatically. The store must be stopped.
 //!
-//! Invariant: whatever happens on the way, the directory holds either the group as it was or the group of one; never less of the state
-//! than the chosen cut. The group of one uses no revision again that anybody may have seen.
+//! Invariant: after a crash at any point, the directory holds either the original group or the
+//! single-node group, with at least the state up to the chosen cut. The single-node group never
+//! reuses a revision that a client may have seen.
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 
@@ -17,138 +19,148 @@ use quorate_proto::{
 
 use crate::{
     config::{Config, Timing},
-    consensus::log_store::high_water_mark::Mark,
-    mvcc::{self, Applying, Cache, Meta},
+    consensus::log_store::high_water_mark::HighWaterMark,
+    mvcc::{self, ApplyBatch, ApplyCache, Meta},
     record::{self, LogId, Vote},
     recovery::force_new_cluster,
-    storage::{Batch, look},
-    store::open::{self, OpenError, Opened, Storage},
+    storage::{Batch, with_view},
+    store::open::{self, OpenError, OpenedStorage, Storage},
 };
 
-/// A place in the log. Of two, the greater is the newer; survivors are compared by it.
+/// A log position. Newer positions compare greater, which is how surviving members are ranked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
-    /// The term it was written in.
+    /// The term of the entry.
     pub term: u64,
-    /// Its number.
+    /// The index of the entry.
     pub index: u64,
 }
 
-/// What a store of a group without a quorum has.
+/// The stored state of a surviving member after quorum loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Survivor {
+pub struct SurvivorState {
     /// The term of its vote.
     pub term: u64,
-    /// Whom it voted for in that term; `None` if it never voted.
+    /// The node that it voted for in that term, or `None` if it never voted.
     pub voted_for: Option<NodeId>,
-    /// Where its log ends; `None` if it never had an entry.
+    /// The last log entry, or `None` if it never had one.
     pub last: Option<Position>,
-    /// How far it knows entries to be committed: up to here nothing can be lost.
+    /// The last entry known to be committed. Entries up to here cannot be lost.
     pub committed: Option<Position>,
-    /// How far entries are in its state.
+    /// The last entry applied to the state machine.
     pub applied: Option<Position>,
     /// The revision of that state.
     pub revision: Revision,
     /// The hash over all changes up to that revision.
     pub hash: u32,
-    /// Who votes, as of the state.
+    /// The voters, according to the applied state.
     pub voters: BTreeSet<NodeId>,
     /// All members, voters included.
     pub members: BTreeSet<NodeId>,
 }
 
-/// Where a survivor's log is cut.
+/// The point at which recovery truncates a surviving member's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Cut {
-    /// Keeps every entry: nothing that was acknowledged is lost, and what was written but never acknowledged may come to be done.
+pub enum RecoveryPoint {
+    /// Retains every entry. Nothing that was acknowledged is lost, but unacknowledged writes may
+    /// take effect.
     #[default]
     Last,
-    /// Keeps only what is in the state: what was acknowledged shortly before the quorum was lost may be missing.
+    /// Retains only applied entries. Writes acknowledged shortly before the quorum loss may be
+    /// missing.
     Applied,
 }
 
-/// Shows what the store in a directory has, and leaves it as it is. It must not be running.
+/// Inspects the store in a directory without modifying it. The store must be stopped.
 ///
 /// # Errors
-/// If it is damaged, or not this node's: see [`OpenError`].
-pub fn survey(directory: &Path, cluster: ClusterId, node: NodeId) -> Result<Survivor, OpenError> {
-    look_at(directory, cluster, node, |opened| Ok(shown(opened)))
+/// Fails if the store is corrupt or belongs to another node. See [`OpenError`].
+pub fn inspect_store(directory: &Path, cluster: ClusterId, node: NodeId) -> Result<SurvivorState, OpenError> {
+    with_store_copy(directory, cluster, node, |opened| Ok(survivor_state(opened)))
 }
 
-/// As [`survey`], and all keys of the state that begin with `prefix`.
+/// Like [`inspect_store`], but also returns all keys that start with `prefix`.
 ///
 /// # Errors
-/// As [`survey`].
-pub fn survey_with(
+/// See [`inspect_store`].
+pub fn inspect_store_with_keys(
     directory: &Path,
     cluster: ClusterId,
     node: NodeId,
     prefix: &str,
-) -> Result<(Survivor, Vec<(Key, Versioned)>), OpenError> {
-    look_at(directory, cluster, node, |opened| {
-        Ok((shown(opened), look(&*opened.engine, |view| mvcc::rows(view, prefix))?.1))
+) -> Result<(SurvivorState, Vec<(Key, Versioned)>), OpenError> {
+    with_store_copy(directory, cluster, node, |opened| {
+        Ok((survivor_state(opened), with_view(&*opened.engine, |view| mvcc::rows(view, prefix))?.1))
     })
 }
 
-/// Opens a copy of a store: opening brings its state to where its log is, and has it written in the format of this version, which an older one
-/// refuses from then on.
-fn look_at<T>(
+/// Runs `find` on a temporary copy of a store. Opening the original would replay its log and
+/// upgrade its format, after which an older version could no longer open it.
+fn with_store_copy<T>(
     directory: &Path,
     cluster: ClusterId,
     node: NodeId,
-    find: impl FnOnce(&Opened) -> io::Result<T>,
+    find: impl FnOnce(&OpenedStorage) -> io::Result<T>,
 ) -> Result<T, OpenError> {
-    is_there(directory)?;
-    let copy = open::copy(directory).map_err(open::at(directory));
-    let found = copy.and_then(|copy| existing(&copy, cluster, node)).and_then(|opened| {
+    ensure_exists(directory)?;
+    let copy = open::copy(directory).map_err(open::error_at(directory));
+    let found = copy.and_then(|copy| open_existing(&copy, cluster, node)).and_then(|opened| {
         let found = find(&opened);
         opened.engine.close();
-        found.map_err(open::at(directory))
+        found.map_err(open::error_at(directory))
     });
-    open::remove_copy(directory).map_err(open::at(directory))?;
-    found.map_err(|error| error.of(directory))
+    open::remove_copy(directory).map_err(open::error_at(directory))?;
+    found.map_err(|error| error.with_path(directory))
 }
 
-/// Makes the store in a directory a group of its own: its node is the only member from now on. It must not be running. Doing it again
-/// does no harm.
+/// Converts the store in a directory into a Raft group whose only member is this node. The store
+/// must be stopped. The operation is idempotent.
 ///
-/// If something that was acknowledged may be missing, the revisions go on much later, and all before is compacted.
+/// If acknowledged writes may be missing, the revision jumps far ahead and all earlier revisions
+/// are compacted.
 ///
 /// # Errors
-/// If the store is damaged or cannot be written; it is then as it was, or done, and the same call finishes it.
-pub fn recover(directory: &Path, cluster: ClusterId, node: NodeId, cut: Cut) -> Result<Survivor, OpenError> {
-    let mut opened = existing(directory, cluster, node)?;
+/// Fails if the store is corrupt or cannot be written. The store is then either unchanged or
+/// already converted, and repeating the call completes the recovery.
+pub fn recover(
+    directory: &Path,
+    cluster: ClusterId,
+    node: NodeId,
+    cut: RecoveryPoint,
+) -> Result<SurvivorState, OpenError> {
+    let mut opened = open_existing(directory, cluster, node)?;
     let result = rewrite(directory, &opened, node, cut);
     opened.engine.close();
     let running = opened.running.take();
     drop(opened);
-    // Only what a process did not close is read whole by the next one: that takes minutes, in which nobody is served.
-    result.and_then(|()| running.map_or(Ok(()), fs::remove_file)).map_err(open::at(directory))?;
-    survey(directory, cluster, node)
+    // Remove the `running` marker. Otherwise the next start would verify the entire state, which
+    // takes minutes during which no requests are served.
+    result.and_then(|()| running.map_or(Ok(()), fs::remove_file)).map_err(open::error_at(directory))?;
+    inspect_store(directory, cluster, node)
 }
 
-/// An error if there is no store, which opening would make.
-fn is_there(directory: &Path) -> Result<(), OpenError> {
+/// Fails if the directory has no store, because opening it would create one.
+fn ensure_exists(directory: &Path) -> Result<(), OpenError> {
     if directory.join("mark").exists() {
         return Ok(());
     }
-    let source = io::Error::new(io::ErrorKind::NotFound, "there is no store");
+    let source = io::Error::new(io::ErrorKind::NotFound, "no store found");
     Err(OpenError::Io { path: directory.to_owned(), source })
 }
 
-/// Opens a store that is there.
-fn existing(directory: &Path, cluster: ClusterId, node: NodeId) -> Result<Opened, OpenError> {
-    is_there(directory)?;
-    // The timing is of no importance: nothing runs.
+/// Opens an existing store.
+fn open_existing(directory: &Path, cluster: ClusterId, node: NodeId) -> Result<OpenedStorage, OpenError> {
+    ensure_exists(directory)?;
+    // The timing is irrelevant because Raft is not started.
     open::open(&Config::new(cluster, node, Timing::CAREFUL), Storage::Disk(directory.to_owned()))
 }
 
-fn shown(opened: &Opened) -> Survivor {
-    let Opened { log, meta, .. } = opened;
-    let found = log.found();
+fn survivor_state(opened: &OpenedStorage) -> SurvivorState {
+    let OpenedStorage { log, meta, .. } = opened;
+    let found = log.loaded_state();
     let position = |id: LogId| Position { term: id.term, index: id.index };
     let membership = &meta.membership.membership;
-    Survivor {
+    SurvivorState {
         term: found.vote.map_or(0, |vote| vote.term),
         voted_for: found.vote.map(|vote| vote.node),
         last: found.last.max(meta.applied).map(position),
@@ -161,46 +173,49 @@ fn shown(opened: &Opened) -> Survivor {
     }
 }
 
-fn rewrite(directory: &Path, opened: &Opened, node: NodeId, cut: Cut) -> io::Result<()> {
-    let Opened { engine, vault, log, meta, .. } = opened;
-    let found = log.found();
+fn rewrite(directory: &Path, opened: &OpenedStorage, node: NodeId, cut: RecoveryPoint) -> io::Result<()> {
+    let OpenedStorage { engine, snapshots, log, meta, .. } = opened;
+    let found = log.loaded_state();
     let (mut batch, mut state) = (Batch::default(), meta.clone());
-    if cut == Cut::Last && found.last > meta.applied {
-        (batch, state) = apply(opened, meta)?;
+    if cut == RecoveryPoint::Last && found.last > meta.applied {
+        (batch, state) = apply_remaining(opened, meta)?;
     }
-    let last = state.applied.ok_or_else(|| io::Error::other("the store is empty: there is nothing to go on with"))?;
+    let last = state.applied.ok_or_else(|| io::Error::other("the store is empty: there is nothing to recover"))?;
     let term = found.vote.map_or(0, |vote| vote.term).max(last.term) + 1;
     let vote = Vote { term, node, committed: false };
-    force_new_cluster::rows(&mut batch, node, last, vote)?;
-    // A group of one that keeps its whole log lacks nothing. Of others, nobody knows what they had agreed on without this node.
+    force_new_cluster::force_single_member(&mut batch, node, last, vote)?;
+    // A single-node group that retains its entire log has lost nothing. In any other group, entries
+    // may have been committed without this node.
     if found.last > state.applied || state.membership.membership.members != BTreeSet::from([node]) {
-        force_new_cluster::leap(&mut batch, node, state.revision)?;
+        force_new_cluster::bump_revision(&mut batch, node, state.revision)?;
     }
 
-    // The mark may say more than the cut keeps. Lower than the store it does no harm.
+    // The high-water mark may be ahead of the cut. Lower it first, since a mark behind the store is
+    // harmless.
     let path = directory.join("mark");
-    let mut mark = Mark::open(&path)?;
-    if mark.level().last > Some(last) {
+    let mut mark = HighWaterMark::open(&path)?;
+    if mark.contents().last > Some(last) {
         mark.set_last(Some(last))?;
         mark.sync()?;
     }
-    // A Raft snapshot of before does not reach up to the log's new beginning.
-    vault.discard()?;
-    // All that was applied was settled when the store was opened, so state and log may go in one batch.
+    // An existing Raft snapshot would not reach the new start of the log.
+    snapshots.discard()?;
+    // Opening the store flushed all applied entries, so one batch can update both the state and the
+    // log.
     engine.write(batch)?;
     engine.sync()?;
     mark.set_last(Some(last))?;
     mark.set_vote(vote)
 }
 
-/// Applies all that the log holds beyond the state.
-fn apply(opened: &Opened, meta: &Meta) -> io::Result<(Batch, Meta)> {
-    look(&*opened.engine, |view| {
-        let cache = Cache::load(view, meta)?;
-        let mut applying = Applying::new(view, meta.clone()).with(&cache);
+/// Applies all log entries beyond the applied state.
+fn apply_remaining(opened: &OpenedStorage, meta: &Meta) -> io::Result<(Batch, Meta)> {
+    with_view(&*opened.engine, |view| {
+        let cache = ApplyCache::load(view, meta)?;
+        let mut applying = ApplyBatch::new(view, meta.clone()).with_cache(&cache);
         let mut next = meta.applied.map_or(0, |id| id.index + 1);
         loop {
-            let entries = opened.log.piece(next, u64::MAX)?;
+            let entries = opened.log.read_chunk(next, u64::MAX)?;
             let Some(last) = entries.last() else { break };
             next = last.log_id.index + 1;
             for entry in &entries {

@@ -1,11 +1,13 @@
-//! Snapshots as openraft knows them: that the state has all up to an entry, so that the log before it may go.
+//! Lazy Raft snapshot builder. To openraft, a snapshot only certifies that the state is durable up
+//! to an entry, so that the log before it can be purged.
 //!
-//! The state is on the disk already, and a node that starts again goes on from it. A file of it is written only when a node that needs more
-//! of the log than is left asks for one, and serves all who ask until the log no longer goes on from it. It is as large as the state: where
-//! the disk has no room for it beside the reserve, that node waits.
+//! The state is already on disk, and a restarting node resumes from it. A snapshot file is written
+//! only when a follower needs purged entries, and it serves all followers until the log no longer
+//! continues from it. The file is as large as the state. If it does not fit on the disk in addition
+//! to the reserve, the follower waits.
 //!
-//! Invariant: the file that is written for a snapshot has at least what was announced of it, and the log goes on from there. Nothing that
-//! goes wrong with a file ends the store: it is only for others.
+//! Invariant: a snapshot's file covers at least the announced entry, and the log continues from
+//! there. A snapshot file error never stops the store, because only other nodes need the file.
 
 use std::{
     fmt, io,
@@ -23,269 +25,277 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     consensus::{
-        log_store::Purged,
+        log_store::PurgedReader,
         type_config::{self, Snapshot, SnapshotMeta, TypeConfig},
     },
     mvcc::{self, Meta},
     record::{LogId, StoredMembership},
-    snapshot::{Draft, Header, MAX_BYTES, ROW_HEADER, SnapshotFile, Vault, Writer},
+    snapshot::{Header, MAX_BYTES, PartialSnapshot, ROW_HEADER, SnapshotFile, SnapshotStore, SnapshotWriter},
     storage::{
         Engine, View,
         columns::Column,
-        disk_space::{RESERVE, Room},
-        format, look,
+        disk_space::{DiskSpace, RESERVE},
+        format, with_view,
     },
 };
 
-/// How large a file would be is found out by reading the whole state: not more often than this, while there is no room for it.
-const MEASURE: Duration = Duration::from_secs(60);
+/// Minimum interval between size estimates while the disk is too full for a snapshot. An estimate
+/// scans the whole state.
+const SIZE_ESTIMATE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What there is of a snapshot.
+/// A snapshot whose file may not exist yet.
 #[derive(Debug, Clone)]
-pub(crate) enum Image {
-    /// A file.
+pub(crate) enum LazySnapshot {
+    /// The file exists.
     Written(SnapshotFile),
-    /// Nothing yet: a file with all up to this entry is written once it is asked for.
-    Due(Images, Option<LogId>),
+    /// A file that covers this entry is written on first use.
+    Pending(SnapshotBuilder, Option<LogId>),
 }
 
-impl Image {
-    /// The file.
+impl LazySnapshot {
+    /// Returns the file, writing it first if necessary.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Fails if the file cannot be written.
     pub(crate) async fn file(&self) -> io::Result<SnapshotFile> {
         match self {
             Self::Written(file) => Ok(file.clone()),
-            Self::Due(images, last) => images.write(*last).await,
+            Self::Pending(builder, last) => builder.write(*last).await,
         }
     }
 }
 
-/// The snapshots of a store. Clones are the same.
+/// Builds and tracks a store's snapshots. Clones share state.
 #[derive(Clone)]
-pub(crate) struct Images {
+pub(crate) struct SnapshotBuilder {
     engine: Arc<dyn Engine>,
-    vault: Vault,
+    files: SnapshotStore,
     tasks: TaskTracker,
-    purged: Purged,
-    settled: Arc<Mutex<Settled>>,
-    /// Held while a file is written: whoever else asks gets the same. While there is no room for one: how large it would be, in bytes, and
-    /// when that was found out.
+    purged: PurgedReader,
+    persisted: Arc<Mutex<PersistedState>>,
+    /// Held while a file is written, so that concurrent requests share it. While space is lacking,
+    /// holds the estimated size in bytes and the time of the estimate.
     writing: Arc<tokio::sync::Mutex<Option<(u64, Instant)>>>,
-    /// How many states were installed since the store was opened.
+    /// Number of snapshots installed since the store was opened.
     installed: Arc<tokio::sync::Mutex<u64>>,
-    room: watch::Receiver<Room>,
+    disk_space: watch::Receiver<DiskSpace>,
 }
 
-/// What of the state is on the disk, whatever happens.
+/// The position up to which the state is durable.
 #[derive(Debug, Clone)]
-struct Settled {
+struct PersistedState {
     last: Option<LogId>,
     membership: StoredMembership,
 }
 
-impl From<&Meta> for Settled {
+impl From<&Meta> for PersistedState {
     fn from(meta: &Meta) -> Self {
         Self { last: meta.applied, membership: meta.membership.clone() }
     }
 }
 
-impl Images {
-    /// The snapshots of a state that is settled.
+impl SnapshotBuilder {
+    /// Creates a builder for a state that is already persisted.
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
-        vault: Vault,
+        files: SnapshotStore,
         tasks: TaskTracker,
-        purged: Purged,
-        settled: &Meta,
+        purged: PurgedReader,
+        persisted: &Meta,
     ) -> Self {
-        let settled = Arc::new(Mutex::new(Settled::from(settled)));
-        let (_, room) = watch::channel(Room::Enough);
-        Self { engine, vault, tasks, purged, settled, writing: Arc::default(), installed: Arc::default(), room }
+        let persisted = Arc::new(Mutex::new(PersistedState::from(persisted)));
+        let (_, disk_space) = watch::channel(DiskSpace::Enough);
+        Self { engine, files, tasks, purged, persisted, writing: Arc::default(), installed: Arc::default(), disk_space }
     }
 
-    /// The same on a disk with so much room: while that is short, no file is written, whatever was given up to make some.
-    pub(crate) fn with(self, room: watch::Receiver<Room>) -> Self {
-        Self { room, ..self }
+    /// Sets the disk space monitor. No file is written while space is low, even if emergency
+    /// measures have freed some.
+    pub(crate) fn with_disk_space(self, disk_space: watch::Receiver<DiskSpace>) -> Self {
+        Self { disk_space, ..self }
     }
 
-    /// Another state is settled. One that was looked at before a newer one was installed says nothing any more.
-    pub(crate) fn note(&self, settled: &Meta) {
-        let mut known = self.settled.lock().unwrap_or_else(PoisonError::into_inner);
-        if settled.applied >= known.last {
-            *known = Settled::from(settled);
+    /// Records a newly persisted state. A state read before a newer snapshot was installed is
+    /// ignored.
+    pub(crate) fn record_persisted(&self, persisted: &Meta) {
+        let mut known = self.persisted.lock().unwrap_or_else(PoisonError::into_inner);
+        if persisted.applied >= known.last {
+            *known = PersistedState::from(persisted);
         }
     }
 
-    /// How many states were installed. While this is held, none takes the place of the present one.
+    /// Locks the count of installed snapshots. No snapshot replaces the state while the guard is
+    /// held.
     pub(crate) async fn installed(&self) -> MutexGuard<'_, u64> {
         self.installed.lock().await
     }
 
-    /// The newest snapshot; none of a state that is empty.
+    /// Returns the newest snapshot, or `None` if the state is empty.
     pub(crate) fn current(&self) -> io::Result<Option<Snapshot>> {
-        match self.kept() {
+        match self.usable_file() {
             Ok(Some((header, file))) => {
-                return Ok(Some(Snapshot { meta: announce(&header)?, snapshot: Image::Written(file) }));
+                return Ok(Some(Snapshot { meta: snapshot_meta(&header)?, snapshot: LazySnapshot::Written(file) }));
             }
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "the file of the last Raft snapshot is of no use"),
+            Err(error) => tracing::warn!(%error, "the last Raft snapshot file is unusable"),
         }
-        let due = self.due()?;
-        Ok(Some(due).filter(|due| due.meta.last_log_id.is_some()))
+        let pending = self.pending_snapshot()?;
+        Ok(Some(pending).filter(|pending| pending.meta.last_log_id.is_some()))
     }
 
-    fn due(&self) -> io::Result<Snapshot> {
-        let Settled { last, membership } = self.settled.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Ok(Snapshot { meta: meta(last, membership)?, snapshot: Image::Due(self.clone(), last) })
+    fn pending_snapshot(&self) -> io::Result<Snapshot> {
+        let PersistedState { last, membership } = self.persisted.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Ok(Snapshot { meta: meta(last, membership)?, snapshot: LazySnapshot::Pending(self.clone(), last) })
     }
 
-    /// The file that is kept, if the log goes on from it.
-    fn kept(&self) -> io::Result<Option<(Header, SnapshotFile)>> {
-        let Some(file) = self.vault.current()? else { return Ok(None) };
+    /// Returns the stored file, if the log continues from it.
+    fn usable_file(&self) -> io::Result<Option<(Header, SnapshotFile)>> {
+        let Some(file) = self.files.current()? else { return Ok(None) };
         let (header, _) = file.read()?;
         Ok(Some((header, file)).filter(|(header, _)| header.last >= (self.purged)()))
     }
 
     async fn write(&self, last: Option<LogId>) -> io::Result<SnapshotFile> {
-        let mut lacking = self.writing.lock().await;
-        // What is wrong with the one that is kept was said when it was looked for.
-        if let Ok(Some((header, file))) = self.kept()
+        let mut shortfall = self.writing.lock().await;
+        // `current` has already logged any error with the stored file.
+        if let Ok(Some((header, file))) = self.usable_file()
             && header.last >= last
         {
             return Ok(file);
         }
-        let short = self.room.borrow().short().is_some();
-        let free = if short { 0 } else { self.engine.free()?.saturating_sub(RESERVE) };
-        let known = lacking.filter(|(_, measured)| measured.elapsed() < MEASURE);
-        // None is larger than what others take.
+        let short = self.disk_space.borrow().shortage().is_some();
+        let free = if short { 0 } else { self.engine.free_space()?.saturating_sub(RESERVE) };
+        let known = shortfall.filter(|(_, measured)| measured.elapsed() < SIZE_ESTIMATE_INTERVAL);
+        // No snapshot exceeds the size that receivers accept.
         if free < MAX_BYTES {
             let size = match known {
                 Some((size, _)) => size,
                 None => {
                     let engine = Arc::clone(&self.engine);
-                    self.wait(move || look(&*engine, whole)).await?
+                    self.run_blocking(move || with_view(&*engine, estimate_snapshot_size)).await?
                 }
             };
             if free < size {
-                let because =
-                    format!("it would take {} MiB, and {} are free beside the reserve", size >> 20, free >> 20);
-                if lacking.is_none() {
+                let because = format!(
+                    "the snapshot needs {} MiB, but only {} MiB are free beyond the reserve",
+                    size >> 20,
+                    free >> 20
+                );
+                if shortfall.is_none() {
                     tracing::warn!(
                         because,
-                        "no Raft snapshot is written: a node that needs one waits for room on this disk"
+                        "not enough disk space to write a Raft snapshot: followers that need one must wait"
                     );
                 }
-                *lacking = known.or(Some((size, Instant::now())));
+                *shortfall = known.or(Some((size, Instant::now())));
                 return Err(io::Error::new(io::ErrorKind::StorageFull, because));
             }
         }
-        *lacking = None;
-        let (engine, vault) = (Arc::clone(&self.engine), self.vault.clone());
-        let written = self.wait(move || write(&*engine, &vault)).await;
+        *shortfall = None;
+        let (engine, files) = (Arc::clone(&self.engine), self.files.clone());
+        let written = self.run_blocking(move || write(&*engine, &files)).await;
         written.inspect_err(|error| {
             if error.kind() == io::ErrorKind::FileTooLarge {
-                tracing::error!(%error, "the state is too large to be sent: a node that needs all of it waits until it is smaller");
+                tracing::error!(%error, "the state is too large for a Raft snapshot: followers that need one must wait until it shrinks");
             }
         })
     }
 
-    /// Keeps a file that has arrived whole.
+    /// Stores a completely received snapshot file.
     ///
     /// # Errors
-    /// If it is damaged, or cannot be kept.
-    pub(crate) async fn keep(&self, draft: Draft) -> io::Result<Snapshot> {
-        let vault = self.vault.clone();
-        let file = self.wait(move || vault.keep(draft)).await?;
-        Ok(Snapshot { meta: announce(&file.read()?.0)?, snapshot: Image::Written(file) })
+    /// Fails if the file is corrupt or cannot be stored.
+    pub(crate) async fn save_received(&self, draft: PartialSnapshot) -> io::Result<Snapshot> {
+        let files = self.files.clone();
+        let file = self.run_blocking(move || files.save(draft)).await?;
+        Ok(Snapshot { meta: snapshot_meta(&file.read()?.0)?, snapshot: LazySnapshot::Written(file) })
     }
 
-    /// Makes the state durable, so that the log up to it may go.
-    fn settle(&self) -> io::Result<()> {
-        // Before, not after: more than this may be on the disk, never less.
-        let meta = look(&*self.engine, |view| Meta::load(view))?;
-        self.engine.settle()?;
-        self.note(&meta);
-        let discarded = self.kept().and_then(|kept| if kept.is_none() { self.vault.discard() } else { Ok(()) });
+    /// Makes the state durable, so that the log up to it can be purged.
+    fn persist_state(&self) -> io::Result<()> {
+        // Read the position before persisting, so that the disk holds at least this much.
+        let meta = with_view(&*self.engine, |view| Meta::load(view))?;
+        self.engine.persist_state()?;
+        self.record_persisted(&meta);
+        let discarded = self.usable_file().and_then(|file| if file.is_none() { self.files.discard() } else { Ok(()) });
         if let Err(error) = discarded {
-            tracing::warn!(%error, "the file of an older Raft snapshot is still there");
+            tracing::warn!(%error, "failed to remove an old Raft snapshot file");
         }
         Ok(())
     }
 
-    /// Does what waits for the disk where it holds up nobody.
-    pub(crate) async fn wait<T: Send + 'static>(
+    /// Runs blocking disk work off the async runtime.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        if !self.vault.waits() {
-            // In memory nothing does, and a simulated run must not leave its thread.
+        if !self.files.is_blocking() {
+            // In-memory storage never blocks, and a simulation must stay on its thread.
             return work();
         }
-        self.tasks.spawn_blocking(work).await.map_err(|_| io::Error::other("the store stops"))?
+        self.tasks.spawn_blocking(work).await.map_err(|_| io::Error::other("the store is shutting down"))?
     }
 }
 
-impl fmt::Debug for Images {
+impl fmt::Debug for SnapshotBuilder {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Images").field("settled", &self.settled).finish_non_exhaustive()
+        formatter.debug_struct("SnapshotBuilder").field("persisted", &self.persisted).finish_non_exhaustive()
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Images {
-    type SnapshotData = Image;
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = LazySnapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let images = self.clone();
-        self.wait(move || images.settle()).await?;
-        self.due()
+        let builder = self.clone();
+        self.run_blocking(move || builder.persist_state()).await?;
+        self.pending_snapshot()
     }
 }
 
-/// How large a file of the state would be, in bytes, but for a little.
-fn whole(view: &dyn View) -> io::Result<u64> {
-    let mut bytes = size(view, &Column::STATE, u64::MAX)?;
-    mvcc::each_present(view, &mut |key, row| {
+/// Estimates the size of a snapshot file, in bytes.
+fn estimate_snapshot_size(view: &dyn View) -> io::Result<u64> {
+    let mut bytes = estimate_size(view, &Column::STATE, u64::MAX)?;
+    mvcc::for_each_current(view, &mut |key, row| {
         bytes += (ROW_HEADER + key.as_str().len() + row.value.len()) as u64;
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(bytes)
 }
 
-/// How large the rows of columns are, in bytes, but for a little. What is larger than `most` is not looked at to its end.
-pub(crate) fn size(view: &dyn View, columns: &[Column], most: u64) -> io::Result<u64> {
+/// Estimates the size of the columns' rows, in bytes. The scan of a column stops once the total
+/// exceeds `limit`.
+pub(crate) fn estimate_size(view: &dyn View, columns: &[Column], limit: u64) -> io::Result<u64> {
     let mut bytes = 0;
     for column in columns {
         view.scan(*column, &[], None, &mut |key, value| {
             bytes += (ROW_HEADER + key.len() + value.len()) as u64;
-            Ok(if bytes > most { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            Ok(if bytes > limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
     }
     Ok(bytes)
 }
 
-/// Writes one consistent state into a file: rows, applied entry and membership of the same moment.
-fn write(engine: &dyn Engine, vault: &Vault) -> io::Result<SnapshotFile> {
-    let draft = look(engine, |view| {
+/// Writes a snapshot file whose rows, applied entry and membership come from one consistent view.
+fn write(engine: &dyn Engine, files: &SnapshotStore) -> io::Result<SnapshotFile> {
+    let draft = with_view(engine, |view| {
         let meta = Meta::load(view)?;
         let mut rows = meta.rows()?;
         rows.push(format::row()?);
         let header = Header { last: meta.applied, membership: meta.membership, meta: rows };
-        let mut writer = Writer::new(vault.draft()?, &header)?;
-        writer.state(view)?;
+        let mut writer = SnapshotWriter::new(files.begin()?, &header)?;
+        writer.write_state(view)?;
         writer.finish()
     })?;
-    vault.keep(draft)
+    files.save(draft)
 }
 
-/// What openraft is told about a file.
-pub(crate) fn announce(header: &Header) -> io::Result<SnapshotMeta> {
+/// Builds openraft's snapshot metadata from a file header.
+pub(crate) fn snapshot_meta(header: &Header) -> io::Result<SnapshotMeta> {
     meta(header.last, header.membership.clone())
 }
 
 fn meta(last: Option<LogId>, membership: StoredMembership) -> io::Result<SnapshotMeta> {
-    Ok(SnapshotMeta { last_log_id: last.map(type_config::LogId::from), last_membership: membership.restore()? })
+    Ok(SnapshotMeta { last_log_id: last.map(type_config::LogId::from), last_membership: membership.into_openraft()? })
 }
 
 #[cfg(test)]
@@ -293,16 +303,16 @@ mod tests {
     use quorate_proto::ids::NodeId;
 
     use super::*;
-    use crate::storage::Memory;
+    use crate::storage::MemoryEngine;
 
     #[test]
-    fn what_was_settled_before_a_newer_state_was_installed_does_not_hide_that() {
-        let memory = Memory::new();
+    fn stale_persisted_state_does_not_hide_installed_one() {
+        let memory = MemoryEngine::new();
         let at = |index| Meta { applied: Some(LogId { term: 1, node: NodeId(1), index }), ..Meta::default() };
-        let vault = Vault::memory(memory.clone());
-        let images = Images::new(Arc::new(memory), vault, TaskTracker::new(), Arc::new(|| None), &at(5));
-        images.note(&at(100));
-        images.note(&at(7));
-        assert_eq!(images.current().unwrap().unwrap().meta.last_log_id, at(100).applied.map(type_config::LogId::from));
+        let files = SnapshotStore::memory(memory.clone());
+        let builder = SnapshotBuilder::new(Arc::new(memory), files, TaskTracker::new(), Arc::new(|| None), &at(5));
+        builder.record_persisted(&at(100));
+        builder.record_persisted(&at(7));
+        assert_eq!(builder.current().unwrap().unwrap().meta.last_log_id, at(100).applied.map(type_config::LogId::from));
     }
 }

@@ -1,10 +1,12 @@
-//! Who is sent the state: until that has arrived, the log stays that comes after it, and until whoever has it has asked for that.
+//! Log retention during snapshot transfer.
 //!
-//! What is written while the state is sent is smaller than that, and sent in less time: else the node could never catch up, whatever stayed. So no
-//! more stays, and no longer.
+//! While a follower receives a snapshot, the leader does not purge the entries that follow it. It
+//! retains them until the follower has resumed replication. The entries written during a transfer
+//! must be smaller than the snapshot and faster to send, or the follower could never catch up.
+//! Retention is therefore bounded by the size and duration of the transfer.
 //!
-//! Invariant: what has arrived when a transfer breaks off is still of use if the next one begins soon. For a node that has received nothing,
-//! the log stays only while that is tried.
+//! Invariant: blocks received before an interruption remain usable if the next transfer starts
+//! soon. For a follower that has received nothing, the log is retained only during the attempt.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -15,63 +17,63 @@ use tokio::time::Instant;
 
 use crate::snapshot::BLOCK;
 
-/// How long the log stays after a transfer at least: a link that was gone for a moment is used again within a second, and who has the state is
-/// sent the log at once.
-const GRACE: Duration = Duration::from_secs(10);
+/// Minimum log retention after a transfer. A briefly interrupted link is retried within a second,
+/// and replication resumes as soon as the follower has the snapshot.
+const MIN_RETENTION: Duration = Duration::from_secs(10);
 
-/// Who is sent the state.
+/// Tracks outgoing snapshot transfers.
 #[derive(Debug, Default)]
-pub(crate) struct Sending(Mutex<Transfers>);
+pub(crate) struct SnapshotTransfers(Mutex<TransferState>);
 
 #[derive(Debug, Default)]
-struct Transfers {
-    under_way: usize,
-    /// How large the state is that was sent last, in bytes.
+struct TransferState {
+    in_flight: usize,
+    /// Size in bytes of the most recently sent snapshot.
     size: u64,
-    /// Until when the log stays after those that have ended.
+    /// End of log retention for finished transfers.
     until: Option<Instant>,
 }
 
-/// A transfer, for as long as this is there.
-pub(crate) struct Transfer<'s> {
-    sending: &'s Sending,
+/// Guard that marks a transfer as in flight.
+pub(crate) struct TransferGuard<'s> {
+    tracker: &'s SnapshotTransfers,
     began: Instant,
-    /// Whether something has arrived.
+    /// Whether the follower has received any data.
     pub(crate) arrived: bool,
 }
 
-impl Sending {
-    /// The state is about to be sent.
-    pub(crate) fn begin(&self) -> Transfer<'_> {
-        self.transfers().under_way += 1;
-        Transfer { sending: self, began: Instant::now(), arrived: false }
+impl SnapshotTransfers {
+    /// Registers a new transfer.
+    pub(crate) fn begin(&self) -> TransferGuard<'_> {
+        self.lock().in_flight += 1;
+        TransferGuard { tracker: self, began: Instant::now(), arrived: false }
     }
 
-    /// How large the state is, in bytes, if somebody is sent it and needs the log that comes after it.
+    /// Returns the snapshot size in bytes if a follower needs the log that follows the snapshot.
     pub(crate) fn needs_log(&self) -> Option<u64> {
-        let transfers = self.transfers();
-        let needed = transfers.under_way > 0 || transfers.until.is_some_and(|until| Instant::now() < until);
+        let transfers = self.lock();
+        let needed = transfers.in_flight > 0 || transfers.until.is_some_and(|until| Instant::now() < until);
         needed.then_some(transfers.size)
     }
 
-    fn transfers(&self) -> MutexGuard<'_, Transfers> {
+    fn lock(&self) -> MutexGuard<'_, TransferState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Transfer<'_> {
-    /// The state has so many blocks.
-    pub(crate) fn is_of(&self, blocks: u64) {
-        self.sending.transfers().size = blocks.saturating_mul(BLOCK as u64);
+impl TransferGuard<'_> {
+    /// Records the size of the snapshot, in blocks.
+    pub(crate) fn set_size(&self, blocks: u64) {
+        self.tracker.lock().size = blocks.saturating_mul(BLOCK as u64);
     }
 }
 
-impl Drop for Transfer<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        let mut transfers = self.sending.transfers();
-        transfers.under_way -= 1;
+        let mut transfers = self.tracker.lock();
+        transfers.in_flight -= 1;
         if self.arrived {
-            let until = Instant::now() + self.began.elapsed().max(GRACE);
+            let until = Instant::now() + self.began.elapsed().max(MIN_RETENTION);
             transfers.until = transfers.until.max(Some(until));
         }
     }
@@ -84,8 +86,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_log_stays_while_the_state_is_sent_and_a_moment_longer_if_something_has_arrived() {
-        let sending = Sending::default();
+    async fn log_is_retained_after_transfer_that_made_progress() {
+        let sending = SnapshotTransfers::default();
         assert_eq!(sending.needs_log(), None);
         for arrived in [false, true] {
             let [mut transfer, other] = [sending.begin(), sending.begin()];
@@ -94,22 +96,22 @@ mod tests {
             assert!(sending.needs_log().is_some());
             drop(transfer);
             assert_eq!(sending.needs_log().is_some(), arrived);
-            advance(GRACE).await;
+            advance(MIN_RETENTION).await;
             assert_eq!(sending.needs_log(), None);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_written_while_a_large_state_was_sent_stays_as_long_as_that_took() {
-        let (sending, took) = (Sending::default(), GRACE * 60);
+    async fn retention_lasts_as_long_as_the_transfer_took() {
+        let (sending, took) = (SnapshotTransfers::default(), MIN_RETENTION * 60);
         let mut transfer = sending.begin();
-        transfer.is_of(9000);
+        transfer.set_size(9000);
         transfer.arrived = true;
         advance(took).await;
         drop(transfer);
-        advance(took - GRACE).await;
+        advance(took - MIN_RETENTION).await;
         assert_eq!(sending.needs_log(), Some(9000 * BLOCK as u64));
-        advance(GRACE).await;
+        advance(MIN_RETENTION).await;
         assert_eq!(sending.needs_log(), None);
     }
 }

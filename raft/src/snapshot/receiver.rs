@@ -1,9 +1,11 @@
-//! A Raft snapshot on its way in: its blocks, until all are there, and then until it is the state.
+//! Receiver for Raft snapshots: collects the blocks, then tracks the installation.
 //!
-//! One at a time. A transfer that broke off goes on where it stopped, if the leader still has the same snapshot. So does an installation: a
-//! large state takes longer to write than the leader waits for an answer.
+//! One snapshot is received at a time. An interrupted transfer resumes where it stopped if the
+//! leader still has the same snapshot. An installation also survives retries, because writing a
+//! large state takes longer than the leader's request timeout.
 //!
-//! Invariant: a block is kept only in its place and with its checksum right; a snapshot is handed on only whole, and once.
+//! Invariant: a block is stored only in sequence and with a valid checksum. A snapshot is installed
+//! only when complete, and only once.
 
 use std::io;
 
@@ -12,88 +14,94 @@ use futures_util::future::{BoxFuture, Shared};
 
 use crate::{
     record::{self, Vote},
-    snapshot::{self, BLOCK, Draft, Header, MAX_BLOCKS, Sink, Vault},
+    snapshot::{self, BLOCK, BlockSink, Header, MAX_BLOCKS, PartialSnapshot, SnapshotStore},
     storage::format,
-    transport::rpc::{Refused, SnapshotId},
+    transport::rpc::{RpcRejection, SnapshotId},
 };
 
-/// Makes a snapshot the state while anybody waits for that; each of them gets the vote of this node then.
-pub(crate) type Installing = Shared<BoxFuture<'static, Result<Vote, Refused>>>;
+/// A shared future that installs a snapshot while any request awaits it, and yields this node's
+/// vote to each.
+pub(crate) type InstallFuture = Shared<BoxFuture<'static, Result<Vote, RpcRejection>>>;
 
-/// What has arrived so far.
-pub(crate) struct Inbound {
-    vault: Vault,
-    arriving: Option<(SnapshotId, Draft)>,
-    /// One that has arrived whole, and by whose vote it becomes the state.
-    installing: Option<(SnapshotId, Vote, Installing)>,
-    /// Why the last one was not taken, as the log says.
-    refused: Option<String>,
+/// The state of the incoming snapshot.
+pub(crate) struct SnapshotReceiver {
+    files: SnapshotStore,
+    receiving: Option<(SnapshotId, PartialSnapshot)>,
+    /// The complete snapshot that is being installed, with the vote that authorised it.
+    installing: Option<(SnapshotId, Vote, InstallFuture)>,
+    /// The last logged reason for rejecting a snapshot.
+    last_rejection: Option<String>,
 }
 
-impl Inbound {
-    pub(crate) const fn new(vault: Vault) -> Self {
-        Self { vault, arriving: None, installing: None, refused: None }
+impl SnapshotReceiver {
+    pub(crate) const fn new(files: SnapshotStore) -> Self {
+        Self { files, receiving: None, installing: None, last_rejection: None }
     }
 
-    /// How many more bytes a snapshot takes until it is the state: it comes as a file, whose rows are then written beside the present ones.
-    pub(crate) fn needs(&self, id: &SnapshotId) -> u64 {
+    /// Returns the additional bytes needed to install a snapshot. It arrives as a file, and its
+    /// rows are then written next to the current state.
+    pub(crate) fn space_needed(&self, id: &SnapshotId) -> u64 {
         if self.is_installing(id) {
-            // It has taken that already, or does so now.
+            // The installation has already taken its space, or is doing so.
             return 0;
         }
-        let here = self.arriving.as_ref().filter(|(arriving, _)| arriving == id).map_or(0, |(_, draft)| draft.blocks());
-        id.blocks.saturating_mul(2).saturating_sub(here).saturating_mul(BLOCK as u64)
+        let received =
+            self.receiving.as_ref().filter(|(current_id, _)| current_id == id).map_or(0, |(_, draft)| draft.blocks());
+        id.blocks.saturating_mul(2).saturating_sub(received).saturating_mul(BLOCK as u64)
     }
 
-    /// Has the log say why a snapshot is not taken: once, however often it is sent again.
-    pub(crate) fn refuse(&mut self, because: &io::Error) {
+    /// Logs why a snapshot is rejected, once per reason however often it is resent.
+    pub(crate) fn log_rejection(&mut self, because: &io::Error) {
         let because = because.to_string();
-        if self.refused.as_ref() != Some(&because) {
-            tracing::warn!(because, "a Raft snapshot is not taken");
-            self.refused = Some(because);
+        if self.last_rejection.as_ref() != Some(&because) {
+            tracing::warn!(because, "rejected Raft snapshot");
+            self.last_rejection = Some(because);
         }
     }
 
-    /// How many blocks of a snapshot are here. One that was not heard of before takes the place of any other.
+    /// Returns the number of blocks already received for a snapshot. A new snapshot replaces any
+    /// partial one.
     ///
     /// # Errors
-    /// If it is too large, or cannot be stored.
+    /// Fails if the snapshot is too large or cannot be stored.
     pub(crate) fn announce(&mut self, id: SnapshotId) -> io::Result<u64> {
         if self.is_installing(&id) {
             return Ok(id.blocks);
         }
-        if let Some((arriving, draft)) = &self.arriving
-            && *arriving == id
+        if let Some((current_id, draft)) = &self.receiving
+            && *current_id == id
         {
             return Ok(draft.blocks());
         }
         if id.blocks > MAX_BLOCKS {
-            return Err(record::damaged(format!(
-                "a snapshot of {} blocks is beyond the limit of {MAX_BLOCKS}",
+            return Err(record::corruption_error(format!(
+                "snapshot of {} blocks exceeds the limit of {MAX_BLOCKS}",
                 id.blocks
             )));
         }
-        self.arriving = Some((id, self.vault.draft()?));
+        self.receiving = Some((id, self.files.begin()?));
         Ok(0)
     }
 
-    /// Lets go of what has arrived: it takes room that others need more.
+    /// Discards the partial snapshot to free disk space.
     pub(crate) fn clear(&mut self) {
-        self.arriving = None;
+        self.receiving = None;
     }
 
-    /// Takes a block; how many are here then. One that is not the next changes nothing.
+    /// Stores a block and returns the number of blocks received. An out-of-sequence block is
+    /// ignored.
     ///
     /// # Errors
-    /// If the block is damaged, or cannot be stored; or if the snapshot was written by a newer version.
-    pub(crate) fn block(&mut self, id: &SnapshotId, index: u64, crc: u32, bytes: Bytes) -> io::Result<u64> {
-        let Some((_, draft)) = self.arriving.as_mut().filter(|(arriving, _)| arriving == id) else {
+    /// Fails if the block is corrupt or cannot be stored, or if a newer version wrote the snapshot.
+    pub(crate) fn receive_block(&mut self, id: &SnapshotId, index: u64, crc: u32, bytes: Bytes) -> io::Result<u64> {
+        let Some((_, draft)) = self.receiving.as_mut().filter(|(current_id, _)| current_id == id) else {
             return self.announce(id.clone());
         };
         if crc32fast::hash(&bytes) != crc {
-            return Err(record::damaged(format!("block {index} of a snapshot was damaged on its way")));
+            return Err(record::corruption_error(format!("snapshot block {index} was corrupted in transit")));
         }
-        // What cannot be read here need not come whole, again and again. A header that is longer than a block is looked at in the end.
+        // Reject an unreadable format early, to avoid repeated full transfers. A header longer than
+        // one block is checked at the end.
         if index == 0
             && let Ok((header, _)) = snapshot::read::<Header, _>(&bytes[..])
         {
@@ -105,16 +113,17 @@ impl Inbound {
         Ok(draft.blocks())
     }
 
-    /// Has a snapshot become the state, unless that has begun already. By whose vote it does.
+    /// Starts installing a snapshot, unless that has already started. Returns the vote that
+    /// authorised the installation, and its future.
     ///
     /// # Errors
-    /// If not all of it is here.
+    /// Fails if the snapshot is incomplete.
     pub(crate) fn install(
         &mut self,
         id: &SnapshotId,
         vote: Vote,
-        begin: impl FnOnce(Draft) -> Installing,
-    ) -> io::Result<(Vote, Installing)> {
+        begin: impl FnOnce(PartialSnapshot) -> InstallFuture,
+    ) -> io::Result<(Vote, InstallFuture)> {
         if let Some((installing, by, installed)) = &self.installing
             && installing == id
         {
@@ -125,8 +134,8 @@ impl Inbound {
         Ok((vote, installed))
     }
 
-    /// A snapshot has become the state, or has not.
-    pub(crate) fn installed(&mut self, id: &SnapshotId) {
+    /// Records that an installation has finished, successfully or not.
+    pub(crate) fn finish_install(&mut self, id: &SnapshotId) {
         if self.is_installing(id) {
             self.installing = None;
         }
@@ -136,16 +145,16 @@ impl Inbound {
         self.installing.as_ref().is_some_and(|(installing, ..)| installing == id)
     }
 
-    /// The snapshot, if all of it is here.
-    fn finish(&mut self, id: &SnapshotId) -> io::Result<Draft> {
-        match self.arriving.take() {
-            Some((arriving, draft)) if arriving == *id && draft.blocks() == id.blocks => {
-                self.refused = None;
+    /// Takes the received snapshot, if it is complete.
+    fn finish(&mut self, id: &SnapshotId) -> io::Result<PartialSnapshot> {
+        match self.receiving.take() {
+            Some((current_id, draft)) if current_id == *id && draft.blocks() == id.blocks => {
+                self.last_rejection = None;
                 Ok(draft)
             }
             other => {
-                self.arriving = other;
-                Err(record::damaged("a snapshot that has not arrived whole".to_owned()))
+                self.receiving = other;
+                Err(record::corruption_error("the snapshot is incomplete".to_owned()))
             }
         }
     }

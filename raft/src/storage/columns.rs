@@ -1,29 +1,31 @@
-//! The one list of columns and how their keys are written.
+//! Storage columns and their key encodings.
 //!
 //! | column | key | value |
 //! |---|---|---|
-//! | `raft_log` | index, big endian | checksum and entry |
-//! | `raft_meta` | `node_id`, `cluster_id`, `format`; `log`, see `engine/disk.rs` | own structs |
-//! | `sm_meta` | `applied` …, see `machine/meta.rs`; `generation`, see `engine/disk.rs` | own structs, in every batch of the state; a number |
-//! | `kv_hist` | escaped key, then the revision inverted | row or tombstone: the newest version of a key is its present |
-//! | `kv_rev` | revision, operation, both big endian | key, and the revision of what it replaced: replay for watches, compaction |
-//! | `lease` | lease id; lease id and key | see `machine/leases.rs`; nothing: one row for each attached key |
-//! | `dedup` | place in the order of applying | requests and outcomes from that place on |
-//! | `log_meta` | `vote`, `purged`, `committed` | own structs |
+//! | `raft_log` | big-endian index | checksum and entry |
+//! | `raft_meta` | `node_id`, `cluster_id`, `format`; `log`, see `raft/src/storage/disk.rs` | per-row structs |
+//! | `sm_meta` | `applied` …, see `raft/src/mvcc/meta.rs`; `generation`, see `raft/src/storage/disk.rs` | per-row structs, written in every state batch; a number |
+//! | `kv_hist` | escaped key, then the inverted revision | value or tombstone; the newest version is the key's current state |
+//! | `kv_rev` | big-endian revision and operation | key and the revision it replaced, for watch replay and compaction |
+//! | `lease` | lease ID; lease ID and key | see `raft/src/mvcc/leases.rs`; empty, one row per attached key |
+//! | `dedup` | sequence number in apply order | request IDs and outcomes from that number on |
+//! | `log_meta` | `vote`, `purged`, `committed` | per-row structs |
 //!
-//! Raft snapshots and backups also have `kv_cur`, with the present of each key by its name: release 0.1 reads that there, and kept it, too.
+//! Raft snapshots and backups also contain `kv_cur`, with the current version of each key. Release
+//! 0.1 reads that column and also stored it.
 //!
-//! Invariant: whatever belongs to the state machine is in [`Column::STATE`] or `sm_meta`; snapshots carry all of those.
+//! Invariant: all state machine data is in [`Column::STATE`] or `sm_meta`, and snapshots include
+//! all of those columns.
 
 use quorate_proto::{ids::RequestId, kv::txn::Revision};
 
-/// A column: a column family of the database, but for [`Column::LOG`].
+/// A storage column. All except [`Column::LOG`] are column families of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Column {
     RaftLog = 0,
     RaftMeta = 1,
     StateMeta = 2,
-    /// The present of each key, in snapshots and backups alone.
+    /// The current version of each key. Exists only in snapshots and backups.
     Current = 3,
     History = 4,
     Revisions = 5,
@@ -33,7 +35,7 @@ pub(crate) enum Column {
 }
 
 impl Column {
-    /// Every column that is kept.
+    /// All stored columns.
     pub(crate) const ALL: [Self; 8] = [
         Self::RaftLog,
         Self::RaftMeta,
@@ -45,16 +47,16 @@ impl Column {
         Self::LogMeta,
     ];
 
-    /// All numbers are below this.
+    /// Exclusive upper bound of the column numbers.
     pub(crate) const NUMBERS: usize = 9;
 
-    /// The log, and what is known about it.
+    /// The Raft log and its metadata.
     pub(crate) const LOG: [Self; 2] = [Self::RaftLog, Self::LogMeta];
 
-    /// The columns that a Raft snapshot replaces as a whole.
+    /// The columns that a Raft snapshot replaces atomically.
     pub(crate) const STATE: [Self; 4] = [Self::History, Self::Revisions, Self::Lease, Self::Dedup];
 
-    /// Whether it is written by applying entries, rather than by the log.
+    /// Returns `true` if the state machine writes this column, as opposed to the log store.
     pub(crate) const fn is_state(self) -> bool {
         !matches!(self, Self::RaftLog | Self::RaftMeta | Self::LogMeta)
     }
@@ -74,41 +76,41 @@ impl Column {
         }
     }
 
-    /// The number a snapshot writes for it. Never reused.
+    /// The number that identifies the column in a snapshot. Numbers are never reused.
     pub(crate) const fn number(self) -> u8 {
         self as u8
     }
 
-    /// The column of a number in a snapshot.
+    /// Returns the column for a number read from a snapshot.
     pub(crate) fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().chain([Self::Current]).find(|column| column.number() == number)
     }
 }
 
-/// A key of `raft_log`.
+/// Encodes a `raft_log` key.
 pub(crate) fn log_key(index: u64) -> Vec<u8> {
     index.to_be_bytes().to_vec()
 }
 
-/// Reads a key of `raft_log`.
+/// Decodes a `raft_log` key.
 pub(crate) fn log_index(key: &[u8]) -> Option<u64> {
     key.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// A key of `kv_hist`: newest first. User keys are escaped so that none is the beginning of another: a zero byte becomes `00 ff`, and
-/// `00 00` ends the key.
+/// Encodes a `kv_hist` key, which sorts newest first. User keys are escaped so that none is a
+/// prefix of another: a zero byte becomes `00 ff`, and `00 00` terminates the key.
 pub(crate) fn history_key(key: &str, revision: Revision) -> Vec<u8> {
     version_key(history_start(key), revision)
 }
 
-/// The same of a user key that is escaped already.
+/// Like [`history_key`], for a user key that is already escaped.
 pub(crate) fn version_key(mut name: Vec<u8>, revision: Revision) -> Vec<u8> {
     name.extend([0, 0]);
     name.extend((!revision.0).to_be_bytes());
     name
 }
 
-/// Where in `kv_hist` the versions of all keys from a text on begin.
+/// Returns the `kv_hist` lower bound for the versions of all keys at or after `text`.
 pub(crate) fn history_start(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len() + 10);
     for part in text.as_bytes().split_inclusive(|byte| *byte == 0) {
@@ -120,18 +122,19 @@ pub(crate) fn history_start(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// What the keys of all versions of one user key begin with, and of no other; of anything else, the whole of it.
+/// Returns the prefix shared by exactly the versions of one user key. Input too short to be a
+/// version key is returned unchanged.
 pub(crate) fn version_prefix(key: &[u8]) -> &[u8] {
     key.split_last_chunk::<8>().map_or(key, |(prefix, _)| prefix)
 }
 
-/// Reads a key of `kv_hist`: the escaped user key and the revision.
-pub(crate) fn version_of(key: &[u8]) -> Option<(&[u8], Revision)> {
+/// Decodes a `kv_hist` key into the escaped user key and the revision.
+pub(crate) fn parse_version_key(key: &[u8]) -> Option<(&[u8], Revision)> {
     let (name, revision) = key.split_last_chunk::<8>()?;
     Some((name.strip_suffix(&[0, 0])?, Revision(!u64::from_be_bytes(*revision))))
 }
 
-/// A user key as it was before it was escaped; `None` if it was not escaped so.
+/// Unescapes a user key. Returns `None` for an invalid escape sequence.
 pub(crate) fn unescape(name: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(name.len());
     let mut rest = name.iter();
@@ -144,48 +147,48 @@ pub(crate) fn unescape(name: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// A key of `kv_rev`.
+/// Encodes a `kv_rev` key.
 pub(crate) fn revision_key(revision: Revision, operation: u32) -> Vec<u8> {
     [revision.0.to_be_bytes().as_slice(), &operation.to_be_bytes()].concat()
 }
 
-/// Reads a key of `kv_rev`.
-pub(crate) fn revision_of(key: &[u8]) -> Option<(Revision, u32)> {
+/// Decodes a `kv_rev` key.
+pub(crate) fn parse_revision_key(key: &[u8]) -> Option<(Revision, u32)> {
     let (revision, operation) = key.split_first_chunk::<8>()?;
     Some((Revision(u64::from_be_bytes(*revision)), u32::from_be_bytes(operation.try_into().ok()?)))
 }
 
-/// The key of a row of answers in `dedup`: the place of the first.
-pub(crate) fn answers_key(first: u64) -> Vec<u8> {
+/// Encodes the key of a `dedup` row from the sequence number of its first response.
+pub(crate) fn dedup_key(first: u64) -> Vec<u8> {
     let mut bytes = vec![b'a'];
     bytes.extend(first.to_be_bytes());
     bytes
 }
 
-/// Reads the key of a row of answers.
-pub(crate) fn answers_of(key: &[u8]) -> Option<u64> {
+/// Decodes the key of a `dedup` row.
+pub(crate) fn parse_dedup_key(key: &[u8]) -> Option<u64> {
     key.strip_prefix(b"a")?.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// The key of an answer in `dedup`, in the first format.
+/// Encodes the `dedup` key of a request's response in format 1.
 pub(crate) fn request_key(request: RequestId) -> Vec<u8> {
     let mut bytes = vec![b'r'];
     bytes.extend(request.0.to_be_bytes());
     bytes
 }
 
-/// The key of a request's place in the order of applying, in `dedup`, in the first format.
-pub(crate) fn place_key(place: u64) -> Vec<u8> {
+/// Encodes the `dedup` key of a request's sequence number in format 1.
+pub(crate) fn sequence_key(sequence: u64) -> Vec<u8> {
     let mut bytes = vec![b'o'];
-    bytes.extend(place.to_be_bytes());
+    bytes.extend(sequence.to_be_bytes());
     bytes
 }
 
-/// The first key that does not begin with `prefix`; `None` if there is no such key.
-pub(crate) fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
-    let kept = prefix.iter().rposition(|byte| *byte != 0xff)?;
-    let mut end = prefix[..=kept].to_vec();
-    end[kept] += 1;
+/// Returns the first key after all keys that start with `prefix`, or `None` if there is none.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
     Some(end)
 }
 
@@ -194,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_column_is_listed_once_and_keeps_its_number() {
+    fn column_numbers_are_unique_and_stable() {
         let numbers: Vec<u8> = Column::ALL.into_iter().map(Column::number).collect();
         assert_eq!(numbers, [0, 1, 2, 4, 5, 6, 7, 8]);
         assert_eq!(Column::from_number(3), Some(Column::Current), "as it was in release 0.1");
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_a_key_are_adjacent_and_newest_first() {
+    fn versions_are_adjacent_and_newest_first() {
         let mut keys = vec![
             history_key("/a", Revision(2)),
             history_key("/a\0b", Revision(9)),
@@ -217,21 +220,21 @@ mod tests {
     }
 
     #[test]
-    fn a_version_gives_back_its_key_and_its_revision() {
+    fn version_key_round_trips() {
         for key in ["/a", "/a\0b", "\0\0", ""] {
             let stored = history_key(key, Revision(300));
-            let (name, revision) = version_of(&stored).unwrap();
+            let (name, revision) = parse_version_key(&stored).unwrap();
             assert_eq!((unescape(name), revision), (Some(key.as_bytes().to_vec()), Revision(300)));
         }
-        assert_eq!(version_of(b"short"), None);
-        assert_eq!(unescape(&[b'a', 0, 1]), None, "an escape that is none");
+        assert_eq!(parse_version_key(b"short"), None);
+        assert_eq!(unescape(&[b'a', 0, 1]), None, "invalid escape sequence");
     }
 
     #[test]
-    fn the_end_of_a_prefix_is_behind_all_that_begin_with_it() {
-        assert_eq!(end_of(b"/a"), Some(b"/b".to_vec()));
-        assert_eq!(end_of(b"a\xff\xff"), Some(b"b".to_vec()));
-        assert_eq!(end_of(b"\xff"), None);
-        assert_eq!(end_of(b""), None);
+    fn prefix_end_follows_all_keys_with_the_prefix() {
+        assert_eq!(prefix_end(b"/a"), Some(b"/b".to_vec()));
+        assert_eq!(prefix_end(b"a\xff\xff"), Some(b"b".to_vec()));
+        assert_eq!(prefix_end(b"\xff"), None);
+        assert_eq!(prefix_end(b""), None);
     }
 }

@@ -1,17 +1,21 @@
-//! Rows on disk: the log in files of its own, and all others in one RocksDB.
+//! On-disk storage engine: the Raft log in its own WAL, and everything else in one RocksDB
+//! database.
 //!
-//! The state reaches the disk when memory tables are flushed, of all columns at once, so it is of one moment. What is still in memory when the
-//! database is closed is flushed then. Its write-ahead log has only what is written once in a while: whose store this is, and which state is
-//! the present one.
+//! The state reaches the disk by an atomic flush of all memtables, so it is always consistent.
+//! Closing the database also flushes. RocksDB's own WAL holds only rare writes: the store's
+//! identity and the current state generation.
 //!
-//! Where a batch is about both, what it does to the log goes with its rows, too, and is done from there if a crash came between.
+//! A batch that changes both the state and the log stores its log operations with its rows. They
+//! are redone from there if a crash occurs between the two writes.
 //!
-//! A Raft snapshot is installed into column families of a new generation; one synced batch then makes it the present one.
+//! A Raft snapshot is installed into the column families of a new generation. One synced batch then
+//! makes that generation current.
 //!
-//! Once the disk had no room for what the database flushes or merges, it does neither any more, however much room there is later. Whoever writes or
-//! settles is told so, and opens it again.
+//! After a flush or compaction fails for lack of space, RocksDB runs neither again, even if space
+//! is freed. `write` and `persist_state` return that error, and the caller reopens the database.
 //!
-//! Invariant: state columns of any generation but the one `sm_meta` names are garbage: they are dropped after a flip, and at open.
+//! Invariant: state columns of any generation other than the one in `sm_meta` are garbage. They are
+//! dropped after a switch and on open.
 
 use std::{
     borrow::Cow,
@@ -34,83 +38,88 @@ use rocksdb::{
     SnapshotWithThreadMode, WriteBatch, WriteOptions, properties,
 };
 
-use super::{Batch, Each, Engine, Op, Row, View};
+use super::{Batch, Engine, Op, Row, RowVisitor, View};
 use crate::{
     integrity::fault::Fault,
     record,
     storage::{
         columns::{self, Column},
-        wal::{Journal, Rows},
+        wal::{Wal, WalIndex},
     },
 };
 
 pub(super) type Db = DBWithThreadMode<MultiThreaded>;
 
-/// Where `sm_meta` keeps which generation of the state is the present one, as a number without an envelope. Binaries up to format 4 read this first,
-/// and take it for one of a newer version: else they would miss a column, and give up a store that is whole.
-const GENERATION: &[u8] = b"generation";
+/// The `sm_meta` key of the current state generation, stored as a bare number without a record
+/// envelope. Binaries up to format 4 read it first and conclude that a newer version wrote the
+/// store. They would otherwise miss a column and discard an intact store.
+const GENERATION_KEY: &[u8] = b"generation";
 
-/// Where `raft_meta` keeps what the last batch that was about state and log did to the log: the number of its frame, and what is in it.
-const LOG: &[u8] = b"log";
+/// The `raft_meta` key of the redo record for the last batch that changed both state and log: the
+/// WAL frame's number and body.
+const LOG_REDO_KEY: &[u8] = b"log";
 
-/// Rows of a snapshot are written in batches of this many bytes.
+/// Batch size for writing a snapshot's rows, in bytes.
 const INSTALL_BATCH: usize = 1 << 20;
 
-/// What RocksDB writes before the operations of a batch, and before the key and the value of each at most, in bytes.
-const HEADER: usize = 12;
-const OPERATION: usize = 16;
+/// RocksDB's overhead per write batch, and its maximum overhead per operation, in bytes.
+const BATCH_OVERHEAD: usize = 12;
+const OP_OVERHEAD: usize = 16;
 
-/// Columns of which nobody looks up a row while others are written.
+/// Columns that have no point lookups on the write path.
 const SELDOM_READ: [Column; 2] = [Column::Revisions, Column::Dedup];
 
 /// Columns that grow with every write.
 const GROWING: [Column; 3] = [Column::History, Column::Revisions, Column::Dedup];
 
-/// So many of their tables are merged at once, and not four: each merge writes all that it finds anew. There are no more of them than files may
-/// be open; and whoever looks up a key that is not in memory asks the filter of each.
-const MERGED_TOGETHER: i32 = 24;
+/// Number of level 0 files that trigger a compaction of these columns. It is above the default of
+/// four, because each compaction rewrites all data it covers. It is bounded by the open file limit,
+/// and because a lookup that misses the memtable checks every file's filter.
+const L0_COMPACTION_TRIGGER: i32 = 24;
 
-/// A store's rows on disk.
-pub(crate) struct Disk {
+/// The on-disk storage engine.
+pub(crate) struct DiskEngine {
     directory: PathBuf,
-    open: RwLock<Option<Arc<Open>>>,
-    held: Weak<()>,
+    open: RwLock<Option<Arc<OpenDatabase>>>,
+    alive: Weak<()>,
 }
 
-struct Open {
+struct OpenDatabase {
     db: Db,
-    journal: Journal,
+    wal: Wal,
     cache: Cache,
-    /// Locked for writing while a snapshot becomes the state, and for reading by whoever is busy with one state.
+    /// Write-locked while a snapshot becomes the current state, and read-locked by operations on
+    /// one generation.
     generation: RwLock<u64>,
-    /// Whoever still reads is to end: the database is there until then.
+    /// Makes running scans abort, because the database stays open until they finish.
     closing: AtomicBool,
-    /// Dropped last, when the database is closed: whoever drops it may be another thread than the one that waits for that.
-    held: Arc<()>,
+    /// Dropped last, after the database has closed. The thread that drops it may differ from the
+    /// one that waits for the close.
+    alive: Arc<()>,
 }
 
-/// Whether a store's directory holds a database.
+/// Returns `true` if a store directory contains a database.
 pub(crate) fn exists(directory: &Path) -> bool {
     database(directory).join("CURRENT").exists()
 }
 
-/// Where in a store's directory the database is.
+/// Returns the database path within a store directory.
 pub(crate) fn database(directory: &Path) -> PathBuf {
     directory.join("db")
 }
 
-/// Where in a store's directory the log is.
+/// Returns the WAL path within a store directory.
 pub(crate) fn log(directory: &Path) -> PathBuf {
     directory.join("log")
 }
 
-/// How many bytes are left for more on the disk of a directory.
-pub(crate) fn free(directory: &Path) -> io::Result<u64> {
+/// Returns the available bytes on the file system that holds `directory`.
+pub(crate) fn free_space(directory: &Path) -> io::Result<u64> {
     let disk = statvfs(directory)?;
     Ok(disk.blocks_available().saturating_mul(disk.fragment_size()))
 }
 
-/// Removes a directory with all that is in it, if it is there.
+/// Removes a directory recursively, if it exists.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -118,8 +127,8 @@ pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     }
 }
 
-impl Disk {
-    /// Opens what is in a store's directory, or makes it.
+impl DiskEngine {
+    /// Opens the store in `directory`, creating it if necessary.
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
         let cache = Cache::new_lru_cache(8 << 20);
         let options = database_options();
@@ -132,9 +141,9 @@ impl Disk {
         names.extend(always.map(str::to_owned));
         names.sort();
         names.dedup();
-        // Left to itself, RocksDB mends what a full disk did to it. It flushes for that, and has to wait for whoever is writing, who waits until
-        // something is flushed: neither ever ends. It leaves that where a family names the directory of its files. This one has none, and names the
-        // one where all are.
+        // RocksDB's automatic recovery from a full disk can deadlock: its flush waits for a writer
+        // that is waiting for a flush. RocksDB disables that recovery if a column family sets
+        // `cf_paths`. The default family has no files, so it sets the common directory.
         let directories = [DBPath::new(&database, u64::MAX).map_err(io_error)?];
         let families = names.iter().map(|name| {
             let mut options = family_options(name, &cache);
@@ -144,34 +153,34 @@ impl Disk {
             ColumnFamilyDescriptor::new(name, options)
         });
         let db = Db::open_cf_descriptors(&options, &database, families).map_err(io_error)?;
-        let journal = log(directory);
-        crate::storage::wal::migrate::log_out_of(&db, &journal)?;
-        let open = Open {
+        let wal_directory = log(directory);
+        crate::storage::wal::migrate::migrate_log(&db, &wal_directory)?;
+        let open = OpenDatabase {
             db,
-            journal: Journal::open(&journal)?,
+            wal: Wal::open(&wal_directory)?,
             cache,
             generation: RwLock::new(0),
             closing: AtomicBool::new(false),
-            held: Arc::default(),
+            alive: Arc::default(),
         };
-        open.find(&names)?;
-        open.finish()?;
-        let held = Arc::downgrade(&open.held);
-        Ok(Self { directory: directory.to_owned(), held, open: RwLock::new(Some(Arc::new(open))) })
+        open.load_generation(&names)?;
+        open.redo_log_ops()?;
+        let alive = Arc::downgrade(&open.alive);
+        Ok(Self { directory: directory.to_owned(), alive, open: RwLock::new(Some(Arc::new(open))) })
     }
 
-    fn get(&self) -> io::Result<Arc<Open>> {
+    fn get(&self) -> io::Result<Arc<OpenDatabase>> {
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
-        open.clone().ok_or_else(closed)
+        open.clone().ok_or_else(closed_error)
     }
 }
 
-impl Open {
-    /// Finds the present generation, and drops what an interrupted install left behind.
-    fn find(&self, names: &[String]) -> io::Result<()> {
+impl OpenDatabase {
+    /// Loads the current generation and drops the leftovers of an interrupted snapshot install.
+    fn load_generation(&self, names: &[String]) -> io::Result<()> {
         let meta = self.family(Column::StateMeta, 0)?;
-        let (generation, is_older) = match self.db.get_cf(&meta, GENERATION).map_err(io_error)? {
-            Some(row) => match record::number(&row) {
+        let (generation, is_older) = match self.db.get_cf(&meta, GENERATION_KEY).map_err(io_error)? {
+            Some(row) => match record::split_number(&row) {
                 (Some(generation), _) => (generation, false),
                 (None, row) => (record::decode(row)?, true),
             },
@@ -182,17 +191,19 @@ impl Open {
             let name = family(column, generation);
             if !names.contains(&name) {
                 if written {
-                    return Err(record::damaged(format!("column family {name} is missing")));
+                    return Err(record::corruption_error(format!("column family {name} is missing")));
                 }
                 self.db.create_cf(&name, &family_options(&name, &self.cache)).map_err(io_error)?;
             }
         }
         if is_older {
-            // Older binaries are told before the column goes that they would miss.
-            self.db.put_cf_opt(&meta, GENERATION, record::numbered(generation, &[]), &synced()).map_err(io_error)?;
+            // Mark the store as newer before dropping the column that older binaries require.
+            self.db
+                .put_cf_opt(&meta, GENERATION_KEY, record::with_number(generation, &[]), &synced())
+                .map_err(io_error)?;
         }
         for name in names {
-            // With the one that is no longer kept.
+            // Include `kv_cur`, which is no longer stored.
             let mut columns = Column::STATE.iter().chain(&[Column::Current]);
             let state = columns.any(|column| name.split('@').next() == Some(column.name()));
             if state && !Column::STATE.iter().any(|column| *name == family(*column, generation)) {
@@ -203,15 +214,16 @@ impl Open {
         Ok(())
     }
 
-    /// Does to the log what a batch said that was about the state, too.
-    fn finish(&self) -> io::Result<()> {
+    /// Redoes the log operations of the last batch that changed both state and log.
+    fn redo_log_ops(&self) -> io::Result<()> {
         let meta = self.family(Column::RaftMeta, 0)?;
-        if let Some(row) = self.db.get_cf(&meta, LOG).map_err(io_error)? {
-            let (number, body) = record::number(&row);
-            let number = number.ok_or_else(|| record::damaged("a row of raft_meta".to_owned()))?;
-            self.journal.carry_out(number, body)?;
+        if let Some(row) = self.db.get_cf(&meta, LOG_REDO_KEY).map_err(io_error)? {
+            let (number, body) = record::split_number(&row);
+            let number =
+                number.ok_or_else(|| record::corruption_error("invalid log redo record in raft_meta".to_owned()))?;
+            self.wal.append_prepared(number, body)?;
         }
-        self.journal.sync()
+        self.wal.sync()
     }
 
     fn generation(&self) -> RwLockReadGuard<'_, u64> {
@@ -223,31 +235,32 @@ impl Open {
             1.. if Column::STATE.contains(&column) => Cow::Owned(family(column, generation)),
             _ => Cow::Borrowed(column.name()),
         };
-        self.db.cf_handle(&name).ok_or_else(|| record::damaged(format!("column family {name} is missing")))
+        self.db.cf_handle(&name).ok_or_else(|| record::corruption_error(format!("column family {name} is missing")))
     }
 
-    /// Writes a batch, whatever it is about. It is durable on return, unless it is about the log alone.
+    /// Writes a batch to any columns. It is durable on return, unless it changes only the log.
     fn write(&self, mut batch: Batch, generation: u64) -> io::Result<()> {
         let is_log = |op: &Op| Column::LOG.contains(&op.column());
         if batch.ops.iter().all(is_log) {
-            return self.journal.write(&batch.ops);
+            return self.wal.write(&batch.ops);
         }
         let log: Vec<Op> = batch.ops.extract_if(.., |op| is_log(op)).collect();
         if log.is_empty() {
             return self.put(batch, generation, &synced());
         }
-        let (number, body) = self.journal.plan(&log)?;
-        batch.put(Column::RaftMeta, LOG.to_vec(), record::numbered(number, &body));
+        let (number, body) = self.wal.prepare_frame(&log)?;
+        batch.put(Column::RaftMeta, LOG_REDO_KEY.to_vec(), record::with_number(number, &body));
         self.put(batch, generation, &synced())?;
-        self.journal.carry_out(number, &body)?;
-        self.journal.sync()
+        self.wal.append_prepared(number, &body)?;
+        self.wal.sync()
     }
 
-    /// Writes to the database alone.
-    fn put(&self, batch: Batch, generation: u64, how: &WriteOptions) -> io::Result<()> {
-        // Most batches write to two or five of them: each that is looked for takes a lock and a search.
+    /// Writes to RocksDB only.
+    fn put(&self, batch: Batch, generation: u64, write_options: &WriteOptions) -> io::Result<()> {
+        // Cache the handles: most batches write to two or five families, and each lookup takes a
+        // lock and a search.
         let mut families: [Option<Arc<BoundColumnFamily<'_>>>; Column::NUMBERS] = Default::default();
-        let mut writes = WriteBatch::with_capacity_bytes(HEADER + batch.size + batch.ops.len() * OPERATION);
+        let mut writes = WriteBatch::with_capacity_bytes(BATCH_OVERHEAD + batch.size + batch.ops.len() * OP_OVERHEAD);
         for op in batch.ops {
             let column = op.column();
             let family = match &mut families[usize::from(column.number())] {
@@ -260,10 +273,10 @@ impl Open {
                 Op::DeleteRange(_, from, to) => writes.delete_range_cf(family, from, to),
             }
         }
-        self.db.write_opt(writes, how).map_err(io_error)
+        self.db.write_opt(writes, write_options).map_err(io_error)
     }
 
-    /// Flushes columns, all of them as of one moment.
+    /// Flushes the columns atomically.
     fn flush(&self, columns: &[Column], generation: u64) -> io::Result<()> {
         let families: Vec<_> =
             columns.iter().map(|column| self.family(*column, generation)).collect::<io::Result<_>>()?;
@@ -271,26 +284,26 @@ impl Open {
     }
 }
 
-fn closed() -> io::Error {
+fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, "the store is closed")
 }
 
-/// On the disk when it returns.
+/// Options for a write that is durable on return.
 pub(super) fn synced() -> WriteOptions {
-    let mut how = WriteOptions::default();
-    how.set_sync(true);
-    how
+    let mut write_options = WriteOptions::default();
+    write_options.set_sync(true);
+    write_options
 }
 
-/// Past the write-ahead log.
+/// Options for a write that bypasses RocksDB's WAL.
 fn unlogged() -> WriteOptions {
-    let mut how = WriteOptions::default();
-    how.disable_wal(true);
-    how
+    let mut write_options = WriteOptions::default();
+    write_options.disable_wal(true);
+    write_options
 }
 
-impl Engine for Disk {
-    fn view(&self, look: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
+impl Engine for DiskEngine {
+    fn view(&self, visit: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
         let open = self.get()?;
         let view = {
             let generation = open.generation();
@@ -298,10 +311,10 @@ impl Engine for Disk {
             for column in Column::ALL.into_iter().filter(|column| !Column::LOG.contains(column)) {
                 families[usize::from(column.number())] = Some(open.family(column, *generation)?);
             }
-            let log = open.journal.rows();
+            let log = open.wal.index();
             DiskView { snapshot: open.db.snapshot(), families, log, closing: &open.closing }
         };
-        look(&view)
+        visit(&view)
     }
 
     fn write(&self, batch: Batch) -> io::Result<()> {
@@ -319,15 +332,16 @@ impl Engine for Disk {
     fn is_busy(&self) -> io::Result<bool> {
         let open = self.get()?;
         let is_any = |what| open.db.property_int_value(what).map(|count| count != Some(0)).map_err(io_error);
-        // Writes are stopped only behind a flush that has not ended, or after they were slowed down for merges.
+        // RocksDB stalls writes only behind an unfinished flush, or after delaying them for
+        // compaction.
         Ok(is_any(properties::NUM_RUNNING_FLUSHES)? || is_any(properties::ACTUAL_DELAYED_WRITE_RATE)?)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.get()?.journal.sync()
+        self.get()?.wal.sync()
     }
 
-    fn settle(&self) -> io::Result<()> {
+    fn persist_state(&self) -> io::Result<()> {
         let open = self.get()?;
         let generation = open.generation();
         let state: Vec<Column> = Column::ALL.into_iter().filter(|column| column.is_state()).collect();
@@ -335,15 +349,15 @@ impl Engine for Disk {
     }
 
     fn trim(&self) -> io::Result<()> {
-        self.get()?.journal.trim()
+        self.get()?.wal.trim()
     }
 
     fn reclaim(&self, column: Column) -> io::Result<()> {
         let open = self.get()?;
         if Column::LOG.contains(&column) {
-            return open.journal.shrink();
+            return open.wal.shrink();
         }
-        // Not held meanwhile: whoever reads or writes would wait.
+        // Release the lock before compacting, or readers and writers would block.
         let generation = *open.generation();
         open.db.compact_range_cf(&open.family(column, generation)?, None::<&[u8]>, None::<&[u8]>);
         Ok(())
@@ -359,7 +373,7 @@ impl Engine for Disk {
         let next = present + 1;
         for column in Column::STATE {
             let name = family(column, next);
-            // Left by an install that failed before, in this same process.
+            // Left over from an earlier failed install in this process.
             if open.db.cf_handle(&name).is_some() {
                 open.db.drop_cf(&name).map_err(io_error)?;
             }
@@ -374,12 +388,13 @@ impl Engine for Disk {
             }
         }
         open.put(batch, next, &unlogged())?;
-        // Without `sm_meta`, which is still the present state's.
+        // Exclude `sm_meta`, which still belongs to the current generation.
         open.flush(&Column::STATE, next)?;
-        meta.put(Column::StateMeta, GENERATION.to_vec(), record::numbered(next, &[]));
+        meta.put(Column::StateMeta, GENERATION_KEY.to_vec(), record::with_number(next, &[]));
         {
             let mut generation = open.generation.write().unwrap_or_else(PoisonError::into_inner);
-            // The log is left to its writer: a disk tells each error once, and that one has to hear it.
+            // Leave syncing the log to its writer. The kernel reports each I/O error only once, and
+            // the writer must see it.
             open.write(meta, next)?;
             *generation = next;
         }
@@ -389,8 +404,8 @@ impl Engine for Disk {
         Ok(())
     }
 
-    fn free(&self) -> io::Result<u64> {
-        free(&self.directory)
+    fn free_space(&self) -> io::Result<u64> {
+        free_space(&self.directory)
     }
 
     fn close(&self) {
@@ -401,16 +416,16 @@ impl Engine for Disk {
         }
     }
 
-    fn closed(&self) -> bool {
-        self.held.strong_count() == 0
+    fn is_closed(&self) -> bool {
+        self.alive.strong_count() == 0
     }
 }
 
 struct DiskView<'a> {
     snapshot: SnapshotWithThreadMode<'a, Db>,
-    /// By the numbers of the columns; none for those of the log.
+    /// Indexed by column number. `None` for the log columns.
     families: [Option<Arc<BoundColumnFamily<'a>>>; Column::NUMBERS],
-    log: Rows,
+    log: WalIndex,
     closing: &'a AtomicBool,
 }
 
@@ -422,7 +437,7 @@ impl View for DiskView<'_> {
         }
     }
 
-    fn scan(&self, column: Column, from: &[u8], to: Option<&[u8]>, each: &mut Each<'_>) -> io::Result<()> {
+    fn scan(&self, column: Column, from: &[u8], to: Option<&[u8]>, each: &mut RowVisitor<'_>) -> io::Result<()> {
         let Some(family) = self.family(column) else { return self.log.scan(column, from, to, each) };
         let mut options = ReadOptions::default();
         if let Some(to) = to {
@@ -442,7 +457,7 @@ impl View for DiskView<'_> {
         Ok(found)
     }
 
-    fn sweep(&self, column: Column, each: &mut Each<'_>) -> io::Result<()> {
+    fn scan_verified(&self, column: Column, each: &mut RowVisitor<'_>) -> io::Result<()> {
         let Some(family) = self.family(column) else { return self.log.scan(column, &[], None, each) };
         let mut options = ReadOptions::default();
         options.fill_cache(false);
@@ -461,24 +476,24 @@ impl DiskView<'_> {
         family: &Arc<BoundColumnFamily<'_>>,
         from: &[u8],
         mut options: ReadOptions,
-        each: &mut Each<'_>,
+        each: &mut RowVisitor<'_>,
     ) -> io::Result<()> {
-        // Else a table may be passed over that has none of the first key's versions.
+        // With a prefix seek, RocksDB could skip a file that has no version of the first key.
         options.set_total_order_seek(true);
-        rows(self.snapshot.raw_iterator_cf_opt(family, options), from, &mut |key, value| {
+        visit_rows(self.snapshot.raw_iterator_cf_opt(family, options), from, &mut |key, value| {
             if self.closing.load(Ordering::Relaxed) {
-                return Err(closed());
+                return Err(closed_error());
             }
             each(key, value)
         })
     }
 }
 
-/// Shows the rows of a column family from a key on.
-pub(super) fn rows<D: DBAccess>(
+/// Visits the rows of a column family, starting at `from`.
+pub(super) fn visit_rows<D: DBAccess>(
     mut rows: DBRawIteratorWithThreadMode<'_, D>,
     from: &[u8],
-    each: &mut Each<'_>,
+    each: &mut RowVisitor<'_>,
 ) -> io::Result<()> {
     rows.seek(from);
     while let (Some(key), Some(value)) = (rows.key(), rows.value()) {
@@ -497,20 +512,21 @@ fn family(column: Column, generation: u64) -> String {
     }
 }
 
-/// What holds for the whole database: nothing is lost without notice, an idle node writes nothing, memory is small.
+/// Returns the database-wide options. They ensure no silent data loss, no writes on an idle node,
+/// and low memory use.
 fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // The default mode takes any damage for the end of the log, and silently drops all that follows.
+    // The default mode treats any corruption as the end of the WAL and silently drops the rest.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_recycle_log_file_num(0);
-    // Flushing pages before the sync that orders them would break the prefix.
+    // Writing pages back before the sync that orders them would break the prefix guarantee.
     options.set_wal_bytes_per_sync(0);
     options.set_paranoid_checks(true);
     options.set_use_fsync(false);
-    // The state is in no write-ahead log: its columns reach the disk together.
+    // The state bypasses the WAL, so its columns must be flushed atomically.
     options.set_atomic_flush(true);
     options.set_manual_wal_flush(false);
     options.set_max_total_wal_size(64 << 20);
@@ -528,21 +544,23 @@ fn database_options() -> Options {
 }
 
 fn family_options(name: &str, cache: &Cache) -> Options {
-    // Those of the state may have their generation behind it.
+    // State column names may have a generation suffix.
     let column = name.split('@').next();
     let is_one_of = |columns: &[Column]| columns.iter().any(|one| column == Some(one.name()));
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // The cache keeps nothing that is larger than a sixteenth of it: a large table's index in one block would be read for every row.
+    // The cache rejects blocks larger than a sixteenth of its size, so a large file's unpartitioned
+    // index would be reread for every row.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     if is_one_of(&SELDOM_READ) {
-        // Each is compressed and listed by itself: larger ones cost each merge less, and who reads a single row more.
+        // Each block is compressed and indexed separately. Larger blocks make compaction cheaper
+        // and point lookups more expensive.
         blocks.set_block_size(16 << 10);
     }
     let mut options = Options::default();
-    // This one is read from a place on, for which a filter is of no use: it would take 30 KB of the cache for each new table.
+    // `kv_rev` is only range-scanned, so a filter would waste 30 KB of cache for each new file.
     if !is_one_of(&[Column::Revisions]) {
         blocks.set_bloom_filter(10.0, false);
         blocks.set_partition_filters(true);
@@ -552,25 +570,26 @@ fn family_options(name: &str, cache: &Cache) -> Options {
     options.set_block_based_table_factory(&blocks);
     options.set_compression_type(DBCompressionType::Lz4);
     if is_one_of(&[Column::History]) {
-        // Whoever looks for the newest version of a key knows the key, and not the revision.
+        // A lookup of a key's newest version knows the key but not the revision.
         options.set_prefix_extractor(SliceTransform::create("key", columns::version_prefix, None));
-        // A key that is read is seldom among those that were written last: 80 KiB say so, and spare looking for it there.
+        // Keys that are read are rarely in the memtable. An 80 KiB filter avoids searching it.
         options.set_memtable_prefix_bloom_ratio(0.005);
     }
     if is_one_of(&GROWING) {
-        options.set_level_zero_file_num_compaction_trigger(MERGED_TOGETHER);
-        // Whoever writes waits for a merge that is behind by as many tables as with the defaults.
-        options.set_level_zero_slowdown_writes_trigger(MERGED_TOGETHER + 16);
-        options.set_level_zero_stop_writes_trigger(MERGED_TOGETHER + 32);
+        options.set_level_zero_file_num_compaction_trigger(L0_COMPACTION_TRIGGER);
+        // Use the same margins as the defaults before a compaction backlog stalls writes.
+        options.set_level_zero_slowdown_writes_trigger(L0_COMPACTION_TRIGGER + 16);
+        options.set_level_zero_stop_writes_trigger(L0_COMPACTION_TRIGGER + 32);
     }
     if is_one_of(&SELDOM_READ) {
-        // Whoever looks a row up here knows that it is there. So the largest table has no filter, which is 10 bits for each row of every merge.
+        // Lookups in these columns always hit, so omit the last level's filter, which costs 10 bits
+        // per row in every compaction.
         options.set_optimize_filters_for_hits(true);
     }
-    // One that is full has all flushed: none is, before the log is cut.
+    // A full memtable flushes all columns, so make it large enough not to fill between log purges.
     options.set_write_buffer_size(16 << 20);
     options.set_max_write_buffer_number(2);
-    // Nothing is compacted only because time has passed: an idle node writes nothing.
+    // Disable time-based compaction, so that an idle node writes nothing.
     options.set_periodic_compaction_seconds(0);
     options.set_ttl(0);
     options
@@ -579,11 +598,12 @@ fn family_options(name: &str, cache: &Cache) -> Options {
 pub(super) fn io_error(error: rocksdb::Error) -> io::Error {
     let kind = match error.kind() {
         ErrorKind::Corruption => io::ErrorKind::InvalidData,
-        // Whoever writes is told the second when memory is full, too: nothing was flushed any more.
-        ErrorKind::IOError | ErrorKind::Incomplete if Fault::tells_of_no_room(error.as_ref()) => {
+        // Writers get `Incomplete` when the memtables fill up because flushing has stopped.
+        ErrorKind::IOError | ErrorKind::Incomplete if Fault::is_disk_full_message(error.as_ref()) => {
             io::ErrorKind::StorageFull
         }
-        // RocksDB deletes its own files only when it needs them no more: one that it misses was lost.
+        // RocksDB deletes its files only when it no longer needs them, so a missing file means data
+        // loss.
         ErrorKind::IOError if error.to_string().contains("No such file") => io::ErrorKind::InvalidData,
         ErrorKind::ShutdownInProgress => io::ErrorKind::NotConnected,
         ErrorKind::TryAgain => io::ErrorKind::WouldBlock,
@@ -601,67 +621,68 @@ mod tests {
     };
 
     use super::*;
-    use crate::storage::look;
+    use crate::storage::with_view;
 
     #[test]
-    fn a_row_of_a_large_table_is_found_again_without_reading_the_tables_index() {
+    fn index_of_large_table_stays_cached() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = Disk::open(directory.path()).unwrap();
+        let disk = DiskEngine::open(directory.path()).unwrap();
         let key = |number: u32| format!("{}{number:04}", "k".repeat(500)).into_bytes();
-        // Twice, so that they are merged: what is known of a table that was only flushed stays in memory.
+        // Write twice to force a real compaction. The metadata of a file that was only flushed
+        // stays in memory.
         for _ in 0..2 {
             let mut batch = Batch::default();
             (0..1300).for_each(|number| batch.put(Column::History, key(number), Bytes::from(vec![0; 4096])));
             disk.apply(batch).unwrap();
-            disk.settle().unwrap();
+            disk.persist_state().unwrap();
         }
         let open = disk.get().unwrap();
         open.db.compact_range_cf(&open.family(Column::History, 0).unwrap(), None::<&[u8]>, None::<&[u8]>);
         set_perf_stats(PerfStatsLevel::EnableCount);
-        let mut counted = PerfContext::default();
+        let mut perf = PerfContext::default();
         let [first, again] = [(); 2].map(|()| {
-            counted.reset();
-            assert!(look(&disk, |view| view.get(Column::History, &key(700))).unwrap().is_some());
-            counted.metric(PerfMetric::BlockReadCount)
+            perf.reset();
+            assert!(with_view(&disk, |view| view.get(Column::History, &key(700))).unwrap().is_some());
+            perf.metric(PerfMetric::BlockReadCount)
         });
-        assert!(first > 0 && again == 0, "{first} blocks were read at first, then {again}");
+        assert!(first > 0 && again == 0, "{first} blocks read by the first lookup, {again} by the second");
     }
 
     #[test]
-    fn that_a_key_was_never_written_is_known_without_reading_what_others_hold() {
+    fn bloom_filter_avoids_reads_for_absent_keys() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = Disk::open(directory.path()).unwrap();
+        let disk = DiskEngine::open(directory.path()).unwrap();
         let key = |number: u32| columns::history_key(&format!("/{number:04}"), Revision(7));
         let mut batch = Batch::default();
         (0..2000).step_by(2).for_each(|number| batch.put(Column::History, key(number), Bytes::from(vec![0; 500])));
         disk.apply(batch).unwrap();
-        disk.settle().unwrap();
+        disk.persist_state().unwrap();
         set_perf_stats(PerfStatsLevel::EnableCount);
-        let mut counted = PerfContext::default();
+        let mut perf = PerfContext::default();
         let mut read = 0;
         for number in 0..2000 {
-            counted.reset();
-            let found = look(&disk, |view| view.version(&key(number))).unwrap();
+            perf.reset();
+            let found = with_view(&disk, |view| view.version(&key(number))).unwrap();
             assert_eq!(found.is_some(), number % 2 == 0);
-            // The first one reads the filter.
-            read += u64::from(number > 1 && found.is_none() && counted.metric(PerfMetric::BlockReadCount) > 0);
+            // The first lookup loads the filter.
+            read += u64::from(number > 1 && found.is_none() && perf.metric(PerfMetric::BlockReadCount) > 0);
         }
         assert!(read < 50, "for {read} of 1,000 keys");
     }
 
     #[test]
-    fn tables_that_grow_with_every_write_are_merged_seldom() {
+    fn growing_columns_are_compacted_rarely() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = Disk::open(directory.path()).unwrap();
-        for place in 0..20_u64 {
+        let disk = DiskEngine::open(directory.path()).unwrap();
+        for round in 0..20_u64 {
             let mut batch = Batch::default();
             for column in Column::STATE {
-                // Tables that have nothing in common would be moved, and not be merged.
+                // Files that do not overlap would be moved instead of compacted.
                 batch.put(column, b"a".to_vec(), Bytes::new());
-                batch.put(column, place.to_be_bytes().to_vec(), Bytes::new());
+                batch.put(column, round.to_be_bytes().to_vec(), Bytes::new());
             }
             disk.apply(batch).unwrap();
-            disk.settle().unwrap();
+            disk.persist_state().unwrap();
         }
         let open = disk.get().unwrap();
         open.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();

@@ -1,13 +1,17 @@
-//! How much room the disks of a cluster have, and what that allows.
+//! Disk space monitoring and the write restrictions that follow from it.
 //!
-//! A store that wrote until the last byte could not even delete. So it stops early: while its own disk, or one without which there is no
-//! majority, has less than [`RESERVE`], the leader takes only what frees room or hardly needs any; below [`FLOOR`] only what frees room,
-//! and below [`BOTTOM`] nothing. A follower takes what it is sent as long as it can. All of that ends as soon as there is room again.
+//! A store that filled its disk completely could not even delete, so it stops writing early. While
+//! the leader's disk, or a disk that is needed for quorum, has less than [`RESERVE`] free, the
+//! leader accepts only writes that free space or need almost none. Below [`FLOOR`] it accepts only
+//! writes that free space, and below [`HARD_LIMIT`] none. A follower accepts entries for as long as
+//! it can. The restrictions end as soon as space is available.
 //!
-//! What was deleted goes only when what stays was written anew, which takes room, too. That is kept in a file while there is enough, and given
-//! up when there is not: so a store that has filled its disk itself still opens, and can be emptied.
+//! Deleted data is reclaimed only by rewriting the live data, which needs space too. A ballast file
+//! reserves that space and is released during a shortage, so a store that has filled its own disk
+//! can still be opened and emptied.
 //!
-//! Invariant: a full disk costs writes, never data: whoever is full stays a member, keeps voting, and catches up.
+//! Invariant: a full disk blocks writes but never loses data. The node remains a member, continues
+//! to vote and catches up later.
 
 use std::{
     cmp::Reverse,
@@ -28,57 +32,62 @@ pub(crate) mod ballast;
 
 use ballast::Ballast;
 
-/// What is kept free for deletes, compaction and what the log must still take, in bytes.
+/// Bytes left free for deletes, compaction and unavoidable log writes.
 pub const RESERVE: u64 = 64 << 20;
 
-/// What a store may keep from everybody until its disk is short of room, in bytes: see [`Config::ballast`](crate::Config::ballast).
+/// Bytes that a store may reserve until its disk runs low. See
+/// [`Config::ballast`](crate::Config::ballast).
 pub const BALLAST: u64 = 64 << 20;
 
-/// With less than this, in bytes, only what frees room is written, and no store is opened.
+/// Free bytes below which only writes that free space are accepted and a store is not opened.
 pub const FLOOR: u64 = 16 << 20;
 
-/// With less than this, in bytes, a follower takes only entries that free room. A leader has heard long before that it must not write
-/// others: one that nobody takes would be in the way of all that come after it.
-pub(crate) const FULL: u64 = 8 << 20;
+/// Free bytes below which a follower accepts only entries that free space. The leader learns of the
+/// shortage and stops other writes much earlier, because an entry that no follower accepts would
+/// block all later ones.
+pub(crate) const FOLLOWER_LIMIT: u64 = 8 << 20;
 
-/// With less than this, in bytes, not even that is written.
-pub(crate) const BOTTOM: u64 = 4 << 20;
+/// Free bytes below which no write is accepted.
+pub(crate) const HARD_LIMIT: u64 = 4 << 20;
 
-/// How often the room is looked at. Nothing is written or read for that.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between checks of free space. A check causes no disk I/O.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much room there is. Nodes tell it each other, so variants are only ever added at the end.
+/// The disk space level of a node. It is sent to peers, so variants may only be appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Room {
-    /// Enough for everything.
+pub enum DiskSpace {
+    /// All writes are accepted.
     #[default]
     Enough,
-    /// Less than [`RESERVE`]: nothing new is written.
+    /// Less than [`RESERVE`] is free. New data is rejected.
     Low {
-        /// Bytes that are free for that which is.
+        /// Bytes available for the writes that are still accepted.
         free: u64,
     },
-    /// Less than [`FLOOR`]: nothing is written but what frees room.
+    /// Less than [`FLOOR`] is free. Only writes that free space are accepted.
     None {
-        /// Bytes that are free for that.
+        /// Bytes available for those writes.
         free: u64,
     },
 }
 
-impl Room {
-    /// What `free` bytes are, after `before`: an alarm ends only with a quarter more than began it, so that it does not come and go; and with
-    /// what the ballast `lacks`, which is for making room.
+impl DiskSpace {
+    /// Classifies `free` bytes, given the previous level.
+    ///
+    /// For hysteresis, an alarm clears only at 25% above its threshold. The `ballast_deficit` bytes
+    /// of a released ballast do not count as free, because they are meant for reclaiming space.
     #[must_use]
-    pub const fn judge(before: Self, free: u64, lacks: u64) -> Self {
+    pub const fn classify(before: Self, free: u64, ballast_deficit: u64) -> Self {
         let (floor, reserve) = match before {
             Self::Enough => (FLOOR, RESERVE),
             Self::Low { .. } => (FLOOR, RESERVE / 4 * 5),
             Self::None { .. } => (FLOOR / 4 * 5, RESERVE / 4 * 5),
         };
-        let spare = free.saturating_sub(lacks);
+        let spare = free.saturating_sub(ballast_deficit);
         if spare < floor {
-            // Deletes and what is under way may take half of what was given up; the rest is for the state that is written anew.
-            Self::None { free: free.saturating_sub(lacks / 2) }
+            // Deletes and in-flight writes may use half of the released ballast. The other half is
+            // for rewriting the state.
+            Self::None { free: free.saturating_sub(ballast_deficit / 2) }
         } else if spare < reserve {
             Self::Low { free: spare }
         } else {
@@ -86,9 +95,9 @@ impl Room {
         }
     }
 
-    /// Bytes that are free, if they are too few.
+    /// Returns the free bytes if space is low or exhausted.
     #[must_use]
-    pub const fn short(self) -> Option<u64> {
+    pub const fn shortage(self) -> Option<u64> {
         match self {
             Self::Enough => None,
             Self::Low { free } | Self::None { free } => Some(free),
@@ -103,111 +112,127 @@ impl Room {
         }
     }
 
-    /// For an order: the tighter, the greater.
-    fn tightness(self) -> (u8, Reverse<u64>) {
-        (self.level(), Reverse(self.short().unwrap_or(u64::MAX)))
+    /// Returns a sort key that is greater for less free space.
+    fn severity(self) -> (u8, Reverse<u64>) {
+        (self.level(), Reverse(self.shortage().unwrap_or(u64::MAX)))
     }
 }
 
-/// The disk that decides how much a leader may write.
+/// The disk that limits what the leader may write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Tightest {
-    /// Whose it is.
+pub(crate) struct LimitingDisk {
+    /// The node that owns the disk.
     pub(crate) node: NodeId,
-    /// How much room it has.
-    pub(crate) room: Room,
+    /// Its disk space level.
+    pub(crate) disk_space: DiskSpace,
 }
 
-impl Tightest {
-    /// Of the leader's own disk, and of those without which there is no majority of each set of voters, the one with the least room.
+impl LimitingDisk {
+    /// Returns the fullest of the leader's own disk and the disks that are needed for a quorum of
+    /// each voter set.
     ///
-    /// `heard` tells the room of a voter; `None`: it is not heard, and so is no help. Where too few are heard, room makes no difference.
-    pub(crate) fn of(voters: &[BTreeSet<NodeId>], leader: Self, heard: impl Fn(NodeId) -> Option<Room>) -> Self {
+    /// `space_of` returns a voter's disk space, or `None` if the voter is unreachable and cannot
+    /// contribute. A set with too few reachable voters is ignored, because it has no quorum anyway.
+    pub(crate) fn find(
+        voters: &[BTreeSet<NodeId>],
+        leader: Self,
+        space_of: impl Fn(NodeId) -> Option<DiskSpace>,
+    ) -> Self {
         let needed = voters.iter().filter_map(|set| {
-            let mut rooms: Vec<_> =
-                set.iter().filter_map(|node| Some(Self { node: *node, room: heard(*node)? })).collect();
-            rooms.sort_by_key(|disk| disk.room.tightness());
-            rooms.get(set.len() / 2).copied()
+            let mut disks: Vec<_> =
+                set.iter().filter_map(|node| Some(Self { node: *node, disk_space: space_of(*node)? })).collect();
+            disks.sort_by_key(|disk| disk.disk_space.severity());
+            disks.get(set.len() / 2).copied()
         });
-        needed.fold(leader, |most, disk| if disk.room.tightness() > most.room.tightness() { disk } else { most })
+        needed.fold(
+            leader,
+            |most, disk| if disk.disk_space.severity() > most.disk_space.severity() { disk } else { most },
+        )
     }
 }
 
-/// How much room the disks of other nodes have, as they said last.
+/// The disk space that each peer last reported.
 #[derive(Debug, Default)]
-pub(crate) struct Rooms(watch::Sender<BTreeMap<NodeId, Room>>);
+pub(crate) struct PeerDiskSpace(watch::Sender<BTreeMap<NodeId, DiskSpace>>);
 
-impl Rooms {
-    /// A node says how much room it has. Whoever waits is told only if that allows something else than before.
-    pub(crate) fn note(&self, node: NodeId, room: Room) {
-        self.0.send_if_modified(|rooms| rooms.insert(node, room).unwrap_or_default().level() != room.level());
+impl PeerDiskSpace {
+    /// Records a peer's disk space. Subscribers are notified only if its level changes.
+    pub(crate) fn record(&self, node: NodeId, disk_space: DiskSpace) {
+        self.0
+            .send_if_modified(|disks| disks.insert(node, disk_space).unwrap_or_default().level() != disk_space.level());
     }
 
-    /// Forgets what was said: nobody says it any more to a node that does not lead.
-    pub(crate) fn forget(&self) {
-        self.0.send_if_modified(|rooms| {
-            rooms.clear();
+    /// Clears all reports. Only the leader receives them, so they go stale on other nodes.
+    pub(crate) fn clear(&self) {
+        self.0.send_if_modified(|disks| {
+            disks.clear();
             false
         });
     }
 
-    /// How much room a node has; enough, unless it says something else.
-    pub(crate) fn of(&self, node: NodeId) -> Room {
+    /// Returns a peer's disk space, or `Enough` if it has reported nothing.
+    pub(crate) fn get(&self, node: NodeId) -> DiskSpace {
         self.0.borrow().get(&node).copied().unwrap_or_default()
     }
 
-    /// Tells when any of them is another.
-    pub(crate) fn told(&self) -> watch::Receiver<BTreeMap<NodeId, Room>> {
+    /// Subscribes to changes of any peer's level.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<NodeId, DiskSpace>> {
         self.0.subscribe()
     }
 }
 
-/// How many bytes are free where a store is, if those are fewer than are `needed` to open it: [`FLOOR`] for most, and [`RESERVE`] for any. Where
-/// there is little, what it had kept for that is given up first: to apply once more what the log has takes room, too.
+/// Returns the free bytes on a store's disk if they are fewer than the `needed` bytes to open it.
+/// [`FLOOR`] is enough for most stores, and [`RESERVE`] for all.
+///
+/// If space is low, the ballast is released first, because replaying the log needs space too.
 #[must_use]
-pub fn lacks_room(directory: &Path, needed: u64) -> Option<u64> {
-    // Before the first start there is no directory. A disk that cannot be asked is asked for more when it is used.
-    let places = [Some(directory), directory.parent()];
-    let free = || places.into_iter().flatten().find_map(|place| storage::free(place).ok());
+pub fn check_free_space(directory: &Path, needed: u64) -> Option<u64> {
+    // The directory does not exist before the first start. If free space cannot be queried, a
+    // shortage surfaces when the disk is used.
+    let candidates = [Some(directory), directory.parent()];
+    let free = || candidates.into_iter().flatten().find_map(|path| storage::free_space(path).ok());
     if free()? >= RESERVE {
         return None;
     }
-    ballast::empty(&directory.join(ballast::FILE));
+    ballast::truncate(&directory.join(ballast::FILE));
     free().filter(|free| *free < needed)
 }
 
-/// Looks at the room until the store stops, and tells whenever it is another. The ballast is there for as long as there is enough.
-pub(crate) async fn keep(
+/// Polls free disk space and publishes level changes until shutdown. Holds the ballast while there
+/// is enough space.
+pub(crate) async fn run(
     engine: Arc<dyn Engine>,
     mut ballast: Ballast,
-    room: watch::Sender<Room>,
+    disk_space: watch::Sender<DiskSpace>,
     shutdown: CancellationToken,
 ) {
     loop {
-        match engine.free() {
+        match engine.free_space() {
             Ok(free) => {
-                tell(&room, free, ballast.lacks());
-                let short = room.borrow().short().is_some();
-                if short { ballast.give_up() } else { ballast.take(free) }
+                publish(&disk_space, free, ballast.deficit());
+                let short = disk_space.borrow().shortage().is_some();
+                if short { ballast.release() } else { ballast.allocate(free) }
             }
-            Err(error) => tracing::warn!(%error, "how much room the disk has is not known"),
+            Err(error) => tracing::warn!(%error, "failed to query free disk space"),
         }
-        if shutdown.run_until_cancelled(sleep(LOOK)).await.is_none() {
+        if shutdown.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
             return;
         }
     }
 }
 
-fn tell(room: &watch::Sender<Room>, free: u64, lacks: u64) {
-    room.send_if_modified(|before| {
-        let now = Room::judge(*before, free, lacks);
+fn publish(disk_space: &watch::Sender<DiskSpace>, free: u64, ballast_deficit: u64) {
+    disk_space.send_if_modified(|before| {
+        let now = DiskSpace::classify(*before, free, ballast_deficit);
         let other = now.level() != before.level();
         if other {
             let mebibytes = free >> 20;
             match now {
-                Room::Enough => tracing::info!(mebibytes, "the disk has room again"),
-                Room::Low { .. } => tracing::error!(mebibytes, "the disk is nearly full: nothing new is written"),
-                Room::None { .. } => tracing::error!(mebibytes, "the disk is full: only what frees room is written"),
+                DiskSpace::Enough => tracing::info!(mebibytes, "disk space recovered"),
+                DiskSpace::Low { .. } => tracing::error!(mebibytes, "disk is nearly full: rejecting new data"),
+                DiskSpace::None { .. } => {
+                    tracing::error!(mebibytes, "disk is full: accepting only writes that free space")
+                }
             }
         }
         *before = now;
@@ -218,17 +243,17 @@ fn tell(room: &watch::Sender<Room>, free: u64, lacks: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Memory;
+    use crate::MemoryEngine;
 
     #[test]
-    fn an_alarm_begins_at_its_limit_and_ends_with_a_quarter_more() {
-        let mut room = Room::Enough;
+    fn alarm_clears_25_percent_above_its_threshold() {
+        let mut disk_space = DiskSpace::Enough;
         let mut levels = |mebibytes: &[u64]| {
             mebibytes
                 .iter()
                 .map(|free| {
-                    room = Room::judge(room, free << 20, 0);
-                    room.level()
+                    disk_space = DiskSpace::classify(disk_space, free << 20, 0);
+                    disk_space.level()
                 })
                 .collect::<Vec<_>>()
         };
@@ -237,57 +262,61 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_ends_when_there_is_room_for_the_ballast_too() {
-        let judge = |mebibytes: u64| Room::judge(Room::None { free: 0 }, mebibytes << 20, BALLAST);
-        assert_eq!(judge(66), Room::None { free: 34 << 20 }, "deletes are taken");
+    fn alarm_clears_only_when_ballast_fits_again() {
+        let judge = |mebibytes: u64| DiskSpace::classify(DiskSpace::None { free: 0 }, mebibytes << 20, BALLAST);
+        assert_eq!(judge(66), DiskSpace::None { free: 34 << 20 }, "deletes are accepted");
         assert_eq!([83, 84, 143, 144].map(|mebibytes| judge(mebibytes).level()), [2, 1, 1, 0]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_ballast_is_given_up_when_the_disk_is_short_and_taken_again_when_it_has_room_for_that() {
-        let (directory, memory) = (tempfile::tempdir().unwrap(), Memory::new());
+    async fn ballast_is_released_and_reallocated() {
+        let (directory, memory) = (tempfile::tempdir().unwrap(), MemoryEngine::new());
         let (size, file) = (1 << 20, directory.path().join(ballast::FILE));
-        let (told, room) = watch::channel(Room::Enough);
+        let (sender, disk_space) = watch::channel(DiskSpace::Enough);
         let (disk, shutdown) = (Arc::new(memory.clone()), CancellationToken::new());
-        let keeping = keep(disk, Ballast::new(Some(directory.path()), size), told, shutdown.clone());
-        let looking = async {
+        let monitor = run(disk, Ballast::new(Some(directory.path()), size), sender, shutdown.clone());
+        let checks = async {
             let enough = RESERVE / 4 * 5 + size;
-            for (free, is_kept) in [(u64::MAX, true), (FLOOR - 1, false), (enough - 1, false), (enough, true)] {
+            for (free, expect_ballast) in [(u64::MAX, true), (FLOOR - 1, false), (enough - 1, false), (enough, true)] {
                 memory.set_free(free);
-                sleep(LOOK * 2).await;
-                let kept = std::fs::metadata(&file).is_ok_and(|file| file.len() == size);
-                assert_eq!((kept, room.borrow().short().is_none()), (is_kept, is_kept), "{free} are free");
+                sleep(POLL_INTERVAL * 2).await;
+                let has_ballast = std::fs::metadata(&file).is_ok_and(|file| file.len() == size);
+                assert_eq!(
+                    (has_ballast, disk_space.borrow().shortage().is_none()),
+                    (expect_ballast, expect_ballast),
+                    "{free} bytes free"
+                );
             }
             shutdown.cancel();
         };
-        tokio::join!(keeping, looking);
+        tokio::join!(monitor, checks);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_that_never_had_room_for_the_ballast_is_not_short_of_room_for_want_of_it() {
-        let (directory, memory) = (tempfile::tempdir().unwrap(), Memory::new());
+    async fn never_allocated_ballast_does_not_cause_shortage() {
+        let (directory, memory) = (tempfile::tempdir().unwrap(), MemoryEngine::new());
         memory.set_free(RESERVE);
-        let (told, room) = watch::channel(Room::Enough);
+        let (sender, disk_space) = watch::channel(DiskSpace::Enough);
         let (disk, shutdown) = (Arc::new(memory.clone()), CancellationToken::new());
-        let keeping = keep(disk, Ballast::new(Some(directory.path()), BALLAST), told, shutdown.clone());
-        let looking = async {
+        let monitor = run(disk, Ballast::new(Some(directory.path()), BALLAST), sender, shutdown.clone());
+        let checks = async {
             for (free, short) in [(RESERVE, false), (RESERVE - 1, true), (RESERVE / 4 * 5, false)] {
                 memory.set_free(free);
-                sleep(LOOK * 2).await;
-                assert_eq!(room.borrow().short().is_some(), short, "{free} are free");
+                sleep(POLL_INTERVAL * 2).await;
+                assert_eq!(disk_space.borrow().shortage().is_some(), short, "{free} bytes free");
             }
             assert!(!directory.path().join(ballast::FILE).exists());
             shutdown.cancel();
         };
-        tokio::join!(keeping, looking);
+        tokio::join!(monitor, checks);
     }
 
     #[test]
-    fn a_leader_writes_what_its_own_disk_and_those_of_a_majority_have_room_for() {
-        let low = |mebibytes: u64| Some(Room::Low { free: mebibytes << 20 });
-        let none = |mebibytes: u64| Some(Room::None { free: mebibytes << 20 });
-        let (enough, silent) = (Some(Room::Enough), None);
-        // The rooms of the voters, of which the first leads, and the one whose disk decides.
+    fn limiting_disk_is_fullest_of_leader_and_quorum() {
+        let low = |mebibytes: u64| Some(DiskSpace::Low { free: mebibytes << 20 });
+        let none = |mebibytes: u64| Some(DiskSpace::None { free: mebibytes << 20 });
+        let (enough, silent) = (Some(DiskSpace::Enough), None);
+        // The disk space of each voter, leader first, and the expected limiting node.
         let cases = [
             (vec![enough], 1),
             (vec![enough, enough, none(2)], 1),
@@ -302,15 +331,15 @@ mod tests {
             (vec![enough, enough, none(9), none(2), enough], 1),
             (vec![enough, enough, none(9), none(2), silent], 3),
         ];
-        for (rooms, decides) in cases {
-            let voters: BTreeSet<_> = (1..=rooms.len() as u64).map(NodeId::from).collect();
-            let heard = |node: NodeId| rooms[usize::try_from(node.0).unwrap() - 1];
-            let leader = Tightest { node: NodeId(1), room: rooms[0].unwrap() };
-            let tightest = Tightest::of(&[voters, [NodeId(1)].into()], leader, heard);
+        for (disks, limiting) in cases {
+            let voters: BTreeSet<_> = (1..=disks.len() as u64).map(NodeId::from).collect();
+            let space_of = |node: NodeId| disks[usize::try_from(node.0).unwrap() - 1];
+            let leader = LimitingDisk { node: NodeId(1), disk_space: disks[0].unwrap() };
+            let tightest = LimitingDisk::find(&[voters, [NodeId(1)].into()], leader, space_of);
             assert_eq!(
-                (tightest.node, Some(tightest.room)),
-                (NodeId(decides), rooms[decides as usize - 1]),
-                "{rooms:?}"
+                (tightest.node, Some(tightest.disk_space)),
+                (NodeId(limiting), disks[limiting as usize - 1]),
+                "{disks:?}"
             );
         }
     }

@@ -1,38 +1,39 @@
-//! An engine behind a fence: whatever fails raises it, and a raised fence lets nothing through.
+//! Fenced engine: a failure raises the fence, and a raised fence rejects all reads and writes.
 //!
-//! Invariant: after the first failure of a write, or the first damage that was read, the engine below is not asked again.
+//! Invariant: after the first failed write or corrupt read, the inner engine is not read or written
+//! again.
 
 use std::{io, sync::Arc, time::Duration};
 
 use super::{Batch, Engine, Row, View};
 use crate::{integrity::fault::Fence, storage::columns::Column};
 
-/// An engine and its fence.
-pub(crate) struct Guarded {
+/// An engine wrapped with a fence.
+pub(crate) struct FencedEngine {
     engine: Arc<dyn Engine>,
     fence: Fence,
 }
 
-impl Guarded {
+impl FencedEngine {
     pub(crate) fn new(engine: Arc<dyn Engine>, fence: Fence) -> Self {
         Self { engine, fence }
     }
 }
 
-impl Engine for Guarded {
-    fn view(&self, look: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
+impl Engine for FencedEngine {
+    fn view(&self, visit: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
         self.fence.check()?;
-        self.fence.read(self.engine.view(look))
+        self.fence.guard_read(self.engine.view(visit))
     }
 
     fn write(&self, batch: Batch) -> io::Result<()> {
         self.fence.check()?;
-        self.fence.written(self.engine.write(batch))
+        self.fence.guard_write(self.engine.write(batch))
     }
 
     fn apply(&self, batch: Batch) -> io::Result<()> {
         self.fence.check()?;
-        self.fence.written(self.engine.apply(batch))
+        self.fence.guard_write(self.engine.apply(batch))
     }
 
     fn is_busy(&self) -> io::Result<bool> {
@@ -41,22 +42,22 @@ impl Engine for Guarded {
 
     fn sync(&self) -> io::Result<()> {
         self.fence.check()?;
-        self.fence.written(self.engine.sync())
+        self.fence.guard_write(self.engine.sync())
     }
 
-    fn settle(&self) -> io::Result<()> {
+    fn persist_state(&self) -> io::Result<()> {
         self.fence.check()?;
-        self.fence.written(self.engine.settle())
+        self.fence.guard_write(self.engine.persist_state())
     }
 
     fn trim(&self) -> io::Result<()> {
         self.fence.check()?;
-        self.fence.written(self.engine.trim())
+        self.fence.guard_write(self.engine.trim())
     }
 
     fn reclaim(&self, column: Column) -> io::Result<()> {
         self.fence.check()?;
-        // Nothing is written by it that is not there already.
+        // A failure here loses nothing, because reclaiming writes no new data.
         self.engine.reclaim(column)
     }
 
@@ -66,18 +67,18 @@ impl Engine for Guarded {
 
     fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<Row>>, meta: Batch) -> io::Result<()> {
         self.fence.check()?;
-        self.fence.written(self.engine.replace(rows, meta))
+        self.fence.guard_write(self.engine.replace(rows, meta))
     }
 
-    fn free(&self) -> io::Result<u64> {
-        self.engine.free()
+    fn free_space(&self) -> io::Result<u64> {
+        self.engine.free_space()
     }
 
     fn close(&self) {
         self.engine.close();
     }
 
-    fn closed(&self) -> bool {
-        self.engine.closed()
+    fn is_closed(&self) -> bool {
+        self.engine.is_closed()
     }
 }

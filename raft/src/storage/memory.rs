@@ -1,7 +1,8 @@
-//! Rows in memory, on two planes: what there is, and what of it a power cut would leave. It can be as slow, as full and as broken as a
-//! disk.
+//! In-memory storage engine with fault injection. It tracks both the current rows and those that
+//! would survive a power loss, and can simulate a slow, full or failing disk.
 //!
-//! Invariant: log and state of what a power cut leaves are each as they were at some moment, whichever was the later one.
+//! Invariant: after a simulated power loss, the log and the state are each as they were at some
+//! point in time, and either may be the newer.
 
 use std::{
     io,
@@ -13,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use imbl::OrdMap;
 
-use super::{Batch, Each, Engine, Op, Row, View};
+use super::{Batch, Engine, Op, Row, RowVisitor, View};
 use crate::{
     snapshot::SnapshotFile,
     storage::columns::{self, Column},
@@ -21,149 +22,151 @@ use crate::{
 
 type Rows = OrdMap<(Column, Bytes), Bytes>;
 
-/// All rows. Clones share them.
+/// One version of all rows. Clones share structure.
 #[derive(Clone, Default)]
-struct Plane {
+struct DiskImage {
     log: Rows,
     state: Rows,
 }
 
-/// A store's rows in memory, for the simulator. Clones are the same storage.
+/// In-memory storage for the simulator. Clones refer to the same storage.
 #[derive(Clone, Default)]
-pub struct Memory(Arc<Mutex<Planes>>);
+pub struct MemoryEngine(Arc<Mutex<SimulatedDisk>>);
 
-struct Planes {
-    present: Plane,
-    /// The log as of the last sync, the state as of when it was settled.
-    durable: Plane,
-    /// What the batches since the last sync made of all, one by one: the disk may have log or state by itself.
-    unsynced: Vec<Plane>,
-    /// Whether the next sync is of the state, too: some of it went with the log.
-    both: bool,
+struct SimulatedDisk {
+    present: DiskImage,
+    /// The log as of the last sync, and the state as of the last `persist_state`.
+    durable: DiskImage,
+    /// The image after each batch since the last sync. The log and the state may reach the disk
+    /// independently.
+    unsynced: Vec<DiskImage>,
+    /// Whether the next sync also covers the state, because a log write changed it.
+    sync_includes_state: bool,
     snapshot: Option<SnapshotFile>,
     free: u64,
     broken: Option<io::ErrorKind>,
     syncs: u64,
-    trouble: Trouble,
+    fault: DiskFault,
 }
 
-impl Default for Planes {
+impl Default for SimulatedDisk {
     fn default() -> Self {
         Self {
-            present: Plane::default(),
-            durable: Plane::default(),
+            present: DiskImage::default(),
+            durable: DiskImage::default(),
             unsynced: Vec::new(),
-            both: false,
+            sync_includes_state: false,
             snapshot: None,
             free: u64::MAX,
             broken: None,
             syncs: 0,
-            trouble: Trouble::default(),
+            fault: DiskFault::default(),
         }
     }
 }
 
-/// What is wrong with a simulated disk.
+/// Faults injected into a simulated disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Trouble {
-    /// How long a sync takes.
+pub struct DiskFault {
+    /// Latency of a sync.
     pub delay: Duration,
-    /// The next sync fails, and nobody knows what it left on the disk.
+    /// The next sync fails, leaving the disk contents undefined.
     pub sync_fails: bool,
-    /// There is no room: whatever would be written is refused.
+    /// The disk is full, so every write fails.
     pub full: bool,
-    /// Nothing can be read.
+    /// Every read fails.
     pub unreadable: bool,
 }
 
-impl Memory {
-    /// Empty storage.
+impl MemoryEngine {
+    /// Creates empty storage.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// What a power cut leaves: a new storage with all that is durable. Whoever still writes to the old one writes to no avail.
+    /// Simulates a power loss and returns new storage with only the durable data. Writes to the old
+    /// storage do not affect it.
     #[must_use]
     pub fn crash(&self) -> Self {
         self.crash_keeping(0, 0)
     }
 
-    /// What a power cut leaves if so many of the batches since the last sync had reached the disk all the same, the oldest first: of the log,
-    /// and of the state.
+    /// Simulates a power loss in which the oldest `log` and `state` unsynced batches had reached
+    /// the disk for the log and the state, respectively.
     #[must_use]
     pub fn crash_keeping(&self, log: usize, state: usize) -> Self {
-        let planes = self.planes();
-        let kept = |batches: usize| {
-            let kept = batches.checked_sub(1).and_then(|last| planes.unsynced.get(last).or(planes.unsynced.last()));
-            kept.unwrap_or(&planes.durable)
+        let disk = self.lock();
+        let surviving = |batches: usize| {
+            let surviving = batches.checked_sub(1).and_then(|last| disk.unsynced.get(last).or(disk.unsynced.last()));
+            surviving.unwrap_or(&disk.durable)
         };
-        let durable = Plane { log: kept(log).log.clone(), state: kept(state).state.clone() };
-        let (snapshot, free) = (planes.snapshot.clone(), planes.free);
-        let planes = Planes { present: durable.clone(), durable, snapshot, free, ..Planes::default() };
-        Self(Arc::new(Mutex::new(planes)))
+        let durable = DiskImage { log: surviving(log).log.clone(), state: surviving(state).state.clone() };
+        let (snapshot, free) = (disk.snapshot.clone(), disk.free);
+        let disk = SimulatedDisk { present: durable.clone(), durable, snapshot, free, ..SimulatedDisk::default() };
+        Self(Arc::new(Mutex::new(disk)))
     }
 
-    /// How many batches there were since the last sync.
+    /// Returns the number of batches since the last sync.
     #[must_use]
     pub fn unsynced(&self) -> usize {
-        self.planes().unsynced.len()
+        self.lock().unsynced.len()
     }
 
-    /// From now on the disk is like this.
-    pub fn set_trouble(&self, trouble: Trouble) {
-        self.planes().trouble = trouble;
+    /// Sets the injected faults.
+    pub fn set_fault(&self, fault: DiskFault) {
+        self.lock().fault = fault;
     }
 
-    /// How much room this storage says it has left, in bytes. As much as can be said, unless it is told.
+    /// Sets the free space that this storage reports, in bytes. The default is `u64::MAX`.
     pub fn set_free(&self, bytes: u64) {
-        self.planes().free = bytes;
+        self.lock().free = bytes;
     }
 
-    /// Makes every sync fail from now on; what was written since the last one is in doubt.
-    pub fn break_syncs(&self, how: io::ErrorKind) {
-        self.planes().broken = Some(how);
+    /// Makes every later sync fail. The durability of unsynced writes is then unknown.
+    pub fn break_syncs(&self, kind: io::ErrorKind) {
+        self.lock().broken = Some(kind);
     }
 
-    /// How often a sync was tried.
+    /// Returns the number of sync attempts.
     #[must_use]
     pub fn syncs(&self) -> u64 {
-        self.planes().syncs
+        self.lock().syncs
     }
 
-    pub(crate) fn keep(&self, snapshot: Option<SnapshotFile>) {
-        self.planes().snapshot = snapshot;
+    pub(crate) fn set_snapshot(&self, snapshot: Option<SnapshotFile>) {
+        self.lock().snapshot = snapshot;
     }
 
-    pub(crate) fn kept(&self) -> Option<SnapshotFile> {
-        self.planes().snapshot.clone()
+    pub(crate) fn stored_snapshot(&self) -> Option<SnapshotFile> {
+        self.lock().snapshot.clone()
     }
 
-    fn planes(&self) -> MutexGuard<'_, Planes> {
+    fn lock(&self) -> MutexGuard<'_, SimulatedDisk> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Engine for Memory {
-    fn view(&self, look: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
-        let plane = {
-            let planes = self.planes();
-            if planes.trouble.unreadable {
+impl Engine for MemoryEngine {
+    fn view(&self, visit: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
+        let image = {
+            let disk = self.lock();
+            if disk.fault.unreadable {
                 return Err(io::Error::other("the simulated disk cannot be read"));
             }
-            planes.present.clone()
+            disk.present.clone()
         };
-        look(&plane)
+        visit(&image)
     }
 
     fn write(&self, batch: Batch) -> io::Result<()> {
-        let mut planes = self.planes();
-        planes.both |= batch.ops.iter().any(|op| op.column().is_state());
-        planes.change(batch)
+        let mut disk = self.lock();
+        disk.sync_includes_state |= batch.ops.iter().any(|op| op.column().is_state());
+        disk.change(batch)
     }
 
     fn apply(&self, batch: Batch) -> io::Result<()> {
-        self.planes().change(batch)
+        self.lock().change(batch)
     }
 
     fn is_busy(&self) -> io::Result<bool> {
@@ -171,24 +174,24 @@ impl Engine for Memory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut planes = self.planes();
-        planes.flush()?;
-        planes.unsynced.clear();
-        planes.durable.log = planes.present.log.clone();
-        if std::mem::take(&mut planes.both) {
-            planes.durable.state = planes.present.state.clone();
+        let mut disk = self.lock();
+        disk.flush()?;
+        disk.unsynced.clear();
+        disk.durable.log = disk.present.log.clone();
+        if std::mem::take(&mut disk.sync_includes_state) {
+            disk.durable.state = disk.present.state.clone();
         }
         Ok(())
     }
 
-    fn settle(&self) -> io::Result<()> {
-        let mut planes = self.planes();
-        planes.room()?;
-        planes.flush()?;
-        let state = planes.present.state.clone();
-        // The disk does not go back to an older one.
-        planes.unsynced.iter_mut().for_each(|plane| plane.state = state.clone());
-        planes.durable.state = state;
+    fn persist_state(&self) -> io::Result<()> {
+        let mut disk = self.lock();
+        disk.check_space()?;
+        disk.flush()?;
+        let state = disk.present.state.clone();
+        // A crash must not revert to an older state.
+        disk.unsynced.iter_mut().for_each(|image| image.state = state.clone());
+        disk.durable.state = state;
         Ok(())
     }
 
@@ -201,66 +204,66 @@ impl Engine for Memory {
     }
 
     fn delay(&self) -> Duration {
-        self.planes().trouble.delay
+        self.lock().fault.delay
     }
 
     fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<Row>>, meta: Batch) -> io::Result<()> {
-        let mut planes = self.planes();
-        planes.room()?;
-        let mut next = planes.present.clone();
+        let mut disk = self.lock();
+        disk.check_space()?;
+        let mut next = disk.present.clone();
         next.state = next.state.into_iter().filter(|((column, _), _)| !Column::STATE.contains(column)).collect();
         for row in rows {
             let Row { column, key, value } = row?;
             next.state.insert((column, Bytes::from(key)), value);
         }
         meta.ops.into_iter().for_each(|op| next.change(op));
-        planes.durable = next.clone();
-        planes.present = next;
-        planes.unsynced.clear();
-        planes.both = false;
+        disk.durable = next.clone();
+        disk.present = next;
+        disk.unsynced.clear();
+        disk.sync_includes_state = false;
         Ok(())
     }
 
-    fn free(&self) -> io::Result<u64> {
-        Ok(self.planes().free)
+    fn free_space(&self) -> io::Result<u64> {
+        Ok(self.lock().free)
     }
 
     fn close(&self) {}
 
-    fn closed(&self) -> bool {
+    fn is_closed(&self) -> bool {
         true
     }
 }
 
-impl Planes {
-    fn room(&self) -> io::Result<()> {
-        if self.trouble.full {
+impl SimulatedDisk {
+    fn check_space(&self) -> io::Result<()> {
+        if self.fault.full {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full"));
         }
         Ok(())
     }
 
     fn change(&mut self, batch: Batch) -> io::Result<()> {
-        self.room()?;
+        self.check_space()?;
         batch.ops.into_iter().for_each(|op| self.present.change(op));
         self.unsynced.push(self.present.clone());
         Ok(())
     }
 
-    /// Waits for the disk.
+    /// Simulates an `fsync`.
     fn flush(&mut self) -> io::Result<()> {
         self.syncs += 1;
-        if let Some(how) = self.broken {
-            return Err(how.into());
+        if let Some(kind) = self.broken {
+            return Err(kind.into());
         }
-        if self.trouble.sync_fails {
+        if self.fault.sync_fails {
             return Err(io::Error::other("the simulated disk failed to sync"));
         }
         Ok(())
     }
 }
 
-impl Plane {
+impl DiskImage {
     const fn rows(&self, column: Column) -> &Rows {
         if column.is_state() { &self.state } else { &self.log }
     }
@@ -285,12 +288,12 @@ impl Plane {
     }
 }
 
-impl View for Plane {
+impl View for DiskImage {
     fn get(&self, column: Column, key: &[u8]) -> io::Result<Option<Bytes>> {
         Ok(self.rows(column).get(&(column, Bytes::copy_from_slice(key))).cloned())
     }
 
-    fn scan(&self, column: Column, from: &[u8], to: Option<&[u8]>, each: &mut Each<'_>) -> io::Result<()> {
+    fn scan(&self, column: Column, from: &[u8], to: Option<&[u8]>, each: &mut RowVisitor<'_>) -> io::Result<()> {
         for ((at, key), value) in self.rows(column).range((column, Bytes::copy_from_slice(from))..) {
             if *at != column || to.is_some_and(|to| key.as_ref() >= to) {
                 break;
@@ -313,7 +316,7 @@ impl View for Plane {
         Ok(found)
     }
 
-    fn sweep(&self, column: Column, each: &mut Each<'_>) -> io::Result<()> {
+    fn scan_verified(&self, column: Column, each: &mut RowVisitor<'_>) -> io::Result<()> {
         self.scan(column, &[], None, each)
     }
 }

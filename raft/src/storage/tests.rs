@@ -1,17 +1,20 @@
-//! One suite for all engines.
+//! Conformance tests for all storage engines.
 
 use std::{path::Path, sync::Arc};
 
 use quorate_proto::kv::txn::Revision;
 
-use super::{wal::Journal, *};
+use super::{wal::Wal, *};
 use crate::{integrity::fault::Fence, record, storage::columns, tests::fixture::copy_tree};
 
-fn each_engine(story: impl Fn(&dyn Engine)) {
+fn each_engine(scenario: impl Fn(&dyn Engine)) {
     let directory = tempfile::tempdir().unwrap();
-    story(&Memory::new());
-    story(&Disk::open(&directory.path().join("plain")).unwrap());
-    story(&Buffered::new(Arc::new(Disk::open(&directory.path().join("buffered")).unwrap()), Fence::new()));
+    scenario(&MemoryEngine::new());
+    scenario(&DiskEngine::open(&directory.path().join("plain")).unwrap());
+    scenario(&BufferedEngine::new(
+        Arc::new(DiskEngine::open(&directory.path().join("buffered")).unwrap()),
+        Fence::new(),
+    ));
 }
 
 pub(super) fn put(column: Column, key: &str, value: &str) -> Batch {
@@ -30,17 +33,17 @@ fn all(view: &dyn View, column: Column, from: &str, to: Option<&str>) -> io::Res
     Ok(found)
 }
 
-/// Adds an entry to the log.
-pub(super) fn appended(index: u64) -> Batch {
+/// Returns a batch that appends one log entry.
+pub(super) fn append_entry(index: u64) -> Batch {
     let mut batch = Batch::default();
     batch.put(Column::RaftLog, columns::log_key(index), Bytes::new());
     batch
 }
 
-/// Which entries the log has.
+/// Returns the indexes of the log's entries.
 fn entries(engine: &dyn Engine) -> Vec<u64> {
     let mut found = Vec::new();
-    let read = look(engine, |view| {
+    let read = with_view(engine, |view| {
         view.scan(Column::RaftLog, &[], None, &mut |key, _| {
             found.extend(columns::log_index(key));
             Ok(ControlFlow::Continue(()))
@@ -51,36 +54,36 @@ fn entries(engine: &dyn Engine) -> Vec<u64> {
 }
 
 pub(super) fn keys(engine: &dyn Engine, column: Column) -> Vec<String> {
-    let rows = look(engine, |view| all(view, column, "", None)).unwrap();
+    let rows = with_view(engine, |view| all(view, column, "", None)).unwrap();
     rows.into_iter().map(|(key, _)| key).collect()
 }
 
 #[test]
-fn a_scan_is_in_order_and_keeps_to_its_bounds_and_its_column() {
+fn scan_is_ordered_and_respects_bounds_and_column() {
     each_engine(|engine| {
         for key in ["b", "a", "d", "c"] {
             engine.write(put(Column::Lease, key, key)).unwrap();
         }
         engine.write(put(Column::History, "b", "other")).unwrap();
-        let found = look(engine, |view| all(view, Column::Lease, "b", Some("d"))).unwrap();
+        let found = with_view(engine, |view| all(view, Column::Lease, "b", Some("d"))).unwrap();
         assert_eq!(found, [("b".to_owned(), "b".to_owned()), ("c".to_owned(), "c".to_owned())]);
     });
 }
 
 #[test]
-fn the_newest_version_of_a_key_is_found_wherever_it_is_kept() {
+fn newest_version_is_found_across_tables() {
     each_engine(|engine| {
         let version = |key: &str, revision| columns::history_key(key, Revision(revision));
         let written = [("/a", 1), ("/b", 2), ("/a", 3), ("/a\0", 4), ("/ab", 5), ("/c", 6)];
         for (key, revision) in written {
-            // On disk, each is in a table of its own, and the last in memory.
-            engine.settle().unwrap();
+            // On disk, this puts each version in its own table and leaves the last in the memtable.
+            engine.persist_state().unwrap();
             let mut batch = Batch::default();
             batch.put(Column::History, version(key, revision), format!("{key} {revision}").into());
             engine.apply(batch).unwrap();
         }
         let found = |key: &str, revision| {
-            let row = look(engine, |view| view.version(&version(key, revision))).unwrap();
+            let row = with_view(engine, |view| view.version(&version(key, revision))).unwrap();
             row.map(|row| String::from_utf8(row.to_vec()).unwrap())
         };
         assert_eq!(found("/a", u64::MAX).unwrap(), "/a 3");
@@ -91,9 +94,9 @@ fn the_newest_version_of_a_key_is_found_wherever_it_is_kept() {
         );
         assert_eq!(found("/c", 6).unwrap(), "/c 6");
 
-        // Whoever goes on from a key finds all that follow, also where a table has none of its versions.
+        // A scan finds all later keys, even in tables that have no version of the start key.
         let mut rows = 0;
-        let scanned = look(engine, |view| {
+        let scanned = with_view(engine, |view| {
             view.scan(Column::History, &version("/aa", 9), None, &mut |_, _| {
                 rows += 1;
                 Ok(ControlFlow::Continue(()))
@@ -105,12 +108,12 @@ fn the_newest_version_of_a_key_is_found_wherever_it_is_kept() {
 }
 
 #[test]
-fn an_engine_that_has_nothing_to_do_is_not_busy() {
+fn idle_engine_is_not_busy() {
     each_engine(|engine| assert!(!engine.is_busy().unwrap()));
 }
 
 #[test]
-fn the_changes_of_a_batch_take_effect_in_their_order() {
+fn batch_operations_apply_in_order() {
     each_engine(|engine| {
         let mut batch = Batch::default();
         for key in ["a", "b", "c"] {
@@ -133,10 +136,10 @@ fn the_changes_of_a_batch_take_effect_in_their_order() {
 }
 
 #[test]
-fn a_view_does_not_see_what_is_written_after_it_began() {
+fn view_does_not_see_later_writes() {
     each_engine(|engine| {
         engine.write(put(Column::Lease, "a", "1")).unwrap();
-        let found = look(engine, |view| {
+        let found = with_view(engine, |view| {
             engine.write(put(Column::Lease, "b", "1"))?;
             all(view, Column::Lease, "", None)
         });
@@ -145,10 +148,10 @@ fn a_view_does_not_see_what_is_written_after_it_began() {
 }
 
 #[test]
-fn a_replaced_state_is_the_new_one_alone_and_leaves_the_log() {
+fn replace_swaps_the_state_and_keeps_the_log() {
     each_engine(|engine| {
         engine.write(put(Column::Lease, "old", "1")).unwrap();
-        engine.write(appended(1)).unwrap();
+        engine.write(append_entry(1)).unwrap();
         for round in ["one", "two"] {
             let row = Row { column: Column::Lease, key: round.into(), value: Bytes::new() };
             engine.replace(&mut std::iter::once(Ok(row)), put(Column::StateMeta, "applied", round)).unwrap();
@@ -159,7 +162,7 @@ fn a_replaced_state_is_the_new_one_alone_and_leaves_the_log() {
 }
 
 #[test]
-fn a_replacement_that_breaks_off_leaves_the_old_state() {
+fn interrupted_replace_leaves_the_old_state() {
     each_engine(|engine| {
         engine.write(put(Column::Lease, "old", "1")).unwrap();
         let row = Row { column: Column::Lease, key: "new".into(), value: Bytes::new() };
@@ -174,17 +177,17 @@ fn a_replacement_that_breaks_off_leaves_the_old_state() {
 }
 
 #[test]
-fn a_state_that_was_replaced_is_there_after_a_restart_and_the_rest_is_collected() {
+fn replaced_state_survives_restart_and_garbage_is_dropped() {
     let directory = tempfile::tempdir().unwrap();
     let row = |key: &str| Row { column: Column::Lease, key: key.into(), value: Bytes::new() };
-    let disk = Disk::open(directory.path()).unwrap();
+    let disk = DiskEngine::open(directory.path()).unwrap();
     disk.write(put(Column::Lease, "old", "1")).unwrap();
     disk.replace(&mut std::iter::once(Ok(row("new"))), put(Column::StateMeta, "applied", "1")).unwrap();
     assert!(disk.replace(&mut [Ok(row("half")), Err(io::Error::other("torn"))].into_iter(), Batch::default()).is_err());
     disk.close();
-    assert!(disk.closed());
+    assert!(disk.is_closed());
     assert!(disk.sync().is_err(), "closed");
-    let disk = Disk::open(directory.path()).unwrap();
+    let disk = DiskEngine::open(directory.path()).unwrap();
     assert_eq!(keys(&disk, Column::Lease), ["new"]);
     disk.close();
     let names = rocksdb::DB::list_cf(&rocksdb::Options::default(), database(directory.path())).unwrap();
@@ -192,14 +195,14 @@ fn a_state_that_was_replaced_is_there_after_a_restart_and_the_rest_is_collected(
 }
 
 #[test]
-fn whoever_still_reads_a_disk_that_is_closed_is_told_to_end() {
+fn close_aborts_running_scans() {
     let directory = tempfile::tempdir().unwrap();
-    let disk = Disk::open(directory.path()).unwrap();
+    let disk = DiskEngine::open(directory.path()).unwrap();
     for key in ["a", "b"] {
         disk.write(put(Column::Lease, key, "1")).unwrap();
     }
     let mut rows = 0;
-    let read = look(&disk, |view| {
+    let read = with_view(&disk, |view| {
         view.scan(Column::Lease, &[], None, &mut |_, _| {
             rows += 1;
             disk.close();
@@ -207,58 +210,58 @@ fn whoever_still_reads_a_disk_that_is_closed_is_told_to_end() {
         })
     });
     assert_eq!((read.unwrap_err().kind(), rows), (io::ErrorKind::NotConnected, 1));
-    assert!(disk.closed(), "a state that is written for another node would keep this one from stopping");
+    assert!(disk.is_closed(), "building a snapshot for another node would block shutdown");
 }
 
 #[test]
-fn a_kill_leaves_all_that_was_written_and_the_state_as_it_was_settled() {
+fn crash_keeps_synced_log_and_persisted_state() {
     let directory = tempfile::tempdir().unwrap();
     let (live, killed) = (directory.path().join("live"), directory.path().join("killed"));
-    let disk = Disk::open(&live).unwrap();
-    disk.write(appended(1)).unwrap();
+    let disk = DiskEngine::open(&live).unwrap();
+    disk.write(append_entry(1)).unwrap();
     disk.apply(put(Column::Lease, "settled", "")).unwrap();
     disk.apply(put(Column::StateMeta, "applied", "1")).unwrap();
-    disk.settle().unwrap();
-    disk.write(appended(2)).unwrap();
+    disk.persist_state().unwrap();
+    disk.write(append_entry(2)).unwrap();
     disk.apply(put(Column::Lease, "not settled", "")).unwrap();
     disk.apply(put(Column::StateMeta, "applied", "2")).unwrap();
     disk.sync().unwrap();
     copy_tree(&live, &killed);
-    let left = Disk::open(&killed).unwrap();
+    let left = DiskEngine::open(&killed).unwrap();
     assert_eq!(entries(&left), [1, 2]);
     assert_eq!(keys(&left, Column::Lease), ["settled"]);
-    let applied = look(&left, |view| view.get(Column::StateMeta, b"applied")).unwrap();
+    let applied = with_view(&left, |view| view.get(Column::StateMeta, b"applied")).unwrap();
     assert_eq!(applied.as_deref(), Some(b"1".as_slice()));
 
     disk.close();
-    let closed = Disk::open(&live).unwrap();
-    assert_eq!(keys(&closed, Column::Lease), ["not settled", "settled"], "whoever ends in good order settles it");
+    let closed = DiskEngine::open(&live).unwrap();
+    assert_eq!(keys(&closed, Column::Lease), ["not settled", "settled"], "a clean shutdown persists the state");
 }
 
 #[test]
-fn a_batch_about_state_and_log_is_done_whole_whenever_the_power_fails() {
+fn batch_to_state_and_log_is_crash_atomic() {
     let directory = tempfile::tempdir().unwrap();
     let (live, killed) = (directory.path().join("live"), directory.path().join("killed"));
-    let disk = Disk::open(&live).unwrap();
-    disk.write(appended(1)).unwrap();
+    let disk = DiskEngine::open(&live).unwrap();
+    disk.write(append_entry(1)).unwrap();
     disk.sync().unwrap();
     copy_tree(&live, &killed);
-    let mut batch = appended(2);
+    let mut batch = append_entry(2);
     batch.delete_range(Column::RaftLog, columns::log_key(0), columns::log_key(2));
     batch.put(Column::Lease, b"a".to_vec(), Bytes::new());
     disk.write(batch).unwrap();
-    // The database has it, and the log has not come so far.
+    // The batch has reached the database but not the WAL.
     std::fs::remove_dir_all(database(&killed)).unwrap();
     copy_tree(&database(&live), &database(&killed));
     for _ in 0..2 {
-        let left = Disk::open(&killed).unwrap();
+        let left = DiskEngine::open(&killed).unwrap();
         assert_eq!((entries(&left), keys(&left, Column::Lease)), (vec![2], vec!["a".to_owned()]));
         left.close();
     }
 }
 
-/// A database with these column families beside those it has, as an older binary opens it.
-fn older(directory: &Path, families: &[&str]) -> rocksdb::DB {
+/// Opens the database as an older binary would, creating the given column families.
+fn open_as_older_binary(directory: &Path, families: &[&str]) -> rocksdb::DB {
     let mut options = rocksdb::Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -268,61 +271,64 @@ fn older(directory: &Path, families: &[&str]) -> rocksdb::DB {
 }
 
 #[test]
-fn a_log_that_an_older_format_had_in_the_database_is_moved_whole_also_after_a_kill() {
+fn interrupted_log_migration_is_redone() {
     let directory = tempfile::tempdir().unwrap();
-    let db = older(directory.path(), &["raft_log", "raft_meta"]);
+    let db = open_as_older_binary(directory.path(), &["raft_log", "raft_meta"]);
     for index in 0..3 {
         db.put_cf(&db.cf_handle("raft_log").unwrap(), columns::log_key(index), b"").unwrap();
     }
     drop(db);
-    // What a process had of it that was killed.
-    let draft = directory.path().join("log.draft");
-    Journal::open(&draft).unwrap().write(&appended(0).ops).unwrap();
-    let disk = Disk::open(directory.path()).unwrap();
+    // Leftovers of a migration that was killed.
+    let staging = directory.path().join("log.draft");
+    Wal::open(&staging).unwrap().write(&append_entry(0).ops).unwrap();
+    let disk = DiskEngine::open(directory.path()).unwrap();
     assert_eq!(entries(&disk), [0, 1, 2]);
-    assert!(!draft.exists());
+    assert!(!staging.exists());
 }
 
 #[test]
-fn an_older_binary_that_tries_a_store_and_refuses_it_costs_it_nothing() {
+fn failed_downgrade_does_not_lose_the_log() {
     let directory = tempfile::tempdir().unwrap();
-    let disk = Disk::open(directory.path()).unwrap();
-    disk.write(appended(1)).unwrap();
+    let disk = DiskEngine::open(directory.path()).unwrap();
+    disk.write(append_entry(1)).unwrap();
     disk.sync().unwrap();
     disk.close();
-    // It wants its log there, and makes it.
-    drop(older(directory.path(), &["raft_log"]));
+    // An older binary expects the log's column family and creates it.
+    drop(open_as_older_binary(directory.path(), &["raft_log"]));
     for _ in 0..2 {
-        let disk = Disk::open(directory.path()).unwrap();
+        let disk = DiskEngine::open(directory.path()).unwrap();
         assert_eq!(entries(&disk), [1]);
         disk.close();
     }
 }
 
 #[test]
-fn an_older_binary_sees_that_a_newer_one_wrote_a_store_before_it_misses_a_column_there() {
+fn older_binary_detects_newer_format_before_missing_column() {
     let directory = tempfile::tempdir().unwrap();
-    let db = older(directory.path(), &["raft_meta", "sm_meta", "kv_cur", "kv_hist", "kv_rev", "lease", "dedup"]);
+    let db = open_as_older_binary(
+        directory.path(),
+        &["raft_meta", "sm_meta", "kv_cur", "kv_hist", "kv_rev", "lease", "dedup"],
+    );
     db.put_cf(&db.cf_handle("sm_meta").unwrap(), b"applied", b"1").unwrap();
     drop(db);
     for installed in [false, true] {
-        let disk = Disk::open(directory.path()).unwrap();
+        let disk = DiskEngine::open(directory.path()).unwrap();
         if installed {
             disk.replace(&mut std::iter::empty(), put(Column::StateMeta, "applied", "2")).unwrap();
         }
         disk.close();
-        let db = older(directory.path(), &[]);
+        let db = open_as_older_binary(directory.path(), &[]);
         assert!(db.cf_handle("kv_cur").is_none());
-        // What it reads first: which state it is that it looks for.
+        // An older binary reads the state generation first.
         let row = db.get_cf(&db.cf_handle("sm_meta").unwrap(), b"generation").unwrap().unwrap();
         assert_eq!(record::decode::<u64>(&row).unwrap_err().kind(), io::ErrorKind::Unsupported);
     }
 }
 
 #[test]
-fn the_settings_that_durability_rests_on_are_the_ones_in_force() {
+fn durability_options_are_in_effect() {
     let directory = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Disk::open(directory.path()).unwrap());
+    let disk = Arc::new(DiskEngine::open(directory.path()).unwrap());
     let files = std::fs::read_dir(database(directory.path())).unwrap().map(|file| file.unwrap().path());
     let newest = files.filter(|path| path.to_string_lossy().contains("OPTIONS-")).max().unwrap();
     let options = std::fs::read_to_string(newest).unwrap();

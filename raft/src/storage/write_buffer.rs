@@ -1,11 +1,14 @@
-//! An engine that is given small changes of the state together, and later than they were applied.
+//! Write buffer that coalesces small state changes before passing them to the engine.
 //!
-//! To put the rows of one write into the database is most of what a leader has left to do once that write is agreed on, and its writer would
-//! wait for it. Nothing depends on that: the entry is durable, and the state is not until it is settled. So the rows wait here until there are
-//! some more, or until somebody looks. Nothing waits for an engine that is busy: whoever reads would have to wait for that, too.
+//! Writing a proposal's rows to the database is most of the leader's work after the commit, and the
+//! client would wait for it. Correctness does not depend on it: the entry is durable, and the state
+//! is not until it is persisted. Rows are therefore buffered until enough accumulate or the state
+//! is read. Nothing is buffered while the engine is busy, because readers would then block on the
+//! flush.
 //!
-//! Invariant: nobody can tell. Whatever reads the state, settles it or changes it in another way comes after all that waits; and if that cannot be
-//! written, the fence is raised before anybody sees the state without it.
+//! Invariant: buffering is not observable. Every operation that reads, persists or otherwise
+//! changes the state flushes the buffer first. If the flush fails, the fence is raised before any
+//! reader sees the state without those rows.
 
 use std::{
     collections::BTreeSet,
@@ -17,44 +20,46 @@ use std::{
 use super::{Batch, Engine, Op, Row, View};
 use crate::{integrity::fault::Fence, storage::columns::Column};
 
-/// Less than so many bytes wait: those of some thirty small writes.
+/// The buffer is flushed at this size in bytes, which is about thirty small writes.
 const CAPACITY: usize = 16 << 10;
 
-/// An engine, and what it has not been given yet.
-pub(crate) struct Buffered {
+/// An engine with a buffer of pending state changes.
+pub(crate) struct BufferedEngine {
     engine: Arc<dyn Engine>,
-    /// Is raised when what waits cannot be written: whoever meets that may only have wanted to read.
+    /// Raised when a flush fails, because the caller that triggered the flush may only be a reader.
     fence: Fence,
-    /// None once it is closed. Locked while it is written.
+    /// `None` after close. The lock is held during a flush.
     buffer: Mutex<Option<Batch>>,
 }
 
-impl Buffered {
+impl BufferedEngine {
     pub(crate) fn new(engine: Arc<dyn Engine>, fence: Fence) -> Self {
         Self { engine, fence, buffer: Mutex::new(Some(Batch::default())) }
     }
 
-    /// What waits, unless the state lacks what could not be written: another may have found that out a moment ago.
+    /// Locks the buffer. Fails if the fence is raised, because another thread's flush may just have
+    /// failed.
     fn buffer(&self) -> io::Result<MutexGuard<'_, Option<Batch>>> {
         let buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
         self.fence.check().map(|()| buffer)
     }
 
-    /// Has the engine come as far as all that was applied.
+    /// Passes all buffered changes to the engine.
     fn flush(&self) -> io::Result<()> {
         self.drain(self.buffer()?.as_mut())
     }
 
     fn drain(&self, buffer: Option<&mut Batch>) -> io::Result<()> {
         match buffer.filter(|buffer| !buffer.ops.is_empty()) {
-            Some(buffer) => self.fence.written(self.engine.apply(condensed(std::mem::take(buffer)))),
+            Some(buffer) => self.fence.guard_write(self.engine.apply(coalesce_meta(std::mem::take(buffer)))),
             None => Ok(()),
         }
     }
 }
 
-/// The same, with only the last value of each row of `sm_meta`: those are most rows of a small batch, and the same in each.
-fn condensed(mut batch: Batch) -> Batch {
+/// Retains only the last value of each `sm_meta` row. These rows make up most of a small batch and
+/// repeat in every one.
+fn coalesce_meta(mut batch: Batch) -> Batch {
     let mut later = BTreeSet::new();
     batch.ops.reverse();
     batch.ops.retain(|op| match op {
@@ -68,14 +73,14 @@ fn condensed(mut batch: Batch) -> Batch {
     batch
 }
 
-impl Engine for Buffered {
-    fn view(&self, look: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
+impl Engine for BufferedEngine {
+    fn view(&self, visit: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
         self.flush()?;
-        self.engine.view(look)
+        self.engine.view(visit)
     }
 
     fn write(&self, batch: Batch) -> io::Result<()> {
-        // The log does not wait for the state.
+        // Log writes do not wait for the state.
         if batch.ops.iter().any(|op| op.column().is_state()) {
             self.flush()?;
         }
@@ -90,7 +95,7 @@ impl Engine for Buffered {
             buffer.append(batch);
             return if buffer.size < CAPACITY { Ok(()) } else { self.drain(Some(buffer)) };
         }
-        // Past the buffer, so that whoever reads does not wait for it.
+        // Bypass the buffer, so that readers do not wait for this write.
         self.flush()?;
         self.engine.apply(batch)
     }
@@ -103,9 +108,9 @@ impl Engine for Buffered {
         self.engine.sync()
     }
 
-    fn settle(&self) -> io::Result<()> {
+    fn persist_state(&self) -> io::Result<()> {
         self.flush()?;
-        self.engine.settle()
+        self.engine.persist_state()
     }
 
     fn trim(&self) -> io::Result<()> {
@@ -113,7 +118,7 @@ impl Engine for Buffered {
     }
 
     fn reclaim(&self, column: Column) -> io::Result<()> {
-        // The log gives room back also where there is none for the state.
+        // The log must be able to free space even when there is none for the state.
         if column.is_state() {
             self.flush()?;
         }
@@ -129,21 +134,22 @@ impl Engine for Buffered {
         self.engine.replace(rows, meta)
     }
 
-    fn free(&self) -> io::Result<u64> {
-        self.engine.free()
+    fn free_space(&self) -> io::Result<u64> {
+        self.engine.free_space()
     }
 
     fn close(&self) {
-        // Also behind a fence, which may be up for another reason than the disk.
+        // Flush even when fenced, because the fence may have been raised for a reason other than
+        // the disk.
         let drained = self.drain(self.buffer.lock().unwrap_or_else(PoisonError::into_inner).take().as_mut());
         if let Err(error) = drained {
-            tracing::debug!(%error, "the last entries are applied again at the next start");
+            tracing::debug!(%error, "failed to flush the write buffer: the last entries will be reapplied at the next start");
         }
         self.engine.close();
     }
 
-    fn closed(&self) -> bool {
-        self.engine.closed()
+    fn is_closed(&self) -> bool {
+        self.engine.is_closed()
     }
 }
 

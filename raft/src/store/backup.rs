@@ -1,7 +1,7 @@
-//! A backup of the running store: one consistent state, written while everything goes on.
+//! Online backup: streams one consistent state while the store keeps running.
 //!
-//! Invariant: a backup holds up nothing, not even the end of the store, and takes memory for a few pieces, however large the state is; one
-//! that nobody reads any more ends.
+//! Invariant: a backup blocks nothing, not even shutdown, and buffers only a few chunks regardless
+//! of the state's size. It ends when its reader goes away.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -10,62 +10,65 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
-use quorate_proto::{clock::Timestamp, kv::query::Read};
+use quorate_proto::{clock::Timestamp, kv::query::ReadConsistency};
 use tokio::{runtime::Handle, sync::mpsc};
 
 use super::{ReadError, Store};
 use crate::{
     recovery::backup,
-    storage::{Engine, look},
+    storage::{Engine, with_view},
 };
 
-/// Pieces that wait for their reader.
-const AHEAD: usize = 4;
+/// Number of chunks buffered for the reader.
+const BUFFERED_CHUNKS: usize = 4;
 
-/// A reader that takes no piece for so long is given up: the state it reads from would be kept for ever.
-const IDLE: Duration = Duration::from_secs(60);
+/// The backup is aborted if its reader takes no chunk for this long. Otherwise its view of the
+/// state would be pinned forever.
+const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Store {
-    /// The state as a backup, at one revision that is as fresh as `read` asks for: its bytes, in pieces of at most [`backup::PIECE`].
+    /// Streams a backup of one revision, in chunks of at most [`backup::PIECE`] bytes. `read`
+    /// specifies how fresh the revision must be.
     ///
-    /// `taken` is the wall time that it will say. The stream ends with an error if the state cannot be read to its end, if its reader
-    /// pauses for more than a minute, or if the store stops.
+    /// `taken` is the wall-clock time to record in the backup. The stream ends with an error if the
+    /// state cannot be read completely, if the reader pauses for more than a minute, or if the
+    /// store stops.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// See [`Store::read`].
     pub async fn backup(
         &self,
-        read: Read,
+        read: ReadConsistency,
         taken: Timestamp,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, ReadError> {
         self.read(read).await?;
         let (engine, cluster, taken) = (Arc::clone(&self.inner.engine), self.inner.cluster, taken.as_second());
         let write = move |engine: &dyn Engine, send: &mut dyn FnMut(Bytes) -> io::Result<()>| {
-            look(engine, |view| backup::write(view, cluster, taken, send))
+            with_view(engine, |view| backup::write(view, cluster, taken, send))
         };
         if !self.inner.blocking {
-            // In memory nothing waits, and a simulated run must not leave its thread.
-            let mut pieces = Vec::new();
-            let written = write(&*engine, &mut |piece| {
-                pieces.push(Ok(piece));
+            // The in-memory engine never blocks, and a simulation must stay on one thread.
+            let mut chunks = Vec::new();
+            let written = write(&*engine, &mut |chunk| {
+                chunks.push(Ok(chunk));
                 Ok(())
             });
-            return Ok(stream::iter(pieces.into_iter().chain(written.err().map(Err))).boxed());
+            return Ok(stream::iter(chunks.into_iter().chain(written.err().map(Err))).boxed());
         }
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let (runtime, shutdown) = (Handle::current(), self.inner.shutdown.clone());
         let writing = tokio::task::spawn_blocking(move || {
-            write(&*engine, &mut |piece| {
-                let sent = runtime.block_on(shutdown.run_until_cancelled(sender.send_timeout(piece, IDLE)));
-                sent.ok_or_else(|| io::Error::other("the store stops"))?
-                    .map_err(|_| io::Error::other("nobody reads it"))
+            write(&*engine, &mut |chunk| {
+                let sent = runtime.block_on(shutdown.run_until_cancelled(sender.send_timeout(chunk, READER_TIMEOUT)));
+                sent.ok_or_else(|| io::Error::other("the store is stopping"))?
+                    .map_err(|_| io::Error::other("the backup reader disconnected or timed out"))
             })
         });
-        let pieces = stream::unfold(receiver, async |mut receiver| Some((Ok(receiver.recv().await?), receiver)));
+        let chunks = stream::unfold(receiver, async |mut receiver| Some((Ok(receiver.recv().await?), receiver)));
         let ended = stream::once(writing).filter_map(async |ended| match ended {
             Ok(written) => written.err().map(Err),
-            Err(_) => Some(Err(io::Error::other("it was not finished"))),
+            Err(_) => Some(Err(io::Error::other("the backup task failed"))),
         });
-        Ok(pieces.chain(ended).boxed())
+        Ok(chunks.chain(ended).boxed())
     }
 }

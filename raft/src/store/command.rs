@@ -1,66 +1,72 @@
-//! Commands beyond the simple transaction: those that choose, compaction, leases.
+//! Commands other than simple transactions: conditional transactions, compaction and leases.
 //!
-//! Invariant: what is beyond a limit is refused before it is proposed, here and by the leader; what comes back refused was not done.
+//! Invariant: a command that exceeds a limit is rejected before it is proposed, both locally and by
+//! the leader. A rejected command had no effect.
 
 use quorate_proto::{
     ids::RequestId,
     kv::{
-        conditional_txn::{Branch, BranchError, Branched},
+        conditional_txn::{ConditionalTxn, ConditionalTxnError, ConditionalTxnResult},
         lease::{LeaseId, TtlError, check_ttl},
-        txn::{Command, CommandOutcome, CommandRefusal, MAX_TXN, Revision},
+        txn::{Command, CommandOutcome, CommandRejection, MAX_TXN, Revision},
     },
 };
 use thiserror::Error;
 
-use super::{Inner, ProposeError, ReadError, Store, propose::limits};
-use crate::{mvcc, storage::look_if_asked};
+use super::{Inner, ProposeError, ReadError, Store, propose::check_txn_limits};
+use crate::{mvcc, storage::with_lazy_view};
 
-/// So many leases there are at most: every node has all of them in memory. Tests have fewer, to see what becomes of one more.
-pub(crate) const LEASES: usize = if cfg!(test) { 100 } else { 100_000 };
+/// Maximum number of leases, because every node holds all of them in memory. Tests use a lower
+/// limit so that they can exceed it.
+pub(crate) const MAX_LEASES: usize = if cfg!(test) { 100 } else { 100_000 };
 
-/// Why a command was not done.
+/// An error from executing a command.
 #[derive(Debug, Error)]
 pub enum CommandError {
-    /// It was not proposed, or what became of it is not known.
+    /// The command was not proposed, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// The transaction is beyond a limit, or contradicts itself.
+    /// The transaction exceeds a limit or is inconsistent.
     #[error(transparent)]
-    Branch(#[from] BranchError),
-    /// The time to live is beyond a limit.
+    Branch(#[from] ConditionalTxnError),
+    /// The TTL is out of range.
     #[error(transparent)]
     Ttl(#[from] TtlError),
-    /// There are as many leases as there may be.
-    #[error("there are {LEASES} leases, which is the limit: end one, or attach more keys to one")]
-    Leases,
-    /// What belongs to the answer cannot be read here.
+    /// The lease limit has been reached.
+    #[error(
+        "the limit of {MAX_LEASES} leases has been reached: revoke a lease, or attach more keys to an existing one"
+    )]
+    TooManyLeases,
+    /// Data for the response could not be read on this node.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// It was committed, and nothing was done.
+    /// The command was committed, but the state machine rejected it without making changes.
     #[error(transparent)]
-    Refused(#[from] CommandRefusal),
+    Rejected(#[from] CommandRejection),
 }
 
 impl Inner {
-    /// Checks a command against the limits, if this node leads also against those that depend on what there is.
+    /// Checks a command against the static limits and, on the leader, against those that depend on
+    /// the state.
     pub(crate) fn check_limits(&self, command: &Command) -> Result<(), CommandError> {
         match command {
-            Command::Apply { txn, .. } => limits(txn)?,
-            Command::Branch { request, branch } => {
+            Command::Apply { txn, .. } => check_txn_limits(txn)?,
+            Command::Conditional { request, branch } => {
                 branch.check()?;
-                let too_much = || look_if_asked(&*self.engine, |view| mvcc::looks_at_too_much(view, *request, branch));
-                // A store that cannot be read has a fault, and says so elsewhere.
-                if self.is_leader() && too_much().unwrap_or_default() {
-                    return Err(BranchError::LookedAt.into());
+                let scans_too_much =
+                    || with_lazy_view(&*self.engine, |view| mvcc::exceeds_scan_limit(view, *request, branch));
+                // A read error fences the store and is reported there.
+                if self.is_leader() && scans_too_much().unwrap_or_default() {
+                    return Err(ConditionalTxnError::TooManyKeysScanned.into());
                 }
             }
             Command::Grant { lease, ttl_seconds, .. } => {
                 check_ttl(*ttl_seconds)?;
                 let leases = self.feed.leases();
                 let leases = leases.borrow();
-                // One that is there already may be asked for again.
-                if self.is_leader() && leases.len() >= LEASES && !leases.contains_key(lease) {
-                    return Err(CommandError::Leases);
+                // A grant for an existing lease may be a retry.
+                if self.is_leader() && leases.len() >= MAX_LEASES && !leases.contains_key(lease) {
+                    return Err(CommandError::TooManyLeases);
                 }
             }
             Command::Compact { .. } | Command::Revoke { .. } => {}
@@ -70,39 +76,46 @@ impl Inner {
 }
 
 impl Store {
-    /// Proposes any command, here or on the leader, and waits for what becomes of it. Tries again by itself while that is safe.
+    /// Proposes a command, forwarding it to the leader if necessary, and waits for its outcome.
+    /// Retries while that is safe.
     ///
-    /// May be dropped while it waits; the outcome is then unknown.
+    /// If the future is dropped, the outcome is unknown.
     ///
     /// # Errors
     /// See [`CommandError`].
     pub async fn execute(&self, command: Command) -> Result<CommandOutcome, CommandError> {
         self.inner.check_limits(&command)?;
-        let dated = self.inner.dated(&command).map_err(|_| BranchError::Bytes(MAX_TXN + 1))?;
-        let reads = matches!(command, Command::Branch { .. });
-        // What it puts would be in memory once more for as long as it waits.
+        let encoded =
+            self.inner.encode_with_dedup_position(&command).map_err(|_| ConditionalTxnError::Bytes(MAX_TXN + 1))?;
+        let reads = matches!(command, Command::Conditional { .. });
+        // Free the command's values, so that they are not held in memory twice during the wait.
         drop(command);
-        match self.submitted(dated, reads).await? {
-            CommandOutcome::Refused(refusal) => Err(refusal.into()),
+        match self.submit_with_retries(encoded, reads).await? {
+            CommandOutcome::Rejected(error) => Err(error.into()),
             outcome => Ok(outcome),
         }
     }
 
-    /// Proposes a transaction that chooses.
+    /// Proposes a conditional transaction.
     ///
     /// # Errors
     /// See [`CommandError`].
-    pub async fn branch(&self, request: RequestId, branch: Branch) -> Result<Branched, CommandError> {
-        match self.execute(Command::Branch { request, branch }).await? {
-            CommandOutcome::Branched(branched) => Ok(branched),
+    pub async fn branch(
+        &self,
+        request: RequestId,
+        branch: ConditionalTxn,
+    ) -> Result<ConditionalTxnResult, CommandError> {
+        match self.execute(Command::Conditional { request, branch }).await? {
+            CommandOutcome::Conditional(branched) => Ok(branched),
             _ => Err(ProposeError::Unknown.into()),
         }
     }
 
-    /// Lets go of everything before a revision: it is the oldest that can be read from then on.
+    /// Compacts the MVCC history, so that `revision` becomes the oldest readable revision.
     ///
     /// # Errors
-    /// [`CommandRefusal::Compacted`] if that was done before, [`CommandRefusal::FutureRevision`] if it is yet to come.
+    /// [`CommandRejection::Compacted`] if it is already compacted, and
+    /// [`CommandRejection::FutureRevision`] if it does not exist yet.
     pub async fn compact(&self, request: RequestId, revision: Revision) -> Result<Revision, CommandError> {
         match self.execute(Command::Compact { request, revision }).await? {
             CommandOutcome::Compacted(oldest) => Ok(oldest),
@@ -110,11 +123,11 @@ impl Store {
         }
     }
 
-    /// Grants a lease under a number that the caller chose, at random.
+    /// Grants a lease with an ID that the caller chose at random.
     ///
     /// # Errors
-    /// [`CommandRefusal::LeaseExists`] if the number is taken; [`TtlError`] if the time to live is beyond a limit; [`CommandError::Leases`] if
-    /// there are too many.
+    /// [`CommandRejection::LeaseExists`] if the ID is in use, [`TtlError`] if the TTL is out of
+    /// range, and [`CommandError::TooManyLeases`] at the lease limit.
     pub async fn grant(&self, request: RequestId, lease: LeaseId, ttl_seconds: u64) -> Result<(), CommandError> {
         match self.execute(Command::Grant { request, lease, ttl_seconds }).await? {
             CommandOutcome::Granted => Ok(()),
@@ -122,10 +135,11 @@ impl Store {
         }
     }
 
-    /// Ends a lease; the revision that deleted its keys, or the present one if it had none.
+    /// Revokes a lease. Returns the revision that deleted its keys, or the current revision if it
+    /// had none.
     ///
     /// # Errors
-    /// [`CommandRefusal::NoSuchLease`] if it was never granted, or has ended.
+    /// [`CommandRejection::NoSuchLease`] if the lease was never granted or no longer exists.
     pub async fn revoke(&self, request: RequestId, lease: LeaseId) -> Result<Revision, CommandError> {
         match self.execute(Command::Revoke { request, lease, granted: None }).await? {
             CommandOutcome::Revoked(revision) => Ok(revision),

@@ -1,9 +1,12 @@
-//! Compaction: how much of the past is kept, the tasks that see to it, and how a disk that is short of room gets back what
-//! was deleted.
+//! MVCC compaction: the retention policy, its background tasks, and space reclamation on a nearly
+//! full disk.
 //!
-//! Invariant: the leader lets go of what is both older than [`Retention::time`] and further back than [`Retention::revisions`], and of what is
-//! more than [`Retention::bytes`]; while a disk is short of room that decides what is written, of all but the last seconds if that is worth it.
-//! What that frees, every node sweeps away for itself, a little at a time. A store in which nothing is written compacts nothing.
+//! The leader decides when to compact. Every node then removes the compacted rows locally in small
+//! steps (physical compaction). An idle store compacts nothing.
+//!
+//! Invariant: the leader compacts revisions that are both older than [`Retention::time`] and more
+//! than [`Retention::revisions`] behind, and any history beyond [`Retention::bytes`]. While the
+//! limiting disk is low on space, it compacts all but the last few seconds if that frees enough.
 
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
@@ -13,43 +16,46 @@ use quorate_proto::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Inner, PROPOSE};
+use super::{Inner, PROPOSE_TIMEOUT};
 use crate::{
     mvcc, record,
-    snapshot::builder::{self, Images},
-    storage::{Engine, columns::Column, disk_space::FLOOR, look},
+    snapshot::builder::{self, SnapshotBuilder},
+    storage::{Engine, columns::Column, disk_space::FLOOR, with_view},
 };
 
 mod defrag;
 mod history_size;
 mod low_space;
 
-use self::{defrag::Anew, history_size::Excess, low_space::Brief};
+use self::{defrag::DefragSchedule, history_size::HistorySize, low_space::LowSpacePolicy};
 
-/// A step of a sweep looks at so many operations, and is followed by a rest: whoever reads and writes goes first.
-const STEP: usize = 256;
-const REST: Duration = Duration::from_millis(2);
+/// Operations examined per step of physical compaction. A pause after each step gives reads and
+/// writes priority.
+const STEP_OPERATIONS: usize = 256;
+const STEP_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A step that failed is tried again after this time.
-const AGAIN: Duration = Duration::from_secs(10);
+/// Delay before a failed step is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// How often it is looked at what was written, at most.
-const LOOK: Duration = Duration::from_millis(100);
+/// Minimum interval between checks for new revisions.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often it is looked at what was deleted, while a disk is short of room.
-const SHORT: Duration = Duration::from_secs(1);
+/// Interval between checks for reclaimable data while disk space is low.
+const LOW_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// So many bytes that were replaced or deleted are worth it to have them back.
-const WORTH: u64 = 4 << 20;
+/// Minimum bytes of replaced or deleted values that are worth reclaiming.
+const MIN_RECLAIM_BYTES: u64 = 4 << 20;
 
-/// How much of the past is kept: so many revisions or those of so long, whichever is more, unless that is too large.
+/// Retention policy for MVCC history: a number of revisions or a period, whichever retains more,
+/// capped by size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// For how long a revision can be read and watched after the next one was written.
+    /// Time for which a revision can be read and watched after the next one was written.
     pub time: Duration,
-    /// So many of the newest revisions can be, however old they are.
+    /// Number of most recent revisions that are retained regardless of age.
     pub revisions: u64,
-    /// What was replaced or deleted takes about so many bytes at most. Else one large key that is written again and again would fill the disk.
+    /// Approximate size limit for replaced and deleted values. Without it, one large key that is
+    /// rewritten repeatedly would fill the disk.
     pub bytes: u64,
 }
 
@@ -59,112 +65,117 @@ impl Default for Retention {
     }
 }
 
-/// When revisions were written, roughly.
+/// Approximate write times of revisions.
 #[derive(Debug)]
-pub(crate) struct Past {
+pub(crate) struct RevisionTimeline {
     retention: Retention,
-    /// The newest revision at a moment, oldest first; a thirtieth of the retention apart at least.
-    seen: VecDeque<(Instant, Revision)>,
+    /// Samples of the latest revision, oldest first, at least a thirtieth of the retention time
+    /// apart.
+    samples: VecDeque<(Instant, Revision)>,
 }
 
-/// What is to be done about the past.
+/// The next compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Due {
-    /// Compact at this revision.
+pub(crate) enum NextCompaction {
+    /// Compact now, at this revision.
     Now(Revision),
-    /// Nothing before then.
+    /// Check again at this time.
     At(Instant),
-    /// Nothing, unless something is written.
+    /// Nothing is due until there are more writes.
     Never,
 }
 
-impl Past {
+impl RevisionTimeline {
     pub(crate) const fn new(retention: Retention) -> Self {
-        Self { retention, seen: VecDeque::new() }
+        Self { retention, samples: VecDeque::new() }
     }
 
-    /// Takes note of the newest revision.
-    pub(crate) fn note(&mut self, now: Instant, revision: Revision) {
-        let again = self.seen.back().is_some_and(|(at, seen)| *seen == revision || now < *at + self.apart());
-        if !again {
-            self.seen.push_back((now, revision));
+    /// Records the latest revision.
+    pub(crate) fn record(&mut self, now: Instant, revision: Revision) {
+        let skip =
+            self.samples.back().is_some_and(|(at, seen)| *seen == revision || now < *at + self.sample_interval());
+        if !skip {
+            self.samples.push_back((now, revision));
         }
     }
 
-    /// How long after one moment the next one is noted.
-    fn apart(&self) -> Duration {
+    /// Returns the minimum interval between samples.
+    fn sample_interval(&self) -> Duration {
         self.retention.time / 30
     }
 
-    /// What is to be done, when the store is at `revision` and has been compacted at `compacted`.
-    pub(crate) fn due(&mut self, now: Instant, revision: Revision, compacted: Revision) -> Due {
-        let far = Revision(revision.0.saturating_sub(self.retention.revisions));
-        // A log entry is worth it only for a good piece of the past.
-        let piece = (self.retention.revisions / 10).max(1);
-        while self.seen.get(1).is_some_and(|(at, _)| *at + self.retention.time <= now) {
-            self.seen.pop_front();
+    /// Returns the next compaction for a store that is at `revision` and compacted at `compacted`.
+    pub(crate) fn due(&mut self, now: Instant, revision: Revision, compacted: Revision) -> NextCompaction {
+        let count_limit = Revision(revision.0.saturating_sub(self.retention.revisions));
+        // A compaction costs a log entry, so it must cover a substantial part of the history.
+        let min_step = (self.retention.revisions / 10).max(1);
+        while self.samples.get(1).is_some_and(|(at, _)| *at + self.retention.time <= now) {
+            self.samples.pop_front();
         }
-        let Some((at, old)) = self.seen.front().copied() else { return Due::Never };
-        let candidate = old.min(far);
-        if at + self.retention.time <= now && candidate.0 >= compacted.0 + piece {
-            return Due::Now(candidate);
+        let Some((at, old)) = self.samples.front().copied() else { return NextCompaction::Never };
+        let candidate = old.min(count_limit);
+        if at + self.retention.time <= now && candidate.0 >= compacted.0 + min_step {
+            return NextCompaction::Now(candidate);
         }
-        if far.0 < compacted.0 + piece {
-            return Due::Never;
+        if count_limit.0 < compacted.0 + min_step {
+            return NextCompaction::Never;
         }
-        let next = self.seen.iter().map(|(at, _)| *at + self.retention.time).find(|at| *at > now);
-        // What came too soon after the last moment is noted later, also if nothing follows it.
-        let unnoted = self.seen.back().filter(|(_, seen)| *seen != revision).map(|(at, _)| *at + self.apart());
-        next.into_iter().chain(unnoted).min().map_or(Due::Never, Due::At)
+        let next = self.samples.iter().map(|(at, _)| *at + self.retention.time).find(|at| *at > now);
+        // A revision that came too soon after the last sample is sampled later, even if no write
+        // follows it.
+        let next_sample =
+            self.samples.back().filter(|(_, seen)| *seen != revision).map(|(at, _)| *at + self.sample_interval());
+        next.into_iter().chain(next_sample).min().map_or(NextCompaction::Never, NextCompaction::At)
     }
 }
 
-/// Compacts for as long as this node leads. Runs until the store stops.
-pub(super) async fn retain(inner: Arc<Inner>, retention: Retention) {
-    let (mut status, mut progress, mut tightest) =
-        (inner.status.clone(), inner.feed.progress(), inner.tightest.clone());
-    let (mut past, mut excess, mut brief) =
-        (Past::new(retention), Excess::new(retention.bytes), Brief::new(retention.time));
+/// Proposes compactions while this node is the leader. Runs until the store stops.
+pub(super) async fn run_auto_compaction(inner: Arc<Inner>, retention: Retention) {
+    let (mut status, mut progress, mut limiting_disk) =
+        (inner.status.clone(), inner.feed.progress(), inner.limiting_disk.clone());
+    let (mut timeline, mut history_size, mut low_space) =
+        (RevisionTimeline::new(retention), HistorySize::new(retention.bytes), LowSpacePolicy::new(retention.time));
     loop {
         status.mark_unchanged();
-        tightest.mark_unchanged();
+        limiting_disk.mark_unchanged();
         let seen = *progress.borrow_and_update();
         let now = Instant::now();
-        past.note(now, seen.revision);
+        timeline.record(now, seen.revision);
         let outdated = inner.feed.outdated();
-        let too_much = excess.upto(outdated, seen.revision).filter(|upto| *upto > seen.compacted);
-        let due = match too_much {
-            _ if inner.is_short() => brief.due(now, seen.revision, seen.compacted, outdated),
-            Some(upto) => Due::Now(upto),
-            None => past.due(now, seen.revision, seen.compacted),
+        let over_limit = history_size.compaction_target(outdated, seen.revision).filter(|upto| *upto > seen.compacted);
+        let due = match over_limit {
+            _ if inner.is_low_on_space() => low_space.due(now, seen.revision, seen.compacted, outdated),
+            Some(upto) => NextCompaction::Now(upto),
+            None => timeline.due(now, seen.revision, seen.compacted),
         };
         let leading = status.borrow().leading;
-        if let (Due::Now(revision), true) = (due, leading) {
+        if let (NextCompaction::Now(revision), true) = (due, leading) {
             let request = RequestId(u128::from(inner.random.number()) << 64 | u128::from(inner.random.number()));
             let Ok(command) = record::encode(&Command::Compact { request, revision }) else { return };
-            let tried = timeout(PROPOSE, inner.submit(command));
-            match inner.shutdown.run_until_cancelled(tried).await {
+            let attempt = timeout(PROPOSE_TIMEOUT, inner.submit(command));
+            match inner.shutdown.run_until_cancelled(attempt).await {
                 None => return,
-                Some(Ok(super::Tried::Done(outcome))) => tracing::debug!(?outcome, "compacted"),
-                // It is tried again when something changes.
-                Some(_) => inner.pause().await,
+                Some(Ok(super::ProposalAttempt::Done(outcome))) => tracing::debug!(?outcome, "compacted"),
+                // Retry after the next change.
+                Some(_) => inner.wait_before_retry().await,
             }
         }
         let wake = async {
             match due {
-                Due::At(at) => sleep_until(at).await,
-                // If it was done, the store has changed by now.
-                Due::Now(_) if leading => sleep(AGAIN).await,
-                Due::Now(_) | Due::Never => std::future::pending().await,
+                NextCompaction::At(at) => sleep_until(at).await,
+                // A successful compaction changes the progress, which wakes this task earlier.
+                NextCompaction::Now(_) if leading => sleep(RETRY_DELAY).await,
+                NextCompaction::Now(_) | NextCompaction::Never => std::future::pending().await,
             }
         };
         tokio::select! {
             () = inner.shutdown.cancelled() => return,
             changed = status.changed() => if changed.is_err() { return },
-            changed = tightest.changed() => if changed.is_err() { return },
+            changed = limiting_disk.changed() => if changed.is_err() { return },
             changed = progress.changed() => {
-                // Under load it changes thousands of times a second, which is of no interest here.
-                if changed.is_err() || inner.shutdown.run_until_cancelled(sleep(LOOK)).await.is_none() {
+                // Under load, progress changes thousands of times a second, so rate-limit the
+                // checks.
+                if changed.is_err() || inner.shutdown.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
                     return;
                 }
             }
@@ -173,117 +184,122 @@ pub(super) async fn retain(inner: Arc<Inner>, retention: Retention) {
     }
 }
 
-/// How far the past of a state was swept away.
+/// Cursor for the physical compaction of a state.
 #[derive(Debug, Default)]
-pub(crate) struct Sweep {
-    /// Which state it is: so many were installed before.
+pub(crate) struct CompactionCursor {
+    /// Number of snapshots installed so far, which identifies the state.
     installed: u64,
-    /// Where the next step begins.
+    /// Start key of the next step.
     next: Vec<u8>,
 }
 
-impl Sweep {
-    /// Takes a step; whether there was one to take.
+impl CompactionCursor {
+    /// Runs one step. Returns false if there was nothing left to remove.
     ///
-    /// A state that was installed since the last one may have more of the past. If some of that stayed between what is swept, keys that were
-    /// deleted would be there again for who reads the past.
-    pub(crate) async fn step(&mut self, engine: &dyn Engine, images: &Images) -> io::Result<bool> {
+    /// The cursor restarts after a snapshot installation, because the new state may contain more
+    /// history. If some of it were skipped, deleted keys would reappear in historical reads.
+    pub(crate) async fn step(&mut self, engine: &dyn Engine, images: &SnapshotBuilder) -> io::Result<bool> {
         let installed = images.installed().await;
         if self.installed != *installed {
             *self = Self { installed: *installed, next: Vec::new() };
         }
-        let Some(step) = look(engine, |view| mvcc::sweep(view, &self.next, STEP))? else { return Ok(false) };
+        let Some(step) = with_view(engine, |view| mvcc::compaction_step(view, &self.next, STEP_OPERATIONS))? else {
+            return Ok(false);
+        };
         engine.apply(step.batch)?;
         self.next = step.next;
         Ok(true)
     }
 }
 
-/// Sweeps away what was compacted. Runs until the store stops.
-pub(super) async fn sweep(inner: Arc<Inner>) {
-    let (mut told, mut sweep, mut swept) = (inner.feed.compacted(), Sweep::default(), Revision(0));
+/// Physically removes compacted rows. Runs until the store stops.
+pub(super) async fn run_physical_compaction(inner: Arc<Inner>) {
+    let (mut compactions, mut cursor, mut completed) =
+        (inner.feed.compacted(), CompactionCursor::default(), Revision(0));
     loop {
-        let wait = told.wait_for(|compacted| *compacted > swept);
+        let wait = compactions.wait_for(|compacted| *compacted > completed);
         let compacted = match inner.shutdown.run_until_cancelled(wait).await {
             Some(Ok(compacted)) => *compacted,
             Some(Err(_)) | None => return,
         };
         loop {
-            let step = sweep.step(&*inner.engine, &inner.images);
-            let rest = match inner.shutdown.run_until_cancelled(step).await {
+            let step = cursor.step(&*inner.engine, &inner.images);
+            let delay = match inner.shutdown.run_until_cancelled(step).await {
                 None => return,
-                Some(Ok(true)) => REST,
+                Some(Ok(true)) => STEP_INTERVAL,
                 Some(Ok(false)) => break,
-                // It stays so, and says why by itself.
+                // The store is fenced, which is permanent and reported elsewhere.
                 Some(Err(_)) if inner.fence.fault().is_some() => return,
                 Some(Err(error)) => {
-                    // Reads and watches do not depend on it.
-                    tracing::warn!(%error, "what was compacted is not swept away yet");
-                    AGAIN
+                    // Reads and watches do not depend on physical compaction.
+                    tracing::warn!(%error, "physical compaction failed; will retry");
+                    RETRY_DELAY
                 }
             };
-            if inner.shutdown.run_until_cancelled(sleep(rest)).await.is_none() {
+            if inner.shutdown.run_until_cancelled(sleep(delay)).await.is_none() {
                 return;
             }
         }
-        swept = compacted;
+        completed = compacted;
     }
 }
 
-/// Gives a disk that is short of room back what the log has let go of, and what was deleted from the state. Runs until the store stops.
-pub(super) async fn shorten(inner: Arc<Inner>) {
-    let mut room = inner.room.clone();
-    let mut anew = Anew::new(Instant::now(), 0);
+/// Reclaims the space of purged log entries and deleted state while the disk is low on space. Runs
+/// until the store stops.
+pub(super) async fn run_space_reclamation(inner: Arc<Inner>) {
+    let mut disk_space = inner.disk_space.clone();
+    let mut defrag = DefragSchedule::new(Instant::now(), 0);
     loop {
-        if room.borrow().short().is_none() {
-            anew = Anew::new(Instant::now(), inner.feed.outdated());
+        if disk_space.borrow().shortage().is_none() {
+            defrag = DefragSchedule::new(Instant::now(), inner.feed.outdated());
         }
         let short = async {
-            let short = room.wait_for(|room| room.short().is_some()).await.is_ok();
-            // The log is cut now, too, and may be again.
-            sleep(SHORT).await;
+            let short = disk_space.wait_for(|disk_space| disk_space.shortage().is_some()).await.is_ok();
+            // The log is purged at the same time, possibly more than once.
+            sleep(LOW_SPACE_POLL_INTERVAL).await;
             short
         };
         if inner.shutdown.run_until_cancelled(short).await != Some(true) {
             return;
         }
         let engine = Arc::clone(&inner.engine);
-        // That takes no room, however little there is.
-        if let Err(error) = inner.images.wait(move || engine.reclaim(Column::RaftLog)).await {
-            tracing::debug!(%error, "the log keeps files that it has no use for");
+        // Deleting log files needs no disk space.
+        if let Err(error) = inner.images.run_blocking(move || engine.reclaim(Column::RaftLog)).await {
+            tracing::debug!(%error, "failed to delete unused log files");
         }
-        if anew.is_due(Instant::now(), inner.feed.outdated()) {
+        if defrag.is_due(Instant::now(), inner.feed.outdated()) {
             let written = inner.reclaim().await;
-            anew.tried(Instant::now(), written);
+            defrag.record_attempt(Instant::now(), written);
         }
     }
 }
 
 impl Inner {
-    /// Gives a disk that is short of room back what was deleted from the state: RocksDB does so by itself only as more is written, and now nothing
-    /// is. How many bytes were written for that, at most.
+    /// Defragments the state to reclaim the space of deleted rows. RocksDB does so on its own only
+    /// under further writes, which are blocked now. Returns an upper bound on the bytes written.
     async fn reclaim(&self) -> u64 {
         let engine = Arc::clone(&self.engine);
         let reclaim = move || {
             let mut written = 0;
             for column in Column::STATE {
-                let room = engine.free()?.saturating_sub(FLOOR);
-                let stays = look(&*engine, |view| builder::size(view, &[column], room))?;
-                if stays > room {
+                let disk_space = engine.free_space()?.saturating_sub(FLOOR);
+                let live_bytes = with_view(&*engine, |view| builder::estimate_size(view, &[column], disk_space))?;
+                if live_bytes > disk_space {
                     let because =
-                        format!("what stays is written anew for that, which takes more than {} MiB", room >> 20);
+                        format!("rewriting the live data needs more than the available {} MiB", disk_space >> 20);
                     return Err(io::Error::new(io::ErrorKind::StorageFull, because));
                 }
                 engine.reclaim(column)?;
-                written += stays;
+                written += live_bytes;
             }
-            // A database that once had no room for a merge begins none any more, and says so only here. By now there is room for what stays: the
-            // store is opened again, and then gives back the rest.
-            engine.settle()?;
+            // After running out of space during a compaction, RocksDB starts no more of them, and
+            // reports that only on this flush. The live data fits by now, so the store is reopened
+            // and then reclaims the rest.
+            engine.persist_state()?;
             Ok(written)
         };
-        self.images.wait(reclaim).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the disk keeps what was deleted for now");
+        self.images.run_blocking(reclaim).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to reclaim disk space of deleted data");
             0
         })
     }
@@ -300,53 +316,61 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_both_old_and_far_back_is_let_go_of() {
-        let (mut past, start) = (Past::new(RETENTION), Instant::now());
-        past.note(start, Revision(5000));
-        assert_eq!(past.due(start, Revision(5000), Revision(0)), Due::At(after(start, 300)), "far back, but new");
-        past.note(after(start, 200), Revision(5500));
-        assert_eq!(past.due(after(start, 299), Revision(5500), Revision(0)), Due::At(after(start, 300)));
-        assert_eq!(past.due(after(start, 300), Revision(5500), Revision(0)), Due::Now(Revision(4500)));
-        assert_eq!(past.due(after(start, 300), Revision(9000), Revision(0)), Due::Now(Revision(5000)), "old enough");
+    async fn compacts_revisions_beyond_both_age_and_count() {
+        let (mut timeline, start) = (RevisionTimeline::new(RETENTION), Instant::now());
+        timeline.record(start, Revision(5000));
+        assert_eq!(
+            timeline.due(start, Revision(5000), Revision(0)),
+            NextCompaction::At(after(start, 300)),
+            "beyond the count, but too recent"
+        );
+        timeline.record(after(start, 200), Revision(5500));
+        assert_eq!(timeline.due(after(start, 299), Revision(5500), Revision(0)), NextCompaction::At(after(start, 300)));
+        assert_eq!(timeline.due(after(start, 300), Revision(5500), Revision(0)), NextCompaction::Now(Revision(4500)));
+        assert_eq!(
+            timeline.due(after(start, 300), Revision(9000), Revision(0)),
+            NextCompaction::Now(Revision(5000)),
+            "old enough"
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_newest_revisions_are_kept_however_old_they_are() {
-        let (mut past, start) = (Past::new(RETENTION), Instant::now());
-        past.note(start, Revision(900));
-        assert_eq!(past.due(after(start, 100_000), Revision(900), Revision(0)), Due::Never);
+    async fn newest_revisions_are_retained_regardless_of_age() {
+        let (mut timeline, start) = (RevisionTimeline::new(RETENTION), Instant::now());
+        timeline.record(start, Revision(900));
+        assert_eq!(timeline.due(after(start, 100_000), Revision(900), Revision(0)), NextCompaction::Never);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_store_in_which_nothing_is_written_compacts_once_and_then_nothing_more() {
-        let (mut past, start) = (Past::new(RETENTION), Instant::now());
-        past.note(start, Revision(5000));
-        let due = past.due(after(start, 300), Revision(5000), Revision(0));
-        assert_eq!(due, Due::Now(Revision(4000)));
-        assert_eq!(past.due(after(start, 300), Revision(5000), Revision(4000)), Due::Never);
-        assert_eq!(past.due(after(start, 100_000), Revision(5000), Revision(4000)), Due::Never);
+    async fn idle_store_compacts_only_once() {
+        let (mut timeline, start) = (RevisionTimeline::new(RETENTION), Instant::now());
+        timeline.record(start, Revision(5000));
+        let due = timeline.due(after(start, 300), Revision(5000), Revision(0));
+        assert_eq!(due, NextCompaction::Now(Revision(4000)));
+        assert_eq!(timeline.due(after(start, 300), Revision(5000), Revision(4000)), NextCompaction::Never);
+        assert_eq!(timeline.due(after(start, 100_000), Revision(5000), Revision(4000)), NextCompaction::Never);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_a_burst_is_let_go_of_although_nothing_follows_it() {
-        let (mut past, start) = (Past::new(RETENTION), Instant::now());
-        past.note(start, Revision(0));
+    async fn end_of_burst_is_compacted_without_further_writes() {
+        let (mut timeline, start) = (RevisionTimeline::new(RETENTION), Instant::now());
+        timeline.record(start, Revision(0));
         let mut due = |seconds| {
-            past.note(after(start, seconds), Revision(5000));
-            past.due(after(start, seconds), Revision(5000), Revision(0))
+            timeline.record(after(start, seconds), Revision(5000));
+            timeline.due(after(start, seconds), Revision(5000), Revision(0))
         };
-        assert_eq!(due(1), Due::At(after(start, 10)), "it is too soon to note it");
-        assert_eq!([due(10), due(300)], [300, 310].map(|seconds| Due::At(after(start, seconds))));
-        assert_eq!(due(310), Due::Now(Revision(4000)));
+        assert_eq!(due(1), NextCompaction::At(after(start, 10)), "too soon for another sample");
+        assert_eq!([due(10), due(300)], [300, 310].map(|seconds| NextCompaction::At(after(start, seconds))));
+        assert_eq!(due(310), NextCompaction::Now(Revision(4000)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_store_remembers_no_more_moments_than_it_needs() {
-        let (mut past, start) = (Past::new(RETENTION), Instant::now());
+    async fn sample_count_is_bounded_under_load() {
+        let (mut timeline, start) = (RevisionTimeline::new(RETENTION), Instant::now());
         for second in 0..10_000 {
-            past.note(after(start, second), Revision(second * 100));
-            past.due(after(start, second), Revision(second * 100), Revision(0));
-            assert!(past.seen.len() <= 33);
+            timeline.record(after(start, second), Revision(second * 100));
+            timeline.due(after(start, second), Revision(second * 100), Revision(0));
+            assert!(timeline.samples.len() <= 33);
         }
     }
 }

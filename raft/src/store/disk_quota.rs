@@ -1,10 +1,11 @@
-//! What is still written while disks are nearly full.
+//! Write admission while disks are nearly full.
 //!
-//! Whoever is short of room must be able to make some, and that takes small writes too: an object that is to be deleted is marked first,
-//! and its pods report that they are gone. So what exists may change a little, and may go; nothing new comes, and nothing grows. Nodes
-//! that are still shorter of room take only what makes some.
+//! Users must be able to free space, and that needs small writes too: an object is marked for
+//! deletion first, and its pods report that they have terminated. Existing keys may therefore
+//! change slightly or be deleted, but new keys and larger growth are rejected. Nodes with even less
+//! space accept only writes that free space.
 //!
-//! Invariant: what the leader refuses here was not proposed.
+//! Invariant: a command that the leader rejects here was never proposed.
 
 use std::io;
 
@@ -12,91 +13,96 @@ use bytes::Bytes;
 use quorate_proto::{
     ids::NodeId,
     kv::{
-        conditional_txn::{Branch, Operation},
+        conditional_txn::{ConditionalTxn, Operation},
         key::Key,
         txn::{Command, Txn, Write},
     },
 };
 
-use super::{Inner, Tried};
+use super::{Inner, ProposalAttempt};
 use crate::{
     mvcc,
     record::{self, Body},
     storage::{
-        disk_space::{BOTTOM, FULL, Room, Tightest},
-        look,
+        disk_space::{DiskSpace, FOLLOWER_LIMIT, HARD_LIMIT, LimitingDisk},
+        with_view,
     },
 };
 
-/// A document may grow by so many bytes while room is low: a mark that it is to be deleted, a status.
-const GROWTH: usize = 1024;
+/// Bytes by which a document may grow while disk space is low. This allows for a deletion timestamp
+/// or a status.
+const MAX_GROWTH: usize = 1024;
 
 impl Inner {
-    /// How much room the disk has.
-    pub(crate) fn room(&self) -> Room {
-        *self.room.borrow()
+    /// Returns this node's disk space level.
+    pub(crate) fn disk_space(&self) -> DiskSpace {
+        *self.disk_space.borrow()
     }
 
-    /// Whether a disk that decides how much is written is short of room.
-    pub(super) fn is_short(&self) -> bool {
-        self.tightest.borrow().room.short().is_some()
+    /// Returns whether the disk that limits writes is low on space.
+    pub(super) fn is_low_on_space(&self) -> bool {
+        self.limiting_disk.borrow().disk_space.shortage().is_some()
     }
 
-    /// Whose disk has too little room for a command, and how many bytes are free there; if this node leads.
-    pub(super) fn no_room_for(&self, command: &Bytes) -> Option<(NodeId, u64)> {
-        let Tightest { node, room } = *self.tightest.borrow();
-        let room = if node == self.node { self.room() } else { room };
-        let free = room.short().filter(|_| self.is_leader())?;
+    /// On the leader, returns the node whose disk has too little space for a command, and its free
+    /// bytes.
+    pub(super) fn space_shortage_for(&self, command: &Bytes) -> Option<(NodeId, u64)> {
+        let LimitingDisk { node, disk_space } = *self.limiting_disk.borrow();
+        let disk_space = if node == self.node { self.disk_space() } else { disk_space };
+        let free = disk_space.shortage().filter(|_| self.is_leader())?;
         let size = |key: &Key| {
-            let row = look(&*self.engine, |view| mvcc::present(view, key))?;
+            let row = with_view(&*self.engine, |view| mvcc::current_version(view, key))?;
             Ok(row.map(|row| row.value.len()))
         };
-        // A store that cannot be read has a fault, and says so elsewhere.
-        let fits = wanted(command).is_some_and(|puts| takes(room, &puts, size).unwrap_or_default());
+        // A read error fences the store and is reported there.
+        let fits = command_puts(command).is_some_and(|puts| admits(disk_space, &puts, size).unwrap_or_default());
         (!fits).then_some((node, free))
     }
 
-    /// Writes commands that have waited, but for those that there is no room for any more. What each came to, in their order.
-    pub(super) async fn write_fitting(&self, commands: Vec<Bytes>) -> Vec<Tried> {
-        if !self.is_short() {
+    /// Writes queued commands, except those that no longer fit on disk. Returns their results in
+    /// order.
+    pub(super) async fn write_admitted(&self, commands: Vec<Bytes>) -> Vec<ProposalAttempt> {
+        if !self.is_low_on_space() {
             return self.write_all(commands).await;
         }
-        let full: Vec<_> = commands.iter().map(|command| self.no_room_for(command)).collect();
+        let full: Vec<_> = commands.iter().map(|command| self.space_shortage_for(command)).collect();
         let fitting = commands.into_iter().zip(&full).filter(|(_, full)| full.is_none());
         let fitting: Vec<_> = fitting.map(|(command, _)| command).collect();
         let written = if fitting.is_empty() { Vec::new() } else { self.write_all(fitting).await };
         let mut written = written.into_iter();
-        let tried = full.into_iter().map(|full| match full {
-            Some((node, free)) => Tried::Full { node, free },
-            None => written.next().unwrap_or(Tried::Stopped),
+        let attempts = full.into_iter().map(|full| match full {
+            Some((node, free)) => ProposalAttempt::DiskFull { node, free },
+            None => written.next().unwrap_or(ProposalAttempt::Stopped),
         });
-        tried.collect()
+        attempts.collect()
     }
 }
 
-/// How many bytes are free, if those are too few for entries that a leader sends.
-pub(crate) fn lacking(room: Room, entries: &[record::Entry]) -> Option<u64> {
-    let Room::None { free } = room else { return None };
-    let makes_room = |entry: &record::Entry| match &entry.body {
+/// Returns the free bytes if this follower has too little space for the given entries.
+pub(crate) fn follower_shortage(disk_space: DiskSpace, entries: &[record::Entry]) -> Option<u64> {
+    let DiskSpace::None { free } = disk_space else { return None };
+    let frees_space = |entry: &record::Entry| match &entry.body {
         Body::Blank | Body::Membership(_) => true,
-        Body::Command(command) => wanted(command).is_some_and(|puts| puts.is_empty()),
+        Body::Command(command) => command_puts(command).is_some_and(|puts| puts.is_empty()),
     };
-    let takes = free >= FULL || (free >= BOTTOM && entries.iter().all(makes_room));
-    (!takes && !entries.is_empty()).then_some(free)
+    let accepted = free >= FOLLOWER_LIMIT || (free >= HARD_LIMIT && entries.iter().all(frees_space));
+    (!accepted && !entries.is_empty()).then_some(free)
 }
 
-/// The keys a command puts, and the sizes of their documents; `None` if it makes something else that is new.
-fn wanted(command: &[u8]) -> Option<Vec<(Key, usize)>> {
-    match record::command(command) {
+/// Returns the keys that a command puts and the sizes of their documents, or `None` if it creates a
+/// lease.
+fn command_puts(command: &[u8]) -> Option<Vec<(Key, usize)>> {
+    match record::decode_command(command) {
         Ok((_, Command::Apply { txn, .. })) => Some(puts(&txn)),
-        Ok((_, Command::Branch { branch, .. })) => Some(branch_puts(&branch)),
+        Ok((_, Command::Conditional { branch, .. })) => Some(branch_puts(&branch)),
         Ok((_, Command::Grant { .. })) => None,
-        // These make room; and what cannot be read here is refused by whoever knows why.
+        // These commands free space. An undecodable command is rejected elsewhere with a better
+        // error.
         Ok((_, Command::Compact { .. } | Command::Revoke { .. })) | Err(_) => Some(Vec::new()),
     }
 }
 
-/// The keys a transaction puts, and the sizes of their documents.
+/// Returns the keys that a transaction puts and the sizes of their documents.
 fn puts(txn: &Txn) -> Vec<(Key, usize)> {
     let put = |write: &Write| match write {
         Write::Put(key, document) => Some((key.clone(), document.0.len())),
@@ -105,26 +111,31 @@ fn puts(txn: &Txn) -> Vec<(Key, usize)> {
     txn.writes.iter().filter_map(put).collect()
 }
 
-/// The same of one that chooses, whatever it chooses.
-fn branch_puts(branch: &Branch) -> Vec<(Key, usize)> {
+/// Returns the puts of both branches of a conditional transaction.
+fn branch_puts(branch: &ConditionalTxn) -> Vec<(Key, usize)> {
     let put = |operation: &Operation| match operation {
         Operation::Put { key, document, .. } => vec![(key.clone(), document.0.len())],
-        Operation::Branch(within) => branch_puts(within),
+        Operation::Nested(within) => branch_puts(within),
         Operation::Delete { .. } | Operation::Query(_) => Vec::new(),
     };
     branch.then.iter().chain(&branch.otherwise).flat_map(put).collect()
 }
 
-/// Whether documents may be put, or nothing, which makes room; `size` tells how large a document is now.
-fn takes(room: Room, puts: &[(Key, usize)], size: impl Fn(&Key) -> io::Result<Option<usize>>) -> io::Result<bool> {
-    if matches!(room, Room::None { free } if free < BOTTOM) {
+/// Returns whether the puts are allowed at this disk space level. An empty list means that the
+/// command frees space. `size` returns the current size of a document.
+fn admits(
+    disk_space: DiskSpace,
+    puts: &[(Key, usize)],
+    size: impl Fn(&Key) -> io::Result<Option<usize>>,
+) -> io::Result<bool> {
+    if matches!(disk_space, DiskSpace::None { free } if free < HARD_LIMIT) {
         return Ok(false);
     }
     for (key, length) in puts {
-        let fits = match room {
-            Room::Enough => true,
-            Room::Low { .. } => size(key)?.is_some_and(|size| *length <= size + GROWTH),
-            Room::None { .. } => false,
+        let fits = match disk_space {
+            DiskSpace::Enough => true,
+            DiskSpace::Low { .. } => size(key)?.is_some_and(|size| *length <= size + MAX_GROWTH),
+            DiskSpace::None { .. } => false,
         };
         if !fits {
             return Ok(false);
@@ -146,48 +157,58 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_may_change_a_little_and_go_but_nothing_new_comes() {
+    fn low_space_allows_small_updates_and_deletes_only() {
         let key = |name| Key::new("", "pods", Some("default"), name).unwrap();
         let put = |name, bytes| Txn::new().put(key(name), Document(Bytes::from(vec![b'x'; bytes])));
         let size = |known: &Key| Ok((known.name() == "web").then_some(100));
-        let free = BOTTOM;
-        let takes = |txn: &Txn| {
-            [Room::Enough, Room::Low { free }, Room::None { free }].map(|room| takes(room, &puts(txn), size).unwrap())
+        let free = HARD_LIMIT;
+        let accepted = |txn: &Txn| {
+            [DiskSpace::Enough, DiskSpace::Low { free }, DiskSpace::None { free }]
+                .map(|disk_space| admits(disk_space, &puts(txn), size).unwrap())
         };
-        assert_eq!(takes(&put("db", 1)), [true, false, false], "a new one");
-        assert_eq!(takes(&put("web", 100 + GROWTH)), [true, true, false], "a change");
-        assert_eq!(takes(&put("web", 101 + GROWTH)), [true, false, false], "growth");
-        assert_eq!(takes(&Txn::new().delete(key("web"))), [true, true, true]);
-        assert_eq!(takes(&put("web", 1).put(key("db"), Document(Bytes::new()))), [true, false, false], "as a whole");
-        assert!(!super::takes(Room::None { free: BOTTOM - 1 }, &[], size).unwrap(), "the end");
+        assert_eq!(accepted(&put("db", 1)), [true, false, false], "a new key");
+        assert_eq!(accepted(&put("web", 100 + MAX_GROWTH)), [true, true, false], "a small update");
+        assert_eq!(accepted(&put("web", 101 + MAX_GROWTH)), [true, false, false], "growth");
+        assert_eq!(accepted(&Txn::new().delete(key("web"))), [true, true, true]);
+        assert_eq!(
+            accepted(&put("web", 1).put(key("db"), Document(Bytes::new()))),
+            [true, false, false],
+            "the transaction is rejected as a whole"
+        );
+        assert!(!super::admits(DiskSpace::None { free: HARD_LIMIT - 1 }, &[], size).unwrap(), "below the hard limit");
     }
 
     #[test]
-    fn who_is_full_takes_entries_that_make_room_and_a_new_leaders_first_one() {
-        let command = |command: Command| Body::Command(record::since(0, &record::encode(&command).unwrap()));
+    fn full_follower_accepts_blank_and_space_freeing_entries() {
+        let command =
+            |command: Command| Body::Command(record::with_dedup_position(0, &record::encode(&command).unwrap()));
         let (request, lease) = (RequestId(1), LeaseId::new(1).unwrap());
         let key = Key::new("", "pods", Some("default"), "web").unwrap();
         let apply = |txn| command(Command::Apply { request, txn });
-        let makes_room = [
+        let frees_space = [
             Body::Blank,
             apply(Txn::new().delete(key.clone())),
             command(Command::Revoke { request, lease, granted: None }),
             command(Command::Compact { request, revision: Revision(1) }),
         ];
-        let takes_room = [
+        let needs_space = [
             apply(Txn::new().put(key, Document(Bytes::new()))),
             command(Command::Grant { request, lease, ttl_seconds: 9 }),
         ];
         let id = record::LogId { term: 1, node: NodeId(1), index: 0 };
         let entries =
             |bodies: &[Body]| bodies.iter().map(|body| record::Entry { id, body: body.clone() }).collect::<Vec<_>>();
-        let lacks = |free, bodies: &[Body]| lacking(Room::None { free }, &entries(bodies)).is_some();
-        assert!(!lacks(BOTTOM, &makes_room) && lacks(BOTTOM - 1, &makes_room));
-        assert!(!lacks(FULL, &takes_room), "the leader may not know yet");
+        let rejects = |free, bodies: &[Body]| follower_shortage(DiskSpace::None { free }, &entries(bodies)).is_some();
+        assert!(!rejects(HARD_LIMIT, &frees_space) && rejects(HARD_LIMIT - 1, &frees_space));
+        assert!(!rejects(FOLLOWER_LIMIT, &needs_space), "the leader may not know of the shortage yet");
         assert_eq!(
-            [lacks(FULL - 1, &takes_room[..1]), lacks(FULL - 1, &takes_room[1..]), lacks(0, &[])],
+            [
+                rejects(FOLLOWER_LIMIT - 1, &needs_space[..1]),
+                rejects(FOLLOWER_LIMIT - 1, &needs_space[1..]),
+                rejects(0, &[])
+            ],
             [true, true, false]
         );
-        assert_eq!(lacking(Room::Low { free: BOTTOM }, &entries(&takes_room)), None);
+        assert_eq!(follower_shortage(DiskSpace::Low { free: HARD_LIMIT }, &entries(&needs_space)), None);
     }
 }

@@ -1,9 +1,11 @@
-//! Proposals on their way to the leader: what gathers while others are under way goes in one message.
+//! Batched forwarding of proposals to the leader.
 //!
-//! A message for each would cost both nodes a stream; to wait on purpose would cost the first one time. So a proposal leaves at once
-//! while few messages are under way, and with all that have gathered as soon as one of those is answered.
+//! One message per proposal would cost both nodes a stream each, and a fixed batching delay would
+//! add latency. A proposal is therefore sent immediately while few messages are in flight.
+//! Otherwise it is sent with all other queued proposals as soon as one of those messages completes.
 //!
-//! Invariant: whoever queued a proposal is told what became of it; of those in a message without an answer nobody knows.
+//! Invariant: every queued proposal gets a result. If its message gets no response, the result is
+//! that the outcome is unknown.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,101 +18,104 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Raft, ask};
+use super::{Raft, call_leader};
 use crate::transport::{
     Network, NetworkError,
-    rpc::{Answer, Request},
+    rpc::{RpcRequest, RpcResponse},
 };
 
-/// Proposals that may wait to leave; beyond that, whoever queues waits too.
-pub(super) const QUEUE: usize = 1024;
+/// Capacity of the proposal queue. A full queue applies backpressure to callers.
+pub(super) const QUEUE_CAPACITY: usize = 1024;
 
-/// Messages that may be under way.
-const UNDER_WAY: usize = 4;
+/// Maximum number of messages in flight.
+const MAX_IN_FLIGHT: usize = 4;
 
-/// A message has at most so many proposals, and no more of them once it has so many bytes: one more fits into the cap of a frame.
-const MOST: usize = 512;
-const BYTES: usize = 1 << 20;
+/// Limits on the proposals and bytes in one message. The last proposal may exceed the byte limit,
+/// and still fits in a frame.
+const MAX_BATCH_PROPOSALS: usize = 512;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// A message has at most so many proposals that may be answered with a page: the answers to all of it fit into one frame.
-const PAGES: usize = 2;
+/// Maximum number of proposals per message that may return a page, so that all responses fit in one
+/// frame.
+const MAX_BATCH_PAGES: usize = 2;
 
-// A page is at most one row of the largest size, if it is more than a page.
-const _: () = assert!(PAGES * (MAX_TXN + (64 << 10)) <= cap::APPEND);
+// A page exceeds the usual page size only if it is a single row, so the largest row bounds it.
+const _: () = assert!(MAX_BATCH_PAGES * (MAX_TXN + (64 << 10)) <= cap::APPEND);
 
-/// What became of a proposal: the leader's answer to it, or why there is none.
-pub(super) type Told = Result<Answer, NetworkError>;
+/// The leader's response to a proposal, or the transport error.
+pub(super) type ProposalResult = Result<RpcResponse, NetworkError>;
 
-/// A proposal that waits to leave.
-pub(super) struct Proposal {
+/// A proposal queued for forwarding.
+pub(super) struct ForwardedProposal {
     pub(super) leader: NodeId,
     pub(super) command: Bytes,
-    /// Whether it reads: its answer may then be as large as a page.
+    /// Whether the command reads. If so, its response can be as large as a page.
     pub(super) reads: bool,
-    pub(super) told: oneshot::Sender<Told>,
+    pub(super) reply: oneshot::Sender<ProposalResult>,
 }
 
-/// Sends what is queued.
+/// Task that sends queued proposals to the leader.
 pub(super) struct Forwarder {
-    pub(super) queue: mpsc::Receiver<Proposal>,
+    pub(super) queue: mpsc::Receiver<ForwardedProposal>,
     pub(super) network: Arc<dyn Network>,
-    /// Knows who leads.
+    /// Used to detect a leader change.
     pub(super) raft: Raft,
-    /// A message is given up after this time.
-    pub(super) patience: Duration,
+    /// Timeout for one message.
+    pub(super) timeout: Duration,
 }
 
 impl Forwarder {
     /// Runs until the store stops.
     pub(super) async fn run(mut self, shutdown: CancellationToken) {
-        let mut under_way = FuturesUnordered::new();
-        let mut gathered = Vec::new();
+        let mut in_flight = FuturesUnordered::new();
+        let mut queued = Vec::new();
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                Some(()) = under_way.next() => {}
-                count = self.queue.recv_many(&mut gathered, MOST), if under_way.len() < UNDER_WAY => {
+                Some(()) = in_flight.next() => {}
+                count = self.queue.recv_many(&mut queued, MAX_BATCH_PROPOSALS), if in_flight.len() < MAX_IN_FLIGHT => {
                     if count == 0 {
                         return;
                     }
-                    for message in messages(std::mem::take(&mut gathered)) {
-                        under_way.push(self.send(message));
+                    for message in split_into_messages(std::mem::take(&mut queued)) {
+                        in_flight.push(self.send(message));
                     }
                 }
             }
         }
     }
 
-    fn send(&self, message: Vec<Proposal>) -> impl Future<Output = ()> + use<> {
+    fn send(&self, message: Vec<ForwardedProposal>) -> impl Future<Output = ()> + use<> {
         let (network, raft) = (Arc::clone(&self.network), self.raft.clone());
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.timeout;
         async move {
             let Some(leader) = message.first().map(|proposal| proposal.leader) else { return };
             let (commands, waiting): (Vec<_>, Vec<_>) =
-                message.into_iter().map(|proposal| (proposal.command, proposal.told)).unzip();
-            let answers = match ask(&*network, &raft, leader, &Request::ProposeAll(commands), until).await {
-                Ok(Answer::All(answers)) if answers.len() == waiting.len() => {
-                    answers.into_iter().map(|answered| Ok(Answer::from(answered))).collect()
-                }
-                Ok(Answer::Refused(refused)) => vec![Ok(Answer::Refused(refused)); waiting.len()],
-                Ok(_) => vec![Err(NetworkError::Failed("an answer to something else".to_owned())); waiting.len()],
-                Err(error) => vec![Err(error); waiting.len()],
-            };
-            for (told, answer) in waiting.into_iter().zip(answers) {
-                // Whoever proposed may have given up.
-                drop(told.send(answer));
+                message.into_iter().map(|proposal| (proposal.command, proposal.reply)).unzip();
+            let responses =
+                match call_leader(&*network, &raft, leader, &RpcRequest::ProposeBatch(commands), until).await {
+                    Ok(RpcResponse::Outcomes(responses)) if responses.len() == waiting.len() => {
+                        responses.into_iter().map(|result| Ok(RpcResponse::from(result))).collect()
+                    }
+                    Ok(RpcResponse::Rejected(refused)) => vec![Ok(RpcResponse::Rejected(refused)); waiting.len()],
+                    Ok(_) => vec![Err(NetworkError::Failed("unexpected response".to_owned())); waiting.len()],
+                    Err(error) => vec![Err(error); waiting.len()],
+                };
+            for (reply, response) in waiting.into_iter().zip(responses) {
+                // The caller may have stopped waiting.
+                drop(reply.send(response));
             }
         }
     }
 }
 
-/// What has gathered, cut into messages: each to one leader, and within the limits of bytes and of pages.
-fn messages(gathered: Vec<Proposal>) -> Vec<Vec<Proposal>> {
-    let mut messages: Vec<Vec<Proposal>> = Vec::new();
+/// Splits queued proposals into messages, each for one leader and within the byte and page limits.
+fn split_into_messages(queued: Vec<ForwardedProposal>) -> Vec<Vec<ForwardedProposal>> {
+    let mut messages: Vec<Vec<ForwardedProposal>> = Vec::new();
     let (mut bytes, mut pages) = (0, 0);
-    for proposal in gathered {
+    for proposal in queued {
         let (size, page) = (proposal.command.len(), usize::from(proposal.reads));
-        let fits = bytes < BYTES && pages + page <= PAGES;
+        let fits = bytes < MAX_BATCH_BYTES && pages + page <= MAX_BATCH_PAGES;
         match messages.last_mut() {
             Some(message) if fits && message.first().is_some_and(|first| first.leader == proposal.leader) => {
                 (bytes, pages) = (bytes + size, pages + page);
@@ -129,23 +134,28 @@ fn messages(gathered: Vec<Proposal>) -> Vec<Vec<Proposal>> {
 mod tests {
     use super::*;
 
-    fn proposal(leader: u128, size: usize) -> Proposal {
-        Proposal { leader: NodeId(leader), command: vec![0; size].into(), reads: false, told: oneshot::channel().0 }
+    fn proposal(leader: u128, size: usize) -> ForwardedProposal {
+        ForwardedProposal {
+            leader: NodeId(leader),
+            command: vec![0; size].into(),
+            reads: false,
+            reply: oneshot::channel().0,
+        }
     }
 
     #[test]
-    fn the_answers_to_a_message_fit_into_a_frame() {
+    fn responses_to_one_message_fit_in_a_frame() {
         let reads = [true, false, true, false, true, true, true];
-        let gathered = reads.map(|reads| Proposal { reads, ..proposal(1, 10) });
-        let sizes: Vec<usize> = messages(gathered.into()).iter().map(Vec::len).collect();
+        let queued = reads.map(|reads| ForwardedProposal { reads, ..proposal(1, 10) });
+        let sizes: Vec<usize> = split_into_messages(queued.into()).iter().map(Vec::len).collect();
         assert_eq!(sizes, [4, 2, 1]);
     }
 
     #[test]
-    fn a_message_goes_to_one_leader_and_ends_when_it_is_large_enough() {
-        let half = BYTES / 2;
-        let gathered = [(1, 10), (1, 10), (2, half), (2, half), (2, 10)].map(|(to, size)| proposal(to, size));
-        let sizes: Vec<Vec<(u128, usize)>> = messages(gathered.into())
+    fn messages_split_by_leader_and_size() {
+        let half = MAX_BATCH_BYTES / 2;
+        let queued = [(1, 10), (1, 10), (2, half), (2, half), (2, 10)].map(|(to, size)| proposal(to, size));
+        let sizes: Vec<Vec<(u128, usize)>> = split_into_messages(queued.into())
             .iter()
             .map(|message| message.iter().map(|proposal| (proposal.leader.0, proposal.command.len())).collect())
             .collect();

@@ -1,9 +1,10 @@
-//! Compares this node's state with those of the others, for as long as it changes: by hashes over all changes, at equal revisions.
+//! Periodic hash check that detects divergence between replicas.
 //!
-//! Every node asks for itself. One that finds most others agreed against it takes no part any more; if it cannot be told who is wrong,
-//! that is said, and nothing is done.
+//! While the state changes, every node compares its running hash with those of its peers at the
+//! same revision. A node fences itself if a majority agrees on a different hash. If there is no
+//! majority, it logs an error and takes no action.
 //!
-//! Invariant: in a cluster in which nothing is written, nothing is asked once all is compared.
+//! Invariant: an idle cluster sends no requests once its latest revision has been compared.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,31 +16,31 @@ use super::Inner;
 use crate::{
     integrity::{
         fault::Fault,
-        state_hash::{self, Verdict},
+        state_hash::{self, HashVerdict},
     },
     transport::{
-        Urgency,
-        rpc::{self, Answer, Request},
+        MessagePriority,
+        rpc::{self, RpcRequest, RpcResponse},
     },
 };
 
-/// How often at most.
-const EVERY: Duration = Duration::from_secs(10);
+/// Minimum interval between checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a node may take to come as far as the one that asks.
-const BEHIND: Duration = Duration::from_secs(1);
+/// Time that a node may take to reach the requested revision.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Timeout for a hash request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Compares until the store stops.
-pub(super) async fn keep(inner: Arc<Inner>) {
+/// Runs hash checks until the store stops.
+pub(super) async fn run(inner: Arc<Inner>) {
     let mut progress = inner.feed.progress();
     let mut compared = Revision(0);
     loop {
         let next = async {
             let newer = progress.wait_for(|progress| progress.revision > compared).await.is_ok();
-            sleep(EVERY).await;
+            sleep(CHECK_INTERVAL).await;
             newer
         };
         if inner.shutdown.run_until_cancelled(next).await != Some(true) {
@@ -47,44 +48,49 @@ pub(super) async fn keep(inner: Arc<Inner>) {
         }
         let Some((revision, own)) = inner.feed.newest_hash() else { continue };
         let members = inner.status.borrow().members.len();
-        match inner.shutdown.run_until_cancelled(inner.judged(revision, own, members)).await {
+        match inner.shutdown.run_until_cancelled(inner.compare_hashes(revision, own, members)).await {
             None => return,
-            Some(Verdict::Unknown) => {}
-            Some(Verdict::Agreed) => compared = revision,
-            Some(Verdict::Wrong { agreed }) => return inner.fence.raise(Fault::Diverged { revision, own, agreed }),
-            Some(Verdict::Right) => {
-                tracing::warn!(%revision, "a node has another state than most others: it is to find that out by itself");
+            Some(HashVerdict::Unknown) => {}
+            Some(HashVerdict::Consistent) => compared = revision,
+            Some(HashVerdict::Diverged { agreed }) => {
+                return inner.fence.raise(Fault::Diverged { revision, own, agreed });
             }
-            Some(Verdict::Split) => {
-                tracing::error!(%revision, "the nodes of this cluster have different states, and no majority agrees on one");
+            Some(HashVerdict::PeerDiverged) => {
+                tracing::warn!(%revision, "state hash mismatch: another node has diverged from the majority and should fence itself");
+            }
+            Some(HashVerdict::Split) => {
+                tracing::error!(%revision, "state hash mismatch: the nodes have diverged and no majority agrees on one state");
             }
         }
     }
 }
 
 impl Inner {
-    /// What the other members' hashes at a revision say of this node's own.
-    async fn judged(&self, revision: Revision, own: u32, members: usize) -> Verdict {
+    /// Compares this node's hash at a revision with those of the other members.
+    async fn compare_hashes(&self, revision: Revision, own: u32, members: usize) -> HashVerdict {
         let others: Vec<NodeId> =
             self.status.borrow().members.iter().map(|member| member.id).filter(|member| *member != self.node).collect();
-        let answers = join_all(others.into_iter().map(|node| self.hash_of(node, revision))).await;
-        state_hash::judge(own, &answers.into_iter().flatten().collect::<Vec<_>>(), members)
+        let responses = join_all(others.into_iter().map(|node| self.request_hash(node, revision))).await;
+        state_hash::compare_hashes(own, &responses.into_iter().flatten().collect::<Vec<_>>(), members)
     }
 
-    /// The hash another node has at a revision, if it says so.
-    async fn hash_of(&self, node: NodeId, revision: Revision) -> Option<u32> {
-        let request = rpc::encode(&Request::Hash(revision)).ok()?;
-        match rpc::decode(&self.network.call(node, request, Urgency::Normal, PATIENCE).await.ok()?).ok()? {
-            Answer::Hash(hash) => hash,
+    /// Requests a peer's hash at a revision. Returns `None` if the peer does not provide it.
+    async fn request_hash(&self, node: NodeId, revision: Revision) -> Option<u32> {
+        let request = rpc::encode(&RpcRequest::Hash(revision)).ok()?;
+        match rpc::decode(&self.network.call(node, request, MessagePriority::Normal, REQUEST_TIMEOUT).await.ok()?)
+            .ok()?
+        {
+            RpcResponse::Hash(hash) => hash,
             _ => None,
         }
     }
 
-    /// This node's hash at a revision, if it knows it, or comes to know it in a moment.
+    /// Returns this node's hash at a revision, waiting briefly to reach it. Returns `None` if it is
+    /// unavailable.
     pub(crate) async fn hash_at(&self, revision: Revision) -> Option<u32> {
         let mut progress = self.feed.progress();
         let reached = progress.wait_for(|progress| progress.revision >= revision);
-        timeout(BEHIND, reached).await.ok()?.ok()?;
+        timeout(CATCH_UP_TIMEOUT, reached).await.ok()?.ok()?;
         self.feed.hash_at(revision)
     }
 }

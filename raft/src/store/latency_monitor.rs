@@ -1,12 +1,15 @@
-//! Measures disks and links for as long as a store runs, and has its elections go at the pace that follows.
+//! Latency monitor: measures disks and links and applies the resulting timing profile.
 //!
 //! ```text
-//! every round:  decide ─► voters ask each other, the leader asks all ─► how long the answer took, how long that node's disk takes
+//! every round:  select profile ─► voters probe each other, the leader probes all
+//!                              ─► record round-trip time and the peer's fsync latency
 //! ```
 //!
-//! Heartbeats cannot serve for this: one that is answered late is given up, so a link that is too slow for them would never be measured.
+//! Heartbeats cannot serve as probes. They time out early, so a link that is too slow for them
+//! would never be measured.
 //!
-//! Invariant: a question needs no leader and its answer no disk; and a leader tells its pace as soon as it leads, and as soon as it has changed it.
+//! Invariant: a probe needs no leader and its response needs no disk I/O. A leader announces its
+//! profile as soon as it is elected and whenever the profile changes.
 
 use std::{
     collections::BTreeMap,
@@ -23,51 +26,52 @@ use tokio::time::Instant;
 use super::Inner;
 use crate::{
     consensus::{
-        sync_latency::Recent,
-        timing_profile::{Chosen, Measured, Member},
+        sync_latency::RecentSamples,
+        timing_profile::{ClusterLatency, MemberLatency, ProfileSelection},
     },
     transport::{
-        Urgency,
-        rpc::{self, Answer, Paced, Refused, Request},
+        MessagePriority,
+        rpc::{self, RpcRejection, RpcRequest, RpcResponse, TimingReport},
     },
 };
 
-/// Between two rounds, and how long an answer may take.
-const ROUND: Duration = Duration::from_secs(2);
+/// Interval between rounds, and the timeout for a probe.
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Between two rounds while nobody leads: perhaps nobody can, at this pace.
-const LEADERLESS: Duration = Duration::from_millis(500);
+/// Interval between rounds while there is no leader. The current profile may be too fast to elect
+/// one.
+const LEADERLESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a node has said counts for so long: a round may be missed.
-const SAID: Duration = Duration::from_secs(5);
+/// Lifetime of a peer's report. It allows for one missed round.
+const REPORT_TTL: Duration = Duration::from_secs(5);
 
-/// What is measured, and what was made of it.
+/// Latency measurements and the profile selected from them.
 #[derive(Debug)]
-pub(super) struct Pacing {
-    chosen: Chosen,
-    /// The mean sync of each round that had any: an idle store writes nothing, and keeps what it knew.
-    syncs: Recent,
-    /// Each with when the last of them ended.
-    round_trips: BTreeMap<NodeId, (Instant, Recent)>,
-    /// What others have said last, and when.
-    said: BTreeMap<NodeId, (Instant, Paced)>,
+pub(super) struct LatencyMonitor {
+    selection: ProfileSelection,
+    /// Mean sync latency of each round that had syncs. An idle store retains its last samples.
+    syncs: RecentSamples,
+    /// Round-trip times per peer, with the end time of the latest probe.
+    round_trips: BTreeMap<NodeId, (Instant, RecentSamples)>,
+    /// The latest report of each peer, with its arrival time.
+    reports: BTreeMap<NodeId, (Instant, TimingReport)>,
 }
 
-/// Keeps the pace until the store stops or is fenced: nobody is to count on it for a majority then.
-pub(super) async fn keep(inner: Arc<Inner>) {
-    // Nobody waits for one who does not answer.
-    let mut under_way = FuturesUnordered::new();
+/// Runs until the store stops or is fenced. Peers must not count a fenced store towards a quorum.
+pub(super) async fn run(inner: Arc<Inner>) {
+    // Probes outlive their round, so an unresponsive peer delays nothing.
+    let mut in_flight = FuturesUnordered::new();
     while inner.fence.fault().is_none() {
         let leader = inner.raft.server_metrics().borrow_watched().current_leader;
         inner.begin_round();
-        under_way.extend(inner.to_measure().into_iter().map(|node| inner.measure(node)));
-        let lasts = if inner.status.borrow().leader.is_some() { ROUND } else { LEADERLESS };
-        let mut over = pin!(inner.successor(leader, lasts));
+        in_flight.extend(inner.probe_targets().into_iter().map(|node| inner.probe_latency(node)));
+        let interval = if inner.status.borrow().leader.is_some() { ROUND_INTERVAL } else { LEADERLESS_INTERVAL };
+        let mut round_end = pin!(inner.wait_for_new_leader(leader, interval));
         loop {
             tokio::select! {
                 () = inner.shutdown.cancelled() => return,
-                () = &mut over => break,
-                Some(()) = under_way.next() => {}
+                () = &mut round_end => break,
+                Some(()) = in_flight.next() => {}
             }
         }
     }
@@ -75,115 +79,126 @@ pub(super) async fn keep(inner: Arc<Inner>) {
 
 impl Inner {
     fn begin_round(&self) {
-        let mut pacing = self.pacing();
+        let mut monitor = self.lock_monitor();
         if let Some(sync) = self.own_delay.take_mean() {
-            pacing.syncs.note(sync);
+            monitor.syncs.record(sync);
         }
-        self.choose(&mut pacing, Instant::now());
+        self.update_profile(&mut monitor, Instant::now());
     }
 
-    /// Whom this node sends heartbeats, or may ask for votes.
-    fn to_measure(&self) -> Vec<NodeId> {
+    /// Returns the peers that this node sends heartbeats to or may request votes from.
+    fn probe_targets(&self) -> Vec<NodeId> {
         let members = Arc::clone(&self.metrics.borrow_watched().membership_config);
-        let votes = |node: NodeId| members.voter_ids().any(|voter| voter == node);
-        let asks = |node: &NodeId| self.is_leader() || votes(self.node) && votes(*node);
-        self.others().into_iter().filter(asks).collect()
+        let is_voter = |node: NodeId| members.voter_ids().any(|voter| voter == node);
+        let is_target = |node: &NodeId| self.is_leader() || is_voter(self.node) && is_voter(*node);
+        self.other_members().into_iter().filter(is_target).collect()
     }
 
-    async fn measure(&self, node: NodeId) {
-        let Ok(question) = rpc::encode(&Request::Pace(self.paced())) else { return };
-        let asked = Instant::now();
-        let Ok(answer) = self.network.call(node, question, Urgency::Urgent, ROUND).await else { return };
-        let paced = match rpc::decode(&answer) {
-            Ok(Answer::Pace(paced)) => paced,
-            // An older version says nothing, and takes as long for that.
-            Ok(Answer::Refused(Refused::Malformed(_))) => Paced::default(),
+    async fn probe_latency(&self, node: NodeId) {
+        let Ok(request) = rpc::encode(&RpcRequest::Timing(self.timing_report())) else { return };
+        let sent_at = Instant::now();
+        let Ok(response) = self.network.call(node, request, MessagePriority::Urgent, ROUND_INTERVAL).await else {
+            return;
+        };
+        let report = match rpc::decode(&response) {
+            Ok(RpcResponse::Timing(report)) => report,
+            // An older version reports nothing, but its round-trip time is still valid.
+            Ok(RpcResponse::Rejected(RpcRejection::Malformed(_))) => TimingReport::default(),
             _ => return,
         };
-        self.pacing().note_round_trip(node, asked, Instant::now());
-        self.note_paced(node, paced);
+        self.lock_monitor().record_round_trip(node, sent_at, Instant::now());
+        self.record_timing_report(node, report);
     }
 
-    /// What this node says of itself.
-    pub(crate) fn paced(&self) -> Paced {
-        let sync = self.pacing().syncs.least();
-        Paced {
+    /// Returns this node's timing report.
+    pub(crate) fn timing_report(&self) -> TimingReport {
+        let sync = self.lock_monitor().syncs.minimum();
+        TimingReport {
             sync_micros: sync.map(|sync| u32::try_from(sync.as_micros()).unwrap_or(u32::MAX)),
-            leads_at: self.is_leader().then(|| self.pacer.pace()),
+            leader_profile: self.is_leader().then(|| self.scaler.profile()),
         }
     }
 
-    /// Another node has said this of itself.
-    pub(crate) fn note_paced(&self, node: NodeId, paced: Paced) {
-        let (mut pacing, now) = (self.pacing(), Instant::now());
-        pacing.said.insert(node, (now, paced));
-        // Its next heartbeat is later than this node would wait.
-        if paced.leads_at > Some(pacing.chosen.pace) && !self.is_leader() {
-            self.choose(&mut pacing, now);
+    /// Records a peer's timing report.
+    pub(crate) fn record_timing_report(&self, node: NodeId, report: TimingReport) {
+        let (mut monitor, now) = (self.lock_monitor(), Instant::now());
+        monitor.reports.insert(node, (now, report));
+        // Slow down now, or the leader's next heartbeat would arrive after this node's election
+        // timeout.
+        if report.leader_profile > Some(monitor.selection.profile) && !self.is_leader() {
+            self.update_profile(&mut monitor, now);
         }
     }
 
-    fn choose(&self, pacing: &mut Pacing, now: Instant) {
+    fn update_profile(&self, monitor: &mut LatencyMonitor, now: Instant) {
         let voters: Vec<NodeId> = self.metrics.borrow_watched().membership_config.voter_ids().collect();
-        pacing.forget(now);
-        let mut measured = pacing.measured(self.node, &voters);
-        // Two that take themselves for the leader would keep each other slow.
+        monitor.expire_reports(now);
+        let mut measured = monitor.cluster_latency(self.node, &voters);
+        // Two nodes that both consider themselves leader would otherwise keep each other slow.
         measured.leader.take_if(|_| self.is_leader());
-        let before = pacing.chosen.pace;
-        pacing.chosen = pacing.chosen.next(&measured, self.pacer.quickest, now);
-        if pacing.chosen.pace != before {
-            self.pacer.set(pacing.chosen.pace);
-            let timing = self.pacer.timing();
-            let slowest = |of: fn(&Member) -> Duration| measured.members.iter().map(of).max().unwrap_or_default();
+        let before = monitor.selection.profile;
+        monitor.selection = monitor.selection.updated(&measured, self.scaler.fastest, now);
+        if monitor.selection.profile != before {
+            self.scaler.set(monitor.selection.profile);
+            let timing = self.scaler.timing();
+            let slowest =
+                |of: fn(&MemberLatency) -> Duration| measured.members.iter().map(of).max().unwrap_or_default();
             tracing::info!(
                 slowest_sync = ?slowest(|member| member.sync),
                 longest_round_trip = ?slowest(|member| member.round_trip),
-                "elections are {} now: after {} to {} ms of silence",
-                if pacing.chosen.pace > before { "slower" } else { "quicker" },
+                "switched to {} election timing: timeout is {} to {} ms",
+                if monitor.selection.profile > before { "slower" } else { "faster" },
                 timing.election_min.as_millis(),
                 timing.election_max.as_millis(),
             );
         }
     }
 
-    fn pacing(&self) -> MutexGuard<'_, Pacing> {
-        self.pacing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_monitor(&self) -> MutexGuard<'_, LatencyMonitor> {
+        self.latency_monitor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Pacing {
-    /// Nothing is measured yet.
+impl LatencyMonitor {
+    /// Creates a monitor without measurements.
     pub(super) fn new() -> Self {
-        Self { chosen: Chosen::FIRST, syncs: Recent::default(), round_trips: BTreeMap::new(), said: BTreeMap::new() }
-    }
-
-    /// Of those that were under way together only one counts: the same outage may have held up all of them.
-    fn note_round_trip(&mut self, node: NodeId, asked: Instant, answered: Instant) {
-        let (ended, recent) = self.round_trips.entry(node).or_insert_with(|| (asked, Recent::default()));
-        if *ended <= asked {
-            *ended = answered;
-            recent.note(answered.duration_since(asked));
+        Self {
+            selection: ProfileSelection::INITIAL,
+            syncs: RecentSamples::default(),
+            round_trips: BTreeMap::new(),
+            reports: BTreeMap::new(),
         }
     }
 
-    fn forget(&mut self, now: Instant) {
-        self.said.retain(|_, (at, _)| now.duration_since(*at) < SAID);
-        self.round_trips.retain(|node, _| self.said.contains_key(node));
+    /// Records a round trip. Only one of several overlapping probes counts, because one outage may
+    /// have delayed all of them.
+    fn record_round_trip(&mut self, node: NodeId, sent_at: Instant, received_at: Instant) {
+        let (ended, recent) = self.round_trips.entry(node).or_insert_with(|| (sent_at, RecentSamples::default()));
+        if *ended <= sent_at {
+            *ended = received_at;
+            recent.record(received_at.duration_since(sent_at));
+        }
     }
 
-    fn measured(&self, own: NodeId, voters: &[NodeId]) -> Measured {
-        let sync = self.syncs.least().unwrap_or_default();
-        let other = |(node, (_, paced)): (&NodeId, &(Instant, Paced))| Member {
+    fn expire_reports(&mut self, now: Instant) {
+        self.reports.retain(|_, (at, _)| now.duration_since(*at) < REPORT_TTL);
+        self.round_trips.retain(|node, _| self.reports.contains_key(node));
+    }
+
+    fn cluster_latency(&self, own: NodeId, voters: &[NodeId]) -> ClusterLatency {
+        let sync = self.syncs.minimum().unwrap_or_default();
+        let other = |(node, (_, report)): (&NodeId, &(Instant, TimingReport))| MemberLatency {
             voter: voters.contains(node),
-            // Machines of one cluster are mostly alike.
-            sync: paced.sync_micros.map_or(sync, |micros| Duration::from_micros(micros.into())),
-            round_trip: self.round_trips.get(node).and_then(|(_, recent)| recent.least()).unwrap_or_default(),
+            // Assume this node's latency if the peer reports none, since a cluster's machines are
+            // usually alike.
+            sync: report.sync_micros.map_or(sync, |micros| Duration::from_micros(micros.into())),
+            round_trip: self.round_trips.get(node).and_then(|(_, recent)| recent.minimum()).unwrap_or_default(),
         };
-        let own = Member { voter: voters.contains(&own), sync, round_trip: Duration::ZERO };
-        Measured {
-            members: self.said.iter().map(other).chain([own]).collect(),
+        let own = MemberLatency { voter: voters.contains(&own), sync, round_trip: Duration::ZERO };
+        ClusterLatency {
+            members: self.reports.iter().map(other).chain([own]).collect(),
             voters: voters.len(),
-            leader: self.said.values().filter_map(|(_, paced)| paced.leads_at).max(),
+            leader: self.reports.values().filter_map(|(_, report)| report.leader_profile).max(),
         }
     }
 }
@@ -193,12 +208,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_slow_from_the_third_slow_answer_in_a_row_and_not_because_of_one_outage() {
-        let (began, mut pacing) = (Instant::now(), Pacing::new());
-        let mut usual = |(asked, answered)| {
-            let [asked, answered] = [asked, answered].map(|millis| began + Duration::from_millis(millis));
-            pacing.note_round_trip(NodeId(2), asked, answered);
-            pacing.round_trips[&NodeId(2)].1.least().map(|usual| usual.as_millis())
+    fn link_is_slow_only_after_three_sequential_slow_probes() {
+        let (began, mut monitor) = (Instant::now(), LatencyMonitor::new());
+        let mut usual = |(sent_at, received_at)| {
+            let [sent_at, received_at] = [sent_at, received_at].map(|millis| began + Duration::from_millis(millis));
+            monitor.record_round_trip(NodeId(2), sent_at, received_at);
+            monitor.round_trips[&NodeId(2)].1.minimum().map(|usual| usual.as_millis())
         };
         assert_eq!([(0, 900), (1000, 1002), (1500, 1502)].map(&mut usual), [None, None, Some(2)]);
         assert_eq!([(2000, 3900), (2500, 3900), (3000, 3900), (3500, 3900)].map(&mut usual), [Some(2); 4]);
@@ -206,11 +221,11 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_of_a_node_that_says_nothing_of_it_is_taken_to_be_like_this_one() {
-        let (mut pacing, slow) = (Pacing::new(), Duration::from_millis(500));
-        (0..3).for_each(|_| pacing.syncs.note(slow));
-        pacing.said.insert(NodeId(2), (Instant::now(), Paced::default()));
-        let measured = pacing.measured(NodeId(1), &[NodeId(1), NodeId(2), NodeId(3)]);
+    fn unreported_sync_latency_defaults_to_local_value() {
+        let (mut monitor, slow) = (LatencyMonitor::new(), Duration::from_millis(500));
+        (0..3).for_each(|_| monitor.syncs.record(slow));
+        monitor.reports.insert(NodeId(2), (Instant::now(), TimingReport::default()));
+        let measured = monitor.cluster_latency(NodeId(1), &[NodeId(1), NodeId(2), NodeId(3)]);
         assert_eq!(measured.members.iter().map(|member| member.sync).collect::<Vec<_>>(), [slow; 2]);
     }
 }

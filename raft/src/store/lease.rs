@@ -1,7 +1,10 @@
-//! Leases: kept alive on the leader without a word in the log, and ended by the leader when nobody does.
+//! Lease keep-alive and expiry. The leader renews leases in memory, without a log entry, and
+//! revokes those that expire.
 //!
-//! Invariant: a beat counts only if a majority confirmed, after it was asked for, that this node leads; a lease is ended only after the
-//! same, by a command that names the grant it means; and it is said to have ended only when that is decided, and its keys are gone.
+//! Invariant: a keep-alive counts only if a quorum confirmed this node's leadership after the
+//! request arrived. Expiry needs the same confirmation, and its revoke command names the specific
+//! grant. A lease is reported as gone only once the revocation is committed and its keys are
+//! deleted.
 
 pub(crate) mod expiry;
 
@@ -15,141 +18,150 @@ use quorate_proto::{
     ids::{NodeId, RequestId},
     kv::{
         lease::{Lease, LeaseId},
-        query::Read,
-        txn::{Command, CommandRefusal},
+        query::ReadConsistency,
+        txn::{Command, CommandRejection},
     },
 };
 use tokio::time::{Instant, sleep_until, timeout};
 
-use self::expiry::{Asked, Beats};
-use super::{CommandError, Inner, PROPOSE, ProposeError, ReadError, Store, read_index};
+use self::expiry::{LeaseExpiry, LeaseLookup};
+use super::{CommandError, Inner, PROPOSE_TIMEOUT, ProposeError, ReadError, Store, read_index};
 use crate::{
     mvcc, record,
-    storage::look,
-    transport::rpc::{Answer, Left, Request},
+    storage::with_view,
+    transport::rpc::{LeaseTtl, RpcRequest, RpcResponse},
 };
 
-/// So many leases are ended at a time.
-const AT_ONCE: usize = 32;
+/// Maximum number of concurrent revocations.
+const MAX_CONCURRENT_REVOKES: usize = 32;
 
 impl Store {
-    /// Keeps a lease alive: it has its full time again, which is returned, counted from before the call.
+    /// Renews a lease and returns its TTL, which counts from before the call.
     ///
     /// # Errors
-    /// [`CommandRefusal::NoSuchLease`] if it has ended; [`ProposeError`] if no leader could confirm it: it may end in time.
+    /// [`CommandRejection::NoSuchLease`] if the lease no longer exists. [`ProposeError`] if no
+    /// leader confirmed the renewal, in which case the lease may still expire.
     pub async fn keep_alive(&self, lease: LeaseId) -> Result<Duration, CommandError> {
-        self.left(lease, true).await.map(|left| Duration::from_secs(left.ttl_seconds))
+        self.lease_ttl(lease, true).await.map(|left| Duration::from_secs(left.ttl_seconds))
     }
 
-    /// A lease, what it has left and what is attached to it.
+    /// Returns a lease with its remaining time and attached keys.
     ///
     /// # Errors
-    /// [`CommandRefusal::NoSuchLease`] if it was never granted, or has ended; [`ProposeError`] if no leader could be asked; [`ReadError`] if
-    /// this node cannot tell what is attached to it.
+    /// [`CommandRejection::NoSuchLease`] if the lease was never granted or no longer exists,
+    /// [`ProposeError`] if no leader could be reached, and [`ReadError`] if this node cannot read
+    /// the attached keys.
     pub async fn lease(&self, lease: LeaseId) -> Result<Lease, CommandError> {
-        let left = self.left(lease, false).await?;
-        self.read(Read::Linearizable).await?;
-        let keys = look(&*self.inner.engine, |view| mvcc::attached(view, lease)).map_err(ReadError::Storage)?;
+        let left = self.lease_ttl(lease, false).await?;
+        self.read(ReadConsistency::Linearizable).await?;
+        let keys =
+            with_view(&*self.inner.engine, |view| mvcc::attached_keys(view, lease)).map_err(ReadError::Storage)?;
         Ok(Lease { id: lease, ttl_seconds: left.ttl_seconds, remaining_millis: left.remaining_millis, keys })
     }
 
-    /// All leases that this node knows of, by number.
+    /// Returns the IDs of all leases known to this node, in order.
     #[must_use]
     pub fn leases(&self) -> Vec<LeaseId> {
         self.inner.feed.leases().borrow().keys().copied().collect()
     }
 
-    async fn left(&self, lease: LeaseId, keep_alive: bool) -> Result<Left, CommandError> {
-        let patience = Instant::now() + self.inner.timing().patience();
+    async fn lease_ttl(&self, lease: LeaseId, keep_alive: bool) -> Result<LeaseTtl, CommandError> {
+        let deadline = Instant::now() + self.inner.timing().leader_wait_timeout();
         loop {
-            let leader = self.leader_elsewhere();
-            let asked = match leader {
-                None => self.asked(lease, keep_alive).await,
-                Some(leader) => match self.inner.ask(leader, &Request::Lease { lease, keep_alive }, patience).await {
-                    Ok(Answer::Lease(Some(left))) => Asked::Left(left),
-                    Ok(Answer::Lease(None)) => Asked::NoLease,
-                    Ok(_) | Err(_) => Asked::NotLeading,
-                },
+            let leader = self.remote_leader();
+            let queried = match leader {
+                None => self.query_lease(lease, keep_alive).await,
+                Some(leader) => {
+                    match self.inner.call_leader(leader, &RpcRequest::Lease { lease, keep_alive }, deadline).await {
+                        Ok(RpcResponse::Lease(Some(left))) => LeaseLookup::Alive(left),
+                        Ok(RpcResponse::Lease(None)) => LeaseLookup::NoLease,
+                        Ok(_) | Err(_) => LeaseLookup::NotLeading,
+                    }
+                }
             };
-            match asked {
-                Asked::Left(left) => return Ok(left),
-                Asked::NoLease => return Err(CommandRefusal::NoSuchLease(lease).into()),
-                Asked::NotLeading if self.inner.shutdown.is_cancelled() => return Err(ProposeError::Stopped.into()),
-                Asked::NotLeading if Instant::now() >= patience => {
-                    let led = leader.is_some() || self.inner.is_leader();
-                    let error = if led { ProposeError::NoQuorum } else { ProposeError::NoLeader };
+            match queried {
+                LeaseLookup::Alive(left) => return Ok(left),
+                LeaseLookup::NoLease => return Err(CommandRejection::NoSuchLease(lease).into()),
+                LeaseLookup::NotLeading if self.inner.shutdown.is_cancelled() => {
+                    return Err(ProposeError::Stopped.into());
+                }
+                LeaseLookup::NotLeading if Instant::now() >= deadline => {
+                    let confirmation = leader.is_some() || self.inner.is_leader();
+                    let error = if confirmation { ProposeError::NoQuorum } else { ProposeError::NoLeader };
                     return Err(error.into());
                 }
-                Asked::NotLeading => self.inner.pause().await,
+                LeaseLookup::NotLeading => self.inner.wait_before_retry().await,
             }
         }
     }
 
-    fn leader_elsewhere(&self) -> Option<NodeId> {
+    fn remote_leader(&self) -> Option<NodeId> {
         self.inner.status.borrow().leader.filter(|leader| *leader != self.inner.node)
     }
 
-    /// Answers for a lease, if this node leads and can say what becomes of it.
-    pub(crate) async fn asked(&self, lease: LeaseId, keep_alive: bool) -> Asked {
-        let asked = Instant::now();
-        // Confirmed by this node's own majority: another leader's would not know of the beat.
-        let led = timeout(self.inner.timing().patience(), self.inner.read_index()).await;
-        let Ok(Ok(id)) = led else { return Asked::NotLeading };
-        if read_index::caught_up(self, id).await.is_err() {
-            return Asked::NotLeading;
+    /// Looks up, and optionally renews, a lease on the leader. Returns `NotLeading` if this node is
+    /// not the leader or the lease's fate is undecided.
+    pub(crate) async fn query_lease(&self, lease: LeaseId, keep_alive: bool) -> LeaseLookup {
+        let queried = Instant::now();
+        // This node's own quorum must confirm it, because another leader would not know of the
+        // keep-alive.
+        let confirmation = timeout(self.inner.timing().leader_wait_timeout(), self.inner.read_index()).await;
+        let Ok(Ok(id)) = confirmation else { return LeaseLookup::NotLeading };
+        if read_index::wait_until_applied(self, id).await.is_err() {
+            return LeaseLookup::NotLeading;
         }
-        let said = self.inner.noted().ask(Instant::now(), lease, keep_alive.then_some(asked));
-        // It is being ended, and that may still come to nothing: whoever asks does so again until it is decided.
-        if said == Asked::NoLease && self.inner.feed.leases().borrow().contains_key(&lease) {
-            return Asked::NotLeading;
+        let lookup = self.inner.lock_lease_expiry().lookup(Instant::now(), lease, keep_alive.then_some(queried));
+        // A revocation is in flight and may still fail. The caller retries until it is decided.
+        if lookup == LeaseLookup::NoLease && self.inner.feed.leases().borrow().contains_key(&lease) {
+            return LeaseLookup::NotLeading;
         }
-        said
+        lookup
     }
 }
 
 impl Inner {
-    /// What is remembered of leases, as of now.
-    fn noted(&self) -> std::sync::MutexGuard<'_, Beats> {
+    /// Locks the lease deadlines and updates them for the current time and term.
+    fn lock_lease_expiry(&self) -> std::sync::MutexGuard<'_, LeaseExpiry> {
         let term = {
             let status = self.status.borrow();
             status.leading.then_some(status.term)
         };
-        let mut beats = self.beats.lock().unwrap_or_else(PoisonError::into_inner);
-        beats.note(Instant::now(), term);
-        beats
+        let mut expiry = self.lease_expiry.lock().unwrap_or_else(PoisonError::into_inner);
+        expiry.refresh(Instant::now(), term);
+        expiry
     }
 
-    /// Ends the leases whose time is over. Whether it makes sense to go on at once.
-    async fn end_leases(&self, term: u64) -> bool {
-        // Whoever was deposed without knowing ends nothing.
-        if !matches!(timeout(self.timing().patience(), self.read_index()).await, Ok(Ok(_))) {
+    /// Revokes expired leases. Returns whether the caller can continue without a delay.
+    async fn revoke_expired(&self, term: u64) -> bool {
+        // Confirm leadership first, so that a deposed leader revokes nothing.
+        if !matches!(timeout(self.timing().leader_wait_timeout(), self.read_index()).await, Ok(Ok(_))) {
             return false;
         }
-        let over = self.noted().end(Instant::now(), term);
-        let ended = stream::iter(over).map(|(lease, granted)| async move {
+        let expired = self.lock_lease_expiry().begin_revoking(Instant::now(), term);
+        let revocations = stream::iter(expired).map(|(lease, granted)| async move {
             let request = RequestId(u128::from(self.random.number()) << 64 | u128::from(self.random.number()));
             let Ok(command) = record::encode(&Command::Revoke { request, lease, granted: Some(granted) }) else {
                 return false;
             };
-            let tried = timeout(PROPOSE, self.submit(command)).await;
-            tracing::debug!(%lease, "a lease was not kept alive and is ended");
-            matches!(tried, Ok(super::Tried::Done(_)))
+            let attempt = timeout(PROPOSE_TIMEOUT, self.submit(command)).await;
+            tracing::debug!(%lease, "revoking expired lease");
+            matches!(attempt, Ok(super::ProposalAttempt::Done(_)))
         });
-        ended.buffer_unordered(AT_ONCE).all(std::future::ready).await
+        revocations.buffer_unordered(MAX_CONCURRENT_REVOKES).all(std::future::ready).await
     }
 }
 
-/// Ends leases in time for as long as this node leads. Runs until the store stops.
-pub(super) async fn keep(inner: Arc<Inner>) {
+/// Revokes leases as they expire while this node is the leader. Runs until the store stops.
+pub(super) async fn run(inner: Arc<Inner>) {
     let (mut status, mut leases) = (inner.status.clone(), inner.feed.leases());
     loop {
         status.mark_unchanged();
         leases.mark_unchanged();
         let (next, term) = {
-            let beats = inner.noted();
-            (beats.next(), beats.term())
+            let expiry = inner.lock_lease_expiry();
+            (expiry.next_deadline(), expiry.term())
         };
-        let over = async {
+        let expired = async {
             match next {
                 Some(at) => sleep_until(at).await,
                 None => std::future::pending().await,
@@ -159,10 +171,10 @@ pub(super) async fn keep(inner: Arc<Inner>) {
             () = inner.shutdown.cancelled() => return,
             changed = status.changed() => if changed.is_err() { return },
             changed = leases.changed() => if changed.is_err() { return },
-            () = over => {
+            () = expired => {
                 let ending = async {
-                    if !inner.end_leases(term.unwrap_or_default()).await {
-                        inner.pause().await;
+                    if !inner.revoke_expired(term.unwrap_or_default()).await {
+                        inner.wait_before_retry().await;
                     }
                 };
                 if inner.shutdown.run_until_cancelled(ending).await.is_none() {

@@ -1,6 +1,7 @@
-//! Membership: what a plan is made from, and the taking of its steps.
+//! Membership changes: the planner's input and the execution of its steps.
 //!
-//! Invariant: a step is taken on the membership and by the leader it was planned with, or refused.
+//! Invariant: a step is rejected unless the membership and the leader are those that it was planned
+//! with.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,65 +16,67 @@ use tokio::time::timeout;
 
 use super::{Inner, Store};
 use crate::{
-    membership::{self, Policy, Registered, Step, View},
+    membership::{self, MembershipView, Policy, RegisteredNode, Step},
     transport::{
-        Urgency,
-        rpc::{self, Answer, Refused, Request},
+        MessagePriority,
+        rpc::{self, RpcRejection, RpcRequest, RpcResponse},
     },
 };
 
-/// Why a membership step was not taken.
+/// An error from executing a membership step.
 #[derive(Debug, Error)]
 pub enum StepError {
-    /// This node does not lead, or something else changed meanwhile: plan anew.
-    #[error("the step is refused: {0}")]
-    Refused(String),
-    /// The store was shut down, or has failed.
+    /// This node is not the leader, or the cluster has changed. The caller should plan again.
+    #[error("membership change rejected: {0}")]
+    Rejected(String),
+    /// The store was shut down or has failed.
     #[error("the store has stopped")]
     Stopped,
 }
 
 impl Store {
-    /// What [`plan`](crate::voters::plan) decides on; `None` on a node that does not lead.
+    /// Returns the input for [`plan`](crate::voters::plan), or `None` if this node is not the
+    /// leader.
     #[must_use]
-    pub fn view(&self, registered: BTreeMap<NodeId, Registered>, policy: Policy) -> Option<View> {
+    pub fn view(&self, registered: BTreeMap<NodeId, RegisteredNode>, policy: Policy) -> Option<MembershipView> {
         if !self.inner.status.borrow().leading {
             return None;
         }
         let membership = Arc::clone(&self.inner.metrics.borrow_watched().membership_config);
         let health = self.inner.health.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(View {
+        Some(MembershipView {
             leader: self.inner.node,
             voters: membership.get_joint_config().clone(),
             learners: membership.membership().learner_ids().collect(),
-            health: health.report(&self.inner.delays, &self.inner.rooms),
-            delay: self.inner.own_delay.now(),
-            room: self.inner.room(),
+            health: health.report(&self.inner.delays, &self.inner.peer_space),
+            delay: self.inner.own_delay.estimate(),
+            disk_space: self.inner.disk_space(),
             registered,
             policy,
         })
     }
 
-    /// Members that lack some of the log and have taken in nothing for so long; none on a node that does not lead.
+    /// Returns the members that lag and have made no progress for `time`. Empty unless this node is
+    /// the leader.
     #[must_use]
     pub fn stuck(&self, time: Duration) -> Vec<NodeId> {
         self.inner.health.lock().unwrap_or_else(PoisonError::into_inner).stuck(time)
     }
 
-    /// Takes one step that was planned on `view`. A step that was planned on something older is refused.
+    /// Executes one step that was planned on `view`. Rejects it if the view is stale.
     ///
     /// # Errors
     /// See [`StepError`].
-    pub async fn step(&self, view: &View, step: Step) -> Result<(), StepError> {
+    pub async fn step(&self, view: &MembershipView, step: Step) -> Result<(), StepError> {
         let (vote, membership) = {
             let metrics = self.inner.metrics.borrow_watched();
             (metrics.vote, Arc::clone(&metrics.membership_config))
         };
         if *membership.get_joint_config() != view.voters {
-            return Err(StepError::Refused("the voters have changed since".to_owned()));
+            return Err(StepError::Rejected("the voters changed after the step was planned".to_owned()));
         }
         if !vote.committed || vote.leader_id.node_id != self.inner.node {
-            return Err(StepError::Refused("this node does not lead".to_owned()));
+            return Err(StepError::Rejected("this node is not the leader".to_owned()));
         }
         let change = match step {
             Step::Transfer(to) => return self.transfer(to).await,
@@ -88,53 +91,59 @@ impl Store {
         ];
         match self.inner.raft.change_membership_if(change, true, preconditions).await {
             Ok(_) => Ok(()),
-            Err(RaftError::APIError(error)) => Err(StepError::Refused(error.to_string())),
+            Err(RaftError::APIError(error)) => Err(StepError::Rejected(error.to_string())),
             Err(RaftError::Fatal(_)) => Err(StepError::Stopped),
         }
     }
 
-    /// The voter that is to lead when this node stops, if it leads: one that answers. Others count as healthy for a while after they are gone, and
-    /// to hand over to one of those would leave everybody without a leader.
-    pub(super) async fn heir(&self) -> Option<NodeId> {
-        // Who is registered makes no difference to who can lead.
+    /// Picks a voter to transfer leadership to at shutdown, if this node is the leader. The voter
+    /// must respond to a probe, because a dead node still counts as healthy for a while and a
+    /// transfer to it would leave the cluster without a leader.
+    pub(super) async fn transfer_target(&self) -> Option<NodeId> {
+        // Registration does not affect which node can lead.
         let mut view = self.view(BTreeMap::new(), Policy::default())?;
         loop {
-            let heir = membership::heir(&view)?;
-            if self.inner.follows(heir).await {
-                return Some(heir);
+            let candidate = membership::best_successor(&view)?;
+            if self.inner.is_live_follower(candidate).await {
+                return Some(candidate);
             }
-            view.health.remove(&heir);
+            view.health.remove(&candidate);
         }
     }
 
-    /// Hands leadership to another voter, and waits until someone else leads.
+    /// Transfers leadership to another voter and waits until another node is the leader.
     ///
     /// # Errors
-    /// If it is no voter, or the voters are just being changed; and if nobody took over within an election.
+    /// Fails if `to` is not a voter, if a voter change is in progress, or if no node takes over
+    /// within an election.
     pub async fn transfer(&self, to: NodeId) -> Result<(), StepError> {
-        // A leader that hands over sends no heartbeats any more. If it turns out to be the only voter, nobody else ever will.
+        // A leader stops sending heartbeats during a transfer. If it ended up as the only voter, no
+        // other node could take over.
         let voters = Arc::clone(&self.inner.metrics.borrow_watched().membership_config);
         if voters.membership().get_joint_config().len() > 1 || !voters.voter_ids().any(|voter| voter == to) {
-            return Err(StepError::Refused(format!("{to} is no voter, or may soon be none")));
+            return Err(StepError::Rejected(format!("{to} is not a voter, or a voter change is in progress")));
         }
         self.inner.raft.trigger().transfer_leader(to).await.map_err(|_| StepError::Stopped)?;
         let mut status = self.inner.status.clone();
-        let (node, patience) = (self.inner.node, self.inner.timing().patience());
+        let (node, election_wait) = (self.inner.node, self.inner.timing().leader_wait_timeout());
         let taken =
-            timeout(patience, status.wait_for(|status| status.leader.is_some_and(|leader| leader != node))).await;
+            timeout(election_wait, status.wait_for(|status| status.leader.is_some_and(|leader| leader != node))).await;
         match taken {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(StepError::Stopped),
-            Err(_) => Err(StepError::Refused("nobody took over".to_owned())),
+            Err(_) => Err(StepError::Rejected("leadership transfer timed out".to_owned())),
         }
     }
 }
 
 impl Inner {
-    /// Whether another node takes part, and does not lead: as it says itself, in less than the time between two heartbeats.
-    async fn follows(&self, node: NodeId) -> bool {
-        let Ok(question) = rpc::encode(&Request::ReadIndex) else { return false };
-        let answer = self.network.call(node, question, Urgency::Urgent, self.timing().heartbeat).await;
-        answer.is_ok_and(|answer| matches!(rpc::decode(&answer), Ok(Answer::Refused(Refused::NotLeader(_)))))
+    /// Returns whether a peer confirms, within one heartbeat interval, that it is running as a
+    /// follower.
+    async fn is_live_follower(&self, node: NodeId) -> bool {
+        let Ok(request) = rpc::encode(&RpcRequest::ReadIndex) else { return false };
+        let response = self.network.call(node, request, MessagePriority::Urgent, self.timing().heartbeat).await;
+        response.is_ok_and(|response| {
+            matches!(rpc::decode(&response), Ok(RpcResponse::Rejected(RpcRejection::NotLeader(_))))
+        })
     }
 }

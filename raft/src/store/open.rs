@@ -1,10 +1,13 @@
-//! Opens what a store left behind, and refuses what is not whole.
+//! Opening a store, with integrity checks.
 //!
-//! A directory holds `mark`, `db/`, `log/` and `snapshots/`, `running` while a process uses it, `copy/` while somebody looks at it, and `ballast` on
-//! a disk that has room. The mark is made first, so a database without one has lost it; a mark that speaks of anything has a database.
+//! A store directory contains `mark`, `db/`, `log/` and `snapshots/`. It also contains `running`
+//! while a process uses it, `copy/` during offline inspection, and `ballast` if the disk has enough
+//! space. The high-water mark is created first, so a database without a `mark` file has lost it. A
+//! mark that records a vote or an entry implies that a database exists.
 //!
-//! Invariant: a store that lost something never opens: it would vote against what it had promised. It comes back empty, under a new node
-//! id, filled by its peers.
+//! Invariant: a store that has lost data never opens, because it could contradict its earlier votes
+//! and acknowledgements. The node must rejoin empty under a new node ID and replicate from its
+//! peers.
 
 use std::{
     fs::{self, File, Permissions},
@@ -21,108 +24,110 @@ use thiserror::Error;
 use crate::{
     config::Config,
     consensus::{
-        log_store::{Log, WriterLoop, high_water_mark::Mark},
+        log_store::{LogStore, WriterLoop, high_water_mark::HighWaterMark},
         type_config::TypeConfig,
     },
     integrity::{
-        fault::{Fence, is_damage},
+        fault::{Fence, is_corruption},
         scrub,
     },
     mvcc::{self, Meta},
     record,
-    snapshot::Vault,
+    snapshot::SnapshotStore,
     storage::{
-        self, Batch, Buffered, Disk, Engine, Guarded, Memory, columns::Column, disk_space::ballast, format, look,
+        self, Batch, BufferedEngine, DiskEngine, Engine, FencedEngine, MemoryEngine, columns::Column,
+        disk_space::ballast, format, with_view,
     },
-    store::replay::redo,
+    store::replay::replay_committed,
     testing::mutants::{self, Mutant},
 };
 
-/// Where a copy of a store is, in its directory.
-const COPY: &str = "copy";
+/// Subdirectory that holds the temporary copy of a store.
+const COPY_DIR: &str = "copy";
 
-/// Where log and state live.
+/// Location of the log and the state.
 pub enum Storage {
-    /// In a directory of this store alone. It is made if it is not there.
+    /// A directory dedicated to this store. It is created if it does not exist.
     Disk(PathBuf),
-    /// In memory, for the simulator: what was not synced is lost in a [`Memory::crash`].
-    Memory(Memory),
+    /// In-memory storage for the simulator. [`Memory::crash`] discards unsynced writes.
+    Memory(MemoryEngine),
 }
 
-/// Why a store does not open.
+/// An error from opening a store.
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// A file cannot be read or written.
-    #[error("{} cannot be used", path.display())]
+    #[error("failed to access {}", path.display())]
     Io {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The directory belongs to another store.
-    #[error("{} belongs to {found}, not to {expected}: a node id is bound to its data", path.display())]
+    #[error("{} belongs to {found}, not to {expected}: a node ID is bound to its data", path.display())]
     Foreign {
         /// The directory.
         path: PathBuf,
         /// `cluster …` or `node …`.
         found: String,
-        /// What was asked for.
+        /// The configured cluster or node.
         expected: String,
     },
-    /// Something is damaged or missing. Taking part again could undo what was acknowledged.
-    #[error("{} is damaged: set the directory aside and join the cluster again as a new node", path.display())]
-    Damaged {
+    /// Data is corrupt or missing. Participating in the Raft group could undo acknowledged writes.
+    #[error("{} is corrupt: move the directory aside and rejoin the cluster as a new node", path.display())]
+    Corrupt {
         /// The file or directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Details of the corruption.
         #[source]
         source: io::Error,
     },
-    /// Everything can be read, but the end is missing.
+    /// The data is readable, but the most recent writes are missing.
     #[error(
-        "{} has lost what it had acknowledged ({what}): set the directory aside and join the cluster again as a new node",
+        "{} has lost acknowledged data ({what}): move the directory aside and rejoin the cluster as a new node",
         path.display()
     )]
-    Behind {
+    DataLoss {
         /// The directory.
         path: PathBuf,
-        /// What is older than the mark says.
+        /// The part of the store that is behind the high-water mark.
         what: String,
     },
-    /// A newer version of Quorate wrote it.
+    /// The store was written by a newer version of Quorate.
     #[error("{} was written by a newer version of quorate: run that version", path.display())]
-    Newer {
+    NewerFormat {
         /// The file or directory.
         path: PathBuf,
-        /// Which version it has, and which are known here.
+        /// The format version found, and the versions that this build supports.
         #[source]
         source: io::Error,
     },
-    /// The timing contradicts itself.
-    #[error("the timing cannot be used")]
+    /// The timing configuration is inconsistent.
+    #[error("invalid Raft timing configuration")]
     Timing(#[source] openraft::ConfigError),
-    /// Raft does not start on what was found.
-    #[error("agreement does not start: {0}")]
+    /// Raft failed to start from the stored data.
+    #[error("failed to start Raft: {0}")]
     Raft(String),
 }
 
 impl OpenError {
-    /// Whether the data is of no more use: this node may come back only as a new member that is filled by its peers.
+    /// Returns whether the data is unusable. If so, the node can only rejoin as a new member and
+    /// replicate from its peers.
     #[must_use]
-    pub const fn is_damage(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::Behind { .. })
+    pub const fn is_corruption(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::DataLoss { .. })
     }
 
-    /// The same of the directory whose copy was opened.
-    pub(crate) fn of(mut self, directory: &Path) -> Self {
+    /// Replaces the path, so that an error from a temporary copy names the original directory.
+    pub(crate) fn with_path(mut self, directory: &Path) -> Self {
         match &mut self {
             Self::Io { path, .. }
             | Self::Foreign { path, .. }
-            | Self::Damaged { path, .. }
-            | Self::Behind { path, .. }
-            | Self::Newer { path, .. } => directory.clone_into(path),
+            | Self::Corrupt { path, .. }
+            | Self::DataLoss { path, .. }
+            | Self::NewerFormat { path, .. } => directory.clone_into(path),
             Self::Timing(_) | Self::Raft(_) => {}
         }
         self
@@ -135,91 +140,114 @@ impl From<Fatal<TypeConfig>> for OpenError {
     }
 }
 
-/// What opening comes to.
-pub(crate) struct Opened {
+/// The components of an opened store.
+pub(crate) struct OpenedStorage {
     pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) vault: Vault,
-    pub(crate) log: Log,
+    pub(crate) snapshots: SnapshotStore,
+    pub(crate) log: LogStore,
     pub(crate) writer: WriterLoop,
     pub(crate) meta: Meta,
     pub(crate) fence: Fence,
-    /// Is there while a process uses the directory.
+    /// Path of the marker file that exists while a process uses the directory.
     pub(crate) running: Option<PathBuf>,
-    /// Whether the last process that used it did not close it.
-    pub(crate) killed: bool,
-    /// Whether the writer waits for a disk, and so needs a thread of its own.
+    /// Whether the previous process exited without closing the store.
+    pub(crate) unclean_shutdown: bool,
+    /// Whether the writer blocks on disk I/O and therefore needs its own thread.
     pub(crate) blocking: bool,
 }
 
-/// Whether a directory holds a store, whole or not. A node that has opened its store once and finds none has lost it.
+/// Returns whether a directory contains a store, intact or not. A node that has opened its store
+/// before and finds none has lost it.
 #[must_use]
 pub fn is_store(directory: &Path) -> bool {
     directory.join("mark").exists() || storage::database(directory).exists()
 }
 
-/// Opens storage as [`open`] does. What is on a disk may take minutes to read: that is done where it holds up nobody else.
-pub(crate) async fn open_on_thread(config: Config, storage: Storage) -> Result<Opened, OpenError> {
+/// Runs [`open`] on a blocking thread, because reading a store from disk can take minutes.
+pub(crate) async fn open_on_thread(config: Config, storage: Storage) -> Result<OpenedStorage, OpenError> {
     if let Storage::Memory(_) = storage {
-        // A simulated run must not leave its thread.
+        // A simulation must stay on one thread.
         return open(&config, storage);
     }
     let opened = tokio::task::spawn_blocking(move || open(&config, storage)).await;
     opened.unwrap_or_else(|error| Err(OpenError::Raft(error.to_string())))
 }
 
-/// Opens storage and checks it whole.
-pub(crate) fn open(config: &Config, storage: Storage) -> Result<Opened, OpenError> {
+/// Opens storage and verifies its integrity.
+pub(crate) fn open(config: &Config, storage: Storage) -> Result<OpenedStorage, OpenError> {
     let fence = Fence::new();
     match storage {
         Storage::Memory(memory) => {
             let path = PathBuf::from("memory");
-            let engine: Arc<dyn Engine> = Arc::new(Guarded::new(Arc::new(memory.clone()), fence.clone()));
-            let (log, writer, meta) = check(config, &engine, None, &path, false)?;
-            let vault = Vault::memory(memory);
-            forget_newer(&vault, &meta).map_err(at(&path))?;
-            Ok(Opened { engine, vault, log, writer, meta, fence, running: None, killed: false, blocking: false })
+            let engine: Arc<dyn Engine> = Arc::new(FencedEngine::new(Arc::new(memory.clone()), fence.clone()));
+            let (log, writer, meta) = verify_and_replay(config, &engine, None, &path, false)?;
+            let snapshots = SnapshotStore::memory(memory);
+            discard_unapplied_snapshot(&snapshots, &meta).map_err(error_at(&path))?;
+            Ok(OpenedStorage {
+                engine,
+                snapshots,
+                log,
+                writer,
+                meta,
+                fence,
+                running: None,
+                unclean_shutdown: false,
+                blocking: false,
+            })
         }
         Storage::Disk(path) => {
             let (database, running) = (storage::database(&path), path.join("running"));
-            let vault = Vault::disk(path.join("snapshots"));
-            fs::create_dir_all(&database).map_err(at(&database))?;
-            // All secrets of the cluster are in it, in files that anybody may read, and the directory above may be the root of a disk.
-            fs::set_permissions(&path, Permissions::from_mode(0o700)).map_err(at(&path))?;
-            vault.clean().and_then(|()| remove_copy(&path)).map_err(at(&path))?;
-            let mark = mark(config, &path, &database)?.behind(fence.clone());
-            belongs(config, &path, mark.level().cluster, mark.level().node)?;
-            // Before anything is read: what a killed process left is checked whole.
-            let killed = running.exists();
-            fs::write(&running, []).and_then(|()| File::open(&path)?.sync_all()).map_err(at(&running))?;
-            let disk = Arc::new(Disk::open(&path).map_err(at(&path))?);
-            let buffered = Arc::new(Buffered::new(disk, fence.clone()));
-            let engine: Arc<dyn Engine> = Arc::new(Guarded::new(buffered, fence.clone()));
-            let (log, writer, meta) = check(config, &engine, Some(mark), &path, killed)?;
-            forget_newer(&vault, &meta).map_err(at(&path.join("snapshots")))?;
-            Ok(Opened { engine, vault, log, writer, meta, fence, running: Some(running), killed, blocking: true })
+            let snapshots = SnapshotStore::disk(path.join("snapshots"));
+            fs::create_dir_all(&database).map_err(error_at(&database))?;
+            // The store contains all cluster secrets in world-readable files, and the parent
+            // directory may be the root of a disk.
+            fs::set_permissions(&path, Permissions::from_mode(0o700)).map_err(error_at(&path))?;
+            snapshots.remove_partial_files().and_then(|()| remove_copy(&path)).map_err(error_at(&path))?;
+            let mark = open_mark(config, &path, &database)?.with_fence(fence.clone());
+            check_owner(config, &path, mark.contents().cluster, mark.contents().node)?;
+            // Write the marker before reading anything. After an unclean shutdown the whole state
+            // is verified.
+            let unclean_shutdown = running.exists();
+            fs::write(&running, []).and_then(|()| File::open(&path)?.sync_all()).map_err(error_at(&running))?;
+            let disk = Arc::new(DiskEngine::open(&path).map_err(error_at(&path))?);
+            let buffered = Arc::new(BufferedEngine::new(disk, fence.clone()));
+            let engine: Arc<dyn Engine> = Arc::new(FencedEngine::new(buffered, fence.clone()));
+            let (log, writer, meta) = verify_and_replay(config, &engine, Some(mark), &path, unclean_shutdown)?;
+            discard_unapplied_snapshot(&snapshots, &meta).map_err(error_at(&path.join("snapshots")))?;
+            Ok(OpenedStorage {
+                engine,
+                snapshots,
+                log,
+                writer,
+                meta,
+                fence,
+                running: Some(running),
+                unclean_shutdown,
+                blocking: true,
+            })
         }
     }
 }
 
-/// Copies a store that is there and not running, but for its Raft snapshot. Where the copy is: in the same directory, so that it takes next to
-/// no room.
+/// Copies an existing, stopped store, except for its Raft snapshot, and returns the path of the
+/// copy. The copy is placed inside the store's directory, so hard links keep it small.
 pub(crate) fn copy(directory: &Path) -> io::Result<PathBuf> {
     remove_copy(directory)?;
-    let copy = directory.join(COPY);
-    let places: [fn(&Path) -> PathBuf; 3] = [Path::to_owned, storage::database, storage::log];
-    for (from, to) in places.map(|place| (place(directory), place(&copy))) {
+    let copy = directory.join(COPY_DIR);
+    let subdirs: [fn(&Path) -> PathBuf; 3] = [Path::to_owned, storage::database, storage::log];
+    for (from, to) in subdirs.map(|subdir| (subdir(directory), subdir(&copy))) {
         if !from.is_dir() {
-            // Opening says what is missing.
+            // Opening the copy reports what is missing.
             continue;
         }
         fs::create_dir(&to)?;
         for file in fs::read_dir(&from)? {
             let file = file?;
             let (path, name) = (file.path(), file.file_name());
-            // Tables are never written to again.
+            // SST files are immutable.
             let shared =
                 path.extension().is_some_and(|ending| ending == "sst") && fs::hard_link(&path, to.join(&name)).is_ok();
-            // The ballast would take room that nobody needs.
+            // Copying the ballast would waste disk space.
             if !shared && file.file_type()?.is_file() && name != ballast::FILE {
                 fs::copy(path, to.join(name))?;
             }
@@ -228,111 +256,113 @@ pub(crate) fn copy(directory: &Path) -> io::Result<PathBuf> {
     Ok(copy)
 }
 
-/// Removes what [`copy`] made, if there is any of it.
+/// Removes the directory created by [`copy`], if it exists.
 pub(crate) fn remove_copy(directory: &Path) -> io::Result<()> {
-    storage::remove(&directory.join(COPY))
+    storage::remove(&directory.join(COPY_DIR))
 }
 
-/// The mark of a directory; a new one for a directory that is new.
-fn mark(config: &Config, path: &Path, database: &Path) -> Result<Mark, OpenError> {
-    let behind = |what: &str| OpenError::Behind { path: path.to_path_buf(), what: what.to_owned() };
+/// Opens the high-water mark of a directory, or creates one if the directory is new.
+fn open_mark(config: &Config, path: &Path, database: &Path) -> Result<HighWaterMark, OpenError> {
+    let behind = |what: &str| OpenError::DataLoss { path: path.to_path_buf(), what: what.to_owned() };
     let file = path.join("mark");
     if !file.exists() {
-        let mut files = fs::read_dir(database).map_err(at(database))?;
+        let mut files = fs::read_dir(database).map_err(error_at(database))?;
         return match files.next() {
-            None => Mark::create(&file, config.cluster, config.node).map_err(at(&file)),
+            None => HighWaterMark::create(&file, config.cluster, config.node).map_err(error_at(&file)),
             Some(_) => Err(behind("its file `mark` is missing")),
         };
     }
-    let mark = Mark::open(&file).map_err(at(&file))?;
-    let says_something = mark.level().vote.is_some() || mark.level().last.is_some();
-    if says_something && !storage::exists(path) {
-        // RocksDB would make a new database in its place.
+    let mark = HighWaterMark::open(&file).map_err(error_at(&file))?;
+    let has_progress = mark.contents().vote.is_some() || mark.contents().last.is_some();
+    if has_progress && !storage::exists(path) {
+        // RocksDB would silently create a new database.
         return Err(behind("its file `db/CURRENT` is missing"));
     }
     Ok(mark)
 }
 
-fn check(
+fn verify_and_replay(
     config: &Config,
     engine: &Arc<dyn Engine>,
-    mark: Option<Mark>,
+    mark: Option<HighWaterMark>,
     path: &Path,
-    whole: bool,
-) -> Result<(Log, WriterLoop, Meta), OpenError> {
-    let owner = look(&**engine, |view| {
+    full_scan: bool,
+) -> Result<(LogStore, WriterLoop, Meta), OpenError> {
+    let owner = with_view(&**engine, |view| {
         let older = format::check(view)?;
         let cluster = view.get(Column::RaftMeta, b"cluster_id")?.map(|row| record::decode(&row)).transpose()?;
         let node = view.get(Column::RaftMeta, b"node_id")?.map(|row| record::decode(&row)).transpose()?;
         Ok(cluster.zip(node).map(|(cluster, node)| (cluster, node, older)))
     });
-    match owner.map_err(at(path))? {
+    match owner.map_err(error_at(path))? {
         Some((cluster, node, older)) => {
-            belongs(config, path, cluster, node)?;
+            check_owner(config, path, cluster, node)?;
             if older {
-                renew(&**engine).map_err(at(path))?;
+                upgrade_format(&**engine).map_err(error_at(path))?;
             }
         }
-        None => claim(config, &**engine).map_err(at(path))?,
+        None => write_identity(config, &**engine).map_err(error_at(path))?,
     }
-    let mut meta = look(&**engine, |view| mvcc::check(view)).map_err(at(path))?;
+    let mut meta = with_view(&**engine, |view| mvcc::check(view)).map_err(error_at(path))?;
     meta.revision.0 -= u64::from(meta.compacted.0 > 0 && mutants::is(Mutant::RevisionLowered));
-    if whole || meta.keys.is_none() {
-        let because = if whole {
-            "the store was not closed, as after a power cut"
+    if full_scan || meta.keys.is_none() {
+        let because = if full_scan {
+            "the store was not shut down cleanly (for example, after a power failure)"
         } else {
-            "nobody has counted the keys of this store yet, as after an upgrade"
+            "the store has no key count yet (for example, after an upgrade)"
         };
-        tracing::info!("{because}: its state is read whole before anything else");
-        let told = |read: usize| tracing::info!(mebibytes = read >> 20, "the state is being read");
-        let keys = look(&**engine, |view| scrub::state(view, &mut scrub::telling(told))).map_err(at(path))?;
+        tracing::info!("{because}: verifying the entire state before startup");
+        let log_progress = |read: usize| tracing::info!(mebibytes = read >> 20, "verifying state");
+        let keys = with_view(&**engine, |view| scrub::verify_state(view, &mut scrub::with_progress(log_progress)))
+            .map_err(error_at(path))?;
         meta.keys = meta.keys.or(keys);
     }
-    let level = mark.as_ref().map(|mark| mark.level().clone());
-    let (log, writer) = Log::open(Arc::clone(engine), mark).map_err(at(path))?;
-    let found = log.found();
+    let level = mark.as_ref().map(|mark| mark.contents().clone());
+    let (log, writer) = LogStore::open(Arc::clone(engine), mark).map_err(error_at(path))?;
+    let found = log.loaded_state();
     if let Some(level) = level {
-        let behind = |what: &str| OpenError::Behind { path: path.to_path_buf(), what: what.to_owned() };
+        let behind = |what: &str| OpenError::DataLoss { path: path.to_path_buf(), what: what.to_owned() };
         if found.vote < level.vote {
-            return Err(behind("its vote is older than its mark"));
+            return Err(behind("its vote is older than its high-water mark"));
         }
         if found.last < level.last {
-            return Err(behind("its log ends before its mark"));
+            return Err(behind("its log ends before its high-water mark"));
         }
     }
-    let meta = redo(&**engine, &log, meta).map_err(at(path))?;
+    let meta = replay_committed(&**engine, &log, meta).map_err(error_at(path))?;
     Ok((log, writer, meta))
 }
 
-/// Forgets a Raft snapshot that the state has not come up to: openraft would install it, and the log may still hold what contradicts it. Whoever
-/// sent it sends it again. One that cannot be read is of no use to anybody.
-fn forget_newer(vault: &Vault, meta: &Meta) -> io::Result<()> {
-    match vault.current()?.map(|kept| kept.read()) {
-        Some(Ok((kept, _))) if kept.last <= meta.applied => Ok(()),
+/// Discards a Raft snapshot that is ahead of the applied state. openraft would install it while the
+/// log may still hold conflicting entries. The leader sends it again. An unreadable snapshot is
+/// discarded too.
+fn discard_unapplied_snapshot(vault: &SnapshotStore, meta: &Meta) -> io::Result<()> {
+    match vault.current()?.map(|snapshot| snapshot.read()) {
+        Some(Ok((snapshot, _))) if snapshot.last <= meta.applied => Ok(()),
         Some(_) => vault.discard(),
         None => Ok(()),
     }
 }
 
-/// Writes whose store this is, before anything else.
-fn claim(config: &Config, engine: &dyn Engine) -> io::Result<()> {
+/// Records the cluster ID, node ID and format version. This is the first write to a new database.
+fn write_identity(config: &Config, engine: &dyn Engine) -> io::Result<()> {
     let mut batch = Batch::default();
     batch.put(Column::RaftMeta, b"cluster_id".to_vec(), record::encode(&config.cluster)?);
     batch.put(Column::RaftMeta, b"node_id".to_vec(), record::encode(&config.node)?);
-    format::claim(&mut batch)?;
+    format::write_version(&mut batch)?;
     engine.write(batch)?;
     engine.sync()
 }
 
-/// Writes that the database is of the present format, before anything else is written in it.
-fn renew(engine: &dyn Engine) -> io::Result<()> {
+/// Records the current format version. Must precede any other write to an older database.
+fn upgrade_format(engine: &dyn Engine) -> io::Result<()> {
     let mut batch = Batch::default();
-    format::claim(&mut batch)?;
+    format::write_version(&mut batch)?;
     engine.write(batch)?;
     engine.sync()
 }
 
-fn belongs(config: &Config, path: &Path, cluster: ClusterId, node: NodeId) -> Result<(), OpenError> {
+fn check_owner(config: &Config, path: &Path, cluster: ClusterId, node: NodeId) -> Result<(), OpenError> {
     let foreign = |found, expected| OpenError::Foreign { path: path.to_path_buf(), found, expected };
     if cluster != config.cluster {
         Err(foreign(format!("cluster {cluster}"), format!("cluster {}", config.cluster)))
@@ -343,11 +373,11 @@ fn belongs(config: &Config, path: &Path, cluster: ClusterId, node: NodeId) -> Re
     }
 }
 
-pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> OpenError {
+pub(crate) fn error_at(path: &Path) -> impl Fn(io::Error) -> OpenError {
     let path = path.to_path_buf();
     move |source| match source.kind() {
-        _ if is_damage(&source) => OpenError::Damaged { path: path.clone(), source },
-        io::ErrorKind::Unsupported => OpenError::Newer { path: path.clone(), source },
+        _ if is_corruption(&source) => OpenError::Corrupt { path: path.clone(), source },
+        io::ErrorKind::Unsupported => OpenError::NewerFormat { path: path.clone(), source },
         _ => OpenError::Io { path: path.clone(), source },
     }
 }

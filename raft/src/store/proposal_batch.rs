@@ -1,9 +1,11 @@
-//! Proposals on the node that leads: what gathers while others are being agreed on goes into the log in one piece.
+//! Proposal batching on the leader (group commit).
 //!
-//! Most of what a write costs is for the piece that it is in: for its way into the log, onto the disks, to the others and into the state. So
-//! few pieces are under way at a time, and under load each has many writes. One that comes alone goes at once, without a change of tasks.
+//! Most of a write's cost is per batch: appending, syncing, replicating and applying. Only a few
+//! batches are therefore in flight at a time, and proposals that arrive in the meantime share the
+//! next one. A lone proposal is written immediately, without a task switch.
 //!
-//! Invariant: whoever proposed is told what became of it, or learns that nobody knows.
+//! Invariant: every caller receives either the outcome of its proposal or a report that the outcome
+//! is unknown.
 
 use std::{
     sync::{
@@ -20,132 +22,133 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::{Inner, Tried};
+use super::{Inner, ProposalAttempt};
 
-/// What the log of a daemon leaves out. openraft warns there, once the answer to a write is known, that whoever asked for it does not wait any more:
-/// anybody may stop waiting.
-pub const GIVEN_UP: &str = "openraft::raft::responder=error";
+/// Log filter directive for the daemon. It suppresses the warning that openraft logs when a write
+/// completes after its caller stopped waiting, which any caller may do.
+pub const OPENRAFT_LOG_FILTER: &str = "openraft::raft::responder=error";
 
-/// Groups that may wait; beyond that, whoever proposes waits too.
-const QUEUE: usize = 1024;
+/// Capacity of the queue, in groups. A full queue applies backpressure to callers.
+const QUEUE_CAPACITY: usize = 1024;
 
-/// Pieces that may be under way.
-const UNDER_WAY: usize = 2;
+/// Maximum number of batches in flight.
+const MAX_IN_FLIGHT: usize = 2;
 
-/// A piece takes no more groups once it has so many bytes.
-const BYTES: usize = 1 << 20;
+/// Size at which a batch accepts no more groups.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Pieces on which no majority agrees hold up the next one no longer than this.
-const PATIENCE: Duration = Duration::from_millis(100);
+/// Maximum time for which uncommitted batches can delay the next one.
+const PERMIT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Commands that came together, and whom to tell what each came to.
-pub(super) struct Group {
+/// Commands that were submitted together, and the channel for their results.
+pub(super) struct CommandGroup {
     commands: Vec<Bytes>,
-    told: oneshot::Sender<Vec<Tried>>,
+    reply: oneshot::Sender<Vec<ProposalAttempt>>,
 }
 
-impl Group {
+impl CommandGroup {
     fn bytes(&self) -> usize {
         self.commands.iter().map(Bytes::len).sum()
     }
 }
 
-/// Where those meet who propose here.
-pub(super) struct Gathering {
-    queue: mpsc::Sender<Group>,
-    /// One for each piece that may be under way.
-    turns: Arc<Semaphore>,
-    /// Whether several groups were in the last piece that gathered: then the next ones come together, too.
-    crowded: AtomicBool,
+/// Shared state of the proposal batcher.
+pub(super) struct ProposalBatcher {
+    queue: mpsc::Sender<CommandGroup>,
+    /// One permit per batch in flight.
+    permits: Arc<Semaphore>,
+    /// Whether the last batch had several groups. If so, the next proposals are queued for batching
+    /// too.
+    contended: AtomicBool,
 }
 
-impl Gathering {
-    /// With what [`run`] is to take from it.
-    pub(super) fn new() -> (Self, mpsc::Receiver<Group>) {
-        let (queue, groups) = mpsc::channel(QUEUE);
-        (Self { queue, turns: Arc::new(Semaphore::new(UNDER_WAY)), crowded: AtomicBool::new(false) }, groups)
+impl ProposalBatcher {
+    /// Creates the batcher and the receiver to pass to [`run`].
+    pub(super) fn new() -> (Self, mpsc::Receiver<CommandGroup>) {
+        let (queue, groups) = mpsc::channel(QUEUE_CAPACITY);
+        (Self { queue, permits: Arc::new(Semaphore::new(MAX_IN_FLIGHT)), contended: AtomicBool::new(false) }, groups)
     }
 
-    /// The turn of who need not wait for others, since none are about.
-    fn alone(&self) -> Option<SemaphorePermit<'_>> {
-        let quiet = !self.crowded.load(Ordering::Relaxed) && self.turns.available_permits() == UNDER_WAY;
-        quiet.then(|| self.turns.try_acquire().ok()).flatten()
+    /// Returns a permit to write without queueing, if there is no contention.
+    fn try_fast_path(&self) -> Option<SemaphorePermit<'_>> {
+        let quiet = !self.contended.load(Ordering::Relaxed) && self.permits.available_permits() == MAX_IN_FLIGHT;
+        quiet.then(|| self.permits.try_acquire().ok()).flatten()
     }
 }
 
 impl Inner {
-    /// Proposes a command here.
-    pub(crate) async fn submit(&self, command: Bytes) -> Tried {
-        if let Some(leader) = self.elsewhere() {
-            return Tried::NotLeader(Some(leader));
+    /// Proposes a command on this node.
+    pub(crate) async fn submit(&self, command: Bytes) -> ProposalAttempt {
+        if let Some(leader) = self.remote_leader() {
+            return ProposalAttempt::NotLeader(Some(leader));
         }
-        if let Some((node, free)) = self.no_room_for(&command) {
-            return Tried::Full { node, free };
+        if let Some((node, free)) = self.space_shortage_for(&command) {
+            return ProposalAttempt::DiskFull { node, free };
         }
-        self.queued(vec![command]).await.pop().unwrap_or(Tried::Unknown)
+        self.enqueue(vec![command]).await.pop().unwrap_or(ProposalAttempt::Unknown)
     }
 
-    /// Proposes several commands here; what each came to, in their order.
-    pub(crate) async fn submit_all(&self, commands: Vec<Bytes>) -> Vec<Tried> {
-        if self.is_short() {
-            // While there is hardly any room, each is looked at by itself.
-            let mut tried = Vec::with_capacity(commands.len());
+    /// Proposes several commands on this node and returns their results in order.
+    pub(crate) async fn submit_all(&self, commands: Vec<Bytes>) -> Vec<ProposalAttempt> {
+        if self.is_low_on_space() {
+            // While disk space is low, each command is checked separately.
+            let mut attempts = Vec::with_capacity(commands.len());
             for command in commands {
-                tried.push(self.submit(command).await);
+                attempts.push(self.submit(command).await);
             }
-            return tried;
+            return attempts;
         }
-        self.queued(commands).await
+        self.enqueue(commands).await
     }
 
-    async fn queued(&self, commands: Vec<Bytes>) -> Vec<Tried> {
+    async fn enqueue(&self, commands: Vec<Bytes>) -> Vec<ProposalAttempt> {
         if !self.shutdown.is_cancelled()
-            && let Some(_turn) = self.gathering.alone()
+            && let Some(_permit) = self.batcher.try_fast_path()
         {
-            // Those who wait in the queue need no room for this.
-            let written = Box::pin(self.write_fitting(commands));
+            // Box the future, so that it does not enlarge the futures of callers that queue.
+            let written = Box::pin(self.write_admitted(commands));
             return self.shutdown.run_until_cancelled(written).await.unwrap_or_default();
         }
         let count = commands.len();
-        let (told, answer) = oneshot::channel();
-        if self.gathering.queue.send(Group { commands, told }).await.is_err() {
-            return std::iter::repeat_with(|| Tried::Stopped).take(count).collect();
+        let (reply, response) = oneshot::channel();
+        if self.batcher.queue.send(CommandGroup { commands, reply }).await.is_err() {
+            return std::iter::repeat_with(|| ProposalAttempt::Stopped).take(count).collect();
         }
-        answer.await.unwrap_or_default()
+        response.await.unwrap_or_default()
     }
 }
 
-/// Proposes what gathers, until the store stops.
-pub(super) async fn run(inner: Arc<Inner>, mut queue: mpsc::Receiver<Group>, tasks: TaskTracker) {
+/// Batches and proposes queued commands until the store stops.
+pub(super) async fn run(inner: Arc<Inner>, mut queue: mpsc::Receiver<CommandGroup>, tasks: TaskTracker) {
     let shutdown = inner.shutdown.clone();
     while let Some(Some(first)) = shutdown.run_until_cancelled(queue.recv()).await {
-        let under_way = timeout(PATIENCE, Arc::clone(&inner.gathering.turns).acquire_owned()).await;
+        let permit = timeout(PERMIT_TIMEOUT, Arc::clone(&inner.batcher.permits).acquire_owned()).await;
         let mut bytes = first.bytes();
         let mut groups = vec![first];
-        while bytes < BYTES
+        while bytes < MAX_BATCH_BYTES
             && let Ok(group) = queue.try_recv()
         {
             bytes += group.bytes();
             groups.push(group);
         }
-        inner.gathering.crowded.store(groups.len() > 1, Ordering::Relaxed);
+        inner.batcher.contended.store(groups.len() > 1, Ordering::Relaxed);
         let (inner, shutdown) = (Arc::clone(&inner), shutdown.clone());
-        let piece = async move {
+        let batch = async move {
             let (mut commands, mut waiting) = (Vec::new(), Vec::with_capacity(groups.len()));
             for group in groups {
-                waiting.push((group.commands.len(), group.told));
+                waiting.push((group.commands.len(), group.reply));
                 commands.extend(group.commands);
             }
-            let mut tried = inner.write_fitting(commands).await.into_iter();
-            // The next piece is on its way while these are told.
-            drop(under_way);
-            for (count, told) in waiting {
-                // Whoever proposed may have given up.
-                drop(told.send(tried.by_ref().take(count).collect()));
+            let mut attempts = inner.write_admitted(commands).await.into_iter();
+            // Let the next batch start before the results are delivered.
+            drop(permit);
+            for (count, reply) in waiting {
+                // The caller may have stopped waiting.
+                drop(reply.send(attempts.by_ref().take(count).collect()));
             }
         };
-        // What no majority agrees on is not answered by a store that has stopped, either.
-        tasks.spawn(async move { shutdown.run_until_cancelled(piece).await });
+        // A stopped store never completes an uncommitted batch, so cancel it on shutdown.
+        tasks.spawn(async move { shutdown.run_until_cancelled(batch).await });
     }
 }
 
@@ -154,15 +157,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_comes_alone_has_a_turn_at_once_unless_others_are_under_way_or_came_together_of_late() {
-        let (gathering, _groups) = Gathering::new();
-        let turn = gathering.alone();
-        assert!(turn.is_some());
-        assert!(gathering.alone().is_none(), "another is under way");
-        drop(turn);
-        gathering.crowded.store(true, Ordering::Relaxed);
-        assert!(gathering.alone().is_none(), "several came together");
-        gathering.crowded.store(false, Ordering::Relaxed);
-        assert!(gathering.alone().is_some());
+    fn fast_path_is_taken_only_without_contention() {
+        let (batcher, _groups) = ProposalBatcher::new();
+        let permit = batcher.try_fast_path();
+        assert!(permit.is_some());
+        assert!(batcher.try_fast_path().is_none(), "another batch is in flight");
+        drop(permit);
+        batcher.contended.store(true, Ordering::Relaxed);
+        assert!(batcher.try_fast_path().is_none(), "the last batch had several groups");
+        batcher.contended.store(false, Ordering::Relaxed);
+        assert!(batcher.try_fast_path().is_some());
     }
 }

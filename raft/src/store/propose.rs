@@ -1,6 +1,7 @@
-//! Writes: a transaction is proposed here or on the leader, and tried again while that is safe.
+//! The write path: proposes a transaction locally or on the leader, and retries while that is safe.
 //!
-//! Invariant: a proposal that is answered was committed exactly once; one that is refused without being unknown was not done.
+//! Invariant: a proposal that returns an outcome was committed exactly once. One that fails with
+//! any error other than `Unknown` had no effect.
 
 use std::io;
 
@@ -17,222 +18,258 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{Inner, PROPOSE, RETRY, Store, forward};
+use super::{Inner, PROPOSE_TIMEOUT, RETRY_DELAY, Store, forward};
 use crate::{
     consensus::type_config::{Proposal, Reply, TypeConfig},
     record,
-    status::{confirmed, is_unconfirmed},
+    status::{is_unconfirmed, wait_until_confirmed},
     storage::disk_space::RESERVE,
     testing::mutants::{self, Mutant},
     transport::{
         NetworkError,
-        rpc::{Answer, Refused},
+        rpc::{RpcRejection, RpcResponse},
     },
 };
 
-/// Why a proposal has no outcome.
+/// An error from proposing a command.
 #[derive(Debug, Error)]
 pub enum ProposeError {
-    /// There is a leader, but it hears no majority, or cannot be reached. Nothing was done.
-    #[error("no quorum: too few nodes reach each other; nothing was changed")]
+    /// There is a leader, but it is unreachable or cannot reach a quorum. Nothing was changed.
+    #[error("no quorum: too few nodes can reach each other; nothing was changed")]
     NoQuorum,
-    /// Nobody leads. Nothing was done.
+    /// There is no leader. Nothing was changed.
     #[error("no leader was elected in time; nothing was changed")]
     NoLeader,
-    /// It may have been done, or may yet be. A retry with the same request id is safe until 65,536 other requests were answered since; another
-    /// is not.
-    #[error("whether the change was made is not known")]
+    /// The command may have been applied, or may still be. A retry is safe only with the same
+    /// request ID, and only until 65,536 other requests have completed.
+    #[error("outcome unknown: the change may or may not have been applied")]
     Unknown,
-    /// Beyond a limit.
-    #[error("a transaction of {found} {what} is beyond the limit of {limit}")]
+    /// The transaction exceeds a limit.
+    #[error("transaction of {found} {what} exceeds the limit of {limit}")]
     TooLarge {
         /// `operations` or `bytes`.
         what: &'static str,
-        /// How many it has.
+        /// The actual amount.
         found: usize,
-        /// How many it may have.
+        /// The allowed maximum.
         limit: usize,
     },
-    /// The store was shut down, or has failed.
+    /// The store was shut down or has failed.
     #[error("the store has stopped")]
     Stopped,
-    /// The leader's disk, or one that is needed for a majority, has too little room for it. Nothing was done.
-    #[error("the disk of node {node} has only {} MiB left, of {} that are kept in reserve", free >> 20, RESERVE >> 20)]
-    Full {
-        /// Whose disk it is.
+    /// The leader's disk, or a disk that is needed for quorum, has too little space. Nothing was
+    /// changed.
+    #[error("the disk of node {node} has only {} MiB free, below the reserve of {} MiB", free >> 20, RESERVE >> 20)]
+    DiskFull {
+        /// The node that owns the disk.
         node: NodeId,
-        /// Bytes that are free there.
+        /// Free bytes on that disk.
         free: u64,
     },
-    /// The leader cannot read it, since its version is older, or a limit is passed that only the leader can know of. Nothing was done.
-    #[error("node {node}, which leads, refuses it: {because}")]
-    Refused {
-        /// Who leads.
+    /// The leader runs an older version that cannot decode the command, or the command exceeds a
+    /// limit that only the leader can check. Nothing was changed.
+    #[error("the leader, node {node}, rejected the request: {because}")]
+    Rejected {
+        /// The leader.
         node: NodeId,
-        /// What it says.
+        /// The reason that the leader gave.
         because: String,
     },
 }
 
-/// What one try to propose came to.
-pub(crate) enum Tried {
+/// The result of one attempt to propose a command.
+pub(crate) enum ProposalAttempt {
     Done(CommandOutcome),
-    /// Nothing was done; who may lead.
+    /// Not applied. Contains the likely leader, if known.
     NotLeader(Option<NodeId>),
     Unknown,
     Stopped,
-    /// Nothing was done: on the disk of this node only so many bytes are free.
-    Full {
+    /// Not applied, because the disk of `node` has only `free` bytes left.
+    DiskFull {
         node: NodeId,
         free: u64,
     },
-    /// This try did nothing, but an earlier one may have: so many requests were answered since that nobody knows. How many are by now.
-    Forgotten(u64),
-    /// Nothing was done: the leader does not take it.
-    Refused {
+    /// This attempt was not applied, but an earlier one may have been and has left the
+    /// deduplication window. Contains the current number of completed requests.
+    DedupExpired(u64),
+    /// Not applied, because the leader rejected it.
+    Rejected {
         node: NodeId,
         because: String,
     },
 }
 
 /// Checks a transaction against the limits.
-pub(crate) fn limits(txn: &Txn) -> Result<(), ProposeError> {
+pub(crate) fn check_txn_limits(txn: &Txn) -> Result<(), ProposeError> {
     let check = |what, found, limit| {
         if found > limit { Err(ProposeError::TooLarge { what, found, limit }) } else { Ok(()) }
     };
-    check("operations", txn.longest(), MAX_OPERATIONS)?;
+    check("operations", txn.max_list_len(), MAX_OPERATIONS)?;
     check("bytes", txn.size(), MAX_TXN)
 }
 
 impl Store {
-    /// Proposes a transaction, here or on the leader, and waits for its outcome. Tries again by itself while that is safe.
+    /// Proposes a transaction, forwarding it to the leader if necessary, and waits for its outcome.
+    /// Retries while that is safe.
     ///
-    /// May be dropped while it waits; the outcome is then unknown.
+    /// If the future is dropped, the outcome is unknown.
     ///
     /// # Errors
     /// See [`ProposeError`].
     pub async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ProposeError> {
-        limits(&txn)?;
+        check_txn_limits(&txn)?;
         let found = txn.size();
-        let command = self.inner.dated(&Command::Apply { request, txn }).map_err(|_| ProposeError::TooLarge {
-            what: "bytes",
-            found,
-            limit: MAX_TXN,
-        })?;
-        match self.submitted(command, false).await? {
+        let command = self
+            .inner
+            .encode_with_dedup_position(&Command::Apply { request, txn })
+            .map_err(|_| ProposeError::TooLarge { what: "bytes", found, limit: MAX_TXN })?;
+        match self.submit_with_retries(command, false).await? {
             CommandOutcome::Applied(revision) => Ok(Outcome::Applied(revision)),
             CommandOutcome::Stale(key) => Ok(Outcome::Stale(key)),
-            // The request id is that of another command: what became of this one is not known.
+            // The request ID belongs to a different command, so the outcome of this one is unknown.
             _ => Err(ProposeError::Unknown),
         }
     }
 
-    /// Has a command committed, here or on the leader. It is `dated`, so that every try says the same: none is done when the first one may have been
-    /// and is forgotten. Whether it `reads`: it may then be answered with a page.
-    pub(crate) async fn submitted(&self, mut dated: Bytes, reads: bool) -> Result<CommandOutcome, ProposeError> {
+    /// Commits a command locally or through the leader, with retries.
+    ///
+    /// `encoded` carries the deduplication position of the first attempt, so a retry is rejected if
+    /// that attempt may have been applied and has left the deduplication window. `reads` specifies
+    /// whether the response may contain a page.
+    pub(crate) async fn submit_with_retries(
+        &self,
+        mut encoded: Bytes,
+        reads: bool,
+    ) -> Result<CommandOutcome, ProposeError> {
         if self.inner.proposing.is_closed() {
             return Err(ProposeError::Stopped);
         }
-        let _waits = self.inner.proposing.token();
+        let _in_flight = self.inner.proposing.token();
         let began = Instant::now();
-        let (patience, deadline) =
-            (began + self.inner.timing().patience(), began + PROPOSE.max(self.inner.timing().patience()));
+        let (leader_deadline, deadline) = (
+            began + self.inner.timing().leader_wait_timeout(),
+            began + PROPOSE_TIMEOUT.max(self.inner.timing().leader_wait_timeout()),
+        );
         let mut unknown = false;
-        let mut led = false;
+        let mut has_leader = false;
         loop {
             let before = self.inner.leader();
-            let mut tried = timeout_at(deadline, self.inner.submit(dated.clone())).await;
-            if let Ok(Tried::NotLeader(Some(leader))) = tried {
-                led = true;
-                tried = timeout_at(deadline, self.inner.forward(leader, &dated, reads)).await;
+            let mut attempt = timeout_at(deadline, self.inner.submit(encoded.clone())).await;
+            if let Ok(ProposalAttempt::NotLeader(Some(leader))) = attempt {
+                has_leader = true;
+                attempt = timeout_at(deadline, self.inner.forward(leader, &encoded, reads)).await;
             }
-            match tried {
-                Ok(Tried::Done(outcome)) => return Ok(outcome),
-                Ok(Tried::Stopped) => return Err(if unknown { ProposeError::Unknown } else { ProposeError::Stopped }),
-                Ok(Tried::Full { .. } | Tried::Refused { .. }) if unknown => return Err(ProposeError::Unknown),
-                Ok(Tried::Full { node, free }) => return Err(ProposeError::Full { node, free }),
-                Ok(Tried::Refused { node, because }) => return Err(ProposeError::Refused { node, because }),
-                // It was the first that was tried at all: this node is only far behind.
-                Ok(Tried::Forgotten(answered)) if !unknown => {
-                    dated = record::since(answered, record::number(&dated).1);
+            match attempt {
+                Ok(ProposalAttempt::Done(outcome)) => return Ok(outcome),
+                Ok(ProposalAttempt::Stopped) => {
+                    return Err(if unknown { ProposeError::Unknown } else { ProposeError::Stopped });
+                }
+                Ok(ProposalAttempt::DiskFull { .. } | ProposalAttempt::Rejected { .. }) if unknown => {
+                    return Err(ProposeError::Unknown);
+                }
+                Ok(ProposalAttempt::DiskFull { node, free }) => return Err(ProposeError::DiskFull { node, free }),
+                Ok(ProposalAttempt::Rejected { node, because }) => {
+                    return Err(ProposeError::Rejected { node, because });
+                }
+                // No earlier attempt can have been applied. This node is just far behind.
+                Ok(ProposalAttempt::DedupExpired(completed)) if !unknown => {
+                    encoded = record::with_dedup_position(completed, record::split_number(&encoded).1);
                     continue;
                 }
-                Ok(Tried::Forgotten(_)) | Err(_) => return Err(ProposeError::Unknown),
-                Ok(Tried::Unknown) => unknown = true,
-                Ok(Tried::NotLeader(_)) => {}
+                Ok(ProposalAttempt::DedupExpired(_)) | Err(_) => return Err(ProposeError::Unknown),
+                Ok(ProposalAttempt::Unknown) => unknown = true,
+                Ok(ProposalAttempt::NotLeader(_)) => {}
             }
-            // The request id makes trying again safe even when the first try may have been done.
-            if Instant::now() >= if unknown { deadline } else { patience } {
-                return Err(match (unknown, led || self.inner.is_leader()) {
+            // The request ID makes a retry idempotent, even if the first attempt was applied.
+            if Instant::now() >= if unknown { deadline } else { leader_deadline } {
+                return Err(match (unknown, has_leader || self.inner.is_leader()) {
                     (true, _) => ProposeError::Unknown,
                     (false, true) => ProposeError::NoQuorum,
                     (false, false) => ProposeError::NoLeader,
                 });
             }
-            self.inner.successor(before, RETRY).await;
+            self.inner.wait_for_new_leader(before, RETRY_DELAY).await;
         }
     }
 }
 
 impl Inner {
-    /// Writes a command, and how many requests have been answered by now.
-    pub(super) fn dated(&self, command: &Command) -> io::Result<Bytes> {
-        record::encode_numbered(self.answered(), command)
+    /// Encodes a command together with the current number of completed requests.
+    pub(super) fn encode_with_dedup_position(&self, command: &Command) -> io::Result<Bytes> {
+        record::encode_numbered(self.completed_requests(), command)
     }
 
-    /// Who leads as far as this node knows, which may be itself.
+    /// Returns the leader known to this node, which may be itself.
     fn leader(&self) -> Option<NodeId> {
         self.metrics.borrow_watched().current_leader
     }
 
-    /// Who leads, if that is another node as far as this one knows.
-    pub(super) fn elsewhere(&self) -> Option<NodeId> {
+    /// Returns the leader, if it is known and is another node.
+    pub(super) fn remote_leader(&self) -> Option<NodeId> {
         self.leader().filter(|leader| *leader != self.node)
     }
 
-    /// Writes commands into the log in one piece, if this node leads, and waits for what they come to: each, in their order.
-    pub(super) async fn write_all(&self, commands: Vec<Bytes>) -> Vec<Tried> {
+    /// Appends commands to the log as one batch, if this node is the leader, and returns their
+    /// results in order.
+    pub(super) async fn write_all(&self, commands: Vec<Bytes>) -> Vec<ProposalAttempt> {
         if is_unconfirmed(&self.metrics.borrow_watched(), self.node) {
-            // It would refuse them, and whoever has just heard that it leads would come again later than that takes.
-            drop(timeout(self.timing().heartbeat, confirmed(self.metrics.clone(), self.node)).await);
+            // An unconfirmed leader would reject the commands. Waiting for confirmation is faster
+            // than the caller's retry.
+            drop(timeout(self.timing().heartbeat, wait_until_confirmed(self.metrics.clone(), self.node)).await);
         }
         let count = commands.len();
         let Ok(written) = self.raft.client_write_many(commands.into_iter().map(Proposal)).await else {
-            return std::iter::repeat_with(|| Tried::Stopped).take(count).collect();
+            return std::iter::repeat_with(|| ProposalAttempt::Stopped).take(count).collect();
         };
-        // It ends early if the store stops: they may be in the log by then, and in that of the next leader.
-        let tried = |result: WriteResult<TypeConfig>| self.tried(result.map(|response| response.response));
-        let written: Vec<Tried> = written.map(|result| result.map_or(Tried::Unknown, tried)).collect().await;
-        written.into_iter().chain(std::iter::repeat_with(|| Tried::Unknown)).take(count).collect()
+        // The stream ends early if the store stops. The commands may already be in this log and in
+        // the next leader's.
+        let attempt = |result: WriteResult<TypeConfig>| self.to_attempt(result.map(|response| response.response));
+        let written: Vec<ProposalAttempt> =
+            written.map(|result| result.map_or(ProposalAttempt::Unknown, attempt)).collect().await;
+        written.into_iter().chain(std::iter::repeat_with(|| ProposalAttempt::Unknown)).take(count).collect()
     }
 
-    fn tried(&self, result: Result<Reply, ClientWriteError<TypeConfig>>) -> Tried {
+    fn to_attempt(&self, result: Result<Reply, ClientWriteError<TypeConfig>>) -> ProposalAttempt {
         match result {
-            // Only commands are proposed here.
-            Ok(reply) => reply.0.map_or_else(|| Tried::Forgotten(self.answered()), Tried::Done),
-            // A leader that hands over names its heir, which does not lead yet: what counts is who does.
-            Err(ClientWriteError::ForwardToLeader(_)) => Tried::NotLeader(self.elsewhere()),
-            Err(_) => Tried::Unknown,
+            // Only commands are proposed here, so an empty reply means that deduplication has
+            // expired.
+            Ok(reply) => {
+                reply.0.map_or_else(|| ProposalAttempt::DedupExpired(self.completed_requests()), ProposalAttempt::Done)
+            }
+            // During a transfer the error names the target, which is not the leader yet. Use the
+            // actual leader.
+            Err(ClientWriteError::ForwardToLeader(_)) => ProposalAttempt::NotLeader(self.remote_leader()),
+            Err(_) => ProposalAttempt::Unknown,
         }
     }
 
-    /// Proposes on the leader: one hop, no further.
-    async fn forward(&self, leader: NodeId, command: &Bytes, reads: bool) -> Tried {
-        let (told, answer) = oneshot::channel();
-        let proposal = forward::Proposal { leader, command: command.clone(), reads, told };
+    /// Forwards a proposal to the leader. It is never forwarded a second time.
+    async fn forward(&self, leader: NodeId, command: &Bytes, reads: bool) -> ProposalAttempt {
+        let (reply, response) = oneshot::channel();
+        let proposal = forward::ForwardedProposal { leader, command: command.clone(), reads, reply };
         if self.forwards.send(proposal).await.is_err() {
-            return Tried::Stopped;
+            return ProposalAttempt::Stopped;
         }
-        match answer.await {
-            Ok(Ok(Answer::Outcome(outcome))) => Tried::Done(outcome),
-            Ok(Ok(Answer::Refused(Refused::Full(free)))) => Tried::Full { node: leader, free },
-            Ok(Ok(Answer::Refused(Refused::FullAt(node, free)))) => Tried::Full { node, free },
-            Ok(Ok(Answer::Refused(Refused::Forgotten(answered)))) => Tried::Forgotten(answered),
-            Ok(Ok(Answer::Refused(Refused::Malformed(because)))) => Tried::Refused { node: leader, because },
-            Ok(Ok(Answer::Refused(Refused::NotLeader(_) | Refused::Stranger))) => Tried::NotLeader(None),
-            Ok(Err(NetworkError::Unreachable(_))) => Tried::NotLeader(None),
-            Ok(_) | Err(_) if mutants::is(Mutant::UnknownSaidNotDone) => Tried::NotLeader(None),
-            Ok(_) | Err(_) => Tried::Unknown,
+        match response.await {
+            Ok(Ok(RpcResponse::Outcome(outcome))) => ProposalAttempt::Done(outcome),
+            Ok(Ok(RpcResponse::Rejected(RpcRejection::DiskFull(free)))) => {
+                ProposalAttempt::DiskFull { node: leader, free }
+            }
+            Ok(Ok(RpcResponse::Rejected(RpcRejection::PeerDiskFull(node, free)))) => {
+                ProposalAttempt::DiskFull { node, free }
+            }
+            Ok(Ok(RpcResponse::Rejected(RpcRejection::DedupExpired(completed)))) => {
+                ProposalAttempt::DedupExpired(completed)
+            }
+            Ok(Ok(RpcResponse::Rejected(RpcRejection::Malformed(because)))) => {
+                ProposalAttempt::Rejected { node: leader, because }
+            }
+            Ok(Ok(RpcResponse::Rejected(RpcRejection::NotLeader(_) | RpcRejection::NotMember))) => {
+                ProposalAttempt::NotLeader(None)
+            }
+            Ok(Err(NetworkError::Unreachable(_))) => ProposalAttempt::NotLeader(None),
+            Ok(_) | Err(_) if mutants::is(Mutant::UnknownSaidNotDone) => ProposalAttempt::NotLeader(None),
+            Ok(_) | Err(_) => ProposalAttempt::Unknown,
         }
     }
 }

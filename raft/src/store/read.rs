@@ -1,6 +1,7 @@
-//! Reads: this node's own state, once it has come as far as the reader asks for.
+//! The read path: serves reads from the local state once it is as fresh as the caller requires.
 //!
-//! Invariant: a linearizable read sees every write that was acknowledged before it was asked for; a stale one never claims to.
+//! Invariant: a linearizable read sees every write that was acknowledged before it started. A stale
+//! read makes no such guarantee.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -10,8 +11,8 @@ use openraft::{
 };
 use quorate_proto::kv::{
     key::Key,
-    query::{Page, Query, Read, Select},
-    txn::{CommandRefusal, Revision, Versioned},
+    query::{Page, Query, ReadConsistency, Select},
+    txn::{CommandRejection, Revision, Versioned},
     watch::WatchSpec,
 };
 use thiserror::Error;
@@ -19,154 +20,162 @@ use tokio::time::timeout;
 
 use super::{Inner, Store};
 use crate::{
-    mvcc::{self, Meta, Outline, Past},
+    mvcc::{self, HistoricalRead, KeyMeta, Meta},
     record::LogId,
-    storage::look,
+    storage::with_view,
     testing::mutants::{self, Mutant},
-    transport::rpc::Refused,
+    transport::rpc::RpcRejection,
     watch::{RangeWatch, Watch, WatchError},
 };
 
-/// A read waits so long for this node to catch up.
-pub(super) const CATCH_UP: Duration = Duration::from_secs(3);
+/// Time that a read waits for this node to catch up.
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a read cannot be answered.
+/// An error from reading the store.
 #[derive(Debug, Error)]
 pub enum ReadError {
-    /// Nobody could confirm what the newest state is.
-    #[error("no quorum: the newest state cannot be confirmed")]
+    /// No quorum confirmed the latest state.
+    #[error("no quorum: cannot confirm the latest state")]
     NoQuorum,
     /// This node did not catch up in time.
-    #[error("this node is at revision {at}, and did not reach {} in time", reached(*wanted))]
+    #[error("this node is at revision {at} and did not reach {} in time", describe_revision(*wanted))]
     Behind {
-        /// Where it is.
+        /// The revision of this node.
         at: Revision,
-        /// What was asked for; `None`: the newest.
+        /// The requested revision, or `None` for the latest.
         wanted: Option<Revision>,
     },
-    /// The revision that was asked for is no longer kept.
+    /// The requested revision has been compacted.
     #[error("revisions before {oldest} are compacted")]
     Compacted {
-        /// The oldest that can be read.
+        /// The oldest readable revision.
         oldest: Revision,
     },
-    /// The revision that was asked for is yet to come.
-    #[error("revision {asked} is yet to come: the store is at {at}")]
+    /// The requested revision does not exist yet.
+    #[error("revision {asked} is a future revision: the store is at {at}")]
     FutureRevision {
-        /// Which.
+        /// The requested revision.
         asked: Revision,
-        /// The newest.
+        /// The latest revision.
         at: Revision,
     },
-    /// The store was shut down, or has failed.
+    /// The store was shut down or has failed.
     #[error("the store has stopped")]
     Stopped,
-    /// The store cannot be read.
-    #[error("the store cannot be read")]
+    /// Reading from storage failed.
+    #[error("failed to read the store")]
     Storage(#[source] io::Error),
 }
 
-fn reached(wanted: Option<Revision>) -> String {
-    wanted.map_or_else(|| "the newest".to_owned(), |wanted| wanted.to_string())
+fn describe_revision(wanted: Option<Revision>) -> String {
+    wanted.map_or_else(|| "the latest revision".to_owned(), |wanted| wanted.to_string())
 }
 
 impl Store {
-    /// Waits until this node's state may answer a read, and says at which revision it is.
+    /// Waits until the local state satisfies the requested consistency, and returns its revision.
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub async fn read(&self, read: Read) -> Result<Revision, ReadError> {
+    pub async fn read(&self, read: ReadConsistency) -> Result<Revision, ReadError> {
         self.inner.fence.check().map_err(ReadError::Storage)?;
         let mut progress = self.inner.feed.progress();
         match read {
-            Read::Stale => {}
-            Read::Linearizable if mutants::is(Mutant::StaleRead) => {}
-            Read::AtLeast(wanted) => {
-                let reached = timeout(CATCH_UP, progress.wait_for(|progress| progress.revision >= wanted)).await;
+            ReadConsistency::Stale => {}
+            ReadConsistency::Linearizable if mutants::is(Mutant::StaleRead) => {}
+            ReadConsistency::AtLeast(wanted) => {
+                let reached =
+                    timeout(CATCH_UP_TIMEOUT, progress.wait_for(|progress| progress.revision >= wanted)).await;
                 match reached {
                     Ok(Ok(_)) => {}
                     Ok(Err(_)) => return Err(ReadError::Stopped),
                     Err(_) => return Err(ReadError::Behind { at: self.inner.revision(), wanted: Some(wanted) }),
                 }
             }
-            Read::Linearizable => self.inner.linearize().await?,
+            ReadConsistency::Linearizable => self.inner.linearize().await?,
         }
         Ok(self.inner.revision())
     }
 
-    /// All keys that begin with `prefix`, in order, and the revision they are of.
+    /// Returns all keys that start with `prefix`, in order, and the revision at which they were
+    /// read.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn rows(&self, prefix: &str) -> Result<(Revision, Vec<(Key, Versioned)>), ReadError> {
-        look(&*self.inner.engine, |view| mvcc::rows(view, prefix)).map_err(ReadError::Storage)
+        with_view(&*self.inner.engine, |view| mvcc::rows(view, prefix)).map_err(ReadError::Storage)
     }
 
-    /// All keys that do not begin with `prefix`, in order, and the revision they are of.
+    /// Returns all keys that do not start with `prefix`, in order, and the revision at which they
+    /// were read.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn rows_outside(&self, prefix: &str) -> Result<(Revision, Vec<(Key, Versioned)>), ReadError> {
-        look(&*self.inner.engine, |view| mvcc::rows_outside(view, prefix)).map_err(ReadError::Storage)
+        with_view(&*self.inner.engine, |view| mvcc::rows_outside(view, prefix)).map_err(ReadError::Storage)
     }
 
-    /// What a key held at a revision that this node has applied.
+    /// Returns the value of a key at a revision that this node has applied.
     ///
     /// # Errors
-    /// If the revision is no longer kept, or the store cannot be read.
-    pub fn at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ReadError> {
-        match look(&*self.inner.engine, |view| mvcc::at(view, key, revision)).map_err(ReadError::Storage)? {
-            Past::Held(held) => Ok(held),
-            Past::Compacted(oldest) => Err(ReadError::Compacted { oldest }),
+    /// Fails if the revision has been compacted or the store cannot be read.
+    pub fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ReadError> {
+        match with_view(&*self.inner.engine, |view| mvcc::read_at(view, key, revision)).map_err(ReadError::Storage)? {
+            HistoricalRead::Value(row) => Ok(row),
+            HistoricalRead::Compacted(oldest) => Err(ReadError::Compacted { oldest }),
         }
     }
 
-    /// The answer to a query, from this node's state once it may answer: one page, of one revision.
+    /// Runs a range query once the local state satisfies `read`. Returns one page at a single
+    /// revision.
     ///
     /// # Errors
-    /// [`ReadError::Compacted`] and [`ReadError::FutureRevision`] if it asks for a revision that cannot be read; otherwise as [`Store::read`].
-    pub async fn query(&self, read: Read, query: &Query) -> Result<Page, ReadError> {
+    /// [`ReadError::Compacted`] or [`ReadError::FutureRevision`] if the requested revision is
+    /// unavailable. Otherwise see [`Store::read`].
+    pub async fn query(&self, read: ReadConsistency, query: &Query) -> Result<Page, ReadError> {
         self.read(read).await?;
         if query.at.is_none()
             && let Some(key) = query.range.single()
         {
-            let (revision, row) = self.inner.held(&key, query).map_err(ReadError::Storage)?;
-            return Ok(mvcc::page_of_one(revision, row, query, &key));
+            let (revision, row) = self.inner.get_current(&key, query).map_err(ReadError::Storage)?;
+            return Ok(mvcc::single_key_page(revision, row, query, &key));
         }
-        match look(&*self.inner.engine, |view| mvcc::query(view, query)).map_err(ReadError::Storage)? {
+        match with_view(&*self.inner.engine, |view| mvcc::query(view, query)).map_err(ReadError::Storage)? {
             Ok(page) => Ok(page),
-            Err(CommandRefusal::Compacted { oldest }) => Err(ReadError::Compacted { oldest }),
-            Err(CommandRefusal::FutureRevision { asked, at }) => Err(ReadError::FutureRevision { asked, at }),
+            Err(CommandRejection::Compacted { oldest }) => Err(ReadError::Compacted { oldest }),
+            Err(CommandRejection::FutureRevision { requested, current }) => {
+                Err(ReadError::FutureRevision { asked: requested, at: current })
+            }
             Err(other) => Err(ReadError::Storage(io::Error::other(other))),
         }
     }
 
-    /// Tells of changes in a range, as its spec says.
+    /// Watches a key range as specified by `spec`.
     ///
     /// # Errors
-    /// If it is to begin after a revision that is no longer kept, or much later than this node's state.
+    /// Fails if the start revision has been compacted or is far ahead of this node's state.
     pub fn watch_range(&self, spec: WatchSpec) -> Result<RangeWatch, WatchError> {
         let inner = &self.inner;
         RangeWatch::new(Arc::clone(&inner.feed), Arc::clone(&inner.engine), inner.shutdown.clone(), spec)
     }
 
-    /// All changes after `from`; waits for those to come. Begin with the revision [`Store::rows`] returned.
+    /// Watches all changes after `from`. Start from the revision that [`Store::rows`] returned.
     ///
     /// # Errors
-    /// If `from` is no longer kept, or much later than this node's state.
+    /// Fails if `from` has been compacted or is far ahead of this node's state.
     pub fn watch(&self, from: Revision) -> Result<Watch, WatchError> {
         let inner = &self.inner;
         Watch::new(Arc::clone(&inner.feed), Arc::clone(&inner.engine), inner.shutdown.clone(), from)
     }
 
-    /// Waits until this node is cut off: until it has known of no leader for as long as it takes to elect one, or takes no part any more. Its
-    /// watches go on and have nothing to tell; who can watch on another node is better off there.
-    pub fn cut_off(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut status, patience) = (self.inner.status.clone(), self.inner.timing().patience());
+    /// Waits until this node is partitioned: it has had no leader for the duration of an election,
+    /// or it no longer participates in the Raft group. Its watches stay open but deliver nothing,
+    /// so clients should move to another node.
+    pub fn wait_until_partitioned(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut status, election_wait) = (self.inner.status.clone(), self.inner.timing().leader_wait_timeout());
         async move {
             while status.wait_for(|status| status.leader.is_none()).await.is_ok() {
-                let led = timeout(patience, status.wait_for(|status| status.leader.is_some()));
-                if !matches!(led.await, Ok(Ok(_))) {
+                let elected = timeout(election_wait, status.wait_for(|status| status.leader.is_some()));
+                if !matches!(elected.await, Ok(Ok(_))) {
                     return;
                 }
             }
@@ -175,32 +184,35 @@ impl Store {
 }
 
 impl Inner {
-    /// What a key holds at present: what is asked most, and needs neither a scan nor all that the state knows about itself.
-    /// With its value, if the query asks for that.
-    fn held(&self, key: &Key, query: &Query) -> io::Result<(Revision, Option<Outline>)> {
-        // Memory would answer also for a store that was stopped or fenced while this waited. The engine says why it does not.
-        let answers = !self.shutdown.is_cancelled() && self.fence.check().is_ok();
-        if answers
-            && let Some(held) = self.present.held(key)
-            && (query.select != Select::Rows || held.1.as_ref().is_none_or(Outline::is_whole))
+    /// Returns the current row of a single key, including its value if the query selects it. This
+    /// is the most common read, and it needs neither a scan nor the full state metadata.
+    fn get_current(&self, key: &Key, query: &Query) -> io::Result<(Revision, Option<KeyMeta>)> {
+        // The cache would serve a store that was stopped or fenced during the wait. Go to the
+        // engine in that case, which returns the proper error.
+        let is_running = !self.shutdown.is_cancelled() && self.fence.check().is_ok();
+        if is_running
+            && let Some(row) = self.present.get(key)
+            && (query.select != Select::Rows || row.1.as_ref().is_none_or(KeyMeta::has_value))
         {
-            return Ok(held);
+            return Ok(row);
         }
-        let held =
-            look(&*self.engine, |view| Ok((Meta::revision(view)?, mvcc::present(view, key)?.map(Outline::from))))?;
-        self.present.found(key, &held);
-        Ok(held)
+        let row = with_view(&*self.engine, |view| {
+            Ok((Meta::revision(view)?, mvcc::current_version(view, key)?.map(KeyMeta::from)))
+        })?;
+        self.present.insert_read(key, &row);
+        Ok(row)
     }
 
-    /// Up to which entry a read must have applied, if this node leads.
-    pub(crate) async fn read_index(&self) -> Result<LogId, Refused> {
+    /// Returns the entry that must be applied before a linearizable read, if this node is the
+    /// leader.
+    pub(crate) async fn read_index(&self) -> Result<LogId, RpcRejection> {
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok((id, _)) => Ok((*id.log_id()).into()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(Refused::NotLeader(self.other(&forward)))
+                Err(RpcRejection::NotLeader(self.redirect_target(&forward)))
             }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(Refused::NotLeader(None)),
-            Err(RaftError::Fatal(_)) => Err(Refused::Stopped),
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(RpcRejection::NotLeader(None)),
+            Err(RaftError::Fatal(_)) => Err(RpcRejection::Stopped),
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Linearizable reads: one question to the leader answers all that wait for one.
+//! Batched ReadIndex for linearizable reads.
 //!
-//! A read may be answered by any question that is sent after the read was asked for. So those that come while questions are under way
-//! wait for the next one, and however many they are, it is one.
+//! A read may use any ReadIndex request that was sent after the read arrived. All reads that arrive
+//! while requests are in flight therefore share the next request.
 //!
-//! Invariant: a read is released only when this node has applied whatever was committed when a question, sent after the read was asked
-//! for, reached the leader.
+//! Invariant: a read is released only after this node has applied everything that was committed
+//! when such a request reached the leader.
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use quorate_proto::kv::txn::Revision;
@@ -16,111 +16,111 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Inner, Store,
-    read::{CATCH_UP, ReadError},
+    read::{CATCH_UP_TIMEOUT, ReadError},
 };
 use crate::{
     record::LogId,
     testing::mutants::{self, Mutant},
-    transport::rpc::{Answer, Refused, Request},
+    transport::rpc::{RpcRejection, RpcRequest, RpcResponse},
 };
 
-/// Reads that may wait for a question; beyond that, whoever reads waits to wait.
-pub(super) const QUEUE: usize = 1024;
+/// Capacity of the read queue. A full queue applies backpressure to readers.
+pub(super) const QUEUE_CAPACITY: usize = 1024;
 
-/// Questions that may be under way.
-const UNDER_WAY: usize = 2;
+/// Maximum number of ReadIndex requests in flight.
+const MAX_IN_FLIGHT: usize = 2;
 
-/// Why reads were not released: all that waited for one question are told the same.
+/// The error shared by all reads of a failed ReadIndex request.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Withheld {
+pub(super) enum ReadIndexError {
     NoQuorum,
-    /// This node did not come as far in time: it is here.
+    /// This node did not catch up in time. Contains its current revision.
     Behind(Revision),
     Stopped,
 }
 
-/// A read that waits.
-pub(super) type Waiting = oneshot::Sender<Result<(), Withheld>>;
+/// A read that is waiting for a read index.
+pub(super) type PendingRead = oneshot::Sender<Result<(), ReadIndexError>>;
 
-impl From<Withheld> for ReadError {
-    fn from(withheld: Withheld) -> Self {
-        match withheld {
-            Withheld::NoQuorum => Self::NoQuorum,
-            Withheld::Behind(at) => Self::Behind { at, wanted: None },
-            Withheld::Stopped => Self::Stopped,
+impl From<ReadIndexError> for ReadError {
+    fn from(error: ReadIndexError) -> Self {
+        match error {
+            ReadIndexError::NoQuorum => Self::NoQuorum,
+            ReadIndexError::Behind(at) => Self::Behind { at, wanted: None },
+            ReadIndexError::Stopped => Self::Stopped,
         }
     }
 }
 
 impl Inner {
-    /// Waits until this node's state may answer a linearizable read that is asked for now.
-    pub(super) async fn linearize(&self) -> Result<(), Withheld> {
+    /// Waits until the local state can serve a linearizable read that starts now.
+    pub(super) async fn linearize(&self) -> Result<(), ReadIndexError> {
         let (released, wait) = oneshot::channel();
-        self.reads.send(released).await.map_err(|_| Withheld::Stopped)?;
-        wait.await.unwrap_or(Err(Withheld::Stopped))
+        self.reads.send(released).await.map_err(|_| ReadIndexError::Stopped)?;
+        wait.await.unwrap_or(Err(ReadIndexError::Stopped))
     }
 }
 
-/// Asks for all that wait, until the store stops.
-pub(super) async fn run(store: Store, mut queue: mpsc::Receiver<Waiting>, shutdown: CancellationToken) {
-    let mut under_way = FuturesUnordered::new();
+/// Sends ReadIndex requests for batches of waiting reads, until the store stops.
+pub(super) async fn run(store: Store, mut queue: mpsc::Receiver<PendingRead>, shutdown: CancellationToken) {
+    let mut in_flight = FuturesUnordered::new();
     let mut waiting = Vec::new();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            Some(()) = under_way.next() => {}
-            count = queue.recv_many(&mut waiting, QUEUE), if under_way.len() < UNDER_WAY => {
+            Some(()) = in_flight.next() => {}
+            count = queue.recv_many(&mut waiting, QUEUE_CAPACITY), if in_flight.len() < MAX_IN_FLIGHT => {
                 if count == 0 {
                     return;
                 }
-                under_way.push(release(&store, std::mem::take(&mut waiting)));
+                in_flight.push(release(&store, std::mem::take(&mut waiting)));
             }
         }
     }
 }
 
-async fn release(store: &Store, waiting: Vec<Waiting>) {
-    let released = match question(store).await {
-        Ok(id) => caught_up(store, id).await,
-        Err(withheld) => Err(withheld),
+async fn release(store: &Store, waiting: Vec<PendingRead>) {
+    let released = match fetch_read_index(store).await {
+        Ok(id) => wait_until_applied(store, id).await,
+        Err(error) => Err(error),
     };
     for read in waiting {
-        // Whoever read may have given up.
+        // The reader may have stopped waiting.
         read.send(released).unwrap_or_default();
     }
 }
 
-/// Up to which entry a read must have applied.
-async fn question(store: &Store) -> Result<LogId, Withheld> {
+/// Returns the entry that must be applied before a read is served.
+async fn fetch_read_index(store: &Store) -> Result<LogId, ReadIndexError> {
     let inner = &store.inner;
-    let patience = Instant::now() + inner.timing().patience();
+    let deadline = Instant::now() + inner.timing().leader_wait_timeout();
     loop {
-        let leader = match timeout_at(patience, inner.read_index()).await {
+        let leader = match timeout_at(deadline, inner.read_index()).await {
             Ok(Ok(id)) => return Ok(id),
-            Ok(Err(Refused::NotLeader(leader))) => leader,
-            Ok(Err(Refused::Stopped)) => return Err(Withheld::Stopped),
+            Ok(Err(RpcRejection::NotLeader(leader))) => leader,
+            Ok(Err(RpcRejection::Stopped)) => return Err(ReadIndexError::Stopped),
             Ok(Err(_)) | Err(_) => None,
         };
         if let Some(leader) = leader
-            && let Ok(Answer::ReadAt(id)) = inner.ask(leader, &Request::ReadIndex, patience).await
+            && let Ok(RpcResponse::ReadAt(id)) = inner.call_leader(leader, &RpcRequest::ReadIndex, deadline).await
         {
             return Ok(id);
         }
-        if Instant::now() >= patience {
-            return Err(Withheld::NoQuorum);
+        if Instant::now() >= deadline {
+            return Err(ReadIndexError::NoQuorum);
         }
-        inner.pause().await;
+        inner.wait_before_retry().await;
     }
 }
 
-pub(super) async fn caught_up(store: &Store, id: LogId) -> Result<(), Withheld> {
+pub(super) async fn wait_until_applied(store: &Store, id: LogId) -> Result<(), ReadIndexError> {
     let mut progress = store.inner.feed.progress();
     let applied = progress.wait_for(|progress| {
         progress.applied.is_some_and(|applied| applied.index >= id.index) || mutants::is(Mutant::ReadTooSoon)
     });
-    match timeout(CATCH_UP, applied).await {
+    match timeout(CATCH_UP_TIMEOUT, applied).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) => Err(Withheld::Stopped),
-        Err(_) => Err(Withheld::Behind(store.inner.revision())),
+        Ok(Err(_)) => Err(ReadIndexError::Stopped),
+        Err(_) => Err(ReadIndexError::Behind(store.inner.revision())),
     }
 }

@@ -1,37 +1,41 @@
-//! Applies what a crash took from the state again, from the log.
+//! Log replay after a crash.
 //!
-//! A state on the disk is as old as the last time it was settled, or as the last process that ended in good order. What is known to be
-//! committed is applied before anybody looks at the state; the rest is, once a leader says how far it counts.
+//! The state on disk dates from the last flush or the last clean shutdown. Entries known to be
+//! committed are replayed before the state is read. The remaining entries are applied once a leader
+//! reports its commit index.
 //!
-//! Invariant: the state that comes out is settled, and has nothing but committed entries.
+//! Invariant: the resulting state is flushed and contains only committed entries.
 
 use std::io;
 
 use crate::{
-    consensus::log_store::Log,
-    mvcc::{Applying, Cache, Meta},
+    consensus::log_store::LogStore,
+    mvcc::{ApplyBatch, ApplyCache, Meta},
     record,
-    storage::{Engine, look},
+    storage::{Engine, with_view},
 };
 
-/// Brings a state to where the log is known to be committed. What the state then knows about itself.
+/// Replays the log up to the last entry known to be committed, and returns the resulting state
+/// metadata.
 ///
 /// # Errors
-/// If entries between the two are gone, or anything cannot be read or written.
-pub(crate) fn redo(engine: &dyn Engine, log: &Log, mut meta: Meta) -> io::Result<Meta> {
-    let found = log.found();
+/// Fails if required entries have been purged, or on an I/O error.
+pub(crate) fn replay_committed(engine: &dyn Engine, log: &LogStore, mut meta: Meta) -> io::Result<Meta> {
+    let found = log.loaded_state();
     let after = |id: Option<record::LogId>| id.map_or(0, |id| id.index + 1);
     let (mut next, end) = (after(meta.applied), after(found.committed));
     if after(found.purged) > next {
-        return Err(record::damaged(format!("the state ends before entry {next}, and the log begins after that")));
+        return Err(record::corruption_error(format!(
+            "gap between state and log: the state needs entry {next}, but the log starts after it"
+        )));
     }
     if next < end {
-        let mut cache = look(engine, |view| Cache::load(view, &meta))?;
+        let mut cache = with_view(engine, |view| ApplyCache::load(view, &meta))?;
         while next < end {
-            let entries = log.piece(next, end)?;
+            let entries = log.read_chunk(next, end)?;
             next = after(entries.last().map(|entry| entry.log_id.into()));
-            let mut applied = look(engine, |view| {
-                let mut applying = Applying::new(view, meta.clone()).with(&cache);
+            let mut applied = with_view(engine, |view| {
+                let mut applying = ApplyBatch::new(view, meta.clone()).with_cache(&cache);
                 for entry in &entries {
                     applying.apply(&record::Entry::from(entry))?;
                 }
@@ -40,8 +44,8 @@ pub(crate) fn redo(engine: &dyn Engine, log: &Log, mut meta: Meta) -> io::Result
             cache.write(engine, &mut applied)?;
             meta = applied.meta.clone();
         }
-        tracing::info!(revision = meta.revision.0, "the state was brought to where the log is committed");
+        tracing::info!(revision = meta.revision.0, "replayed committed log entries");
     }
-    engine.settle()?;
+    engine.persist_state()?;
     Ok(meta)
 }

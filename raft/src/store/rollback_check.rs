@@ -1,15 +1,20 @@
-//! Asks the other members what this node has promised, before it promises anything again; and tells them, while it leads, what it keeps.
+//! Rollback check: detects at startup that this node runs on an older copy of its disk.
+//!
+//! Before it votes or acknowledges anything, a node requests from the other members what it has
+//! acknowledged in the past.
 //!
 //! ```text
-//! start ─► ask all members ─► less than was promised? fenced
-//!                          └► take part: vote, acknowledge, stand for election
+//! start ─► query all members ─► less than was acknowledged? fence
+//!                            └► participate: vote, acknowledge, campaign
 //! ```
 //!
-//! Whoever was not reached then is asked before it is answered for the first time. Entries that a follower acknowledged are known to the
-//! leader; those that the leader has on its own disk nobody would know of, so it tells them, and with them all else that it knows: that
-//! way a node that is started again learns what it had known.
+//! A member that was unreachable at startup is queried before its first request is served. The
+//! leader knows what followers have acknowledged, but no node would know what the leader has on its
+//! own disk. The leader therefore broadcasts its own state together with the rest of its history,
+//! which also restores the history of a restarted node.
 //!
-//! Invariant: nobody waits for longer than the shortest election takes at the slowest pace; in a cluster in which nothing is written, nothing is told.
+//! Invariant: no wait exceeds the minimum election timeout of the slowest timing profile, and an
+//! idle cluster broadcasts nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,45 +27,47 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use quorate_proto::ids::NodeId;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Inner, RETRY};
+use super::{Inner, RETRY_DELAY};
 use crate::{
     config::Timing,
-    integrity::{ack_history::Promise, fault::Fault},
+    integrity::{ack_history::AckedState, fault::Fault},
     membership::is_majority,
     record::LogId,
     testing::mutants::{self, Mutant},
     transport::{
-        Urgency,
-        rpc::{self, Answer, Refused, Request},
+        MessagePriority,
+        rpc::{self, RpcRejection, RpcRequest, RpcResponse},
     },
 };
 
-/// For so long at most a node that starts waits for the others: how slow its links are, it does not know yet.
-const FARTHEST: Duration = Timing::EDGE.election_min;
+/// Maximum wait for other members at startup, when the node has not yet measured its network
+/// latency.
+const STARTUP_TIMEOUT: Duration = Timing::EDGE.election_min;
 
-/// Whom this node has asked since it was started.
+/// The peers that this node has queried since it started.
 #[derive(Debug, Default)]
-pub(crate) struct Greeted {
+pub(crate) struct RollbackCheck {
     nodes: BTreeSet<NodeId>,
-    /// All were, or there was no time to wait for them.
-    all: bool,
+    /// Whether the startup check has finished, because all members responded or it timed out.
+    finished: bool,
 }
 
-/// Greets all, lets the store take part, and tells what it keeps until it stops.
-pub(super) async fn keep(inner: Arc<Inner>) {
-    if inner.shutdown.run_until_cancelled(inner.greet_all()).await.is_none() || inner.fence.fault().is_some() {
+/// Runs the startup check and enables elections. Then broadcasts the acknowledgement history after
+/// writes, until the store stops.
+pub(super) async fn run(inner: Arc<Inner>) {
+    if inner.shutdown.run_until_cancelled(inner.query_all_members()).await.is_none() || inner.fence.fault().is_some() {
         return;
     }
     inner.raft.runtime_config().elect(true);
-    inner.greeted.send_modify(|greeted| greeted.all = true);
+    inner.rollback_check.send_modify(|check| check.finished = true);
     let mut progress = inner.feed.progress();
     loop {
         let next = async {
             let moved = progress.changed().await.is_ok();
-            // Under load it changes thousands of times a second.
-            sleep(inner.pacer.quickest.heartbeat).await;
+            // Under load, progress changes thousands of times a second.
+            sleep(inner.scaler.fastest.heartbeat).await;
             if moved {
-                inner.tell().await;
+                inner.broadcast_ack_history().await;
             }
             moved
         };
@@ -71,114 +78,124 @@ pub(super) async fn keep(inner: Arc<Inner>) {
 }
 
 impl Inner {
-    /// Whether this node may vote and acknowledge entries when this other one asks for it. Waits until that is known.
-    pub(crate) async fn may_promise(&self, to: NodeId) -> bool {
-        let asked = async {
-            // Its sender is this store's.
-            drop(self.greeted.subscribe().wait_for(|greeted| greeted.all).await);
-            let known = self.greeted.borrow().nodes.contains(&to);
-            known || self.exchange(to, self.timing().election_min).await
+    /// Returns whether this node may vote for `to` and acknowledge its entries. Waits for the
+    /// rollback check.
+    pub(crate) async fn may_acknowledge(&self, to: NodeId) -> bool {
+        let checked = async {
+            // The store owns the sender, so this cannot fail.
+            drop(self.rollback_check.subscribe().wait_for(|check| check.finished).await);
+            let known = self.rollback_check.borrow().nodes.contains(&to);
+            known || self.exchange_ack_history(to, self.timing().election_min).await
         };
-        self.shutdown.run_until_cancelled(asked).await == Some(true) && self.fence.fault().is_none()
+        self.shutdown.run_until_cancelled(checked).await == Some(true) && self.fence.fault().is_none()
     }
 
-    /// Asks all members what they remember: for as long as the shortest election takes, or twice as long as a majority does.
-    async fn greet_all(&self) {
-        // A new store has promised nothing, and knows nobody.
-        if self.promise() == Promise::default() {
+    /// Queries all members. Waits for the minimum election timeout, or for twice the time that a
+    /// quorum took if that is longer.
+    async fn query_all_members(&self) {
+        // A new store has acknowledged nothing and knows no members.
+        if self.acked_state() == AckedState::default() {
             return;
         }
         let began = Instant::now();
-        // openraft says who belongs to the cluster a moment after its start.
+        // openraft publishes the membership shortly after it starts.
         let mut metrics = self.metrics.clone();
         let known = metrics.wait_until(|metrics| metrics.membership_config.log_id().is_some());
         drop(timeout(self.timing().election_min, known).await);
         let enough = async {
-            // Without a majority there is nothing to take part in.
-            let mut greeted = self.greeted.subscribe();
-            let answered = timeout(FARTHEST, greeted.wait_for(|greeted| self.is_quorum(&greeted.nodes))).await.is_ok();
-            if answered {
-                sleep_until(began + self.timing().election_min.max(began.elapsed() * 2).min(FARTHEST)).await;
+            // Without a quorum the node could not make progress anyway.
+            let mut check = self.rollback_check.subscribe();
+            let has_quorum =
+                timeout(STARTUP_TIMEOUT, check.wait_for(|check| self.is_quorum(&check.nodes))).await.is_ok();
+            if has_quorum {
+                sleep_until(began + self.timing().election_min.max(began.elapsed() * 2).min(STARTUP_TIMEOUT)).await;
             }
         };
         tokio::select! {
             biased;
-            _ = join_all(self.others().into_iter().map(|node| self.greet(node))) => {}
-            () = enough => tracing::info!("takes part without having heard all others"),
+            _ = join_all(self.other_members().into_iter().map(|node| self.query_member(node))) => {}
+            () = enough => tracing::info!("joining the Raft group before all members responded to the rollback check"),
         }
     }
 
-    /// Whether these nodes and this one could agree on something.
+    /// Returns whether these nodes and this one form a quorum.
     fn is_quorum(&self, others: &BTreeSet<NodeId>) -> bool {
         let members = Arc::clone(&self.metrics.borrow_watched().membership_config);
         is_quorum(members.membership().get_joint_config(), |voter| voter == self.node || others.contains(&voter))
     }
 
-    /// Asks a member until it answers.
-    async fn greet(&self, node: NodeId) {
+    /// Queries a member until it responds.
+    async fn query_member(&self, node: NodeId) {
         let began = Instant::now();
-        // Each time for as long as all times before: it may be far away.
-        while !self.exchange(node, self.timing().election_min.max(began.elapsed())).await {
-            sleep(RETRY).await;
+        // The timeout grows with the elapsed time, because the member may have high latency.
+        while !self.exchange_ack_history(node, self.timing().election_min.max(began.elapsed())).await {
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Tells all others what this node has on its disk, if it leads.
-    async fn tell(&self) {
+    /// Broadcasts this node's durable state to all other members, if it is the leader.
+    async fn broadcast_ack_history(&self) {
         let own = {
             let metrics = self.metrics.borrow_watched();
             let durable = metrics.replication.as_ref().and_then(|durable| durable.get(&self.node).copied().flatten());
             (metrics.state == ServerState::Leader)
-                .then(|| Promise::new(Some(metrics.vote.into()), durable.map(LogId::from)))
+                .then(|| AckedState::new(Some(metrics.vote.into()), durable.map(LogId::from)))
         };
         if let Some(own) = own {
-            self.promises.note(self.node, own);
-            join_all(self.others().into_iter().map(|node| self.exchange(node, self.timing().election_min))).await;
+            self.ack_history.record(self.node, own);
+            join_all(
+                self.other_members()
+                    .into_iter()
+                    .map(|node| self.exchange_ack_history(node, self.timing().election_min)),
+            )
+            .await;
         }
     }
 
-    /// Tells another node all promises that are known here, and learns those that are known there. Whether it answered.
-    async fn exchange(&self, node: NodeId, patience: Duration) -> bool {
-        let Ok(request) = rpc::encode(&Request::Promises(self.promises.all())) else { return false };
-        let Ok(answer) = self.network.call(node, request, Urgency::Urgent, patience).await else {
+    /// Exchanges acknowledgement histories with a peer. Returns whether the peer responded.
+    async fn exchange_ack_history(&self, node: NodeId, rpc_timeout: Duration) -> bool {
+        let Ok(request) = rpc::encode(&RpcRequest::AckHistory(self.ack_history.all())) else { return false };
+        let Ok(response) = self.network.call(node, request, MessagePriority::Urgent, rpc_timeout).await else {
             return false;
         };
-        match rpc::decode(&answer) {
-            Ok(Answer::Promises(told)) => self.learn(told),
-            // An older version remembers nothing.
-            Ok(Answer::Refused(Refused::Malformed(_))) => {}
+        match rpc::decode(&response) {
+            Ok(RpcResponse::AckHistory(history)) => self.merge_ack_history(history),
+            // Older versions have no acknowledgement history.
+            Ok(RpcResponse::Rejected(RpcRejection::Malformed(_))) => {}
             _ => return false,
         }
-        if !self.greeted.borrow().nodes.contains(&node) {
-            self.greeted.send_modify(|greeted| {
-                greeted.nodes.insert(node);
+        if !self.rollback_check.borrow().nodes.contains(&node) {
+            self.rollback_check.send_modify(|check| {
+                check.nodes.insert(node);
             });
         }
         true
     }
 
-    /// Remembers what another node remembers. If it is more of this one than this one has, its files are an older copy.
-    pub(crate) fn learn(&self, told: BTreeMap<NodeId, Promise>) {
+    /// Merges a peer's history. Fences the store if it has less than it once acknowledged, which
+    /// means that its files were rolled back.
+    pub(crate) fn merge_ack_history(&self, history: BTreeMap<NodeId, AckedState>) {
         let members = Arc::clone(&self.metrics.borrow_watched().membership_config);
-        let belongs = |node: NodeId| node == self.node || members.get_node(&node).is_some();
-        self.promises.learn(told, belongs);
-        // In this order: this node goes on meanwhile.
-        let promised = self.promises.of(self.node);
-        let own = self.promise();
+        let is_member = |node: NodeId| node == self.node || members.get_node(&node).is_some();
+        self.ack_history.merge(history, is_member);
+        // Read the history first, because the local state can advance between the two reads.
+        let promised = self.ack_history.get(self.node);
+        let own = self.acked_state();
         if promised > own && !mutants::is(Mutant::OlderCopyTrusted) {
             self.fence.raise(Fault::Outdated { own: own.to_string(), promised: promised.to_string() });
         }
     }
 
-    /// What this node has of what it promised.
-    fn promise(&self) -> Promise {
-        (self.kept)().with(self.feed.reached().applied)
+    /// Returns this node's durable vote and last entry.
+    fn acked_state(&self) -> AckedState {
+        (self.durable_state)().with_entry(self.feed.current_progress().applied)
     }
 }
 
-/// Whether most of the voters are there: of both sets while they change.
-fn is_quorum(voters: &[BTreeSet<NodeId>], is_there: impl Fn(NodeId) -> bool) -> bool {
-    !voters.is_empty() && voters.iter().all(|set| is_majority(set, &is_there))
+/// Returns whether a majority of each voter set is present. There are two sets during joint
+/// consensus.
+fn is_quorum(voters: &[BTreeSet<NodeId>], is_present: impl Fn(NodeId) -> bool) -> bool {
+    !voters.is_empty() && voters.iter().all(|set| is_majority(set, &is_present))
 }
 
 #[cfg(test)]
@@ -186,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn while_voters_change_most_of_those_before_and_most_of_those_after_are_waited_for() {
+    fn joint_config_needs_majority_of_both_sets() {
         let voters = [&[1, 2, 3][..], &[1, 2, 3, 4, 5]].map(|set| set.iter().copied().map(NodeId).collect());
         let are_enough = |there: &[u128]| is_quorum(&voters, |voter| there.contains(&voter.0));
         assert!(are_enough(&[1, 2, 4]));

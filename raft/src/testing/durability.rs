@@ -1,7 +1,8 @@
-//! What simulated disks have of agreement: whether a majority keeps what any node has applied, whatever becomes of the power, and whether
-//! Raft's [`Invariants`] hold.
+//! Durability checks on simulated disks: whether a majority would retain every applied entry after
+//! a power loss, and whether Raft's [`Invariants`] hold.
 //!
-//! Invariant: nothing here is known from what nodes say; it is read from where they would find it after a power cut.
+//! The checks never rely on what nodes report. They read the data that a node would find on its
+//! disk after a power loss.
 
 use std::io;
 
@@ -12,9 +13,9 @@ use crate::{
     mvcc::Meta,
     record::{self, Entry, LogId},
     storage::{
-        Memory, View,
+        MemoryEngine, View,
         columns::{self, Column},
-        look,
+        with_view,
     },
 };
 
@@ -22,19 +23,21 @@ mod invariants;
 
 pub use invariants::Invariants;
 
-/// The last entry that a node has applied: it must be committed, and so be on the disks of a majority.
+/// The last entry that a node has applied. It must be committed, and therefore durable on a
+/// majority of the voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedEntry {
     id: LogId,
-    /// Who votes, as of that entry.
+    /// The voters as of that entry.
     pub voters: Vec<NodeId>,
 }
 
-impl Applied {
-    /// What the node of a disk has applied; `None` if it cannot be told who has to agree, because the voters are being changed.
+impl AppliedEntry {
+    /// Reads the last applied entry from a node's disk. Returns `None` during a membership change,
+    /// when the quorum is ambiguous.
     #[must_use]
-    pub fn of(disk: &Memory) -> Option<Self> {
-        let meta = look(disk, |view| Meta::load(view)).ok()?;
+    pub fn from_disk(disk: &MemoryEngine) -> Option<Self> {
+        let meta = with_view(disk, |view| Meta::load(view)).ok()?;
         let (id, membership) = (meta.applied?, meta.membership);
         match membership.membership.voters.as_slice() {
             [voters] if membership.log < Some(id) => Some(Self { id, voters: voters.iter().copied().collect() }),
@@ -42,26 +45,27 @@ impl Applied {
         }
     }
 
-    /// Its number in the log.
+    /// Returns the entry's log index.
     #[must_use]
     pub const fn index(&self) -> u64 {
         self.id.index
     }
 
-    /// Whether a disk would have the entry after a power cut: in its log, or in its state.
+    /// Returns `true` if `disk` would still have the entry after a power loss, in its log or its
+    /// state.
     #[must_use]
-    pub fn is_on(&self, disk: &Memory) -> bool {
-        look(&disk.crash(), |view| has(view, self.id)).unwrap_or(false)
+    pub fn is_durable_on(&self, disk: &MemoryEngine) -> bool {
+        with_view(&disk.crash(), |view| contains_entry(view, self.id)).unwrap_or(false)
     }
 }
 
-/// Whether an entry that is committed is there: in the log, or in the state.
-fn has(view: &dyn View, id: LogId) -> io::Result<bool> {
-    let whole = purged(view)?.max(Meta::load(view)?.applied);
-    Ok(whole.is_some_and(|upto| upto.index >= id.index) || entry(view, id.index)?.is_some_and(|entry| entry.id == id))
+/// Returns `true` if a committed entry is present in the log or applied to the state.
+fn contains_entry(view: &dyn View, id: LogId) -> io::Result<bool> {
+    let covered = purged(view)?.max(Meta::load(view)?.applied);
+    Ok(covered.is_some_and(|upto| upto.index >= id.index) || entry(view, id.index)?.is_some_and(|entry| entry.id == id))
 }
 
-/// An entry of the log.
+/// Reads a log entry.
 fn entry(view: &dyn View, index: u64) -> io::Result<Option<Entry>> {
-    view.get(Column::RaftLog, &columns::log_key(index))?.map(|row| record::unseal(&row)).transpose()
+    view.get(Column::RaftLog, &columns::log_key(index))?.map(|row| record::decode_checksummed(&row)).transpose()
 }

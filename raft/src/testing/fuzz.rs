@@ -1,19 +1,19 @@
-//! Readers and what they may be given: bytes that nobody meant, as whoever meets them would read them.
+//! Fuzz targets for the store's decoders and its state machine.
 //!
-//! `make fuzz` has libFuzzer look for bytes that are too much for one of these targets; the tests here give each of them what was once
-//! written by us, and what little changes make of that.
+//! `make fuzz` runs libFuzzer on these targets. The unit tests run each one on its seeds and on
+//! small mutations of them.
 //!
-//! Invariant: a target panics only if something is wrong: a reader fell over what it read, read a value that is another one when it is
-//! written again, or the store did something else than the model says.
+//! A target panics only on a bug: a decoder panicked, a decoded value did not round-trip, or the
+//! store disagreed with the reference model.
 
-#![allow(clippy::expect_used, reason = "a target falls over what is wrong")]
+#![allow(clippy::expect_used, reason = "fuzz targets report failures by panicking")]
 
 use std::{fmt, io};
 
 use quorate_proto::codec::{self, cap};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{integrity::fault::is_damage, mvcc::tests::differential};
+use crate::{integrity::fault::is_corruption, mvcc::tests::differential};
 
 pub(crate) mod files;
 mod frames;
@@ -21,17 +21,17 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-/// What bytes are given to.
+/// A fuzz target.
 pub struct Target {
-    /// What it is called.
+    /// The target's name.
     pub name: &'static str,
-    /// Reads them.
+    /// Runs the target on one input.
     pub run: fn(&[u8]),
-    /// Bytes as we write them, to begin with.
+    /// Returns valid inputs for the seed corpus.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// All of them.
+/// All fuzz targets.
 pub static TARGETS: [Target; 7] = [
     Target { name: "frames", run: frames::read, seeds: frames::seeds },
     Target { name: "records", run: records::read, seeds: records::seeds },
@@ -39,23 +39,26 @@ pub static TARGETS: [Target; 7] = [
     Target { name: "backups", run: files::backup, seeds: files::backups },
     Target { name: "logs", run: files::log, seeds: files::logs },
     Target { name: "marks", run: files::mark, seeds: files::marks },
-    Target { name: "commands", run: differential::chosen_by, seeds: differential::seeds },
+    Target { name: "commands", run: differential::run_from_bytes, seeds: differential::seeds },
 ];
 
-/// Reads an envelope; if it is one of this type, it must be the same when it is written and read again.
-fn same<T: Serialize + DeserializeOwned + PartialEq + fmt::Debug>(bytes: &[u8]) -> Option<T> {
+/// Decodes an envelope as `T` and, on success, checks that the value round-trips.
+fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + fmt::Debug>(bytes: &[u8]) -> Option<T> {
     let value: T = codec::decode(bytes, cap::APPEND).ok()?;
-    // A few bytes may stand for more of them: what was read can be too large to be written.
+    // A compact input can decode to a value that is too large to encode.
     if let Ok(again) = codec::encode(&value, cap::APPEND) {
-        assert_eq!(codec::decode::<T>(&again, cap::APPEND).expect("what was written is read"), value);
+        assert_eq!(codec::decode::<T>(&again, cap::APPEND).expect("an encoded value decodes"), value);
     }
     Some(value)
 }
 
-/// What was read, if it could be; whatever cannot must be damaged, or of another version.
-fn told<T>(result: io::Result<T>) -> Option<T> {
+/// Returns the value on success. Asserts that any error is corruption or an unsupported version.
+fn ok_or_corrupt<T>(result: io::Result<T>) -> Option<T> {
     if let Err(error) = &result {
-        assert!(is_damage(error) || error.kind() == io::ErrorKind::Unsupported, "neither read nor damaged: {error:?}");
+        assert!(
+            is_corruption(error) || error.kind() == io::ErrorKind::Unsupported,
+            "unexpected kind of error: {error:?}"
+        );
     }
     result.ok()
 }

@@ -1,10 +1,13 @@
-//! Known bugs of stores, each at the place of the truth it breaks, to be switched on one at a time: a simulation that does not notice them
-//! proves nothing.
+//! Mutation testing: known store bugs that can be enabled one at a time.
 //!
-//! Without the feature `mutants`, which only the tests of the simulation ask for, none of this is compiled in. It is a feature and one
-//! choice at run time, so that one build of this crate and of what depends on it serves all mutants.
+//! Each mutant is injected next to the correct code that it breaks. The simulation must detect
+//! every one of them, or a passing run proves nothing.
 //!
-//! Invariant: no mutant is on unless it was chosen; without the feature none can be.
+//! Mutants are compiled in only with the `mutants` feature, which only the simulation tests enable.
+//! They are selected at run time, so one build of this crate and its dependents covers all of them.
+//!
+//! Invariant: no mutant is active unless it was selected, and none can be active without the
+//! feature.
 
 use quorate_proto::kv::txn::Revision;
 
@@ -14,72 +17,73 @@ use quorate_proto::kv::txn::Revision;
 pub enum Mutant {
     /// Writes are acknowledged before they are durable.
     AcknowledgedUnsynced = 1,
-    /// The state is told how far it has come before it has come there.
+    /// The applied index is written before the changes that it covers.
     AppliedOutsideBatch,
-    /// What is applied may not be in the log yet.
+    /// The state machine applies entries that may not be in the log yet.
     StateAheadOfLog,
-    /// What was cut off the log stays on the disk.
+    /// Truncated log entries remain on disk.
     TruncationForgotten,
-    /// Reads trust whatever this node has.
+    /// Linearizable reads are served from local state without consulting the leader.
     StaleRead,
-    /// Reads do not wait until this node has come as far as it must.
+    /// Reads do not wait for the local state to reach the read index.
     ReadTooSoon,
-    /// A request that is tried again is done again.
+    /// A retried request is executed again.
     RequestForgotten,
-    /// A request of which nothing is known is said not to have been done.
+    /// A request with an unknown outcome is reported as not applied.
     UnknownSaidNotDone,
-    /// A watch that goes on begins with what it has delivered last.
+    /// A resumed watch repeats the last event that it delivered.
     DuplicateEvent,
-    /// A watch that reads what it missed misses deletions.
+    /// A watch that catches up from history misses deletions.
     DeletionUnwatched,
-    /// A watch of what is to come gets what is there.
+    /// A watch that starts at a future revision receives earlier events.
     EventsEarly,
-    /// A watch does not notice that the state was replaced.
+    /// A watch does not notice that a snapshot replaced the state.
     GapAfterSnapshot,
-    /// A Raft snapshot leaves a column out.
+    /// A Raft snapshot omits a column family.
     SnapshotForgetsHistory,
-    /// A watch that is too late begins with what is left, and says nothing.
+    /// A watch that starts at a compacted revision silently skips to the oldest retained one.
     CompactionUnsaid,
-    /// A node that leads again goes on with what it remembered of leases.
+    /// A re-elected leader reuses the lease deadlines of its previous term.
     LeaseRemembered,
-    /// A node that starts again does not know for whom it has voted.
+    /// A restarted node forgets its vote.
     VoteForgotten,
-    /// A node votes also for one that lacks entries which it has itself.
+    /// A node votes for a candidate whose log is behind its own.
     VoteForShorterLog,
-    /// A node votes for nobody but itself, as if all others lacked entries which it has.
+    /// A node votes only for itself, as if every other log were behind its own.
     VoteWithheld,
-    /// A node takes part on an older copy of its disk.
+    /// A node participates in the Raft group after its disk was rolled back to an older copy.
     OlderCopyTrusted,
-    /// A node that starts on a state that was compacted counts its revisions from one too few.
+    /// A node that starts from a compacted state sets its revision one too low.
     RevisionLowered,
-    /// A watch that has fallen behind what is in memory waits for ever.
+    /// A watch that falls behind the in-memory buffer waits forever.
     WatchStarves,
-    /// A watch that has fallen behind what is in memory is told all that there is once more.
+    /// A watch that falls behind the in-memory buffer receives the entire history again.
     WatchGoesBack,
-    /// A mark of progress names a revision that is yet to come.
+    /// A progress notification reports a future revision.
     ProgressAhead,
-    /// A mark of progress names a revision long before what was told.
+    /// A progress notification reports a revision far behind the delivered events.
     ProgressBack,
-    /// Whether leases are over is read from a wall clock, which somebody has set an hour ahead.
+    /// Lease expiry uses a wall clock that has been set an hour ahead.
     LeaseByWallClock,
-    /// A lease that is kept alive has its full time on top of what it had left.
+    /// A keep-alive adds the full TTL to the lease's remaining time.
     LeaseProlonged,
-    /// A new leader takes leases that it does not remember for over, and has their keys deleted everywhere.
+    /// A new leader treats leases that it does not track as expired and deletes their keys on all
+    /// nodes.
     AbsentDeleted,
-    /// What a follower is sent counts as committed there, whoever else has it.
+    /// A follower treats received entries as committed, whether or not a quorum has them.
     CommittedTooSoon,
-    /// A node that is sent the state keeps the membership that it knew.
+    /// A node that installs a snapshot retains its previous membership.
     MembershipKept,
-    /// How often a key was written is not counted.
+    /// A write does not increment the key's version.
     WriteUncounted,
-    /// A watch that is too late is told to begin after what it could still be told.
+    /// The compaction error of a watch reports a revision later than the oldest one available.
     CompactionOverstated,
-    /// A transaction does not tell what it replaced.
+    /// A transaction does not return the previous values.
     PreviousForgotten,
 }
 
 impl Mutant {
-    /// All of them.
+    /// All mutants.
     pub const ALL: [Self; 32] = [
         Self::AcknowledgedUnsynced,
         Self::AppliedOutsideBatch,
@@ -116,31 +120,32 @@ impl Mutant {
     ];
 }
 
-/// The revision that a mark of progress names when all up to this one was told: itself, unless a mutant is on.
-pub(crate) fn marked(told: Revision) -> Revision {
-    match told {
-        Revision(told) if is(Mutant::ProgressAhead) => Revision(told + 1),
-        Revision(told) if is(Mutant::ProgressBack) => Revision(told / 2),
-        told => told,
+/// Returns the revision for a progress notification once all events up to `delivered` have been
+/// sent. This is `delivered` unless a mutant is active.
+pub(crate) fn progress_revision(delivered: Revision) -> Revision {
+    match delivered {
+        Revision(delivered) if is(Mutant::ProgressAhead) => Revision(delivered + 1),
+        Revision(delivered) if is(Mutant::ProgressBack) => Revision(delivered / 2),
+        delivered => delivered,
     }
 }
 
 #[cfg(feature = "mutants")]
-static CHOSEN: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
+static ACTIVE_MUTANT: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
 
-/// Switches a mutant on for the whole process, or all off.
+/// Activates a mutant for the whole process. `None` deactivates all mutants.
 #[cfg(feature = "mutants")]
-pub fn choose(mutant: Option<Mutant>) {
-    CHOSEN.store(mutant.map_or(0, |mutant| mutant as u8), std::sync::atomic::Ordering::SeqCst);
+pub fn activate(mutant: Option<Mutant>) {
+    ACTIVE_MUTANT.store(mutant.map_or(0, |mutant| mutant as u8), std::sync::atomic::Ordering::SeqCst);
 }
 
-/// Whether a mutant is on.
+/// Returns whether a mutant is active.
 #[cfg(feature = "mutants")]
 pub(crate) fn is(mutant: Mutant) -> bool {
-    CHOSEN.load(std::sync::atomic::Ordering::Relaxed) == mutant as u8
+    ACTIVE_MUTANT.load(std::sync::atomic::Ordering::Relaxed) == mutant as u8
 }
 
-/// Whether a mutant is on.
+/// Returns whether a mutant is active.
 #[cfg(not(feature = "mutants"))]
 pub(crate) const fn is(_: Mutant) -> bool {
     false

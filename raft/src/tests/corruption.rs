@@ -1,4 +1,5 @@
-//! What a damaged directory comes to: everything, or a refusal; never a store that is quietly short.
+//! Corruption tests: a corrupt store either opens with all of its data or fails to open. It never
+//! loses data silently.
 
 use std::{
     fs,
@@ -17,8 +18,9 @@ use crate::{OpenError, Store};
 
 const WRITES: u64 = 20;
 
-/// A directory as a killed process leaves it: acknowledged writes, and nothing flushed or closed.
-async fn killed(directory: &Path) -> PathBuf {
+/// Returns a directory as a killed process leaves it, with acknowledged writes but nothing flushed
+/// or closed.
+async fn crashed_store(directory: &Path) -> PathBuf {
     let (live, copy) = (directory.join("live"), directory.join("killed"));
     let store = open_alone(&live, CLUSTER, 1).await.unwrap();
     store.initialize().await.unwrap();
@@ -32,19 +34,20 @@ async fn killed(directory: &Path) -> PathBuf {
     copy
 }
 
-/// The file of the log that was being written, and where what was written in it ends.
+/// Returns the active WAL file and the end offset of its data.
 fn live_log(store: &Path) -> (PathBuf, usize) {
     let path = fs::read_dir(store.join("log")).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
     let end = fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
     (path, end)
 }
 
-/// All that was acknowledged is there, or the store does not open. Nothing in between.
-async fn complete_or_refused(path: &Path, what: &str) -> bool {
+/// Asserts that the store either has every acknowledged write or fails to open. Returns whether it
+/// opened.
+async fn opens_complete(path: &Path, what: &str) -> bool {
     let store = match open_alone(path, CLUSTER, 1).await {
         Ok(store) => store,
         Err(error) => {
-            assert!(matches!(error, OpenError::Damaged { .. } | OpenError::Behind { .. }), "{what}: {error:?}");
+            assert!(matches!(error, OpenError::Corrupt { .. } | OpenError::DataLoss { .. }), "{what}: {error:?}");
             return false;
         }
     };
@@ -57,25 +60,25 @@ async fn assert_complete(store: &Store, what: &str) {
     store.initialize().await.unwrap();
     let mut status = store.status();
     status.wait_for(|status| status.leading).await.unwrap();
-    let revision = store.read(quorate_proto::kv::query::Read::Linearizable).await.unwrap();
-    assert_eq!(revision, Revision(WRITES), "{what}: acknowledged writes are gone");
+    let revision = store.read(quorate_proto::kv::query::ReadConsistency::Linearizable).await.unwrap();
+    assert_eq!(revision, Revision(WRITES), "{what}: acknowledged writes were lost");
     assert_eq!(store.rows("/").unwrap().1.len() as u64, WRITES, "{what}");
 }
 
 #[tokio::test]
-async fn a_killed_store_has_every_acknowledged_write() {
+async fn killed_store_has_every_acknowledged_write() {
     let directory = tempfile::tempdir().unwrap();
-    let copy = killed(directory.path()).await;
-    assert!(complete_or_refused(&copy, "untouched").await, "nothing is wrong with it");
+    let copy = crashed_store(directory.path()).await;
+    assert!(opens_complete(&copy, "untouched").await, "an intact store must open");
 }
 
 #[tokio::test]
-async fn damage_to_the_log_never_makes_a_store_short() {
+async fn wal_corruption_never_loses_data_silently() {
     let directory = tempfile::tempdir().unwrap();
-    let copy = killed(directory.path()).await;
+    let copy = crashed_store(directory.path()).await;
     let (log, end) = live_log(&copy);
     let intact = fs::read(&log).unwrap();
-    let mut refused = 0;
+    let mut rejected = 0;
     for step in 1..8 {
         let at = end * step / 8;
         let mut flipped = intact.clone();
@@ -88,55 +91,55 @@ async fn damage_to_the_log_never_makes_a_store_short() {
             let target = directory.path().join("damaged");
             copy_tree(&copy, &target);
             fs::write(live_log(&target).0, bytes).unwrap();
-            refused += u32::from(!complete_or_refused(&target, &format!("{what} at {at}")).await);
+            rejected += u32::from(!opens_complete(&target, &format!("{what} at {at}")).await);
             fs::remove_dir_all(target).unwrap();
         }
     }
-    assert_eq!(refused, 21, "every one of these loses something that was acknowledged");
+    assert_eq!(rejected, 21, "every case loses acknowledged data and must be rejected");
 }
 
 #[tokio::test]
-async fn bytes_that_never_became_a_record_are_no_damage() {
+async fn trailing_zeros_in_wal_are_not_corruption() {
     let directory = tempfile::tempdir().unwrap();
-    let copy = killed(directory.path()).await;
+    let copy = crashed_store(directory.path()).await;
     let (log, _) = live_log(&copy);
     let mut longer = fs::read(&log).unwrap();
     longer.extend([0; 4096]);
     fs::write(&log, longer).unwrap();
-    assert!(complete_or_refused(&copy, "zeros behind the end").await);
+    assert!(opens_complete(&copy, "trailing zeros").await);
 }
 
 #[tokio::test]
-async fn a_store_without_its_log_or_its_mark_is_refused() {
+async fn store_with_missing_files_fails_to_open() {
     for missing in ["a file of its log", "log", "mark", "db"] {
         let directory = tempfile::tempdir().unwrap();
-        let copy = killed(directory.path()).await;
+        let copy = crashed_store(directory.path()).await;
         match missing {
             "a file of its log" => fs::remove_file(live_log(&copy).0).unwrap(),
             "mark" => fs::remove_file(copy.join("mark")).unwrap(),
             _ => fs::remove_dir_all(copy.join(missing)).unwrap(),
         }
-        assert!(!complete_or_refused(&copy, missing).await, "without its {missing}");
+        assert!(!opens_complete(&copy, missing).await, "without its {missing}");
     }
 }
 
 #[tokio::test]
-async fn an_old_copy_under_a_newer_mark_is_refused() {
+async fn old_copy_with_newer_mark_fails_to_open() {
     let directory = tempfile::tempdir().unwrap();
-    let old = killed(directory.path()).await;
+    let old = crashed_store(directory.path()).await;
     let newer = directory.path().join("live");
     let store = open_alone(&newer, CLUSTER, 1).await.unwrap();
     assert_complete(&store, "reopened").await;
     store.shutdown().await;
     fs::copy(newer.join("mark"), old.join("mark")).unwrap();
     let error = open_alone(&old, CLUSTER, 1).await.err().unwrap();
-    assert!(matches!(error, OpenError::Behind { .. }), "{error:?}");
+    assert!(matches!(error, OpenError::DataLoss { .. }), "{error:?}");
 }
 
 #[tokio::test]
-async fn a_directory_of_another_node_or_cluster_is_refused() {
+async fn directory_of_other_node_or_cluster_fails_to_open() {
     let directory = tempfile::tempdir().unwrap();
-    let copy = killed(directory.path()).await;
+    let copy = crashed_store(directory.path()).await;
     for (cluster, node, found) in [(CLUSTER, 2, "node "), (ClusterId(8), 1, "cluster ")] {
         let error = open_alone(&copy, cluster, node).await.err().unwrap();
         assert!(matches!(&error, OpenError::Foreign { found: is, .. } if is.starts_with(found)), "{error:?}");

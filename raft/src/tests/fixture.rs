@@ -1,4 +1,4 @@
-//! Several stores in one process, over a network that is cut and healed at will.
+//! Test fixture: several stores in one process, on a network that can be partitioned and healed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,28 +34,29 @@ use tokio_util::{
 };
 
 use crate::{
-    Config, Memory, Network, NetworkError, OpenError, Pipe, ProposeError, Storage, Store, Timing, Urgency, Watch,
+    Config, MemoryEngine, MessagePriority, Network, NetworkError, OpenError, Pipe, ProposeError, Storage, Store,
+    Timing, Watch,
     integrity::scrub,
-    membership::{self, Policy, Registered},
+    membership::{self, Policy, RegisteredNode},
     mvcc::Meta,
-    storage::look,
+    storage::with_view,
 };
 
 pub(super) const CLUSTER: ClusterId = ClusterId(7);
 
-/// Long enough for the busiest machine; nothing waits for it unless it fails.
+/// Generous enough for a heavily loaded machine. Only a failing test waits this long.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Repeats with its seed.
-pub(super) struct Seeded(AtomicU64);
+/// Deterministic random number generator.
+pub(super) struct SeededRandom(AtomicU64);
 
-impl Seeded {
+impl SeededRandom {
     pub(super) fn new(seed: u64) -> Arc<Self> {
         Arc::new(Self(AtomicU64::new(seed)))
     }
 }
 
-impl Random for Seeded {
+impl Random for SeededRandom {
     fn fill(&self, buffer: &mut [u8]) {
         for byte in buffer {
             let state = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
@@ -71,39 +72,39 @@ pub(super) struct Switch {
     stores: Mutex<BTreeMap<NodeId, Store>>,
     cut: Mutex<BTreeSet<NodeId>>,
     pub(super) snapshot_blocks: AtomicU64,
-    /// How many milliseconds each of them takes.
-    pub(super) block_takes: AtomicU64,
-    /// Calls for proposals and reads.
-    pub(super) questions: AtomicU64,
-    /// What arrived through pipes, there and back.
+    /// Transfer time of one snapshot block in milliseconds.
+    pub(super) block_delay_millis: AtomicU64,
+    /// Number of forwarded proposal and read calls.
+    pub(super) forwarded_calls: AtomicU64,
+    /// Number of frames delivered through pipes, in both directions.
     pub(super) frames: AtomicU64,
-    /// How long whatever these nodes send or are sent is on its way.
-    far: Mutex<BTreeMap<NodeId, Duration>>,
-    /// How often all pipes that were open went dead.
-    dead: AtomicU64,
+    /// One-way latency of all messages to and from each node.
+    latencies: Mutex<BTreeMap<NodeId, Duration>>,
+    /// Number of calls to `kill_pipes`.
+    pipe_generation: AtomicU64,
 }
 
 impl Switch {
-    /// All pipes that are open take what is sent and never deliver it; new ones are well, and calls too.
+    /// Makes all open pipes drop their frames silently. New pipes and calls are unaffected.
     pub(super) fn kill_pipes(&self) {
-        self.dead.fetch_add(1, Ordering::Relaxed);
+        self.pipe_generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The way between two nodes.
-    async fn travel(&self, from: NodeId, to: NodeId) {
-        let takes = [from, to].map(|node| self.far.lock().unwrap().get(&node).copied());
-        if let Some(takes) = takes.into_iter().flatten().max() {
-            sleep(takes).await;
+    /// Sleeps for the one-way latency between two nodes.
+    async fn delay(&self, from: NodeId, to: NodeId) {
+        let latency = [from, to].map(|node| self.latencies.lock().unwrap().get(&node).copied());
+        if let Some(latency) = latency.into_iter().flatten().max() {
+            sleep(latency).await;
         }
     }
 
     fn reach(&self, from: NodeId, to: NodeId) -> Result<Store, NetworkError> {
         let cut = self.cut.lock().unwrap();
         if cut.contains(&from) || cut.contains(&to) {
-            return Err(NetworkError::Unreachable("the link is cut".to_owned()));
+            return Err(NetworkError::Unreachable("the link is partitioned".to_owned()));
         }
         let store = self.stores.lock().unwrap().get(&to).cloned();
-        store.ok_or_else(|| NetworkError::Unreachable("nobody there".to_owned()))
+        store.ok_or_else(|| NetworkError::Unreachable("the node is not running".to_owned()))
     }
 }
 
@@ -119,28 +120,28 @@ impl Network for Port {
         &self,
         to: NodeId,
         request: Bytes,
-        urgency: Urgency,
+        urgency: MessagePriority,
         deadline: Duration,
     ) -> Result<Bytes, NetworkError> {
         let store = self.switch.reach(self.node, to)?;
         match urgency {
-            Urgency::Bulk => self.switch.snapshot_blocks.fetch_add(1, Ordering::Relaxed),
-            Urgency::Normal => self.switch.questions.fetch_add(1, Ordering::Relaxed),
-            Urgency::Urgent => 0,
+            MessagePriority::Bulk => self.switch.snapshot_blocks.fetch_add(1, Ordering::Relaxed),
+            MessagePriority::Normal => self.switch.forwarded_calls.fetch_add(1, Ordering::Relaxed),
+            MessagePriority::Urgent => 0,
         };
-        let takes = self.switch.block_takes.load(Ordering::Relaxed);
-        if urgency == Urgency::Bulk && takes > 0 {
-            sleep(Duration::from_millis(takes)).await;
+        let latency = self.switch.block_delay_millis.load(Ordering::Relaxed);
+        if urgency == MessagePriority::Bulk && latency > 0 {
+            sleep(Duration::from_millis(latency)).await;
         }
-        let answered = async {
-            self.switch.travel(self.node, to).await;
-            let answer = store.answer(self.node, request).await;
-            self.switch.travel(to, self.node).await;
-            answer
+        let round_trip = async {
+            self.switch.delay(self.node, to).await;
+            let response = store.handle_rpc(self.node, request).await;
+            self.switch.delay(to, self.node).await;
+            response
         };
-        let answer = timeout(deadline, answered).await.map_err(|_| NetworkError::TimedOut)?;
+        let response = timeout(deadline, round_trip).await.map_err(|_| NetworkError::TimedOut)?;
         drop(store);
-        self.switch.reach(self.node, to).map(|_| answer)
+        self.switch.reach(self.node, to).map(|_| response)
     }
 
     async fn open(&self, to: NodeId) -> Result<Pipe, NetworkError> {
@@ -153,17 +154,17 @@ impl Network for Port {
 }
 
 fn pipes(switch: &Arc<Switch>, a: NodeId, b: NodeId) -> (Pipe, Pipe) {
-    let born = switch.dead.load(Ordering::Relaxed);
+    let generation = switch.pipe_generation.load(Ordering::Relaxed);
     let direction = || {
         let (sender, receiver) = mpsc::channel::<Bytes>(4);
         let send = PollSender::new(sender).sink_map_err(|_| NetworkError::Failed("the pipe is broken".to_owned()));
         let switch = Arc::clone(switch);
         let receive = stream::unfold((receiver, switch), move |(mut receiver, switch)| async move {
             let frame = receiver.recv().await?;
-            if switch.dead.load(Ordering::Relaxed) > born {
+            if switch.pipe_generation.load(Ordering::Relaxed) > generation {
                 std::future::pending::<()>().await;
             }
-            switch.travel(a, b).await;
+            switch.delay(a, b).await;
             switch.frames.fetch_add(1, Ordering::Relaxed);
             let frame = switch.reach(a, b).map(|_| frame);
             Some((frame, (receiver, switch)))
@@ -174,24 +175,24 @@ fn pipes(switch: &Arc<Switch>, a: NodeId, b: NodeId) -> (Pipe, Pipe) {
     (Pipe { send: Box::pin(to_b), receive: at_a.boxed() }, Pipe { send: Box::pin(to_a), receive: at_b.boxed() })
 }
 
-/// Where the stores of a test keep their rows.
+/// The storage backend of a test's stores.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum StorageKind {
     Disk,
     Memory,
 }
 
-struct Running {
+struct RunningStore {
     store: Store,
     tasks: TaskTracker,
 }
 
-/// Some stores that can reach each other.
+/// A set of stores on one test network.
 pub(super) struct Cluster {
-    kind: Kind,
+    kind: StorageKind,
     directory: TempDir,
-    memories: BTreeMap<u64, Memory>,
-    running: BTreeMap<u64, Running>,
+    memories: BTreeMap<u64, MemoryEngine>,
+    running: BTreeMap<u64, RunningStore>,
     pub(super) switch: Arc<Switch>,
     pub(super) limits: crate::LogLimits,
     pub(super) timing: Timing,
@@ -199,8 +200,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// No store yet.
-    pub(super) fn empty(kind: Kind) -> Self {
+    /// Creates a cluster without stores.
+    pub(super) fn empty(kind: StorageKind) -> Self {
         Self {
             kind,
             directory: tempfile::tempdir().unwrap(),
@@ -213,20 +214,20 @@ impl Cluster {
         }
     }
 
-    /// One voter, and nodes that come later, with logs of this length.
-    pub(super) async fn of_one(kind: Kind, limits: crate::LogLimits) -> Self {
+    /// Starts a cluster with one voter. The log limits also apply to nodes that are added later.
+    pub(super) async fn single_node(kind: StorageKind, limits: crate::LogLimits) -> Self {
         let mut cluster = Self { limits, ..Self::empty(kind) };
         cluster.start(1).await;
         cluster.store(1).initialize().await.unwrap();
         cluster
     }
 
-    /// Three voters.
-    pub(super) async fn of_three(kind: Kind) -> Self {
-        let mut cluster = Self::of_one(kind, crate::LogLimits::default()).await;
+    /// Starts a cluster with three voters.
+    pub(super) async fn three_nodes(kind: StorageKind) -> Self {
+        let mut cluster = Self::single_node(kind, crate::LogLimits::default()).await;
         cluster.start(2).await;
         cluster.start(3).await;
-        cluster.settle(3).await;
+        cluster.converge_voters(3).await;
         cluster
     }
 
@@ -236,29 +237,35 @@ impl Cluster {
 
     pub(super) async fn start(&mut self, node: u64) -> &Store {
         let storage = match self.kind {
-            Kind::Disk => Storage::Disk(self.path(node)),
-            Kind::Memory => Storage::Memory(self.memories.entry(node).or_default().clone()),
+            StorageKind::Disk => Storage::Disk(self.path(node)),
+            StorageKind::Memory => Storage::Memory(self.memories.entry(node).or_default().clone()),
         };
         let tasks = TaskTracker::new();
         let port = Port { node: NodeId::from(node), switch: Arc::clone(&self.switch), tasks: tasks.clone() };
         let mut config = Config::new(CLUSTER, NodeId::from(node), self.timing);
         config.log = self.limits;
-        let opened =
-            Store::open(config, storage, Arc::new(port), Seeded::new(node), tasks.clone(), CancellationToken::new())
-                .await;
+        let opened = Store::open(
+            config,
+            storage,
+            Arc::new(port),
+            SeededRandom::new(node),
+            tasks.clone(),
+            CancellationToken::new(),
+        )
+        .await;
         let store = opened.unwrap();
         self.switch.stores.lock().unwrap().insert(NodeId::from(node), store.clone());
-        self.running.insert(node, Running { store, tasks });
+        self.running.insert(node, RunningStore { store, tasks });
         self.store(node)
     }
 
-    /// What a store in memory has written.
-    pub(super) fn disk(&self, node: u64) -> Memory {
+    /// Returns a handle to the storage of an in-memory store.
+    pub(super) fn disk(&self, node: u64) -> MemoryEngine {
         self.memories[&node].clone()
     }
 
-    /// From its next start on, a store in memory has this.
-    pub(super) fn put_back(&mut self, node: u64, disk: Memory) {
+    /// Replaces the storage of an in-memory store, with effect from its next start.
+    pub(super) fn replace_disk(&mut self, node: u64, disk: MemoryEngine) {
         self.memories.insert(node, disk);
     }
 
@@ -266,7 +273,7 @@ impl Cluster {
         &self.running[&node].store
     }
 
-    /// Ends a store in good order.
+    /// Shuts a store down cleanly.
     pub(super) async fn stop(&mut self, node: u64) {
         let running = self.running.remove(&node).unwrap();
         running.store.shutdown().await;
@@ -276,28 +283,28 @@ impl Cluster {
         running.tasks.wait().await;
     }
 
-    /// Where a store in memory keeps its rows.
-    pub(super) fn memory(&self, node: u64) -> &Memory {
+    /// Returns the storage of an in-memory store.
+    pub(super) fn memory(&self, node: u64) -> &MemoryEngine {
         &self.memories[&node]
     }
 
-    /// Cuts a store off from all others.
-    pub(super) fn cut(&self, node: u64) {
+    /// Partitions a store from all others.
+    pub(super) fn isolate(&self, node: u64) {
         self.switch.cut.lock().unwrap().insert(NodeId::from(node));
     }
 
-    /// From now on the way to a store and back takes so long.
-    pub(super) fn move_away(&self, node: u64, round_trip: Duration) {
-        self.switch.far.lock().unwrap().insert(NodeId::from(node), round_trip / 2);
+    /// Sets the round-trip time to a store.
+    pub(super) fn set_round_trip(&self, node: u64, round_trip: Duration) {
+        self.switch.latencies.lock().unwrap().insert(NodeId::from(node), round_trip / 2);
     }
 
     pub(super) fn heal(&self) {
         self.switch.cut.lock().unwrap().clear();
     }
 
-    /// The node that leads, once there is one among those that are not cut off.
+    /// Waits for a leader among the nodes that are not isolated, and returns it.
     pub(super) async fn leader(&self) -> u64 {
-        until("somebody leads", || async {
+        wait_until("a leader is elected", || async {
             let cut = self.switch.cut.lock().unwrap().clone();
             let mut nodes = self.running.iter().filter(|(node, _)| !cut.contains(&NodeId::from(**node)));
             nodes.find(|(_, running)| running.store.status().borrow().leading).map(|(node, _)| *node)
@@ -310,17 +317,17 @@ impl Cluster {
         *self.running.keys().find(|node| **node != leader).unwrap()
     }
 
-    /// Lets the planner work until there are so many voters and nothing is left to do.
-    pub(super) async fn settle(&self, voters: usize) {
-        until("the voters are settled", || async {
-            let registered = Registered { may_vote: true, zone: String::new() };
+    /// Runs the membership planner until there are `voters` voters and no step remains.
+    pub(super) async fn converge_voters(&self, voters: usize) {
+        wait_until("the membership has converged", || async {
+            let registered = RegisteredNode { may_vote: true, zone: String::new() };
             let registered = self.running.keys().map(|node| (NodeId::from(*node), registered.clone())).collect();
-            let policy = Policy { stable: Duration::ZERO, ..Policy::default() };
+            let policy = Policy { promote_after: Duration::ZERO, ..Policy::default() };
             let store = self.store(self.leader().await);
             let view = store.view(registered, policy)?;
             let step = membership::plan(&view).step.map(|(step, _)| step);
             if let Some(step) = step {
-                // Refused steps are planned anew.
+                // A rejected step is planned again.
                 drop(store.step(&view, step).await);
                 return None;
             }
@@ -329,7 +336,7 @@ impl Cluster {
         .await;
     }
 
-    /// Writes a key; the revision it was written at.
+    /// Writes a key and returns the revision of the write.
     pub(super) async fn put(&self, node: u64, name: &str) -> Revision {
         match self.propose(node, Txn::new().put(key(name), document(name))).await.unwrap() {
             Outcome::Applied(revision) => revision,
@@ -337,16 +344,16 @@ impl Cluster {
         }
     }
 
-    /// Proposes a transaction under a request id of its own.
+    /// Proposes a transaction with a fresh request ID.
     pub(super) async fn propose(&self, node: u64, txn: Txn) -> Result<Outcome, ProposeError> {
         let request = RequestId(u128::from(self.requests.fetch_add(1, Ordering::Relaxed)));
         self.store(node).propose(request, txn).await
     }
 
-    /// Writes to the first node until most of its log is cut.
-    pub(super) async fn cut_the_log(&self) {
+    /// Writes to the first node until most of its log is purged.
+    pub(super) async fn write_until_purged(&self) {
         let text = "x".repeat(100_000);
-        until("most of the log is cut", || async {
+        wait_until("most of the log is purged", || async {
             self.propose(1, Txn::new().put(key("large"), document(&text))).await.unwrap();
             let purged = self.store(1).inner.metrics.borrow_watched().purged?;
             (purged.index > 50).then_some(())
@@ -355,7 +362,7 @@ impl Cluster {
     }
 
     /// Waits until a node has applied a revision.
-    pub(super) async fn reaches(&self, node: u64, revision: Revision) {
+    pub(super) async fn wait_for_revision(&self, node: u64, revision: Revision) {
         let mut status = self.store(node).status();
         timeout(DEADLINE, status.wait_for(|status| status.revision >= revision)).await.unwrap().unwrap();
     }
@@ -366,30 +373,31 @@ impl Cluster {
     }
 }
 
-/// Opens a store on its own, for what it answers.
+/// Opens a standalone store on disk and returns the result.
 pub(super) async fn open_alone(path: &Path, cluster: ClusterId, node: u64) -> Result<Store, OpenError> {
     let config = Config::new(cluster, NodeId::from(node), Timing::CAREFUL);
     open_with(config, Storage::Disk(path.to_owned())).await
 }
 
-/// Opens a store on its own.
+/// Opens a standalone store with the given configuration.
 pub(super) async fn open_with(config: Config, storage: Storage) -> Result<Store, OpenError> {
     let (node, seed) = (config.node, config.node.0 as u64);
     let port = Port { node, switch: Arc::default(), tasks: TaskTracker::new() };
-    Store::open(config, storage, Arc::new(port), Seeded::new(seed), TaskTracker::new(), CancellationToken::new()).await
+    Store::open(config, storage, Arc::new(port), SeededRandom::new(seed), TaskTracker::new(), CancellationToken::new())
+        .await
 }
 
-/// How many keys a store says that it has, once all of its state was read and is whole.
-pub(super) fn counted(store: &Store) -> Option<u64> {
-    let read = look(&*store.inner.engine, |view| {
-        scrub::state(view, &mut |_| Ok(()))?;
+/// Verifies the entire state and returns its stored key count.
+pub(super) fn verified_key_count(store: &Store) -> Option<u64> {
+    let read = with_view(&*store.inner.engine, |view| {
+        scrub::verify_state(view, &mut |_| Ok(()))?;
         Ok(Meta::load(view)?.keys)
     });
     read.unwrap()
 }
 
-/// Waits until something is so.
-pub(super) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut check: impl FnMut() -> F) -> T {
+/// Polls `check` until it returns a value. Panics after [`DEADLINE`].
+pub(super) async fn wait_until<T, F: Future<Output = Option<T>>>(what: &str, mut check: impl FnMut() -> F) -> T {
     let waiting = async {
         loop {
             if let Some(found) = check().await {
@@ -398,7 +406,7 @@ pub(super) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut chec
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(DEADLINE, waiting).await.unwrap_or_else(|_| panic!("it did not come to be that {what}"))
+    timeout(DEADLINE, waiting).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"))
 }
 
 /// Copies a directory.
@@ -423,7 +431,7 @@ pub(super) fn document(text: &str) -> Document {
     Document(Bytes::from(format!("\"{text}\"")))
 }
 
-/// The next changes of a watch, as far as `upto`.
+/// Collects the changes of a watch through revision `upto`.
 pub(super) async fn changes(watch: &mut Watch, upto: Revision) -> Vec<Change> {
     let mut seen = Vec::new();
     while watch.delivered() < upto {

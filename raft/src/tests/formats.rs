@@ -1,6 +1,8 @@
-//! Stores of every format there ever was, as they were left on a disk: each opens here, has what was written, and goes on.
+//! Compatibility tests with golden stores of every format: each must open, contain its data and
+//! accept writes.
 //!
-//! `UPDATE=1` writes the one of the present format. One of an older format is never written again.
+//! `UPDATE=1` writes the golden store of the current format. Stores of older formats are never
+//! rewritten.
 
 use std::{
     collections::BTreeMap,
@@ -13,28 +15,30 @@ use openraft::RaftSnapshotBuilder as _;
 use quorate_proto::{
     ids::{NodeId, RequestId},
     kv::{
-        conditional_txn::{Branch, Operation},
+        conditional_txn::{ConditionalTxn, Operation},
         lease::LeaseId,
-        query::{Query, Read},
+        query::{Query, ReadConsistency},
         range::KeyRange,
         txn::{Outcome, Revision, Txn},
     },
 };
 
-use super::fixture::{CLUSTER, Cluster, Kind, changes, copy_tree, counted, document, key, open_alone};
+use super::fixture::{
+    CLUSTER, Cluster, StorageKind, changes, copy_tree, document, key, open_alone, verified_key_count,
+};
 use crate::{
-    Memory, Store, record,
-    recovery::quorum_loss::survey,
-    snapshot::{Header, Sink, Vault, Writer, receiver::Inbound},
+    MemoryEngine, Store, record,
+    recovery::quorum_loss::inspect_store,
+    snapshot::{BlockSink, Header, SnapshotStore, SnapshotWriter, receiver::SnapshotReceiver},
     storage::format::{self, FORMAT},
     testing::fuzz::files::snapshot_file,
     transport::rpc::SnapshotId,
 };
 
-/// The newest revision of each of them.
+/// The latest revision of every golden store.
 const NEWEST: Revision = Revision(5);
 
-/// The request of the first put, and what it is answered for ever.
+/// The ID of the first put, and the outcome that a retry must always return.
 const FIRST: (RequestId, Outcome) = (RequestId(1), Outcome::Applied(Revision(1)));
 
 fn golden(format: u32) -> PathBuf {
@@ -45,7 +49,7 @@ async fn open(path: &Path) -> Store {
     let store = open_alone(path, CLUSTER, 1).await.unwrap();
     store.initialize().await.unwrap();
     store.status().wait_for(|status| status.leading).await.unwrap();
-    store.read(Read::Linearizable).await.unwrap();
+    store.read(ReadConsistency::Linearizable).await.unwrap();
     store
 }
 
@@ -57,13 +61,13 @@ fn everything() -> KeyRange {
     KeyRange::prefix("/").unwrap()
 }
 
-/// A transaction that writes a key of the lease, and is answered with what was read.
-fn branch() -> Branch {
+/// A transaction that writes a leased key and returns the result of a query.
+fn branch() -> ConditionalTxn {
     let put = Operation::Put { key: key("leased"), document: document("x"), lease: Some(lease()), previous: true };
-    Branch::new().then(put).then(Operation::Query(Query::new(everything())))
+    ConditionalTxn::new().then(put).then(Operation::Query(Query::new(everything())))
 }
 
-/// Writes what each of them holds.
+/// Writes the contents that every golden store has.
 async fn write(path: &Path) {
     let store = open(path).await;
     let txns = [
@@ -81,32 +85,32 @@ async fn write(path: &Path) {
     for entry in fs::read_dir(path.join("db")).unwrap() {
         let entry = entry.unwrap();
         if entry.file_name().to_string_lossy().starts_with("LO") {
-            fs::remove_file(entry.path()).unwrap(); // RocksDB's LOCK and LOG, which hold nothing
+            fs::remove_file(entry.path()).unwrap(); // RocksDB's LOCK and LOG contain no data
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_of_any_format_opens_has_what_was_written_and_goes_on() {
+async fn golden_store_of_every_format_opens_and_accepts_writes() {
     if env::var_os("UPDATE").is_some() && !golden(FORMAT).exists() {
         write(&golden(FORMAT)).await;
     }
     for format in 1..=FORMAT {
         let directory = tempfile::tempdir().unwrap();
         copy_tree(&golden(format), directory.path());
-        // A second time, it is opened as it was left by this version.
+        // The second iteration opens the store as this version left it.
         for opened in 0..2 {
             let store = open(directory.path()).await;
             let names: Vec<_> = store.rows("/").unwrap().1.into_iter().map(|(key, _)| key).collect();
             assert_eq!(&names[..3], ["a", "c", "leased"].map(key), "format {format}");
             let past = Query { at: Some(Revision(2)), ..Query::new(everything()) };
-            let page = store.query(Read::Stale, &past).await.unwrap();
+            let page = store.query(ReadConsistency::Stale, &past).await.unwrap();
             assert_eq!(page.rows.len(), 2, "format {format}");
             let mut watch = store.watch(Revision(0)).unwrap();
             assert_eq!(changes(&mut watch, NEWEST).await.len(), 6, "format {format}");
             assert_eq!(store.lease(lease()).await.unwrap().keys, [key("leased")], "format {format}");
 
-            // A request that was answered is not done again, and is answered as it was.
+            // A completed request is deduplicated and returns its original outcome.
             let put = |name: &str| Txn::new().put(key(name), document("new"));
             assert_eq!(store.propose(FIRST.0, put("other")).await.unwrap(), FIRST.1, "format {format}");
             let again = store.branch(RequestId(11), branch()).await.unwrap();
@@ -115,54 +119,55 @@ async fn a_store_of_any_format_opens_has_what_was_written_and_goes_on() {
             let next = Outcome::Applied(Revision(NEWEST.0 + 1 + opened));
             let request = RequestId(u128::from(20 + opened));
             assert_eq!(store.propose(request, put(&format!("new-{opened}"))).await.unwrap(), next, "format {format}");
-            // What the first two say less of has to be let go of before keys can be counted.
+            // The first two formats record less, so keys can be counted only after their history is
+            // compacted.
             let keys = if format > 2 { Some(4 + opened) } else { None };
-            assert_eq!(counted(&store), keys, "format {format}");
+            assert_eq!(verified_key_count(&store), keys, "format {format}");
             store.shutdown().await;
         }
     }
 }
 
-/// All files of a store, and what is in them.
+/// Returns all files of a store with their contents.
 fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let places = [path.to_owned(), path.join("db"), path.join("log")];
-    let entries = places.into_iter().filter(|place| place.exists()).flat_map(|place| fs::read_dir(place).unwrap());
+    let dirs = [path.to_owned(), path.join("db"), path.join("log")];
+    let entries = dirs.into_iter().filter(|dir| dir.exists()).flat_map(|dir| fs::read_dir(dir).unwrap());
     let found = entries.map(|entry| entry.unwrap().path());
     found.map(|path| (path.clone(), fs::read(path).unwrap_or_default())).collect()
 }
 
 #[test]
-fn whoever_looks_at_a_stopped_store_leaves_it_to_the_version_that_wrote_it() {
+fn inspecting_a_store_does_not_upgrade_its_format() {
     for format in 1..=FORMAT {
         let directory = tempfile::tempdir().unwrap();
         copy_tree(&golden(format), directory.path());
         let before = files(directory.path());
-        let survivor = survey(directory.path(), CLUSTER, NodeId::from(1)).unwrap();
+        let survivor = inspect_store(directory.path(), CLUSTER, NodeId::from(1)).unwrap();
         assert!(survivor.last.is_some(), "format {format}: {survivor:?}");
         assert!(files(directory.path()) == before, "format {format} was changed");
     }
 }
 
 #[test]
-fn a_raft_snapshot_is_written_as_by_the_first_release_and_read() {
+fn snapshot_format_matches_release_0_1() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/0.1/snapshot");
     if env::var_os("UPDATE").is_some() && !path.exists() {
         fs::write(&path, snapshot_file()).unwrap();
     }
     let golden = fs::read(path).unwrap();
-    assert!(golden == snapshot_file(), "a node of that release that is sent the state would not understand it");
+    assert!(golden == snapshot_file(), "a node of release 0.1 could not read this snapshot");
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("current"), golden).unwrap();
-    let (header, rows) = Vault::disk(directory.path().to_owned()).current().unwrap().unwrap().read().unwrap();
+    let (header, rows) = SnapshotStore::disk(directory.path().to_owned()).current().unwrap().unwrap().read().unwrap();
     let rows = rows.collect::<io::Result<Vec<_>>>().unwrap();
     assert_eq!((header.last.map(|last| last.index), rows.len()), (Some(9), 3));
 }
 
-/// The only block of a snapshot, on its way.
+/// Captures the only block of a snapshot.
 #[derive(Default)]
-struct Sent(Bytes);
+struct SingleBlock(Bytes);
 
-impl Sink for Sent {
+impl BlockSink for SingleBlock {
     fn push(&mut self, block: Bytes) -> io::Result<()> {
         self.0 = block;
         Ok(())
@@ -170,28 +175,29 @@ impl Sink for Sent {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_raft_snapshot_says_its_format_and_is_refused_at_its_first_block_by_whoever_does_not_know_it() {
-    let mut cluster = Cluster::empty(Kind::Memory);
+async fn snapshot_of_newer_format_is_rejected_at_first_block() {
+    let mut cluster = Cluster::empty(StorageKind::Memory);
     cluster.start(1).await;
     cluster.store(1).initialize().await.unwrap();
     cluster.put(1, "a").await;
     let snapshot = cluster.store(1).inner.images.clone().build_snapshot().await.unwrap();
     let (header, _) = snapshot.snapshot.file().await.unwrap().read().unwrap();
-    // Nodes of release 0.1 read rows up to this format, and must be able to take the state from one of this version.
+    // Release 0.1 reads rows up to this format, and must be able to install a snapshot from this
+    // version.
     assert!(header.meta.contains(&(format::ROW.to_vec(), record::encode(&3_u32).unwrap())));
 
-    let taken = |said: Option<u32>| {
-        let row = said.map(|number| (format::ROW.to_vec(), record::encode(&number).unwrap()));
+    let receive = |version: Option<u32>| {
+        let row = version.map(|number| (format::ROW.to_vec(), record::encode(&number).unwrap()));
         let header = Header { meta: row.into_iter().collect(), ..header.clone() };
-        let Sent(block) = Writer::new(Sent::default(), &header).unwrap().finish().unwrap();
+        let SingleBlock(block) = SnapshotWriter::new(SingleBlock::default(), &header).unwrap().finish().unwrap();
         let id = SnapshotId { last: header.last, digest: 0, blocks: 1 };
-        let mut inbound = Inbound::new(Vault::memory(Memory::new()));
+        let mut inbound = SnapshotReceiver::new(SnapshotStore::memory(MemoryEngine::new()));
         inbound.announce(id.clone()).unwrap();
-        inbound.block(&id, 0, crc32fast::hash(&block), block).map_err(|error| error.to_string())
+        inbound.receive_block(&id, 0, crc32fast::hash(&block), block).map_err(|error| error.to_string())
     };
-    // Those that say nothing were written before any did.
-    assert_eq!([None, Some(1), Some(format::STATE)].map(taken), [Ok(1), Ok(1), Ok(1)]);
+    // Snapshots without a format version predate the field.
+    assert_eq!([None, Some(1), Some(format::STATE)].map(receive), [Ok(1), Ok(1), Ok(1)]);
     let newer = format::STATE + 1;
     let because = format!("its format is {newer}, and this version of quorate reads formats up to {}", format::STATE);
-    assert_eq!(taken(Some(newer)), Err(because));
+    assert_eq!(receive(Some(newer)), Err(because));
 }

@@ -1,23 +1,24 @@
-//! Nodes compare what they have: one that most others contradict takes no part any more, and neither votes nor answers.
+//! Hash check tests: a node that diverges from the majority is fenced, and then neither votes nor
+//! responds.
 
 use std::time::Duration;
 
 use quorate_proto::{
     ids::NodeId,
-    kv::{query::Read, txn::Revision},
+    kv::{query::ReadConsistency, txn::Revision},
 };
 use tokio::time::{sleep, timeout};
 
-use super::fixture::{Cluster, Kind};
+use super::fixture::{Cluster, StorageKind};
 use crate::{
     Fault, ReadError,
     record::{self, LogId, Vote},
     storage::{Batch, columns::Column},
-    transport::rpc::{self, Answer, Ballot, Refused, Request},
+    transport::rpc::{self, Ballot, RpcRejection, RpcRequest, RpcResponse},
 };
 
-/// Has a node apply the next changes to another state than the others have.
-async fn lead_astray(cluster: &mut Cluster, node: u64) {
+/// Corrupts a node's running hash, so that its next changes diverge from those of the other nodes.
+async fn diverge(cluster: &mut Cluster, node: u64) {
     let hash = cluster.store(node).status().borrow().hash;
     let mut batch = Batch::default();
     batch.put(Column::StateMeta, b"hash".to_vec(), record::encode(&(hash ^ 1)).unwrap());
@@ -27,15 +28,15 @@ async fn lead_astray(cluster: &mut Cluster, node: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_state_most_others_contradict_is_fenced_and_the_others_go_on() {
-    let mut cluster = Cluster::of_three(Kind::Memory).await;
+async fn diverged_node_is_fenced_and_majority_continues() {
+    let mut cluster = Cluster::three_nodes(StorageKind::Memory).await;
     let last = cluster.put(1, "a").await;
-    cluster.reaches(3, last).await;
+    cluster.wait_for_revision(3, last).await;
     sleep(Duration::from_secs(60)).await;
     for node in 1..=3 {
-        assert_eq!(cluster.store(node).fault(), None, "all is well");
+        assert_eq!(cluster.store(node).fault(), None, "no node has diverged yet");
     }
-    lead_astray(&mut cluster, 3).await;
+    diverge(&mut cluster, 3).await;
     let revision = cluster.put(1, "b").await;
     let mut status = cluster.store(3).status();
     let fenced = status.wait_for(|status| status.fault.is_some());
@@ -47,21 +48,21 @@ async fn a_node_whose_state_most_others_contradict_is_fenced_and_the_others_go_o
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_is_fenced_neither_votes_nor_answers_from_that_moment_on() {
-    let cluster = Cluster::of_three(Kind::Memory).await;
+async fn fenced_store_rejects_votes_and_reads() {
+    let cluster = Cluster::three_nodes(StorageKind::Memory).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let last = cluster.put(leader, "a").await;
-    cluster.reaches(follower, last).await;
-    let (store, asks) = (cluster.store(follower), NodeId::from(leader));
-    store.fence(Fault::Damaged("a bit has flipped".to_owned()));
-    let vote = Vote { term: 1000, node: asks, committed: false };
-    let ballot = Ballot { vote, last: Some(LogId { term: 1000, node: asks, index: 1000 }), transfer: true };
-    for request in [Request::PreVote(ballot.clone()), Request::Vote(ballot), Request::Hash(last)] {
-        let answer = store.answer(asks, rpc::encode(&request).unwrap()).await;
-        let answer: Answer = rpc::decode(&answer).unwrap();
-        assert_eq!(answer, Answer::Refused(Refused::Stopped), "{request:?}");
+    cluster.wait_for_revision(follower, last).await;
+    let (store, caller) = (cluster.store(follower), NodeId::from(leader));
+    store.fence(Fault::Corrupt("a bit has flipped".to_owned()));
+    let vote = Vote { term: 1000, node: caller, committed: false };
+    let ballot = Ballot { vote, last: Some(LogId { term: 1000, node: caller, index: 1000 }), transfer: true };
+    for request in [RpcRequest::PreVote(ballot.clone()), RpcRequest::Vote(ballot), RpcRequest::Hash(last)] {
+        let response = store.handle_rpc(caller, rpc::encode(&request).unwrap()).await;
+        let response: RpcResponse = rpc::decode(&response).unwrap();
+        assert_eq!(response, RpcResponse::Rejected(RpcRejection::Stopped), "{request:?}");
     }
-    for read in [Read::Stale, Read::Linearizable, Read::AtLeast(last)] {
+    for read in [ReadConsistency::Stale, ReadConsistency::Linearizable, ReadConsistency::AtLeast(last)] {
         let refused = store.read(read).await;
         assert!(matches!(refused, Err(ReadError::Storage(_))), "{read:?}: {refused:?}");
     }

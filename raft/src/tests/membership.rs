@@ -1,4 +1,4 @@
-//! Who belongs to the group: nodes that are deleted, that leave, and pipes that go dead.
+//! Membership tests: deleted and leaving nodes, leadership transfer and stalled pipes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,22 +13,23 @@ use quorate_proto::{
 use tokio::time::{Instant, sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::fixture::{Cluster, Kind, document, key, until};
+use super::fixture::{Cluster, StorageKind, document, key, wait_until};
 use crate::{
-    ProposeError, Store, Trouble,
-    membership::{self, Policy, Registered, Step},
+    DiskFault, ProposeError, Store,
+    membership::{self, Policy, RegisteredNode, Step},
 };
 
-/// Takes the planner's steps until it has none; who then votes, and who is a member.
-async fn planned(cluster: &Cluster, nodes: &[(u64, bool)]) -> (Vec<u64>, Vec<u64>) {
-    let node =
-        |(node, may_vote): &(u64, bool)| (NodeId::from(*node), Registered { may_vote: *may_vote, zone: String::new() });
+/// Executes the planner's steps until none remains. Returns the voters and the members.
+async fn run_planner(cluster: &Cluster, nodes: &[(u64, bool)]) -> (Vec<u64>, Vec<u64>) {
+    let node = |(node, may_vote): &(u64, bool)| {
+        (NodeId::from(*node), RegisteredNode { may_vote: *may_vote, zone: String::new() })
+    };
     let registered: BTreeMap<_, _> = nodes.iter().map(node).collect();
-    let policy = Policy { stable: Duration::ZERO, ..Policy::default() };
-    until("nothing is left to plan", || async {
+    let policy = Policy { promote_after: Duration::ZERO, ..Policy::default() };
+    wait_until("the planner has no more steps", || async {
         let store = cluster.store(cluster.leader().await);
         let view = store.view(registered.clone(), policy)?;
-        // A new leader has not heard anybody yet.
+        // A new leader has no health data yet.
         let members: BTreeSet<_> = view.voters.iter().flatten().chain(&view.learners).collect();
         if members.iter().any(|node| {
             registered.contains_key(node) && **node != view.leader && view.health[node].healthy_for.is_none()
@@ -47,11 +48,11 @@ async fn planned(cluster: &Cluster, nodes: &[(u64, bool)]) -> (Vec<u64>, Vec<u64
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_voter_that_was_deleted_leaves_the_group_though_there_is_nobody_to_take_its_place() {
-    let mut cluster = Cluster::of_three(Kind::Disk).await;
+async fn deleted_dead_voter_is_removed_without_replacement() {
+    let mut cluster = Cluster::three_nodes(StorageKind::Disk).await;
     cluster.leader().await;
-    cluster.cut(3);
-    assert_eq!(planned(&cluster, &[(1, true), (2, true)]).await.1, [1, 2]);
+    cluster.isolate(3);
+    assert_eq!(run_planner(&cluster, &[(1, true), (2, true)]).await.1, [1, 2]);
     let leader = cluster.leader().await;
     let follower = 3 - leader;
     cluster.stop(follower).await;
@@ -59,25 +60,25 @@ async fn a_dead_voter_that_was_deleted_leaves_the_group_though_there_is_nobody_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_leaves_hands_over_and_is_gone_without_a_write_being_refused() {
-    let cluster = Cluster::of_three(Kind::Memory).await;
+async fn leaving_leader_hands_over_without_failed_writes() {
+    let cluster = Cluster::three_nodes(StorageKind::Memory).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let (tasks, end) = (TaskTracker::new(), CancellationToken::new());
     let writing = tasks.spawn(writer(cluster.store(follower).clone(), 1_000_000, end.clone()));
     let nodes: Vec<_> = (1..=3).map(|node| (node, node != leader)).collect();
-    let (voters, members) = planned(&cluster, &nodes).await;
+    let (voters, members) = run_planner(&cluster, &nodes).await;
     assert_eq!((voters.len(), members), (1, vec![1, 2, 3]));
     assert_ne!(voters, [leader]);
     let stay: Vec<_> = nodes.into_iter().filter(|(node, _)| *node != leader).collect();
-    assert_eq!(planned(&cluster, &stay).await.1.len(), 2);
+    assert_eq!(run_planner(&cluster, &stay).await.1.len(), 2);
     cluster.put(voters[0], "web").await;
     end.cancel();
     writing.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_of_the_voters_that_broke_off_with_its_leader_is_ended_by_the_next_one() {
-    let mut cluster = Cluster::of_three(Kind::Memory).await;
+async fn new_leader_completes_interrupted_voter_change() {
+    let mut cluster = Cluster::three_nodes(StorageKind::Memory).await;
     let leader = cluster.leader().await;
     let view = |cluster: &Cluster| cluster.store(leader).view([].into(), Policy::default()).unwrap();
     for node in [4, 5] {
@@ -86,8 +87,8 @@ async fn a_change_of_the_voters_that_broke_off_with_its_leader_is_ended_by_the_n
         cluster.store(leader).step(&view(&cluster), step).await.unwrap();
     }
     let begun = view(&cluster);
-    // While nobody else hears of it, it cannot come to its end.
-    cluster.cut(leader);
+    // The change cannot complete while the leader is isolated.
+    cluster.isolate(leader);
     let mut status = cluster.store(leader).status();
     tokio::select! {
         ended = cluster.store(leader).step(&begun, Step::SetVoters((1..=5_u64).map(NodeId::from).collect())) => {
@@ -96,44 +97,45 @@ async fn a_change_of_the_voters_that_broke_off_with_its_leader_is_ended_by_the_n
         changing = status.wait_for(|status| status.changing) => drop(changing.unwrap()),
     }
     cluster.heal();
-    until("all have heard that it was begun", || async {
+    wait_until("all nodes have the joint configuration", || async {
         (1..=5).all(|node| cluster.store(node).status().borrow().changing).then_some(())
     })
     .await;
     cluster.stop(leader).await;
-    cluster.settle(3).await;
+    cluster.converge_voters(3).await;
     cluster.put(4, "web").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lone_voter_that_leaves_makes_the_other_node_the_voter() {
-    let mut cluster = Cluster::empty(Kind::Memory);
+async fn leaving_sole_voter_promotes_the_other_node() {
+    let mut cluster = Cluster::empty(StorageKind::Memory);
     cluster.start(1).await;
     cluster.store(1).initialize().await.unwrap();
     cluster.start(2).await;
-    assert_eq!(planned(&cluster, &[(1, true), (2, true)]).await, (vec![1], vec![1, 2]));
-    assert_eq!(planned(&cluster, &[(1, false), (2, true)]).await, (vec![2], vec![1, 2]));
-    assert_eq!(planned(&cluster, &[(2, true)]).await, (vec![2], vec![2]));
+    assert_eq!(run_planner(&cluster, &[(1, true), (2, true)]).await, (vec![1], vec![1, 2]));
+    assert_eq!(run_planner(&cluster, &[(1, false), (2, true)]).await, (vec![2], vec![1, 2]));
+    assert_eq!(run_planner(&cluster, &[(2, true)]).await, (vec![2], vec![2]));
     cluster.stop(1).await;
     cluster.put(2, "web").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pipe_that_takes_everything_and_acknowledges_nothing_is_opened_anew() {
-    let mut cluster = Cluster::of_three(Kind::Memory).await;
+async fn stalled_pipe_is_reopened() {
+    let mut cluster = Cluster::three_nodes(StorageKind::Memory).await;
     let leader = cluster.leader().await;
     cluster.put(leader, "before").await;
     cluster.switch.kill_pipes();
-    // Both followers are needed then.
+    // With one follower stopped, the other is needed for quorum.
     let other = (1..=3).find(|node| *node != leader).unwrap();
     cluster.stop(other).await;
     let revision = cluster.put(leader, "after").await;
     for node in (1..=3).filter(|node| *node != other) {
-        cluster.reaches(node, revision).await;
+        cluster.wait_for_revision(node, revision).await;
     }
 }
 
-/// Writes one key after another through a store until it is told to stop, or the store has; the longest that a write took.
+/// Writes keys in a loop until `stop` is cancelled or the store stops. Returns the longest write
+/// latency.
 async fn writer(store: Store, first: u128, stop: CancellationToken) -> Duration {
     let mut longest = Duration::ZERO;
     for number in first.. {
@@ -143,7 +145,7 @@ async fn writer(store: Store, first: u128, stop: CancellationToken) -> Duration 
         let began = Instant::now();
         let txn = Txn::new().put(key(&format!("w{}", number % 10)), document("x"));
         match store.propose(RequestId(number), txn).await {
-            // It is asked no more; whatever it was asked before, it answered.
+            // A stopped store rejects new writes immediately. It has completed all earlier ones.
             Err(ProposeError::Stopped) if began.elapsed().is_zero() => break,
             written => written.unwrap(),
         };
@@ -153,18 +155,19 @@ async fn writer(store: Store, first: u128, stop: CancellationToken) -> Duration 
     longest
 }
 
-/// Three voters on disks on which a sync takes a millisecond.
-async fn of_three_on_disks() -> Cluster {
-    let cluster = Cluster::of_three(Kind::Memory).await;
+/// Starts three voters whose syncs take a millisecond.
+async fn three_nodes_with_sync_delay() -> Cluster {
+    let cluster = Cluster::three_nodes(StorageKind::Memory).await;
     for node in 1..=3 {
-        cluster.memory(node).set_trouble(Trouble { delay: Duration::from_millis(1), ..Trouble::default() });
+        cluster.memory(node).set_fault(DiskFault { delay: Duration::from_millis(1), ..DiskFault::default() });
     }
     cluster
 }
 
-/// The leader, once it has heard all others: before, it has nobody to hand over to.
-async fn able_to_hand_over(cluster: &Cluster) -> u64 {
-    until("the leader knows its peers are healthy", || async {
+/// Waits until the leader considers all peers healthy, and returns it. Until then it has no
+/// transfer target.
+async fn leader_with_healthy_peers(cluster: &Cluster) -> u64 {
+    wait_until("the leader knows its peers are healthy", || async {
         let leader = cluster.leader().await;
         let view = cluster.store(leader).view([].into(), Policy::default())?;
         view.health.values().all(|health| health.healthy_for.is_some()).then_some(leader)
@@ -172,14 +175,15 @@ async fn able_to_hand_over(cluster: &Cluster) -> u64 {
     .await
 }
 
-/// Some six syncs of a millisecond, each of which may have to wait for the one before; nobody waits for longer when the leader is stopped.
-const SOON: Duration = Duration::from_millis(20);
+/// Maximum write latency during a graceful leader shutdown: about six syncs of a millisecond, each
+/// of which may wait for the previous one.
+const MAX_HANDOVER_DELAY: Duration = Duration::from_millis(20);
 
 #[tokio::test(start_paused = true)]
-async fn a_planned_stop_of_the_leader_holds_up_no_write_for_longer_than_disks_take() {
-    let mut cluster = of_three_on_disks().await;
+async fn graceful_leader_stop_delays_writes_only_by_sync_time() {
+    let mut cluster = three_nodes_with_sync_delay().await;
     for round in 0..10_u128 {
-        let leader = able_to_hand_over(&cluster).await;
+        let leader = leader_with_healthy_peers(&cluster).await;
         let (tasks, end) = (TaskTracker::new(), CancellationToken::new());
         let write = |node: u64| {
             let first = 1_000_000 * (4 * round + u128::from(node));
@@ -192,14 +196,15 @@ async fn a_planned_stop_of_the_leader_holds_up_no_write_for_longer_than_disks_ta
         end.cancel();
         for (node, writing) in writing {
             let longest = writing.await.unwrap();
-            assert!(longest <= SOON, "round {round}, node {node}: a write took {longest:?}");
+            assert!(longest <= MAX_HANDOVER_DELAY, "round {round}, node {node}: a write took {longest:?}");
         }
         cluster.start(leader).await;
     }
 }
 
-/// Stops the leader of so many nodes in order; after how long another one says that it leads.
-async fn succeeded_after(cluster: &mut Cluster, leader: u64, nodes: u64) -> Duration {
+/// Stops the leader of a cluster of `nodes` nodes gracefully. Returns the time until another node
+/// reports that it leads.
+async fn handover_time(cluster: &mut Cluster, leader: u64, nodes: u64) -> Duration {
     let others = (1..=nodes).filter(|node| *node != leader).map(|node| {
         let mut status = cluster.store(node).status();
         Box::pin(async move { drop(status.wait_for(|status| status.leading).await.unwrap()) })
@@ -213,23 +218,23 @@ async fn succeeded_after(cluster: &mut Cluster, leader: u64, nodes: u64) -> Dura
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_takes_over_leads_as_soon_as_a_majority_has_confirmed_it() {
-    let mut cluster = of_three_on_disks().await;
-    let leader = able_to_hand_over(&cluster).await;
-    let took = succeeded_after(&mut cluster, leader, 3).await;
-    assert!(took <= SOON, "{took:?}");
+async fn transfer_target_leads_once_quorum_confirms() {
+    let mut cluster = three_nodes_with_sync_delay().await;
+    let leader = leader_with_healthy_peers(&cluster).await;
+    let took = handover_time(&mut cluster, leader, 3).await;
+    assert!(took <= MAX_HANDOVER_DELAY, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_stops_hands_over_to_a_voter_that_is_still_there() {
-    let mut cluster = Cluster::of_three(Kind::Memory).await;
+async fn stopping_leader_transfers_to_reachable_voter() {
+    let mut cluster = Cluster::three_nodes(StorageKind::Memory).await;
     for node in [4, 5] {
         cluster.start(node).await;
     }
-    cluster.settle(5).await;
-    let leader = able_to_hand_over(&cluster).await;
+    cluster.converge_voters(5).await;
+    let leader = leader_with_healthy_peers(&cluster).await;
     let view = cluster.store(leader).view([].into(), Policy::default()).unwrap();
-    cluster.cut(u64::try_from(membership::heir(&view).unwrap().0).unwrap());
-    let took = succeeded_after(&mut cluster, leader, 5).await;
-    assert!(took <= SOON, "{took:?}");
+    cluster.isolate(u64::try_from(membership::best_successor(&view).unwrap().0).unwrap());
+    let took = handover_time(&mut cluster, leader, 5).await;
+    assert!(took <= MAX_HANDOVER_DELAY, "{took:?}");
 }

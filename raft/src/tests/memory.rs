@@ -1,4 +1,4 @@
-//! What large writes take of the memory while they wait: for a leader, and for a slow disk.
+//! Memory usage of large writes while they wait for a leader or a slow disk.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -13,29 +13,29 @@ use quorate_proto::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::fixture::{Cluster, Kind, document, key};
+use super::fixture::{Cluster, StorageKind, document, key};
 use crate::{
-    Memory, Trouble,
-    consensus::log_store::Log,
+    DiskFault, MemoryEngine,
+    consensus::log_store::LogStore,
     record::{Body, Entry, LogId},
 };
 
 #[tokio::test(start_paused = true)]
-async fn what_a_command_puts_is_not_held_by_it_while_it_waits() {
-    let mut cluster = Cluster::empty(Kind::Memory);
+async fn waiting_command_releases_its_values() {
+    let mut cluster = Cluster::empty(StorageKind::Memory);
     let store = cluster.start(1).await;
     let document = Document(Bytes::from(vec![b'x'; 1 << 20]));
     let txn = Txn::new().put(key("large"), document.clone());
     let mut waiting = pin!(store.execute(Command::Apply { request: RequestId(1), txn }));
-    assert!(timeout(Duration::from_millis(100), waiting.as_mut()).await.is_err(), "nobody leads");
+    assert!(timeout(Duration::from_millis(100), waiting.as_mut()).await.is_err(), "there is no leader");
     assert!(document.0.is_unique());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_disk_hangs_takes_in_only_a_few_large_entries() {
-    let cluster = Cluster::of_three(Kind::Memory).await;
+async fn follower_with_hung_disk_accepts_few_large_entries() {
+    let cluster = Cluster::three_nodes(StorageKind::Memory).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    cluster.memory(follower).set_trouble(Trouble { delay: Duration::from_secs(3600), ..Trouble::default() });
+    cluster.memory(follower).set_fault(DiskFault { delay: Duration::from_secs(3600), ..DiskFault::default() });
     let text = "x".repeat(1 << 20);
     for _ in 0..20 {
         cluster.propose(leader, Txn::new().put(key("large"), document(&text))).await.unwrap();
@@ -47,17 +47,17 @@ async fn a_node_whose_disk_hangs_takes_in_only_a_few_large_entries() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_has_gathered_for_a_log_is_written_a_few_mebibytes_at_a_time() {
-    let disk = Memory::new();
-    let (mut log, writer) = Log::open(Arc::new(disk.clone()), None).unwrap();
+async fn log_backlog_is_written_in_bounded_batches() {
+    let disk = MemoryEngine::new();
+    let (mut log, writer) = LogStore::open(Arc::new(disk.clone()), None).unwrap();
     for index in 0..20 {
         let id = LogId { term: 1, node: NodeId(1), index };
         let entry = Entry { id, body: Body::Command(Bytes::from(vec![b'x'; 1 << 20])) };
-        log.append([entry.restore().unwrap()], IOFlushed::noop()).await.unwrap();
+        log.append([entry.into_openraft().unwrap()], IOFlushed::noop()).await.unwrap();
     }
-    let mut synced = log.synced();
+    let mut synced = log.sync_waiter();
     tokio::select! {
-        () = writer => panic!("the writer ended"),
+        () = writer => panic!("the writer exited"),
         written = synced.wait(19) => written.unwrap(),
     }
     assert_eq!(disk.syncs(), 5);

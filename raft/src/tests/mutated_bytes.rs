@@ -1,5 +1,7 @@
-//! Bytes that were written by us and changed by somebody: whatever reads them says so, or reads what was written. That no bytes stop the
-//! process is for `raft/src/fuzz.rs` to show.
+//! Property tests with mutated bytes: a reader either reports corruption or returns the original
+//! data.
+//!
+//! `raft/src/testing/fuzz.rs` checks that no input crashes the process.
 
 use std::{collections::BTreeSet, fs};
 
@@ -8,21 +10,21 @@ use proptest::prelude::*;
 use quorate_proto::ids::{ClusterId, NodeId};
 
 use crate::{
-    consensus::log_store::high_water_mark::Mark,
+    consensus::log_store::high_water_mark::HighWaterMark,
     record::{self, Body, Entry, LogId, Membership},
-    snapshot::{Header, Vault},
+    snapshot::{Header, SnapshotStore},
     storage::Row,
     testing::fuzz::files::snapshot_file,
 };
 
 const ID: LogId = LogId { term: 3, node: NodeId(7), index: 9 };
 
-/// One change of some bytes.
+/// One modification of a byte string.
 #[derive(Debug, Clone)]
 pub(crate) enum Mutation {
     Flip(prop::sample::Index, u8),
     Set(prop::sample::Index, u8),
-    Cut(prop::sample::Index),
+    Truncate(prop::sample::Index),
     Insert(prop::sample::Index, Vec<u8>),
     Repeat(prop::sample::Index, prop::sample::Index),
 }
@@ -32,7 +34,7 @@ fn mutation() -> impl Strategy<Value = Mutation> {
         (any::<prop::sample::Index>(), 0..8_u8).prop_map(|(at, bit)| Mutation::Flip(at, bit)),
         (any::<prop::sample::Index>(), prop_oneof![Just(0xff), Just(0xfd), any::<u8>()])
             .prop_map(|(at, byte)| Mutation::Set(at, byte)),
-        any::<prop::sample::Index>().prop_map(Mutation::Cut),
+        any::<prop::sample::Index>().prop_map(Mutation::Truncate),
         (any::<prop::sample::Index>(), prop::collection::vec(any::<u8>(), 1..9))
             .prop_map(|(at, bytes)| Mutation::Insert(at, bytes)),
         any::<(prop::sample::Index, prop::sample::Index)>().prop_map(|(from, to)| Mutation::Repeat(from, to)),
@@ -48,7 +50,7 @@ pub(crate) fn mutated(bytes: &[u8], mutations: &[Mutation]) -> Vec<u8> {
         match mutation {
             Mutation::Flip(at, bit) => *at.get_mut(&mut bytes) ^= 1 << bit,
             Mutation::Set(at, byte) => *at.get_mut(&mut bytes) = *byte,
-            Mutation::Cut(at) => bytes.truncate(at.index(bytes.len())),
+            Mutation::Truncate(at) => bytes.truncate(at.index(bytes.len())),
             Mutation::Insert(at, more) => {
                 let at = at.index(bytes.len());
                 bytes.splice(at..at, more.iter().copied());
@@ -76,11 +78,11 @@ fn entries() -> Vec<Entry> {
     bodies.into_iter().map(|body| Entry { id: ID, body }).collect()
 }
 
-/// Header and rows, if the snapshot is whole.
-fn whole(vault: &Vault) -> std::io::Result<(Header, Vec<Row>)> {
-    let kept = vault.current()?.ok_or(std::io::ErrorKind::NotFound)?;
-    kept.verify()?;
-    let (header, rows) = kept.read()?;
+/// Verifies the current snapshot and returns its header and rows.
+fn read_verified(snapshots: &SnapshotStore) -> std::io::Result<(Header, Vec<Row>)> {
+    let file = snapshots.current()?.ok_or(std::io::ErrorKind::NotFound)?;
+    file.verify()?;
+    let (header, rows) = file.read()?;
     Ok((header, rows.collect::<std::io::Result<_>>()?))
 }
 
@@ -88,13 +90,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_changed_entry_of_the_log_is_never_read_as_another(which in 0..3_usize, mutations in mutations()) {
+    fn mutated_log_entry_never_decodes_differently(which in 0..3_usize, mutations in mutations()) {
         let entry = &entries()[which];
-        let sealed = record::seal(entry).unwrap();
+        let sealed = record::encode_checksummed(entry).unwrap();
         let torn = mutated(&sealed, &mutations);
-        match record::unseal::<Entry>(&torn) {
+        match record::decode_checksummed::<Entry>(&torn) {
             Ok(read) => prop_assert_eq!((&read, &torn[..]), (entry, &sealed[..])),
-            Err(error) => prop_assert!(crate::integrity::fault::is_damage(&error) || error.kind() == std::io::ErrorKind::Unsupported),
+            Err(error) => prop_assert!(crate::integrity::fault::is_corruption(&error) || error.kind() == std::io::ErrorKind::Unsupported),
         }
     }
 }
@@ -103,32 +105,32 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_changed_snapshot_is_never_read_as_another(mutations in mutations()) {
+    fn mutated_snapshot_never_decodes_differently(mutations in mutations()) {
         let directory = tempfile::tempdir().unwrap();
         let intact = snapshot_file();
         let torn = mutated(&intact, &mutations);
         fs::write(directory.path().join("current"), &torn).unwrap();
-        let vault = Vault::disk(directory.path().to_owned());
-        // Bytes behind the last block are nobody's.
-        if let Ok(read) = whole(&vault) {
+        let snapshots = SnapshotStore::disk(directory.path().to_owned());
+        // Bytes after the last block are ignored.
+        if let Ok(read) = read_verified(&snapshots) {
             fs::write(directory.path().join("current"), &intact).unwrap();
-            prop_assert_eq!(read, whole(&vault).unwrap());
+            prop_assert_eq!(read, read_verified(&snapshots).unwrap());
         }
     }
 
     #[test]
-    fn a_changed_mark_says_what_it_said_or_what_it_said_before(mutations in mutations()) {
+    fn mutated_mark_returns_current_or_previous_value(mutations in mutations()) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("mark");
-        let mut mark = Mark::create(&path, ClusterId(1), NodeId(7)).unwrap();
-        let before = mark.level().clone();
+        let mut mark = HighWaterMark::create(&path, ClusterId(1), NodeId(7)).unwrap();
+        let before = mark.contents().clone();
         mark.set_last(Some(ID)).unwrap();
-        let last = mark.level().clone();
+        let last = mark.contents().clone();
         drop(mark);
         fs::write(&path, mutated(&fs::read(&path).unwrap(), &mutations)).unwrap();
-        match Mark::open(&path) {
-            Ok(read) => prop_assert!([&before, &last].contains(&read.level())),
-            Err(error) => prop_assert!(crate::integrity::fault::is_damage(&error)),
+        match HighWaterMark::open(&path) {
+            Ok(read) => prop_assert!([&before, &last].contains(&read.contents())),
+            Err(error) => prop_assert!(crate::integrity::fault::is_corruption(&error)),
         }
     }
 }

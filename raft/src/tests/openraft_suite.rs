@@ -1,4 +1,4 @@
-//! openraft's own suite, on both kinds of storage.
+//! Runs openraft's storage conformance suite on both storage backends.
 
 use std::{
     sync::{Arc, Mutex},
@@ -15,28 +15,28 @@ use tokio_util::task::TaskTracker;
 
 use super::fixture::CLUSTER;
 use crate::{
-    Config, Memory, Storage, Timing,
+    Config, MemoryEngine, Storage, Timing,
     consensus::{
-        log_store::{Log, Synced},
-        state_machine::{State, progress},
+        log_store::{LogStore, SyncWaiter},
+        state_machine::{StateMachine, progress},
         type_config::TypeConfig,
     },
-    snapshot::builder::Images,
+    snapshot::builder::SnapshotBuilder,
     store::open,
     watch::Feed,
 };
 
 struct Builder {
     disk: bool,
-    /// The log writers, each of which closes its database when it ends.
+    /// The log writer threads. Each closes its database when it exits.
     writers: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
-impl StoreBuilder<TypeConfig, Log, State, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, Log, State), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().unwrap();
         let storage =
-            if self.disk { Storage::Disk(directory.path().to_owned()) } else { Storage::Memory(Memory::new()) };
+            if self.disk { Storage::Disk(directory.path().to_owned()) } else { Storage::Memory(MemoryEngine::new()) };
         let config = Config::new(CLUSTER, NodeId(0), Timing::CAREFUL);
         let opened = open::open(&config, storage).unwrap();
         let tasks = TaskTracker::new();
@@ -48,19 +48,25 @@ impl StoreBuilder<TypeConfig, Log, State, TempDir> for Builder {
             tasks.spawn(opened.writer);
         }
         let feed = Arc::new(Feed::new(progress(&opened.meta), [].into()));
-        let images = Images::new(Arc::clone(&opened.engine), opened.vault, tasks, opened.log.purged(), &opened.meta);
-        let state = State::new(opened.engine, images, feed, Synced::everything(), opened.meta);
+        let images = SnapshotBuilder::new(
+            Arc::clone(&opened.engine),
+            opened.snapshots,
+            tasks,
+            opened.log.purged(),
+            &opened.meta,
+        );
+        let state = StateMachine::new(opened.engine, images, feed, SyncWaiter::all_durable(), opened.meta);
         Ok((directory, opened.log, state))
     }
 }
 
 #[test]
-fn storage_in_memory_is_what_openraft_expects() {
+fn memory_storage_passes_openraft_suite() {
     run(false);
 }
 
 #[test]
-fn storage_on_disk_is_what_openraft_expects() {
+fn disk_storage_passes_openraft_suite() {
     run(true);
 }
 
@@ -68,7 +74,7 @@ fn run(disk: bool) {
     use openraft::type_config::TypeConfigExt;
     let writers = Arc::default();
     TypeConfig::run(Suite::test_all(Builder { disk, writers: Arc::clone(&writers) })).unwrap();
-    // A process that ends while a database is being closed does not end well.
+    // Exiting while a database is being closed can crash the process.
     for writer in std::mem::take(&mut *writers.lock().unwrap()) {
         writer.join().unwrap();
     }

@@ -1,16 +1,16 @@
-//! Links and disks that are slow, or become so: elections follow, and nobody starts anything anew.
+//! Adaptive timing tests: elections adjust to slow links and disks without a restart.
 
 use std::time::Duration;
 
-use quorate_proto::kv::{query::Read, txn::Txn};
+use quorate_proto::kv::{query::ReadConsistency, txn::Txn};
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{Cluster, Kind, document, key, until};
-use crate::{Timing, Trouble};
+use super::fixture::{Cluster, StorageKind, document, key, wait_until};
+use crate::{DiskFault, Timing};
 
-/// Three stores as daemons open them, of which the first has founded the cluster.
-async fn founded() -> Cluster {
-    let mut cluster = Cluster::empty(Kind::Memory);
+/// Starts three stores with the daemon's timing and bootstraps the cluster on the first.
+async fn bootstrapped() -> Cluster {
+    let mut cluster = Cluster::empty(StorageKind::Memory);
     cluster.timing = Timing::QUICK;
     for node in 1..=3 {
         cluster.start(node).await;
@@ -19,19 +19,19 @@ async fn founded() -> Cluster {
     cluster
 }
 
-/// Three voters beside each other.
-async fn near() -> Cluster {
-    let cluster = founded().await;
-    cluster.settle(3).await;
+/// Starts three voters without network latency.
+async fn low_latency_cluster() -> Cluster {
+    let cluster = bootstrapped().await;
+    cluster.converge_voters(3).await;
     cluster
 }
 
-fn move_apart(cluster: &Cluster, round_trip_millis: u64) {
-    (1..=3).for_each(|node| cluster.move_away(node, Duration::from_millis(round_trip_millis)));
+fn set_latency(cluster: &Cluster, round_trip_millis: u64) {
+    (1..=3).for_each(|node| cluster.set_round_trip(node, Duration::from_millis(round_trip_millis)));
 }
 
-fn slow_down(cluster: &Cluster, node: u64, sync_millis: u64) {
-    cluster.memory(node).set_trouble(Trouble { delay: Duration::from_millis(sync_millis), ..Trouble::default() });
+fn set_sync_delay(cluster: &Cluster, node: u64, sync_millis: u64) {
+    cluster.memory(node).set_fault(DiskFault { delay: Duration::from_millis(sync_millis), ..DiskFault::default() });
 }
 
 fn timings(cluster: &Cluster) -> [Timing; 3] {
@@ -42,76 +42,79 @@ fn terms(cluster: &Cluster) -> [u64; 3] {
     [1, 2, 3].map(|node| cluster.store(node).status().borrow().term)
 }
 
-/// Waits until a node takes a write and answers a read.
-async fn serves(cluster: &Cluster, node: u64) {
-    until("it writes and reads", || async {
+/// Waits until a node serves a write and a linearizable read.
+async fn wait_until_serving(cluster: &Cluster, node: u64) {
+    wait_until("the node serves writes and reads", || async {
         cluster.propose(node, Txn::new().put(key("web"), document("web"))).await.ok()?;
-        cluster.store(node).read(Read::Linearizable).await.ok()
+        cluster.store(node).read(ReadConsistency::Linearizable).await.ok()
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_join_from_farther_away_than_a_heartbeat_reaches_come_to_vote() {
+async fn high_latency_nodes_become_voters() {
     for round_trip_millis in [100, 250, 700] {
-        let cluster = founded().await;
-        move_apart(&cluster, round_trip_millis);
-        cluster.settle(3).await;
-        serves(&cluster, 3).await;
+        let cluster = bootstrapped().await;
+        set_latency(&cluster, round_trip_millis);
+        cluster.converge_voters(3).await;
+        wait_until_serving(&cluster, 3).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_whose_links_become_slow_goes_on_and_is_quick_again_when_they_are() {
-    let cluster = near().await;
+async fn cluster_adapts_to_slow_links_and_speeds_up_again() {
+    let cluster = low_latency_cluster().await;
     assert_eq!(timings(&cluster), [Timing::QUICK; 3]);
-    move_apart(&cluster, 300);
-    serves(&cluster, 2).await;
-    until("all are slow", || async { (timings(&cluster) == [Timing::EDGE; 3]).then_some(()) }).await;
+    set_latency(&cluster, 300);
+    wait_until_serving(&cluster, 2).await;
+    wait_until("all nodes use the slowest profile", || async {
+        (timings(&cluster) == [Timing::EDGE; 3]).then_some(())
+    })
+    .await;
 
     let lost = cluster.leader().await;
-    cluster.cut(lost);
-    serves(&cluster, lost % 3 + 1).await;
+    cluster.isolate(lost);
+    wait_until_serving(&cluster, lost % 3 + 1).await;
     cluster.heal();
-    serves(&cluster, lost).await;
+    wait_until_serving(&cluster, lost).await;
 
     let before = terms(&cluster);
-    move_apart(&cluster, 2);
+    set_latency(&cluster, 2);
     sleep(Duration::from_secs(6 * 60)).await;
     assert_eq!(timings(&cluster), [Timing::QUICK; 3]);
-    assert_eq!(terms(&cluster), before, "somebody stood for election on the way");
+    assert_eq!(terms(&cluster), before, "speeding up triggered an election");
     let (lost, began) = (cluster.leader().await, Instant::now());
-    cluster.cut(lost);
-    serves(&cluster, lost % 3 + 1).await;
+    cluster.isolate(lost);
+    wait_until_serving(&cluster, lost % 3 + 1).await;
     assert!(began.elapsed() < Timing::CAREFUL.election_max, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_whose_disks_take_longer_than_a_quick_election_elect_a_leader_after_all_were_off() {
-    let mut cluster = near().await;
+async fn slow_disks_elect_leader_after_cluster_restart() {
+    let mut cluster = low_latency_cluster().await;
     for node in 1..=3 {
         cluster.stop(node).await;
-        slow_down(&cluster, node, 600);
+        set_sync_delay(&cluster, node, 600);
     }
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    serves(&cluster, 1).await;
+    wait_until_serving(&cluster, 1).await;
     assert_eq!(cluster.store(cluster.leader().await).timing(), Timing::EDGE);
 
     sleep(Duration::from_secs(600)).await;
     let before = terms(&cluster);
     cluster.put(1, "after a quiet while").await;
     sleep(Duration::from_secs(30)).await;
-    assert_eq!(terms(&cluster), before, "what the disks take was forgotten");
+    assert_eq!(terms(&cluster), before, "the disk latency was forgotten while idle");
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_slow_disk_slows_nobody_down_until_it_is_needed_and_then_the_leader_stays() {
-    let cluster = near().await;
+async fn slow_disk_slows_timing_only_when_needed_for_quorum() {
+    let cluster = low_latency_cluster().await;
     let leader = cluster.leader().await;
     let (slow, quick) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    slow_down(&cluster, slow, 400);
+    set_sync_delay(&cluster, slow, 400);
     for _ in 0..30 {
         cluster.put(leader, "web").await;
         sleep(Duration::from_secs(1)).await;
@@ -119,8 +122,8 @@ async fn one_slow_disk_slows_nobody_down_until_it_is_needed_and_then_the_leader_
     assert_eq!(timings(&cluster), [Timing::QUICK; 3]);
 
     let before = terms(&cluster);
-    cluster.cut(quick);
-    until("both are slow", || async {
+    cluster.isolate(quick);
+    wait_until("both nodes use the slowest profile", || async {
         [leader, slow].iter().all(|node| cluster.store(*node).timing() == Timing::EDGE).then_some(())
     })
     .await;

@@ -1,4 +1,4 @@
-//! In which order a store writes: what a crash may leave of it must be something it can start from.
+//! Write ordering tests: a store must be able to start from any state that a crash can leave.
 
 use std::{fs, ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -17,39 +17,39 @@ use quorate_proto::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::fixture::{CLUSTER, Cluster, Kind, document, key, open_with};
+use super::fixture::{CLUSTER, Cluster, StorageKind, document, key, open_with};
 use crate::{
-    Config, Memory, Storage, Timing, Trouble,
+    Config, DiskFault, MemoryEngine, Storage, Timing,
     consensus::{
-        log_store::{Log, high_water_mark::Mark},
-        state_machine::{State, progress},
+        log_store::{LogStore, high_water_mark::HighWaterMark},
+        state_machine::{StateMachine, progress},
         type_config,
     },
-    integrity::fault::is_damage,
+    integrity::fault::is_corruption,
     mvcc::{self, Meta},
     record::{self, Body, Entry, LogId, Vote},
     snapshot::{
-        Header, Vault, Writer,
-        builder::{self, Image, Images, announce},
+        Header, SnapshotStore, SnapshotWriter,
+        builder::{self, LazySnapshot, SnapshotBuilder, snapshot_meta},
     },
     storage::{
         columns::{self, Column},
-        look,
+        with_view,
     },
-    store::{Sweep, open},
+    store::{CompactionCursor, open},
     watch::Feed,
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_state_never_gets_ahead_of_its_log_where_a_crash_could_show_it() {
-    let cluster = Cluster::of_three(Kind::Memory).await;
+async fn durable_state_is_never_ahead_of_log() {
+    let cluster = Cluster::three_nodes(StorageKind::Memory).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let disk = cluster.disk(follower);
-    disk.set_trouble(Trouble { delay: Duration::from_millis(300), ..Trouble::default() });
+    disk.set_fault(DiskFault { delay: Duration::from_millis(300), ..DiskFault::default() });
     let mut lagged = false;
     for number in 0..40 {
         cluster.put(leader, &format!("k{number}")).await;
-        let (applied, last) = look(&disk.crash_keeping(0, usize::MAX), |view| {
+        let (applied, last) = with_view(&disk.crash_keeping(0, usize::MAX), |view| {
             let mut last = 0;
             view.scan(Column::RaftLog, &[], None, &mut |key, _| {
                 last = columns::log_index(key).unwrap();
@@ -58,11 +58,11 @@ async fn a_state_never_gets_ahead_of_its_log_where_a_crash_could_show_it() {
             Ok((Meta::load(view)?.applied.unwrap().index, last))
         })
         .unwrap();
-        assert!(applied <= last, "entry {applied} is applied, and the log ends at {last}");
+        assert!(applied <= last, "entry {applied} is applied, but the log ends at {last}");
         let revision = |node| cluster.store(node).inner.feed.progress().borrow().revision;
         lagged |= revision(follower) < revision(leader);
     }
-    assert!(lagged, "the disk was not slow enough to prove anything");
+    assert!(lagged, "the disk was not slow enough to make the follower lag");
 }
 
 fn id(term: u64, index: u64) -> LogId {
@@ -70,11 +70,11 @@ fn id(term: u64, index: u64) -> LogId {
 }
 
 fn blank(term: u64, index: u64) -> type_config::Entry {
-    Entry { id: id(term, index), body: Body::Blank }.restore().unwrap()
+    Entry { id: id(term, index), body: Body::Blank }.into_openraft().unwrap()
 }
 
-/// Has a log take entries of a term, from one index on up to another, which is left out.
-async fn append(log: &mut Log, term: u64, indexes: std::ops::Range<u64>) {
+/// Appends blank entries of one term at the given indexes.
+async fn append(log: &mut LogStore, term: u64, indexes: std::ops::Range<u64>) {
     let entries: Vec<_> = indexes.map(|index| blank(term, index)).collect();
     log.append(entries, IOFlushed::noop()).await.unwrap();
 }
@@ -83,43 +83,44 @@ fn config() -> Config {
     Config::new(CLUSTER, NodeId(1), Timing::SIMULATED)
 }
 
-/// Log and state of a disk, without anybody who drives them.
-fn parts(disk: &Memory) -> (Log, State) {
+/// Opens the log and the state machine of a disk without starting Raft.
+fn parts(disk: &MemoryEngine) -> (LogStore, StateMachine) {
     let opened = open::open(&config(), Storage::Memory(disk.clone())).unwrap();
     let tasks = TaskTracker::new();
     tasks.spawn(opened.writer);
     let feed = Arc::new(Feed::new(progress(&opened.meta), [].into()));
-    let images = Images::new(Arc::clone(&opened.engine), opened.vault, tasks, opened.log.purged(), &opened.meta);
-    let state = State::new(opened.engine, images, feed, opened.log.synced(), opened.meta);
+    let images =
+        SnapshotBuilder::new(Arc::clone(&opened.engine), opened.snapshots, tasks, opened.log.purged(), &opened.meta);
+    let state = StateMachine::new(opened.engine, images, feed, opened.log.sync_waiter(), opened.meta);
     (opened.log, state)
 }
 
-/// A snapshot of all that was agreed on in term 2: four entries.
+/// Builds a snapshot of four entries committed in term 2.
 async fn snapshot() -> type_config::Snapshot {
-    let (mut log, mut state) = parts(&Memory::new());
+    let (mut log, mut state) = parts(&MemoryEngine::new());
     append(&mut log, 2, 0..4).await;
     state.apply(stream::iter((0..4).map(|index| Ok((blank(2, index), None))))).await.unwrap();
     state.get_snapshot_builder().await.build_snapshot().await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_crash_leaves_a_snapshot_beside_entries_that_were_cut_off_for_it() {
-    let (snapshot, disk) = (snapshot().await, Memory::new());
+async fn crash_never_leaves_snapshot_with_truncated_entries() {
+    let (snapshot, disk) = (snapshot().await, MemoryEngine::new());
     let (mut log, mut state) = parts(&disk);
-    // Of an older term, and more of them: nobody agreed on these.
+    // A longer, uncommitted log from an older term.
     append(&mut log, 1, 0..9).await;
-    log.synced().wait(8).await.unwrap();
+    log.sync_waiter().wait(8).await.unwrap();
     log.truncate_after(None).await.unwrap();
     state.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
-    let (left, _) = Log::open(Arc::new(disk.crash()), None).unwrap();
-    assert_eq!(left.found().last, None);
+    let (left, _) = LogStore::open(Arc::new(disk.crash()), None).unwrap();
+    assert_eq!(left.loaded_state().last, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_deleted_does_not_come_back_when_a_state_with_more_of_the_past_is_installed_during_a_sweep() {
-    let disk = Memory::new();
+async fn snapshot_during_compaction_does_not_revive_deleted_keys() {
+    let disk = MemoryEngine::new();
     let (mut log, mut state) = parts(&disk);
-    // More than two steps sweep.
+    // Write more than two steps of physical compaction can remove.
     let written = (0..600)
         .map(|request| Command::Apply { request: RequestId(request), txn: Txn::new().put(key("a"), document("a")) });
     let last = Revision(601);
@@ -131,115 +132,118 @@ async fn what_was_deleted_does_not_come_back_when_a_state_with_more_of_the_past_
         .zip(commands)
         .map(|(index, command)| {
             let body = Body::Command(record::encode(&command).unwrap());
-            Entry { id: id(1, index), body }.restore().unwrap()
+            Entry { id: id(1, index), body }.into_openraft().unwrap()
         })
         .collect();
     log.append(entries.clone(), IOFlushed::noop()).await.unwrap();
     state.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
     let mut images = state.get_snapshot_builder().await;
     let sent = images.build_snapshot().await.unwrap();
-    let file = Image::Written(sent.snapshot.file().await.unwrap());
+    let file = LazySnapshot::Written(sent.snapshot.file().await.unwrap());
 
-    let mut sweep = Sweep::default();
+    let mut cursor = CompactionCursor::default();
     for _ in 0..2 {
-        assert!(sweep.step(&disk, &images).await.unwrap(), "it is over before the state comes");
+        assert!(cursor.step(&disk, &images).await.unwrap(), "compaction finished before the snapshot was installed");
     }
     state.install_snapshot(&sent.meta, file).await.unwrap();
-    while sweep.step(&disk, &images).await.unwrap() {
+    while cursor.step(&disk, &images).await.unwrap() {
         let past = Query::new(KeyRange::all()).at(last);
-        assert_eq!(look(&disk, |view| mvcc::query(view, &past)).unwrap().unwrap().rows, []);
+        assert_eq!(with_view(&disk, |view| mvcc::query(view, &past)).unwrap().unwrap().rows, []);
     }
-    let left = look(&disk, |view| builder::size(view, &[Column::History, Column::Revisions], u64::MAX)).unwrap();
-    assert_eq!(left, 0, "something of it stays");
+    let left =
+        with_view(&disk, |view| builder::estimate_size(view, &[Column::History, Column::Revisions], u64::MAX)).unwrap();
+    assert_eq!(left, 0, "compacted rows remain");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_was_killed_right_after_it_was_sent_the_state_knows_how_many_keys_there_are() {
-    let (mut log, mut state) = parts(&Memory::new());
+async fn key_count_is_restored_after_crash_following_snapshot() {
+    let (mut log, mut state) = parts(&MemoryEngine::new());
     let entry = |index: u64| {
         let txn = Txn::new().put(key(&(index % 3).to_string()), document("a"));
         let command = record::encode(&Command::Apply { request: RequestId(index.into()), txn }).unwrap();
-        Entry { id: id(1, index), body: Body::Command(command) }.restore().unwrap()
+        Entry { id: id(1, index), body: Body::Command(command) }.into_openraft().unwrap()
     };
     let entries: Vec<_> = (0..5).map(entry).collect();
     log.append(entries.clone(), IOFlushed::noop()).await.unwrap();
     state.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
     let sent = state.get_snapshot_builder().await.build_snapshot().await.unwrap();
 
-    let disk = Memory::new();
+    let disk = MemoryEngine::new();
     let (_log, mut state) = parts(&disk);
     state.install_snapshot(&sent.meta, sent.snapshot).await.unwrap();
-    let said = look(&disk, |view| Ok(Meta::load(view)?.keys)).unwrap();
-    assert_eq!(said, None, "a Raft snapshot is as older versions write it and read it");
+    let stored_count = with_view(&disk, |view| Ok(Meta::load(view)?.keys)).unwrap();
+    assert_eq!(stored_count, None, "snapshots omit the key count for compatibility with older versions");
     let opened = open::open(&config(), Storage::Memory(disk.crash())).unwrap();
     assert_eq!(opened.meta.keys, Some(3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_goes_bad_while_it_is_installed_is_no_damage_of_the_state_that_was_there() {
+async fn corrupt_incoming_snapshot_is_not_store_corruption() {
     let directory = tempfile::tempdir().unwrap();
-    let vault = Vault::disk(directory.path().to_owned());
+    let snapshots = SnapshotStore::disk(directory.path().to_owned());
     let Meta { membership, .. } = Meta::default();
     let header = Header { last: Some(id(2, 3)), membership, meta: Meta::default().rows().unwrap() };
-    let mut writer = Writer::new(vault.draft().unwrap(), &header).unwrap();
+    let mut writer = SnapshotWriter::new(snapshots.begin().unwrap(), &header).unwrap();
     for row in 0..9 {
-        writer.row(Column::History, &[row], &[row; 100_000]).unwrap();
+        writer.write_row(Column::History, &[row], &[row; 100_000]).unwrap();
     }
-    let kept = vault.keep(writer.finish().unwrap()).unwrap();
+    let file = snapshots.save(writer.finish().unwrap()).unwrap();
     let path = directory.path().join("current");
     let mut bytes = fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&path, bytes).unwrap();
-    let (_log, mut state) = parts(&Memory::new());
-    let error = state.install_snapshot(&announce(&header).unwrap(), Image::Written(kept)).await.unwrap_err();
-    assert!(!is_damage(&error), "this node would give up its state: {error}");
+    let (_log, mut state) = parts(&MemoryEngine::new());
+    let error =
+        state.install_snapshot(&snapshot_meta(&header).unwrap(), LazySnapshot::Written(file)).await.unwrap_err();
+    assert!(!is_corruption(&error), "this node would discard its intact state: {error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_starts_although_it_was_killed_between_receiving_a_snapshot_and_cutting_its_log() {
-    let (snapshot, disk) = (snapshot().await, Memory::new());
+async fn store_starts_after_crash_between_snapshot_and_truncation() {
+    let (snapshot, disk) = (snapshot().await, MemoryEngine::new());
     let (mut log, state) = parts(&disk);
     log.save_vote(&Vote { term: 1, node: NodeId(1), committed: false }.into()).await.unwrap();
     append(&mut log, 1, 0..9).await;
-    log.synced().wait(8).await.unwrap();
+    log.sync_waiter().wait(8).await.unwrap();
     drop((log, state));
-    disk.keep(Some(snapshot.snapshot.file().await.unwrap()));
+    disk.set_snapshot(Some(snapshot.snapshot.file().await.unwrap()));
     let store = open_with(config(), Storage::Memory(disk)).await.unwrap();
     store.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entry_is_not_taken_for_written_because_a_newer_one_was_in_its_place() {
-    let (mut log, writer) = Log::open(Arc::new(Memory::new()), None).unwrap();
+async fn replaced_entry_is_not_considered_synced() {
+    let (mut log, writer) = LogStore::open(Arc::new(MemoryEngine::new()), None).unwrap();
     TaskTracker::new().spawn(writer);
-    let mut written = log.synced();
+    let mut written = log.sync_waiter();
     append(&mut log, 1, 0..5).await;
     append(&mut log, 2, 5..10).await;
     written.wait(9).await.unwrap();
-    // Nobody agreed on those of term 2: another leader has longer had others there.
+    // The entries of term 2 were never committed. Another leader has a longer log with different
+    // entries there.
     log.truncate_after(Some(id(1, 4).into())).await.unwrap();
     append(&mut log, 1, 5..20).await;
-    assert!(written.wait(7).now_or_never().is_none(), "the writer has not even heard of it");
+    assert!(written.wait(7).now_or_never().is_none(), "the writer has not received the entry yet");
     written.wait(7).await.unwrap();
     written.wait(19).await.unwrap();
     assert!(written.wait(20).now_or_never().is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_a_snapshot_took_the_place_of_has_not_lost_its_newer_entries() {
-    let (directory, memory) = (tempfile::tempdir().unwrap(), Memory::new());
+async fn purge_by_older_term_snapshot_is_not_data_loss() {
+    let (directory, memory) = (tempfile::tempdir().unwrap(), MemoryEngine::new());
     let path = directory.path().join("mark");
-    let mark = Mark::create(&path, CLUSTER, NodeId(1)).unwrap();
-    let (mut log, writer) = Log::open(Arc::new(memory.clone()), Some(mark)).unwrap();
+    let mark = HighWaterMark::create(&path, CLUSTER, NodeId(1)).unwrap();
+    let (mut log, writer) = LogStore::open(Arc::new(memory.clone()), Some(mark)).unwrap();
     TaskTracker::new().spawn(writer);
     append(&mut log, 4, 0..10).await;
     let vote = |term| type_config::Vote::from(Vote { term, node: NodeId(1), committed: false });
     log.save_vote(&vote(5)).await.unwrap();
-    assert_eq!(Mark::open(&path).unwrap().level().last, Some(id(4, 9)));
-    // What the others agreed on was written in an older term, and is more.
+    assert_eq!(HighWaterMark::open(&path).unwrap().contents().last, Some(id(4, 9)));
+    // The committed log is longer but ends in an older term.
     log.purge(id(3, 100).into()).await.unwrap();
     log.save_vote(&vote(6)).await.unwrap();
-    let mark = Mark::open(&path).unwrap();
-    let (left, _) = Log::open(Arc::new(memory), None).unwrap();
-    assert_eq!((mark.level().last, left.found().last), (Some(id(3, 100)), Some(id(3, 100))));
+    let mark = HighWaterMark::open(&path).unwrap();
+    let (left, _) = LogStore::open(Arc::new(memory), None).unwrap();
+    assert_eq!((mark.contents().last, left.loaded_state().last), (Some(id(3, 100)), Some(id(3, 100))));
 }

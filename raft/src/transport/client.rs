@@ -1,9 +1,10 @@
-//! The client side of agreement: what openraft sends, carried by the [`Network`].
+//! Raft RPC client: implements openraft's network traits over [`Network`].
 //!
-//! Entries go through a long-lived pipe, many under way at once. Heartbeats and votes are short calls of their own, so that no backlog
-//! delays them. openraft waits for acknowledgements without limit, so a pipe that stops moving is given up here.
+//! Log entries are pipelined through a long-lived pipe. Heartbeats and votes use separate short
+//! calls, so a replication backlog cannot delay them. openraft waits indefinitely for
+//! acknowledgements, so this module times out stalled pipes.
 //!
-//! Invariant: what the transport did not deliver is an error, never a grant.
+//! Invariant: a delivery failure is always reported as an error, never as a grant.
 
 use std::{
     io,
@@ -38,263 +39,291 @@ use tokio::{
 
 use crate::{
     consensus::{
-        log_store::Committed,
-        sync_latency::{Delays, Outstanding, STALLED},
+        log_store::CommittedReader,
+        sync_latency::{InFlightTracker, PeerLatencies, STALL_THRESHOLD},
         type_config::{self, LogId, Runtime, Snapshot, TypeConfig},
     },
-    integrity::ack_history::{Promise, Promises},
+    integrity::ack_history::{AckHistory, AckedState},
     record,
-    snapshot::{SnapshotFile, builder::Image, log_retention::Sending},
-    storage::disk_space::Rooms,
+    snapshot::{SnapshotFile, builder::LazySnapshot, log_retention::SnapshotTransfers},
+    storage::disk_space::PeerDiskSpace,
     testing::mutants::{self, Mutant},
     transport::{
-        Network, NetworkError, Pipe, Urgency,
-        rpc::{self, Answer, Append, Appended, Ballot, Refused, Request, SnapshotId},
+        MessagePriority, Network, NetworkError, Pipe,
+        rpc::{self, AppendRequest, AppendResult, Ballot, RpcRejection, RpcRequest, RpcResponse, SnapshotId},
     },
 };
 
 type RpcError = RPCError<TypeConfig>;
 
-/// A block of a snapshot that is not acknowledged for so long ends the transfer; the next one resumes it.
-const BLOCK_DEADLINE: Duration = Duration::from_secs(10);
+/// Timeout for the acknowledgement of one snapshot block. It aborts the transfer, and the next
+/// transfer resumes it.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Installing may take longer than this: then it is asked for again, and nothing is sent twice.
-const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
+/// Timeout for installing a snapshot. If installation takes longer, the request is repeated without
+/// resending any blocks.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// For so long it is not told what is committed, in case that entries follow. A message costs both sides nearly the same whatever is in it, and takes
-/// that from whoever writes next.
-const HELD: Duration = Duration::from_millis(1);
+/// Delay before a commit-only message is sent, in case entries follow that can carry the commit
+/// index. A message costs both sides about the same regardless of its size, and that cost delays
+/// the next write.
+const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(1);
 
-/// For so long entries gather for a node without which the majority is quicker. While writes follow each other closely, whoever reads or watches there
-/// is so much later; and when the quicker one falters, one write is.
-const REST: Duration = Duration::from_millis(4);
+/// Time for which entries are batched for a follower that is not needed for quorum. Under sustained
+/// writes, reads and watches on that follower lag by this much. If the faster follower stalls, one
+/// write is delayed by this much.
+const BATCH_DELAY: Duration = Duration::from_millis(4);
 
-/// A message with so many entries is worth what it costs: the next ones gather only for as long as [`HELD`].
-const MANY: usize = 32;
+/// Number of entries that amortises the cost of a message. After such a batch, the next waits only
+/// for [`COMMIT_NOTIFY_DELAY`].
+const LARGE_BATCH: usize = 32;
 
-/// Makes clients.
-pub(crate) struct Peers {
+/// Factory for per-peer RPC clients.
+pub(crate) struct PeerClientFactory {
     pub(crate) node: NodeId,
     pub(crate) network: Arc<dyn Network>,
-    /// Is told how long acknowledgements take.
-    pub(crate) delays: Arc<Delays>,
-    /// Is told what others vote and acknowledge.
-    pub(crate) promises: Arc<Promises>,
-    /// Is told how much room their disks have.
-    pub(crate) rooms: Arc<Rooms>,
-    /// Is told when one is sent the state.
-    pub(crate) sending: Arc<Sending>,
-    /// Is asked whether the majority has done without an acknowledgement.
-    pub(crate) committed: Committed,
+    /// Records acknowledgement latencies.
+    pub(crate) delays: Arc<PeerLatencies>,
+    /// Records the votes and acknowledgements of peers.
+    pub(crate) ack_history: Arc<AckHistory>,
+    /// Records the free disk space of peers.
+    pub(crate) peer_space: Arc<PeerDiskSpace>,
+    /// Tracks snapshot transfers in flight.
+    pub(crate) transfers: Arc<SnapshotTransfers>,
+    /// Returns the committed log ID, which shows whether a quorum was reached without a given
+    /// acknowledgement.
+    pub(crate) committed: CommittedReader,
 }
 
-/// Sends to one node.
-pub(crate) struct Peer {
+/// RPC client for one peer.
+pub(crate) struct PeerClient {
     node: NodeId,
     target: NodeId,
     network: Arc<dyn Network>,
-    delays: Arc<Delays>,
-    promises: Arc<Promises>,
-    rooms: Arc<Rooms>,
-    sending: Arc<Sending>,
-    committed: Committed,
-    /// Whether it sends heartbeats only.
-    heartbeats: bool,
+    delays: Arc<PeerLatencies>,
+    ack_history: Arc<AckHistory>,
+    peer_space: Arc<PeerDiskSpace>,
+    transfers: Arc<SnapshotTransfers>,
+    committed: CommittedReader,
+    /// Whether this client sends only heartbeats.
+    heartbeats_only: bool,
 }
 
-impl Peers {
-    fn peer(&self, target: NodeId, heartbeats: bool) -> Peer {
+impl PeerClientFactory {
+    fn client(&self, target: NodeId, heartbeats_only: bool) -> PeerClient {
         let (network, delays) = (Arc::clone(&self.network), Arc::clone(&self.delays));
-        let (promises, rooms) = (Arc::clone(&self.promises), Arc::clone(&self.rooms));
-        let (sending, committed) = (Arc::clone(&self.sending), Arc::clone(&self.committed));
-        Peer { node: self.node, target, network, delays, promises, rooms, sending, committed, heartbeats }
+        let (ack_history, peer_space) = (Arc::clone(&self.ack_history), Arc::clone(&self.peer_space));
+        let (transfers, committed) = (Arc::clone(&self.transfers), Arc::clone(&self.committed));
+        PeerClient {
+            node: self.node,
+            target,
+            network,
+            delays,
+            ack_history,
+            peer_space,
+            transfers,
+            committed,
+            heartbeats_only,
+        }
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Peers {
-    type Network = Peer;
+impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> Peer {
-        self.peer(target, false)
+    async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> PeerClient {
+        self.client(target, false)
     }
 
-    async fn new_heartbeat_client(&mut self, target: NodeId, _: &EmptyNode) -> Peer {
-        self.peer(target, true)
+    async fn new_heartbeat_client(&mut self, target: NodeId, _: &EmptyNode) -> PeerClient {
+        self.client(target, true)
     }
 }
 
-impl Peer {
-    /// Asks for something; a refusal is an error.
+impl PeerClient {
+    /// Sends a request and converts a rejection into an error.
     async fn call(
         &self,
-        request: &Request,
-        urgency: Urgency,
+        request: &RpcRequest,
+        urgency: MessagePriority,
         kind: RPCTypes,
         deadline: Duration,
-    ) -> Result<Answer, RpcError> {
-        match self.ask(request, urgency, kind, deadline).await? {
-            Answer::Refused(refused) => Err(refusal(&refused)),
-            answer => Ok(answer),
+    ) -> Result<RpcResponse, RpcError> {
+        match self.call_raw(request, urgency, kind, deadline).await? {
+            RpcResponse::Rejected(refused) => Err(rejection_error(&refused)),
+            response => Ok(response),
         }
     }
 
-    async fn ask(
+    async fn call_raw(
         &self,
-        request: &Request,
-        urgency: Urgency,
+        request: &RpcRequest,
+        urgency: MessagePriority,
         kind: RPCTypes,
         deadline: Duration,
-    ) -> Result<Answer, RpcError> {
-        let request = rpc::encode(request).map_err(|error| failed(&error))?;
-        let answer = self.network.call(self.target, request, urgency, deadline).await;
-        let answer = answer.map_err(|error| self.network_error(&error, kind, deadline))?;
-        rpc::decode(&answer).map_err(|error| failed(&error))
+    ) -> Result<RpcResponse, RpcError> {
+        let request = rpc::encode(request).map_err(|error| transport_error(&error))?;
+        let response = self.network.call(self.target, request, urgency, deadline).await;
+        let response = response.map_err(|error| self.network_error(&error, kind, deadline))?;
+        rpc::decode(&response).map_err(|error| transport_error(&error))
     }
 
-    /// Sends a heartbeat, and learns how much room the other node's disk has.
-    async fn beat(&self, append: Append, deadline: Duration) -> Result<Answer, RpcError> {
-        let beat = Request::Beat(append.clone());
-        match self.ask(&beat, Urgency::Urgent, RPCTypes::AppendEntries, deadline).await? {
-            Answer::Beat { appended, room } => {
-                self.rooms.note(self.target, room);
-                Ok(Answer::Appended(appended))
+    /// Sends a heartbeat and records the free disk space that the peer reports.
+    async fn send_heartbeat(&self, append: AppendRequest, deadline: Duration) -> Result<RpcResponse, RpcError> {
+        let beat = RpcRequest::Heartbeat(append.clone());
+        match self.call_raw(&beat, MessagePriority::Urgent, RPCTypes::AppendEntries, deadline).await? {
+            RpcResponse::Heartbeat { appended, disk_space } => {
+                self.peer_space.record(self.target, disk_space);
+                Ok(RpcResponse::Appended(appended))
             }
-            // An older version does not say it.
-            Answer::Refused(Refused::Malformed(_)) => {
-                self.call(&Request::Append(append), Urgency::Urgent, RPCTypes::AppendEntries, deadline).await
+            // Older versions do not support this request.
+            RpcResponse::Rejected(RpcRejection::Malformed(_)) => {
+                self.call(&RpcRequest::Append(append), MessagePriority::Urgent, RPCTypes::AppendEntries, deadline).await
             }
-            Answer::Refused(refused) => Err(refusal(&refused)),
-            answer => Ok(answer),
+            RpcResponse::Rejected(refused) => Err(rejection_error(&refused)),
+            response => Ok(response),
         }
     }
 
     fn network_error(&self, error: &NetworkError, action: RPCTypes, timeout: Duration) -> RpcError {
         match error {
             NetworkError::Unreachable(_) => RPCError::Unreachable(errors::Unreachable::new(error)),
-            NetworkError::Failed(_) => failed(error),
+            NetworkError::Failed(_) => transport_error(error),
             NetworkError::TimedOut => {
                 RPCError::Timeout(errors::Timeout { action, id: self.node, target: self.target, timeout })
             }
         }
     }
 
-    /// The other node has acknowledged all up to an entry, and so the vote of whoever sent it.
-    fn promised(&self, vote: type_config::Vote, upto: Option<record::LogId>) {
-        self.promises.note(self.target, Promise::new(Some(vote.into()), upto));
+    /// Records that the peer has acknowledged all entries through `upto`, and therefore the
+    /// sender's vote.
+    fn record_ack(&self, vote: type_config::Vote, upto: Option<record::LogId>) {
+        self.ack_history.record(self.target, AckedState::new(Some(vote.into()), upto));
     }
 
-    async fn ballot(&self, request: &Request, option: &RPCOption) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        match self.call(request, Urgency::Urgent, RPCTypes::Vote, Runtime::stretched(option.soft_ttl())).await? {
-            Answer::Voted { vote, granted, last } => {
+    async fn request_vote(
+        &self,
+        request: &RpcRequest,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        match self.call(request, MessagePriority::Urgent, RPCTypes::Vote, Runtime::scaled(option.soft_ttl())).await? {
+            RpcResponse::Voted { vote, granted, last } => {
                 Ok(VoteResponse::new(type_config::Vote::from(vote), last.map(LogId::from), granted))
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
-    async fn send_snapshot(&self, vote: type_config::Vote, image: Image) -> Result<type_config::Vote, RpcError> {
-        // No file is written for a node that would not take it, nor for one that is not there. What that is asked makes no difference.
-        if let Some(free) = self.rooms.of(self.target).short() {
-            return Err(refusal(&Refused::Full(free)));
+    async fn send_snapshot(&self, vote: type_config::Vote, image: LazySnapshot) -> Result<type_config::Vote, RpcError> {
+        // Do not write a snapshot file for a peer that is out of disk space or unreachable. Any
+        // request works as the reachability probe.
+        if let Some(free) = self.peer_space.get(self.target).shortage() {
+            return Err(rejection_error(&RpcRejection::DiskFull(free)));
         }
-        let there = Request::Promises(self.promises.all());
-        let answer = self.ask(&there, Urgency::Urgent, RPCTypes::InstallSnapshot, BLOCK_DEADLINE).await?;
-        if let Answer::Refused(stopped @ Refused::Stopped) = answer {
-            return Err(refusal(&stopped));
+        let probe = RpcRequest::AckHistory(self.ack_history.all());
+        let response = self.call_raw(&probe, MessagePriority::Urgent, RPCTypes::InstallSnapshot, BLOCK_TIMEOUT).await?;
+        if let RpcResponse::Rejected(stopped @ RpcRejection::Stopped) = response {
+            return Err(rejection_error(&stopped));
         }
-        let mut transfer = self.sending.begin();
-        // Where it cannot be written now, it cannot be in a moment.
-        let later = |error: io::Error| -> RpcError { RPCError::Unreachable(errors::Unreachable::new(&error)) };
-        let file = image.file().await.map_err(later)?;
-        let id = identify(&file).map_err(|error| failed(&error))?;
-        transfer.is_of(id.blocks);
-        let send = async |request: Request, deadline: Duration| {
-            self.call(&request, Urgency::Bulk, RPCTypes::InstallSnapshot, deadline).await
+        let mut transfer = self.transfers.begin();
+        // If the file cannot be written now, an immediate retry would fail too, so back off.
+        let back_off = |error: io::Error| -> RpcError { RPCError::Unreachable(errors::Unreachable::new(&error)) };
+        let file = image.file().await.map_err(back_off)?;
+        let id = snapshot_id(&file).map_err(|error| transport_error(&error))?;
+        transfer.set_size(id.blocks);
+        let send = async |request: RpcRequest, deadline: Duration| {
+            self.call(&request, MessagePriority::Bulk, RPCTypes::InstallSnapshot, deadline).await
         };
-        let mut answer = send(Request::Snapshot(id.clone()), BLOCK_DEADLINE).await?;
+        let mut response = send(RpcRequest::Snapshot(id.clone()), BLOCK_TIMEOUT).await?;
         loop {
-            match answer {
-                Answer::Have(index) if index < id.blocks => {
+            match response {
+                RpcResponse::BlocksReceived(index) if index < id.blocks => {
                     transfer.arrived = index > 0;
-                    let bytes = file.block(index).map_err(|error| failed(&error))?;
-                    let block = Request::Block { snapshot: id.clone(), index, crc: crc32fast::hash(&bytes), bytes };
-                    answer = send(block, BLOCK_DEADLINE).await?;
+                    let bytes = file.block(index).map_err(|error| transport_error(&error))?;
+                    let block = RpcRequest::Block { snapshot: id.clone(), index, crc: crc32fast::hash(&bytes), bytes };
+                    response = send(block, BLOCK_TIMEOUT).await?;
                 }
-                Answer::Have(_) => {
+                RpcResponse::BlocksReceived(_) => {
                     transfer.arrived = true;
-                    let install = Request::Install { snapshot: id.clone(), vote: vote.into() };
-                    answer = send(install, INSTALL_DEADLINE).await?;
+                    let install = RpcRequest::Install { snapshot: id.clone(), vote: vote.into() };
+                    response = send(install, INSTALL_TIMEOUT).await?;
                 }
-                Answer::Installed(vote) => {
+                RpcResponse::Installed(vote) => {
                     transfer.arrived = true;
                     return Ok(vote.into());
                 }
-                other => return Err(unexpected(&other)),
+                other => return Err(unexpected_response(&other)),
             }
         }
     }
 
-    /// Sends requests through a pipe, and yields what comes back. Opens it only for the first request: openraft's back-off waits inside
-    /// `input`, and whoever opens before asking would spin against a peer that is gone.
-    async fn pipe<'s, S>(&'s self, mut input: S, patience: Duration) -> Result<Answers<'s>, RpcError>
+    /// Sends requests through a pipe and yields the responses.
+    ///
+    /// The pipe is opened only when the first request arrives. openraft's backoff waits inside
+    /// `input`, so opening earlier would busy-loop against an unreachable peer.
+    async fn replicate<'s, S>(&'s self, mut input: S, open_timeout: Duration) -> Result<AppendResults<'s>, RpcError>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let failed_pipe = move |error: NetworkError| self.network_error(&error, RPCTypes::AppendEntries, patience);
+        let failed_pipe = move |error: NetworkError| self.network_error(&error, RPCTypes::AppendEntries, open_timeout);
         let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty())) };
         let vote = first.vote;
-        let opened = timeout(patience, self.network.open(self.target)).await;
+        let opened = timeout(open_timeout, self.network.open(self.target)).await;
         let Pipe { mut send, receive } = opened.unwrap_or(Err(NetworkError::TimedOut)).map_err(failed_pipe)?;
-        // A pipe on which nothing is acknowledged for so long though something is due is given up.
-        let outstanding = Arc::new(Outstanding::new(STALLED));
+        // Abandon the pipe if a request stays unacknowledged for this long.
+        let outstanding = Arc::new(InFlightTracker::new(STALL_THRESHOLD));
         let sent = Arc::clone(&outstanding);
         let all_sent = Arc::new(AtomicBool::new(false));
         let ended = Arc::clone(&all_sent);
-        // The index of the first entry that is not acknowledged.
-        let lacking = Arc::new(AtomicU64::new(0));
-        let lacks = Arc::clone(&lacking);
-        // Ends a rest: the node has acknowledged what is not committed yet. Another was slower, and will rest; if both did, writers would wait.
+        // Index of the first unacknowledged entry.
+        let first_unacked = Arc::new(AtomicU64::new(0));
+        let first_unacked_reader = Arc::clone(&first_unacked);
+        // Ends the batching delay when this follower acknowledges an uncommitted entry. Another
+        // follower was slower and will batch instead. If both batched, writes would be delayed.
         let needed = Arc::new(Notify::new());
         let is_needed = Arc::clone(&needed);
         let sending = async move {
             let mut requests = stream::once(std::future::ready(first)).chain(input).fuse();
-            let (mut next, mut held) = (requests.next().await, None);
+            let (mut next, mut delayed_until) = (requests.next().await, None);
             while let Some(request) = next {
-                let append = append(&request);
-                if !append.is_whole() {
-                    // openraft reads the log while it cuts it. What is gone is sent as a snapshot when it begins anew.
-                    return Err(failed_pipe(NetworkError::Failed("the log was cut while it was read".to_owned())));
+                let append = to_wire_append(&request);
+                if !append.is_contiguous() {
+                    // openraft may read the log while purging it. It sends a snapshot for the
+                    // missing entries when replication restarts.
+                    return Err(failed_pipe(NetworkError::Failed("the log was truncated during a read".to_owned())));
                 }
-                let spare = is_spare(&append, lacks.load(Ordering::Relaxed));
+                let outside_quorum = is_outside_quorum(&append, first_unacked_reader.load(Ordering::Relaxed));
                 if append.entries.is_empty() {
-                    // It tells only what is committed, and so does whatever follows it.
-                    let until = *held.get_or_insert_with(|| Instant::now() + HELD);
-                    if spare {
+                    // This request carries only the commit index, which any later request carries
+                    // too.
+                    let until = *delayed_until.get_or_insert_with(|| Instant::now() + COMMIT_NOTIFY_DELAY);
+                    if outside_quorum {
                         sleep_until(until).await;
                     }
-                    if let Ok(Some(later)) = timeout_at(until, requests.next()).await {
-                        next = Some(later);
+                    if let Ok(Some(back_off)) = timeout_at(until, requests.next()).await {
+                        next = Some(back_off);
                         continue;
                     }
                 }
-                held = None;
-                let frame = rpc::encode(&append).map_err(|error| failed(&error))?;
+                delayed_until = None;
+                let frame = rpc::encode(&append).map_err(|error| transport_error(&error))?;
                 sent.send();
                 send.send(frame).await.map_err(failed_pipe)?;
-                if spare && !append.entries.is_empty() {
-                    // openraft puts all that is written meanwhile into the next request.
-                    let rest = if append.entries.len() < MANY { REST } else { HELD };
-                    let until = Instant::now() + rest;
-                    held = timeout_at(until, is_needed.notified()).await.is_err().then_some(until);
+                if outside_quorum && !append.entries.is_empty() {
+                    // openraft batches all entries written in the meantime into the next request.
+                    let delay = if append.entries.len() < LARGE_BATCH { BATCH_DELAY } else { COMMIT_NOTIFY_DELAY };
+                    let until = Instant::now() + delay;
+                    delayed_until = timeout_at(until, is_needed.notified()).await.is_err().then_some(until);
                 }
                 next = requests.next().await;
             }
             ended.store(true, Ordering::Relaxed);
             send.close().await.map_err(failed_pipe)
         };
-        // Sending yields nothing but its failure; what arrives is what counts.
+        // The sending half yields only its error. Results come from the receiving half.
         let sending = stream::once(sending).filter_map(|sent| std::future::ready(sent.err().map(Err)));
-        // One wait for all answers: with another for each, whatever is sent would wake this task once more, and begin a timer.
+        // Share one timeout future between all responses. One per response would cost an extra
+        // wakeup and a timer for each request.
         let waits = Arc::clone(&outstanding);
         let overdue = Box::pin(async move { waits.overdue().await });
         let receiving = stream::unfold(Some((receive, outstanding, all_sent, overdue)), move |pipe| async move {
@@ -307,22 +336,22 @@ impl Peer {
                 Some(Ok(frame)) => frame,
                 Some(Err(error)) => return Some((Err(failed_pipe(error)), None)),
                 None if all_sent.load(Ordering::Relaxed) => return None,
-                // What is sent from now on would be taken by nobody, and nobody would say so.
+                // Further requests would be dropped without an error.
                 None => {
-                    let error = NetworkError::Failed("the peer has ended the pipe".to_owned());
+                    let error = NetworkError::Failed("the peer closed the replication stream".to_owned());
                     return Some((Err(failed_pipe(error)), None));
                 }
             };
             if let Some(took) = outstanding.acknowledge() {
-                self.delays.note(self.target, took);
+                self.delays.record(self.target, took);
             }
-            Some((acknowledged(&frame), Some((receive, outstanding, all_sent, overdue))))
+            Some((decode_ack(&frame), Some((receive, outstanding, all_sent, overdue))))
         });
         let receiving = receiving.inspect(move |acknowledged| {
             if let Ok(Ok(upto)) = acknowledged {
                 let upto = upto.map(record::LogId::from);
-                self.promised(vote, upto);
-                lacking.store(upto.map_or(0, |id| id.index + 1), Ordering::Relaxed);
+                self.record_ack(vote, upto);
+                first_unacked.store(upto.map_or(0, |id| id.index + 1), Ordering::Relaxed);
                 if upto > (self.committed)() {
                     needed.notify_waiters();
                 }
@@ -332,44 +361,50 @@ impl Peer {
     }
 }
 
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
+type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
 
-impl RaftNetworkV2<TypeConfig> for Peer {
-    type SnapshotData = Image;
+impl RaftNetworkV2<TypeConfig> for PeerClient {
+    type SnapshotData = LazySnapshot;
 
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let append = append(&request);
+        let append = to_wire_append(&request);
         let last = append.last();
-        // Entries go through the pipe: what comes here has none.
-        let answer = self.beat(append, Runtime::stretched(option.hard_ttl())).await?;
-        if let Answer::Appended(Appended::Upto(upto)) = &answer {
-            self.promised(request.vote, *upto);
+        // Requests on this path carry no entries. Entries go through the pipe.
+        let response = self.send_heartbeat(append, Runtime::scaled(option.hard_ttl())).await?;
+        if let RpcResponse::Appended(AppendResult::Upto(upto)) = &response {
+            self.record_ack(request.vote, *upto);
         }
-        match answer {
-            Answer::Appended(Appended::Upto(upto)) if upto == last => Ok(AppendEntriesResponse::Success),
-            Answer::Appended(Appended::Upto(upto)) => Ok(AppendEntriesResponse::PartialSuccess(upto.map(LogId::from))),
-            Answer::Appended(Appended::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
-            Answer::Appended(Appended::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
-            other => Err(unexpected(&other)),
+        match response {
+            RpcResponse::Appended(AppendResult::Upto(upto)) if upto == last => Ok(AppendEntriesResponse::Success),
+            RpcResponse::Appended(AppendResult::Upto(upto)) => {
+                Ok(AppendEntriesResponse::PartialSuccess(upto.map(LogId::from)))
+            }
+            RpcResponse::Appended(AppendResult::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
+            RpcResponse::Appended(AppendResult::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
+            other => Err(unexpected_response(&other)),
         }
     }
 
-    fn stream_append<'s, S>(&'s mut self, input: S, option: RPCOption) -> BoxFuture<'s, Result<Answers<'s>, RpcError>>
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        if self.heartbeats {
+        if self.heartbeats_only {
             return stream_append_sequential(self, input, option);
         }
-        let answers = stream::once(async move {
-            let answers = self.pipe(input, Runtime::stretched(option.soft_ttl())).await;
-            answers.unwrap_or_else(|error| Box::pin(stream::once(std::future::ready(Err(error)))))
+        let responses = stream::once(async move {
+            let responses = self.replicate(input, Runtime::scaled(option.soft_ttl())).await;
+            responses.unwrap_or_else(|error| Box::pin(stream::once(std::future::ready(Err(error)))))
         });
-        Box::pin(std::future::ready(Ok(Box::pin(answers.flatten()) as Answers<'s>)))
+        Box::pin(std::future::ready(Ok(Box::pin(responses.flatten()) as AppendResults<'s>)))
     }
 
     async fn vote(
@@ -377,9 +412,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let voted = self.ballot(&Request::Vote(ballot(&request)), &option).await?;
-        // Granted or not, the vote that it tells is on its disk.
-        self.promised(voted.vote, None);
+        let voted = self.request_vote(&RpcRequest::Vote(to_wire_vote(&request)), &option).await?;
+        // The peer has persisted the vote that it returns, whether or not it granted the request.
+        self.record_ack(voted.vote, None);
         Ok(voted)
     }
 
@@ -388,7 +423,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ballot(&Request::PreVote(ballot(&request)), &option).await
+        self.request_vote(&RpcRequest::PreVote(to_wire_vote(&request)), &option).await
     }
 
     async fn full_snapshot(
@@ -413,23 +448,24 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let from = record::Vote::from(*request.from_leader());
         let last = request.last_log_id().map(|id| record::LogId::from(*id));
-        let request = Request::Transfer { from, to: *request.to_node_id(), last };
-        let deadline = Runtime::stretched(option.soft_ttl());
-        match self.call(&request, Urgency::Urgent, RPCTypes::TransferLeader, deadline).await? {
-            Answer::Transferred(true) => Ok(Ok(())),
-            other => Err(unexpected(&other)),
+        let request = RpcRequest::Transfer { from, to: *request.to_node_id(), last };
+        let deadline = Runtime::scaled(option.soft_ttl());
+        match self.call(&request, MessagePriority::Urgent, RPCTypes::TransferLeader, deadline).await? {
+            RpcResponse::Transferred(true) => Ok(Ok(())),
+            other => Err(unexpected_response(&other)),
         }
     }
 }
 
-/// What tells a file apart from every other one. It may have more than was announced of it, so that is asked of itself.
-fn identify(file: &SnapshotFile) -> io::Result<SnapshotId> {
+/// Returns the unique ID of a snapshot file. The file may be newer than the announced snapshot, so
+/// the log ID is read from the file.
+fn snapshot_id(file: &SnapshotFile) -> io::Result<SnapshotId> {
     Ok(SnapshotId { last: file.read()?.0.last, digest: file.digest()?, blocks: file.blocks() })
 }
 
-fn append(request: &AppendEntriesRequest<TypeConfig>) -> Append {
+fn to_wire_append(request: &AppendEntriesRequest<TypeConfig>) -> AppendRequest {
     let sent = request.entries.last().filter(|_| mutants::is(Mutant::CommittedTooSoon)).map(|entry| entry.log_id);
-    Append {
+    AppendRequest {
         vote: request.vote.into(),
         previous: request.prev_log_id.map(record::LogId::from),
         entries: request.entries.iter().map(record::Entry::from).collect(),
@@ -437,14 +473,15 @@ fn append(request: &AppendEntriesRequest<TypeConfig>) -> Append {
     }
 }
 
-/// Whether the majority does without a node that has yet to acknowledge the entry `lacking`: others have had that committed. Not so while the node
-/// catches up, and is not even sent all that is committed.
-fn is_spare(append: &Append, lacking: u64) -> bool {
+/// Returns whether the follower is not needed for quorum: the entry at `first_unacked` was
+/// committed without its acknowledgement. Returns false while the follower is catching up and has
+/// not been sent all committed entries.
+fn is_outside_quorum(append: &AppendRequest, first_unacked: u64) -> bool {
     let sent = append.last();
-    append.committed.zip(sent).is_some_and(|(committed, sent)| (lacking..=sent.index).contains(&committed.index))
+    append.committed.zip(sent).is_some_and(|(committed, sent)| (first_unacked..=sent.index).contains(&committed.index))
 }
 
-fn ballot(request: &VoteRequest<TypeConfig>) -> Ballot {
+fn to_wire_vote(request: &VoteRequest<TypeConfig>) -> Ballot {
     Ballot {
         vote: request.vote.into(),
         last: request.last_log_id.map(record::LogId::from),
@@ -452,29 +489,29 @@ fn ballot(request: &VoteRequest<TypeConfig>) -> Ballot {
     }
 }
 
-fn acknowledged(frame: &Bytes) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
-    match rpc::decode(frame).map_err(|error| failed(&error))? {
-        Appended::Upto(upto) => Ok(Ok(upto.map(LogId::from))),
-        Appended::Conflict(Some(id)) => Ok(Err(StreamAppendError::Conflict(id.into()))),
-        Appended::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
-        Appended::Conflict(None) => {
-            Err(RPCError::Network(errors::NetworkError::from_string("a conflict without an entry")))
+fn decode_ack(frame: &Bytes) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
+    match rpc::decode(frame).map_err(|error| transport_error(&error))? {
+        AppendResult::Upto(upto) => Ok(Ok(upto.map(LogId::from))),
+        AppendResult::Conflict(Some(id)) => Ok(Err(StreamAppendError::Conflict(id.into()))),
+        AppendResult::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+        AppendResult::Conflict(None) => {
+            Err(RPCError::Network(errors::NetworkError::from_string("conflict response without a log ID")))
         }
-        Appended::Refused(refused) => Err(refusal(&refused)),
+        AppendResult::Rejected(refused) => Err(rejection_error(&refused)),
     }
 }
 
-/// Asking again at once makes no sense: it backs off.
-fn refusal(refused: &Refused) -> RpcError {
-    RPCError::Unreachable(errors::Unreachable::from_string(format!("refused: {refused:?}")))
+/// Maps a rejection to `Unreachable`, so that openraft backs off instead of retrying immediately.
+fn rejection_error(refused: &RpcRejection) -> RpcError {
+    RPCError::Unreachable(errors::Unreachable::from_string(format!("request rejected: {refused:?}")))
 }
 
-fn failed<E: std::error::Error + 'static>(error: &E) -> RpcError {
+fn transport_error<E: std::error::Error + 'static>(error: &E) -> RpcError {
     RPCError::Network(errors::NetworkError::new(error))
 }
 
-fn unexpected(answer: &Answer) -> RpcError {
-    RPCError::Network(errors::NetworkError::from_string(format!("an answer to something else: {answer:?}")))
+fn unexpected_response(response: &RpcResponse) -> RpcError {
+    RPCError::Network(errors::NetworkError::from_string(format!("unexpected response: {response:?}")))
 }
 
 #[cfg(test)]
@@ -490,31 +527,32 @@ mod tests {
 
     use super::*;
 
-    /// Has one pipe: what is sent is only counted, and the answers are those given here.
-    struct Link(Mutex<Option<UnboundedReceiver<Bytes>>>, Arc<AtomicUsize>);
+    /// Fake network with one pipe. It counts sent frames and yields the responses that the test
+    /// supplies.
+    struct FakeNetwork(Mutex<Option<UnboundedReceiver<Bytes>>>, Arc<AtomicUsize>);
 
     #[async_trait]
-    impl Network for Link {
-        async fn call(&self, _: NodeId, _: Bytes, _: Urgency, _: Duration) -> Result<Bytes, NetworkError> {
+    impl Network for FakeNetwork {
+        async fn call(&self, _: NodeId, _: Bytes, _: MessagePriority, _: Duration) -> Result<Bytes, NetworkError> {
             Err(NetworkError::TimedOut)
         }
 
         async fn open(&self, _: NodeId) -> Result<Pipe, NetworkError> {
-            let mut answers = self.0.lock().unwrap().take().unwrap();
+            let mut responses = self.0.lock().unwrap().take().unwrap();
             let send = sink::unfold(Arc::clone(&self.1), async |sent, _: Bytes| {
                 sent.fetch_add(1, Ordering::Relaxed);
                 Ok::<_, NetworkError>(sent)
             });
-            let receive = stream::poll_fn(move |context| answers.poll_recv(context)).map(Ok::<_, NetworkError>);
+            let receive = stream::poll_fn(move |context| responses.poll_recv(context)).map(Ok::<_, NetworkError>);
             Ok(Pipe { send: Box::pin(send), receive: Box::pin(receive) })
         }
     }
 
     /// Counts how often a task is woken.
     #[derive(Default)]
-    struct Woken(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Woken {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
@@ -524,111 +562,112 @@ mod tests {
         record::LogId { term: 1, node: NodeId(1), index }
     }
 
-    /// A request with one entry, and what answers it.
+    /// Builds a request with one entry, and its acknowledgement.
     fn exchange(index: u64) -> (AppendEntriesRequest<TypeConfig>, Bytes) {
         let entry = record::Entry { id: id(index), body: record::Body::Blank };
         let request = AppendEntriesRequest {
             vote: record::Vote { term: 1, node: NodeId(1), committed: true }.into(),
             prev_log_id: index.checked_sub(1).map(|previous| id(previous).into()),
-            entries: vec![entry.restore().unwrap()],
+            entries: vec![entry.into_openraft().unwrap()],
             leader_commit: None,
         };
-        (request, rpc::encode(&Appended::Upto(Some(id(index)))).unwrap())
+        (request, rpc::encode(&AppendResult::Upto(Some(id(index)))).unwrap())
     }
 
-    /// Of a leader whose log is committed up to an entry.
-    fn peer(acknowledgements: UnboundedReceiver<Bytes>, sent: Arc<AtomicUsize>, committed: u64) -> Peer {
-        let peers = Peers {
+    /// Builds the client of a leader whose log is committed through index `committed`.
+    fn peer(acknowledgements: UnboundedReceiver<Bytes>, sent: Arc<AtomicUsize>, committed: u64) -> PeerClient {
+        let peers = PeerClientFactory {
             node: NodeId(1),
-            network: Arc::new(Link(Mutex::new(Some(acknowledgements)), sent)),
+            network: Arc::new(FakeNetwork(Mutex::new(Some(acknowledgements)), sent)),
             delays: Arc::default(),
-            promises: Arc::default(),
-            rooms: Arc::default(),
-            sending: Arc::default(),
+            ack_history: Arc::default(),
+            peer_space: Arc::default(),
+            transfers: Arc::default(),
             committed: Arc::new(move || Some(id(committed))),
         };
-        peers.peer(NodeId(2), false)
+        peers.client(NodeId(2), false)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn entries_wait_a_moment_for_a_follower_that_the_majority_does_without_and_not_for_one_that_it_needs() {
+    async fn entries_are_batched_only_for_followers_outside_quorum() {
         let (acknowledge, acknowledgements) = unbounded_channel();
         let (append, mut requests) = unbounded_channel();
         let sent = Arc::new(AtomicUsize::new(0));
         let mut peer = peer(acknowledgements, Arc::clone(&sent), 1);
         let requests = stream::poll_fn(move |context| requests.poll_recv(context));
-        let mut answers = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
+        let mut responses = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
         let write = |index, committed| {
             let leader_commit = Some(id(committed).into());
             append.send(AppendEntriesRequest { leader_commit, ..exchange(index).0 }).unwrap();
         };
         let mut sent = || {
-            while answers.next().now_or_never().is_some() {}
+            while responses.next().now_or_never().is_some() {}
             sent.load(Ordering::Relaxed)
         };
         append.send(exchange(0).0).unwrap();
         assert_eq!(sent(), 1);
         write(1, 0);
         write(2, 1);
-        assert_eq!(sent(), 2, "the others have committed what it has not acknowledged");
+        assert_eq!(sent(), 2, "the quorum committed an entry that this follower has not acknowledged");
 
         (0..2).for_each(|index| acknowledge.send(exchange(index).1).unwrap());
         assert_eq!(sent(), 2);
-        tokio::time::advance(REST).await;
+        tokio::time::advance(BATCH_DELAY).await;
         write(3, 1);
-        assert_eq!(sent(), 4, "nothing more is committed without it");
+        assert_eq!(sent(), 4, "the follower is needed for quorum");
 
         write(4, 9);
         write(5, 9);
-        assert_eq!(sent(), 6, "it catches up");
+        assert_eq!(sent(), 6, "the follower is catching up");
 
-        let next = 6 + MANY as u64;
+        let next = 6 + LARGE_BATCH as u64;
         let entries = (6..next).flat_map(|index| exchange(index).0.entries).collect();
         append.send(AppendEntriesRequest { entries, leader_commit: Some(id(6).into()), ..exchange(6).0 }).unwrap();
         write(next, 6);
         assert_eq!(sent(), 7);
-        tokio::time::advance(HELD).await;
-        assert_eq!(sent(), 8, "many have gathered without a long rest");
+        tokio::time::advance(COMMIT_NOTIFY_DELAY).await;
+        assert_eq!(sent(), 8, "a large batch shortens the delay");
 
         write(next + 1, 6);
         assert_eq!(sent(), 8);
         acknowledge.send(exchange(next).1).unwrap();
-        assert_eq!(sent(), 9, "it was quicker than the others, which are the ones to rest now");
+        assert_eq!(sent(), 9, "the follower was faster than the others, so its delay ends");
     }
 
     #[tokio::test]
-    async fn who_replicates_is_woken_by_an_entry_and_by_its_answer_and_by_nothing_else() {
+    async fn replication_task_wakes_once_per_entry_and_per_ack() {
         let (acknowledge, acknowledgements) = unbounded_channel();
         let (append, mut requests) = unbounded_channel();
         let mut peer = peer(acknowledgements, Arc::default(), 0);
         let requests = stream::poll_fn(move |context| requests.poll_recv(context));
-        let mut answers = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
-        let woken = Arc::new(Woken::default());
+        let mut responses = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
+        let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
-        // As a task does, it looks again until there is nothing, and nothing has woken it since.
-        let mut answered = || {
+        // Poll as an executor would, until the stream is pending and no further wakeup has
+        // occurred.
+        let mut drain_responses = || {
             let (mut count, mut seen) = (0, None);
             while seen != Some(woken.0.load(Ordering::Relaxed)) {
                 seen = Some(woken.0.load(Ordering::Relaxed));
-                while let Poll::Ready(answer) = answers.poll_next_unpin(&mut Context::from_waker(&waker)) {
-                    answer.unwrap().unwrap().unwrap();
+                while let Poll::Ready(response) = responses.poll_next_unpin(&mut Context::from_waker(&waker)) {
+                    response.unwrap().unwrap().unwrap();
                     count += 1;
                 }
             }
             count
         };
-        assert_eq!(answered(), 0);
+        assert_eq!(drain_responses(), 0);
         let mut wakes = Vec::new();
         for index in 0..4 {
             let before = woken.0.load(Ordering::Relaxed);
             let (request, acknowledgement) = exchange(index);
             append.send(request).unwrap();
-            assert_eq!(answered(), 0);
+            assert_eq!(drain_responses(), 0);
             acknowledge.send(acknowledgement).unwrap();
-            assert_eq!(answered(), 1);
+            assert_eq!(drain_responses(), 1);
             wakes.push(woken.0.load(Ordering::Relaxed) - before);
         }
-        // With the first one, the pipe begins.
+        // The first request also opens the pipe.
         assert_eq!(wakes[1..], [2, 2, 2]);
     }
 }

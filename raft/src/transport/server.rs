@@ -1,9 +1,11 @@
-//! The server side of agreement: what other nodes ask of this one.
+//! Raft RPC server: handles requests from other nodes.
 //!
-//! Callers are authenticated by the mesh. A node whose membership may be behind must still hear a leader it does not know, and vote for a
-//! candidate that is ahead of it; a caller is refused only by one who knows better.
+//! The mesh authenticates callers. A node's membership may be stale, so it must accept a leader
+//! that it does not know and vote for a candidate that is ahead of it. It rejects such a caller
+//! only if its own membership is newer.
 //!
-//! Invariant: whatever arrives is decoded within its limit and checked before it reaches the log: what is proposed is a whole command.
+//! Invariant: every request is decoded within its size limit and validated before it reaches the
+//! log, so every proposal is a complete command.
 
 use std::{
     sync::{Arc, OnceLock, PoisonError},
@@ -24,79 +26,84 @@ use tokio::time::timeout;
 
 use crate::{
     consensus::type_config::{self, LogId, TypeConfig},
-    integrity::ack_history::Promise,
+    integrity::ack_history::AckedState,
     record,
-    snapshot::{Draft, receiver::Installing},
+    snapshot::{PartialSnapshot, receiver::InstallFuture},
     storage::disk_space::RESERVE,
-    store::{Store, Tried, lacking, lease::expiry::Asked},
+    store::{ProposalAttempt, Store, follower_shortage, lease::expiry::LeaseLookup},
     testing::mutants::{self, Mutant},
     transport::{
         FrameSink, Pipe,
-        rpc::{self, Answer, Append, Appended, Ballot, Refused, Request},
+        rpc::{self, AppendRequest, AppendResult, Ballot, RpcRejection, RpcRequest, RpcResponse},
     },
 };
 
 mod flow_control;
 
-/// A forwarded proposal is not waited for any longer: the asker has given up by then.
-const FORWARDED: Duration = Duration::from_secs(10);
+/// Timeout for a forwarded proposal. The forwarding node has given up by then.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Store {
-    /// Answers a request of another node: the server side of [`Network::call`](crate::Network::call).
+    /// Handles a request from another node. This is the server side of
+    /// [`Network::call`](crate::Network::call).
     ///
-    /// `from` is the caller's proven identity. The request has at most `proto::wire::cap::APPEND` bytes, or is refused.
-    pub async fn answer(&self, from: NodeId, request: Bytes) -> Bytes {
-        let asked = rpc::decode(&request);
-        // What is asked has its own copy of all that is in it.
+    /// `from` is the caller's authenticated ID. Requests larger than `proto::wire::cap::APPEND`
+    /// bytes are rejected.
+    pub async fn handle_rpc(&self, from: NodeId, request: Bytes) -> Bytes {
+        let decoded = rpc::decode(&request);
+        // The decoded request owns its data, so free the buffer now.
         drop(request);
-        let answer = match asked {
-            _ if self.inner.fence.fault().is_some() => Answer::Refused(Refused::Stopped),
-            Ok(request) => self.serve(from, request).await,
-            Err(error) => Answer::Refused(Refused::Malformed(error.to_string())),
+        let response = match decoded {
+            _ if self.inner.fence.fault().is_some() => RpcResponse::Rejected(RpcRejection::Stopped),
+            Ok(request) => self.dispatch(from, request).await,
+            Err(error) => RpcResponse::Rejected(RpcRejection::Malformed(error.to_string())),
         };
-        rpc::encode(&answer).unwrap_or_default()
+        rpc::encode(&response).unwrap_or_default()
     }
 
-    /// Serves a pipe of another node: the server side of [`Network::open`](crate::Network::open). Returns when either side ends it.
+    /// Serves a replication pipe from another node until either side closes it. This is the server
+    /// side of [`Network::open`](crate::Network::open).
     pub async fn accept(&self, from: NodeId, pipe: Pipe) {
         let Pipe { mut send, receive } = pipe;
-        if !self.inner.may_promise(from).await {
-            return refuse(send, Refused::Stopped).await;
+        if !self.inner.may_acknowledge(from).await {
+            return reject_pipe(send, RpcRejection::Stopped).await;
         }
-        tracing::debug!(%from, "receives entries");
-        let (receive, mut unanswered) = flow_control::limited(receive);
-        let room = self.inner.room.clone();
+        tracing::debug!(%from, "replication stream opened");
+        let (receive, mut window) = flow_control::with_window(receive);
+        let disk_space = self.inner.disk_space.clone();
         let full = Arc::new(OnceLock::new());
-        let noted = Arc::clone(&full);
-        // Whatever is not understood ends the pipe, as a broken one does: the leader begins anew.
+        let full_flag = Arc::clone(&full);
+        // An invalid frame ends the pipe like a transport error, and the leader restarts
+        // replication.
         let requests = receive
             .map(move |frame| {
-                let append: Append = rpc::decode(&frame.ok()?).ok()?;
-                if let Some(free) = lacking(*room.borrow(), &append.entries) {
-                    noted.get_or_init(|| free);
+                let append: AppendRequest = rpc::decode(&frame.ok()?).ok()?;
+                if let Some(free) = follower_shortage(*disk_space.borrow(), &append.entries) {
+                    full_flag.get_or_init(|| free);
                     return None;
                 }
-                restore(append).ok()
+                to_append_entries(append).ok()
             })
             .take_while(|request| std::future::ready(request.is_some()))
             .filter_map(std::future::ready);
         let serve = async move {
-            let mut answers = std::pin::pin!(self.inner.raft.stream_append(Box::pin(requests)));
-            while let Some(answer) = answers.next().await {
-                unanswered.answer();
-                if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = &answer {
-                    self.inner.heard.note(from);
+            let mut responses = std::pin::pin!(self.inner.raft.stream_append(Box::pin(requests)));
+            while let Some(response) = responses.next().await {
+                window.acknowledge();
+                if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = &response {
+                    self.inner.leader_contact.record(from);
                 }
-                let (answer, last) = match answer {
-                    Ok(Ok(upto)) => (Appended::Upto(upto.map(record::LogId::from)), false),
-                    Ok(Err(StreamAppendError::Conflict(id))) => (Appended::Conflict(Some(id.into())), true),
-                    Ok(Err(StreamAppendError::HigherVote(vote))) => (Appended::HigherVote(vote.into()), true),
-                    Err(_) => (Appended::Refused(Refused::Stopped), true),
+                let (response, last) = match response {
+                    Ok(Ok(upto)) => (AppendResult::Upto(upto.map(record::LogId::from)), false),
+                    Ok(Err(StreamAppendError::Conflict(id))) => (AppendResult::Conflict(Some(id.into())), true),
+                    Ok(Err(StreamAppendError::HigherVote(vote))) => (AppendResult::HigherVote(vote.into()), true),
+                    Err(_) => (AppendResult::Rejected(RpcRejection::Stopped), true),
                 };
-                let Ok(frame) = rpc::encode(&answer) else { break };
+                let Ok(frame) = rpc::encode(&response) else { break };
                 if let Err(error) = send.send(frame).await {
-                    // What has failed may not be used again, not even to close it: it ends by being dropped.
-                    tracing::debug!(%from, %error, "receives no more entries");
+                    // A failed sink must not be used again, not even to close it. Dropping it ends
+                    // the stream.
+                    tracing::debug!(%from, %error, "replication stream failed");
                     return;
                 }
                 if last {
@@ -104,220 +111,235 @@ impl Store {
                 }
             }
             if let Some(free) = full.get() {
-                // Whoever is full stays a member: heartbeats come by calls. The leader tries again later.
-                return refuse(send, Refused::Full(*free)).await;
+                // A node with a full disk remains a member, because heartbeats use separate calls.
+                // The leader retries later.
+                return reject_pipe(send, RpcRejection::DiskFull(*free)).await;
             }
             // The peer sees the end of the stream either way.
             let closed = send.close().await;
-            tracing::debug!(%from, ?closed, "receives no more entries");
+            tracing::debug!(%from, ?closed, "replication stream closed");
         };
         self.inner.scoped(self.inner.shutdown.run_until_cancelled(serve)).await;
     }
 
-    async fn serve(&self, from: NodeId, request: Request) -> Answer {
+    async fn dispatch(&self, from: NodeId, request: RpcRequest) -> RpcResponse {
         let raft = &self.inner.raft;
-        let promises = matches!(
+        let changes_acked_state = matches!(
             request,
-            Request::Append(_)
-                | Request::Beat(_)
-                | Request::Vote(_)
-                | Request::PreVote(_)
-                | Request::Transfer { .. }
-                | Request::Install { .. }
+            RpcRequest::Append(_)
+                | RpcRequest::Heartbeat(_)
+                | RpcRequest::Vote(_)
+                | RpcRequest::PreVote(_)
+                | RpcRequest::Transfer { .. }
+                | RpcRequest::Install { .. }
         );
-        if promises && !self.inner.may_promise(from).await {
-            return Answer::Refused(Refused::Stopped);
+        if changes_acked_state && !self.inner.may_acknowledge(from).await {
+            return RpcResponse::Rejected(RpcRejection::Stopped);
         }
         match request {
-            Request::Append(append) => match self.append(from, append).await {
-                Ok(appended) => Answer::Appended(appended),
-                Err(refused) => Answer::Refused(refused),
+            RpcRequest::Append(append) => match self.handle_append(from, append).await {
+                Ok(appended) => RpcResponse::Appended(appended),
+                Err(rejection) => RpcResponse::Rejected(rejection),
             },
-            Request::Beat(append) => match self.append(from, append).await {
-                Ok(appended) => Answer::Beat { appended, room: self.inner.room() },
-                Err(refused) => Answer::Refused(refused),
+            RpcRequest::Heartbeat(append) => match self.handle_append(from, append).await {
+                Ok(appended) => RpcResponse::Heartbeat { appended, disk_space: self.inner.disk_space() },
+                Err(rejection) => RpcResponse::Rejected(rejection),
             },
-            Request::Vote(ballot) if self.knows_better(from, &ballot) => Answer::Refused(Refused::Stranger),
-            Request::PreVote(ballot) if self.knows_better(from, &ballot) => Answer::Refused(Refused::Stranger),
-            Request::Vote(ballot) => {
-                // Whoever stands for election has voted for itself.
-                self.inner.promises.note(from, Promise::new(Some(ballot.vote), None));
-                voted(raft.vote(request_vote(&ballot)).await)
+            RpcRequest::Vote(ballot) if self.is_removed_candidate(from, &ballot) => {
+                RpcResponse::Rejected(RpcRejection::NotMember)
             }
-            Request::PreVote(ballot) => voted(raft.pre_vote(request_vote(&ballot)).await),
-            Request::Transfer { from, to, last } => {
+            RpcRequest::PreVote(ballot) if self.is_removed_candidate(from, &ballot) => {
+                RpcResponse::Rejected(RpcRejection::NotMember)
+            }
+            RpcRequest::Vote(ballot) => {
+                // A candidate has voted for itself.
+                self.inner.ack_history.record(from, AckedState::new(Some(ballot.vote), None));
+                vote_response(raft.vote(to_vote_request(&ballot)).await)
+            }
+            RpcRequest::PreVote(ballot) => vote_response(raft.pre_vote(to_vote_request(&ballot)).await),
+            RpcRequest::Transfer { from, to, last } => {
                 let request = TransferLeaderRequest::new(from.into(), to, last.map(LogId::from));
                 match self.inner.scoped(raft.handle_transfer_leader(request)).await {
-                    Ok(handed) => Answer::Transferred(handed.is_ok()),
-                    Err(_) => Answer::Refused(Refused::Stopped),
+                    Ok(handed) => RpcResponse::Transferred(handed.is_ok()),
+                    Err(_) => RpcResponse::Rejected(RpcRejection::Stopped),
                 }
             }
-            // The answer to its installation was lost, or another leader sent it.
-            Request::Snapshot(ref id) if self.has(id) => {
-                Answer::Installed(self.inner.metrics.borrow_watched().vote.into())
+            // The response to the installation was lost, or another leader already sent this
+            // snapshot.
+            RpcRequest::Snapshot(ref id) if self.covers_snapshot(id) => {
+                RpcResponse::Installed(self.inner.metrics.borrow_watched().vote.into())
             }
-            Request::Snapshot(_) | Request::Block { .. } if let Some(free) = self.inner.room().short() => {
-                self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner).clear();
-                Answer::Refused(Refused::Full(free))
-            }
-            Request::Snapshot(ref id) | Request::Install { snapshot: ref id, .. }
-                if let Some(free) = self.no_room_for_snapshot(id) =>
+            RpcRequest::Snapshot(_) | RpcRequest::Block { .. }
+                if let Some(free) = self.inner.disk_space().shortage() =>
             {
-                Answer::Refused(Refused::Full(free))
+                self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner).clear();
+                RpcResponse::Rejected(RpcRejection::DiskFull(free))
             }
-            Request::Snapshot(id) => self.inbound(|inbound| inbound.announce(id)),
-            Request::Block { snapshot, index, crc, bytes } => {
-                self.inbound(|inbound| inbound.block(&snapshot, index, crc, bytes))
+            RpcRequest::Snapshot(ref id) | RpcRequest::Install { snapshot: ref id, .. }
+                if let Some(free) = self.snapshot_space_shortage(id) =>
+            {
+                RpcResponse::Rejected(RpcRejection::DiskFull(free))
             }
-            Request::Install { snapshot, vote } => self.install(&snapshot, vote).await,
-            Request::Propose(_)
-            | Request::ProposeAll(_)
-            | Request::ReadIndex
-            | Request::Lease { .. }
-            | Request::Hash(_)
+            RpcRequest::Snapshot(id) => self.with_inbound(|inbound| inbound.announce(id)),
+            RpcRequest::Block { snapshot, index, crc, bytes } => {
+                self.with_inbound(|inbound| inbound.receive_block(&snapshot, index, crc, bytes))
+            }
+            RpcRequest::Install { snapshot, vote } => self.handle_install(&snapshot, vote).await,
+            RpcRequest::Propose(_)
+            | RpcRequest::ProposeBatch(_)
+            | RpcRequest::ReadIndex
+            | RpcRequest::Lease { .. }
+            | RpcRequest::Hash(_)
                 if !self.is_member(from) =>
             {
-                Answer::Refused(Refused::Stranger)
+                RpcResponse::Rejected(RpcRejection::NotMember)
             }
-            Request::Promises(told) => {
-                self.inner.learn(told);
-                Answer::Promises(self.inner.promises.all())
+            RpcRequest::AckHistory(history) => {
+                self.inner.merge_ack_history(history);
+                RpcResponse::AckHistory(self.inner.ack_history.all())
             }
-            Request::Pace(paced) => {
-                self.inner.note_paced(from, paced);
-                Answer::Pace(self.inner.paced())
+            RpcRequest::Timing(report) => {
+                self.inner.record_timing_report(from, report);
+                RpcResponse::Timing(self.inner.timing_report())
             }
-            Request::Propose(command) => self.proposed(command).await,
-            Request::ProposeAll(commands) => self.proposed_all(commands).await,
-            Request::Lease { lease, keep_alive } => match self.asked(lease, keep_alive).await {
-                Asked::Left(left) => Answer::Lease(Some(left)),
-                Asked::NoLease => Answer::Lease(None),
-                Asked::NotLeading => Answer::Refused(Refused::NotLeader(None)),
+            RpcRequest::Propose(command) => self.handle_propose(command).await,
+            RpcRequest::ProposeBatch(commands) => self.handle_propose_batch(commands).await,
+            RpcRequest::Lease { lease, keep_alive } => match self.query_lease(lease, keep_alive).await {
+                LeaseLookup::Alive(left) => RpcResponse::Lease(Some(left)),
+                LeaseLookup::NoLease => RpcResponse::Lease(None),
+                LeaseLookup::NotLeading => RpcResponse::Rejected(RpcRejection::NotLeader(None)),
             },
-            Request::Hash(revision) => Answer::Hash(self.inner.hash_at(revision).await),
-            Request::ReadIndex => match self.inner.read_index().await {
-                Ok(id) => Answer::ReadAt(id),
-                Err(refused) => Answer::Refused(refused),
+            RpcRequest::Hash(revision) => RpcResponse::Hash(self.inner.hash_at(revision).await),
+            RpcRequest::ReadIndex => match self.inner.read_index().await {
+                Ok(id) => RpcResponse::ReadAt(id),
+                Err(rejection) => RpcResponse::Rejected(rejection),
             },
         }
     }
 
-    /// Takes entries, or none: a heartbeat.
-    async fn append(&self, from: NodeId, append: Append) -> Result<Appended, Refused> {
-        if let Some(free) = lacking(self.inner.room(), &append.entries) {
-            return Err(Refused::Full(free));
+    /// Handles `AppendEntries`. A request without entries is a heartbeat.
+    async fn handle_append(&self, from: NodeId, append: AppendRequest) -> Result<AppendResult, RpcRejection> {
+        if let Some(free) = follower_shortage(self.inner.disk_space(), &append.entries) {
+            return Err(RpcRejection::DiskFull(free));
         }
         let last = append.last();
-        let request = restore(append).map_err(|_| Refused::Malformed("an entry cannot be".to_owned()))?;
-        let answer = self.inner.raft.append_entries(request).await.map_err(|_| Refused::Stopped)?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.inner.heard.note(from);
+        let request = to_append_entries(append).map_err(|_| RpcRejection::Malformed("invalid log entry".to_owned()))?;
+        let response = self.inner.raft.append_entries(request).await.map_err(|_| RpcRejection::Stopped)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.inner.leader_contact.record(from);
         }
-        Ok(match answer {
-            AppendEntriesResponse::Success => Appended::Upto(last),
-            AppendEntriesResponse::PartialSuccess(upto) => Appended::Upto(upto.map(record::LogId::from)),
-            AppendEntriesResponse::Conflict => Appended::Conflict(None),
-            AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote.into()),
+        Ok(match response {
+            AppendEntriesResponse::Success => AppendResult::Upto(last),
+            AppendEntriesResponse::PartialSuccess(upto) => AppendResult::Upto(upto.map(record::LogId::from)),
+            AppendEntriesResponse::Conflict => AppendResult::Conflict(None),
+            AppendEntriesResponse::HigherVote(vote) => AppendResult::HigherVote(vote.into()),
         })
     }
 
-    async fn proposed(&self, command: Bytes) -> Answer {
-        match self.check(&command) {
-            Err(refused) => Answer::Refused(refused),
+    async fn handle_propose(&self, command: Bytes) -> RpcResponse {
+        match self.validate_proposal(&command) {
+            Err(rejection) => RpcResponse::Rejected(rejection),
             Ok(()) => {
-                let tried = timeout(FORWARDED, self.inner.submit(command)).await;
-                Answer::from(self.answered(tried.unwrap_or(Tried::Unknown)))
+                let attempt = timeout(FORWARD_TIMEOUT, self.inner.submit(command)).await;
+                RpcResponse::from(self.to_rpc_result(attempt.unwrap_or(ProposalAttempt::Unknown)))
             }
         }
     }
 
-    async fn proposed_all(&self, commands: Vec<Bytes>) -> Answer {
-        let refusals: Vec<Option<Refused>> = commands.iter().map(|command| self.check(command).err()).collect();
-        let sound = commands.into_iter().zip(&refusals).filter(|(_, refusal)| refusal.is_none());
-        let sound: Vec<Bytes> = sound.map(|(command, _)| command).collect();
-        // Those of a message that is given up are all unknown, also those that were done.
-        let tried = timeout(FORWARDED, self.inner.submit_all(sound)).await.unwrap_or_default();
-        let mut tried = tried.into_iter();
-        let answers = refusals.into_iter().map(|refusal| match refusal {
-            Some(refused) => Err(refused),
-            None => self.answered(tried.next().unwrap_or(Tried::Unknown)),
+    async fn handle_propose_batch(&self, commands: Vec<Bytes>) -> RpcResponse {
+        let rejections: Vec<Option<RpcRejection>> =
+            commands.iter().map(|command| self.validate_proposal(command).err()).collect();
+        let valid = commands.into_iter().zip(&rejections).filter(|(_, error)| error.is_none());
+        let valid: Vec<Bytes> = valid.map(|(command, _)| command).collect();
+        // If the batch times out, every outcome is reported as unknown, including those of applied
+        // commands.
+        let attempt = timeout(FORWARD_TIMEOUT, self.inner.submit_all(valid)).await.unwrap_or_default();
+        let mut attempt = attempt.into_iter();
+        let responses = rejections.into_iter().map(|error| match error {
+            Some(rejection) => Err(rejection),
+            None => self.to_rpc_result(attempt.next().unwrap_or(ProposalAttempt::Unknown)),
         });
-        Answer::All(answers.collect())
+        RpcResponse::Outcomes(responses.collect())
     }
 
-    fn answered(&self, tried: Tried) -> Result<CommandOutcome, Refused> {
-        match tried {
-            Tried::Done(outcome) => Ok(outcome),
-            Tried::NotLeader(leader) => Err(Refused::NotLeader(leader)),
-            Tried::Unknown => Err(Refused::Unknown),
-            Tried::Stopped => Err(Refused::Stopped),
-            Tried::Full { node, free } if self.inner.is_this(node) => Err(Refused::Full(free)),
-            Tried::Full { node, free } => Err(Refused::FullAt(node, free)),
-            Tried::Forgotten(answered) => Err(Refused::Forgotten(answered)),
-            Tried::Refused { because, .. } => Err(Refused::Malformed(because)),
+    fn to_rpc_result(&self, attempt: ProposalAttempt) -> Result<CommandOutcome, RpcRejection> {
+        match attempt {
+            ProposalAttempt::Done(outcome) => Ok(outcome),
+            ProposalAttempt::NotLeader(leader) => Err(RpcRejection::NotLeader(leader)),
+            ProposalAttempt::Unknown => Err(RpcRejection::Unknown),
+            ProposalAttempt::Stopped => Err(RpcRejection::Stopped),
+            ProposalAttempt::DiskFull { node, free } if self.inner.is_local(node) => Err(RpcRejection::DiskFull(free)),
+            ProposalAttempt::DiskFull { node, free } => Err(RpcRejection::PeerDiskFull(node, free)),
+            ProposalAttempt::DedupExpired(completed) => Err(RpcRejection::DedupExpired(completed)),
+            ProposalAttempt::Rejected { because, .. } => Err(RpcRejection::Malformed(because)),
         }
     }
 
-    fn inbound(&self, arrive: impl FnOnce(&mut crate::snapshot::receiver::Inbound) -> std::io::Result<u64>) -> Answer {
+    fn with_inbound(
+        &self,
+        arrive: impl FnOnce(&mut crate::snapshot::receiver::SnapshotReceiver) -> std::io::Result<u64>,
+    ) -> RpcResponse {
         let mut inbound = self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner);
         match arrive(&mut inbound) {
-            Ok(blocks) => Answer::Have(blocks),
+            Ok(blocks) => RpcResponse::BlocksReceived(blocks),
             Err(error) => {
-                inbound.refuse(&error);
-                Answer::Refused(Refused::Malformed(error.to_string()))
+                inbound.log_rejection(&error);
+                RpcResponse::Rejected(RpcRejection::Malformed(error.to_string()))
             }
         }
     }
 
-    /// How many bytes are free, if a snapshot would not fit beside the reserve.
-    fn no_room_for_snapshot(&self, id: &rpc::SnapshotId) -> Option<u64> {
-        // Of a disk that cannot be asked it is found out when it is written.
-        let free = self.inner.engine.free().ok()?;
+    /// Returns the free bytes if the snapshot would not fit without using the reserve.
+    fn snapshot_space_shortage(&self, id: &rpc::SnapshotId) -> Option<u64> {
+        // If free space cannot be queried, a shortage surfaces as a write error.
+        let free = self.inner.engine.free_space().ok()?;
         let mut inbound = self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner);
-        let needs = inbound.needs(id);
+        let needs = inbound.space_needed(id);
         (free.saturating_sub(RESERVE) < needs).then(|| {
-            let because = format!("it waits until {} MiB are free beside the reserve", needs >> 20);
-            inbound.refuse(&std::io::Error::new(std::io::ErrorKind::StorageFull, because));
+            let because = format!("waiting for {} MiB of free disk space in addition to the reserve", needs >> 20);
+            inbound.log_rejection(&std::io::Error::new(std::io::ErrorKind::StorageFull, because));
             free
         })
     }
 
-    /// Has a snapshot that has arrived become the state. Whoever asks once more waits for the same.
-    async fn install(&self, id: &rpc::SnapshotId, vote: record::Vote) -> Answer {
+    /// Installs a fully received snapshot. A repeated request waits for the same installation.
+    async fn handle_install(&self, id: &rpc::SnapshotId, vote: record::Vote) -> RpcResponse {
         let lock = || self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner);
-        let begun = lock().install(id, vote, |draft| self.installing(draft, vote));
+        let begun = lock().install(id, vote, |draft| self.start_install(draft, vote));
         let (by, installing) = match begun {
             Ok(begun) => begun,
-            Err(error) => return self.inbound(|_| Err(error)),
+            Err(error) => return self.with_inbound(|_| Err(error)),
         };
         let installed = installing.await;
-        lock().installed(id);
+        lock().finish_install(id);
         match installed {
-            // Another leader's, which may have been refused because of its vote. Whoever asks again is told whether the state has it.
-            Ok(_) if by != vote => Answer::Refused(Refused::Unknown),
-            Ok(vote) => Answer::Installed(vote),
-            Err(Refused::Malformed(because)) => self.inbound(|_| Err(std::io::Error::other(because))),
-            Err(refused) => Answer::Refused(refused),
+            // Another leader started this installation, and it may have been rejected because of
+            // that leader's vote. A retry reveals whether the state covers the snapshot.
+            Ok(_) if by != vote => RpcResponse::Rejected(RpcRejection::Unknown),
+            Ok(vote) => RpcResponse::Installed(vote),
+            Err(RpcRejection::Malformed(because)) => self.with_inbound(|_| Err(std::io::Error::other(because))),
+            Err(rejection) => RpcResponse::Rejected(rejection),
         }
     }
 
-    fn installing(&self, draft: Draft, vote: record::Vote) -> Installing {
+    fn start_install(&self, draft: PartialSnapshot, vote: record::Vote) -> InstallFuture {
         let (images, raft) = (self.inner.images.clone(), self.inner.raft.clone());
         let installing = async move {
-            let snapshot = images.keep(draft).await.map_err(|error| Refused::Malformed(error.to_string()))?;
+            let snapshot =
+                images.save_received(draft).await.map_err(|error| RpcRejection::Malformed(error.to_string()))?;
             let installed = raft.install_full_snapshot(vote.into(), snapshot).await;
-            installed.map(|response| record::Vote::from(response.vote)).map_err(|_| Refused::Stopped)
+            installed.map(|response| record::Vote::from(response.vote)).map_err(|_| RpcRejection::Stopped)
         };
         installing.boxed().shared()
     }
 
-    /// Whether the state has all of a snapshot.
-    fn has(&self, id: &rpc::SnapshotId) -> bool {
-        id.last.is_some() && id.last <= self.inner.feed.reached().applied
+    /// Returns whether the applied state already covers the snapshot.
+    fn covers_snapshot(&self, id: &rpc::SnapshotId) -> bool {
+        id.last.is_some() && id.last <= self.inner.feed.current_progress().applied
     }
 
-    /// Whether this node knows of a membership without the candidate that the candidate has not heard of: it was removed.
-    fn knows_better(&self, candidate: NodeId, ballot: &Ballot) -> bool {
+    /// Returns whether the candidate was removed by a membership change that is newer than its log.
+    fn is_removed_candidate(&self, candidate: NodeId, ballot: &Ballot) -> bool {
         let membership = Arc::clone(&self.inner.metrics.borrow_watched().membership_config);
         membership.get_node(&candidate).is_none() && membership.log_id().map(record::LogId::from) > ballot.last
     }
@@ -326,38 +348,38 @@ impl Store {
         self.inner.metrics.borrow_watched().membership_config.get_node(&node).is_some()
     }
 
-    /// Checks that what is proposed is a whole command, within the limits.
-    fn check(&self, command: &Bytes) -> Result<(), Refused> {
-        let checked = record::command(command).map_err(|error| error.to_string());
+    /// Validates that a proposal is a complete command within the limits.
+    fn validate_proposal(&self, command: &Bytes) -> Result<(), RpcRejection> {
+        let checked = record::decode_command(command).map_err(|error| error.to_string());
         let checked =
             checked.and_then(|(_, command)| self.inner.check_limits(&command).map_err(|error| error.to_string()));
-        checked.map_err(Refused::Malformed)
+        checked.map_err(RpcRejection::Malformed)
     }
 }
 
-/// Ends a pipe with a reason.
-async fn refuse(mut send: FrameSink, refused: Refused) {
-    // What has failed may not be used again, not even to close it.
-    if let Ok(frame) = rpc::encode(&Appended::Refused(refused))
+/// Sends a rejection and closes the pipe.
+async fn reject_pipe(mut send: FrameSink, rejection: RpcRejection) {
+    // A failed sink must not be used again, not even to close it.
+    if let Ok(frame) = rpc::encode(&AppendResult::Rejected(rejection))
         && send.send(frame).await.is_ok()
     {
         drop(send.close().await);
     }
 }
 
-fn restore(append: Append) -> std::io::Result<AppendEntriesRequest<TypeConfig>> {
-    if !append.is_whole() {
-        return Err(record::damaged("entries that do not follow on each other".to_owned()));
+fn to_append_entries(append: AppendRequest) -> std::io::Result<AppendEntriesRequest<TypeConfig>> {
+    if !append.is_contiguous() {
+        return Err(record::corruption_error("log entries are not contiguous".to_owned()));
     }
     Ok(AppendEntriesRequest {
         vote: append.vote.into(),
         prev_log_id: append.previous.map(LogId::from),
-        entries: append.entries.into_iter().map(record::Entry::restore).collect::<std::io::Result<_>>()?,
+        entries: append.entries.into_iter().map(record::Entry::into_openraft).collect::<std::io::Result<_>>()?,
         leader_commit: append.committed.map(LogId::from),
     })
 }
 
-fn request_vote(ballot: &Ballot) -> VoteRequest<TypeConfig> {
+fn to_vote_request(ballot: &Ballot) -> VoteRequest<TypeConfig> {
     let longest = record::LogId { term: u64::MAX, node: ballot.vote.node, index: u64::MAX };
     let last = if mutants::is(Mutant::VoteForShorterLog) { Some(longest) } else { ballot.last };
     let last = last.filter(|_| !mutants::is(Mutant::VoteWithheld));
@@ -366,14 +388,14 @@ fn request_vote(ballot: &Ballot) -> VoteRequest<TypeConfig> {
     request
 }
 
-fn voted<E>(response: Result<VoteResponse<TypeConfig>, E>) -> Answer {
+fn vote_response<E>(response: Result<VoteResponse<TypeConfig>, E>) -> RpcResponse {
     match response {
-        Ok(response) => Answer::Voted {
+        Ok(response) => RpcResponse::Voted {
             vote: response.vote.into(),
             granted: response.vote_granted,
             last: response.last_log_id.map(record::LogId::from),
         },
-        Err(_) => Answer::Refused(Refused::Stopped),
+        Err(_) => RpcResponse::Rejected(RpcRejection::Stopped),
     }
 }
 

@@ -1,6 +1,7 @@
-//! A watch of a range, with filters, previous rows and progress marks.
+//! Range watches, with filters, previous values and progress notifications.
 //!
-//! Invariant: a mark is never ahead of what was delivered, and never behind a revision that the watch began after.
+//! Invariant: a progress notification is never ahead of the delivered events, and never behind the
+//! watch's start revision.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,20 +15,20 @@ use tokio_util::sync::CancellationToken;
 use super::{Cursor, Feed, SharedUpdate, WatchError};
 use crate::{storage::Engine, testing::mutants};
 
-/// What a watch of a range is told.
+/// An item delivered by a range watch.
 #[derive(Debug, Clone)]
-pub enum Delivered {
-    /// What one revision did within its range and filters.
+pub enum RangeWatchEvent {
+    /// The events of one revision that match the range and filters.
     Update(Arc<SharedUpdate>),
-    /// There is nothing up to this revision that was not delivered: a watch may be resumed after it.
+    /// All events through this revision have been delivered, so a watch can resume after it.
     Progress(Revision),
 }
 
-/// A watch of a range. Resumed, here or on another node, after the last revision that it was told of.
+/// A watch on a key range. It can be resumed on any node after the last revision that it reported.
 pub struct RangeWatch {
     cursor: Cursor,
     spec: WatchSpec,
-    told: Instant,
+    last_sent: Instant,
 }
 
 impl RangeWatch {
@@ -38,52 +39,53 @@ impl RangeWatch {
         spec: WatchSpec,
     ) -> Result<Self, WatchError> {
         let cursor = Cursor::new(feed, engine, stopped, spec.from, spec.previous.then(|| spec.clone()))?;
-        Ok(Self { cursor, spec, told: Instant::now() })
+        Ok(Self { cursor, spec, last_sent: Instant::now() })
     }
 
-    /// What comes next. Waits until there is something.
+    /// Waits for the next update or progress notification.
     ///
-    /// May be dropped while it waits: nothing is lost.
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// See [`WatchError`]; afterwards the watch is of no more use.
-    pub async fn next(&mut self) -> Result<Delivered, WatchError> {
+    /// See [`WatchError`]. The watch is unusable after an error.
+    pub async fn next(&mut self) -> Result<RangeWatchEvent, WatchError> {
         loop {
             let every = self.spec.progress_millis.map(|millis| Duration::from_millis(millis.max(MIN_PROGRESS)));
-            let revised = match every {
+            let shared = match every {
                 None => self.cursor.next().await?,
-                Some(every) => match timeout_at(self.told + every, self.cursor.next()).await {
-                    Ok(revised) => revised?,
+                Some(every) => match timeout_at(self.last_sent + every, self.cursor.next()).await {
+                    Ok(shared) => shared?,
                     Err(_) => {
                         let reached = self.cursor.progress.borrow().revision >= self.cursor.delivered;
                         match reached {
-                            true => return Ok(self.mark()),
+                            true => return Ok(self.progress_event()),
                             false => {
-                                self.told = Instant::now();
+                                self.last_sent = Instant::now();
                                 continue;
                             }
                         }
                     }
                 },
             };
-            if let Some(update) = revised.within(&self.spec) {
-                self.told = Instant::now();
-                return Ok(Delivered::Update(update));
+            if let Some(update) = shared.matching(&self.spec) {
+                self.last_sent = Instant::now();
+                return Ok(RangeWatchEvent::Update(update));
             }
-            // A watch that catches up finds the next revision at once, and so never waits until a mark is due.
-            if every.is_some_and(|every| self.told.elapsed() >= every) {
-                return Ok(self.mark());
+            // While catching up, the next revision is always ready, so the timeout above never
+            // fires.
+            if every.is_some_and(|every| self.last_sent.elapsed() >= every) {
+                return Ok(self.progress_event());
             }
         }
     }
 
-    /// Says how far it has come.
-    fn mark(&mut self) -> Delivered {
-        self.told = Instant::now();
-        Delivered::Progress(mutants::marked(self.cursor.delivered))
+    /// Returns a progress notification and restarts its timer.
+    fn progress_event(&mut self) -> RangeWatchEvent {
+        self.last_sent = Instant::now();
+        RangeWatchEvent::Progress(mutants::progress_revision(self.cursor.delivered))
     }
 
-    /// The last revision that was looked at: there is nothing up to it that was not delivered.
+    /// Returns the last revision examined. All matching events through it have been delivered.
     #[must_use]
     pub const fn delivered(&self) -> Revision {
         self.cursor.delivered

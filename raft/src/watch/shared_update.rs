@@ -1,6 +1,7 @@
-//! One revision, as all watches of a node share it.
+//! Per-revision updates that all watches of a node share.
 //!
-//! Invariant: whatever is made of it is made once, however many watches want it, unless they want more than [`PARTS`] different parts.
+//! Invariant: each derived form of a revision is computed once, regardless of the number of
+//! watches, unless they request more than [`MAX_CACHED_SUBSETS`] distinct subsets.
 
 use std::{
     collections::VecDeque,
@@ -16,21 +17,22 @@ use quorate_proto::{
     },
 };
 
-/// So many parts of a revision are kept for other watches that want the same.
-const PARTS: usize = 4;
+/// Number of filtered subsets of a revision that are cached for other watches.
+const MAX_CACHED_SUBSETS: usize = 4;
 
-/// What one revision did, and what was made of it for watches so far.
-pub(super) struct Revised {
+/// The changes of one revision, with the forms derived from them for watches.
+pub(super) struct SharedRevision {
     update: Update,
     weight: usize,
     changes: OnceLock<Arc<[Change]>>,
     plain: OnceLock<Arc<SharedUpdate>>,
     previous: OnceLock<Arc<SharedUpdate>>,
-    /// What watches wanted that did not want all of it, the newest first, and whether with what was there before.
-    parts: Mutex<VecDeque<(bool, Arc<SharedUpdate>)>>,
+    /// Filtered subsets, newest first, each with a flag for whether it includes previous values.
+    subsets: Mutex<VecDeque<(bool, Arc<SharedUpdate>)>>,
 }
 
-/// An update, and its frame once somebody has asked for that. All watches that want the same of a revision share it.
+/// An update and its lazily encoded frame. Watches that select the same events of a revision share
+/// it.
 #[derive(Debug)]
 pub struct SharedUpdate {
     update: Update,
@@ -42,16 +44,17 @@ impl SharedUpdate {
         Self { update, frame: OnceLock::new() }
     }
 
-    /// What the revision did.
+    /// Returns the events of the revision.
     #[must_use]
     pub fn update(&self) -> &Update {
         &self.update
     }
 
-    /// The envelope of its [`Delivery`], encoded at most once for all watches.
+    /// Returns the envelope of its [`Delivery`], which is encoded at most once for all watches.
     ///
     /// # Errors
-    /// If it is beyond `proto::wire::cap::APPEND`: a deletion of very many keys, with what was there before.
+    /// Fails if it exceeds `proto::wire::cap::APPEND`, as a deletion of many keys with previous
+    /// values can.
     pub fn frame(&self) -> Result<Bytes, WireError> {
         if let Some(frame) = self.frame.get() {
             return Ok(frame.clone());
@@ -61,11 +64,11 @@ impl SharedUpdate {
     }
 }
 
-impl Revised {
+impl SharedRevision {
     pub(super) fn new(update: Update) -> Self {
         let weight = super::weight(&update);
         let (plain, previous) = (OnceLock::new(), OnceLock::new());
-        Self { update, weight, changes: OnceLock::new(), plain, previous, parts: Mutex::default() }
+        Self { update, weight, changes: OnceLock::new(), plain, previous, subsets: Mutex::default() }
     }
 
     pub(super) fn revision(&self) -> Revision {
@@ -80,7 +83,7 @@ impl Revised {
         Arc::clone(self.changes.get_or_init(|| self.update.changes().collect()))
     }
 
-    /// The changes of keys that do not begin with a prefix; `None` if there are none.
+    /// Returns the changes to keys that do not start with `prefix`, or `None` if there are none.
     pub(super) fn changes_outside(&self, prefix: &str) -> Option<Arc<[Change]>> {
         let inside = |event: &&Event| event.key.as_str().starts_with(prefix);
         match self.update.events.iter().filter(inside).count() {
@@ -90,26 +93,27 @@ impl Revised {
         }
     }
 
-    /// What a watch wants of it; `None` if that is nothing.
-    pub(super) fn within(&self, spec: &WatchSpec) -> Option<Arc<SharedUpdate>> {
-        let wanted = self.update.events.iter().filter(|event| spec.wants(event));
-        let count = wanted.clone().count();
+    /// Returns the events that match a watch, or `None` if there are none.
+    pub(super) fn matching(&self, spec: &WatchSpec) -> Option<Arc<SharedUpdate>> {
+        let selected = self.update.events.iter().filter(|event| spec.matches(event));
+        let count = selected.clone().count();
         if count == 0 {
             return None;
         }
         if count < self.update.events.len() {
-            let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
-            // A revision has at most one event of a key.
+            let mut parts = self.subsets.lock().unwrap_or_else(PoisonError::into_inner);
+            // A revision has at most one event per key, so comparing keys is enough.
             let is_same = |(previous, part): &&(bool, Arc<SharedUpdate>)| {
                 let keys = part.update.events.iter().map(|event| &event.key);
-                *previous == spec.previous && keys.eq(wanted.clone().map(|event| &event.key))
+                *previous == spec.previous && keys.eq(selected.clone().map(|event| &event.key))
             };
             if let Some((_, part)) = parts.iter().find(is_same) {
                 return Some(Arc::clone(part));
             }
-            let events = wanted.map(|event| if spec.previous { event.clone() } else { plain(event) }).collect();
+            let events =
+                selected.map(|event| if spec.previous { event.clone() } else { without_previous(event) }).collect();
             let part = Arc::new(SharedUpdate::new(Update { revision: self.update.revision, events }));
-            parts.truncate(PARTS - 1);
+            parts.truncate(MAX_CACHED_SUBSETS - 1);
             parts.push_front((spec.previous, Arc::clone(&part)));
             return Some(part);
         }
@@ -117,7 +121,7 @@ impl Revised {
             self.previous.get_or_init(|| Arc::new(SharedUpdate::new(self.update.clone())))
         } else {
             self.plain.get_or_init(|| {
-                let events = self.update.events.iter().map(plain).collect();
+                let events = self.update.events.iter().map(without_previous).collect();
                 Arc::new(SharedUpdate::new(Update { revision: self.update.revision, events }))
             })
         };
@@ -125,7 +129,7 @@ impl Revised {
     }
 }
 
-/// An event without what was there before.
-fn plain(event: &Event) -> Event {
+/// Returns an event without its previous value.
+fn without_previous(event: &Event) -> Event {
     Event { key: event.key.clone(), now: event.now.clone(), before: None }
 }

@@ -1,6 +1,7 @@
-//! What every node says was decided, and whether that fits what clients and watches were told.
+//! Consistency audit: compares each node's committed changes with what clients and watches
+//! observed.
 //!
-//! Invariant: a section is judged by the changes that all three nodes tell alike, from their own disks.
+//! Each of the three nodes reports the changes from its own disk, and all three must agree.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,41 +11,41 @@ use quorate_proto::kv::{
 };
 use tokio::time::timeout;
 
-use super::{cluster::World, history::Record};
+use super::{cluster::ChaosCluster, history::HistoryRecorder};
 use crate::{
     store_sim::{
         check::{self, Ledger},
         history::History,
     },
-    stores::{Failure, session::Session},
+    stores::{BoxError, session::Session},
 };
 
-/// How long a node may take to tell all of a section.
-const TELL: Duration = Duration::from_secs(60);
+/// Time for a node to report all changes of a section.
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Keys and what they hold.
+/// Keys with their values.
 pub(super) type Rows = Vec<(Key, Versioned)>;
 
-/// What is wrong.
+/// The consistency violations that an audit found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wrong {
-    /// Writes that were lost, done twice, or done although they were said not to be.
+pub struct AuditFindings {
+    /// Writes that were lost, applied twice, or applied despite being reported as failed.
     pub writes: Vec<String>,
-    /// Reads older than what was known, or of a state that never was.
+    /// Reads that were stale or returned a state that never existed.
     pub reads: Vec<String>,
-    /// Watches that missed, repeated or invented something.
+    /// Watches with missing, duplicate or spurious events.
     pub watches: Vec<String>,
-    /// Nodes that differ.
+    /// Divergence between nodes.
     pub nodes: Vec<String>,
 }
 
-impl Wrong {
-    /// Everything, with what it is about.
+impl AuditFindings {
+    /// Iterates over all violations.
     pub fn all(&self) -> impl Iterator<Item = &String> {
         [&self.writes, &self.reads, &self.watches, &self.nodes].into_iter().flatten()
     }
 
-    /// Adds what else is wrong.
+    /// Appends the violations of another audit.
     pub fn extend(&mut self, other: Self) {
         self.writes.extend(other.writes);
         self.reads.extend(other.reads);
@@ -53,41 +54,49 @@ impl Wrong {
     }
 }
 
-/// Holds a section's history against what the nodes say was decided up to a revision. Pure.
-pub(super) fn judge(history: &History, ledgers: &[Ledger], end: Revision) -> Wrong {
-    let mut wrong = Wrong::default();
-    let Some((first, others)) = ledgers.split_first() else { return wrong };
+/// Checks a section's history against the nodes' ledgers up to revision `end` (pure).
+pub(super) fn check_section(history: &History, ledgers: &[Ledger], end: Revision) -> AuditFindings {
+    let mut findings = AuditFindings::default();
+    let Some((first, others)) = ledgers.split_first() else { return findings };
     for (node, ledger) in others.iter().enumerate() {
         let differ = |revision: &&Revision| first.get(revision) != ledger.get(revision);
         if let Some(revision) = first.keys().chain(ledger.keys()).filter(differ).min() {
             let shown = [first, ledger].map(|ledger| format!("{:?}", ledger.get(revision)));
-            wrong.nodes.push(format!("revision {revision} is {} on n0, {} on n{}", shown[0], shown[1], node + 1));
+            findings.nodes.push(format!("revision {revision} is {} on n0, {} on n{}", shown[0], shown[1], node + 1));
         }
     }
-    let verdict = check::told(&history.operations, first);
-    wrong.writes = verdict.writes;
-    wrong.reads = verdict.reads;
-    wrong.watches = check::watches(&history.watches, first, end);
-    wrong
+    let verdict = check::check_partial_ledger(&history.operations, first);
+    findings.writes = verdict.writes;
+    findings.reads = verdict.reads;
+    findings.watches = check::check_watches(&history.watches, first, end);
+    findings
 }
 
-/// What each node says was decided about a section's keys, and what they hold then.
-pub(super) async fn told(world: &World, record: &Record, end: Revision) -> Result<(Vec<Ledger>, Vec<Rows>), Failure> {
+/// Fetches each node's ledger for a section's keys, and its rows at revision `end`.
+pub(super) async fn fetch_ledgers(
+    world: &ChaosCluster,
+    record: &HistoryRecorder,
+    end: Revision,
+) -> Result<(Vec<Ledger>, Vec<Rows>), BoxError> {
     let (mut ledgers, mut states) = (Vec::new(), Vec::new());
     for node in 0..3 {
-        let link = world.link(node).await?;
-        let (mut ledger, gone) = record.gone(node);
-        let rest = rest(&link.session, &record.prefix, gone, end);
-        ledger.extend(timeout(TELL, rest).await.map_err(|_| format!("n{node} did not tell all up to {end}"))??);
+        let link = world.connect(node).await?;
+        let (mut ledger, compacted) = record.compacted_changes(node);
+        let rest = read_changes(&link.session, &record.prefix, compacted, end);
+        ledger.extend(
+            timeout(LEDGER_TIMEOUT, rest)
+                .await
+                .map_err(|_| format!("timed out reading the changes up to revision {end} from n{node}"))??,
+        );
         ledgers.push(ledger);
         states.push(link.session.rows(&record.prefix, true, Some(end)).await?.rows);
     }
     Ok((ledgers, states))
 }
 
-/// What a node says was decided after a revision.
-async fn rest(session: &Session, prefix: &str, from: Revision, end: Revision) -> Result<Ledger, Failure> {
-    let (mut events, mut ledger) = (session.follow(prefix, from).await?, Ledger::new());
+/// Reads a node's committed changes after `from`, up to `end`.
+async fn read_changes(session: &Session, prefix: &str, from: Revision, end: Revision) -> Result<Ledger, BoxError> {
+    let (mut events, mut ledger) = (session.watch_prefix(prefix, from).await?, Ledger::new());
     loop {
         let changes: Arc<[Change]> = events.changes().await?;
         let revision = changes.first().map_or(Revision(0), |change| change.revision);
@@ -98,8 +107,8 @@ async fn rest(session: &Session, prefix: &str, from: Revision, end: Revision) ->
     }
 }
 
-/// What a ledger leaves of the keys.
-pub(super) fn left(ledger: &Ledger) -> Rows {
+/// Replays a ledger and returns the resulting rows.
+pub(super) fn final_rows(ledger: &Ledger) -> Rows {
     let mut rows = std::collections::BTreeMap::new();
     for change in ledger.values().flat_map(|changes| changes.iter()) {
         match &change.now {
@@ -110,16 +119,17 @@ pub(super) fn left(ledger: &Ledger) -> Rows {
     rows.into_iter().collect()
 }
 
-/// What is wrong with what a node has of keys that should be so.
-pub(super) fn differs(node: usize, prefix: &str, has: &Rows, should: &Rows) -> Option<String> {
-    if has == should {
+/// Describes how a node's rows differ from the expected ones, if they do.
+pub(super) fn describe_mismatch(node: usize, prefix: &str, actual: &Rows, expected: &Rows) -> Option<String> {
+    if actual == expected {
         return None;
     }
-    let missing = should.iter().filter(|row| !has.contains(row)).count();
-    let first = should.iter().find(|row| !has.contains(row)).or_else(|| has.iter().find(|row| !should.contains(row)));
+    let missing = expected.iter().filter(|row| !actual.contains(row)).count();
+    let first =
+        expected.iter().find(|row| !actual.contains(row)).or_else(|| actual.iter().find(|row| !expected.contains(row)));
     Some(format!(
-        "n{node} has not what {prefix} should be: {missing} of {} rows are missing, first {first:?}",
-        should.len()
+        "n{node} has unexpected rows under {prefix}: {missing} of {} rows are missing, first {first:?}",
+        expected.len()
     ))
 }
 

@@ -1,63 +1,65 @@
-//! When writes were acknowledged: how long a fault keeps everybody from writing.
+//! Write availability tracking: measures how long a fault blocks all writes.
 //!
-//! Invariant: a write counts as one after a fault only if it was asked for after it.
+//! Invariant: a write counts as recovery from a fault only if it was issued after the fault.
 
 use std::time::Duration;
 
 use tokio::{sync::watch, time::timeout};
 
-/// What is known of the acknowledged writes; times are the record's.
+/// Statistics on acknowledged writes. Times are in microseconds on the clock of `HistoryRecorder`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Beat {
-    /// How many there are.
+pub(super) struct WriteStats {
+    /// Number of acknowledged writes.
     pub(super) acknowledged: u64,
-    /// The longest time between two of them.
-    pub(super) longest: u64,
+    /// Longest gap between two acknowledged writes.
+    pub(super) longest_gap: u64,
     last: Option<u64>,
-    /// When the mark was set, and how long after it the first write was acknowledged that was asked for later.
+    /// Time of the last fault mark. `recovery_time` is measured from it to the acknowledgement of
+    /// the first write issued later.
     marked: u64,
-    back: Option<u64>,
+    recovery_time: Option<u64>,
 }
 
-/// Told of every acknowledged write.
-pub(super) struct Pulse(watch::Sender<Beat>);
+/// Observes every acknowledged write.
+pub(super) struct AvailabilityTracker(watch::Sender<WriteStats>);
 
-impl Pulse {
+impl AvailabilityTracker {
     pub(super) fn new() -> Self {
-        Self(watch::Sender::new(Beat::default()))
+        Self(watch::Sender::new(WriteStats::default()))
     }
 
-    /// A write that was asked for at one time was acknowledged at another.
-    pub(super) fn acknowledged(&self, called: u64, now: u64) {
-        self.0.send_modify(|beat| {
-            beat.acknowledged += 1;
-            beat.longest = beat.longest.max(beat.last.map_or(0, |last| now.saturating_sub(last)));
-            beat.last = Some(now);
-            if called > beat.marked {
-                beat.back.get_or_insert(now - beat.marked);
+    /// Records a write that was issued at `called` and acknowledged at `now`.
+    pub(super) fn record_ack(&self, called: u64, now: u64) {
+        self.0.send_modify(|stats| {
+            stats.acknowledged += 1;
+            stats.longest_gap = stats.longest_gap.max(stats.last.map_or(0, |last| now.saturating_sub(last)));
+            stats.last = Some(now);
+            if called > stats.marked {
+                stats.recovery_time.get_or_insert(now - stats.marked);
             }
         });
     }
 
-    /// Nobody writes for a while on purpose.
-    pub(super) fn rests(&self) {
-        self.0.send_modify(|beat| beat.last = None);
+    /// Excludes an intentional pause in the workload from the longest gap.
+    pub(super) fn pause(&self) {
+        self.0.send_modify(|stats| stats.last = None);
     }
 
-    /// What is known.
-    pub(super) fn beat(&self) -> Beat {
+    /// Returns the current statistics.
+    pub(super) fn stats(&self) -> WriteStats {
         *self.0.borrow()
     }
 
-    /// Sets the mark.
-    pub(super) fn mark(&self, now: u64) {
-        self.0.send_modify(|beat| (beat.marked, beat.back) = (now, None));
+    /// Marks the time of a fault.
+    pub(super) fn mark_fault(&self, now: u64) {
+        self.0.send_modify(|stats| (stats.marked, stats.recovery_time) = (now, None));
     }
 
-    /// How long after the mark writes came back, as soon as they do, if they do in time.
-    pub(super) async fn back(&self, patience: Duration) -> Option<Duration> {
-        let mut beats = self.0.subscribe();
-        let beat = timeout(patience, beats.wait_for(|beat| beat.back.is_some())).await.ok()?.ok()?;
-        beat.back.map(Duration::from_micros)
+    /// Waits for writes to resume and returns the time since the fault mark, or `None` after
+    /// `limit`.
+    pub(super) async fn wait_for_recovery(&self, limit: Duration) -> Option<Duration> {
+        let mut updates = self.0.subscribe();
+        let stats = timeout(limit, updates.wait_for(|stats| stats.recovery_time.is_some())).await.ok()?.ok()?;
+        stats.recovery_time.map(Duration::from_micros)
     }
 }

@@ -1,6 +1,8 @@
-//! Clients: each asks for one thing after the other, of any node, and writes down what it is told.
+//! Workload clients for the chaos test.
 //!
-//! Invariant: every document is written by one request only; a request that is tried again keeps its id.
+//! Each client sends one request at a time to any node and records the response in the history.
+//!
+//! Invariant: every document is written by exactly one request, and a retried request keeps its ID.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::{NodeId, RequestId},
     kv::{
         key::Key,
@@ -24,95 +26,101 @@ use rand::{RngExt as _, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    availability::Pulse,
-    history::Record,
-    nodes::{Link, Nodes},
+    availability::AvailabilityTracker,
+    history::HistoryRecorder,
+    nodes::{ConnectionPool, NodeConnection},
 };
 use crate::{
-    store_sim::history::{Freshness, Operation, Page, What, Written},
-    stores::Failure,
+    store_sim::history::{ClientAction, Freshness, Operation, Page, WriteResult},
+    stores::BoxError,
 };
 
-/// The keys that clients contend for.
+/// Number of keys that the clients contend for.
 const KEYS: usize = 12;
 
-/// How long a client waits for an answer to a write. Then it does not know what became of it.
-const WRITE: Duration = Duration::from_secs(2);
+/// Timeout for a write. After it expires, the outcome of the write is unknown.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long it waits for an answer to a read: a node that was stopped is to answer when it goes on, and not with what it knew before.
-const READ: Duration = Duration::from_secs(12);
+/// Timeout for a read. It is long so that a paused node can respond after it resumes, and that
+/// response must not be stale.
+const READ_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Between two operations of a client, in milliseconds: enough for the machine to do other things, too.
-const THINK: std::ops::Range<u64> = 1..40;
+/// Think time between two operations of a client, in milliseconds. Leaves CPU time for other work
+/// on the machine.
+const THINK_TIME_MILLIS: std::ops::Range<u64> = 1..40;
 
-/// What clients share.
-pub(super) struct Shared {
-    pub(super) nodes: Arc<Nodes>,
-    pub(super) record: Arc<Record>,
-    pub(super) pulse: Arc<Pulse>,
-    /// Whether a request that is tried again is done once at most.
+/// State shared by all clients.
+pub(super) struct WorkloadContext {
+    pub(super) nodes: Arc<ConnectionPool>,
+    pub(super) recorder: Arc<HistoryRecorder>,
+    pub(super) availability: Arc<AvailabilityTracker>,
+    /// Whether the store applies a retried request at most once.
     pub(super) deduplicated: bool,
     pub(super) stop: AtomicBool,
 }
 
-/// One client.
+/// A sequential workload client.
 pub(super) struct Client {
     index: usize,
     random: StdRng,
     count: u64,
-    /// A request whose outcome it does not know.
-    open: Option<(RequestId, Txn)>,
-    /// When each key was last written, as it was told.
+    /// A request whose outcome is unknown.
+    unresolved: Option<(RequestId, Txn)>,
+    /// The last modification revision that this client observed for each key.
     seen: BTreeMap<Key, Revision>,
 }
 
 impl Client {
     pub(super) const fn new(index: usize, random: StdRng) -> Self {
-        Self { index, random, count: 0, open: None, seen: BTreeMap::new() }
+        Self { index, random, count: 0, unresolved: None, seen: BTreeMap::new() }
     }
 
-    /// Asks until it is told to stop.
-    pub(super) async fn run(mut self, shared: Arc<Shared>) -> Result<(), Failure> {
+    /// Sends requests until `WorkloadContext::stop` is set.
+    pub(super) async fn run(mut self, shared: Arc<WorkloadContext>) -> Result<(), BoxError> {
         while !shared.stop.load(Ordering::Relaxed) {
-            // Most ask the same node all the time, so that one that hangs does not hold up all of them.
+            // Clients mostly stick to one node, so that a hung node does not block all of them.
             let node =
                 if self.random.random_range(0..8) == 0 { self.random.random_range(0..3) } else { self.index % 3 };
-            if let Some(link) = shared.nodes.link(node).await {
-                let what = self.next(&shared)?;
-                let what = ask(&shared, self.index, node, &link, what).await;
-                self.learn(what);
+            if let Some(link) = shared.nodes.connection(node).await {
+                let action = self.next_operation(&shared)?;
+                let action = execute(&shared, self.index, node, &link, action).await;
+                self.observe(action);
             }
-            sleep(Duration::from_millis(self.random.random_range(THINK))).await;
+            sleep(Duration::from_millis(self.random.random_range(THINK_TIME_MILLIS))).await;
         }
         Ok(())
     }
 
-    fn learn(&mut self, what: What) {
-        match what {
-            What::Write { answer: Written::Decided(Outcome::Applied(revision)), txn, .. } => {
+    fn observe(&mut self, action: ClientAction) {
+        match action {
+            ClientAction::Write { response: WriteResult::Decided(Outcome::Applied(revision)), txn, .. } => {
                 self.seen.extend(txn.writes.iter().map(|write| (write.key().clone(), revision)));
             }
-            What::Write { answer: Written::Decided(Outcome::Stale(key)), .. } => drop(self.seen.remove(&key)),
-            What::Write { answer: Written::Unknown, request, txn } => self.open = Some((request, txn)),
-            What::Read { page: Some(page), .. } => {
+            ClientAction::Write { response: WriteResult::Decided(Outcome::Stale(key)), .. } => {
+                self.seen.remove(&key);
+            }
+            ClientAction::Write { response: WriteResult::Unknown, request, txn } => {
+                self.unresolved = Some((request, txn))
+            }
+            ClientAction::Read { page: Some(page), .. } => {
                 self.seen.extend(page.rows.iter().map(|(key, now)| (key.clone(), now.modified)));
             }
             _ => {}
         }
     }
 
-    fn next(&mut self, shared: &Shared) -> Result<What, Failure> {
-        let again = shared.deduplicated && self.random.random_range(0..100) < 80;
-        if let Some((request, txn)) = self.open.take()
-            && again
+    fn next_operation(&mut self, shared: &WorkloadContext) -> Result<ClientAction, BoxError> {
+        let retry = shared.deduplicated && self.random.random_range(0..100) < 80;
+        if let Some((request, txn)) = self.unresolved.take()
+            && retry
         {
-            return Ok(What::Write { request, txn, answer: Written::Unknown });
+            return Ok(ClientAction::Write { request, txn, response: WriteResult::Unknown });
         }
         self.count += 1;
-        let record = &shared.record;
+        let record = &shared.recorder;
         let contended = record.key(&format!("k{:02}", self.random.random_range(0..KEYS)))?;
         let prefix = || contended.as_str().to_owned();
-        let read = |freshness, prefix| Ok(What::Read { freshness, prefix, page: None });
+        let read = |freshness, prefix| Ok(ClientAction::Read { freshness, prefix, page: None });
         let txn = match self.random.random_range(0..100) {
             0..20 => return read(Freshness::Linearizable, prefix()),
             20..23 => return read(Freshness::Linearizable, format!("{}k", record.prefix)),
@@ -126,79 +134,86 @@ impl Client {
                 let other = record.key(&format!("m{:02}", self.random.random_range(0..KEYS)))?;
                 Txn::new().put(contended, self.document(0)).put(other, self.document(1))
             }
-            // Never written again: it must be there for ever.
+            // This key is never written again, so it must exist for the rest of the run.
             80..92 => Txn::new().put(record.key(&format!("own-{}-{}", self.index, self.count))?, self.document(0)),
             _ => Txn::new().delete(contended),
         };
         let request = RequestId(u128::from(self.random.random::<u64>()) << 64 | u128::from(self.count));
-        Ok(What::Write { request, txn, answer: Written::Unknown })
+        Ok(ClientAction::Write { request, txn, response: WriteResult::Unknown })
     }
 
-    fn document(&self, place: usize) -> Document {
-        Document(Bytes::from(format!("\"{}-{}-{place}\"", self.index, self.count)))
+    fn document(&self, slot: usize) -> Document {
+        Document(Bytes::from(format!("\"{}-{}-{slot}\"", self.index, self.count)))
     }
 }
 
-/// Asks a node, and has it written down.
-pub(super) async fn ask(shared: &Shared, client: usize, node: usize, link: &Link, mut what: What) -> What {
-    let called = shared.record.now();
+/// Sends an operation to a node and records the call and its response in the history.
+pub(super) async fn execute(
+    shared: &WorkloadContext,
+    client: usize,
+    node: usize,
+    link: &NodeConnection,
+    mut action: ClientAction,
+) -> ClientAction {
+    let called = shared.recorder.now();
     let operation = Operation {
         client,
         node: NodeId(node as u128),
-        incarnation: link.life,
+        incarnation: link.incarnation,
         called,
         returned: None,
-        what: what.clone(),
+        action: action.clone(),
     };
-    let number = shared.record.called(operation);
-    let answered = link.gone.run_until_cancelled(answer(link, &mut what)).await.unwrap_or(Answered::Not);
-    match answered {
-        Answered::Yes => {
-            shared.record.returned(number, what.clone());
-            if matches!(what, What::Write { answer: Written::Decided(Outcome::Applied(_)), .. }) {
-                shared.pulse.acknowledged(called, shared.record.now());
+    let number = shared.recorder.record_call(operation);
+    let completion =
+        link.exited.run_until_cancelled(send_request(link, &mut action)).await.unwrap_or(Completion::NoResponse);
+    match completion {
+        Completion::Responded => {
+            shared.recorder.record_return(number, action.clone());
+            if matches!(action, ClientAction::Write { response: WriteResult::Decided(Outcome::Applied(_)), .. }) {
+                shared.availability.record_ack(called, shared.recorder.now());
             }
         }
-        Answered::Not => {}
-        Answered::Broken => shared.nodes.forget(node, link).await,
+        Completion::NoResponse => {}
+        Completion::Disconnected => shared.nodes.discard(node, link).await,
     }
-    what
+    action
 }
 
-/// What came of a question.
-enum Answered {
-    Yes,
-    Not,
-    /// Not, and nothing more will come over this connection.
-    Broken,
+/// How a request ended.
+enum Completion {
+    Responded,
+    NoResponse,
+    /// No response arrived, and the connection is unusable.
+    Disconnected,
 }
 
-async fn answer(link: &Link, what: &mut What) -> Answered {
-    match what {
-        What::Write { request, txn, answer } => {
-            let Ok(told) = timeout(WRITE, link.session.transact(*request, txn.clone())).await else {
-                return Answered::Not;
+async fn send_request(link: &NodeConnection, action: &mut ClientAction) -> Completion {
+    match action {
+        ClientAction::Write { request, txn, response } => {
+            let Ok(result) = timeout(WRITE_TIMEOUT, link.session.transact(*request, txn.clone())).await else {
+                return Completion::NoResponse;
             };
-            match told {
-                Ok(outcome) => *answer = Written::Decided(outcome),
-                Err(failure) => match failure.downcast_ref::<Refusal>().map(|refusal| refusal.reason) {
+            match result {
+                Ok(outcome) => *response = WriteResult::Decided(outcome),
+                Err(failure) => match failure.downcast_ref::<ApiError>().map(|error| error.reason) {
                     Some(Reason::Timeout | Reason::Internal) => {}
-                    Some(_) => *answer = Written::NotDone,
-                    None => return Answered::Broken,
+                    Some(_) => *response = WriteResult::NotApplied,
+                    None => return Completion::Disconnected,
                 },
             }
-            Answered::Yes
+            Completion::Responded
         }
-        What::Read { freshness, prefix, page } => {
+        ClientAction::Read { freshness, prefix, page } => {
             let stale = *freshness == Freshness::Stale;
-            match timeout(READ, link.session.rows(prefix, stale, None)).await {
+            match timeout(READ_TIMEOUT, link.session.rows(prefix, stale, None)).await {
                 Ok(Ok(rows)) => {
                     *page = Some(Page { revision: rows.revision, rows: rows.rows });
-                    Answered::Yes
+                    Completion::Responded
                 }
-                Ok(Err(failure)) if failure.is::<Refusal>() => Answered::Yes,
-                Ok(Err(_)) => Answered::Broken,
-                Err(_) => Answered::Not,
+                Ok(Err(failure)) if failure.is::<ApiError>() => Completion::Responded,
+                Ok(Err(_)) => Completion::Disconnected,
+                Err(_) => Completion::NoResponse,
             }
         }
     }

@@ -1,6 +1,6 @@
-//! A cluster that faults strike: what may be done to its nodes, and how long until it serves again.
+//! The cluster under test: node lifecycle operations and waits for recovery.
 //!
-//! Invariant: clients learn of the end of a node's life before it ends.
+//! Invariant: a node is marked down for the clients before its process is stopped.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,153 +8,157 @@ use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    availability::Pulse,
+    availability::AvailabilityTracker,
     history::micros,
-    nodes::{Link, Nodes},
+    nodes::{ConnectionPool, NodeConnection},
 };
-use crate::stores::{Failure, cluster::Cluster, quorate::Launch, session::key};
+use crate::stores::{BoxError, cluster::StoreCluster, quorate::LaunchOptions, session::key};
 
-/// How long a cluster that is mended may take until it serves on every node, on the busiest machine.
-const SERVE: Duration = Duration::from_secs(90);
+/// Time allowed for a healed cluster to serve on every node, even on a heavily loaded machine.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How long one question may take.
-const ASK: Duration = Duration::from_secs(2);
+/// Timeout for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often to look again.
-const LOOK: Duration = Duration::from_millis(20);
+/// Interval between checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// See the module.
-pub(super) struct World {
-    pub(super) cluster: Cluster,
-    pub(super) nodes: Arc<Nodes>,
-    pub(super) pulse: Arc<Pulse>,
-    pub(super) begun: Instant,
+/// A three-node cluster with its client connections and availability statistics.
+pub(super) struct ChaosCluster {
+    pub(super) cluster: StoreCluster,
+    pub(super) nodes: Arc<ConnectionPool>,
+    pub(super) availability: Arc<AvailabilityTracker>,
+    pub(super) started: Instant,
     pub(super) kills: u64,
 }
 
-impl World {
-    pub(super) fn new(cluster: Cluster) -> Self {
-        let nodes = Nodes::new(&cluster);
-        Self { cluster, nodes, pulse: Arc::new(Pulse::new()), begun: Instant::now(), kills: 0 }
+impl ChaosCluster {
+    pub(super) fn new(cluster: StoreCluster) -> Self {
+        let nodes = ConnectionPool::new(&cluster);
+        Self { cluster, nodes, availability: Arc::new(AvailabilityTracker::new()), started: Instant::now(), kills: 0 }
     }
 
     pub(super) fn now(&self) -> u64 {
-        micros(self.begun)
+        micros(self.started)
     }
 
-    /// `kill -9`.
-    pub(super) fn kill(&mut self, node: usize) -> Result<(), Failure> {
-        self.nodes.down(node);
+    /// Kills a node with `SIGKILL`.
+    pub(super) fn kill(&mut self, node: usize) -> Result<(), BoxError> {
+        self.nodes.mark_down(node);
         self.kills += 1;
         self.cluster.kill(node)
     }
 
-    /// Stops a node in order.
-    pub(super) async fn stop(&mut self, node: usize) -> Result<(), Failure> {
-        self.nodes.down(node);
+    /// Shuts a node down gracefully.
+    pub(super) async fn stop(&mut self, node: usize) -> Result<(), BoxError> {
+        self.nodes.mark_down(node);
         if let Some(mut process) = self.cluster.terminate(node)? {
-            process.ended().await?;
+            process.wait().await?;
         }
         Ok(())
     }
 
-    pub(super) fn start(&mut self, node: usize) -> Result<(), Failure> {
-        self.start_as(node, &Launch::default())
+    pub(super) fn start(&mut self, node: usize) -> Result<(), BoxError> {
+        self.start_with(node, &LaunchOptions::default())
     }
 
-    pub(super) fn start_as(&mut self, node: usize, launch: &Launch) -> Result<(), Failure> {
-        self.cluster.restart_as(node, launch)?;
-        self.nodes.up(node);
+    pub(super) fn start_with(&mut self, node: usize, launch: &LaunchOptions) -> Result<(), BoxError> {
+        self.cluster.restart_with(node, launch)?;
+        self.nodes.mark_up(node);
         Ok(())
     }
 
-    pub(super) fn signal(&mut self, node: usize, signal: Signal) -> Result<(), Failure> {
+    pub(super) fn signal(&mut self, node: usize, signal: Signal) -> Result<(), BoxError> {
         self.cluster.process(node).map_or(Ok(()), |process| process.signal(signal))
     }
 
-    /// A connection to a node, as soon as there is one.
-    pub(super) async fn link(&self, node: usize) -> Result<Link, Failure> {
-        let until = Instant::now() + SERVE;
+    /// Waits for a connection to a node.
+    pub(super) async fn connect(&self, node: usize) -> Result<NodeConnection, BoxError> {
+        let until = Instant::now() + RECOVERY_TIMEOUT;
         loop {
-            if let Some(link) = self.nodes.link(node).await {
+            if let Some(link) = self.nodes.connection(node).await {
                 return Ok(link);
             }
             if Instant::now() > until {
-                return Err(format!("n{node} let nobody connect for {} s", SERVE.as_secs()).into());
+                return Err(format!("n{node} accepted no connection for {} s", RECOVERY_TIMEOUT.as_secs()).into());
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Which node leads, as soon as one does.
-    pub(super) async fn leader(&self) -> Result<usize, Failure> {
-        let until = Instant::now() + SERVE;
+    /// Waits for a leader and returns its index.
+    pub(super) async fn leader(&self) -> Result<usize, BoxError> {
+        let until = Instant::now() + RECOVERY_TIMEOUT;
         while Instant::now() < until {
             for node in 0..3 {
-                if let Some(link) = self.nodes.link(node).await {
-                    match timeout(ASK, link.session.leads()).await {
+                if let Some(link) = self.nodes.connection(node).await {
+                    match timeout(REQUEST_TIMEOUT, link.session.is_leader()).await {
                         Ok(Ok(true)) => return Ok(node),
                         Ok(Ok(false)) | Err(_) => {}
-                        Ok(Err(_)) => self.nodes.forget(node, &link).await,
+                        Ok(Err(_)) => self.nodes.discard(node, &link).await,
                     }
                 }
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
-        Err(format!("no node led for {} s", SERVE.as_secs()).into())
+        Err(format!("no leader was elected within {} s", RECOVERY_TIMEOUT.as_secs()).into())
     }
 
-    /// Waits until a node answers a linearizable read.
-    pub(super) async fn serves(&mut self, node: usize) -> Result<(), Failure> {
-        let until = Instant::now() + SERVE;
-        let mut said = String::new();
+    /// Waits until a node serves a linearizable read.
+    pub(super) async fn wait_until_serving(&mut self, node: usize) -> Result<(), BoxError> {
+        let until = Instant::now() + RECOVERY_TIMEOUT;
+        let mut last_error = String::new();
         while Instant::now() < until {
             if let Some(process) = self.cluster.process(node)
-                && let Some(status) = process.end()?
+                && let Some(status) = process.try_wait()?
             {
-                return Err(format!("n{node} has ended by itself: {status}").into());
+                return Err(format!("n{node} exited unexpectedly: {status}").into());
             }
-            if let Some(link) = self.nodes.link(node).await {
-                match timeout(ASK, link.session.get(&key("ready", 0), false)).await {
+            if let Some(link) = self.nodes.connection(node).await {
+                match timeout(REQUEST_TIMEOUT, link.session.get(&key("ready", 0), false)).await {
                     Ok(Ok(_)) => return Ok(()),
                     Ok(Err(failure)) => {
-                        said = failure.to_string();
-                        if !failure.is::<quorate_proto::error::Refusal>() {
-                            self.nodes.forget(node, &link).await;
+                        last_error = failure.to_string();
+                        if !failure.is::<quorate_proto::error::ApiError>() {
+                            self.nodes.discard(node, &link).await;
                         }
                     }
-                    Err(_) => said = "no answer".to_owned(),
+                    Err(_) => last_error = "no response".to_owned(),
                 }
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
-        Err(format!("n{node} did not serve within {} s: {said}", SERVE.as_secs()).into())
+        Err(format!("n{node} did not serve within {} s: {last_error}", RECOVERY_TIMEOUT.as_secs()).into())
     }
 
     /// Waits until every node serves.
-    pub(super) async fn all_serve(&mut self) -> Result<(), Failure> {
+    pub(super) async fn wait_until_all_serving(&mut self) -> Result<(), BoxError> {
         for node in 0..3 {
-            self.serves(node).await?;
+            self.wait_until_serving(node).await?;
         }
         Ok(())
     }
 
-    /// Waits until every node votes; etcd's always do.
-    pub(super) async fn all_vote(&self) -> Result<(), Failure> {
-        let Cluster::Ours(cluster) = &self.cluster else { return Ok(()) };
-        let until = Instant::now() + SERVE * 2;
-        while !cluster.all_vote().await {
+    /// Waits until every node is a voter. etcd members always are.
+    pub(super) async fn wait_until_all_voters(&self) -> Result<(), BoxError> {
+        let StoreCluster::Quorate(cluster) = &self.cluster else { return Ok(()) };
+        let until = Instant::now() + RECOVERY_TIMEOUT * 2;
+        while !cluster.all_are_voters().await {
             if Instant::now() > until {
-                return Err(format!("not all of three nodes voted within {} s", SERVE.as_secs() * 2).into());
+                return Err(format!(
+                    "the cluster did not reach three voters within {} s",
+                    RECOVERY_TIMEOUT.as_secs() * 2
+                )
+                .into());
             }
-            sleep(LOOK * 10).await;
+            sleep(POLL_INTERVAL * 10).await;
         }
         Ok(())
     }
 
-    /// What nodes said that a program never should: that it panicked.
-    pub(super) fn panics(&self) -> Result<Vec<String>, Failure> {
-        let Cluster::Ours(cluster) = &self.cluster else { return Ok(Vec::new()) };
+    /// Returns the panic messages in the nodes' logs.
+    pub(super) fn panics(&self) -> Result<Vec<String>, BoxError> {
+        let StoreCluster::Quorate(cluster) = &self.cluster else { return Ok(Vec::new()) };
         let mut found = Vec::new();
         for node in 0..3 {
             let log = std::fs::read_to_string(cluster.directory().join(format!("n{node}.log")))?;
@@ -166,14 +170,14 @@ impl World {
         Ok(found)
     }
 
-    /// From now on, the next write that is asked for and acknowledged is waited for.
-    pub(super) fn mark(&self) {
-        self.pulse.mark(self.now());
+    /// Marks the time of a fault. Recovery is the first acknowledged write issued after this call.
+    pub(super) fn mark_fault(&self) {
+        self.availability.mark_fault(self.now());
     }
 
-    /// How long after the mark a write that was asked for afterwards was acknowledged, as soon as one is.
-    pub(super) async fn back(&self) -> Result<Duration, Failure> {
-        let back = self.pulse.back(SERVE).await;
-        back.ok_or_else(|| format!("no write was acknowledged for {} s", SERVE.as_secs()).into())
+    /// Waits for writes to resume and returns the time since the fault mark.
+    pub(super) async fn wait_for_recovery(&self) -> Result<Duration, BoxError> {
+        let recovery_time = self.availability.wait_for_recovery(RECOVERY_TIMEOUT).await;
+        recovery_time.ok_or_else(|| format!("no write was acknowledged for {} s", RECOVERY_TIMEOUT.as_secs()).into())
     }
 }

@@ -1,58 +1,61 @@
-//! The past of a section: every node tells it while it is still there, and again and again it is let go of.
+//! MVCC history compaction during a section.
 //!
-//! That is when stores lose what watches wait for, so it is done as near to the newest revision as can be.
+//! The harness records each node's change log before it is compacted. Compaction is when stores
+//! lose events that watches still need, so the harness compacts repeatedly and as close to the
+//! latest revision as possible.
 //!
-//! Invariant: nothing is let go of that not every node has told.
+//! Invariant: a revision is compacted only after every node has reported it.
 
 use std::{sync::Arc, time::Duration};
 
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 
-use super::{client::Shared, nodes::Link};
-use crate::stores::Failure;
+use super::{client::WorkloadContext, nodes::NodeConnection};
+use crate::stores::BoxError;
 
-/// After a node that does not answer.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay before retrying a node that does not respond.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Between two times at which the past is let go of, in milliseconds.
-const APART: std::ops::Range<u64> = 50..800;
+/// Interval between two compactions, in milliseconds.
+const COMPACTION_INTERVAL_MILLIS: std::ops::Range<u64> = 50..800;
 
-/// How long is waited for an answer; it may be let go of all the same.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout for a compaction request. The compaction may still happen after it expires.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// So many revisions are kept behind what all have told.
-const KEPT: [u64; 4] = [0, 0, 1, 20];
+/// Choices for the number of revisions to retain below the one that all nodes have reported.
+const REVISIONS_RETAINED: [u64; 4] = [0, 0, 1, 20];
 
-/// Writes down what a node says was decided, through all of its lives, until it is dropped.
-pub(super) async fn tell(shared: Arc<Shared>, node: usize) {
+/// Records the committed changes that a node reports, across restarts. Runs until dropped.
+pub(super) async fn record_changes(shared: Arc<WorkloadContext>, node: usize) {
     loop {
-        if let Some(link) = shared.nodes.link(node).await {
-            // However it ends, the node goes on later where it stopped.
-            let _ = link.gone.run_until_cancelled(follow(&shared, node, &link)).await;
+        if let Some(link) = shared.nodes.connection(node).await {
+            // However the watch ends, the next one resumes from the last recorded revision.
+            let _ = link.exited.run_until_cancelled(watch_changes(&shared, node, &link)).await;
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn follow(shared: &Shared, node: usize, link: &Link) -> Result<(), Failure> {
-    let record = &shared.record;
-    let mut events = link.session.follow(&record.prefix, record.told(node)).await?;
+async fn watch_changes(shared: &WorkloadContext, node: usize, link: &NodeConnection) -> Result<(), BoxError> {
+    let record = &shared.recorder;
+    let mut events = link.session.watch_prefix(&record.prefix, record.last_reported(node)).await?;
     loop {
-        record.tell(node, events.changes().await?);
+        record.record_changes(node, events.changes().await?);
     }
 }
 
-/// Lets go of the past again and again, until it is dropped.
-pub(super) async fn let_go(shared: Arc<Shared>, mut random: StdRng) {
+/// Compacts the history repeatedly. Runs until dropped.
+pub(super) async fn run_compactor(shared: Arc<WorkloadContext>, mut random: StdRng) {
     loop {
-        sleep(Duration::from_millis(random.random_range(APART))).await;
-        let (node, kept) = (random.random_range(0..3), KEPT[random.random_range(0..KEPT.len())]);
-        let Some(link) = shared.nodes.link(node).await else { continue };
-        let Some(revision) = shared.record.let_go(kept) else { continue };
-        let asked = timeout(PATIENCE, link.session.compact(revision));
-        if let Some(Ok(Ok(()))) = link.gone.run_until_cancelled(asked).await {
-            shared.record.compacted();
+        sleep(Duration::from_millis(random.random_range(COMPACTION_INTERVAL_MILLIS))).await;
+        let (node, retained) =
+            (random.random_range(0..3), REVISIONS_RETAINED[random.random_range(0..REVISIONS_RETAINED.len())]);
+        let Some(link) = shared.nodes.connection(node).await else { continue };
+        let Some(revision) = shared.recorder.advance_compaction(retained) else { continue };
+        let request = timeout(COMPACTION_TIMEOUT, link.session.compact(revision));
+        if let Some(Ok(Ok(()))) = link.exited.run_until_cancelled(request).await {
+            shared.recorder.record_compaction();
         }
     }
 }

@@ -1,14 +1,14 @@
-//! The faults, a file each: what is done to whom, and how it is mended again.
+//! Fault injectors, one module per fault kind. Each injects its fault and then heals it.
 //!
-//! Invariant: when a fault returns, it is mended, also if it did not come to its end.
+//! Invariant: the fault is healed when the injector returns, even if it returns early.
 
 use std::time::Duration;
 
 use super::{
-    cluster::World,
-    schedule::{Kind, Round},
+    cluster::ChaosCluster,
+    schedule::{FaultKind, Round},
 };
-use crate::stores::Failure;
+use crate::stores::BoxError;
 
 mod clock;
 mod corruption;
@@ -19,30 +19,30 @@ mod kill;
 mod partition;
 mod pause;
 
-/// What was done.
-pub(super) struct Done {
-    /// To whom, and what came of it.
-    pub(super) text: String,
-    /// How long until a write that was asked for afterwards was acknowledged.
-    pub(super) back: Option<Duration>,
+/// Result of one fault injection.
+pub(super) struct FaultOutcome {
+    /// Description of the affected nodes and the result.
+    pub(super) description: String,
+    /// Time until the first write issued after the fault was acknowledged.
+    pub(super) recovery_time: Option<Duration>,
 }
 
-/// Does what a round says.
-pub(super) async fn strike(world: &mut World, round: &Round) -> Result<Done, Failure> {
+/// Injects the fault of `round`.
+pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<FaultOutcome, BoxError> {
     match round.kind {
-        Kind::Kill => kill::strike(world, round).await,
-        Kind::Pause => pause::strike(world, round).await,
-        Kind::Partition => partition::strike(world, round).await,
-        Kind::Disk => disk::strike(world, round).await,
-        Kind::Damage => corruption::strike(world, round).await,
-        Kind::Sync => fsync::strike(world, round).await,
-        Kind::Clock => clock::strike(world, round).await,
-        Kind::Files => fd_limit::strike(world, round).await,
+        FaultKind::Kill => kill::inject(world, round).await,
+        FaultKind::Pause => pause::inject(world, round).await,
+        FaultKind::Partition => partition::inject(world, round).await,
+        FaultKind::Disk => disk::inject(world, round).await,
+        FaultKind::Corruption => corruption::inject(world, round).await,
+        FaultKind::Fsync => fsync::inject(world, round).await,
+        FaultKind::Clock => clock::inject(world, round).await,
+        FaultKind::FdLimit => fd_limit::inject(world, round).await,
     }
 }
 
-/// `n0 (leads) and n2`.
-fn named(nodes: &[usize], leader: usize) -> String {
-    let name = |node: &usize| if *node == leader { format!("n{node} (leads)") } else { format!("n{node}") };
+/// Formats a list of nodes, such as `n0 (leader) and n2`.
+fn describe_nodes(nodes: &[usize], leader: usize) -> String {
+    let name = |node: &usize| if *node == leader { format!("n{node} (leader)") } else { format!("n{node}") };
     nodes.iter().map(name).collect::<Vec<_>>().join(" and ")
 }

@@ -1,7 +1,9 @@
-//! What clients and watchers were told in one section, as it happened.
+//! History of the responses and watch events that clients observed in one section.
 //!
-//! Invariant: times are microseconds of this process's monotonic clock: an operation began before it was sent, and ended after it was
-//! answered.
+//! Times are microseconds on this process's monotonic clock.
+//!
+//! Invariant: an operation's start time precedes its request, and its end time follows its
+//! response.
 
 use std::{
     collections::btree_map::Entry,
@@ -17,117 +19,117 @@ use tokio::time::Instant;
 use crate::{
     store_sim::{
         check::Ledger,
-        history::{History, Operation, Watched, What},
+        history::{ClientAction, History, Operation, WatchHistory},
     },
-    stores::Failure,
+    stores::BoxError,
 };
 
-/// A section's history, and its keys.
-pub(super) struct Record {
-    /// All of its keys begin so.
+/// Records the history of one section, and defines its key space.
+pub(super) struct HistoryRecorder {
+    /// Prefix of all keys in the section.
     pub(super) prefix: String,
-    /// What was decided before it began.
+    /// Last revision committed before the section began.
     pub(super) from: Revision,
-    begun: Instant,
+    started: Instant,
     history: Mutex<History>,
-    past: Mutex<Past>,
+    change_logs: Mutex<ChangeLogs>,
 }
 
-/// What was decided, as it was told while it was still there.
+/// Committed changes as the nodes reported them before compaction.
 #[derive(Default)]
-struct Past {
-    /// By each node.
-    told: [Ledger; 3],
-    /// Up to which revision it may have been let go of.
-    gone: Revision,
-    /// How often it was.
+struct ChangeLogs {
+    /// The changes reported by each node.
+    reported: [Ledger; 3],
+    /// Revision up to which the history may have been compacted.
+    compacted_upto: Revision,
+    /// Number of successful compactions.
     compactions: u64,
-    /// What a node has told twice, and differently.
-    wrong: Vec<String>,
+    /// Revisions that one node reported twice with different changes.
+    contradictions: Vec<String>,
 }
 
-impl Record {
-    /// Of the section of a number, which begins after a revision.
-    pub(super) fn new(section: u64, from: Revision, begun: Instant) -> Arc<Self> {
+impl HistoryRecorder {
+    /// Creates the recorder for section number `section`, which begins after revision `from`.
+    pub(super) fn new(section: u64, from: Revision, started: Instant) -> Arc<Self> {
         Arc::new(Self {
             prefix: format!("/kv/chaos-{section}/_/"),
             from,
-            begun,
+            started,
             history: Mutex::default(),
-            past: Mutex::default(),
+            change_logs: Mutex::default(),
         })
     }
 
-    /// A key of this section.
-    pub(super) fn key(&self, name: &str) -> Result<Key, Failure> {
+    /// Returns a key under this section's prefix.
+    pub(super) fn key(&self, name: &str) -> Result<Key, BoxError> {
         Ok(Key::parse(&format!("{}{name}", self.prefix))?)
     }
 
-    /// The time.
+    /// Returns the current time in microseconds.
     pub(super) fn now(&self) -> u64 {
-        micros(self.begun)
+        micros(self.started)
     }
 
-    fn note<T>(&self, note: impl FnOnce(&mut History) -> T) -> T {
-        note(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_history<T>(&self, access: impl FnOnce(&mut History) -> T) -> T {
+        access(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Writes down that something is asked for.
-    pub(super) fn called(&self, operation: Operation) -> usize {
-        self.note(|history| {
+    /// Records the start of an operation and returns its index.
+    pub(super) fn record_call(&self, operation: Operation) -> usize {
+        self.with_history(|history| {
             history.operations.push(operation);
             history.operations.len() - 1
         })
     }
 
-    /// Writes down the answer.
-    pub(super) fn returned(&self, number: usize, what: What) {
+    /// Records the response to an operation.
+    pub(super) fn record_return(&self, number: usize, action: ClientAction) {
         let now = self.now();
-        self.note(|history| {
+        self.with_history(|history| {
             let operation = &mut history.operations[number];
             operation.returned = Some(now);
-            operation.what = what;
+            operation.action = action;
         });
     }
 
-    /// A new watch, from the beginning of the section on.
-    pub(super) fn watch(&self) -> usize {
-        self.note(|history| {
-            history.watches.push(Watched { from: self.from, ..Watched::default() });
+    /// Registers a watch that starts at the beginning of the section, and returns its index.
+    pub(super) fn add_watch(&self) -> usize {
+        self.with_history(|history| {
+            history.watches.push(WatchHistory { from: self.from, ..WatchHistory::default() });
             history.watches.len() - 1
         })
     }
 
-    /// Writes down what a watch delivered.
-    pub(super) fn delivered(&self, watch: usize, changes: Arc<[Change]>) {
-        self.note(|history| history.watches[watch].delivered.push(changes));
+    /// Records the changes that a watch delivered.
+    pub(super) fn record_delivery(&self, watch: usize, changes: Arc<[Change]>) {
+        self.with_history(|history| history.watches[watch].delivered.push(changes));
     }
 
-    /// Writes down that a watch came too late for what was let go of, up to a revision.
-    pub(super) fn missed(&self, watch: usize, upto: Revision) {
-        self.note(|history| {
+    /// Records that a watch missed the revisions up to `upto` because they were compacted.
+    pub(super) fn record_missed(&self, watch: usize, upto: Revision) {
+        self.with_history(|history| {
             let watched = &mut history.watches[watch];
             watched.missed.push((watched.upto(), upto));
         });
     }
 
-    /// Up to which revision a watch has come.
-    pub(super) fn upto(&self, watch: usize) -> Revision {
-        self.note(|history| history.watches[watch].upto())
+    /// Returns the revision that a watch has reached.
+    pub(super) fn watch_revision(&self, watch: usize) -> Revision {
+        self.with_history(|history| history.watches[watch].upto())
     }
 
-    /// Writes down what a node says that a revision did.
-    pub(super) fn tell(&self, node: usize, changes: Arc<[Change]>) {
+    /// Records the changes that a node reports for one revision.
+    pub(super) fn record_changes(&self, node: usize, changes: Arc<[Change]>) {
         let Some(revision) = changes.first().map(|change| change.revision) else { return };
-        let mut past = self.past();
-        let Past { told, wrong, .. } = &mut *past;
-        match told[node].entry(revision) {
-            Entry::Vacant(place) => {
-                place.insert(changes);
+        let mut logs = self.lock_change_logs();
+        let ChangeLogs { reported, contradictions, .. } = &mut *logs;
+        match reported[node].entry(revision) {
+            Entry::Vacant(slot) => {
+                slot.insert(changes);
             }
             Entry::Occupied(before) if *before.get() != changes => {
-                wrong.push(format!(
-                    "n{node} told of revision {revision} first {:?}, and then {changes:?}",
+                contradictions.push(format!(
+                    "n{node} reported revision {revision} first as {:?} and then as {changes:?}",
                     before.get()
                 ));
             }
@@ -135,80 +137,87 @@ impl Record {
         }
     }
 
-    /// Up to which revision a node has told all.
-    pub(super) fn told(&self, node: usize) -> Revision {
-        self.past().told[node].keys().next_back().copied().unwrap_or(self.from)
+    /// Returns the revision up to which a node has reported all changes.
+    pub(super) fn last_reported(&self, node: usize) -> Revision {
+        self.lock_change_logs().reported[node].keys().next_back().copied().unwrap_or(self.from)
     }
 
-    /// Up to which revision the past may be let go of now, so that so many of those that all have told stay; `None` if that is nothing new.
-    pub(super) fn let_go(&self, kept: u64) -> Option<Revision> {
-        let all = (0..3).map(|node| self.told(node)).min()?;
-        let (mut past, upto) = (self.past(), Revision(all.0.saturating_sub(kept)));
-        let more = upto > past.gone.max(self.from);
+    /// Advances the compaction target, retaining `retained` of the revisions that all nodes have
+    /// reported. Returns `None` if the target did not advance.
+    pub(super) fn advance_compaction(&self, retained: u64) -> Option<Revision> {
+        let all = (0..3).map(|node| self.last_reported(node)).min()?;
+        let (mut logs, upto) = (self.lock_change_logs(), Revision(all.0.saturating_sub(retained)));
+        let more = upto > logs.compacted_upto.max(self.from);
         if more {
-            past.gone = upto;
+            logs.compacted_upto = upto;
         }
         more.then_some(upto)
     }
 
-    /// The past was let go of.
-    pub(super) fn compacted(&self) {
-        self.past().compactions += 1;
+    /// Counts a successful compaction.
+    pub(super) fn record_compaction(&self) {
+        self.lock_change_logs().compactions += 1;
     }
 
-    /// How often that was so.
+    /// Returns the number of successful compactions.
     pub(super) fn compactions(&self) -> u64 {
-        self.past().compactions
+        self.lock_change_logs().compactions
     }
 
-    /// What a node has told of what may be gone, and up to which revision that is.
-    pub(super) fn gone(&self, node: usize) -> (Ledger, Revision) {
-        let past = self.past();
-        let gone = past.gone.max(self.from);
-        (past.told[node].range(..=gone).map(|(revision, changes)| (*revision, Arc::clone(changes))).collect(), gone)
+    /// Returns a node's reported changes that may have been compacted, and the compaction revision.
+    pub(super) fn compacted_changes(&self, node: usize) -> (Ledger, Revision) {
+        let logs = self.lock_change_logs();
+        let compacted = logs.compacted_upto.max(self.from);
+        (
+            logs.reported[node]
+                .range(..=compacted)
+                .map(|(revision, changes)| (*revision, Arc::clone(changes)))
+                .collect(),
+            compacted,
+        )
     }
 
-    /// What nodes have told twice, and differently.
+    /// Describes each revision that one node reported twice with different changes.
     pub(super) fn contradictions(&self) -> Vec<String> {
-        self.past().wrong.clone()
+        self.lock_change_logs().contradictions.clone()
     }
 
-    fn past(&self) -> MutexGuard<'_, Past> {
-        self.past.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_change_logs(&self) -> MutexGuard<'_, ChangeLogs> {
+        self.change_logs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All that was recorded.
+    /// Returns a copy of the recorded history.
     pub(super) fn history(&self) -> History {
-        self.note(|history| history.clone())
+        self.with_history(|history| history.clone())
     }
 }
 
-/// Microseconds since a moment.
-pub(super) fn micros(begun: Instant) -> u64 {
-    u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX)
+/// Returns the microseconds elapsed since `started`.
+pub(super) fn micros(started: Instant) -> u64 {
+    u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn changes(record: &Record, revision: u64) -> Arc<[Change]> {
+    fn changes(record: &HistoryRecorder, revision: u64) -> Arc<[Change]> {
         [Change { revision: Revision(revision), key: record.key("a").unwrap(), now: None }].into()
     }
 
     #[test]
-    fn nothing_is_let_go_of_that_not_every_node_has_told() {
-        let record = Record::new(0, Revision(10), Instant::now());
+    fn compaction_waits_for_all_nodes_to_report() {
+        let record = HistoryRecorder::new(0, Revision(10), Instant::now());
         for (node, upto) in [15, 13, 14].into_iter().enumerate() {
-            assert_eq!(record.let_go(0), None, "n{node} has told nothing yet");
-            (11..=upto).for_each(|revision| record.tell(node, changes(&record, revision)));
+            assert_eq!(record.advance_compaction(0), None, "n{node} has not reported any revision yet");
+            (11..=upto).for_each(|revision| record.record_changes(node, changes(&record, revision)));
         }
-        assert_eq!(record.let_go(1), Some(Revision(12)));
-        assert_eq!(record.let_go(5), None, "that is gone already");
-        assert_eq!(record.let_go(0), Some(Revision(13)));
-        let (told, gone) = record.gone(0);
+        assert_eq!(record.advance_compaction(1), Some(Revision(12)));
+        assert_eq!(record.advance_compaction(5), None, "that revision is already compacted");
+        assert_eq!(record.advance_compaction(0), Some(Revision(13)));
+        let (reported, compacted) = record.compacted_changes(0);
         assert_eq!(
-            (told.keys().map(|revision| revision.0).collect::<Vec<_>>(), gone),
+            (reported.keys().map(|revision| revision.0).collect::<Vec<_>>(), compacted),
             (vec![11, 12, 13], Revision(13))
         );
         assert_eq!(record.contradictions(), Vec::<String>::new());

@@ -1,106 +1,108 @@
-//! `make chaos`: faults of real processes on real disks, for as long as it is told to.
+//! Entry point of `make chaos`: fault injection against real processes and disks for a given
+//! duration.
 //!
-//! Invariant: it ends with 0 only if nothing was wrong with ours; else what was on the disks is kept, and it says where.
+//! Invariant: the exit code is 0 only if Quorate had no violation. Otherwise the data directories
+//! are preserved and their path is printed.
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use quorate_tests::{
     chaos::{
-        Settings,
-        report::{Tally, ends_well, table},
+        ChaosSettings,
+        report::{RunSummary, quorate_passed, table},
         run,
-        schedule::Kind,
+        schedule::FaultKind,
     },
     program,
-    progress::tell,
-    stores::{Failure, cluster::Cluster, etcd, quorate},
+    progress::print_progress,
+    stores::{BoxError, cluster::StoreCluster, etcd, quorate},
 };
 
-const USAGE: &str = "usage: chaos [--minutes N] [--only NAME,NAME...] [--seed S] [--directory DIR] [--etcd]
+const USAGE: &str = "usage: chaos [--minutes N] [--only NAME,NAME...] [--seed S] [--directory DIR] [--etcd]\n--minutes      Inject faults for this long (default: 5)\n--only         Inject only these faults: kill, pause, partition, disk, damage, sync, clock, files\n--seed         Seed the schedule; a seed repeats the same faults, order and target roles\n--directory    Store the nodes' data here; use a real disk\n--etcd         Also run the same load and the applicable faults against Debian's etcd";
 
-  --minutes      for how long faults strike: 5
-  --only         some of: kill, pause, partition, disk, damage, sync, clock, files
-  --seed         chooses the faults: the same, in the same order, on the same roles
-  --directory    where the nodes keep their data: a real disk
-  --etcd         the same load, and of the faults those that fit, on Debian's etcd besides";
-
-/// What was asked for.
-struct Asked {
-    settings: Settings,
+/// Parsed command-line options.
+struct Options {
+    settings: ChaosSettings,
     directory: PathBuf,
     etcd: bool,
 }
 
-fn asked(mut words: impl Iterator<Item = String>) -> Result<Asked, String> {
-    let settings = Settings { lasts: minutes("5")?, rounds: u64::MAX, kinds: Kind::ALL.to_vec(), seed: 1 };
-    let mut asked = Asked { settings, directory: PathBuf::from("/var/tmp"), etcd: false };
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
+fn parse_args(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
+    let settings =
+        ChaosSettings { duration: parse_minutes("5")?, rounds: u64::MAX, kinds: FaultKind::ALL.to_vec(), seed: 1 };
+    let mut options = Options { settings, directory: PathBuf::from("/var/tmp"), etcd: false };
+    while let Some(word) = args.next() {
+        let mut value = || args.next().ok_or(format!("{word} needs a value"));
         match word.as_str() {
-            "--minutes" => asked.settings.lasts = minutes(&value()?)?,
+            "--minutes" => options.settings.duration = parse_minutes(&value()?)?,
             "--only" => {
-                let kind = |name: &str| Kind::named(name).ok_or(format!("`{name}` is no fault"));
-                asked.settings.kinds = value()?.split(',').map(kind).collect::<Result<_, _>>()?;
+                let kind = |name: &str| FaultKind::from_name(name).ok_or(format!("unknown fault `{name}`"));
+                options.settings.kinds = value()?.split(',').map(kind).collect::<Result<_, _>>()?;
             }
             "--seed" => {
                 let text = value()?;
-                asked.settings.seed = text.parse().map_err(|error| format!("`{text}`: {error}"))?;
+                options.settings.seed = text.parse().map_err(|error| format!("`{text}`: {error}"))?;
             }
-            "--directory" => asked.directory = value()?.into(),
-            "--etcd" => asked.etcd = true,
-            other => return Err(format!("`{other}` is no option")),
+            "--directory" => options.directory = value()?.into(),
+            "--etcd" => options.etcd = true,
+            other => return Err(format!("unknown option `{other}`")),
         }
     }
-    Ok(asked)
+    Ok(options)
 }
 
-fn minutes(text: &str) -> Result<Duration, String> {
+fn parse_minutes(text: &str) -> Result<Duration, String> {
     let minutes: f64 = text.parse().map_err(|error| format!("`{text}`: {error}"))?;
     Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| format!("`{text}`: {error}"))
 }
 
 fn main() -> ExitCode {
-    program::run(asked(std::env::args().skip(1)), USAGE, "the run", all)
+    program::run(parse_args(std::env::args().skip(1)), USAGE, "the run", run_all)
 }
 
-/// Whether ours was as it should be.
-async fn all(asked: &Asked) -> Result<bool, Failure> {
-    let directory = tempfile::Builder::new().prefix("chaos-").tempdir_in(&asked.directory)?;
-    let names: Vec<_> = asked.settings.kinds.iter().map(|kind| kind.name()).collect();
-    tell(&format!(
+/// Runs the test and returns whether Quorate passed.
+async fn run_all(options: &Options) -> Result<bool, BoxError> {
+    let directory = tempfile::Builder::new().prefix("chaos-").tempdir_in(&options.directory)?;
+    let names: Vec<_> = options.settings.kinds.iter().map(|kind| kind.name()).collect();
+    print_progress(&format!(
         "{}, seed {}, {:.1} minutes of {}, in {}",
         quorate::version()?,
-        asked.settings.seed,
-        asked.settings.lasts.as_secs_f64() / 60.0,
+        options.settings.seed,
+        options.settings.duration.as_secs_f64() / 60.0,
         names.join(", "),
         directory.path().display()
     ));
-    let mut tallies: Vec<Tally> = Vec::new();
-    tell("── ours");
+    let mut tallies: Vec<RunSummary> = Vec::new();
+    print_progress("── ours");
     tallies.push(
-        run(Cluster::Ours(quorate::Cluster::start(&directory.path().join("ours")).await?), &asked.settings).await,
+        run(
+            StoreCluster::Quorate(quorate::QuorateCluster::start(&directory.path().join("ours")).await?),
+            &options.settings,
+        )
+        .await,
     );
-    if asked.etcd {
-        let mut settings = asked.settings.clone();
-        settings.kinds.retain(|kind| kind.fits_etcd());
-        tell(&format!("── {}", etcd::version()?));
-        tallies.push(run(Cluster::Etcd(etcd::Cluster::start(&directory.path().join("etcd"))?), &settings).await);
+    if options.etcd {
+        let mut settings = options.settings.clone();
+        settings.kinds.retain(|kind| kind.applies_to_etcd());
+        print_progress(&format!("── {}", etcd::version()?));
+        tallies
+            .push(run(StoreCluster::Etcd(etcd::EtcdCluster::start(&directory.path().join("etcd"))?), &settings).await);
     }
-    tell(&format!("\n{}", table(&tallies)));
-    let complaints: String = tallies.iter().map(Tally::complaint).collect();
-    if !complaints.is_empty() {
-        tell(&complaints);
+    print_progress(&format!("\n{}", table(&tallies)));
+    let violations: String = tallies.iter().map(RunSummary::format_violations).collect();
+    if !violations.is_empty() {
+        print_progress(&violations);
     }
-    let good = ends_well(&tallies);
-    if !good {
-        // Which faults there may be chooses them as much as the seed does.
-        tell(&format!(
-            "kept: {}\nagain: tools/chaos --minutes {:.1} --only {} --seed {}",
+    let passed = quorate_passed(&tallies);
+    if !passed {
+        // The schedule depends on the enabled fault kinds as well as on the seed.
+        print_progress(&format!(
+            "data preserved in: {}\nto reproduce: tools/chaos --minutes {:.1} --only {} --seed {}",
             directory.keep().display(),
-            asked.settings.lasts.as_secs_f64() / 60.0,
+            options.settings.duration.as_secs_f64() / 60.0,
             names.join(","),
-            asked.settings.seed
+            options.settings.seed
         ));
     }
-    Ok(good)
+    Ok(passed)
 }

@@ -1,7 +1,8 @@
-//! The nodes as clients see them: which are up, in which life, and one connection to each.
+//! Client connection pool: tracks which nodes are up, their incarnations, and one connection to
+//! each.
 //!
-//! Invariant: a connection is one to a single life of a node; what was asked of a node that is killed ends at that moment, without an
-//! answer.
+//! Invariant: a connection belongs to a single incarnation of a node. Requests to a node end
+//! without a response as soon as the node is killed.
 
 use std::{
     sync::{
@@ -15,97 +16,97 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::stores::{
-    cluster::{Cluster, Door},
+    cluster::{Connector, StoreCluster},
     session::Session,
 };
 
-/// How long a connection may take.
-const CONNECT: Duration = Duration::from_secs(2);
+/// Timeout for opening a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// After a node that did not answer, this long nobody asks it.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay before reconnecting to a node after a failed attempt.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// A connection to one life of a node.
+/// A connection to one incarnation of a node.
 #[derive(Clone)]
-pub(super) struct Link {
+pub(super) struct NodeConnection {
     pub(super) session: Session,
-    /// Counts the node's starts.
-    pub(super) life: u64,
-    /// Cancelled when that life ends.
-    pub(super) gone: CancellationToken,
+    /// Number of times that the node has been started.
+    pub(super) incarnation: u64,
+    /// Cancelled when this incarnation exits.
+    pub(super) exited: CancellationToken,
     number: u64,
 }
 
 struct Node {
-    door: Door,
-    /// The present life, if it is up.
-    life: Mutex<(u64, Option<CancellationToken>)>,
-    link: tokio::sync::Mutex<(Option<Link>, Option<Instant>)>,
+    connector: Connector,
+    /// The current incarnation number, and its exit token while the node is up.
+    incarnation: Mutex<(u64, Option<CancellationToken>)>,
+    connection: tokio::sync::Mutex<(Option<NodeConnection>, Option<Instant>)>,
 }
 
-/// All three.
-pub(super) struct Nodes {
+/// Connections to the three nodes.
+pub(super) struct ConnectionPool {
     nodes: [Node; 3],
-    links: AtomicU64,
+    next_connection_number: AtomicU64,
 }
 
-impl Nodes {
-    pub(super) fn new(cluster: &Cluster) -> Arc<Self> {
+impl ConnectionPool {
+    pub(super) fn new(cluster: &StoreCluster) -> Arc<Self> {
         let node = |node| Node {
-            door: cluster.door(node),
-            life: Mutex::new((1, Some(CancellationToken::new()))),
-            link: tokio::sync::Mutex::default(),
+            connector: cluster.connector(node),
+            incarnation: Mutex::new((1, Some(CancellationToken::new()))),
+            connection: tokio::sync::Mutex::default(),
         };
-        Arc::new(Self { nodes: [0, 1, 2].map(node), links: AtomicU64::new(0) })
+        Arc::new(Self { nodes: [0, 1, 2].map(node), next_connection_number: AtomicU64::new(0) })
     }
 
-    /// A node was started.
-    pub(super) fn up(&self, node: usize) {
-        let mut life = self.nodes[node].life.lock().unwrap_or_else(PoisonError::into_inner);
-        *life = (life.0 + 1, Some(CancellationToken::new()));
+    /// Records that a node was started.
+    pub(super) fn mark_up(&self, node: usize) {
+        let mut incarnation = self.nodes[node].incarnation.lock().unwrap_or_else(PoisonError::into_inner);
+        *incarnation = (incarnation.0 + 1, Some(CancellationToken::new()));
     }
 
-    /// A node has ended.
-    pub(super) fn down(&self, node: usize) {
-        let gone = self.nodes[node].life.lock().unwrap_or_else(PoisonError::into_inner).1.take();
-        if let Some(gone) = gone {
-            gone.cancel();
+    /// Records that a node has exited.
+    pub(super) fn mark_down(&self, node: usize) {
+        let exited = self.nodes[node].incarnation.lock().unwrap_or_else(PoisonError::into_inner).1.take();
+        if let Some(exited) = exited {
+            exited.cancel();
         }
     }
 
-    fn life(&self, node: usize) -> Option<(u64, CancellationToken)> {
-        let life = self.nodes[node].life.lock().unwrap_or_else(PoisonError::into_inner);
-        Some((life.0, life.1.clone()?))
+    fn current_incarnation(&self, node: usize) -> Option<(u64, CancellationToken)> {
+        let incarnation = self.nodes[node].incarnation.lock().unwrap_or_else(PoisonError::into_inner);
+        Some((incarnation.0, incarnation.1.clone()?))
     }
 
-    /// A connection to a node, if it is up and answers.
-    pub(super) async fn link(&self, node: usize) -> Option<Link> {
-        let (life, gone) = self.life(node)?;
-        let mut held = self.nodes[node].link.lock().await;
-        if let Some(link) = held.0.as_ref().filter(|link| link.life == life) {
+    /// Returns a connection to a node, or `None` if the node is down or unreachable.
+    pub(super) async fn connection(&self, node: usize) -> Option<NodeConnection> {
+        let (incarnation, exited) = self.current_incarnation(node)?;
+        let mut cached = self.nodes[node].connection.lock().await;
+        if let Some(link) = cached.0.as_ref().filter(|link| link.incarnation == incarnation) {
             return Some(link.clone());
         }
-        if held.1.is_some_and(|failed| failed.elapsed() < PAUSE) {
+        if cached.1.is_some_and(|failed| failed.elapsed() < RECONNECT_DELAY) {
             return None;
         }
-        let opened = gone.run_until_cancelled(timeout(CONNECT, self.nodes[node].door.open())).await?;
+        let opened = exited.run_until_cancelled(timeout(CONNECT_TIMEOUT, self.nodes[node].connector.open())).await?;
         let Ok(Ok(session)) = opened else {
-            held.1 = Some(Instant::now());
+            cached.1 = Some(Instant::now());
             return None;
         };
-        let number = self.links.fetch_add(1, Ordering::Relaxed);
-        let link = Link { session, life, gone, number };
-        // It may have been opened to a later life.
-        if self.life(node).is_none_or(|(now, _)| now != life) {
+        let number = self.next_connection_number.fetch_add(1, Ordering::Relaxed);
+        let link = NodeConnection { session, incarnation, exited, number };
+        // The connection may have reached a later incarnation.
+        if self.current_incarnation(node).is_none_or(|(now, _)| now != incarnation) {
             return None;
         }
-        *held = (Some(link.clone()), None);
+        *cached = (Some(link.clone()), None);
         Some(link)
     }
 
-    /// Lets go of a connection that is broken.
-    pub(super) async fn forget(&self, node: usize, link: &Link) {
-        let mut held = self.nodes[node].link.lock().await;
-        held.0.take_if(|held| held.number == link.number);
+    /// Discards a broken connection.
+    pub(super) async fn discard(&self, node: usize, link: &NodeConnection) {
+        let mut cached = self.nodes[node].connection.lock().await;
+        cached.0.take_if(|cached| cached.number == link.number);
     }
 }

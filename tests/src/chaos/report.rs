@@ -1,74 +1,74 @@
-//! What came of a run, as a table: ours and, where it was asked for, etcd's beside it.
+//! Result table of a chaos run, with a column for Quorate and optionally one for etcd.
 //!
-//! Invariant: whatever is wrong is counted and told; nothing is wrong only if every count is zero.
+//! Invariant: every violation is counted, and a run passes only if all violation counts are zero.
 
 use std::{fmt::Write as _, time::Duration};
 
-use super::audit::Wrong;
-use crate::store_sim::history::{History, What, Written};
+use super::audit::AuditFindings;
+use crate::store_sim::history::{ClientAction, History, WriteResult};
 
-/// How much of what is wrong is told in full.
-const TOLD: usize = 12;
+/// Maximum number of violations printed in full.
+const MAX_VIOLATIONS_SHOWN: usize = 12;
 
-/// What came of a run.
+/// Statistics and violations of one run.
 #[derive(Debug, Clone, Default)]
-pub struct Tally {
+pub struct RunSummary {
     side: &'static str,
-    /// Rounds.
+    /// Number of rounds.
     pub rounds: u64,
-    /// Processes that were killed.
+    /// Number of processes killed.
     pub kills: u64,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub acknowledged: u64,
-    /// Keys that were looked at on every node at the very end.
+    /// Number of keys verified on every node in the final audit.
     pub audited: u64,
-    /// Writes whose outcome their client does not know.
+    /// Number of writes whose outcome is unknown to their client.
     pub unknown: u64,
-    /// Linearizable reads, and others, that were answered.
+    /// Number of successful reads, both linearizable and stale.
     pub reads: u64,
-    /// Revisions that watches delivered.
+    /// Number of revisions delivered to watches.
     pub delivered: u64,
-    /// How often the past was let go of.
+    /// Number of compactions.
     pub compactions: u64,
     /// The longest time without an acknowledged write.
-    pub longest: Duration,
-    /// What must not be.
-    pub wrong: Wrong,
+    pub longest_outage: Duration,
+    /// Violations found.
+    pub violations: AuditFindings,
 }
 
-impl Tally {
-    /// Nothing yet.
+impl RunSummary {
+    /// Creates an empty summary for the store named `side`.
     #[must_use]
     pub fn new(side: &'static str) -> Self {
         Self { side, ..Self::default() }
     }
 
-    /// Whether all was as it should be.
+    /// Returns whether the run had no violation.
     #[must_use]
-    pub fn is_good(&self) -> bool {
-        self.wrong.all().next().is_none()
+    pub fn passed(&self) -> bool {
+        self.violations.all().next().is_none()
     }
 
-    /// Adds what a section did.
-    pub(super) fn note(&mut self, history: &History) {
+    /// Adds the counts from one section's history.
+    pub(super) fn add_history(&mut self, history: &History) {
         for operation in &history.operations {
-            match &operation.what {
-                What::Write { answer: Written::Unknown, .. } => self.unknown += 1,
-                What::Read { page: Some(_), .. } => self.reads += 1,
+            match &operation.action {
+                ClientAction::Write { response: WriteResult::Unknown, .. } => self.unknown += 1,
+                ClientAction::Read { page: Some(_), .. } => self.reads += 1,
                 _ => {}
             }
         }
         self.delivered += history.watches.iter().map(|watch| watch.delivered.len() as u64).sum::<u64>();
     }
 
-    /// What is wrong, as far as anybody would read it.
+    /// Formats the first `MAX_VIOLATIONS_SHOWN` violations and the number of remaining ones.
     #[must_use]
-    pub fn complaint(&self) -> String {
+    pub fn format_violations(&self) -> String {
         let mut text = String::new();
-        for line in self.wrong.all().take(TOLD) {
+        for line in self.violations.all().take(MAX_VIOLATIONS_SHOWN) {
             let _ = writeln!(text, "{}: {line}", self.side);
         }
-        match self.wrong.all().count().saturating_sub(TOLD) {
+        match self.violations.all().count().saturating_sub(MAX_VIOLATIONS_SHOWN) {
             0 => {}
             more => {
                 let _ = writeln!(text, "{}: and {more} more", self.side);
@@ -78,36 +78,37 @@ impl Tally {
     }
 }
 
-/// Whether a run ends well: what is wrong with a store that ours is held against is told, and decides nothing.
+/// Returns whether Quorate passed. Violations in the reference store are reported but do not affect
+/// the result.
 #[must_use]
-pub fn ends_well(tallies: &[Tally]) -> bool {
-    tallies.iter().filter(|tally| tally.side == "ours").all(Tally::is_good)
+pub fn quorate_passed(summaries: &[RunSummary]) -> bool {
+    summaries.iter().filter(|summary| summary.side == "ours").all(RunSummary::passed)
 }
 
-/// The runs beside each other.
+/// Renders the runs side by side.
 #[must_use]
-pub fn table(tallies: &[Tally]) -> String {
-    type Cell = fn(&Tally) -> String;
+pub fn table(summaries: &[RunSummary]) -> String {
+    type Cell = fn(&RunSummary) -> String;
     let lines: [(&str, Cell); 13] = [
-        ("", |tally| tally.side.to_owned()),
-        ("rounds", |tally| tally.rounds.to_string()),
-        ("processes killed", |tally| tally.kills.to_string()),
-        ("acknowledged writes", |tally| tally.acknowledged.to_string()),
-        ("  lost, or not as acknowledged", |tally| tally.wrong.writes.len().to_string()),
-        ("  of unknown outcome besides", |tally| tally.unknown.to_string()),
-        ("reads", |tally| tally.reads.to_string()),
-        ("  gone back in time, or of what never was", |tally| tally.wrong.reads.len().to_string()),
-        ("revisions delivered to watches", |tally| tally.delivered.to_string()),
-        ("  missed, repeated or invented", |tally| tally.wrong.watches.len().to_string()),
-        ("times the past was let go of", |tally| tally.compactions.to_string()),
-        ("nodes that differ, panicked or stayed away", |tally| tally.wrong.nodes.len().to_string()),
-        ("longest time without a write", |tally| format!("{:.1} s", tally.longest.as_secs_f64())),
+        ("", |summary| summary.side.to_owned()),
+        ("rounds", |summary| summary.rounds.to_string()),
+        ("processes killed", |summary| summary.kills.to_string()),
+        ("acknowledged writes", |summary| summary.acknowledged.to_string()),
+        ("  lost or altered", |summary| summary.violations.writes.len().to_string()),
+        ("writes with unknown outcome", |summary| summary.unknown.to_string()),
+        ("reads", |summary| summary.reads.to_string()),
+        ("  stale or inconsistent", |summary| summary.violations.reads.len().to_string()),
+        ("revisions delivered to watches", |summary| summary.delivered.to_string()),
+        ("  missed, duplicated or spurious", |summary| summary.violations.watches.len().to_string()),
+        ("compactions", |summary| summary.compactions.to_string()),
+        ("nodes that diverged, panicked or stayed down", |summary| summary.violations.nodes.len().to_string()),
+        ("longest time without a write", |summary| format!("{:.1} s", summary.longest_outage.as_secs_f64())),
     ];
     let mut text = String::new();
     for (name, cell) in lines {
         let _ = write!(text, "{name:<44}");
-        for tally in tallies {
-            let _ = write!(text, "{:>12}", cell(tally));
+        for summary in summaries {
+            let _ = write!(text, "{:>12}", cell(summary));
         }
         text.push('\n');
     }
@@ -119,25 +120,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_is_wrong_is_in_the_table_and_told() {
-        let mut tally = Tally::new("ours");
-        assert!(tally.is_good());
-        tally.wrong.reads = (0..20).map(|read| format!("read {read}")).collect();
-        assert!(!tally.is_good());
-        let table = table(&[tally.clone(), Tally::new("etcd")]);
-        let line = table.lines().find(|line| line.contains("gone back")).unwrap();
+    fn violations_are_counted_and_listed() {
+        let mut summary = RunSummary::new("ours");
+        assert!(summary.passed());
+        summary.violations.reads = (0..20).map(|read| format!("read {read}")).collect();
+        assert!(!summary.passed());
+        let table = table(&[summary.clone(), RunSummary::new("etcd")]);
+        let line = table.lines().find(|line| line.contains("stale or inconsistent")).unwrap();
         assert_eq!(line.split_whitespace().rev().take(2).collect::<Vec<_>>(), ["0", "20"]);
-        assert!(tally.complaint().contains("ours: read 11\nours: and 8 more"), "{}", tally.complaint());
+        assert!(
+            summary.format_violations().contains("ours: read 11\nours: and 8 more"),
+            "{}",
+            summary.format_violations()
+        );
     }
 
     #[test]
-    fn a_run_ends_well_though_something_is_wrong_with_etcd() {
+    fn etcd_violations_do_not_fail_the_run() {
         let wrong = |side| {
-            let mut tally = Tally::new(side);
-            tally.wrong.watches.push("revision 7 came twice".to_owned());
-            tally
+            let mut summary = RunSummary::new(side);
+            summary.violations.watches.push("revision 7 came twice".to_owned());
+            summary
         };
-        assert!(ends_well(&[Tally::new("ours"), wrong("etcd")]));
-        assert!(!ends_well(&[wrong("ours"), Tally::new("etcd")]));
+        assert!(quorate_passed(&[RunSummary::new("ours"), wrong("etcd")]));
+        assert!(!quorate_passed(&[wrong("ours"), RunSummary::new("etcd")]));
     }
 }

@@ -1,6 +1,10 @@
-//! A run: sections of rounds under load, each judged at its end, and all of it once more at the very end.
+//! Main loop of the chaos test.
 //!
-//! Invariant: a run that found anything wrong, or could not go on, ends at the section in which that was, and says so.
+//! A run consists of sections, each a series of fault rounds under load. Every section is verified
+//! when it ends, and all data is audited again at the end of the run.
+//!
+//! Invariant: a run stops after the first section that has a violation or cannot continue, and
+//! reports it.
 
 use std::{
     collections::BTreeMap,
@@ -23,142 +27,157 @@ use tokio::{
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::{
-    audit::{self, Rows, Wrong},
-    client::{Client, Shared, ask},
-    cluster::World,
+    audit::{self, AuditFindings, Rows},
+    client::{Client, WorkloadContext, execute},
+    cluster::ChaosCluster,
     compaction, faults,
-    history::Record,
-    report::Tally,
-    schedule::{Kind, Round, random},
+    history::HistoryRecorder,
+    report::RunSummary,
+    schedule::{FaultKind, Round, seeded_rng},
     watcher,
 };
 use crate::{
-    progress::tell,
-    store_sim::history::{What, Written},
-    stores::{Failure, cluster::Cluster, session::key},
+    progress::print_progress,
+    store_sim::history::{ClientAction, WriteResult},
+    stores::{BoxError, cluster::StoreCluster, session::key},
 };
 
-/// Clients, four at each node.
+/// Number of clients, four per node.
 const CLIENTS: usize = 12;
 
-/// Watches that go on over all nodes.
+/// Number of watchers. Each moves between all nodes.
 const WATCHERS: u64 = 4;
 
-/// So many rounds make a section, unless it takes longer than this.
-const ROUNDS: u64 = 15;
-const SECTION: Duration = Duration::from_secs(45);
+/// Maximum number of rounds in a section. A section also ends after `MAX_SECTION_DURATION`.
+const ROUNDS_PER_SECTION: u64 = 15;
+const MAX_SECTION_DURATION: Duration = Duration::from_secs(45);
 
-/// How long a watch may take to tell the rest when all is mended.
-const CATCH_UP: Duration = Duration::from_secs(60);
+/// Time allowed for a watch to catch up after all faults are healed.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// After a round, for whoever was struck to be struck again as a whole.
-const BREATHE: Duration = Duration::from_millis(200);
+/// Delay after a round, so that the affected nodes recover fully before the next fault.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What is to be done.
+/// Configuration of a chaos run.
 #[derive(Debug, Clone)]
-pub struct Settings {
-    /// For how long.
-    pub lasts: Duration,
-    /// At most so many rounds.
+pub struct ChaosSettings {
+    /// Duration of the run.
+    pub duration: Duration,
+    /// Maximum number of rounds.
     pub rounds: u64,
-    /// Which faults.
-    pub kinds: Vec<Kind>,
-    /// What chooses them.
+    /// Enabled fault kinds.
+    pub kinds: Vec<FaultKind>,
+    /// Seed of the fault schedule.
     pub seed: u64,
 }
 
-/// Lets faults strike a cluster; what came of it, also if it did not come to its end.
-pub async fn run(cluster: Cluster, settings: &Settings) -> Tally {
-    let mut tally = Tally::new(cluster.name());
-    let mut world = World::new(cluster);
-    if let Err(failure) = sections(&mut world, settings, &mut tally).await {
-        tally.wrong.nodes.push(failure.to_string());
+/// Injects faults into a cluster and returns the results, even if the run was aborted.
+pub async fn run(cluster: StoreCluster, settings: &ChaosSettings) -> RunSummary {
+    let mut summary = RunSummary::new(cluster.name());
+    let mut world = ChaosCluster::new(cluster);
+    if let Err(failure) = run_sections(&mut world, settings, &mut summary).await {
+        summary.violations.nodes.push(failure.to_string());
     }
     match world.panics() {
-        Ok(panics) => tally.wrong.nodes.extend(panics),
-        Err(failure) => tally.wrong.nodes.push(failure.to_string()),
+        Ok(panics) => summary.violations.nodes.extend(panics),
+        Err(failure) => summary.violations.nodes.push(failure.to_string()),
     }
-    tally.kills = world.kills;
-    let beat = world.pulse.beat();
-    (tally.acknowledged, tally.longest) = (beat.acknowledged, Duration::from_micros(beat.longest));
-    tally
+    summary.kills = world.kills;
+    let stats = world.availability.stats();
+    (summary.acknowledged, summary.longest_outage) = (stats.acknowledged, Duration::from_micros(stats.longest_gap));
+    summary
 }
 
-async fn sections(world: &mut World, settings: &Settings, tally: &mut Tally) -> Result<(), Failure> {
-    let until = Instant::now() + settings.lasts;
-    let mut left = BTreeMap::new();
+async fn run_sections(
+    world: &mut ChaosCluster,
+    settings: &ChaosSettings,
+    summary: &mut RunSummary,
+) -> Result<(), BoxError> {
+    let until = Instant::now() + settings.duration;
+    let mut expected = BTreeMap::new();
     for number in 0.. {
-        world.all_serve().await?;
+        world.wait_until_all_serving().await?;
         let mut section = Section::begin(world, settings.seed, number).await?;
-        let struck = rounds(world, settings, until, tally).await;
-        // Also what was told before it could not go on is held against what was decided.
-        let judged = section.end(world, tally, &mut left).await;
-        struck?;
-        judged?;
-        if tally.wrong != Wrong::default() || Instant::now() >= until || tally.rounds >= settings.rounds {
+        let injected = run_rounds(world, settings, until, summary).await;
+        // Verify the recorded history even if the rounds were aborted.
+        let verified = section.end(world, summary, &mut expected).await;
+        injected?;
+        verified?;
+        if summary.violations != AuditFindings::default()
+            || Instant::now() >= until
+            || summary.rounds >= settings.rounds
+        {
             break;
         }
     }
-    world.all_serve().await?;
+    world.wait_until_all_serving().await?;
     for node in 0..3 {
-        let link = world.link(node).await?;
-        // Whatever is asked for afterwards is as new as this.
+        let link = world.connect(node).await?;
+        // After this linearizable read, later stale reads are at least as recent.
         link.session.get(&key("ready", 0), false).await?;
-        for (prefix, rows) in &left {
-            let has = link.session.rows(prefix, true, None).await?.rows;
-            tally.wrong.writes.extend(audit::differs(node, prefix, &has, rows));
+        for (prefix, rows) in &expected {
+            let actual = link.session.rows(prefix, true, None).await?.rows;
+            summary.violations.writes.extend(audit::describe_mismatch(node, prefix, &actual, rows));
         }
     }
-    tally.audited = left.values().map(|rows: &Rows| rows.len() as u64).sum();
+    summary.audited = expected.values().map(|rows: &Rows| rows.len() as u64).sum();
     Ok(())
 }
 
-/// The rounds of a section.
-async fn rounds(world: &mut World, settings: &Settings, until: Instant, tally: &mut Tally) -> Result<(), Failure> {
-    let begun = Instant::now();
-    for _ in 0..ROUNDS {
-        if Instant::now() >= until || begun.elapsed() > SECTION || tally.rounds >= settings.rounds {
+/// Runs the rounds of one section.
+async fn run_rounds(
+    world: &mut ChaosCluster,
+    settings: &ChaosSettings,
+    until: Instant,
+    summary: &mut RunSummary,
+) -> Result<(), BoxError> {
+    let started = Instant::now();
+    for _ in 0..ROUNDS_PER_SECTION {
+        if Instant::now() >= until || started.elapsed() > MAX_SECTION_DURATION || summary.rounds >= settings.rounds {
             break;
         }
-        let round = Round::choose(settings.seed, tally.rounds, &settings.kinds);
-        tally.rounds += 1;
+        let round = Round::choose(settings.seed, summary.rounds, &settings.kinds);
+        summary.rounds += 1;
         let name = round.kind.name();
-        let done = faults::strike(world, &round)
+        let outcome = faults::inject(world, &round)
             .await
             .map_err(|failure| format!("round {}, {name}: {failure}", round.number))?;
-        let back = done
-            .back
-            .map_or_else(String::new, |back| format!("  written again after {:.0} ms", back.as_secs_f64() * 1e3));
-        tell(&format!("{:>6}  {name:<9}  {}{back}", round.number, done.text));
-        world.all_serve().await.map_err(|failure| format!("after round {}, {name}: {failure}", round.number))?;
-        sleep(BREATHE).await;
+        let recovery = outcome.recovery_time.map_or_else(String::new, |recovery| {
+            format!("  writes resumed after {:.0} ms", recovery.as_secs_f64() * 1e3)
+        });
+        print_progress(&format!("{:>6}  {name:<9}  {}{recovery}", round.number, outcome.description));
+        world
+            .wait_until_all_serving()
+            .await
+            .map_err(|failure| format!("after round {}, {name}: {failure}", round.number))?;
+        sleep(ROUND_INTERVAL).await;
     }
     Ok(())
 }
 
-/// A section under way. What still runs of it ends with it.
+/// A running section. Dropping it aborts its tasks.
 struct Section {
-    shared: Arc<Shared>,
-    clients: Vec<AbortOnDropHandle<Result<(), Failure>>>,
+    shared: Arc<WorkloadContext>,
+    clients: Vec<AbortOnDropHandle<Result<(), BoxError>>>,
     watchers: Vec<AbortOnDropHandle<()>>,
-    /// What tells the past and lets go of it.
-    past: Vec<AbortOnDropHandle<()>>,
+    /// The tasks that record the change logs and compact the history.
+    history_tasks: Vec<AbortOnDropHandle<()>>,
     end: watch::Sender<Option<Revision>>,
 }
 
 impl Section {
-    async fn begin(world: &World, seed: u64, number: u64) -> Result<Self, Failure> {
-        let link = world.link(0).await?;
+    async fn begin(world: &ChaosCluster, seed: u64, number: u64) -> Result<Self, BoxError> {
+        let link = world.connect(0).await?;
         let from = link.session.rows(&key("ready", 0), false, None).await?.revision;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WorkloadContext {
             nodes: Arc::clone(&world.nodes),
-            record: Record::new(number, from, world.begun),
-            pulse: Arc::clone(&world.pulse),
-            deduplicated: matches!(world.cluster, Cluster::Ours(_)),
+            recorder: HistoryRecorder::new(number, from, world.started),
+            availability: Arc::clone(&world.availability),
+            deduplicated: matches!(world.cluster, StoreCluster::Quorate(_)),
             stop: AtomicBool::new(false),
         });
-        let (tasks, (end, told)) = (TaskTracker::new(), watch::channel(None));
-        let mut randoms = (0..).map(|part| random(seed.rotate_left(32), number << 8 | part));
+        let (tasks, (end, end_receiver)) = (TaskTracker::new(), watch::channel(None));
+        let mut randoms = (0..).map(|part| seeded_rng(seed.rotate_left(32), number << 8 | part));
         let clients = (0..CLIENTS)
             .zip(randoms.by_ref())
             .map(|(index, random)| {
@@ -168,88 +187,92 @@ impl Section {
         let watchers = (0..WATCHERS)
             .zip(randoms)
             .map(|(_, random)| {
-                AbortOnDropHandle::new(tasks.spawn(watcher::run(Arc::clone(&shared), random, told.clone())))
+                AbortOnDropHandle::new(tasks.spawn(watcher::run(Arc::clone(&shared), random, end_receiver.clone())))
             })
             .collect();
-        let telling = (0..3).map(|node| tasks.spawn(compaction::tell(Arc::clone(&shared), node)));
-        let mut past: Vec<_> = telling.map(AbortOnDropHandle::new).collect();
-        let random = random(seed.rotate_left(32), number << 8 | 0xff);
-        past.push(AbortOnDropHandle::new(tasks.spawn(compaction::let_go(Arc::clone(&shared), random))));
-        Ok(Self { shared, clients, watchers, past, end })
+        let recorders = (0..3).map(|node| tasks.spawn(compaction::record_changes(Arc::clone(&shared), node)));
+        let mut history_tasks: Vec<_> = recorders.map(AbortOnDropHandle::new).collect();
+        let random = seeded_rng(seed.rotate_left(32), number << 8 | 0xff);
+        history_tasks.push(AbortOnDropHandle::new(tasks.spawn(compaction::run_compactor(Arc::clone(&shared), random))));
+        Ok(Self { shared, clients, watchers, history_tasks, end })
     }
 
-    /// Ends the load, and holds everything against what was decided.
+    /// Stops the load and verifies the history against the committed changes.
     async fn end(
         &mut self,
-        world: &mut World,
-        tally: &mut Tally,
-        left: &mut BTreeMap<String, Rows>,
-    ) -> Result<(), Failure> {
+        world: &mut ChaosCluster,
+        summary: &mut RunSummary,
+        expected: &mut BTreeMap<String, Rows>,
+    ) -> Result<(), BoxError> {
         self.shared.stop.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {
             client.await??;
         }
-        world.pulse.rests();
-        self.past.clear();
-        let result = self.judge(world, tally, left).await;
+        world.availability.pause();
+        self.history_tasks.clear();
+        let result = self.verify(world, summary, expected).await;
         self.watchers.clear();
         result
     }
 
-    async fn judge(
+    async fn verify(
         &mut self,
-        world: &mut World,
-        tally: &mut Tally,
-        left: &mut BTreeMap<String, Rows>,
-    ) -> Result<(), Failure> {
-        let record = Arc::clone(&self.shared.record);
-        world.all_serve().await?;
-        let end = self.last(world).await?;
+        world: &mut ChaosCluster,
+        summary: &mut RunSummary,
+        expected: &mut BTreeMap<String, Rows>,
+    ) -> Result<(), BoxError> {
+        let record = Arc::clone(&self.shared.recorder);
+        world.wait_until_all_serving().await?;
+        let end = self.write_final(world).await?;
         self.end.send_replace(Some(end));
-        let (ledgers, states) = audit::told(world, &record, end).await?;
+        let (ledgers, states) = audit::fetch_ledgers(world, &record, end).await?;
         for watcher in &mut self.watchers {
-            // One that never gets there is found by what it did not tell.
-            let _ = timeout(CATCH_UP, watcher).await;
+            // A watcher that never catches up is detected by its missing events.
+            let _ = timeout(CATCH_UP_TIMEOUT, watcher).await;
         }
         let history = record.history();
-        tally.note(&history);
-        tally.compactions += record.compactions();
-        let mut wrong = audit::judge(&history, &ledgers, end);
-        wrong.nodes.extend(record.contradictions());
+        summary.add_history(&history);
+        summary.compactions += record.compactions();
+        let mut violations = audit::check_section(&history, &ledgers, end);
+        violations.nodes.extend(record.contradictions());
         if let Some(ledger) = ledgers.first() {
-            let rows = audit::left(ledger);
-            for (node, has) in states.iter().enumerate() {
-                wrong.nodes.extend(audit::differs(node, &record.prefix, has, &rows));
+            let rows = audit::final_rows(ledger);
+            for (node, actual) in states.iter().enumerate() {
+                violations.nodes.extend(audit::describe_mismatch(node, &record.prefix, actual, &rows));
             }
-            left.insert(record.prefix.clone(), rows);
+            expected.insert(record.prefix.clone(), rows);
         }
-        tally.wrong.extend(wrong);
+        summary.violations.extend(violations);
         Ok(())
     }
 
-    /// Reads everything on every node, and then writes what is decided last.
-    async fn last(&self, world: &World) -> Result<Revision, Failure> {
+    /// Reads all contended keys on every node, then commits a final write and returns its revision.
+    async fn write_final(&self, world: &ChaosCluster) -> Result<Revision, BoxError> {
         let shared = &self.shared;
         for node in 0..3 {
-            let link = world.link(node).await?;
-            let prefix = format!("{}k", shared.record.prefix);
-            let read = What::Read { freshness: crate::store_sim::history::Freshness::Linearizable, prefix, page: None };
-            ask(shared, CLIENTS, node, &link, read).await;
+            let link = world.connect(node).await?;
+            let prefix = format!("{}k", shared.recorder.prefix);
+            let read = ClientAction::Read {
+                freshness: crate::store_sim::history::Freshness::Linearizable,
+                prefix,
+                page: None,
+            };
+            execute(shared, CLIENTS, node, &link, read).await;
         }
-        let mut random = random(shared.record.from.0, u64::MAX);
-        let until = Instant::now() + CATCH_UP;
+        let mut random = seeded_rng(shared.recorder.from.0, u64::MAX);
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
         for number in 0.. {
             let document = Document(bytes::Bytes::from(format!("\"last-{number}\"")));
-            let txn = Txn::new().put(shared.record.key(&format!("last-{number}"))?, document);
+            let txn = Txn::new().put(shared.recorder.key(&format!("last-{number}"))?, document);
             let request = RequestId(random.random());
-            let link = world.link(number % 3).await?;
-            let what = What::Write { request, txn, answer: Written::Unknown };
-            match ask(shared, CLIENTS, number % 3, &link, what).await {
-                What::Write { answer: Written::Decided(Outcome::Applied(end)), .. } => return Ok(end),
+            let link = world.connect(number % 3).await?;
+            let action = ClientAction::Write { request, txn, response: WriteResult::Unknown };
+            match execute(shared, CLIENTS, number % 3, &link, action).await {
+                ClientAction::Write { response: WriteResult::Decided(Outcome::Applied(end)), .. } => return Ok(end),
                 _ if Instant::now() > until => break,
                 _ => {}
             }
         }
-        Err("when all was mended, nothing could be written".into())
+        Err("no write succeeded after all faults were healed".into())
     }
 }

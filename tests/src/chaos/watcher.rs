@@ -1,6 +1,9 @@
-//! Watchers: each follows one watch over many nodes, from where it stopped on the last.
+//! Watch clients for the chaos test.
 //!
-//! Invariant: a watcher adds nothing and leaves nothing out of what it was told.
+//! Each watcher moves a single watch from node to node and resumes it from the last delivered
+//! revision.
+//!
+//! Invariant: a watcher records exactly the events that it receives.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,53 +14,55 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{client::Shared, nodes::Link};
-use crate::stores::{Failure, session::Compacted};
+use super::{client::WorkloadContext, nodes::NodeConnection};
+use crate::stores::{BoxError, session::Compacted};
 
-/// How long a watcher stays with a node, in milliseconds.
-const STAY: std::ops::Range<u64> = 200..3000;
+/// Time that a watcher stays on one node, in milliseconds.
+const STAY_MILLIS: std::ops::Range<u64> = 200..3000;
 
-/// After a node that does not answer.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay before trying the next node, and between progress checks.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Follows until all of the section was told: `end`, when it is known, is its last revision.
-pub(super) async fn run(shared: Arc<Shared>, mut random: StdRng, end: watch::Receiver<Option<Revision>>) {
-    let number = shared.record.watch();
+/// Watches until the whole section is delivered. `end` receives the section's last revision once
+/// that is known.
+pub(super) async fn run(shared: Arc<WorkloadContext>, mut random: StdRng, end: watch::Receiver<Option<Revision>>) {
+    let number = shared.recorder.add_watch();
     tokio::select! {
-        () = wander(&shared, number, &mut random) => {}
-        () = told(&shared, number, end) => {}
+        () = watch_random_nodes(&shared, number, &mut random) => {}
+        () = wait_until_caught_up(&shared, number, end) => {}
     }
 }
 
-/// Waits until a watch was told all.
-async fn told(shared: &Shared, number: usize, mut end: watch::Receiver<Option<Revision>>) {
+/// Waits until the watch has reached the section's last revision.
+async fn wait_until_caught_up(shared: &WorkloadContext, number: usize, mut end: watch::Receiver<Option<Revision>>) {
     let end = end.wait_for(Option::is_some).await.ok().and_then(|end| *end);
-    while end.is_none_or(|end| shared.record.upto(number) < end) {
-        sleep(PAUSE).await;
+    while end.is_none_or(|end| shared.recorder.watch_revision(number) < end) {
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// Follows a watch from node to node.
-async fn wander(shared: &Shared, number: usize, random: &mut StdRng) {
+/// Runs the watch on one random node after another.
+async fn watch_random_nodes(shared: &WorkloadContext, number: usize, random: &mut StdRng) {
     loop {
         let (node, until) =
-            (random.random_range(0..3), Instant::now() + Duration::from_millis(random.random_range(STAY)));
-        if let Some(link) = shared.nodes.link(node).await {
-            let follow = timeout_at(until, follow(shared, number, &link));
-            // However it ends, it goes on somewhere; behind what was let go of before it came, if that is why.
-            if let Some(Ok(Err(failure))) = link.gone.run_until_cancelled(follow).await
+            (random.random_range(0..3), Instant::now() + Duration::from_millis(random.random_range(STAY_MILLIS)));
+        if let Some(link) = shared.nodes.connection(node).await {
+            let watching = timeout_at(until, record_events(shared, number, &link));
+            // However the watch ends, it resumes on some node. If its revision was compacted, it
+            // resumes after the compaction revision.
+            if let Some(Ok(Err(failure))) = link.exited.run_until_cancelled(watching).await
                 && let Some(Compacted(upto)) = failure.downcast_ref()
             {
-                shared.record.missed(number, *upto);
+                shared.recorder.record_missed(number, *upto);
             }
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn follow(shared: &Shared, number: usize, link: &Link) -> Result<(), Failure> {
-    let mut events = link.session.follow(&shared.record.prefix, shared.record.upto(number)).await?;
+async fn record_events(shared: &WorkloadContext, number: usize, link: &NodeConnection) -> Result<(), BoxError> {
+    let mut events = link.session.watch_prefix(&shared.recorder.prefix, shared.recorder.watch_revision(number)).await?;
     loop {
-        shared.record.delivered(number, events.changes().await?);
+        shared.recorder.record_delivery(number, events.changes().await?);
     }
 }

@@ -1,10 +1,10 @@
-//! A cluster of three hosts, and the commands a person gives it.
+//! Three-host test cluster, driven through the CLI.
 //!
-//! It has a home directory of its own, so that the contexts of whoever runs the tests stay as they are.
+//! The cluster has its own home directory, so the developer's contexts are not modified.
 //!
-//! Invariant: when it goes out of scope, it is removed, also after a failure.
+//! Invariant: the cluster is removed on drop, even after a failure.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     collections::BTreeSet,
@@ -20,85 +20,85 @@ use tempfile::TempDir;
 
 use super::{
     images,
-    machine::{Machine, STATE},
-    output::Said,
-    wait::{pass, so, until},
+    machine::{DEV_STATE_DIR, MachineGuard},
+    output::CommandOutput,
+    wait::{ensure, sleep_for, wait_for},
 };
 
-/// The hosts of a cluster.
+/// Names of the cluster's hosts.
 pub const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
 
-/// How long most things may take. What is told with a bound of its own is measured.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Default timeout for waits. A wait with its own bound is a timing assertion.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long nothing may have changed for a cluster to count as settled.
-const SETTLED: Duration = Duration::from_secs(2);
+/// Time without writes after which a cluster counts as settled.
+const SETTLE_PERIOD: Duration = Duration::from_secs(2);
 
-/// How long a daemon that is to be refused may go on, in seconds.
-const VAIN: u32 = 30;
+/// Time that a daemon may run when it is expected to fail at startup, in seconds.
+const STARTUP_FAILURE_TIMEOUT_SECS: u32 = 30;
 
-/// All kinds that users see, as `get` takes them.
+/// All user-visible resources, as an argument to `get`.
 const KINDS: &str = "deployments,replicasets,daemonsets,statefulsets,controllerrevisions,cronjobs,jobs,poddisruptionbudgets,\
     pods,services,configmaps,secrets,serviceaccounts,pvc,pv,storageclasses,nodes,namespaces,events,resourcequotas,\
     limitranges,priorityclasses,horizontalpodautoscalers";
 
-/// Three hosts, or what a story left of them.
+/// A `quorate dev` cluster of up to three hosts.
 #[derive(Debug)]
-pub struct Cluster {
+pub struct DevCluster {
     home: TempDir,
-    machine: Machine,
+    machine: MachineGuard,
 }
 
-impl Cluster {
-    /// Makes the hosts and waits until each is ready and votes.
+impl DevCluster {
+    /// Creates the hosts and waits until each is a ready voter.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the cluster does not come up.
     #[must_use]
     pub fn up() -> Self {
-        let cluster = Self::none();
-        cluster.make();
+        let cluster = Self::without_hosts();
+        cluster.create_hosts();
         cluster
     }
 
-    /// No hosts yet.
+    /// Creates a handle without any hosts.
     ///
     /// # Panics
-    /// If the machine cannot have any.
+    /// If this machine cannot run dev hosts.
     #[must_use]
-    pub fn none() -> Self {
-        let machine = Machine::take();
-        machine.clear();
+    pub fn without_hosts() -> Self {
+        let machine = MachineGuard::acquire();
+        machine.ensure_no_cluster();
         Self { home: tempfile::tempdir().unwrap(), machine }
     }
 
-    /// Makes the hosts, or what is missing of them. Once that is done, each node answers, is ready and votes.
+    /// Creates any missing hosts, then checks that each node responds and is a ready voter.
     ///
     /// # Panics
-    /// If that fails, or is not so.
-    pub fn make(&self) {
-        let _ = self.done("dev up --nodes 3");
+    /// If `dev up` or the check fails.
+    pub fn create_hosts(&self) {
+        let _ = self.run_ok("dev up --nodes 3");
         for number in 1..=HOSTS.len() {
-            let asked = format!("--endpoint 10.99.0.{number}:7443 --request-timeout 5s");
-            self.all_vote(&asked).and_then(|()| self.all_ready(&asked)).unwrap();
+            let flags = format!("--endpoint 10.99.0.{number}:7443 --request-timeout 5s");
+            self.check_all_voters(&flags).and_then(|()| self.check_all_ready(&flags)).unwrap();
         }
     }
 
-    /// A directory that goes with the cluster.
+    /// Returns a temporary directory that is removed with the cluster.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.home.path()
     }
 
-    /// The command with an environment of its own.
+    /// Builds a `quorate` command with an isolated environment.
     #[must_use]
-    pub fn command(&self, words: &str) -> Command {
+    pub fn command(&self, args: &str) -> Command {
         let mut command = Command::new(&self.machine.binary);
-        command.args(words.split_whitespace());
-        self.at_home(command)
+        command.args(args.split_whitespace());
+        self.isolate(command)
     }
 
-    fn at_home(&self, mut command: Command) -> Command {
+    fn isolate(&self, mut command: Command) -> Command {
         command.env("HOME", self.home.path()).current_dir(self.home.path());
         for variable in ["QUORATE_CONTEXT", "QUORATE_TOKEN", "QUORATE_LOG", "XDG_CONFIG_HOME", "XDG_STATE_HOME"] {
             command.env_remove(variable);
@@ -106,116 +106,119 @@ impl Cluster {
         command
     }
 
-    /// Starts a daemon that is to be refused, on a host or beside them; if it is not, it is ended with exit code 124.
+    /// Starts a daemon that is expected to fail at startup, on `host` or on this machine. If it
+    /// keeps running, it is terminated with exit code 124.
     #[must_use]
-    pub fn start_in_vain(&self, host: Option<&str>, words: &str) -> Said {
+    pub fn start_expecting_failure(&self, host: Option<&str>, args: &str) -> CommandOutput {
         let binary = self.machine.binary.display();
-        let words = format!("timeout {VAIN} {binary} {words}");
+        let args = format!("timeout {STARTUP_FAILURE_TIMEOUT_SECS} {binary} {args}");
         match host {
-            Some(host) => self.on(host, &words),
+            Some(host) => self.exec_on(host, &args),
             None => {
                 let mut command = Command::new("env");
-                command.args(words.split_whitespace());
-                Said::by(&mut self.at_home(command), b"")
+                command.args(args.split_whitespace());
+                CommandOutput::capture(&mut self.isolate(command), b"")
             }
         }
     }
 
-    /// Runs `quorate` with words separated by spaces.
+    /// Runs `quorate` with space-separated arguments.
     #[must_use]
-    pub fn run(&self, words: &str) -> Said {
-        Said::by(&mut self.command(words), b"")
+    pub fn run(&self, args: &str) -> CommandOutput {
+        CommandOutput::capture(&mut self.command(args), b"")
     }
 
-    /// Runs `quorate`, which does what it is asked for, and returns what it printed.
+    /// Runs `quorate` and returns its stdout.
     ///
     /// # Panics
-    /// If it is refused.
+    /// If the command fails.
     #[must_use]
-    pub fn done(&self, words: &str) -> String {
-        self.run(words).done()
+    pub fn run_ok(&self, args: &str) -> String {
+        self.run(args).expect_success()
     }
 
-    /// Runs `quorate` and hands it `input`.
+    /// Runs `quorate` with `input` on stdin.
     #[must_use]
-    pub fn feed(&self, words: &str, input: &str) -> Said {
-        Said::by(&mut self.command(words), input.as_bytes())
+    pub fn run_with_stdin(&self, args: &str, input: &str) -> CommandOutput {
+        CommandOutput::capture(&mut self.command(args), input.as_bytes())
     }
 
     /// Applies a manifest.
     ///
     /// # Panics
-    /// If it is refused.
+    /// If the manifest is rejected.
     pub fn apply(&self, manifest: &str) {
-        let _ = self.feed("apply -f -", manifest).done();
+        let _ = self.run_with_stdin("apply -f -", manifest).expect_success();
     }
 
-    /// Runs `quorate … -o json` and reads what it prints.
+    /// Runs `quorate … -o json` and parses its output.
     ///
     /// # Errors
-    /// With what it said, if it was refused.
+    /// Returns the command's output if it fails.
     ///
     /// # Panics
-    /// If that is not JSON.
-    pub fn json(&self, words: &str) -> Result<Value, String> {
-        let said = self.run(&format!("{words} -o json --request-timeout 5s"));
-        if said.code == Some(0) { Ok(serde_json::from_str(&said.out).unwrap()) } else { Err(said.to_string()) }
+    /// If the output is not JSON.
+    pub fn json(&self, args: &str) -> Result<Value, String> {
+        let output = self.run(&format!("{args} -o json --request-timeout 5s"));
+        if output.code == Some(0) { Ok(serde_json::from_str(&output.stdout).unwrap()) } else { Err(output.to_string()) }
     }
 
-    /// Starts a daemon of this binary that is none of the hosts'; it ends with what is returned, and logs to a file.
+    /// Starts an additional daemon outside the hosts, logging to `log`. Dropping the result kills
+    /// it.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If the daemon cannot be started.
     #[must_use]
-    pub fn daemon_beside(&self, words: &str, log: &Path) -> Beside {
+    pub fn spawn_extra_daemon(&self, args: &str, log: &Path) -> ExtraDaemon {
         let log = File::create(log).unwrap();
-        let child = self.command(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
-        Beside(child.unwrap())
+        let child = self.command(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
+        ExtraDaemon(child.unwrap())
     }
 
-    /// Gives every host the image `shop/hello:1`.
+    /// Loads the image `shop/hello:1` onto every host.
     ///
     /// # Panics
-    /// If that fails.
+    /// If the image cannot be built or loaded.
     pub fn load_images(&self) {
         let archive = images::hello(&self.home.path().join("images"));
-        let _ = self.done(&format!("dev load {}", archive.display()));
+        let _ = self.run_ok(&format!("dev load {}", archive.display()));
     }
 
     /// Runs a command on a host.
     #[must_use]
-    pub fn on(&self, host: &str, words: &str) -> Said {
-        self.run(&format!("dev exec {host} -- {words}"))
+    pub fn exec_on(&self, host: &str, args: &str) -> CommandOutput {
+        self.run(&format!("dev exec {host} -- {args}"))
     }
 
-    /// Who leads, as the cluster says.
+    /// Returns the leader that `quorate status` reports.
     ///
     /// # Errors
-    /// With what was said instead.
+    /// Returns the command's output if it names no leader.
     pub fn leader(&self) -> Result<String, String> {
-        let said = self.run("status --request-timeout 5s");
-        let leader = said.out.lines().find_map(|line| line.strip_prefix("Leader:")).map(str::trim);
-        leader.filter(|leader| *leader != "none").map(str::to_owned).ok_or_else(|| said.to_string())
+        let output = self.run("status --request-timeout 5s");
+        let leader = output.stdout.lines().find_map(|line| line.strip_prefix("Leader:")).map(str::trim);
+        leader.filter(|leader| *leader != "none").map(str::to_owned).ok_or_else(|| output.to_string())
     }
 
-    /// The store's revision.
+    /// Returns the store's revision.
     ///
     /// # Panics
-    /// If nobody says it.
+    /// If `quorate status` does not report it.
     #[must_use]
     pub fn revision(&self) -> u64 {
-        let said = self.done("status");
-        said.lines().find_map(|line| line.strip_prefix("Revision:")).unwrap().trim().parse().unwrap()
+        let output = self.run_ok("status");
+        output.lines().find_map(|line| line.strip_prefix("Revision:")).unwrap().trim().parse().unwrap()
     }
 
-    /// All that users see, with every status, and the tokens there are. Nodes that are slow for a moment on a busy machine say so: how they are,
-    /// and events about that, are left out.
+    /// Dumps all user-visible objects with their statuses, and the join tokens. Node statuses and
+    /// node events are omitted, because they change when a node is briefly slow on a loaded
+    /// machine.
     ///
     /// # Panics
-    /// If it is refused.
+    /// If a command fails.
     #[must_use]
-    pub fn everything(&self) -> String {
-        let mut all: Value = serde_json::from_str(&self.done(&format!("get {KINDS} -A -o json"))).unwrap();
+    pub fn dump_state(&self) -> String {
+        let mut all: Value = serde_json::from_str(&self.run_ok(&format!("get {KINDS} -A -o json"))).unwrap();
         let items = all["items"].as_array_mut().unwrap();
         items.retain(|item| item["involvedObject"]["kind"] != "Node");
         for node in items.iter_mut().filter(|item| item["kind"] == "Node") {
@@ -223,92 +226,93 @@ impl Cluster {
             node["spec"]["taints"].take();
             node["metadata"]["resourceVersion"].take();
         }
-        format!("{all:#}\n{}", self.done("token list"))
+        format!("{all:#}\n{}", self.run_ok("token list"))
     }
 
-    /// Waits until nothing changes any more.
+    /// Waits until the revision stops changing.
     ///
     /// # Panics
-    /// If it never settles.
+    /// If the cluster does not settle in time.
     pub fn settle(&self) {
-        until("a cluster in which nothing changes", PATIENCE, || {
+        wait_for("the cluster to settle", WAIT_TIMEOUT, || {
             let before = self.revision();
-            pass(SETTLED);
+            sleep_for(SETTLE_PERIOD);
             let after = self.revision();
-            so(before == after, format!("revision {before}, then {after}"))
+            ensure(before == after, format!("revision {before}, then {after}"))
         });
     }
 
-    /// Waits until all three nodes are ready and vote, so that any may be lost.
+    /// Waits until all three nodes are ready voters, so that the cluster tolerates the loss of any
+    /// one.
     ///
     /// # Panics
-    /// If that never is so.
+    /// If that does not happen in time.
     pub fn wait_for_voters(&self) {
-        until("three voters", PATIENCE, || self.all_vote("--request-timeout 5s"));
-        until("three nodes that are ready", PATIENCE, || self.all_ready("--request-timeout 5s"));
+        wait_for("three voters", WAIT_TIMEOUT, || self.check_all_voters("--request-timeout 5s"));
+        wait_for("three ready nodes", WAIT_TIMEOUT, || self.check_all_ready("--request-timeout 5s"));
     }
 
-    fn all_vote(&self, flags: &str) -> Result<(), String> {
-        let said = self.run(&format!("status {flags}"));
-        let voters: BTreeSet<_> = said
-            .out
+    fn check_all_voters(&self, flags: &str) -> Result<(), String> {
+        let output = self.run(&format!("status {flags}"));
+        let voters: BTreeSet<_> = output
+            .stdout
             .lines()
             .filter_map(|line| {
-                let words: Vec<_> = line.split_whitespace().collect();
-                matches!(words.get(1), Some(&("leader" | "voter"))).then(|| words[0].to_owned())
+                let args: Vec<_> = line.split_whitespace().collect();
+                matches!(args.get(1), Some(&("leader" | "voter"))).then(|| args[0].to_owned())
             })
             .collect();
-        so(voters.iter().map(String::as_str).eq(HOSTS), said.to_string())
+        ensure(voters.iter().map(String::as_str).eq(HOSTS), output.to_string())
     }
 
-    fn all_ready(&self, flags: &str) -> Result<(), String> {
-        let said = self.run(&format!("get nodes {flags}"));
-        let ready = said.out.lines().filter(|line| line.split_whitespace().nth(1) == Some("Ready")).count();
-        so(ready == HOSTS.len(), said.to_string())
+    fn check_all_ready(&self, flags: &str) -> Result<(), String> {
+        let output = self.run(&format!("get nodes {flags}"));
+        let ready = output.stdout.lines().filter(|line| line.split_whitespace().nth(1) == Some("Ready")).count();
+        ensure(ready == HOSTS.len(), output.to_string())
     }
 
-    /// The process of a host's daemon, as `quorate dev status` shows it.
+    /// Returns the PID of a host's daemon, as shown by `quorate dev status`.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the daemon is not running.
     #[must_use]
-    pub fn daemon(&self, host: &str) -> i32 {
-        self.shown(host, "DAEMON").parse().unwrap()
+    pub fn daemon_pid(&self, host: &str) -> i32 {
+        self.status_column(host, "DAEMON").parse().unwrap()
     }
 
-    /// The process of a host's Docker Engine.
+    /// Returns the PID of a host's Docker Engine.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the engine is not running.
     #[must_use]
-    pub fn engine(&self, host: &str) -> i32 {
-        self.shown(host, "ENGINE").parse().unwrap()
+    pub fn engine_pid(&self, host: &str) -> i32 {
+        self.status_column(host, "ENGINE").parse().unwrap()
     }
 
-    /// A column of a host in `quorate dev status`.
+    /// Returns one column of a host's row in `quorate dev status`.
     ///
     /// # Panics
     /// If there is no such host or column.
     #[must_use]
-    pub fn shown(&self, host: &str, column: &str) -> String {
-        let table = self.done("dev status");
+    pub fn status_column(&self, host: &str, column: &str) -> String {
+        let table = self.run_ok("dev status");
         let mut lines = table.lines();
         let at = lines.next().unwrap().split_whitespace().position(|heading| heading == column).unwrap();
         let line = lines.find(|line| line.split_whitespace().next() == Some(host));
         line.unwrap().split_whitespace().nth(at).unwrap().to_owned()
     }
 
-    /// Where a host's daemon keeps its state.
+    /// Returns the data directory of a host's daemon.
     #[must_use]
-    pub fn data(&self, host: &str) -> PathBuf {
-        Path::new(STATE).join(host).join("data")
+    pub fn data_dir(&self, host: &str) -> PathBuf {
+        Path::new(DEV_STATE_DIR).join(host).join("data")
     }
 }
 
-impl Drop for Cluster {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         let removed = self.command("dev down").output();
-        // A story that fails already has something better to say.
+        // Do not mask the panic of a test that is already failing.
         if !thread::panicking() {
             let removed = removed.unwrap();
             assert!(removed.status.success(), "{}", String::from_utf8_lossy(&removed.stderr));
@@ -316,25 +320,25 @@ impl Drop for Cluster {
     }
 }
 
-/// A daemon beside the hosts'.
+/// A daemon that runs outside the dev hosts and is killed on drop.
 #[derive(Debug)]
-pub struct Beside(Child);
+pub struct ExtraDaemon(Child);
 
-impl Beside {
-    /// Its exit code, once it has ended by itself.
+impl ExtraDaemon {
+    /// Returns the exit status if the daemon has exited.
     ///
     /// # Panics
-    /// If the kernel does not tell.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    /// If the process status cannot be read.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().unwrap()
     }
 }
 
-impl Drop for Beside {
+impl Drop for ExtraDaemon {
     fn drop(&mut self) {
-        let ended = self.0.kill().and_then(|()| self.0.wait());
+        let killed = self.0.kill().and_then(|()| self.0.wait());
         if !thread::panicking() {
-            ended.unwrap();
+            killed.unwrap();
         }
     }
 }

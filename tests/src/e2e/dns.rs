@@ -1,8 +1,8 @@
-//! Questions about names, asked on a host as any program there asks: over UDP and over TCP (RFC 1035 §4.2).
+//! DNS test client. Sends queries from a host's network namespace over UDP or TCP (RFC 1035 §4.2).
 //!
-//! Invariant: a question is asked once; an answer that gets lost is a failure.
+//! Queries are never retried, so a lost response is an error.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     fs::File,
@@ -18,63 +18,63 @@ use hickory_proto::{
 };
 use nix::sched::{CloneFlags, setns};
 
-/// The cluster's name server, on every node.
+/// Address of the cluster DNS server on every node.
 pub const SERVER: &str = "10.213.0.10:53";
 
-/// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for a response.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a question travels.
+/// Transport protocol of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     /// One datagram.
     Udp,
-    /// A stream, each message after its length.
+    /// A stream of length-prefixed messages.
     Tcp,
 }
 
-/// What was answered.
+/// A decoded DNS response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answered {
-    /// `NoError`, `NXDomain`, …
+pub struct DnsResponse {
+    /// The response code, such as `NoError` or `NXDomain`.
     pub code: String,
-    /// The data of the records that answer.
+    /// The data of the records in the answer section.
     pub records: Vec<String>,
-    /// The types of the records that say who decided.
+    /// The types of the records in the authority section.
     pub authority: Vec<RecordType>,
 }
 
-/// Asks for a name on a host.
+/// Resolves `name` on a host.
 ///
 /// # Errors
-/// If no answer comes.
+/// If no response arrives.
 ///
 /// # Panics
-/// If there is no such host, or the answer is none.
-pub fn ask(host: &str, transport: Transport, name: &str, kind: RecordType) -> io::Result<Answered> {
-    let mut question = Message::query();
-    question.metadata.id = 4711;
-    question.metadata.recursion_desired = true;
-    question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
-    let question = question.to_vec().unwrap();
-    let bytes = on(host, || match transport {
-        Transport::Udp => over_udp(&question),
-        Transport::Tcp => over_tcp(&question),
+/// If the host does not exist or the response is malformed.
+pub fn resolve(host: &str, transport: Transport, name: &str, kind: RecordType) -> io::Result<DnsResponse> {
+    let mut query = Message::query();
+    query.metadata.id = 4711;
+    query.metadata.recursion_desired = true;
+    query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    let query = query.to_vec().unwrap();
+    let bytes = in_host_netns(host, || match transport {
+        Transport::Udp => over_udp(&query),
+        Transport::Tcp => over_tcp(&query),
     })?;
-    let answer = Message::from_vec(&bytes).unwrap();
-    assert_eq!(answer.metadata.id, 4711, "the answer to another question");
-    Ok(Answered {
-        code: format!("{:?}", answer.metadata.response_code),
-        records: answer.answers.iter().map(|record: &Record| record.data.to_string()).collect(),
-        authority: answer.authorities.iter().map(Record::record_type).collect(),
+    let response = Message::from_vec(&bytes).unwrap();
+    assert_eq!(response.metadata.id, 4711, "response ID does not match the query");
+    Ok(DnsResponse {
+        code: format!("{:?}", response.metadata.response_code),
+        records: response.answers.iter().map(|record: &Record| record.data.to_string()).collect(),
+        authority: response.authorities.iter().map(Record::record_type).collect(),
     })
 }
 
-/// Does something in the network of a host: a thread enters it and ends there.
+/// Runs `act` on a temporary thread in the host's network namespace.
 ///
 /// # Panics
-/// If there is no such host.
-pub fn on<T: Send>(host: &str, act: impl FnOnce() -> T + Send) -> T {
+/// If the host does not exist.
+pub fn in_host_netns<T: Send>(host: &str, act: impl FnOnce() -> T + Send) -> T {
     let namespace = File::open(format!("/run/netns/quorate-{host}")).unwrap();
     thread::scope(|scope| {
         let entered = scope.spawn(|| {
@@ -85,25 +85,25 @@ pub fn on<T: Send>(host: &str, act: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-fn over_udp(question: &[u8]) -> io::Result<Vec<u8>> {
+fn over_udp(query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
     socket.connect(SERVER)?;
-    socket.send(question)?;
-    let mut answer = vec![0; 65536];
-    let length = socket.recv(&mut answer)?;
-    answer.truncate(length);
-    Ok(answer)
+    socket.send(query)?;
+    let mut response = vec![0; 65536];
+    let length = socket.recv(&mut response)?;
+    response.truncate(length);
+    Ok(response)
 }
 
-fn over_tcp(question: &[u8]) -> io::Result<Vec<u8>> {
+fn over_tcp(query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(SERVER)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(&u16::try_from(question.len()).unwrap().to_be_bytes())?;
-    stream.write_all(question)?;
+    stream.set_read_timeout(Some(QUERY_TIMEOUT))?;
+    stream.write_all(&u16::try_from(query.len()).unwrap().to_be_bytes())?;
+    stream.write_all(query)?;
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
-    let mut answer = vec![0; u16::from_be_bytes(length).into()];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; u16::from_be_bytes(length).into()];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }

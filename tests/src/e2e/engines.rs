@@ -1,9 +1,9 @@
-//! What happens to containers, as the engines themselves tell it.
+//! Container events from the hosts' Docker engines.
 //!
-//! Invariant: the hosts share this machine's clock, so that what happened on several of them has one order. An engine remembers its last 256
-//! events: who asks does so soon after.
+//! The hosts share this machine's clock, so events from different hosts are totally ordered. An
+//! engine retains only its last 256 events, so callers must query it promptly.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     io::{Read as _, Write as _},
@@ -15,35 +15,35 @@ use std::{
 use serde_json::Value;
 
 use super::{
-    cluster::{HOSTS, PATIENCE},
-    machine::STATE,
-    wait::clock,
+    cluster::{HOSTS, WAIT_TIMEOUT},
+    machine::DEV_STATE_DIR,
+    wait::unix_now,
 };
-use crate::stores::Failure;
+use crate::stores::BoxError;
 
-/// Something that happened to a container.
+/// A Docker container event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
-    /// When, since 1970.
+pub struct ContainerEvent {
+    /// Time since the Unix epoch.
     pub at: Duration,
-    /// What happened, as Docker calls it: `start`, `die`.
+    /// Docker's name for the action, such as `start` or `die`.
     pub action: String,
     /// The container's id.
     pub id: String,
     /// The container's name.
     pub name: String,
-    /// The pod, or the Swarm service, that it belongs to; empty if it is neither's.
+    /// The pod or Swarm service that owns the container, or empty if there is none.
     pub owner: String,
-    /// Whether it only holds a pod's network.
-    pub holder: bool,
+    /// Whether the container is a pod sandbox.
+    pub is_sandbox: bool,
 }
 
-impl Event {
-    /// Reads a line of an engine's; `None` if it is not about a container.
+impl ContainerEvent {
+    /// Parses one line of the event stream. Returns `None` if it is not a container event.
     ///
     /// # Errors
-    /// If it is no event.
-    pub fn read(line: &str) -> Result<Option<Self>, Failure> {
+    /// If the line is not a valid event.
+    pub fn parse(line: &str) -> Result<Option<Self>, BoxError> {
         let event: Value = serde_json::from_str(line)?;
         if event["Type"] != "container" {
             return Ok(None);
@@ -52,51 +52,54 @@ impl Event {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let [service, pod] = ["com.docker.swarm.service.name", "io.kubernetes.pod.name"].map(|name| &attributes[name]);
         Ok(Some(Self {
-            at: Duration::from_nanos(event["timeNano"].as_u64().ok_or("an event without a time")?),
+            at: Duration::from_nanos(event["timeNano"].as_u64().ok_or("event has no timestamp")?),
             action: text(&event["Action"]),
             id: text(&event["Actor"]["ID"]),
             name: text(&attributes["name"]),
             owner: text(if service.is_null() { pod } else { service }),
-            holder: attributes["io.kubernetes.container.name"] == "POD",
+            is_sandbox: attributes["io.kubernetes.container.name"] == "POD",
         }))
     }
 
-    /// Whether it is about a container of a Swarm service of this name, or of a pod that something of this name made.
+    /// Returns whether the container belongs to the Swarm service `workload`, or to a pod of the
+    /// workload with that name.
     #[must_use]
-    pub fn is_of(&self, workload: &str) -> bool {
+    pub fn belongs_to(&self, workload: &str) -> bool {
         self.owner.strip_prefix(workload).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
     }
 }
 
-/// When the containers of an app's pods began and ended since a time of [`clock`], on all hosts, in order. Those that only hold a pod's network
-/// do not count.
+/// Returns the start and exit events of an app's containers on all hosts, in order. `since` is a
+/// time from [`unix_now`]. Sandboxes are excluded.
 ///
 /// # Panics
-/// If an engine does not tell.
+/// If an engine does not respond.
 #[must_use]
-pub fn told(app: &str, since: Duration) -> Vec<Event> {
-    let sockets = HOSTS.map(|host| Path::new(STATE).join(host).join("docker.sock"));
-    let mut events: Vec<Event> = Vec::new();
-    // A host that is yet to be made has no engine.
+pub fn container_events(app: &str, since: Duration) -> Vec<ContainerEvent> {
+    let sockets = HOSTS.map(|host| Path::new(DEV_STATE_DIR).join(host).join("docker.sock"));
+    let mut events: Vec<ContainerEvent> = Vec::new();
+    // A host that has not been created yet has no engine.
     for socket in sockets.iter().filter(|socket| socket.exists()) {
-        events.extend(ask(socket, since).lines().filter_map(|line| Event::read(line).unwrap()));
+        events.extend(fetch_events(socket, since).lines().filter_map(|line| ContainerEvent::parse(line).unwrap()));
     }
-    events.retain(|event| event.is_of(app) && !event.holder && ["start", "die"].contains(&event.action.as_str()));
+    events.retain(|event| {
+        event.belongs_to(app) && !event.is_sandbox && ["start", "die"].contains(&event.action.as_str())
+    });
     events.sort_by_key(|event| event.at);
     events
 }
 
-/// All that an engine tells since then: an event a line (`GET /events` of the Docker Engine API).
-fn ask(socket: &Path, since: Duration) -> String {
-    let [since, until] = [since, clock()].map(|time| format!("{}.{:09}", time.as_secs(), time.subsec_nanos()));
+/// Fetches an engine's events since `since`, one per line (`GET /events` in the Docker Engine API).
+fn fetch_events(socket: &Path, since: Duration) -> String {
+    let [since, until] = [since, unix_now()].map(|time| format!("{}.{:09}", time.as_secs(), time.subsec_nanos()));
     let request = format!("GET /events?since={since}&until={until} HTTP/1.0\r\nHost: docker\r\n\r\n");
     let mut stream = UnixStream::connect(socket).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, events) = answer.split_once("\r\n\r\n").unwrap();
-    assert_eq!(head.split(' ').nth(1), Some("200"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (head, events) = response.split_once("\r\n\r\n").unwrap();
+    assert_eq!(head.split(' ').nth(1), Some("200"), "{response}");
     events.to_owned()
 }
 
@@ -104,23 +107,23 @@ fn ask(socket: &Path, since: Duration) -> String {
 mod tests {
     use super::*;
 
-    fn event(labels: &str) -> Event {
+    fn event(labels: &str) -> ContainerEvent {
         let line = format!(
             r#"{{"Type":"container","Action":"start","Actor":{{"ID":"1f","Attributes":{{"name":"c",{labels}}}}},"timeNano":1}}"#
         );
-        Event::read(&line).unwrap().unwrap()
+        ContainerEvent::parse(&line).unwrap().unwrap()
     }
 
     #[test]
-    fn containers_of_pods_and_of_services_are_known_by_their_labels() {
+    fn owner_is_derived_from_container_labels() {
         let pod = event(r#""io.kubernetes.pod.name":"web-7d9-x2x","io.kubernetes.container.name":"web""#);
-        let holder = event(r#""io.kubernetes.pod.name":"web-7d9-x2x","io.kubernetes.container.name":"POD""#);
+        let sandbox = event(r#""io.kubernetes.pod.name":"web-7d9-x2x","io.kubernetes.container.name":"POD""#);
         let task = event(r#""com.docker.swarm.service.name":"web""#);
-        assert_eq!([&pod, &holder, &task].map(|event| event.holder), [false, true, false]);
-        for event in [pod, holder, task] {
-            assert!(event.is_of("web") && !event.is_of("we"), "{event:?}");
+        assert_eq!([&pod, &sandbox, &task].map(|event| event.is_sandbox), [false, true, false]);
+        for event in [pod, sandbox, task] {
+            assert!(event.belongs_to("web") && !event.belongs_to("we"), "{event:?}");
         }
-        assert!(!event(r#""image":"web""#).is_of("web"));
-        assert_eq!(Event::read(r#"{"Type":"network","Action":"create"}"#).unwrap(), None);
+        assert!(!event(r#""image":"web""#).belongs_to("web"));
+        assert_eq!(ContainerEvent::parse(r#"{"Type":"network","Action":"create"}"#).unwrap(), None);
     }
 }

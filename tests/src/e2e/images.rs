@@ -1,21 +1,21 @@
-//! The images of the stories' pods: the shop's, made of busybox; no registry is asked.
+//! Test images: the shop example's images, built from busybox without a registry.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     path::{Path, PathBuf},
     process::Command,
 };
 
-use super::output::Said;
+use super::output::CommandOutput;
 
-/// Builds `shop/hello:1` into a directory: an archive that `quorate dev load` reads.
+/// Builds `shop/hello:1` in `directory` and returns an archive for `quorate dev load`.
 ///
 /// # Panics
-/// If it cannot be built.
+/// If the build fails.
 #[must_use]
 pub fn hello(directory: &Path) -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/shop/images").canonicalize().unwrap();
-    let _ = Said::by(Command::new(script).arg(directory), b"").done();
+    let _ = CommandOutput::capture(Command::new(script).arg(directory), b"").expect_success();
     directory.join("hello.tar")
 }

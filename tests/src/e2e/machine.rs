@@ -1,6 +1,8 @@
-//! The machine the hosts are made on: what it must have, and what of a cluster can be seen on it.
+//! The machine that runs the dev hosts: prerequisite checks and detection of leftover cluster
+//! resources.
 //!
-//! Invariant: one story at a time uses it, and a cluster that somebody else made is left alone.
+//! Invariant: only one test uses the machine at a time, and a pre-existing cluster is removed only
+//! if `QUORATE_TEST_REPLACE=1`.
 
 use std::{
     env, fs,
@@ -9,16 +11,16 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use super::output::Said;
+use super::output::CommandOutput;
 
-/// Where `quorate dev` keeps a cluster of hosts.
-pub const STATE: &str = "/var/lib/quorate-dev";
+/// State directory of `quorate dev`.
+pub const DEV_STATE_DIR: &str = "/var/lib/quorate-dev";
 
-/// Allows to remove a cluster that is there already.
-const REPLACE: &str = "QUORATE_TEST_REPLACE";
+/// Environment variable that permits removing an existing cluster.
+const REPLACE_ENV_VAR: &str = "QUORATE_TEST_REPLACE";
 
-/// What is needed, and the Debian package it is in.
-const TOOLS: [(&str, &str); 8] = [
+/// Required programs and their Debian packages.
+const REQUIRED_TOOLS: [(&str, &str); 8] = [
     ("dockerd", "docker.io"),
     ("docker", "docker.io"),
     ("ip", "iproute2"),
@@ -29,65 +31,66 @@ const TOOLS: [(&str, &str); 8] = [
     ("kubectl", "kubernetes-client"),
 ];
 
-/// Held by the story that uses the machine.
+/// Held by the test that uses the machine.
 static IN_USE: Mutex<()> = Mutex::new(());
 
-/// The machine, for one story.
+/// Exclusive access to the machine for one test.
 #[derive(Debug)]
-pub struct Machine {
-    /// The `quorate` binary of the profile the tests were built with.
+pub struct MachineGuard {
+    /// The `quorate` binary from the same build profile as the tests.
     pub binary: PathBuf,
-    _alone: MutexGuard<'static, ()>,
+    _lock: MutexGuard<'static, ()>,
 }
 
-impl Machine {
-    /// Waits until no other story uses it.
+impl MachineGuard {
+    /// Waits for exclusive access.
     ///
     /// # Panics
-    /// If it cannot have hosts, or has a cluster already.
+    /// If the tests do not run as root, or a required program is missing.
     #[must_use]
-    pub fn take() -> Self {
-        // A story that failed has removed its cluster all the same.
-        let alone = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn acquire() -> Self {
+        // Ignore poisoning, because a failed test still removes its cluster.
+        let lock = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
         assert!(
             nix::unistd::geteuid().is_root(),
-            "these tests make network namespaces and Docker Engines, which only root may: run them as root"
+            "these tests create network namespaces and Docker Engines: run them as root"
         );
         let path = env::var_os("PATH").unwrap_or_default();
-        let missing: Vec<_> = TOOLS
+        let missing: Vec<_> = REQUIRED_TOOLS
             .iter()
             .filter(|(tool, _)| !env::split_paths(&path).any(|directory| directory.join(tool).is_file()))
             .map(|(tool, package)| format!("{tool} (Debian package {package})"))
             .collect();
         assert!(
             missing.is_empty(),
-            "this machine has no {}: tools/install installs what is missing",
+            "missing required programs: {}; install them with tools/install",
             missing.join(", ")
         );
-        Self { binary: binary(), _alone: alone }
+        Self { binary: binary(), _lock: lock }
     }
 
-    /// Checks that there is no cluster, or removes the one there is if that is allowed.
+    /// Checks that no cluster exists, or removes the existing one if that is permitted.
     ///
     /// # Panics
-    /// If there is one and it may not be removed.
-    pub fn clear(&self) {
-        if !Path::new(STATE).exists() && traces().is_empty() {
+    /// If a cluster exists and may not be removed.
+    pub fn ensure_no_cluster(&self) {
+        if !Path::new(DEV_STATE_DIR).exists() && cluster_resources().is_empty() {
             return;
         }
         assert!(
-            env::var_os(REPLACE).is_some_and(|value| value == "1"),
-            "there is a cluster on this machine already, which these tests would remove: `quorate dev down` does it, or {REPLACE}=1\n{}",
-            traces().join("\n")
+            env::var_os(REPLACE_ENV_VAR).is_some_and(|value| value == "1"),
+            "a dev cluster already exists and these tests would remove it: run `quorate dev down`, or set {REPLACE_ENV_VAR}=1\n{}",
+            cluster_resources().join("\n")
         );
-        let _ = Said::by(Command::new(&self.binary).args(["dev", "down"]), b"").done();
+        let _ = CommandOutput::capture(Command::new(&self.binary).args(["dev", "down"]), b"").expect_success();
     }
 }
 
-/// The `quorate` binary two directories above the running test: `target/debug/deps/hosts-… → target/debug/quorate`.
+/// Returns the `quorate` binary two directories above the running test: `target/debug/deps/e2e-… →
+/// target/debug/quorate`.
 ///
 /// # Panics
-/// If it is not built.
+/// If it has not been built.
 #[must_use]
 pub fn binary() -> PathBuf {
     let test = env::current_exe().unwrap_or_default();
@@ -97,31 +100,35 @@ pub fn binary() -> PathBuf {
     binary
 }
 
-/// All that can be seen of a cluster of hosts on this machine, a line each; empty if nothing is there.
+/// Lists every resource of a dev cluster that exists on this machine, one per line.
 #[must_use]
-pub fn traces() -> Vec<String> {
-    let ours = |text: &str| text.contains("quorate-") || text.contains("qdev") || text.contains("10.99.0.");
+pub fn cluster_resources() -> Vec<String> {
+    let is_dev_resource = |text: &str| text.contains("quorate-") || text.contains("qdev") || text.contains("10.99.0.");
     let mut found = Vec::new();
-    let mut note = |what: &str, lines: Vec<String>| {
-        found.extend(lines.into_iter().filter(|line| ours(line)).map(|line| format!("{what}: {line}")));
+    let mut collect = |kind: &str, lines: Vec<String>| {
+        found.extend(lines.into_iter().filter(|line| is_dev_resource(line)).map(|line| format!("{kind}: {line}")));
     };
     let lines = |program: &str, arguments: &[&str]| -> Vec<String> {
-        Said::by(Command::new(program).args(arguments), b"").done().lines().map(str::to_owned).collect()
+        CommandOutput::capture(Command::new(program).args(arguments), b"")
+            .expect_success()
+            .lines()
+            .map(str::to_owned)
+            .collect()
     };
     let names = |directory: &str| -> Vec<String> {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         entries.map(|entry| entry.path().display().to_string()).collect()
     };
-    note("network namespace", names("/run/netns"));
-    note("link", names("/sys/class/net"));
-    note("route", lines("ip", &["-4", "route", "show", "table", "all"]));
-    note("firewall rule", lines("iptables", &["-w", "-S"]));
-    note("mount", fs::read_to_string("/proc/self/mounts").unwrap_or_default().lines().map(str::to_owned).collect());
-    note("state", names("/var/lib"));
+    collect("network namespace", names("/run/netns"));
+    collect("link", names("/sys/class/net"));
+    collect("route", lines("ip", &["-4", "route", "show", "table", "all"]));
+    collect("firewall rule", lines("iptables", &["-w", "-S"]));
+    collect("mount", fs::read_to_string("/proc/self/mounts").unwrap_or_default().lines().map(str::to_owned).collect());
+    collect("state", names("/var/lib"));
     let hierarchies = names("/sys/fs/cgroup").into_iter().chain(["/sys/fs/cgroup".to_owned()]);
-    note("control group", hierarchies.flat_map(|hierarchy| names(&hierarchy)).collect());
+    collect("control group", hierarchies.flat_map(|hierarchy| names(&hierarchy)).collect());
     let processes = names("/proc").into_iter().filter_map(|path| path.rsplit('/').next()?.parse().ok());
     let processes = processes.map(|pid| format!("{pid} {}", super::process::command_line(pid)));
-    note("process", processes.filter(|line| line.contains(STATE) || line.contains("dev-init")).collect());
+    collect("process", processes.filter(|line| line.contains(DEV_STATE_DIR) || line.contains("dev-init")).collect());
     found
 }

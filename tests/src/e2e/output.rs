@@ -1,8 +1,8 @@
-//! What a command printed, and with which exit code it ended.
+//! Captured output and exit code of a command, with assertions on the CLI's error format.
 //!
-//! Invariant: a refusal that does not read as one (what, because, hint, once) fails the story that meets it.
+//! An expected error must have exactly one `error:`, one `because:` and normally one `hint:` line.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     io::Write as _,
@@ -10,26 +10,26 @@ use std::{
     thread,
 };
 
-/// What a command said.
+/// Result of running a command.
 #[derive(Debug, Clone)]
-pub struct Said {
-    /// What was run, for messages.
+pub struct CommandOutput {
+    /// The command line, for failure messages.
     pub command: String,
-    /// The exit code; `None` if it was killed.
+    /// The exit code, or `None` if a signal killed the command.
     pub code: Option<i32>,
     /// Standard output.
-    pub out: String,
+    pub stdout: String,
     /// Standard error.
-    pub err: String,
+    pub stderr: String,
 }
 
-impl Said {
-    /// Runs a command to its end and hands it `input`.
+impl CommandOutput {
+    /// Runs a command to completion with `input` on stdin.
     ///
     /// # Panics
     /// If it cannot be started.
     #[must_use]
-    pub fn by(command: &mut Command, input: &[u8]) -> Self {
+    pub fn capture(command: &mut Command, input: &[u8]) -> Self {
         let name = format!("{command:?}");
         let name: String = name.chars().take(400).collect();
         let mut child = command
@@ -40,63 +40,63 @@ impl Said {
             .unwrap_or_else(|error| panic!("{name}: {error}"));
         let mut stdin = child.stdin.take().unwrap();
         let output = thread::scope(|scope| {
-            // Whoever reads nothing closes the pipe: that is its right.
+            // A command that does not read its input may close the pipe.
             scope.spawn(move || stdin.write_all(input).is_ok());
             child.wait_with_output().unwrap()
         });
-        Self::of(name, &output)
+        Self::from_output(name, &output)
     }
 
-    fn of(command: String, output: &Output) -> Self {
+    fn from_output(command: String, output: &Output) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Self { command, code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
+        Self { command, code: output.status.code(), stdout: text(&output.stdout), stderr: text(&output.stderr) }
     }
 
-    /// Standard output of a command that did what it was asked for.
+    /// Asserts that the command succeeded and returns its stdout.
+    ///
+    /// # Panics
+    /// If it failed.
+    #[must_use]
+    pub fn expect_success(self) -> String {
+        assert_eq!(self.code, Some(0), "{self}");
+        self.stdout
+    }
+
+    /// Asserts that the command failed with exit code `code` and a single error that has a cause
+    /// and a hint and contains all of `words`.
     ///
     /// # Panics
     /// If it did not.
-    #[must_use]
-    pub fn done(self) -> String {
-        assert_eq!(self.code, Some(0), "{self}");
-        self.out
+    pub fn assert_error(&self, code: i32, words: &[&str]) {
+        self.assert_error_hint_optional(code, words);
+        self.assert_one_line_with_prefix("  hint: ");
     }
 
-    /// Checks that it was refused with this exit code and one error that says what, because and a hint, and that the error contains these
-    /// words.
+    /// Like [`Self::assert_error`], but the hint is optional.
     ///
     /// # Panics
-    /// If it was not.
-    pub fn refused(&self, code: i32, words: &[&str]) {
-        self.refused_because(code, words);
-        self.says_once("  hint: ");
-    }
-
-    /// The same for what speaks for itself: a hint may be missing.
-    ///
-    /// # Panics
-    /// If it was not refused so.
-    pub fn refused_because(&self, code: i32, words: &[&str]) {
+    /// If the command did not fail in that way.
+    pub fn assert_error_hint_optional(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{self}");
-        self.says_once("error: ");
-        self.says_once("  because: ");
-        assert!(self.out.is_empty(), "what is refused prints no result\n{self}");
-        let error = &self.err[self.err.find("error: ").unwrap()..];
+        self.assert_one_line_with_prefix("error: ");
+        self.assert_one_line_with_prefix("  because: ");
+        assert!(self.stdout.is_empty(), "a failed command must not print to stdout\n{self}");
+        let error = &self.stderr[self.stderr.find("error: ").unwrap()..];
         for word in words {
-            assert!(error.contains(word), "`{word}` in the error\n{self}");
+            assert!(error.contains(word), "expected `{word}` in the error\n{self}");
         }
-        assert!(error.len() < 2000, "an error that can be read\n{self}");
+        assert!(error.len() < 2000, "the error is too long to read\n{self}");
     }
 
-    fn says_once(&self, start: &str) {
-        let lines = self.err.lines().filter(|line| line.starts_with(start)).count();
-        assert_eq!(lines, 1, "one line that begins with `{start}`\n{self}");
+    fn assert_one_line_with_prefix(&self, start: &str) {
+        let lines = self.stderr.lines().filter(|line| line.starts_with(start)).count();
+        assert_eq!(lines, 1, "expected exactly one line that starts with `{start}`\n{self}");
     }
 }
 
-impl std::fmt::Display for Said {
+impl std::fmt::Display for CommandOutput {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { command, code, out, err } = self;
-        write!(formatter, "$ {command}\n{out}{err}exit code {code:?}")
+        let Self { command, code, stdout, stderr } = self;
+        write!(formatter, "$ {command}\n{stdout}{stderr}exit code {code:?}")
     }
 }

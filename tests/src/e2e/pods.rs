@@ -1,31 +1,33 @@
-//! Pods as users see them, and the containers they are made of as the engines show them.
+//! Pod fixtures and queries: pods as the API reports them, and their containers as Docker reports
+//! them.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::cluster::{Cluster, HOSTS};
+use super::cluster::{DevCluster, HOSTS};
 
-/// A pod.
+/// Summary of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pod {
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Where it runs; empty while it waits for a node.
+    /// The pod's node, or empty if it is unscheduled.
     pub node: String,
     /// Whether its `Ready` condition is true.
     pub ready: bool,
-    /// Since when it is, or is not.
+    /// `lastTransitionTime` of the `Ready` condition.
     pub since: String,
-    /// How often its containers were restarted.
+    /// Total restart count of its containers.
     pub restarts: u64,
-    /// Whether it is told to end.
-    pub ending: bool,
+    /// Whether it has a `deletionTimestamp`.
+    pub terminating: bool,
 }
 
-/// A deployment of `shop/hello:1` whose pods answer probes. What they are made of does not heed SIGTERM: they get a second to stop.
+/// Returns a Deployment of `shop/hello:1` with a readiness probe. The image ignores SIGTERM, so the
+/// grace period is one second.
 #[must_use]
 pub fn deployment(name: &str, replicas: u32) -> String {
     format!(
@@ -66,7 +68,7 @@ spec:
     )
 }
 
-/// A service in front of such a deployment.
+/// Returns a Service for the pods of [`deployment`].
 #[must_use]
 pub fn service(name: &str) -> String {
     format!(
@@ -86,9 +88,9 @@ spec:
     )
 }
 
-/// A disruption budget that lets so many pods of such a deployment go at once.
+/// Returns a PodDisruptionBudget for the pods of [`deployment`] with the given `maxUnavailable`.
 #[must_use]
-pub fn budget(name: &str, most: u32) -> String {
+pub fn disruption_budget(name: &str, most: u32) -> String {
     format!(
         "
 apiVersion: policy/v1
@@ -104,27 +106,27 @@ spec:
     )
 }
 
-/// A ConfigMap with one value.
+/// Returns a ConfigMap with one key.
 #[must_use]
 pub fn config_map(name: &str, key: &str, value: &str) -> String {
     format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\ndata:\n  {key}: \"{value}\"\n")
 }
 
-/// The pods of an app.
+/// Lists the pods with the label `app`.
 ///
 /// # Errors
-/// With what was said instead.
+/// Returns the command's output if it fails.
 ///
 /// # Panics
-/// If what is shown are no pods.
-pub fn of(cluster: &Cluster, app: &str) -> Result<Vec<Pod>, String> {
-    let shown = cluster.json(&format!("get pods -l app={app}"))?;
-    let mut pods: Vec<_> = shown["items"].as_array().unwrap().iter().map(pod).collect();
+/// If the output is not a pod list.
+pub fn list_pods(cluster: &DevCluster, app: &str) -> Result<Vec<Pod>, String> {
+    let output = cluster.json(&format!("get pods -l app={app}"))?;
+    let mut pods: Vec<_> = output["items"].as_array().unwrap().iter().map(parse_pod).collect();
     pods.sort();
     Ok(pods)
 }
 
-fn pod(object: &Value) -> Pod {
+fn parse_pod(object: &Value) -> Pod {
     let status = &object["status"];
     let none = Vec::new();
     let list = |name: &str| status[name].as_array().unwrap_or(&none).iter();
@@ -136,36 +138,38 @@ fn pod(object: &Value) -> Pod {
         ready: ready.is_some_and(|condition| condition["status"] == "True"),
         since: ready.map(|condition| text(&condition["lastTransitionTime"])).unwrap_or_default(),
         restarts: list("containerStatuses").filter_map(|container| container["restartCount"].as_u64()).sum(),
-        ending: !object["metadata"]["deletionTimestamp"].is_null(),
+        terminating: !object["metadata"]["deletionTimestamp"].is_null(),
     }
 }
 
-/// All pods of an app if so many are ready on these hosts.
+/// Returns all pods of an app if exactly `count` of them are ready on `hosts`.
 ///
 /// # Errors
-/// With what there is instead.
-pub fn ready(cluster: &Cluster, app: &str, count: usize, hosts: &[&str]) -> Result<Vec<Pod>, String> {
-    let pods = of(cluster, app)?;
-    let ready = pods.iter().filter(|pod| pod.ready && !pod.ending && hosts.contains(&pod.node.as_str())).count();
+/// Describes the actual pods otherwise.
+pub fn ready(cluster: &DevCluster, app: &str, count: usize, hosts: &[&str]) -> Result<Vec<Pod>, String> {
+    let pods = list_pods(cluster, app)?;
+    let ready = pods.iter().filter(|pod| pod.ready && !pod.terminating && hosts.contains(&pod.node.as_str())).count();
     if ready == count { Ok(pods) } else { Err(format!("{ready} of {count} pods are ready on {hosts:?}: {pods:#?}")) }
 }
 
-/// Every container of a pod on every host, by its id, with its name, when it was started, and its process.
+/// Returns the host, name, start time and PID of every pod container, keyed by container ID.
 ///
 /// # Panics
-/// If an engine does not say.
+/// If a `docker` command fails.
 #[must_use]
-pub fn containers(cluster: &Cluster) -> BTreeMap<String, String> {
+pub fn containers(cluster: &DevCluster) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for host in HOSTS {
-        let ids = cluster.on(host, "docker ps --quiet --no-trunc --filter label=io.kubernetes.pod.uid").done();
+        let ids =
+            cluster.exec_on(host, "docker ps --quiet --no-trunc --filter label=io.kubernetes.pod.uid").expect_success();
         let ids: Vec<_> = ids.split_whitespace().collect();
         if ids.is_empty() {
             continue;
         }
         let format = "{{.Id}}={{.Name}},{{.State.StartedAt}},{{.State.Pid}}";
-        let shown = cluster.on(host, &format!("docker inspect --format {format} {}", ids.join(" "))).done();
-        for line in shown.lines() {
+        let output =
+            cluster.exec_on(host, &format!("docker inspect --format {format} {}", ids.join(" "))).expect_success();
+        for line in output.lines() {
             let (id, rest) = line.split_once('=').unwrap();
             found.insert(id.to_owned(), format!("{host} {rest}"));
         }
@@ -173,13 +177,13 @@ pub fn containers(cluster: &Cluster) -> BTreeMap<String, String> {
     found
 }
 
-/// The container of an app's pod on a host.
+/// Returns the ID of an app's running container on a host.
 ///
 /// # Errors
-/// If none runs there.
-pub fn container(cluster: &Cluster, host: &str, app: &str) -> Result<String, String> {
+/// If none is running there.
+pub fn container(cluster: &DevCluster, host: &str, app: &str) -> Result<String, String> {
     let filter = "--filter status=running --filter label=io.kubernetes.container.name=hello";
-    let said = cluster.on(host, &format!("docker ps {filter} --format {{{{.ID}}}}={{{{.Names}}}}"));
-    let line = said.out.lines().find(|line| line.contains(app));
-    line.and_then(|line| line.split_once('=')).map(|(id, _)| id.to_owned()).ok_or_else(|| said.to_string())
+    let output = cluster.exec_on(host, &format!("docker ps {filter} --format {{{{.ID}}}}={{{{.Names}}}}"));
+    let line = output.stdout.lines().find(|line| line.contains(app));
+    line.and_then(|line| line.split_once('=')).map(|(id, _)| id.to_owned()).ok_or_else(|| output.to_string())
 }

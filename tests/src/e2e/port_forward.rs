@@ -1,8 +1,8 @@
-//! A port of this machine that leads to a pod, as `port-forward` of `quorate` and of `kubectl` makes it.
+//! A running `port-forward` command of `quorate` or `kubectl`.
 //!
-//! Invariant: when it goes out of scope, the command has ended.
+//! Invariant: the command is terminated on drop.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -10,39 +10,39 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use super::{cluster::PATIENCE, wait::until};
+use super::{cluster::WAIT_TIMEOUT, wait::wait_for};
 
-/// A command that goes on until it is told to end.
+/// A `port-forward` process and its local address.
 #[derive(Debug)]
-pub struct Forwarding {
+pub struct PortForward {
     child: Child,
     address: String,
 }
 
-impl Forwarding {
-    /// Starts it, and waits until it says where it listens.
+impl PortForward {
+    /// Starts the command and waits until it prints its listen address.
     ///
     /// # Panics
-    /// If it says something else.
+    /// If it prints anything else.
     #[must_use]
-    pub fn by(command: &mut Command) -> Self {
+    pub fn spawn(command: &mut Command) -> Self {
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut forwarding = Self { child, address: String::new() };
         let mut first = String::new();
-        // The pipe stays open: the command may say more.
+        // Keep the pipe open, because the command may print more.
         BufReader::new(forwarding.child.stdout.as_mut().unwrap()).read_line(&mut first).unwrap();
         let address = first.trim_end().strip_prefix("Forwarding from ").and_then(|rest| rest.strip_suffix(" -> 8080"));
         match address {
             Some(address) => address.clone_into(&mut forwarding.address),
-            None => panic!("{first}{:?}", forwarding.ended()),
+            None => panic!("{first}{:?}", forwarding.wait_for_exit()),
         }
         forwarding
     }
 
-    /// What is answered to an HTTP request.
+    /// Sends an HTTP request through the forwarded port and returns the response.
     ///
     /// # Panics
-    /// If nothing is.
+    /// If the request fails.
     #[must_use]
     pub fn fetch(&self) -> String {
         let mut connection = TcpStream::connect(&self.address).unwrap();
@@ -52,23 +52,24 @@ impl Forwarding {
         page
     }
 
-    /// Waits until it ends by itself: its exit code, and its last words.
+    /// Waits for the command to exit and returns its exit code and stderr.
     ///
     /// # Panics
-    /// If it goes on.
+    /// If it keeps running.
     #[must_use]
-    pub fn ended(&mut self) -> (Option<i32>, String) {
-        let ended =
-            until("its end", PATIENCE, || self.child.try_wait().unwrap().ok_or_else(|| "it goes on".to_owned()));
-        let mut said = String::new();
-        self.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-        (ended.code(), said)
+    pub fn wait_for_exit(&mut self) -> (Option<i32>, String) {
+        let status = wait_for("port-forward to exit", WAIT_TIMEOUT, || {
+            self.child.try_wait().unwrap().ok_or_else(|| "still running".to_owned())
+        });
+        let mut stderr = String::new();
+        self.child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
+        (status.code(), stderr)
     }
 }
 
-impl Drop for Forwarding {
+impl Drop for PortForward {
     fn drop(&mut self) {
-        // It may have ended by itself, which the story then has told.
+        // The command may have exited already, in which case the test has reported that.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }

@@ -1,8 +1,8 @@
-//! Processes as the kernel shows them in `/proc`.
+//! Process inspection through `/proc`.
 //!
-//! Invariant: a process is ended by its number, found a moment before by what only it has.
+//! A process is killed only by its PID, which the caller has just looked up by a unique attribute.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
@@ -11,28 +11,28 @@ use nix::{
     unistd::Pid,
 };
 
-use super::wait::{so, until};
+use super::wait::{ensure, wait_for};
 
-/// The kernel's clock ticks per second, in `/proc/PID/stat`: 100 on every Linux since 2.6 (`USER_HZ`).
-const TICKS: u64 = 100;
+/// Clock ticks per second in `/proc/PID/stat` (`USER_HZ`). This is 100 on every Linux since 2.6.
+const TICKS_PER_SECOND: u64 = 100;
 
-/// What a process has used since it began.
+/// Resource usage of a process since it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// Processor time of all its threads.
-    pub processor: Duration,
-    /// How often its threads were woken, of those that still run.
+    /// CPU time of all threads.
+    pub cpu: Duration,
+    /// Voluntary context switches of the threads that are still running.
     pub wakeups: u64,
-    /// Resident memory now, in KiB.
+    /// Current resident memory, in KiB.
     pub memory: u64,
-    /// Bytes it caused to be written to disks.
+    /// Bytes written to storage.
     pub written: u64,
 }
 
-/// What a process has used.
+/// Reads the resource usage of a process.
 ///
 /// # Panics
-/// If there is no such process.
+/// If the process does not exist.
 #[must_use]
 pub fn usage(pid: i32) -> Usage {
     let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
@@ -41,54 +41,55 @@ pub fn usage(pid: i32) -> Usage {
         line.split_whitespace().next().unwrap().parse().unwrap()
     };
     let stat = read("stat");
-    // The second field, the name in parentheses, may hold anything; utime and stime are the fields 14 and 15.
+    // Field 2, the name in parentheses, may contain any character. `utime` and `stime` are fields
+    // 14 and 15.
     let fields: Vec<_> = stat[stat.rfind(')').unwrap() + 1..].split_whitespace().collect();
     let ticks: u64 = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
-    // One may end meanwhile.
+    // A thread may exit during the iteration.
     let threads = threads.filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
     Usage {
-        processor: Duration::from_millis(ticks * 1000 / TICKS),
+        cpu: Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND),
         wakeups: threads.map(|status| field(&status, "voluntary_ctxt_switches:")).sum(),
         memory: field(&read("status"), "VmRSS:"),
         written: field(&read("io"), "write_bytes:"),
     }
 }
 
-/// Ends a process at once, as the kernel does when memory is short, and waits until it is gone.
+/// Kills a process with `SIGKILL`, as the OOM killer does, and waits until it has exited.
 ///
 /// # Panics
-/// If it does not end.
-pub fn end(pid: i32) {
+/// If it does not exit.
+pub fn kill_and_wait(pid: i32) {
     kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
-    until(&format!("the end of process {pid}"), Duration::from_secs(20), || so(!lives(pid), "it lives"));
+    wait_for(&format!("process {pid} to exit"), Duration::from_secs(20), || ensure(!is_running(pid), "still running"));
 }
 
-/// Whether there is such a process, and it is more than an exit code that nobody asked for yet.
+/// Returns whether the process exists and is not a zombie.
 #[must_use]
-pub fn lives(pid: i32) -> bool {
+pub fn is_running(pid: i32) -> bool {
     let state = fs::read_to_string(format!("/proc/{pid}/stat"));
     state.is_ok_and(|stat| !stat[stat.rfind(')').unwrap_or(0)..].starts_with(") Z"))
 }
 
-/// The number by which the kernel knows a network namespace.
+/// Returns the inode number that identifies a network namespace.
 #[must_use]
-pub fn network(path: &Path) -> Option<u64> {
+pub fn netns_inode(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|metadata| metadata.ino())
 }
 
-/// The processes that live in one of these network namespaces: number and command line.
+/// Returns the PID and command line of every process in the given network namespaces.
 #[must_use]
-pub fn in_networks(networks: &[u64]) -> Vec<String> {
+pub fn processes_in_netns(networks: &[u64]) -> Vec<String> {
     let numbers = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbers = numbers.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let inside = numbers.filter(|pid| {
-        network(Path::new(&format!("/proc/{pid}/ns/net"))).is_some_and(|number| networks.contains(&number))
+        netns_inode(Path::new(&format!("/proc/{pid}/ns/net"))).is_some_and(|number| networks.contains(&number))
     });
     inside.map(|pid| format!("{pid} {}", command_line(pid))).collect()
 }
 
-/// How a process was started.
+/// Returns the command line of a process.
 #[must_use]
 pub fn command_line(pid: i32) -> String {
     let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();

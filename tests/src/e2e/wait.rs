@@ -1,67 +1,69 @@
-//! Real time, for what happens on real hosts: waiting until something is so, with a deadline.
+//! Polling with deadlines, in real time.
 //!
-//! Invariant: nobody sleeps for luck; who waits in vain says for what, and what was there instead.
+//! Tests wait for conditions and do not sleep for an arbitrary time. A timeout reports the expected
+//! condition and the last observed state.
 
-#![expect(clippy::disallowed_methods, reason = "real hosts live in real time")]
+#![expect(clippy::disallowed_methods, reason = "real hosts run in real time")]
 
 use std::{
     thread,
     time::{Duration, Instant, SystemTime},
 };
 
-/// How often to look.
-const LOOK: Duration = Duration::from_millis(50);
+/// Interval between checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// This moment.
+/// Returns the current instant.
 #[must_use]
 pub fn now() -> Instant {
     Instant::now()
 }
 
-/// The time since 1970, by which engines say when something happened.
+/// Returns the time since the Unix epoch, which is comparable with Docker's event times.
 #[must_use]
-pub fn clock() -> Duration {
+pub fn unix_now() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Lets time pass that is itself what the story is about: a token's lifetime, a minute of idleness.
-pub fn pass(time: Duration) {
+/// Sleeps. Use it only when the elapsed time is the subject of the test, such as a token's lifetime
+/// or a minute of idleness.
+pub fn sleep_for(time: Duration) {
     thread::sleep(time);
 }
 
-/// Looks until what is wanted is there; the error of `look` says what was there instead.
+/// Polls `check` until it returns `Ok`. Its error describes the observed state.
 ///
 /// # Panics
-/// If it is not so in time.
-pub fn until<T>(wanted: &str, patience: Duration, mut look: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = now() + patience;
+/// If `timeout` expires first.
+pub fn wait_for<T>(description: &str, timeout: Duration, mut check: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = now() + timeout;
     loop {
-        match look() {
+        match check() {
             Ok(found) => return found,
-            Err(instead) if now() >= deadline => {
-                panic!("waited {} s in vain for {wanted}; instead: {instead}", patience.as_secs())
+            Err(observed) if now() >= deadline => {
+                panic!("timed out after {} s waiting for {description}; last observed: {observed}", timeout.as_secs())
             }
-            Err(_) => thread::sleep(LOOK),
+            Err(_) => thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-/// `Ok` if it is so, else what was there instead.
+/// Turns a condition into a result for [`wait_for`].
 ///
 /// # Errors
-/// If it is not so.
-pub fn so(is: bool, instead: impl Into<String>) -> Result<(), String> {
-    if is { Ok(()) } else { Err(instead.into()) }
+/// Returns `observed` if the condition is false.
+pub fn ensure(condition: bool, observed: impl Into<String>) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(observed.into()) }
 }
 
-/// `1.3 s`: how long it is since.
+/// Formats the time since `started`, such as `1.3 s`.
 #[must_use]
-pub fn since(begun: Instant) -> String {
-    seconds(begun.elapsed())
+pub fn format_elapsed(started: Instant) -> String {
+    format_seconds(started.elapsed())
 }
 
-/// `1.3 s`
+/// Formats a duration, such as `1.3 s`.
 #[must_use]
-pub fn seconds(duration: Duration) -> String {
+pub fn format_seconds(duration: Duration) -> String {
     format!("{:.1} s", duration.as_secs_f64())
 }

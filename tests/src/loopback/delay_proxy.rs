@@ -1,8 +1,9 @@
-//! A long way to a daemon on loopback: an address that passes datagrams on, there and back, each a while later.
+//! UDP proxy that adds latency in both directions to a daemon on loopback.
 //!
-//! Not every kernel has netem. A daemon that advertises this address is reached by no other.
+//! The proxy is needed because not every kernel has netem. Peers reach a daemon that advertises the
+//! proxy's address only through the proxy.
 //!
-//! Invariant: datagrams keep their order, and many are on their way at once.
+//! Invariant: datagrams are delivered in order, and many can be in flight at once.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -19,42 +20,42 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-/// The way; it ends when this is dropped.
-pub(super) struct Far {
+/// A running proxy. Dropping it stops the proxy.
+pub(super) struct DelayProxy {
     pub(super) address: SocketAddr,
     _runtime: Runtime,
 }
 
-/// Takes datagrams, each with the socket by which it is to leave and where to.
+/// Queue of delayed datagrams, each with its due time, outgoing socket and destination.
 #[derive(Clone)]
-struct Line {
+struct DelayQueue {
     datagrams: UnboundedSender<(Instant, Arc<UdpSocket>, SocketAddr, Vec<u8>)>,
-    takes: Duration,
+    delay: Duration,
 }
 
-impl Far {
-    /// To an address and back takes so long.
-    pub(super) fn to(daemon: SocketAddr, round_trip: Duration) -> Self {
+impl DelayProxy {
+    /// Starts a proxy to `daemon` with the given round-trip time.
+    pub(super) fn start(daemon: SocketAddr, round_trip: Duration) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let front = runtime.block_on(bind());
         let address = front.local_addr().unwrap();
-        let (datagrams, mut on_their_way) = unbounded_channel();
-        runtime.spawn(there(front, daemon, Line { datagrams, takes: round_trip / 2 }));
+        let (datagrams, mut in_flight) = unbounded_channel();
+        runtime.spawn(forward_requests(front, daemon, DelayQueue { datagrams, delay: round_trip / 2 }));
         runtime.spawn(async move {
-            while let Some((due, by, to, bytes)) = on_their_way.recv().await {
+            while let Some((due, via, to, bytes)) = in_flight.recv().await {
                 sleep_until(due).await;
-                // What cannot be sent is lost, as on any link.
-                drop(by.send_to(&bytes, to).await);
+                // A datagram that cannot be sent is dropped, as on a real link.
+                drop(via.send_to(&bytes, to).await);
             }
         });
         Self { address, _runtime: runtime }
     }
 }
 
-impl Line {
-    fn send(&self, by: &Arc<UdpSocket>, to: SocketAddr, bytes: &[u8]) {
-        // Nobody takes it when the way ends.
-        drop(self.datagrams.send((Instant::now() + self.takes, Arc::clone(by), to, bytes.to_vec())));
+impl DelayQueue {
+    fn send(&self, via: &Arc<UdpSocket>, to: SocketAddr, bytes: &[u8]) {
+        // The receiver is closed when the proxy stops.
+        drop(self.datagrams.send((Instant::now() + self.delay, Arc::clone(via), to, bytes.to_vec())));
     }
 }
 
@@ -62,20 +63,26 @@ async fn bind() -> Arc<UdpSocket> {
     Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap())
 }
 
-/// Passes on what callers send, each by a socket of its own, so that it is known whom an answer is for.
-async fn there(front: Arc<UdpSocket>, daemon: SocketAddr, line: Line) {
+/// Forwards datagrams to the daemon. Each caller gets its own socket, so that responses can be
+/// routed back.
+async fn forward_requests(front: Arc<UdpSocket>, daemon: SocketAddr, queue: DelayQueue) {
     let (tasks, mut sockets, mut buffer) = (TaskTracker::new(), BTreeMap::new(), vec![0; 1 << 16]);
     while let Ok((length, caller)) = front.recv_from(&mut buffer).await {
         if let Entry::Vacant(new) = sockets.entry(caller) {
-            tasks.spawn(back(Arc::clone(new.insert(bind().await)), Arc::clone(&front), caller, line.clone()));
+            tasks.spawn(forward_responses(
+                Arc::clone(new.insert(bind().await)),
+                Arc::clone(&front),
+                caller,
+                queue.clone(),
+            ));
         }
-        line.send(&sockets[&caller], daemon, &buffer[..length]);
+        queue.send(&sockets[&caller], daemon, &buffer[..length]);
     }
 }
 
-async fn back(socket: Arc<UdpSocket>, front: Arc<UdpSocket>, caller: SocketAddr, line: Line) {
+async fn forward_responses(socket: Arc<UdpSocket>, front: Arc<UdpSocket>, caller: SocketAddr, queue: DelayQueue) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(length) = socket.recv(&mut buffer).await {
-        line.send(&front, caller, &buffer[..length]);
+        queue.send(&front, caller, &buffer[..length]);
     }
 }

@@ -1,8 +1,10 @@
-//! What must hold at every revision on every node, and what a run left behind as one number.
+//! Invariant checks at every revision on every node, and a digest of the whole run.
 //!
-//! Every node's snapshots are looked at as that node gets them, so that a node that is behind, or was cut off, is checked too.
+//! Each node's snapshots are checked as that node receives them, so lagging and partitioned nodes
+//! are checked too.
 //!
-//! Invariant: checking changes nothing: no message, no write, no number drawn.
+//! Invariant: checking has no side effects. It sends no message, writes nothing and draws no random
+//! number.
 
 use std::{
     collections::BTreeMap,
@@ -26,101 +28,111 @@ use tokio::sync::watch;
 
 use super::clock::SimClock;
 
-/// For how many revisions pods may still be made for a size that was taken back: whoever makes them had not seen it yet.
-const LATE: u64 = 20;
+/// Number of revisions for which pods may still be created for an outdated replica count, because
+/// the controller has not seen the change yet.
+const STALE_SIZE_REVISIONS: u64 = 20;
 
-/// Looks at everything, remembers what was wrong.
-pub(super) struct Checker {
+/// Checks every snapshot and records the violations.
+pub(super) struct InvariantChecker {
     clock: Arc<SimClock>,
-    seen: Mutex<Seen>,
+    state: Mutex<CheckerState>,
 }
 
 #[derive(Default)]
-struct Seen {
-    wrong: Vec<String>,
-    /// What every node must have at a revision.
+struct CheckerState {
+    violations: Vec<String>,
+    /// The expected digest of each revision, and the first node that reported it.
     digests: BTreeMap<Revision, (u64, String)>,
-    /// The node each pod was bound to, by uid.
+    /// The node that each pod was bound to, by UID.
     bound: BTreeMap<String, String>,
-    /// How many pods each deployment might have at each revision that any node was seen at, by uid. A node that catches up leaves some out.
-    sizes: BTreeMap<String, BTreeMap<Revision, u64>>,
-    /// How many pods of a deployment must be ready.
-    floors: BTreeMap<String, usize>,
+    /// Maximum pod count of each Deployment (by UID) at each observed revision. A node that is
+    /// catching up skips revisions.
+    max_pods: BTreeMap<String, BTreeMap<Revision, u64>>,
+    /// Minimum number of ready pods, by Deployment name.
+    min_ready: BTreeMap<String, usize>,
     trace: DefaultHasher,
 }
 
-impl Checker {
+impl InvariantChecker {
     pub(super) fn new(clock: &Arc<SimClock>) -> Self {
-        Self { clock: Arc::clone(clock), seen: Mutex::default() }
+        Self { clock: Arc::clone(clock), state: Mutex::default() }
     }
 
-    /// Looks at every snapshot a node gets, until it stops.
+    /// Checks every snapshot that a node receives, until the node stops.
     pub(super) async fn watch(self: Arc<Self>, node: String, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
         let mut last = Revision::default();
         snapshots.mark_changed();
         while snapshots.changed().await.is_ok() {
             let snapshot = Arc::clone(&snapshots.borrow_and_update());
             let now = self.clock.now();
-            let mut seen = self.seen();
+            let mut state = self.lock_state();
             if snapshot.revision() < last {
-                seen.note(now, &node, &format!("went back from revision {last} to {}", snapshot.revision()));
+                state.record_violation(
+                    now,
+                    &node,
+                    &format!("went back from revision {last} to {}", snapshot.revision()),
+                );
             }
             last = snapshot.revision();
-            seen.look(now, &node, &snapshot);
+            state.check(now, &node, &snapshot);
         }
     }
 
-    /// From now on so many pods of a deployment must be ready at every revision.
-    pub(super) fn never_below(&self, deployment: &str, ready: usize) {
-        self.seen().floors.insert(deployment.to_owned(), ready);
+    /// Requires that at least `ready` pods of a Deployment are ready at every later revision.
+    pub(super) fn require_min_ready(&self, deployment: &str, ready: usize) {
+        self.lock_state().min_ready.insert(deployment.to_owned(), ready);
     }
 
-    /// Something happened that two runs of one seed must have in common.
-    pub(super) fn trace(&self, what: &str) {
+    /// Adds an event to the digest. Two runs with the same seed must produce the same events.
+    pub(super) fn trace(&self, message: &str) {
         let now = self.clock.now();
-        (now, what).hash(&mut self.seen().trace);
+        (now, message).hash(&mut self.lock_state().trace);
     }
 
-    /// All that happened so far, as a number.
+    /// Returns the digest of all events so far.
     pub(super) fn digest(&self) -> u64 {
-        self.seen().trace.finish()
+        self.lock_state().trace.finish()
     }
 
-    /// What was wrong so far.
-    pub(super) fn wrong(&self) -> Vec<String> {
-        self.seen().wrong.clone()
+    /// Returns the violations found so far.
+    pub(super) fn violations(&self) -> Vec<String> {
+        self.lock_state().violations.clone()
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self) -> MutexGuard<'_, CheckerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Seen {
-    fn note(&mut self, now: Instant, node: &str, what: &str) {
-        self.wrong.push(format!("after {:?}, on {node}: {what}", now.0));
+impl CheckerState {
+    fn record_violation(&mut self, now: Instant, node: &str, message: &str) {
+        self.violations.push(format!("after {:?}, on {node}: {message}", now.0));
     }
 
-    fn look(&mut self, now: Instant, node: &str, snapshot: &Snapshot) {
+    fn check(&mut self, now: Instant, node: &str, snapshot: &Snapshot) {
         let revision = snapshot.revision();
         let digest = digest(snapshot);
         (now, node, revision, digest).hash(&mut self.trace);
-        let (agreed, by) = self.digests.entry(revision).or_insert_with(|| (digest, node.to_owned())).clone();
-        if agreed != digest {
-            self.note(now, node, &format!("revision {revision} is not what {by} has"));
+        let (expected, first_node) = self.digests.entry(revision).or_insert_with(|| (digest, node.to_owned())).clone();
+        if expected != digest {
+            self.record_violation(
+                now,
+                node,
+                &format!("state at revision {revision} differs from that on {first_node}"),
+            );
         }
-        let wrong: Vec<String> = self
-            .moved(snapshot)
+        let violations: Vec<String> = self
+            .rebound_pods(snapshot)
             .chain(overcommitted(snapshot))
-            .chain(self.too_many(snapshot))
-            .chain(self.too_few(snapshot))
-            .map(|what| format!("revision {revision}: {what}"))
+            .chain(self.excess_pods(snapshot))
+            .chain(self.missing_ready_pods(snapshot))
+            .map(|message| format!("revision {revision}: {message}"))
             .collect();
-        wrong.iter().for_each(|what| self.note(now, node, what));
+        violations.iter().for_each(|message| self.record_violation(now, node, message));
     }
 
-    /// Pods that are bound to another node than before.
-    fn moved(&mut self, snapshot: &Snapshot) -> std::vec::IntoIter<String> {
+    /// Reports pods whose node binding has changed.
+    fn rebound_pods(&mut self, snapshot: &Snapshot) -> std::vec::IntoIter<String> {
         let mut moved = Vec::new();
         for pod in snapshot.list(&PODS) {
             let Some(node) = pod.object.text(&["spec", "nodeName"]) else { continue };
@@ -132,39 +144,45 @@ impl Seen {
         moved.into_iter()
     }
 
-    /// Deployments for which a pod was just made beyond what they want and may have more while they roll out.
-    fn too_many(&mut self, snapshot: &Snapshot) -> std::vec::IntoIter<String> {
+    /// Reports Deployments for which a pod was just created in excess of `replicas` plus
+    /// `maxSurge`.
+    fn excess_pods(&mut self, snapshot: &Snapshot) -> std::vec::IntoIter<String> {
         let mut many = Vec::new();
         for stored in snapshot.list(&DEPLOYMENTS) {
-            let sizes = self.sizes.entry(stored.object.uid().to_owned()).or_default();
-            sizes.insert(snapshot.revision(), most(&stored.object));
-            let first = Revision(snapshot.revision().0.saturating_sub(LATE));
+            let sizes = self.max_pods.entry(stored.object.uid().to_owned()).or_default();
+            sizes.insert(snapshot.revision(), max_pod_count(&stored.object));
+            let first = Revision(snapshot.revision().0.saturating_sub(STALE_SIZE_REVISIONS));
             let most = sizes.range(first..=snapshot.revision()).map(|(_, most)| *most).max().unwrap_or_default();
             let active: Vec<_> = pods_of(snapshot, &stored.object).filter(|pod| is_active(pod)).collect();
             let grew = active.iter().any(|pod| pod.created == snapshot.revision());
             if grew && active.len() as u64 > most {
-                many.push(format!("{} has {} pods and may have {most}", stored.object.name(), active.len()));
+                many.push(format!(
+                    "{} has {} pods, more than the maximum of {most}",
+                    stored.object.name(),
+                    active.len()
+                ));
             }
         }
         many.into_iter()
     }
 
-    /// Deployments with fewer ready pods than was promised.
-    fn too_few(&self, snapshot: &Snapshot) -> std::vec::IntoIter<String> {
+    /// Reports Deployments with fewer ready pods than required.
+    fn missing_ready_pods(&self, snapshot: &Snapshot) -> std::vec::IntoIter<String> {
         let mut few = Vec::new();
-        for (deployment, floor) in &self.floors {
+        for (deployment, floor) in &self.min_ready {
             let Some(stored) = snapshot.find(&DEPLOYMENTS, Some("default"), deployment) else { continue };
             let ready =
                 pods_of(snapshot, &stored.object).filter(|pod| is_active(pod) && pod.object.is_true("Ready")).count();
             if ready < *floor {
-                few.push(format!("{ready} pods of {deployment} are ready, never below {floor} was promised"));
+                few.push(format!("{ready} pods of {deployment} are ready, fewer than the required {floor}"));
             }
         }
         few.into_iter()
     }
 }
 
-/// Everything in a snapshot: what changed last by its contents, the rest by when it changed.
+/// Hashes a snapshot: the contents of the objects modified at this revision, and the keys and
+/// revisions of all objects.
 fn digest(snapshot: &Snapshot) -> u64 {
     let mut hasher = DefaultHasher::new();
     for stored in snapshot.all() {
@@ -176,32 +194,38 @@ fn digest(snapshot: &Snapshot) -> u64 {
     hasher.finish()
 }
 
-/// Nodes that were promised to more pods than they have room for.
+/// Reports nodes whose pods request more than the node's allocatable resources.
 fn overcommitted(snapshot: &Snapshot) -> impl Iterator<Item = String> {
-    let mut taken: BTreeMap<(&str, &str), i64> = BTreeMap::new();
+    let mut requested: BTreeMap<(&str, &str), i64> = BTreeMap::new();
     for pod in snapshot.list(&PODS).filter(|pod| !is_finished(&pod.object)) {
         let Some(node) = pod.object.text(&["spec", "nodeName"]) else { continue };
         for resource in ["cpu", "memory"] {
             let containers = pod.object.items(&["spec", "containers"]).iter();
             let requests =
                 containers.filter_map(|container| container.pointer(&format!("/resources/requests/{resource}")));
-            *taken.entry((node, resource)).or_default() += requests.filter_map(Value::as_str).map(millis).sum::<i64>();
+            *requested.entry((node, resource)).or_default() +=
+                requests.filter_map(Value::as_str).map(millis).sum::<i64>();
         }
     }
-    let over = taken.into_iter().filter_map(|((node, resource), taken)| {
+    let over = requested.into_iter().filter_map(|((node, resource), requested)| {
         let stored = snapshot.find(&NODES, None, node)?;
-        let room = millis(stored.object.text(&["status", "allocatable", resource])?);
-        (taken > room).then(|| format!("{node} has {resource} for {room} and promised {taken} (thousandths)"))
+        let allocatable = millis(stored.object.text(&["status", "allocatable", resource])?);
+        (requested > allocatable).then(|| {
+            format!(
+                "{node} is overcommitted: {resource} allocatable {allocatable}, requested {requested} (milli-units)"
+            )
+        })
     });
     over.collect::<Vec<_>>().into_iter()
 }
 
 fn millis(quantity: &str) -> i64 {
-    quantity.parse::<Quantity>().expect("a quantity that was validated").millis()
+    quantity.parse::<Quantity>().expect("the quantity was validated").millis()
 }
 
-/// `replicas` and `maxSurge`, which is a quarter, rounded up, unless the deployment says a number.
-fn most(deployment: &Object) -> u64 {
+/// Returns `replicas` plus `maxSurge`. Unless the Deployment specifies a number, `maxSurge` is 25%,
+/// rounded up.
+fn max_pod_count(deployment: &Object) -> u64 {
     let replicas = deployment.at(&["spec", "replicas"]).and_then(Value::as_u64).unwrap_or(1);
     let surge = deployment.at(&["spec", "strategy", "rollingUpdate", "maxSurge"]).and_then(Value::as_u64);
     replicas + surge.unwrap_or_else(|| replicas.div_ceil(4))

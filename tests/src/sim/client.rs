@@ -1,6 +1,7 @@
-//! Asks a simulated cluster as its users would.
+//! API client for the simulated cluster.
 //!
-//! Invariant: what was answered is noted as a promise; a user who got no answer was promised nothing.
+//! Invariant: every acknowledged write is recorded for the durability check. A request without a
+//! response carries no guarantee.
 
 use std::sync::Arc;
 
@@ -13,21 +14,21 @@ use quorate_node::{peer, server::Services};
 use quorate_objects::{
     kinds::{Kind, PODS},
     object::Object,
-    workload::rollout::back_to,
+    workload::rollout::undo_patch,
 };
 use quorate_proto::{
     codec::cap,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::{
         key::Key,
-        query::{Query, Read},
+        query::{Query, ReadConsistency},
         range::KeyRange,
         txn::Document,
     },
     random::Random as _,
     rpc::{
-        Answer, ClusterStatus, Reference, Request,
-        kv::{PREFIX, StoreAnswer, StoreRequest},
+        ClusterStatus, Reference, Request, Response,
+        kv::{KvRequest, KvResponse, PREFIX},
     },
 };
 use serde_json::{Value, json};
@@ -36,48 +37,48 @@ use tokio::{
     time::timeout,
 };
 
-use super::{PATIENCE, Sim, acknowledged, host::Host, render};
+use super::{CONVERGENCE_TIMEOUT, Sim, acknowledged, host::Host, render};
 
-/// What is asked for, and whether something is wrong while it is.
-struct Question {
+/// The key that a request modifies, and whether a fault was active when it was sent.
+struct RequestInfo {
     key: Option<Key>,
     faulty: bool,
 }
 
-/// A request whose answer nobody has waited for yet.
-pub(super) struct Pending {
-    question: Question,
-    answer: oneshot::Receiver<Result<Answer, Refusal>>,
+/// A background request whose response has not been awaited.
+pub(super) struct PendingRequest {
+    info: RequestInfo,
+    response: oneshot::Receiver<Result<Response, ApiError>>,
 }
 
 impl Sim {
-    /// From now on requests go to this host, while it is on, also if it is cut off.
+    /// Routes requests to this host while it is powered on, even if it is partitioned.
     pub fn via(&mut self, name: &str) {
         self.via = Some(self.host(name).name().to_owned());
     }
 
-    /// Asks a node as a user would, and returns the first answer.
+    /// Sends a request as a user and returns the first response.
     ///
     /// # Errors
-    /// If the request was refused.
-    pub async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
-        let (question, answer) = self.begin(request);
-        let answer = answer.await;
-        self.note(question, &answer);
-        answer
+    /// If the request is rejected.
+    pub async fn request(&self, request: Request) -> Result<Response, ApiError> {
+        let (info, response) = self.begin(request);
+        let response = response.await;
+        self.record_response(info, &response);
+        response
     }
 
-    /// Cordons a node and evicts all its pods once, as each round of `quorate drain` does.
+    /// Cordons a node and tries once to evict each of its pods, like one round of `quorate drain`.
     ///
     /// # Errors
-    /// With the pods that have to wait, and why.
+    /// Lists the pods that could not be evicted, with the reasons.
     pub async fn drain(&mut self, node: &str) -> Result<(), String> {
-        // Pods get their indexes first.
+        // Assign the pods their indexes first.
         _ = self.pods();
         let patch = Document(json!({"spec": {"unschedulable": true}}).to_string().into());
         let object = Reference { kind: "node".to_owned(), namespace: None, name: node.to_owned() };
         let cordon = Request::Patch { request: self.request_id(), object, patch, dry_run: false };
-        self.ask(cordon).await.map_err(|refusal| format!("{refusal}\n"))?;
+        self.request(cordon).await.map_err(|error| format!("{error}\n"))?;
         let mut waiting = String::new();
         for stored in self.snapshot().list(&PODS) {
             let pod = &stored.object;
@@ -87,34 +88,34 @@ impl Sim {
             let namespace = pod.namespace().map(str::to_owned);
             let object = Reference { kind: "pod".to_owned(), namespace, name: pod.name().to_owned() };
             let evict = Request::Evict { request: self.request_id(), object, grace_seconds: None, dry_run: false };
-            if let Err(refusal) = self.ask(evict).await {
-                let shown = self.indexes.of(pod.uid()).unwrap_or_default();
-                waiting.push_str(&format!("{shown} has to wait: {}\n", refusal.because));
+            if let Err(error) = self.request(evict).await {
+                let shown = self.indexes.display_name(pod.uid()).unwrap_or_default();
+                waiting.push_str(&format!("{shown} has to wait: {}\n", error.because));
             }
         }
         if waiting.is_empty() { Ok(()) } else { Err(waiting) }
     }
 
-    /// What `quorate rollout undo` would change.
-    pub(super) fn earlier(&self, kind: &str, name: &str) -> Value {
+    /// Returns the patch that `quorate rollout undo` would apply.
+    pub(super) fn undo_patch(&self, kind: &str, name: &str) -> Value {
         let snapshot = self.snapshot();
-        let kind = Kind::named(kind).expect("a kind");
-        let owner = &snapshot.find(kind, Some("default"), name).expect("something that is rolled out").object;
+        let kind = Kind::from_name(kind).expect("unknown kind");
+        let owner = &snapshot.find(kind, Some("default"), name).expect("workload not found").object;
         let revisions = render::revisions(&snapshot, owner);
-        revisions.iter().rev().find_map(|(_, kept)| back_to(owner, kept)).expect("an earlier revision")
+        revisions.iter().rev().find_map(|(_, template)| undo_patch(owner, template)).expect("no earlier revision")
     }
 
-    /// All keys that users keep, with their values, as the cluster has agreed on them.
+    /// Renders all user keys and their values, using a linearizable read.
     ///
     /// # Panics
-    /// If the answer is to another question.
+    /// If the response has an unexpected type.
     pub async fn keys(&self) -> String {
-        let query = Query::new(KeyRange::prefix(PREFIX).expect("a range"));
-        let request = StoreRequest::Query { read: Read::Linearizable, query };
-        let page = match self.ask(Request::Store(request)).await {
-            Ok(Answer::Store(StoreAnswer::Page(page))) => page,
-            Ok(answer) => panic!("{answer:?}"),
-            Err(refusal) => return format!("{refusal}\n"),
+        let query = Query::new(KeyRange::prefix(PREFIX).expect("valid key range"));
+        let request = KvRequest::Query { read: ReadConsistency::Linearizable, query };
+        let page = match self.request(Request::Store(request)).await {
+            Ok(Response::Store(KvResponse::Page(page))) => page,
+            Ok(response) => panic!("{response:?}"),
+            Err(error) => return format!("{error}\n"),
         };
         let shown = page.rows.into_iter().map(|row| {
             let value = row.document.map(|document| document.0).unwrap_or_default();
@@ -123,96 +124,102 @@ impl Sim {
         shown.collect()
     }
 
-    /// Asks, and does not wait for the answer: [`Sim::answered`] does.
-    pub fn ask_meanwhile(&mut self, request: Request) {
-        let (question, asked) = self.begin(request);
-        let (sender, answer) = oneshot::channel();
-        self.tasks.spawn(async move { drop(sender.send(asked.await)) });
-        self.pending.push(Pending { question, answer });
+    /// Sends a request in the background. [`Sim::await_pending`] waits for its response.
+    pub fn request_in_background(&mut self, request: Request) {
+        let (info, in_flight) = self.begin(request);
+        let (sender, response) = oneshot::channel();
+        self.tasks.spawn(async move { drop(sender.send(in_flight.await)) });
+        self.pending.push(PendingRequest { info, response });
     }
 
-    /// Waits for the answers to all that was asked meanwhile.
-    pub async fn answered(&mut self) {
-        for Pending { question, answer } in std::mem::take(&mut self.pending) {
-            self.note(question, &answer.await.expect("a task that answers"));
+    /// Waits for the responses to all background requests.
+    pub async fn await_pending(&mut self) {
+        for PendingRequest { info, response } in std::mem::take(&mut self.pending) {
+            self.record_response(info, &response.await.expect("the request task sends a response"));
         }
     }
 
-    /// Types a command as a person would, and returns what it prints, with pods as they are shown elsewhere.
+    /// Runs a CLI command and returns its output, with pod names replaced by their stable display
+    /// names.
     ///
     /// # Panics
-    /// If the command does not come to its end.
-    pub async fn typed(&mut self, line: &str, input: &[u8]) -> String {
-        // Pods get their indexes before any of them goes, and when new ones are there.
+    /// If the command does not finish in time.
+    pub async fn run_cli(&mut self, line: &str, input: &[u8]) -> String {
+        // Assign pod indexes before the command deletes any pod, and again afterwards for new pods.
         _ = self.pods();
-        let (services, faulty) = (self.asked().services().clone(), self.is_faulty());
-        let (tell, mut told) = mpsc::unbounded_channel();
-        let ask = move |request: Request| {
-            let (key, tell) = (acknowledged::key(&request), tell.clone());
-            let answers = match request {
+        let (services, faulty) = (self.entry_host().services().clone(), self.is_faulty());
+        let (observed_tx, mut observed_rx) = mpsc::unbounded_channel();
+        let handler = move |request: Request| {
+            let (key, observed_tx) = (acknowledged::modified_key(&request), observed_tx.clone());
+            let responses = match request {
                 Request::Connect(_) => connect(services.clone(), request),
                 _ => services.api.handle(user(), request),
             };
-            let answers = answers.map(|answer| match answer {
-                // Whoever reads a story knows that.
-                Answer::Status(status) => Answer::Status(ClusterStatus { simulated: false, ..status }),
-                answer => answer,
+            let responses = responses.map(|response| match response {
+                // Omit the "simulated" notice, which is redundant in a scenario.
+                Response::Status(status) => Response::Status(ClusterStatus { simulated: false, ..status }),
+                response => response,
             });
-            answers.inspect(move |answer| _ = tell.send((key.clone(), answer.clone()))).boxed()
+            responses.inspect(move |response| _ = observed_tx.send((key.clone(), response.clone()))).boxed()
         };
         let (clock, random) = (Arc::clone(&self.world.clock), Arc::clone(&self.world.random));
-        let printed = timeout(PATIENCE, quorate::typed(line, input, Box::new(ask), clock, random)).await;
-        let printed = printed.unwrap_or_else(|_| panic!("`{line}` does not come to its end:\n{}", self.account()));
-        while let Ok((key, answer)) = told.try_recv() {
-            let answer = if let Answer::Refused(refusal) = answer { Err(refusal) } else { Ok(answer) };
-            self.note(Question { key, faulty }, &answer);
+        let printed =
+            timeout(CONVERGENCE_TIMEOUT, quorate::run_in_process(line, input, Box::new(handler), clock, random)).await;
+        let printed = printed.unwrap_or_else(|_| panic!("`{line}` timed out:\n{}", self.diagnostics()));
+        while let Ok((key, response)) = observed_rx.try_recv() {
+            let response = if let Response::Error(error) = response { Err(error) } else { Ok(response) };
+            self.record_response(RequestInfo { key, faulty }, &response);
         }
         _ = self.pods();
-        self.indexes.name(&printed)
+        self.indexes.replace_names(&printed)
     }
 
-    /// Whom users ask.
-    fn asked(&self) -> &Host {
+    /// Returns the host that receives client requests.
+    fn entry_host(&self) -> &Host {
         let via = self.via.as_deref().map(|name| self.host(name)).filter(|host| host.is_on());
-        via.unwrap_or_else(|| self.any())
+        via.unwrap_or_else(|| self.any_host())
     }
 
-    /// Whether something is wrong now.
+    /// Returns whether a fault is active.
     fn is_faulty(&self) -> bool {
         self.world.network.is_faulty() || self.hosts.values().any(|host| !host.is_on())
     }
 
-    fn begin(&self, request: Request) -> (Question, impl Future<Output = Result<Answer, Refusal>> + use<>) {
-        let api = self.asked().services().api.clone();
-        let question = Question { key: acknowledged::key(&request), faulty: self.is_faulty() };
-        let answer = async move {
+    fn begin(&self, request: Request) -> (RequestInfo, impl Future<Output = Result<Response, ApiError>> + use<>) {
+        let api = self.entry_host().services().api.clone();
+        let info = RequestInfo { key: acknowledged::modified_key(&request), faulty: self.is_faulty() };
+        let response = async move {
             match api.handle(user(), request).next().await {
-                Some(Answer::Refused(refusal)) => Err(refusal),
-                Some(answer) => Ok(answer),
-                None => Err(Refusal::new(Reason::Timeout, "nobody knows", "the node ended without an answer")),
+                Some(Response::Error(error)) => Err(error),
+                Some(response) => Ok(response),
+                None => Err(ApiError::new(
+                    Reason::Timeout,
+                    "the outcome of the request is unknown",
+                    "the node stopped without responding",
+                )),
             }
         };
-        (question, answer)
+        (info, response)
     }
 
-    fn note(&self, question: Question, answer: &Result<Answer, Refusal>) {
-        if question.faulty && question.key.is_some() {
-            self.coverage.answered(answer);
+    fn record_response(&self, info: RequestInfo, response: &Result<Response, ApiError>) {
+        if info.faulty && info.key.is_some() {
+            self.coverage.record_response(response);
         }
-        self.acknowledged.note(question.key, answer);
+        self.acknowledged.record(info.key, response);
     }
 
-    /// Applies an object as `quorate apply` would.
+    /// Applies an object, like `quorate apply`.
     ///
     /// # Errors
-    /// If it was refused.
-    pub async fn apply(&self, object: Value) -> Result<(), Refusal> {
-        let object = Object::from_value(object).expect("an object").to_document();
+    /// If the object is rejected.
+    pub async fn apply(&self, object: Value) -> Result<(), ApiError> {
+        let object = Object::from_value(object).expect("valid object").to_document();
         let request = Request::Apply { request: self.world.random.request_id(), object, dry_run: false };
-        self.ask(request).await.map(drop)
+        self.request(request).await.map(drop)
     }
 
-    /// A new id for a mutating request.
+    /// Returns a new ID for a mutating request.
     #[must_use]
     pub fn request_id(&self) -> quorate_proto::ids::RequestId {
         self.world.random.request_id()
@@ -223,24 +230,24 @@ fn user() -> Caller {
     Caller::User("sim".to_owned())
 }
 
-/// Connects with a pod, on a stream of its own, and listens until it has said all.
-fn connect(services: Services, request: Request) -> BoxStream<'static, Answer> {
-    let answers = async move {
+/// Connects to a pod on a dedicated stream and collects all responses.
+fn connect(services: Services, request: Request) -> BoxStream<'static, Response> {
+    let responses = async move {
         let (near, far) = tokio::io::duplex(64 << 10);
         let (reader, writer) = tokio::io::split(far);
-        let serve = services.request(user(), None, Box::new(writer), Box::new(reader));
-        // Our side stays open meanwhile: whoever closes it has gone.
+        let serve = services.serve_request(user(), None, Box::new(writer), Box::new(reader));
+        // Keep the client side open, because closing it signals a disconnect.
         let (mut reader, mut writer) = tokio::io::split(near);
         let listen = async {
-            peer::send(&mut writer, &request, cap::API).await.expect("a node that listens");
-            let mut answers = Vec::new();
-            while let Ok(answer) = peer::receive::<Answer>(&mut reader, cap::API).await {
-                answers.push(answer);
+            peer::send(&mut writer, &request, cap::API).await.expect("the node accepts the request");
+            let mut responses = Vec::new();
+            while let Ok(response) = peer::receive::<Response>(&mut reader, cap::API).await {
+                responses.push(response);
             }
-            answers
+            responses
         };
-        let (_, answers) = tokio::join!(serve, listen);
-        stream::iter(answers)
+        let (_, responses) = tokio::join!(serve, listen);
+        stream::iter(responses)
     };
-    stream::once(answers).flatten().boxed()
+    stream::once(responses).flatten().boxed()
 }

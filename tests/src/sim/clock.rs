@@ -1,4 +1,4 @@
-//! Virtual time, seeded chance, and what else all hosts share.
+//! Virtual clock, seeded RNG and the other state that simulated hosts share.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -12,21 +12,22 @@ use quorate_proto::{
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
-use super::{check::Checker, network::Network};
+use super::{check::InvariantChecker, network::Network};
 
-/// What all hosts share.
-pub(super) struct World {
+/// State shared by all hosts.
+pub(super) struct SimEnvironment {
     pub(super) settings: ClusterSettings,
     pub(super) network: Arc<Network>,
     pub(super) clock: Arc<SimClock>,
     pub(super) random: Arc<SimRandom>,
-    pub(super) checker: Arc<Checker>,
+    pub(super) checker: Arc<InvariantChecker>,
 }
 
-/// When simulated time begins: 2027-01-15T08:00:00Z.
-const BEGINNING: i64 = 1_800_000_000;
+/// Wall clock time at the start of a simulation: 2027-01-15T08:00:00Z.
+const START_UNIX_SECS: i64 = 1_800_000_000;
 
-/// A clock that follows tokio's, which jumps to the next deadline whenever all tasks wait.
+/// A clock that follows tokio's paused clock, which jumps to the next deadline whenever all tasks
+/// are idle.
 pub(super) struct SimClock {
     start: tokio::time::Instant,
 }
@@ -47,12 +48,12 @@ impl Clock for SimClock {
     }
 
     fn wall(&self) -> Timestamp {
-        let beginning = Timestamp::from_second(BEGINNING).unwrap_or(Timestamp::UNIX_EPOCH);
+        let beginning = Timestamp::from_second(START_UNIX_SECS).unwrap_or(Timestamp::UNIX_EPOCH);
         beginning.checked_add(self.elapsed()).unwrap_or(Timestamp::MAX)
     }
 }
 
-/// Chance from a seed.
+/// A seeded random number generator.
 pub(crate) struct SimRandom(Mutex<StdRng>);
 
 impl SimRandom {

@@ -1,6 +1,7 @@
-//! Waits until a cluster has come to rest, and then looks whether all is as it must be.
+//! Convergence checks: waits until the cluster is quiescent, then verifies its state.
 //!
-//! Invariant: what was acknowledged is so, what is said to run runs, and what runs is somebody's.
+//! Invariant: acknowledged changes are in effect, every ready pod has a running container, and
+//! every running container belongs to a pod.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,145 +17,156 @@ use quorate_proto::kv::txn::Revision;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{PATIENCE, Sim, host::Host};
+use super::{CONVERGENCE_TIMEOUT, Sim, host::Host};
 
-/// How long nothing may change until the cluster counts as settled.
-const CALM: Duration = Duration::from_secs(4);
+/// Time without changes after which the cluster counts as settled.
+const SETTLE_PERIOD: Duration = Duration::from_secs(4);
 
 impl Sim {
-    /// Lets time pass until nothing changes any more. Then what was acknowledged must be so, and what is said to run must run.
+    /// Advances time until nothing changes, then checks that acknowledged changes are in effect and
+    /// that ready pods are running.
     ///
     /// # Panics
-    /// If the cluster does not settle, or something is wrong then or was before.
+    /// If the cluster does not settle, or an invariant has been violated.
     pub async fn settle(&self) {
-        let calm = async {
+        let stable = async {
             let mut before = None;
             loop {
-                let now = self.agreed();
+                let now = self.common_revision();
                 if now.is_some() && now == before {
                     return;
                 }
                 before = now;
-                tokio::time::sleep(CALM).await;
+                tokio::time::sleep(SETTLE_PERIOD).await;
             }
         };
-        assert!(timeout(PATIENCE, calm).await.is_ok(), "the cluster does not settle:\n{}", self.account());
+        assert!(
+            timeout(CONVERGENCE_TIMEOUT, stable).await.is_ok(),
+            "the cluster did not settle:\n{}",
+            self.diagnostics()
+        );
         self.check().await;
     }
 
-    /// Lets time pass until all is as it was asked for, and stays so; it must become so within `time`.
+    /// Advances time until all workloads reach their desired state and remain there. They must
+    /// reach it within `time`.
     ///
     /// # Panics
-    /// If it does not, or something is wrong then or was before.
+    /// If they do not, or an invariant has been violated.
     pub async fn converge(&self, time: Duration) {
-        let mut lacks = Vec::new();
-        let so = async {
-            let mut calm: Option<(Revision, tokio::time::Instant)> = None;
+        let mut unconverged = Vec::new();
+        let converged = async {
+            let mut stable: Option<(Revision, tokio::time::Instant)> = None;
             loop {
-                lacks = self.lacking();
-                let now = self.agreed().filter(|_| lacks.is_empty());
-                match (now, calm) {
+                unconverged = self.unconverged_workloads();
+                let now = self.common_revision().filter(|_| unconverged.is_empty());
+                match (now, stable) {
                     (Some(now), Some((then, since))) if now == then => {
-                        if since.elapsed() >= CALM {
+                        if since.elapsed() >= SETTLE_PERIOD {
                             return;
                         }
                     }
-                    _ => calm = now.map(|now| (now, tokio::time::Instant::now())),
+                    _ => stable = now.map(|now| (now, tokio::time::Instant::now())),
                 }
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }
         };
-        let done = timeout(time + CALM, so).await.is_ok();
-        assert!(done, "after {time:?} it is not so yet:\n{}{}", lacks.join(""), self.account());
+        let done = timeout(time + SETTLE_PERIOD, converged).await.is_ok();
+        assert!(done, "the cluster did not converge within {time:?}:\n{}{}", unconverged.join(""), self.diagnostics());
         self.check().await;
     }
 
-    /// Deployments and stateful sets that have not exactly the ready pods they want.
-    fn lacking(&self) -> Vec<String> {
+    /// Reports Deployments and StatefulSets whose pods are not exactly the desired number, all
+    /// ready.
+    fn unconverged_workloads(&self) -> Vec<String> {
         let snapshot = self.snapshot();
         let pods = |deployment: &Object| {
             let set = |pod: &Object| {
                 pod.controller().and_then(|owner| snapshot.find(&REPLICASETS, pod.namespace(), &owner.name))
             };
-            let of = |pod: &Object| {
+            let is_owned = |pod: &Object| {
                 pod.is_controlled_by(deployment) || set(pod).is_some_and(|set| set.object.is_controlled_by(deployment))
             };
             let (ready, other): (Vec<_>, Vec<_>) =
-                snapshot.list(&PODS).filter(|pod| of(&pod.object)).partition(|pod| pod.object.is_true("Ready"));
+                snapshot.list(&PODS).filter(|pod| is_owned(&pod.object)).partition(|pod| pod.object.is_true("Ready"));
             (ready.len() as u64, other.len())
         };
         let mut lacking = Vec::new();
         for stored in snapshot.list(&DEPLOYMENTS).chain(snapshot.list(&STATEFULSETS)) {
-            let wanted = stored.object.at(&["spec", "replicas"]).and_then(Value::as_u64).unwrap_or(1);
+            let desired = stored.object.at(&["spec", "replicas"]).and_then(Value::as_u64).unwrap_or(1);
             let (ready, other) = pods(&stored.object);
-            if ready != wanted || other > 0 {
+            if ready != desired || other > 0 {
                 let name = stored.object.name();
-                lacking.push(format!("{name} wants {wanted} pods; {ready} are ready, {other} others are there\n"));
+                lacking.push(format!("{name}: {desired} pods desired, {ready} ready, {other} not ready\n"));
             }
         }
         lacking
     }
 
-    /// Containers that run although another pod of the same name runs: nobody may ever see two of one name.
-    pub(super) async fn doubled(&self) -> Vec<String> {
+    /// Reports distinct pods with the same name that run at the same time, which must never happen.
+    pub(super) async fn duplicate_pods(&self) -> Vec<String> {
         let mut running: BTreeMap<(String, String), (String, String)> = BTreeMap::new();
-        let mut doubled = Vec::new();
+        let mut duplicates = Vec::new();
         for host in self.hosts.values() {
             for container in host.containers().await {
                 let PodRef { namespace, name, uid } = container.pod;
                 let now = (uid, host.name().to_owned());
                 match running.get(&(namespace.clone(), name.clone())) {
                     Some((uid, other)) if *uid != now.0 => {
-                        doubled.push(format!("pod {name} runs on {other} and, as another one, on {}", now.1));
+                        duplicates.push(format!("two pods named {name} are running, on {other} and on {}", now.1));
                     }
                     _ => _ = running.insert((namespace, name), now),
                 }
             }
         }
-        doubled
+        duplicates
     }
 
-    /// What was acknowledged must be so, what is said to run must run, and nothing may have been wrong.
+    /// Asserts that acknowledged changes are in effect, pod statuses match the runtime, and no
+    /// invariant was violated.
     async fn check(&self) {
-        let mut wrong = self.acknowledged.broken(&self.snapshot());
-        wrong.extend(self.untrue().await);
-        wrong.extend(self.doubled().await);
-        wrong.extend(self.wrong());
-        assert!(wrong.is_empty(), "what must hold does not:\n{}", wrong.join("\n"));
+        let mut violations = self.acknowledged.violations(&self.snapshot());
+        violations.extend(self.status_mismatches().await);
+        violations.extend(self.duplicate_pods().await);
+        violations.extend(self.violations());
+        assert!(violations.is_empty(), "invariants violated:\n{}", violations.join("\n"));
     }
 
-    /// The revision that all hosts have, if somebody leads, and all that are on and not cut off are well and have no pod left to end.
-    fn agreed(&self) -> Option<Revision> {
+    /// Returns the revision shared by all reachable hosts, provided that there is a leader and that
+    /// each of them is ready and has no terminating pod.
+    fn common_revision(&self) -> Option<Revision> {
         let leader = self.host(&self.leader()?).snapshot();
-        let well = |host: &Host| match leader.find(&NODES, None, host.name()) {
+        let is_current = |host: &Host| match leader.find(&NODES, None, host.name()) {
             Some(node) => node.object.is_true("Ready") && host.snapshot().revision() == leader.revision(),
             None => true,
         };
-        let ending = |host: &Host| {
+        let has_terminating_pod = |host: &Host| {
             let leaving = |pod: &Object| pod.is_terminating() && pod.text(&["spec", "nodeName"]) == Some(host.name());
             leader.list(&PODS).any(|pod| leaving(&pod.object))
         };
-        self.reachable().all(|host| well(host) && !ending(host)).then(|| leader.revision())
+        self.reachable().all(|host| is_current(host) && !has_terminating_pod(host)).then(|| leader.revision())
     }
 
-    /// Pods that are said to be ready and do not run, and containers that run and are nobody's, on hosts that are heard.
-    async fn untrue(&self) -> Vec<String> {
+    /// Reports ready pods without a running container, and running containers without a pod, on
+    /// reachable hosts.
+    async fn status_mismatches(&self) -> Vec<String> {
         let snapshot = self.snapshot();
-        let mut untrue = Vec::new();
+        let mut mismatches = Vec::new();
         for host in self.reachable().filter(|host| snapshot.find(&NODES, None, host.name()).is_some()) {
             let bound = snapshot.list(&PODS).filter(|pod| pod.object.text(&["spec", "nodeName"]) == Some(host.name()));
             let bound: BTreeMap<_, _> = bound.map(|pod| (pod.object.uid(), pod)).collect();
             let mut running = BTreeSet::new();
             for PodRef { name, uid, .. } in host.containers().await.into_iter().map(|container| container.pod) {
                 if !bound.contains_key(uid.as_str()) {
-                    untrue.push(format!("{} runs {name}, which is bound to no pod of it", host.name()));
+                    mismatches
+                        .push(format!("{} runs a container of {name}, but no such pod is bound to it", host.name()));
                 }
                 running.insert(uid);
             }
             let idle =
                 bound.into_values().filter(|pod| pod.object.is_true("Ready") && !running.contains(pod.object.uid()));
-            untrue.extend(idle.map(|pod| format!("{} is said to be ready and does not run", pod.object.name())));
+            mismatches.extend(idle.map(|pod| format!("{} is reported as ready but is not running", pod.object.name())));
         }
-        untrue
+        mismatches
     }
 }

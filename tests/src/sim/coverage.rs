@@ -1,51 +1,53 @@
-//! What really happened in a run: a run in which the wanted faults struck nobody proves nothing.
+//! Coverage points of a simulation run. A run in which the intended faults had no effect proves
+//! nothing.
 //!
-//! Invariant: only what took effect is noted: a host that is off cannot be killed, a fault that nobody met does not count.
+//! Invariant: only faults that took effect are recorded. For example, killing a host that is
+//! already off does not count.
 
 use std::{cell::RefCell, collections::BTreeSet};
 
 use quorate_proto::{
-    error::{Reason, Refusal},
-    rpc::Answer,
+    error::{ApiError, Reason},
+    rpc::Response,
 };
 
-/// A change was acknowledged while something was wrong.
+/// A write was acknowledged while a fault was active.
 pub(super) const ACKNOWLEDGED: &str = "a change was acknowledged under a fault";
-/// A change was refused while something was wrong.
-pub(super) const REFUSED: &str = "a change was refused under a fault";
-/// Whether a change was made was not known.
-pub(super) const UNKNOWN: &str = "the outcome of a change was not known";
-/// Another node leads than before.
-pub(super) const ELECTED: &str = "another node came to lead";
+/// A write was rejected while a fault was active.
+pub(super) const REJECTED: &str = "a change was rejected under a fault";
+/// The outcome of a write was unknown.
+pub(super) const UNKNOWN: &str = "the outcome of a change was unknown";
+/// The leader changed.
+pub(super) const ELECTED: &str = "a new leader was elected";
 
-/// What happened, each in a few words.
+/// The coverage points reached, each a short description.
 #[derive(Debug, Default)]
 pub(super) struct Coverage(RefCell<BTreeSet<String>>);
 
 impl Coverage {
-    /// It happened.
-    pub(super) fn note(&self, what: &str) {
-        if !self.has(what) {
-            self.0.borrow_mut().insert(what.to_owned());
+    /// Records a coverage point.
+    pub(super) fn record(&self, point: &str) {
+        if !self.contains(point) {
+            self.0.borrow_mut().insert(point.to_owned());
         }
     }
 
-    /// A change was answered while something was wrong.
-    pub(super) fn answered(&self, answer: &Result<Answer, Refusal>) {
-        match answer {
-            Ok(_) => self.note(ACKNOWLEDGED),
-            Err(refusal) if refusal.reason == Reason::Unavailable => self.note(REFUSED),
-            Err(refusal) if refusal.reason == Reason::Timeout => self.note(UNKNOWN),
+    /// Records the response to a write that was sent while a fault was active.
+    pub(super) fn record_response(&self, response: &Result<Response, ApiError>) {
+        match response {
+            Ok(_) => self.record(ACKNOWLEDGED),
+            Err(error) if error.reason == Reason::Unavailable => self.record(REJECTED),
+            Err(error) if error.reason == Reason::Timeout => self.record(UNKNOWN),
             Err(_) => {}
         }
     }
 
-    /// Whether it happened.
-    pub(super) fn has(&self, what: &str) -> bool {
-        self.0.borrow().contains(what)
+    /// Returns whether a coverage point was reached.
+    pub(super) fn contains(&self, point: &str) -> bool {
+        self.0.borrow().contains(point)
     }
 
-    /// All that happened.
+    /// Returns all coverage points reached.
     pub(super) fn all(&self) -> BTreeSet<String> {
         self.0.borrow().clone()
     }

@@ -1,91 +1,93 @@
-//! What is wrong with the network between simulated hosts.
+//! Network faults between simulated hosts.
 //!
-//! Invariant: a fault is between two hosts and has a direction; what concerns a whole host is that, for all its links.
+//! A fault applies to one direction of a link between two hosts. A host-wide fault applies to all
+//! links of that host.
 
 use std::collections::BTreeSet;
 
 use quorate_proto::ids::NodeId;
 
-/// The faults in force.
+/// The active network faults.
 #[derive(Debug, Default)]
-pub(crate) struct Faults {
+pub(crate) struct NetworkFaults {
     cut: BTreeSet<NodeId>,
     frozen: BTreeSet<NodeId>,
     blocked: BTreeSet<(NodeId, NodeId)>,
     loss: u32,
 }
 
-impl Faults {
-    /// Nothing reaches the host, and nothing leaves it.
+impl NetworkFaults {
+    /// Drops all traffic to and from a host.
     pub(crate) fn cut(&mut self, node: NodeId) {
         self.cut.insert(node);
     }
 
-    /// The host takes nothing in and lets nothing out; whoever calls it gets no answer, not even a refusal.
+    /// Drops all traffic to and from a host silently. Callers get no response, not even a
+    /// connection error.
     pub(crate) fn freeze(&mut self, node: NodeId) {
         self.frozen.insert(node);
     }
 
-    /// What the first sends does not reach the second.
+    /// Drops the traffic from `from` to `to`.
     pub(crate) fn block(&mut self, from: NodeId, to: NodeId) {
         self.blocked.insert((from, to));
     }
 
-    /// Of two sides, neither hears the other.
-    pub(crate) fn part(&mut self, one: &[NodeId], other: &[NodeId]) {
+    /// Blocks all traffic between two groups of hosts.
+    pub(crate) fn partition(&mut self, one: &[NodeId], other: &[NodeId]) {
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
             self.block(a, b);
             self.block(b, a);
         }
     }
 
-    /// Each host hears only the one before it, and the first one the last.
+    /// Lets each host receive only from its predecessor. The first host receives from the last.
     pub(crate) fn ring(&mut self, hosts: &[NodeId]) {
         for (to, before) in hosts.iter().zip(hosts.iter().cycle().skip(hosts.len().saturating_sub(1))) {
-            let unheard = hosts.iter().filter(|from| *from != to && *from != before);
-            self.blocked.extend(unheard.map(|from| (*from, *to)));
+            let blocked_senders = hosts.iter().filter(|from| *from != to && *from != before);
+            self.blocked.extend(blocked_senders.map(|from| (*from, *to)));
         }
     }
 
-    /// So many of a hundred packets are lost, on all links.
-    pub(crate) fn lose(&mut self, percent: u32) {
+    /// Sets the packet loss on all links, in percent.
+    pub(crate) fn set_packet_loss(&mut self, percent: u32) {
         self.loss = percent;
     }
 
-    /// Ends all that concerns a host, but for loss.
+    /// Removes all faults that involve a host, except packet loss.
     pub(crate) fn heal(&mut self, node: NodeId) {
         self.cut.remove(&node);
         self.frozen.remove(&node);
         self.blocked.retain(|(from, to)| *from != node && *to != node);
     }
 
-    /// Whether a packet may arrive.
+    /// Returns whether packets can travel from `from` to `to`.
     pub(crate) fn reaches(&self, from: NodeId, to: NodeId) -> bool {
         let open = |node| !self.cut.contains(&node) && !self.frozen.contains(&node);
         open(from) && open(to) && !self.blocked.contains(&(from, to))
     }
 
-    /// Whether packets may arrive both ways: what a connection needs to live.
+    /// Returns whether packets can travel in both directions, which a connection requires.
     pub(crate) fn connects(&self, one: NodeId, other: NodeId) -> bool {
         self.reaches(one, other) && self.reaches(other, one)
     }
 
-    /// Whether a host is cut off.
+    /// Returns whether a host is partitioned from all others.
     pub(crate) fn is_cut(&self, node: NodeId) -> bool {
         self.cut.contains(&node)
     }
 
-    /// Whether a call to the host is left without any answer.
+    /// Returns whether calls to the host get no response at all.
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         self.frozen.contains(&node)
     }
 
-    /// So many of a hundred packets are lost.
+    /// Returns the packet loss, in percent.
     pub(crate) const fn loss(&self) -> u32 {
         self.loss
     }
 
-    /// Whether there is any.
+    /// Returns whether any fault is active.
     pub(crate) fn any(&self) -> bool {
         self.loss > 0 || !(self.cut.is_empty() && self.frozen.is_empty() && self.blocked.is_empty())
     }
@@ -100,33 +102,33 @@ mod tests {
     const C: NodeId = NodeId(3);
 
     #[test]
-    fn a_one_way_fault_breaks_the_connection_and_lets_the_other_way_through() {
-        let mut faults = Faults::default();
+    fn one_way_block_breaks_connection_but_not_reverse_path() {
+        let mut faults = NetworkFaults::default();
         faults.block(A, B);
         assert!(!faults.reaches(A, B) && faults.reaches(B, A));
         assert!(!faults.connects(A, B) && !faults.connects(B, A) && faults.connects(A, C));
     }
 
     #[test]
-    fn who_is_on_one_side_hears_all_of_that_and_nobody_else() {
-        let mut faults = Faults::default();
-        faults.part(&[A, B], &[C]);
+    fn partition_blocks_only_traffic_between_groups() {
+        let mut faults = NetworkFaults::default();
+        faults.partition(&[A, B], &[C]);
         assert!(faults.connects(A, B) && !faults.reaches(A, C) && !faults.reaches(C, B));
         faults.heal(A);
         assert!(faults.connects(A, C) && !faults.connects(B, C));
     }
 
     #[test]
-    fn in_a_ring_each_host_hears_only_one_other() {
-        let mut faults = Faults::default();
+    fn ring_lets_each_host_receive_from_one_peer() {
+        let mut faults = NetworkFaults::default();
         faults.ring(&[A, B, C]);
         assert!(faults.reaches(A, B) && faults.reaches(B, C) && faults.reaches(C, A));
         assert!(!faults.reaches(B, A) && !faults.reaches(C, B) && !faults.reaches(A, C));
     }
 
     #[test]
-    fn healing_a_host_ends_every_fault_of_its_links_and_none_of_others() {
-        let mut faults = Faults::default();
+    fn heal_removes_only_that_hosts_faults() {
+        let mut faults = NetworkFaults::default();
         faults.cut(A);
         faults.freeze(A);
         faults.block(A, B);

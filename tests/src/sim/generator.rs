@@ -1,9 +1,11 @@
-//! Invents a story from a seed while it is played: commands, and faults that strike at any time.
+//! Random scenario generator.
 //!
-//! What is said is written down in the words of a story, so that a run that goes wrong can be read, cut short and kept as a file in
-//! `tests/stories`.
+//! Generates commands and faults from a seed while the scenario runs. Every step is logged in the
+//! scenario language, so that a failing run can be read, minimised and saved as a file in
+//! `tests/scenarios`.
 //!
-//! Invariant: at the end everything is mended, and then all that was acknowledged must be so within [`HEALED`], and the cluster serve.
+//! Invariant: all faults are healed at the end. Within [`RECOVERY_TIMEOUT`], every acknowledged
+//! change must then be in effect and the cluster must serve requests.
 
 use std::{
     collections::BTreeSet,
@@ -13,7 +15,7 @@ use std::{
 };
 
 use quorate_proto::{
-    kv::query::Read,
+    kv::query::ReadConsistency,
     rpc::{Reference, Request},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -21,80 +23,88 @@ use serde_json::json;
 
 use super::{Sim, coverage, scenario};
 
-/// How long after everything is mended all must be as it was asked for.
-pub const HEALED: Duration = Duration::from_secs(15);
-/// What every run must have seen, or it proves nothing.
-pub const WANTED: [&str; 2] = [coverage::ELECTED, coverage::ACKNOWLEDGED];
+/// Time allowed for the cluster to converge after all faults are healed.
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Coverage points that every run must reach to be meaningful.
+pub const REQUIRED_COVERAGE: [&str; 2] = [coverage::ELECTED, coverage::ACKNOWLEDGED];
 
-/// What stories are about: deployments, and a stateful set.
+/// Workloads in generated scenarios: two Deployments and a StatefulSet.
 const WORKLOADS: [&str; 3] = ["web", "api", STATEFUL];
 const STATEFUL: &str = "db";
 
-struct Inventor<'a> {
+struct Generator<'a> {
     sim: Sim,
     random: StdRng,
-    told: &'a Mutex<String>,
-    it: String,
-    led: Option<String>,
+    transcript: &'a Mutex<String>,
+    last_target: String,
+    last_leader: Option<String>,
     off: BTreeSet<String>,
-    /// Hosts that a fault has struck since they were mended.
-    struck: BTreeSet<String>,
+    /// Hosts with a fault that has not been healed.
+    faulty: BTreeSet<String>,
 }
 
-/// Plays a story that the seed invents, and returns what happened in it. `told` holds it as far as it went.
+/// Generates and runs the scenario of a seed, and returns its coverage points. `transcript`
+/// receives each step as it runs.
 ///
 /// # Panics
-/// If something is wrong on the way, or not as it was asked for at the end.
-pub async fn play(seed: u64, sim: Sim, told: &Mutex<String>) -> BTreeSet<String> {
+/// If an invariant is violated or the cluster does not converge.
+pub async fn run_generated(seed: u64, sim: Sim, transcript: &Mutex<String>) -> BTreeSet<String> {
     let random = StdRng::seed_from_u64(seed);
-    let mut inventor =
-        Inventor { sim, random, told, it: String::new(), led: None, off: BTreeSet::new(), struck: BTreeSet::new() };
-    let nodes = if inventor.chance(60) { 3 } else { 5 };
-    inventor.say(format!("nodes {nodes}")).await;
-    inventor.say("apply web replicas=3".to_owned()).await;
-    for _ in 0..inventor.random.random_range(8..20) {
-        match inventor.random.random_range(0..100) {
-            0..45 => inventor.change().await,
-            45..70 => inventor.strike().await,
-            _ => inventor.mend().await,
+    let mut generator = Generator {
+        sim,
+        random,
+        transcript,
+        last_target: String::new(),
+        last_leader: None,
+        off: BTreeSet::new(),
+        faulty: BTreeSet::new(),
+    };
+    let nodes = if generator.chance(60) { 3 } else { 5 };
+    generator.step(format!("nodes {nodes}")).await;
+    generator.step("apply web replicas=3".to_owned()).await;
+    for _ in 0..generator.random.random_range(8..20) {
+        match generator.random.random_range(0..100) {
+            0..45 => generator.change().await,
+            45..70 => generator.inject_fault().await,
+            _ => generator.heal_fault().await,
         }
-        if inventor.chance(60) {
-            let time = inventor.random.random_range(1..6);
-            inventor.say(format!("run {time}s")).await;
+        if generator.chance(60) {
+            let time = generator.random.random_range(1..6);
+            generator.step(format!("run {time}s")).await;
         }
     }
-    inventor.ensure().await;
-    inventor.end().await;
-    let wrong = inventor.sim.wrong();
-    assert!(wrong.is_empty(), "what must always hold did not:\n{}", wrong.join("\n"));
-    inventor.sim.coverage()
+    generator.ensure_coverage().await;
+    generator.finish().await;
+    let violations = generator.sim.violations();
+    assert!(violations.is_empty(), "invariants violated:\n{}", violations.join("\n"));
+    generator.sim.coverage()
 }
 
-impl Inventor<'_> {
-    /// Writes a line down and does what it says.
-    async fn say(&mut self, line: String) {
+impl Generator<'_> {
+    /// Logs a scenario line and executes it.
+    async fn step(&mut self, line: String) {
         self.write(&line);
-        if let Err(refusal) = scenario::obey(&mut self.sim, &line, &mut self.it).await {
-            let because = refusal.lines().nth(1).unwrap_or_default().trim().to_owned();
-            self.write(&format!("# refused {because}"));
+        if let Err(error) = scenario::execute(&mut self.sim, &line, &mut self.last_target).await {
+            let because = error.lines().nth(1).unwrap_or_default().trim().to_owned();
+            self.write(&format!("# rejected {because}"));
         }
-        let doubled = self.sim.doubled().await;
-        assert!(doubled.is_empty(), "{}", doubled.join("\n"));
-        self.look();
+        let duplicates = self.sim.duplicate_pods().await;
+        assert!(duplicates.is_empty(), "{}", duplicates.join("\n"));
+        self.observe_leader();
     }
 
     fn write(&self, line: &str) {
         tracing::debug!("{line}");
-        _ = writeln!(self.told.lock().unwrap_or_else(PoisonError::into_inner), "{line}");
+        _ = writeln!(self.transcript.lock().unwrap_or_else(PoisonError::into_inner), "{line}");
     }
 
-    /// Whether another node leads by now.
-    fn look(&mut self) {
+    /// Records a coverage point if the leader has changed.
+    fn observe_leader(&mut self) {
         let leader = self.sim.leader();
-        if self.led.is_some() && leader.is_some() && leader != self.led {
-            self.sim.coverage.note(coverage::ELECTED);
+        if self.last_leader.is_some() && leader.is_some() && leader != self.last_leader {
+            self.sim.coverage.record(coverage::ELECTED);
         }
-        self.led = leader.or_else(|| self.led.take());
+        self.last_leader = leader.or_else(|| self.last_leader.take());
     }
 
     fn chance(&mut self, percent: u32) -> bool {
@@ -105,24 +115,25 @@ impl Inventor<'_> {
         from[self.random.random_range(0..from.len())].clone()
     }
 
-    /// A host that is on: often the one that leads.
+    /// Picks a running host, with a bias towards the leader.
     fn victim(&mut self) -> String {
         match self.sim.leader() {
             Some(leader) if self.chance(40) => leader,
             _ => {
-                let on: Vec<String> = self.sim.names().into_iter().filter(|name| !self.off.contains(name)).collect();
+                let on: Vec<String> =
+                    self.sim.host_names().into_iter().filter(|name| !self.off.contains(name)).collect();
                 self.pick(&on)
             }
         }
     }
 
-    /// A user wants something else, and asks any node; what strikes next may strike before the answer.
+    /// Sends a random change to a random node. A fault may be injected before the response arrives.
     async fn change(&mut self) {
-        self.say("answered".to_owned()).await;
+        self.step("answered".to_owned()).await;
         let via = self.victim();
         let name = self.pick(&WORKLOADS);
         let (count, version) = (self.random.random_range(1..6), self.random.random_range(1..4));
-        self.say(format!("via {via}")).await;
+        self.step(format!("via {via}")).await;
         let stateful = name == STATEFUL;
         let line = match self.random.random_range(0..100) {
             0..45 if stateful => format!("statefulset {name} replicas={count} image=app:{version}"),
@@ -132,20 +143,20 @@ impl Inventor<'_> {
             _ => format!("delete {} {name}", if stateful { "statefulset" } else { "deployment" }),
         };
         if !self.chance(40) {
-            return self.say(line).await;
+            return self.step(line).await;
         }
-        self.say(format!("{line} &")).await;
-        let moment = Duration::from_micros(self.random.random_range(0..8000));
-        self.sim.pass(moment).await;
-        self.strike().await;
+        self.step(format!("{line} &")).await;
+        let delay = Duration::from_micros(self.random.random_range(0..8000));
+        self.sim.advance(delay).await;
+        self.inject_fault().await;
     }
 
-    /// Something goes wrong.
-    async fn strike(&mut self) {
+    /// Injects a random fault.
+    async fn inject_fault(&mut self) {
         let (victim, other) = (self.victim(), self.victim());
-        self.struck.insert(victim.clone());
+        self.faulty.insert(victim.clone());
         let line = match self.random.random_range(0..100) {
-            0..25 if self.off.len() + 1 < self.sim.names().len() => {
+            0..25 if self.off.len() + 1 < self.sim.host_names().len() => {
                 self.off.insert(victim.clone());
                 format!("kill {victim}")
             }
@@ -156,52 +167,53 @@ impl Inventor<'_> {
             55..90 => format!("freeze {victim}"),
             _ => format!("lossy {}", self.random.random_range(1..30)),
         };
-        self.say(line).await;
+        self.step(line).await;
     }
 
-    /// Something is well again.
-    async fn mend(&mut self) {
-        let struck: Vec<String> = self.struck.iter().cloned().collect();
+    /// Heals a random fault.
+    async fn heal_fault(&mut self) {
+        let faulty: Vec<String> = self.faulty.iter().cloned().collect();
         let line = match self.random.random_range(0..100) {
-            _ if struck.is_empty() => "lossy 0".to_owned(),
+            _ if faulty.is_empty() => "lossy 0".to_owned(),
             0..20 => "heal all".to_owned(),
             _ => {
-                let name = self.pick(&struck);
-                self.struck.remove(&name);
+                let name = self.pick(&faulty);
+                self.faulty.remove(&name);
                 if self.off.remove(&name) { format!("start {name}") } else { format!("heal {name}") }
             }
         };
-        self.say(line).await;
+        self.step(line).await;
     }
 
-    /// Makes happen what a run must have seen, if chance did not.
-    async fn ensure(&mut self) {
-        if WANTED.iter().all(|wanted| self.sim.coverage.has(wanted)) {
+    /// Forces the required coverage points if the random steps missed them.
+    async fn ensure_coverage(&mut self) {
+        if REQUIRED_COVERAGE.iter().all(|point| self.sim.coverage.contains(point)) {
             return;
         }
-        self.heal().await;
-        self.say("run 5s".to_owned()).await;
+        self.heal_all().await;
+        self.step("run 5s".to_owned()).await;
         let leader = self.sim.leader().unwrap_or_else(|| "n1".to_owned());
-        self.say(format!("cut {leader}")).await;
-        self.say("run 4s".to_owned()).await;
-        let other = self.sim.names().into_iter().find(|name| *name != leader).unwrap_or_default();
-        self.say(format!("via {other}")).await;
-        self.say("configmap late value=1".to_owned()).await;
+        self.step(format!("cut {leader}")).await;
+        self.step("run 4s".to_owned()).await;
+        let other = self.sim.host_names().into_iter().find(|name| *name != leader).unwrap_or_default();
+        self.step(format!("via {other}")).await;
+        self.step("configmap late value=1".to_owned()).await;
     }
 
-    async fn heal(&mut self) {
+    async fn heal_all(&mut self) {
         for line in ["answered", "lossy 0", "heal all", "start all"] {
-            self.say(line.to_owned()).await;
+            self.step(line.to_owned()).await;
         }
         self.off.clear();
-        self.struck.clear();
+        self.faulty.clear();
     }
 
-    /// Everything is mended: then all must come to be as it was asked for, and every node write and read.
-    async fn end(&mut self) {
-        self.heal().await;
-        self.say(format!("converge {}s", HEALED.as_secs())).await;
-        let names = self.sim.names();
+    /// Heals all faults, then checks that the cluster converges and that every node serves writes
+    /// and reads.
+    async fn finish(&mut self) {
+        self.heal_all().await;
+        self.step(format!("converge {}s", RECOVERY_TIMEOUT.as_secs())).await;
+        let names = self.sim.host_names();
         for round in 0..10 {
             let (writer, reader) = (&names[round % names.len()], &names[(round + 1) % names.len()]);
             self.sim.via(writer);
@@ -214,9 +226,12 @@ impl Inventor<'_> {
                 namespace: Some("default".to_owned()),
                 name: format!("last-{round}"),
             };
-            let read = self.sim.ask(Request::Get { object, read: Read::Linearizable }).await;
-            assert!(written.is_ok() && read.is_ok(), "{writer} and {reader} do not serve: {written:?}, {read:?}");
+            let read = self.sim.request(Request::Get { object, read: ReadConsistency::Linearizable }).await;
+            assert!(
+                written.is_ok() && read.is_ok(),
+                "write on {writer} or read on {reader} failed: {written:?}, {read:?}"
+            );
         }
-        self.sim.converge(HEALED).await;
+        self.sim.converge(RECOVERY_TIMEOUT).await;
     }
 }

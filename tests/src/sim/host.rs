@@ -1,30 +1,31 @@
-//! A simulated host: a disk in memory, simulated containers, and a node's daemon that can be stopped, killed and started.
+//! Simulated host: an in-memory disk, simulated containers, and a node daemon that can be stopped,
+//! killed and started.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
 use ipnet::Ipv4Net;
 use quorate_agent::runtime::{
-    Container, Role, Runtime as _, State,
+    Container, Role, RunState, Runtime as _,
     simulated::{Behaviour, Config as RuntimeConfig, Simulated},
 };
 use quorate_mesh::ClusterKey;
 use quorate_node::{
-    membership::cluster_secrets::Vault,
-    node::{Node, Own, Parts},
+    membership::cluster_secrets::SecretSealer,
+    node::{LocalNode, Node, NodeDeps},
     peer::raft_transport::RaftNetwork,
     server::Services,
 };
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{ids::NodeId, random::Random as _};
-use quorate_raft::{Config, Memory, Storage, Store, Timing};
+use quorate_raft::{Config, MemoryEngine, Storage, Store, Timing};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    clock::{SimClock, SimRandom, World},
+    clock::{SimClock, SimEnvironment, SimRandom},
     network::SimLinks,
 };
 
-/// Cores of a simulated host.
+/// Number of CPUs of a simulated host.
 const CPUS: u32 = 4;
 /// Memory of a simulated host, in bytes.
 const MEMORY: u64 = 8 << 30;
@@ -34,14 +35,14 @@ pub struct Host {
     id: NodeId,
     name: String,
     pod_range: Ipv4Net,
-    disk: Memory,
+    disk: MemoryEngine,
     runtime: Arc<Simulated>,
     incarnation: u64,
-    running: Option<Running>,
+    running: Option<RunningDaemon>,
 }
 
-/// A daemon that runs.
-struct Running {
+/// A running daemon.
+struct RunningDaemon {
     node: Node,
     store: Store,
     tasks: TaskTracker,
@@ -54,155 +55,157 @@ impl Host {
             id,
             name: name.to_owned(),
             pod_range,
-            disk: Memory::new(),
+            disk: MemoryEngine::new(),
             runtime: runtime(name, pod_range, clock),
             incarnation: 0,
             running: None,
         }
     }
 
-    /// Its node id.
+    /// Returns the node ID.
     #[must_use]
     pub const fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Its name.
+    /// Returns the host's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What runs its containers.
+    /// Returns the container runtime.
     #[must_use]
     pub fn runtime(&self) -> &Arc<Simulated> {
         &self.runtime
     }
 
-    /// The containers that run on it, without those that only hold a pod's network.
+    /// Returns the running containers, excluding pod sandboxes.
     pub(super) async fn containers(&self) -> Vec<Container> {
-        let mut containers = self.runtime.list().await.expect("a runtime that answers");
+        let mut containers = self.runtime.list().await.expect("failed to list containers");
         containers.retain(|container| {
-            matches!((&container.role, &container.state), (Role::Container { .. }, State::Running { .. }))
+            matches!((&container.role, &container.state), (Role::Container { .. }, RunState::Running { .. }))
         });
         containers
     }
 
-    /// The pod that has an address, if one does.
+    /// Returns the UID of the pod that has `address`, if any.
     pub(super) async fn pod_at(&self, address: Ipv4Addr) -> Option<String> {
-        let containers = self.runtime.list().await.expect("a runtime that answers");
+        let containers = self.runtime.list().await.expect("failed to list containers");
         containers.into_iter().find(|container| container.address == Some(address)).map(|container| container.pod.uid)
     }
 
-    /// Whether its daemon runs.
+    /// Returns whether the daemon is running.
     #[must_use]
     pub const fn is_on(&self) -> bool {
         self.running.is_some()
     }
 
-    /// The parts of its daemon that answer.
+    /// Returns the daemon's request handlers.
     ///
     /// # Panics
-    /// If it is off.
+    /// If the host is off.
     #[must_use]
     pub fn services(&self) -> &Services {
         &self.running().node.services
     }
 
-    /// Its store.
+    /// Returns the host's store.
     ///
     /// # Panics
-    /// If it is off.
+    /// If the host is off.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.running().store
     }
 
-    /// The newest state it knows.
+    /// Returns the host's latest snapshot.
     ///
     /// # Panics
-    /// If it is off.
+    /// If the host is off.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.running().node.snapshots.borrow())
     }
 
-    /// The newest state as its names and routes go by it.
+    /// Returns the latest snapshot overlaid with local pod state, as DNS and service routing use
+    /// it.
     ///
     /// # Panics
-    /// If it is off.
+    /// If the host is off.
     #[must_use]
-    pub fn firsthand(&self) -> Arc<Snapshot> {
-        self.running().node.firsthand.clone().newest()
+    pub fn overlay_snapshot(&self) -> Arc<Snapshot> {
+        self.running().node.overlay.clone().latest()
     }
 
-    /// How many members vote, as it knows.
+    /// Returns the number of voters in this host's view of the membership.
     ///
     /// # Panics
-    /// If it is off.
+    /// If the host is off.
     #[must_use]
     pub fn voters(&self) -> usize {
         self.store().status().borrow().members.iter().filter(|member| member.voter).count()
     }
 
-    fn running(&self) -> &Running {
-        self.running.as_ref().expect("a host that is on")
+    fn running(&self) -> &RunningDaemon {
+        self.running.as_ref().expect("the host is off")
     }
 
-    /// Sets what containers of an image do from their next start on, and whether those that run are well.
-    pub(super) fn behave(&self, image: &str, behaviour: &Behaviour) {
-        self.runtime.behave(image, behaviour.clone());
+    /// Sets how containers of an image behave from their next start, and whether the running ones
+    /// are healthy.
+    pub(super) fn set_behaviour(&self, image: &str, behaviour: &Behaviour) {
+        self.runtime.set_behaviour(image, behaviour.clone());
     }
 
-    pub(super) async fn start(&mut self, world: &World) {
-        let World { settings, network, clock, random, checker } = world;
+    pub(super) async fn start(&mut self, world: &SimEnvironment) {
+        let SimEnvironment { settings, network, clock, random, checker } = world;
         self.incarnation += 1;
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let chance: Arc<SimRandom> = Arc::new(SimRandom::new(random.number()));
+        let node_random: Arc<SimRandom> = Arc::new(SimRandom::new(random.number()));
         let links =
             Arc::new(SimLinks { own: self.id, network: Arc::clone(network), tasks: tasks.clone(), off: stop.clone() });
         let store = Store::open(
             Config::new(settings.cluster_id, self.id, Timing::SIMULATED),
             Storage::Memory(self.disk.clone()),
             Arc::new(RaftNetwork::new(Arc::clone(&links) as _)),
-            Arc::clone(&chance) as _,
+            Arc::clone(&node_random) as _,
             tasks.clone(),
             stop.clone(),
         )
         .await
-        .expect("a store that opens");
+        .expect("failed to open the store");
         let number = self.pod_range.network().octets()[2];
-        let parts = Parts {
-            own: Own {
+        let parts = NodeDeps {
+            local: LocalNode {
                 node: self.id,
                 name: self.name.clone(),
                 incarnation: self.incarnation,
                 addresses: vec![([10, 99, 0, number], 7443).into()],
-                // Not this build's: a run is the same by all of them.
+                // A fixed version makes runs identical across builds.
                 version: "0.1.0",
             },
             settings: settings.clone(),
-            vault: Vault::new(ClusterKey::from_bytes([7; 32]), Arc::clone(&chance) as _),
+            sealer: SecretSealer::new(ClusterKey::from_bytes([7; 32]), Arc::clone(&node_random) as _),
             store: store.clone(),
             links,
             runtime: Arc::new(Arc::clone(&self.runtime)),
             simulated: true,
-            // Not this machine's: a run is the same on all of them.
+            // A fixed core count makes runs identical across machines.
             cores: CPUS as usize,
-            names: None,
-            carries: None,
+            dns: None,
+            pod_network: None,
             clock: Arc::clone(clock) as _,
-            random: chance,
+            random: node_random,
         };
-        let node = Node::start(parts, &tasks, &stop).expect("a node that starts");
+        let node = Node::start(parts, &tasks, &stop).expect("failed to start the node");
         tasks.spawn(Arc::clone(checker).watch(self.name.clone(), node.snapshots.clone()));
         network.attach(self.id, node.services.clone(), tasks.clone(), stop.clone());
-        self.running = Some(Running { node, store, tasks, stop });
+        self.running = Some(RunningDaemon { node, store, tasks, stop });
     }
 
-    /// Stops the daemon. Containers go on.
+    /// Stops the daemon. Containers keep running.
     pub(super) async fn stop(&mut self) {
-        if let Some(Running { node, store, tasks, stop }) = self.running.take() {
+        if let Some(RunningDaemon { node, store, tasks, stop }) = self.running.take() {
             stop.cancel();
             drop((node, store));
             tasks.close();
@@ -210,11 +213,11 @@ impl Host {
         }
     }
 
-    /// Cuts the power: containers are gone, and what the disk had not synced.
+    /// Cuts the power. Containers and unsynced disk writes are lost.
     pub(super) async fn kill(&mut self) {
-        let survives = self.disk.crash();
+        let synced = self.disk.crash();
         self.stop().await;
-        self.disk = survives;
+        self.disk = synced;
         self.runtime = Arc::new(self.runtime.after_power_loss());
     }
 }

@@ -1,24 +1,30 @@
-//! The manifests behind a story's short words.
+//! Manifests for the shorthand commands of the scenario language.
 //!
-//! Invariant: a setting that means nothing is refused, so that no story tests less than it says.
+//! Invariant: an unknown setting panics, so that a scenario cannot silently test less than it
+//! states.
 
 use quorate_objects::workload::rollout::{AUTO_ROLLBACK, RESTART_ON_CONFIG_CHANGE};
 use serde_json::{Map, Value, json};
 
-/// A deployment whose pods have one container, `app`.
+/// Builds a Deployment whose pods have a single container, `app`.
 ///
-/// `replicas=3 image=app:1 cpu=500m memory=1Gi on=n1 config=settings probe=readiness deadline=60 failure=rollback config-change=restart class=gold
-/// apart=kubernetes.io/hostname even=topology.kubernetes.io/zone`
+/// Settings:
+///
+/// ```text
+/// replicas=3 image=app:1 cpu=500m memory=1Gi on=n1 config=settings probe=readiness deadline=60
+/// failure=rollback config-change=restart class=gold apart=kubernetes.io/hostname
+/// even=topology.kubernetes.io/zone
+/// ```
 ///
 /// # Panics
-/// If a setting is not known.
+/// If a setting is unknown.
 pub(super) fn deployment(name: &str, settings: &[&str]) -> Value {
     let mut container = json!({"name": "app", "image": "app:1"});
     let (mut pod, mut annotations, mut deadline) = (json!({}), json!({}), Value::Null);
     let mut replicas = 1;
     for setting in settings {
         match setting.split_once('=') {
-            Some(("replicas", count)) => replicas = super::scenario::number(count),
+            Some(("replicas", count)) => replicas = super::scenario::parse_number(count),
             Some((resource @ ("cpu" | "memory"), amount)) => {
                 container["resources"]["requests"][resource] = amount.into();
             }
@@ -38,10 +44,10 @@ pub(super) fn deployment(name: &str, settings: &[&str]) -> Value {
                 container["readinessProbe"] =
                     json!({"tcpSocket": {"port": 80}, "periodSeconds": 1, "failureThreshold": 2});
             }
-            Some(("deadline", seconds)) => deadline = super::scenario::number(seconds).into(),
+            Some(("deadline", seconds)) => deadline = super::scenario::parse_number(seconds).into(),
             Some(("failure", "rollback")) => annotations[AUTO_ROLLBACK] = "true".into(),
             Some(("config-change", "restart")) => annotations[RESTART_ON_CONFIG_CHANGE] = "true".into(),
-            _ => panic!("a deployment in a story knows no `{setting}`"),
+            _ => panic!("unknown Deployment setting `{setting}`"),
         }
     }
     pod["containers"] = json!([container]);
@@ -53,15 +59,16 @@ pub(super) fn deployment(name: &str, settings: &[&str]) -> Value {
     })
 }
 
-/// A priority class.
+/// Builds a PriorityClass.
 pub(super) fn priority_class(name: &str, value: usize) -> Value {
     json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name}, "value": value})
 }
 
-/// A stateful set of the same pods, each with a claim: the settings of a deployment, `partition=2` and `policy=Parallel`.
+/// Builds a StatefulSet with one claim per pod. Accepts the settings of [`deployment`],
+/// `partition=2` and `policy=Parallel`.
 ///
 /// # Panics
-/// If a setting is not known.
+/// If a setting is unknown.
 pub(super) fn stateful_set(name: &str, settings: &[&str]) -> Value {
     let own = |setting: &&str| matches!(setting.split_once('='), Some(("partition" | "policy", _)));
     let (own, others): (Vec<&str>, Vec<&str>) = settings.iter().copied().partition(own);
@@ -79,7 +86,7 @@ pub(super) fn stateful_set(name: &str, settings: &[&str]) -> Value {
     }
     for (setting, value) in own.into_iter().filter_map(|setting| setting.split_once('=')) {
         if setting == "partition" {
-            set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = super::scenario::number(value).into();
+            set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = super::scenario::parse_number(value).into();
         } else {
             set["spec"]["podManagementPolicy"] = value.into();
         }
@@ -87,7 +94,7 @@ pub(super) fn stateful_set(name: &str, settings: &[&str]) -> Value {
     set
 }
 
-/// A service of the deployment of the same name, on port 80.
+/// Builds a Service on port 80 for the Deployment of the same name.
 pub(super) fn service(name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": "default"},
@@ -95,64 +102,70 @@ pub(super) fn service(name: &str) -> Value {
     })
 }
 
-/// A disruption budget of the deployment of the same name: `min=2` or `max=1`.
+/// Builds a PodDisruptionBudget for the Deployment of the same name, from `min=2` or `max=1`.
 ///
 /// # Panics
-/// If a setting is not known.
+/// If the setting is unknown.
 pub(super) fn budget(name: &str, setting: &str) -> Value {
     let (field, amount) = match setting.split_once('=') {
         Some(("min", amount)) => ("minAvailable", amount),
         Some(("max", amount)) => ("maxUnavailable", amount),
-        _ => panic!("a budget in a story knows no `{setting}`"),
+        _ => panic!("unknown PodDisruptionBudget setting `{setting}`"),
     };
     json!({
         "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": name, "namespace": "default"},
-        "spec": {field: super::scenario::number(amount), "selector": {"matchLabels": {"app": name}}},
+        "spec": {field: super::scenario::parse_number(amount), "selector": {"matchLabels": {"app": name}}},
     })
 }
 
-/// An autoscaler of the deployment of the same name: `cpu=50 min=1 max=5`, where `cpu` is in percent of what the pods request.
+/// Builds a HorizontalPodAutoscaler for the Deployment of the same name, from `cpu=50 min=1 max=5`.
+/// `cpu` is a percentage of the pods' requests.
 ///
 /// # Panics
-/// If a setting is not known.
+/// If a setting is unknown.
 pub(super) fn autoscaler(name: &str, settings: &[&str]) -> Value {
     let mut spec = json!({"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": name}});
     for setting in settings {
         match setting.split_once('=') {
-            Some(("min", count)) => spec["minReplicas"] = super::scenario::number(count).into(),
-            Some(("max", count)) => spec["maxReplicas"] = super::scenario::number(count).into(),
+            Some(("min", count)) => spec["minReplicas"] = super::scenario::parse_number(count).into(),
+            Some(("max", count)) => spec["maxReplicas"] = super::scenario::parse_number(count).into(),
             Some(("cpu", percent)) => {
-                let target = json!({"type": "Utilization", "averageUtilization": super::scenario::number(percent)});
+                let target =
+                    json!({"type": "Utilization", "averageUtilization": super::scenario::parse_number(percent)});
                 spec["metrics"] = json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
             }
-            _ => panic!("an autoscaler in a story knows no `{setting}`"),
+            _ => panic!("unknown HorizontalPodAutoscaler setting `{setting}`"),
         }
     }
     let metadata = json!({"name": name, "namespace": "default"});
     json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": metadata, "spec": spec})
 }
 
-/// A config map: `mode=fast level=3`.
+/// Builds a ConfigMap from settings such as `mode=fast level=3`.
 pub(super) fn config_map(name: &str, data: &[&str]) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "default"}, "data": map(data)})
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "default"}, "data": parse_settings(data)})
 }
 
-/// A resource quota: `pods=3 requests.cpu=2`.
+/// Builds a ResourceQuota from settings such as `pods=3 requests.cpu=2`.
 pub(super) fn quota(name: &str, bounds: &[&str]) -> Value {
     json!({
         "apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": name, "namespace": "default"},
-        "spec": {"hard": map(bounds)},
+        "spec": {"hard": parse_settings(bounds)},
     })
 }
 
-/// Settings as a map of texts.
+/// Parses `key=value` settings into a map of strings.
 ///
 /// # Panics
 /// If a setting has no value.
-fn map(settings: &[&str]) -> Map<String, Value> {
+fn parse_settings(settings: &[&str]) -> Map<String, Value> {
     settings
         .iter()
-        .map(|setting| setting.split_once('=').unwrap_or_else(|| panic!("`{setting}` has no value: write mode=fast")))
+        .map(|setting| {
+            setting
+                .split_once('=')
+                .unwrap_or_else(|| panic!("`{setting}` has no value; expected a form like mode=fast"))
+        })
         .map(|(field, value)| (field.to_owned(), value.into()))
         .collect()
 }

@@ -1,10 +1,12 @@
-//! The simulated network: streams between hosts, with latency, that can be cut, one way or both, and lose packets.
+//! Simulated network: streams between hosts, with latency, packet loss, and one-way or two-way
+//! partitions.
 //!
-//! A cut loses nothing at once: what is under way waits, as packets are sent again, and all streams break after five seconds of it, both
-//! ways and at both ends, as those of a QUIC connection do. New streams to a host that is cut off cannot be opened; one that is frozen
-//! does not even refuse. A packet that is lost comes later.
+//! A partition loses no data at first. Data in flight waits, as if it were retransmitted. After
+//! five seconds all affected streams break, in both directions and at both ends, as on a QUIC
+//! connection. Opening a stream to a partitioned host fails, and opening one to a frozen host times
+//! out. A lost packet arrives late.
 //!
-//! Invariant: the bytes of a stream arrive whole and in order, or the stream ends.
+//! Invariant: the bytes of a stream arrive intact and in order, or the stream ends.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +16,7 @@ use std::{
 
 use async_trait::async_trait;
 use quorate_node::{
-    peer::{Lane, LinkError, Links, Reader, Turn, Writer},
+    peer::{ConnectionClass, LinkError, PeerTransport, Reader, StreamPriority, Writer},
     server::Services,
 };
 use quorate_proto::ids::NodeId;
@@ -26,67 +28,68 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{check::Checker, faults::Faults};
+use super::{check::InvariantChecker, faults::NetworkFaults};
 
-/// How much of a stream is under way at most.
+/// Maximum number of bytes in flight per stream.
 const WINDOW: usize = 64 << 10;
-/// How long streams survive a cut.
-const IDLE: Duration = Duration::from_secs(5);
-/// How long whoever opens a stream waits for a host that is silent.
-const HANDSHAKE: Duration = Duration::from_secs(3);
-/// After how long a packet that was lost is sent again.
-const AGAIN: Duration = Duration::from_millis(40);
+/// Time that streams survive a partition.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for opening a stream to a frozen host.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay before a lost packet is retransmitted.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(40);
 
-/// All hosts and what is between them.
+/// The attached hosts and the faults between them.
 pub(super) struct Network {
     state: Mutex<State>,
     changed: watch::Sender<u64>,
-    checker: Arc<Checker>,
+    checker: Arc<InvariantChecker>,
 }
 
 struct State {
-    hosts: BTreeMap<NodeId, Attached>,
-    faults: Faults,
+    hosts: BTreeMap<NodeId, AttachedHost>,
+    faults: NetworkFaults,
     random: StdRng,
 }
 
-/// A host that is on.
+/// A running host.
 #[derive(Clone)]
-struct Attached {
+struct AttachedHost {
     services: Services,
     tasks: TaskTracker,
     off: CancellationToken,
 }
 
 impl Network {
-    pub(super) fn new(seed: u64, checker: &Arc<Checker>) -> Self {
-        let state = State { hosts: BTreeMap::new(), faults: Faults::default(), random: StdRng::seed_from_u64(seed) };
+    pub(super) fn new(seed: u64, checker: &Arc<InvariantChecker>) -> Self {
+        let state =
+            State { hosts: BTreeMap::new(), faults: NetworkFaults::default(), random: StdRng::seed_from_u64(seed) };
         Self { state: Mutex::new(state), changed: watch::Sender::new(0), checker: Arc::clone(checker) }
     }
 
     pub(super) fn attach(&self, node: NodeId, services: Services, tasks: TaskTracker, off: CancellationToken) {
-        self.state().hosts.insert(node, Attached { services, tasks, off });
+        self.state().hosts.insert(node, AttachedHost { services, tasks, off });
     }
 
-    /// A host is off: its streams end.
+    /// Detaches a host and closes its streams.
     pub(super) fn remove(&self, node: NodeId) {
         if let Some(host) = self.state().hosts.remove(&node) {
             host.off.cancel();
         }
-        self.note();
+        self.notify();
     }
 
-    /// Makes or ends faults.
-    pub(super) fn change(&self, change: impl FnOnce(&mut Faults)) {
+    /// Adds or removes faults.
+    pub(super) fn update_faults(&self, change: impl FnOnce(&mut NetworkFaults)) {
         change(&mut self.state().faults);
-        self.note();
+        self.notify();
     }
 
     pub(super) fn is_cut(&self, node: NodeId) -> bool {
         self.state().faults.is_cut(node)
     }
 
-    /// Whether there is any fault.
+    /// Returns whether any fault is active.
     pub(super) fn is_faulty(&self) -> bool {
         self.state().faults.any()
     }
@@ -99,7 +102,7 @@ impl Network {
         self.state().faults.connects(from, to)
     }
 
-    fn note(&self) {
+    fn notify(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
 
@@ -107,19 +110,19 @@ impl Network {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Between half a millisecond and two, and longer for every time the packet is lost.
+    /// Draws a latency between 0.5 ms and 2 ms, plus a retransmission delay for each loss.
     fn latency(&self) -> Duration {
         let mut state = self.state();
         let mut latency = Duration::from_micros(state.random.random_range(500..2000));
         let loss = state.faults.loss();
         while loss > 0 && state.random.random_range(0..100) < loss {
-            latency += AGAIN;
+            latency += RETRANSMIT_DELAY;
         }
         latency
     }
 
-    /// Carries bytes one way until either side ends it.
-    async fn carry(
+    /// Forwards bytes in one direction until either side closes the stream.
+    async fn forward(
         &self,
         (from, to): (NodeId, NodeId),
         mut reader: impl AsyncRead + Unpin,
@@ -130,27 +133,28 @@ impl Network {
             let read = reader.read(&mut buffer).await.unwrap_or_default();
             self.checker.trace("carry");
             sleep(self.latency()).await;
-            self.until(|| self.reaches(from, to)).await;
-            let carried = if read == 0 { writer.shutdown().await } else { writer.write_all(&buffer[..read]).await };
-            if read == 0 || carried.is_err() {
+            self.wait_until(|| self.reaches(from, to)).await;
+            let forwarded = if read == 0 { writer.shutdown().await } else { writer.write_all(&buffer[..read]).await };
+            if read == 0 || forwarded.is_err() {
                 return;
             }
         }
     }
 
-    /// Waits until a connection between two hosts is lost: both ends then find their streams broken, whether they used them or not.
-    async fn lost(&self, from: NodeId, to: NodeId) {
+    /// Waits until the connection between two hosts times out. The streams then break at both ends,
+    /// even if they are idle.
+    async fn connection_lost(&self, from: NodeId, to: NodeId) {
         loop {
-            self.until(|| !self.connects(from, to)).await;
-            if timeout(IDLE, self.until(|| self.connects(from, to))).await.is_err() {
+            self.wait_until(|| !self.connects(from, to)).await;
+            if timeout(IDLE_TIMEOUT, self.wait_until(|| self.connects(from, to))).await.is_err() {
                 return;
             }
         }
     }
 
-    async fn until(&self, so: impl Fn() -> bool) {
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
         let mut changed = self.changed.subscribe();
-        while !so() {
+        while !condition() {
             if changed.changed().await.is_err() {
                 return;
             }
@@ -158,7 +162,7 @@ impl Network {
     }
 }
 
-/// One host's way to the others.
+/// A host's `PeerTransport` implementation on the simulated network.
 pub(super) struct SimLinks {
     pub(super) own: NodeId,
     pub(super) network: Arc<Network>,
@@ -167,15 +171,20 @@ pub(super) struct SimLinks {
 }
 
 #[async_trait]
-impl Links for SimLinks {
-    async fn open(&self, to: NodeId, lane: Lane, _turn: Turn) -> Result<(Writer, Reader), LinkError> {
+impl PeerTransport for SimLinks {
+    async fn open(
+        &self,
+        to: NodeId,
+        lane: ConnectionClass,
+        _turn: StreamPriority,
+    ) -> Result<(Writer, Reader), LinkError> {
         let (network, own) = (&self.network, self.own);
         network.checker.trace("open");
         sleep(network.latency()).await;
         let unreachable = |because: &str| LinkError::Unreachable { to, because: because.to_owned() };
         let silent = || [own, to].into_iter().any(|node| network.state().faults.is_silent(node));
-        if timeout(HANDSHAKE, network.until(|| !silent())).await.is_err() || !network.connects(own, to) {
-            return Err(unreachable("no answer"));
+        if timeout(HANDSHAKE_TIMEOUT, network.wait_until(|| !silent())).await.is_err() || !network.connects(own, to) {
+            return Err(unreachable("no response"));
         }
         let host = network.state().hosts.get(&to).cloned().ok_or_else(|| unreachable("the host is off"))?;
         let (near, near_far) = tokio::io::duplex(WINDOW);
@@ -184,11 +193,11 @@ impl Links for SimLinks {
         let (far_reader, far_writer) = tokio::io::split(far_near);
         let (ours, theirs, connection) = (self.off.clone(), host.off.clone(), Arc::clone(network));
         self.tasks.spawn(async move {
-            let there = connection.carry((own, to), near_reader, far_writer);
-            let back = connection.carry((to, own), far_reader, near_writer);
+            let there = connection.forward((own, to), near_reader, far_writer);
+            let back = connection.forward((to, own), far_reader, near_writer);
             tokio::select! {
                 _ = async { tokio::join!(there, back) } => {}
-                () = connection.lost(own, to) => {}
+                () = connection.connection_lost(own, to) => {}
                 () = ours.cancelled() => {}
                 () = theirs.cancelled() => {}
             }
@@ -196,9 +205,10 @@ impl Links for SimLinks {
         let (far_reader, far_writer) = tokio::io::split(far);
         let (services, off) = (host.services.clone(), host.off.clone());
         host.tasks.spawn(async move {
-            let served = services.node(own, lane, Box::new(far_writer), Box::new(far_reader), std::future::pending());
+            let served =
+                services.serve_peer(own, lane, Box::new(far_writer), Box::new(far_reader), std::future::pending());
             if let Some(Err(error)) = off.run_until_cancelled(served).await {
-                tracing::trace!(%error, "a simulated stream broke off");
+                tracing::trace!(%error, "simulated stream failed");
             }
         });
         let (reader, writer) = tokio::io::split(near);

@@ -1,6 +1,7 @@
-//! A cluster as the lower half of a story shows it: pods by owner and age, nodes by name.
+//! Renders the cluster as the expected output of a scenario: pods by owner and age, nodes by name.
 //!
-//! Invariant: a pod keeps its line: its index is given when it is first shown, in the order of creation.
+//! Invariant: a pod's index is stable. Indexes are assigned in creation order when pods are first
+//! rendered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,16 +18,16 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-/// Which pod is which.
+/// Stable display names for pods, such as `web/1`.
 #[derive(Debug, Default)]
-pub(super) struct Indexes {
+pub(super) struct PodIndexes {
     by_uid: BTreeMap<String, (String, usize)>,
     last: BTreeMap<String, usize>,
-    /// How pods are shown whose names are chance.
+    /// Display names of the pods whose real names are random.
     by_name: BTreeMap<String, String>,
 }
 
-pub(super) fn pods(snapshot: &Snapshot, indexes: &mut Indexes) -> String {
+pub(super) fn pods(snapshot: &Snapshot, indexes: &mut PodIndexes) -> String {
     let mut pods: Vec<_> = snapshot.list(&PODS).collect();
     pods.sort_by_key(|stored| (stored.created, stored.key.clone()));
     let mut rows = BTreeMap::new();
@@ -40,7 +41,8 @@ pub(super) fn pods(snapshot: &Snapshot, indexes: &mut Indexes) -> String {
         });
         let node = pod.text(&["spec", "nodeName"]).unwrap_or("-").to_owned();
         let shown = format!("{}/{}", index.0, index.1);
-        // The name of a stateful set's pod is in the names of its claims, and the same in every run.
+        // A StatefulSet pod's name is the same in every run and appears in its claim names, so it
+        // is not replaced.
         let status = if index.0 == pod.name() {
             status(pod)
         } else {
@@ -53,16 +55,16 @@ pub(super) fn pods(snapshot: &Snapshot, indexes: &mut Indexes) -> String {
     aligned(&rows.collect::<Vec<_>>())
 }
 
-/// Rows with their columns below each other.
+/// Formats rows with aligned columns.
 fn aligned(rows: &[[String; 3]]) -> String {
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default();
     let (first, second) = (width(0).max(6), width(1).max(2));
     rows.iter().map(|[one, two, three]| format!("{one:<first$}  {two:<second$}  {three}\n")).collect()
 }
 
-impl Indexes {
-    /// What a command printed, with pods as they are shown everywhere. What stands below each other still does.
-    pub(super) fn name(&self, printed: &str) -> String {
+impl PodIndexes {
+    /// Replaces pod names in command output with their display names, preserving column alignment.
+    pub(super) fn replace_names(&self, printed: &str) -> String {
         let mut text = printed.to_owned();
         for (name, shown) in &self.by_name {
             text = text.replace(&format!("{name}  "), &format!("{shown:<width$}  ", width = name.len()));
@@ -71,65 +73,67 @@ impl Indexes {
         self.by_uid.keys().fold(text, |text, uid| text.replace(uid, "…"))
     }
 
-    /// A pod as it is shown, if it was shown before.
-    pub(super) fn of(&self, uid: &str) -> Option<String> {
+    /// Returns a pod's display name, if it has been rendered before.
+    pub(super) fn display_name(&self, uid: &str) -> Option<String> {
         self.by_uid.get(uid).map(|(owner, index)| format!("{owner}/{index}"))
     }
 }
 
-/// Containers by node and pod, each with the number it got on its node when it was made.
-pub(super) fn containers(containers: Vec<Container>, indexes: &Indexes) -> String {
+/// Renders containers by pod and node, each with its creation number on that node.
+pub(super) fn containers(containers: Vec<Container>, indexes: &PodIndexes) -> String {
     let mut rows = BTreeSet::new();
     for container in containers {
-        let pod = indexes.of(&container.pod.uid).unwrap_or(container.pod.name);
-        let what = format!("runs as container {}", container.id.trim_start_matches('0'));
-        rows.insert([pod, container.node, what]);
+        let pod = indexes.display_name(&container.pod.uid).unwrap_or(container.pod.name);
+        let description = format!("runs as container {}", container.id.trim_start_matches('0'));
+        rows.insert([pod, container.node, description]);
     }
     aligned(&rows.into_iter().collect::<Vec<_>>())
 }
 
-/// A service with the pods that get its connections.
+/// Renders a Service and the pods that receive its connections.
 pub(super) fn service(name: &str, pods: &BTreeSet<String>) -> String {
     let pods: Vec<&str> = pods.iter().map(String::as_str).collect();
-    format!("service {name} → {}\n", if pods.is_empty() { "nobody".to_owned() } else { pods.join(" ") })
+    format!("service {name} → {}\n", if pods.is_empty() { "no endpoints".to_owned() } else { pods.join(" ") })
 }
 
-/// Pods whose status names a reason, with it and its message.
-pub(super) fn reasons(snapshot: &Snapshot, indexes: &Indexes) -> String {
+/// Renders the pods that have a `status.reason`, with the reason and message.
+pub(super) fn reasons(snapshot: &Snapshot, indexes: &PodIndexes) -> String {
     let rows = snapshot.list(&PODS).filter_map(|stored| {
         let pod = &stored.object;
         let why = format!("{}: {}", pod.text(&["status", "reason"])?, pod.text(&["status", "message"])?);
-        Some([indexes.of(pod.uid())?, pod.text(&["spec", "nodeName"])?.to_owned(), why])
+        Some([indexes.display_name(pod.uid())?, pod.text(&["spec", "nodeName"])?.to_owned(), why])
     });
     let rows: BTreeSet<_> = rows.collect();
     aligned(&rows.into_iter().collect::<Vec<_>>())
 }
 
-/// Deployments and stateful sets with the revision they are at, all they can go back to, and what is said of their rollout.
+/// Renders Deployments and StatefulSets with their current revision, revision history and rollout
+/// status.
 pub(super) fn rollouts(snapshot: &Snapshot) -> String {
     let mut text = String::new();
     for owner in snapshot.list(&DEPLOYMENTS).chain(snapshot.list(&STATEFULSETS)).map(|stored| &stored.object) {
         let revisions = revisions(snapshot, owner);
-        let kept: Vec<_> = revisions.iter().map(|(revision, _)| revision.to_string()).collect();
-        let said = |condition: &str, field: &str| owner.condition(condition)?.get(field)?.as_str();
-        // The newest revision of a stateful set is the present one; it does not say so itself.
+        let history: Vec<_> = revisions.iter().map(|(revision, _)| revision.to_string()).collect();
+        let condition_field = |condition: &str, field: &str| owner.condition(condition)?.get(field)?.as_str();
+        // A StatefulSet does not record its current revision number, which is the newest one.
         let newest = revisions.last().map(|(revision, _)| *revision).filter(|_| owner.kind() == STATEFULSETS.kind);
         let now = rollout::revision(owner).or(newest).unwrap_or_default();
-        let how = said("Progressing", "reason").unwrap_or("-");
-        _ = writeln!(text, "{} at revision {now} of {}: {how}", owner.name(), kept.join(" "));
-        if let Some(message) = said(rollout::ROLLED_BACK, "message") {
+        let how = condition_field("Progressing", "reason").unwrap_or("-");
+        _ = writeln!(text, "{} at revision {now} of {}: {how}", owner.name(), history.join(" "));
+        if let Some(message) = condition_field(rollout::ROLLED_BACK, "message") {
             _ = writeln!(text, "  {message}");
         }
     }
     text
 }
 
-/// What keeps the revisions of a deployment or a stateful set, by their numbers, oldest first.
+/// Returns the ReplicaSets of a Deployment or the ControllerRevisions of a StatefulSet with their
+/// revision numbers, oldest first.
 pub(super) fn revisions<'a>(snapshot: &'a Snapshot, owner: &Object) -> Vec<(i64, &'a Object)> {
-    rollout::history(owner, snapshot.list(rollout::keeper(owner)).map(|stored| &stored.object))
+    rollout::history(owner, snapshot.list(rollout::revision_kind(owner)).map(|stored| &stored.object))
 }
 
-/// Claims with how they are, and the node that has their data.
+/// Renders claims with their phase and the node that holds their data.
 pub(super) fn claims(snapshot: &Snapshot) -> String {
     let rows = snapshot.list(&PERSISTENTVOLUMECLAIMS).map(|stored| {
         let claim = &stored.object;
@@ -137,14 +141,15 @@ pub(super) fn claims(snapshot: &Snapshot) -> String {
         let volume = volume.and_then(|name| snapshot.find(&PERSISTENTVOLUMES, None, name));
         let node = volume.and_then(|volume| persistent_volume::node_name(&volume.object)).unwrap_or("-").to_owned();
         let why = claim.condition("Bound").and_then(|condition| condition["message"].as_str());
-        let leaves = claim.deletion_timestamp().map(|_| "Terminating");
-        let phase = leaves.or_else(|| claim.text(&["status", "phase"])).unwrap_or_default();
+        let terminating = claim.deletion_timestamp().map(|_| "Terminating");
+        let phase = terminating.or_else(|| claim.text(&["status", "phase"])).unwrap_or_default();
         [claim.name().to_owned(), node, why.map_or_else(|| phase.to_owned(), |why| format!("{phase}: {why}"))]
     });
     aligned(&rows.collect::<Vec<_>>())
 }
 
-/// The deployment, or else the replicaset, or else the pod itself: a pod of a stateful set has a name of its own.
+/// Returns the name of a pod's Deployment, else of its ReplicaSet, else its own. StatefulSet pods
+/// use their own stable names.
 fn owner(snapshot: &Snapshot, pod: &Object) -> String {
     let namespace = pod.namespace();
     let Some(set) = pod.controller() else { return pod.name().to_owned() };

@@ -1,7 +1,9 @@
-//! Stories: commands, and the cluster they lead to, as text. `UPDATE=1` rewrites the lower halves, and the diff is the review.
+//! Data-driven scenarios: commands followed by the expected cluster state, as text.
+//!
+//! `UPDATE=1` rewrites the expected output, so that changes can be reviewed as a diff.
 //!
 //! ```text
-//! # What it is about.
+//! # Description of the scenario.
 //! nodes 3
 //! apply web replicas=3
 //! settle
@@ -9,16 +11,17 @@
 //! web/1   n1  Ready
 //! ```
 //!
-//! What has no short word of its own is typed as a person types it, `quorate taint node n1 disk=slow:NoSchedule`, and what it prints is shown
-//! first. Lines that begin with two spaces are handed to the command before them: `quorate apply -f -` reads its manifests there. Images
-//! come from outside: `docker save web:1 | quorate image load -`.
+//! An operation without a shorthand is written as a CLI command, such as `quorate taint node n1
+//! disk=slow:NoSchedule`. Its output precedes the cluster state. Lines indented by two spaces are
+//! the stdin of the preceding command, such as the manifests for `quorate apply -f -`. Images are
+//! imported with `docker save web:1 | quorate image load -`.
 //!
-//! Invariant: a story is refused if it holds a word that means nothing.
+//! Invariant: an unknown command fails the scenario.
 
 use std::{fmt::Write as _, time::Duration};
 
 use quorate_agent::runtime::{
-    Disk, Spare,
+    AvailableResources, DiskSpace,
     simulated::{self, Behaviour},
 };
 use quorate_objects::object::Object;
@@ -29,43 +32,43 @@ use quorate_proto::{
     },
     rpc::{
         Propagation, Reference, Request,
-        kv::{GROUP, StoreRequest},
+        kv::{GROUP, KvRequest},
     },
 };
 use serde_json::{Value, json};
 
 use super::{Sim, manifest};
 
-/// What separates commands from what they lead to.
-const LINE: &str = "----";
+/// Separates the commands from the expected output.
+const SEPARATOR: &str = "----";
 
-/// What lines begin with that a command reads.
-const INPUT: &str = "  ";
+/// Prefix of the lines that form a command's stdin.
+const STDIN_PREFIX: &str = "  ";
 
-/// What commands say of one thing after the other, each as soon as it is done.
-const AS_DONE: [&str; 2] = [" has what was loaded", " evicted"];
+/// Suffixes of the lines that commands print in completion order.
+const UNORDERED_SUFFIXES: [&str; 2] = [" has what was loaded", " evicted"];
 
-/// Runs a story and returns it as it came out.
+/// Runs a scenario and returns its text with the actual output.
 ///
 /// # Panics
-/// If the story holds a word that means nothing, or what must always hold does not.
-pub async fn play(text: &str, mut sim: Sim) -> String {
-    let mut told = String::new();
-    let mut it = String::new();
+/// If the scenario contains an unknown command or violates an invariant.
+pub async fn run_scenario(text: &str, mut sim: Sim) -> String {
+    let mut transcript = String::new();
+    let mut last_target = String::new();
     for (index, part) in text.split("\n\n").enumerate() {
-        let (commands, _) = part.split_once(LINE).unwrap_or((part, ""));
+        let (commands, _) = part.split_once(SEPARATOR).unwrap_or((part, ""));
         if index > 0 {
-            told.push('\n');
+            transcript.push('\n');
         }
-        let mut said = String::new();
+        let mut output = String::new();
         let mut shown = String::new();
         let mut lines = commands.lines().peekable();
         while let Some(line) = lines.next() {
-            _ = writeln!(told, "{line}");
+            _ = writeln!(transcript, "{line}");
             let mut input = String::new();
-            while let Some(more) = lines.next_if(|line| line.starts_with(INPUT)) {
-                _ = writeln!(told, "{more}");
-                _ = writeln!(input, "{}", &more[INPUT.len()..]);
+            while let Some(more) = lines.next_if(|line| line.starts_with(STDIN_PREFIX)) {
+                _ = writeln!(transcript, "{more}");
+                _ = writeln!(input, "{}", &more[STDIN_PREFIX.len()..]);
             }
             let command = line.split('#').next().unwrap_or_default().trim();
             if command.is_empty() {
@@ -77,29 +80,29 @@ pub async fn play(text: &str, mut sim: Sim) -> String {
                 None => (command, input.into_bytes()),
             };
             if command.starts_with("quorate ") {
-                said.push_str(&in_order(&sim.typed(command, &input).await));
+                output.push_str(&normalize_order(&sim.run_cli(command, &input).await));
             } else if let Some(what) = command.strip_prefix("show ") {
-                // Pods get their indexes first.
+                // Assign the pods their indexes first.
                 _ = sim.pods();
                 shown.push_str(&show(&mut sim, what).await);
-            } else if let Err(refusal) = obey(&mut sim, command, &mut it).await {
-                said.push_str(&refusal);
+            } else if let Err(error) = execute(&mut sim, command, &mut last_target).await {
+                output.push_str(&error);
             }
         }
-        if part.contains(LINE) {
-            _ = writeln!(told, "{LINE}\n{}", format!("{said}{}{shown}", sim.pods()).trim_end());
+        if part.contains(SEPARATOR) {
+            _ = writeln!(transcript, "{SEPARATOR}\n{}", format!("{output}{}{shown}", sim.pods()).trim_end());
         }
     }
-    let wrong = sim.wrong();
-    assert!(wrong.is_empty(), "what must always hold did not:\n{}", wrong.join("\n"));
-    told
+    let violations = sim.violations();
+    assert!(violations.is_empty(), "invariants violated:\n{}", violations.join("\n"));
+    transcript
 }
 
-/// What a command printed, without which of several things happened to be done first.
-fn in_order(printed: &str) -> String {
-    // An empty line would begin another part.
+/// Sorts the runs of lines that a command prints in completion order.
+fn normalize_order(printed: &str) -> String {
+    // An empty line would start a new section of the scenario.
     let mut lines: Vec<&str> = printed.lines().filter(|line| !line.is_empty()).collect();
-    let done = |line: &str| AS_DONE.iter().position(|said| line.ends_with(*said));
+    let done = |line: &str| UNORDERED_SUFFIXES.iter().position(|output| line.ends_with(*output));
     for alike in lines.chunk_by_mut(|one, next| done(one).is_some() && done(one) == done(next)) {
         alike.sort_unstable();
     }
@@ -115,71 +118,72 @@ async fn show(sim: &mut Sim, what: &str) -> String {
         "reasons" => sim.reasons(),
         "claims" => sim.claims(),
         "keys" => sim.keys().await,
-        _ => panic!("a story cannot show `{what}`"),
+        _ => panic!("unknown `show` target `{what}`"),
     }
 }
 
-/// Does what a line of a story says. A refusal is the text a user would get; a request that ends in ` &` is not waited for.
-pub(super) async fn obey(sim: &mut Sim, command: &str, it: &mut String) -> Result<(), String> {
-    let (command, meanwhile) = command.strip_suffix(" &").map_or((command, false), |command| (command, true));
+/// Executes one scenario command. The error is the text that a user would see. A request that ends
+/// in ` &` runs in the background.
+pub(super) async fn execute(sim: &mut Sim, command: &str, last_target: &mut String) -> Result<(), String> {
+    let (command, background) = command.strip_suffix(" &").map_or((command, false), |command| (command, true));
     let words: Vec<&str> = command.split_whitespace().collect();
-    if let Some(request) = request(sim, &words) {
-        return if meanwhile {
-            sim.ask_meanwhile(request);
+    if let Some(request) = parse_request(sim, &words) {
+        return if background {
+            sim.request_in_background(request);
             Ok(())
         } else {
-            sim.ask(request).await.map(drop).map_err(|refusal| format!("{refusal}\n"))
+            sim.request(request).await.map(drop).map_err(|error| format!("{error}\n"))
         };
     }
     match words.as_slice() {
-        ["nodes", count] => sim.nodes(number(count)).await,
-        ["behave", image, settings @ ..] => sim.behave(image, &behaviour(settings)),
-        ["never", name, "below", count] => sim.never_below(name, number(count)),
-        ["registry", has @ ("has" | "lacks"), image] => sim.take_image(image, *has == "has"),
+        ["nodes", count] => sim.bootstrap(parse_number(count)).await,
+        ["behave", image, settings @ ..] => sim.set_behaviour(image, &parse_behaviour(settings)),
+        ["never", name, "below", count] => sim.require_min_ready(name, parse_number(count)),
+        ["registry", has @ ("has" | "lacks"), image] => sim.remove_image(image, *has == "has"),
         ["registry", "moves", image, "to", version] => sim.move_image(image, version),
         ["gpus", name, count] => {
-            let gpus = (0..number(count)).map(|gpu| format!("nvidia.com/gpu={gpu}")).collect();
+            let gpus = (0..parse_number(count)).map(|gpu| format!("nvidia.com/gpu={gpu}")).collect();
             sim.host(name).runtime().set_devices(gpus);
         }
         ["disk", name, "has", free, "GiB"] => {
-            let disk = Disk { size: 100 << 30, free: (number(free) as u64) << 30 };
+            let disk = DiskSpace { size: 100 << 30, free: (parse_number(free) as u64) << 30 };
             let disks = [("/data".to_owned(), disk)].into();
-            sim.host(name).runtime().set_spare(Spare { memory: None, disks });
+            sim.host(name).runtime().set_available_resources(AvailableResources { memory: None, disks });
         }
-        ["engine", name, how @ ("away" | "back")] => sim.host(name).runtime().set_absent(*how == "away"),
+        ["engine", name, how @ ("away" | "back")] => sim.host(name).runtime().set_unavailable(*how == "away"),
         ["join", name] => sim.join(name).await,
-        ["run", time] => sim.pass(seconds(time)).await,
+        ["run", time] => sim.advance(parse_seconds(time)).await,
         ["settle"] => sim.settle().await,
-        ["converge", time] => sim.converge(seconds(time)).await,
+        ["converge", time] => sim.converge(parse_seconds(time)).await,
         ["via", name] => sim.via(name),
-        ["answered"] => sim.answered().await,
+        ["answered"] => sim.await_pending().await,
         ["drain", name] => return sim.drain(name).await,
-        ["lossy", percent] => sim.lose(percent.parse().expect("a percentage")),
-        ["part", one, other] => sim.part(one, other),
+        ["lossy", percent] => sim.set_packet_loss(percent.parse().expect("invalid percentage")),
+        ["part", one, other] => sim.partition(one, other),
         ["block", from, to] => sim.block(from, to),
         [word, "all"] => {
-            for name in sim.names() {
-                strike(sim, word, &name).await;
+            for name in sim.host_names() {
+                execute_on_host(sim, word, &name).await;
             }
         }
         [word, name] => {
             match *name {
-                "leader" => *it = sim.leader().expect("a leader"),
+                "leader" => *last_target = sim.leader().expect("the cluster has no leader"),
                 "it" => {}
-                name => name.clone_into(it),
+                name => name.clone_into(last_target),
             }
-            strike(sim, word, it).await;
+            execute_on_host(sim, word, last_target).await;
         }
-        _ => panic!("a story knows no `{command}`"),
+        _ => panic!("unknown scenario command `{command}`"),
     }
     Ok(())
 }
 
-/// What a line asks of the cluster, if it asks for something.
-fn request(sim: &Sim, words: &[&str]) -> Option<Request> {
+/// Parses a command into an API request, if it is one.
+fn parse_request(sim: &Sim, words: &[&str]) -> Option<Request> {
     let request = sim.request_id();
     let apply = |object| {
-        let object = Object::from_value(object).expect("an object").to_document();
+        let object = Object::from_value(object).expect("valid object").to_document();
         Request::Apply { request: sim.request_id(), object, dry_run: false }
     };
     let patch = |kind: &str, name: &str, patch: &Value| {
@@ -193,14 +197,14 @@ fn request(sim: &Sim, words: &[&str]) -> Option<Request> {
         ["service", name] => apply(manifest::service(name)),
         ["quota", name, bounds @ ..] => apply(manifest::quota(name, bounds)),
         ["budget", name, setting] => apply(manifest::budget(name, setting)),
-        ["class", name, value] => apply(manifest::priority_class(name, number(value))),
+        ["class", name, value] => apply(manifest::priority_class(name, parse_number(value))),
         ["autoscale", name, settings @ ..] => apply(manifest::autoscaler(name, settings)),
         ["scale", name, count] => {
-            let replicas = u32::try_from(number(count)).unwrap_or(u32::MAX);
+            let replicas = u32::try_from(parse_number(count)).unwrap_or(u32::MAX);
             Request::Scale { request, object: reference("deployment", name), replicas }
         }
         ["scale", kind, name, count] => {
-            let replicas = u32::try_from(number(count)).unwrap_or(u32::MAX);
+            let replicas = u32::try_from(parse_number(count)).unwrap_or(u32::MAX);
             Request::Scale { request, object: reference(kind, name), replicas }
         }
         ["delete", kind, name] => Request::Delete {
@@ -215,24 +219,24 @@ fn request(sim: &Sim, words: &[&str]) -> Option<Request> {
         [word @ ("pause" | "resume"), name] => {
             patch("deployment", name, &json!({"spec": {"paused": *word == "pause"}}))
         }
-        ["undo", name] => patch("deployment", name, &sim.earlier("deployment", name)),
-        ["undo", kind, name] => patch(kind, name, &sim.earlier(kind, name)),
+        ["undo", name] => patch("deployment", name, &sim.undo_patch("deployment", name)),
+        ["undo", kind, name] => patch(kind, name, &sim.undo_patch(kind, name)),
         ["keep", name, value] => {
-            let key = Key::new(GROUP, "story", None, name).expect("a key");
+            let key = Key::new(GROUP, "story", None, name).expect("valid key");
             let txn = Txn::new().put(key, Document((*value).to_owned().into()));
-            Request::Store(StoreRequest::Execute(Command::Apply { request, txn }))
+            Request::Store(KvRequest::Execute(Command::Apply { request, txn }))
         }
         ["label", name, label] => {
             let (label, value) =
-                label.split_once('=').unwrap_or_else(|| panic!("`{label}` has no value: write zone=a"));
+                label.split_once('=').unwrap_or_else(|| panic!("`{label}` has no value; expected a form like zone=a"));
             patch("node", name, &json!({"metadata": {"labels": {label: value}}}))
         }
         _ => return None,
     })
 }
 
-/// Does something to a host.
-async fn strike(sim: &mut Sim, word: &str, name: &str) {
+/// Executes a fault or recovery command on a host.
+async fn execute_on_host(sim: &mut Sim, word: &str, name: &str) {
     match word {
         "cut" => sim.cut(name),
         "freeze" => sim.freeze(name),
@@ -240,22 +244,22 @@ async fn strike(sim: &mut Sim, word: &str, name: &str) {
         "kill" => sim.kill(name).await,
         "restart" => sim.restart(name).await,
         "start" => sim.start(name).await,
-        _ => panic!("a story knows no `{word}`"),
+        _ => panic!("unknown scenario command `{word}`"),
     }
 }
 
-pub(super) fn number(text: &str) -> usize {
-    text.parse().unwrap_or_else(|_| panic!("`{text}` is no number"))
+pub(super) fn parse_number(text: &str) -> usize {
+    text.parse().unwrap_or_else(|_| panic!("invalid number `{text}`"))
 }
 
-fn seconds(text: &str) -> Duration {
-    let number = text.strip_suffix('s').unwrap_or_else(|| panic!("`{text}` is no time: write 7s"));
-    Duration::from_secs(number.parse().unwrap_or_else(|_| panic!("`{text}` is no time: write 7s")))
+fn parse_seconds(text: &str) -> Duration {
+    let number = text.strip_suffix('s').unwrap_or_else(|| panic!("invalid duration `{text}`; expected a form like 7s"));
+    Duration::from_secs(number.parse().unwrap_or_else(|_| panic!("invalid duration `{text}`; expected a form like 7s")))
 }
 
-fn mebibytes(text: &str) -> u64 {
+fn parse_mebibytes(text: &str) -> u64 {
     let number = text.strip_suffix("Mi").and_then(|number| number.parse::<u64>().ok());
-    number.unwrap_or_else(|| panic!("`{text}` is no amount: write 300Mi")) << 20
+    number.unwrap_or_else(|| panic!("invalid size `{text}`; expected a form like 300Mi")) << 20
 }
 
 fn reference(kind: &str, name: &str) -> Reference {
@@ -263,51 +267,52 @@ fn reference(kind: &str, name: &str) -> Reference {
     Reference { kind: kind.to_owned(), namespace, name: name.to_owned() }
 }
 
-/// What containers do: `exits=1 after=2s`, `unwell=no_database`, `start=5s`, `stop=60s`, `cpu=450m`, `memory=900Mi`, `fills=300Mi`,
-/// `writes=paper_jam`.
-fn behaviour(settings: &[&str]) -> Behaviour {
+/// Parses container behaviour settings: `exits=1 after=2s`, `unwell=no_database`, `start=5s`,
+/// `stop=60s`, `cpu=450m`, `memory=900Mi`, `fills=300Mi`, `writes=paper_jam`.
+fn parse_behaviour(settings: &[&str]) -> Behaviour {
     let mut behaviour = Behaviour::default();
     let (mut code, mut after) = (None, Duration::ZERO);
     for setting in settings {
         match setting.split_once('=') {
-            Some(("exits", number)) => code = Some(number.parse().expect("an exit code")),
-            Some(("after", time)) => after = seconds(time),
-            Some(("unwell", why)) => behaviour.unwell = Some(why.replace('_', " ")),
-            Some(("start", time)) => behaviour.start = seconds(time),
-            Some(("stop", time)) => behaviour.stop = seconds(time),
+            Some(("exits", number)) => code = Some(number.parse().expect("invalid exit code")),
+            Some(("after", time)) => after = parse_seconds(time),
+            Some(("unwell", why)) => behaviour.probe_failure = Some(why.replace('_', " ")),
+            Some(("start", time)) => behaviour.start = parse_seconds(time),
+            Some(("stop", time)) => behaviour.stop = parse_seconds(time),
             Some(("cpu", amount)) => {
                 let millis = amount.strip_suffix('m').and_then(|millis| millis.parse().ok());
-                behaviour.cpu = millis.expect("thousandths of a core: 450m");
+                behaviour.cpu = millis.expect("invalid CPU amount; expected millicores like 450m");
             }
-            Some(("fills", amount)) => behaviour.fills = mebibytes(amount),
-            Some(("writes", line)) => behaviour.writes = line.replace('_', " ") + "\n",
-            Some(("memory", amount)) => behaviour.memory = mebibytes(amount),
-            _ => panic!("containers in a story know no `{setting}`"),
+            Some(("fills", amount)) => behaviour.disk_usage = parse_mebibytes(amount),
+            Some(("writes", line)) => behaviour.log_output = line.replace('_', " ") + "\n",
+            Some(("memory", amount)) => behaviour.memory = parse_mebibytes(amount),
+            _ => panic!("unknown container setting `{setting}`"),
         }
     }
     behaviour.exits = code.map(|code| (after, code));
     behaviour
 }
 
-/// What a story leads to wherever it settles, without what chance may decide: on which nodes pods are, and their numbers.
+/// Extracts the output of the sections that end in `settle`, without the seed-dependent node
+/// placement and numbering.
 #[must_use]
-pub fn settled(told: &str) -> String {
-    let parts = told.split("\n\n").filter_map(|part| part.split_once(LINE));
+pub fn settled_output(transcript: &str) -> String {
+    let parts = transcript.split("\n\n").filter_map(|part| part.split_once(SEPARATOR));
     let settled = parts.filter(|(commands, _)| {
         let mut commands = commands.lines().map(str::trim);
         commands.rfind(|line| !line.is_empty() && !line.starts_with("show ")) == Some("settle")
     });
     let mut text = String::new();
-    for (commands, pictures) in settled {
-        let mut lines: Vec<String> = pictures.lines().map(placeless).collect();
+    for (commands, rendered) in settled {
+        let mut lines: Vec<String> = rendered.lines().map(mask_numbers).collect();
         lines.sort();
-        _ = writeln!(text, "{}\n{LINE}\n{}", commands.trim(), lines.join("\n"));
+        _ = writeln!(text, "{}\n{SEPARATOR}\n{}", commands.trim(), lines.join("\n"));
     }
     text
 }
 
-/// A line without the numbers of nodes, pods and containers.
-fn placeless(line: &str) -> String {
+/// Masks the numbers of nodes, pods and containers in a line.
+fn mask_numbers(line: &str) -> String {
     let numbered =
         |word: &str| word.len() > 1 && word.starts_with('n') && word[1..].chars().all(|digit| digit.is_ascii_digit());
     let words = line.split_whitespace().map(|word| match word.rsplit_once('/') {
@@ -327,11 +332,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_done_at_the_same_time_is_told_in_one_order_and_all_else_as_it_was_printed() {
+    fn only_concurrently_completed_lines_are_sorted() {
         let printed = "node/n3 cordoned\nnode/n2 cordoned\n\nnode/n1 has what was loaded\nnode/n3 has what was loaded\n\
                        node/n2 has what was loaded\npod/web-2 evicted\npod/web-1 evicted\n";
-        let told = "node/n3 cordoned\nnode/n2 cordoned\nnode/n1 has what was loaded\nnode/n2 has what was loaded\n\
+        let transcript = "node/n3 cordoned\nnode/n2 cordoned\nnode/n1 has what was loaded\nnode/n2 has what was loaded\n\
                     node/n3 has what was loaded\npod/web-1 evicted\npod/web-2 evicted\n";
-        assert_eq!(in_order(printed), told);
+        assert_eq!(normalize_order(printed), transcript);
     }
 }

@@ -1,110 +1,116 @@
-//! What clients are told that watch on a node that is cut off, and on the others.
+//! Tests of watches on partitioned and healthy nodes.
 
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::BoxStream};
 use quorate_apiserver::Caller;
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::{
         key::Key,
-        query::Read,
+        query::ReadConsistency,
         range::KeyRange,
         txn::{Command, CommandOutcome, Document, Revision, Txn},
         watch::{WatchFrom, WatchSpec},
     },
     rpc::{
-        Answer, Request, Selection, Shape,
-        kv::{GROUP, PREFIX, StoreAnswer, StoreRequest},
+        OutputFormat, Request, Response, Selection,
+        kv::{GROUP, KvRequest, KvResponse, PREFIX},
     },
 };
 use tokio::time::timeout;
 
-use super::{PATIENCE, Sim, run};
+use super::{CONVERGENCE_TIMEOUT, Sim, run};
 
-type Answers = BoxStream<'static, Answer>;
+type Responses = BoxStream<'static, Response>;
 
-fn asked(sim: &Sim, node: &str, request: Request) -> Answers {
+fn request_on(sim: &Sim, node: &str, request: Request) -> Responses {
     sim.host(node).services().api.handle(Caller::User("sim".to_owned()), request)
 }
 
-async fn next(answers: &mut Answers) -> Answer {
-    timeout(PATIENCE, answers.next()).await.expect("an answer in time").expect("an answer")
+async fn next_response(responses: &mut Responses) -> Response {
+    timeout(CONVERGENCE_TIMEOUT, responses.next())
+        .await
+        .expect("timed out waiting for a response")
+        .expect("the response stream ended")
 }
 
 async fn put(sim: &Sim, name: &str) -> Revision {
     let txn = Txn::new().put(Key::new(GROUP, "sim", None, name).unwrap(), Document(name.to_owned().into()));
     let command = Command::Apply { request: sim.request_id(), txn };
-    match sim.ask(Request::Store(StoreRequest::Execute(command))).await {
-        Ok(Answer::Store(StoreAnswer::Outcome(CommandOutcome::Applied(revision)))) => revision,
+    match sim.request(Request::Store(KvRequest::Execute(command))).await {
+        Ok(Response::Store(KvResponse::Outcome(CommandOutcome::Applied(revision)))) => revision,
         other => panic!("{other:?}"),
     }
 }
 
-fn keys(from: WatchFrom) -> Request {
-    Request::Store(StoreRequest::Watch(WatchSpec::new(KeyRange::prefix(PREFIX).unwrap(), from)))
+fn watch_keys(from: WatchFrom) -> Request {
+    Request::Store(KvRequest::Watch(WatchSpec::new(KeyRange::prefix(PREFIX).unwrap(), from)))
 }
 
-async fn watched(mut sim: Sim) {
-    sim.nodes(3).await;
-    let mut watch = asked(&sim, "n3", keys(WatchFrom::Now));
-    assert!(matches!(next(&mut watch).await, Answer::Store(StoreAnswer::Watching(_))));
+async fn check_key_watch(mut sim: Sim) {
+    sim.bootstrap(3).await;
+    let mut watch = request_on(&sim, "n3", watch_keys(WatchFrom::Now));
+    assert!(matches!(next_response(&mut watch).await, Response::Store(KvResponse::WatchCreated(_))));
     let before = put(&sim, "before").await;
-    assert!(matches!(next(&mut watch).await, Answer::Store(StoreAnswer::Watched { .. })));
+    assert!(matches!(next_response(&mut watch).await, Response::Store(KvResponse::WatchChunk { .. })));
 
     sim.cut("n3");
-    let Answer::Store(StoreAnswer::Cancelled { after, .. }) = next(&mut watch).await else { panic!() };
+    let Response::Store(KvResponse::Cancelled { after, .. }) = next_response(&mut watch).await else { panic!() };
     assert!(after >= before);
-    let Answer::Refused(refusal) = next(&mut asked(&sim, "n3", keys(WatchFrom::After(after)))).await else { panic!() };
-    assert_eq!(refusal.reason, Reason::Unavailable, "another node may begin it");
+    let Response::Error(error) = next_response(&mut request_on(&sim, "n3", watch_keys(WatchFrom::After(after)))).await
+    else {
+        panic!()
+    };
+    assert_eq!(error.reason, Reason::Unavailable, "the client may retry on another node");
 
     put(&sim, "after").await;
-    let mut watch = asked(&sim, "n1", keys(WatchFrom::After(after)));
-    assert_eq!(next(&mut watch).await, Answer::Store(StoreAnswer::Watching(after)));
-    assert!(matches!(next(&mut watch).await, Answer::Store(StoreAnswer::Watched { .. })));
+    let mut watch = request_on(&sim, "n1", watch_keys(WatchFrom::After(after)));
+    assert_eq!(next_response(&mut watch).await, Response::Store(KvResponse::WatchCreated(after)));
+    assert!(matches!(next_response(&mut watch).await, Response::Store(KvResponse::WatchChunk { .. })));
 }
 
 #[test]
-fn a_watch_of_keys_ends_on_a_node_that_is_cut_off_and_goes_on_on_another() {
-    run(1, watched);
+fn key_watch_ends_on_partitioned_node_and_resumes_elsewhere() {
+    run(1, check_key_watch);
 }
 
-fn pods(read: Read, after: Option<Revision>) -> Request {
+fn watch_pods(read: ReadConsistency, after: Option<Revision>) -> Request {
     let (kind, labels, fields) = ("pod".to_owned(), String::new(), String::new());
-    let selection = Selection { kind, namespace: None, labels, fields, shape: Shape::Objects, read };
+    let selection = Selection { kind, namespace: None, labels, fields, format: OutputFormat::Objects, read };
     Request::WatchFrom { selection, after }
 }
 
-/// Why a watch ends of which nothing is to be told.
-async fn end(watch: &mut Answers) -> Refusal {
+/// Returns the error that ends a watch. Only bookmarks may precede it.
+async fn final_error(watch: &mut Responses) -> ApiError {
     loop {
-        match next(watch).await {
-            Answer::Bookmark(_) => {}
-            Answer::Refused(refusal) => return refusal,
+        match next_response(watch).await {
+            Response::Bookmark(_) => {}
+            Response::Error(error) => return error,
             other => panic!("{other:?}"),
         }
     }
 }
 
-async fn followed(mut sim: Sim) {
-    sim.nodes(3).await;
-    let mut newest = asked(&sim, "n3", pods(Read::Linearizable, None));
-    let Answer::Bookmark(after) = next(&mut newest).await else { panic!() };
-    let mut stale = asked(&sim, "n3", pods(Read::Stale, None));
-    assert!(matches!(next(&mut stale).await, Answer::Bookmark(_)));
+async fn check_object_watch(mut sim: Sim) {
+    sim.bootstrap(3).await;
+    let mut newest = request_on(&sim, "n3", watch_pods(ReadConsistency::Linearizable, None));
+    let Response::Bookmark(after) = next_response(&mut newest).await else { panic!() };
+    let mut stale = request_on(&sim, "n3", watch_pods(ReadConsistency::Stale, None));
+    assert!(matches!(next_response(&mut stale).await, Response::Bookmark(_)));
 
     sim.cut("n3");
-    assert_eq!(end(&mut newest).await.reason, Reason::Unavailable);
-    let again = pods(Read::Linearizable, Some(after));
-    let refused = next(&mut asked(&sim, "n3", again.clone())).await;
-    assert!(matches!(&refused, Answer::Refused(refusal) if refusal.reason == Reason::Unavailable), "{refused:?}");
-    assert_eq!(next(&mut asked(&sim, "n1", again)).await, Answer::Bookmark(after));
+    assert_eq!(final_error(&mut newest).await.reason, Reason::Unavailable);
+    let again = watch_pods(ReadConsistency::Linearizable, Some(after));
+    let refused = next_response(&mut request_on(&sim, "n3", again.clone())).await;
+    assert!(matches!(&refused, Response::Error(error) if error.reason == Reason::Unavailable), "{refused:?}");
+    assert_eq!(next_response(&mut request_on(&sim, "n1", again)).await, Response::Bookmark(after));
 
-    let goes_on = timeout(Duration::from_secs(60), end(&mut stale)).await;
-    assert!(goes_on.is_err(), "it was to tell what this node has");
+    let stale_end = timeout(Duration::from_secs(60), final_error(&mut stale)).await;
+    assert!(stale_end.is_err(), "a stale watch must keep serving local state");
 }
 
 #[test]
-fn a_watch_of_objects_ends_on_a_node_that_is_cut_off_unless_it_may_be_stale() {
-    run(1, followed);
+fn object_watch_ends_on_partitioned_node_unless_stale() {
+    run(1, check_object_watch);
 }

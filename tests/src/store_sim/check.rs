@@ -1,9 +1,11 @@
-//! The revision order: whether what clients were told can be, given what the store decided, in the order in which it decided it.
+//! Revision order check: verifies the clients' responses against the committed history.
 //!
-//! The ledger, all changes by revision, is replayed through a plain model of the store. Every answer must fit a state of it, and the
-//! states must follow each other as the clients' times do. That takes no search, so millions of operations can be checked.
+//! The ledger (all changes by revision) is replayed through a reference model of the store. Every
+//! response must match a state of the model, and those states must be ordered consistently with the
+//! clients' real-time order. The check needs no search, so it scales to millions of operations.
 //!
-//! Invariant: pure: the same history and the same ledger give the same verdict, and a correct store is never accused.
+//! Invariant: the check is a pure function of the history and the ledger, and has no false
+//! positives.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,8 +19,8 @@ use quorate_proto::{
     },
 };
 
-use self::reference::Model;
-use super::history::{Freshness, Operation, What, Written};
+use self::reference::ReferenceModel;
+use super::history::{ClientAction, Freshness, Operation, WriteResult};
 
 pub(crate) mod leases;
 mod linearizability;
@@ -29,55 +31,57 @@ pub(crate) mod rows;
 mod tests;
 pub(crate) mod watches;
 
-pub use leases::{Meanwhile, leases};
-pub use linearizability::linear;
-pub use pages::{compacted, pages};
-pub use rows::{replaced, rows};
-pub use watches::{followed, watches};
+pub use leases::{Timeline, check_leases};
+pub use linearizability::check_linearizability;
+pub use pages::{check_compactions, check_pages};
+pub use rows::{check_previous_rows, check_rows};
+pub use watches::{check_range_watches, check_watches};
 
-/// All changes, by revision, from the first on.
+/// All changes by revision, starting at the first.
 pub type Ledger = BTreeMap<Revision, Arc<[Change]>>;
 
-/// The same with all that is known of them, and when somebody was first told.
+/// All updates with their full metadata, and the tick at which each was first observed.
 pub type Updates = BTreeMap<Revision, (u64, Update)>;
 
-/// What is wrong with what clients were told, by what they had asked for.
+/// Violations in a history, by operation type.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Lost, done twice, done although it was said not to be, or in an order that cannot be.
+    /// Writes that were lost, applied twice, applied despite a rejection, or ordered impossibly.
     pub writes: Vec<String>,
-    /// Older than what was known, or never so.
+    /// Reads that were stale or returned a state that never existed.
     pub reads: Vec<String>,
 }
 
-/// What is wrong with what clients were told, when watches were told of revisions at these times.
+/// Checks a history against a complete ledger. `watched` holds the ticks at which watches observed
+/// revisions.
 #[must_use]
-pub fn revisions(operations: &[Operation], ledger: &Ledger, watched: &[(u64, Revision)]) -> Vec<String> {
-    let mut wrong = gaps(ledger);
-    let verdict = judged(operations, ledger, watched);
-    wrong.extend(verdict.writes);
-    wrong.extend(verdict.reads);
-    wrong
+pub fn check_revisions(operations: &[Operation], ledger: &Ledger, watched: &[(u64, Revision)]) -> Vec<String> {
+    let mut violations = gaps(ledger);
+    let verdict = check_history(operations, ledger, watched);
+    violations.extend(verdict.writes);
+    violations.extend(verdict.reads);
+    violations
 }
 
-/// The same for a ledger of some keys only, and of clients who asked for those: the revisions in between are other keys'.
+/// Like [`check_revisions`], for a ledger and operations that cover only some keys. Missing
+/// revisions belong to other keys.
 #[must_use]
-pub fn told(operations: &[Operation], ledger: &Ledger) -> Verdict {
-    judged(operations, ledger, &[])
+pub fn check_partial_ledger(operations: &[Operation], ledger: &Ledger) -> Verdict {
+    check_history(operations, ledger, &[])
 }
 
-fn judged(operations: &[Operation], ledger: &Ledger, watched: &[(u64, Revision)]) -> Verdict {
+fn check_history(operations: &[Operation], ledger: &Ledger, watched: &[(u64, Revision)]) -> Verdict {
     let mut verdict = Verdict::default();
-    let model = Model::replay(ledger, &mut verdict.writes);
-    let known: Vec<_> = operations.iter().filter_map(learnt).chain(watched.iter().copied()).collect();
+    let model = ReferenceModel::replay(ledger, &mut verdict.writes);
+    let known: Vec<_> = operations.iter().filter_map(observed_revision).chain(watched.iter().copied()).collect();
     let writes = Writes::new(operations, ledger, &model, &known, &mut verdict.writes);
-    let window = Window::new(known, &writes);
+    let window = RevisionBounds::new(known, &writes);
     writes.check(&model, &window, &mut verdict.writes);
-    reads(operations, &model, &window, &mut verdict.reads);
+    check_reads(operations, &model, &window, &mut verdict.reads);
     verdict
 }
 
-/// The revisions that are missing.
+/// Reports missing revisions.
 fn gaps(ledger: &Ledger) -> Vec<String> {
     let before = std::iter::once(Revision(0)).chain(ledger.keys().copied());
     let pairs = before.zip(ledger.keys());
@@ -87,190 +91,216 @@ fn gaps(ledger: &Ledger) -> Vec<String> {
         .collect()
 }
 
-/// What may have happened between which operations, from their times alone.
-struct Window {
-    /// The newest revision that somebody knew of, by the time at which it was told.
+/// Bounds on the revision that an operation can observe, derived from real-time order alone.
+struct RevisionBounds {
+    /// The newest revision that any client had observed, by response time.
     known: Vec<(u64, Revision)>,
-    /// The oldest revision that was still to come, by the time at which it was asked for.
-    coming: Vec<(u64, Revision)>,
+    /// The oldest revision whose write was yet to be requested, by call time.
+    upcoming: Vec<(u64, Revision)>,
 }
 
-impl Window {
+impl RevisionBounds {
     fn new(mut known: Vec<(u64, Revision)>, writes: &Writes<'_>) -> Self {
-        let decided = writes.by_request.values().filter_map(|write| Some((write.called, write.decided?)));
-        let mut coming: Vec<_> = decided.collect();
+        let decided = writes.by_request.values().filter_map(|write| Some((write.called, write.committed?)));
+        let mut upcoming: Vec<_> = decided.collect();
         known.sort_unstable();
-        coming.sort_unstable();
+        upcoming.sort_unstable();
         for at in 1..known.len() {
             known[at].1 = known[at].1.max(known[at - 1].1);
         }
-        for at in (1..coming.len()).rev() {
-            coming[at - 1].1 = coming[at - 1].1.min(coming[at].1);
+        for at in (1..upcoming.len()).rev() {
+            upcoming[at - 1].1 = upcoming[at - 1].1.min(upcoming[at].1);
         }
-        Self { known, coming }
+        Self { known, upcoming }
     }
 
-    /// The newest revision that was known before a time.
+    /// Returns the newest revision observed before `called`.
     fn floor(&self, called: u64) -> Revision {
         let before = self.known.partition_point(|(returned, _)| *returned < called);
         before.checked_sub(1).map_or(Revision(0), |at| self.known[at].1)
     }
 
-    /// The newest revision that can have been there at a time: older than all that were asked for later.
+    /// Returns the newest revision that can have existed at `returned`. It precedes all writes
+    /// requested later.
     fn ceiling(&self, returned: u64) -> Revision {
-        let after = self.coming.partition_point(|(called, _)| *called <= returned);
-        self.coming.get(after).map_or(Revision(u64::MAX), |(_, revision)| Revision(revision.0 - 1))
+        let after = self.upcoming.partition_point(|(called, _)| *called <= returned);
+        self.upcoming.get(after).map_or(Revision(u64::MAX), |(_, revision)| Revision(revision.0 - 1))
     }
 }
 
-/// A request to write, over all its tries.
-struct Asked<'a> {
+/// A write request, merged over all its attempts.
+struct WriteRequest<'a> {
     txn: &'a Txn,
-    /// When it was first asked for.
+    /// Tick of the first attempt.
     called: u64,
-    /// When its outcome was first told.
-    told: Option<u64>,
-    answers: Vec<&'a Written>,
-    /// The revision it became.
-    decided: Option<Revision>,
+    /// Tick of the first response with a definite outcome.
+    returned: Option<u64>,
+    responses: Vec<&'a WriteResult>,
+    /// The revision at which it committed.
+    committed: Option<Revision>,
 }
 
 struct Writes<'a> {
-    by_request: BTreeMap<RequestId, Asked<'a>>,
+    by_request: BTreeMap<RequestId, WriteRequest<'a>>,
 }
 
-/// When somebody learnt of a revision, and of which. It was decided by then, however little fresh the answer was to be.
-fn learnt(operation: &Operation) -> Option<(u64, Revision)> {
-    let revision = match &operation.what {
-        What::Write { answer: Written::Decided(Outcome::Applied(revision)), .. } => *revision,
-        What::Read { page: Some(page), .. } => page.revision,
+/// Returns the tick at which an operation observed a revision, and that revision. It was committed
+/// by then, even if the read was stale.
+fn observed_revision(operation: &Operation) -> Option<(u64, Revision)> {
+    let revision = match &operation.action {
+        ClientAction::Write { response: WriteResult::Decided(Outcome::Applied(revision)), .. } => *revision,
+        ClientAction::Read { page: Some(page), .. } => page.revision,
         _ => return None,
     };
     Some((operation.returned?, revision))
 }
 
-/// When somebody was first told of each revision: whoever asked for it had asked by then.
-fn told_of(known: &[(u64, Revision)]) -> BTreeMap<Revision, u64> {
+/// Returns the tick at which each revision was first observed. Its write must have been requested
+/// by then.
+fn first_observed(known: &[(u64, Revision)]) -> BTreeMap<Revision, u64> {
     let mut first: BTreeMap<Revision, u64> = BTreeMap::new();
-    for (told, revision) in known {
-        let at = first.entry(*revision).or_insert(*told);
-        *at = (*at).min(*told);
+    for (reported, revision) in known {
+        let at = first.entry(*revision).or_insert(*reported);
+        *at = (*at).min(*reported);
     }
     first
 }
 
 impl<'a> Writes<'a> {
-    /// Finds out which revision each request became. Documents are unique; a deletion nobody was told of is known by what it deleted.
+    /// Attributes each revision to a request. Documents are unique, and an unacknowledged delete is
+    /// identified by the keys that it deleted.
     fn new(
         operations: &'a [Operation],
         ledger: &Ledger,
-        model: &Model,
+        model: &ReferenceModel,
         known: &[(u64, Revision)],
-        wrong: &mut Vec<String>,
+        violations: &mut Vec<String>,
     ) -> Self {
-        let mut by_request: BTreeMap<RequestId, Asked<'a>> = BTreeMap::new();
+        let mut by_request: BTreeMap<RequestId, WriteRequest<'a>> = BTreeMap::new();
         for operation in operations {
-            let What::Write { request, txn, answer } = &operation.what else { continue };
-            let asked = by_request.entry(*request).or_insert_with(|| Asked {
+            let ClientAction::Write { request, txn, response } = &operation.action else { continue };
+            let requested = by_request.entry(*request).or_insert_with(|| WriteRequest {
                 txn,
                 called: operation.called,
-                told: None,
-                answers: Vec::new(),
-                decided: None,
+                returned: None,
+                responses: Vec::new(),
+                committed: None,
             });
-            if let (Written::Decided(_), Some(returned)) = (answer, operation.returned) {
-                asked.told = Some(asked.told.map_or(returned, |told| told.min(returned)));
+            if let (WriteResult::Decided(_), Some(returned)) = (response, operation.returned) {
+                requested.returned = Some(requested.returned.map_or(returned, |reported| reported.min(returned)));
             }
-            asked.answers.push(answer);
+            requested.responses.push(response);
         }
         let mut authors: BTreeMap<&[u8], RequestId> = BTreeMap::new();
-        for (request, asked) in &by_request {
-            authors.extend(documents(asked.txn).map(|document| (&document.0[..], *request)));
+        for (request, requested) in &by_request {
+            authors.extend(documents(requested.txn).map(|document| (&document.0[..], *request)));
         }
-        let mut nobody = Vec::new();
-        // A revision without changes is about keys of which nobody was asked here.
+        let mut unattributed = Vec::new();
+        // A revision without changes concerns keys outside this history.
         for (revision, changes) in ledger.iter().filter(|(_, changes)| !changes.is_empty()) {
             let document = changes.iter().find_map(|change| Some(&change.now.as_ref()?.document.0[..]));
             match document.map(|document| authors.get(document)) {
                 Some(Some(request)) => {
-                    if let Some(asked) = by_request.get_mut(request)
-                        && let Some(first) = asked.decided.replace(*revision)
+                    if let Some(requested) = by_request.get_mut(request)
+                        && let Some(first) = requested.committed.replace(*revision)
                     {
-                        wrong.push(format!("request {request:?} was done twice: at revisions {first} and {revision}"));
+                        violations.push(format!(
+                            "request {request:?} was applied twice, at revisions {first} and {revision}"
+                        ));
                     }
                 }
-                Some(None) => wrong.push(format!("revision {revision} has a document that nobody wrote")),
-                None => nobody.push((*revision, changes)),
+                Some(None) => violations.push(format!("revision {revision} has a document that no client wrote")),
+                None => unattributed.push((*revision, changes)),
             }
         }
-        let told_of = told_of(known);
-        for (revision, changes) in nobody {
-            let there = told_of.range(revision..).map(|(_, returned)| *returned).min().unwrap_or(u64::MAX);
-            let told = |asked: &Asked<'_>| {
-                asked.answers.iter().any(|answer| **answer == Written::Decided(Outcome::Applied(revision)))
+        let first_seen = first_observed(known);
+        for (revision, changes) in unattributed {
+            let observed_by = first_seen.range(revision..).map(|(_, returned)| *returned).min().unwrap_or(u64::MAX);
+            let reported = |requested: &WriteRequest<'_>| {
+                requested
+                    .responses
+                    .iter()
+                    .any(|response| **response == WriteResult::Decided(Outcome::Applied(revision)))
             };
-            let refused = |asked: &Asked<'_>| asked.answers.iter().all(|answer| **answer == Written::NotDone);
-            let fits = |asked: &&mut Asked<'_>| {
-                asked.decided.is_none()
-                    && asked.called <= there
-                    && documents(asked.txn).next().is_none()
-                    && (told(asked) || asked.told.is_none())
-                    && model.stale(asked.txn, before(revision)).is_none()
-                    && model.effect(asked.txn, before(revision)).as_deref() == Some(&keys(changes)[..])
+            let rejected = |requested: &WriteRequest<'_>| {
+                requested.responses.iter().all(|response| **response == WriteResult::NotApplied)
             };
-            // Who was told of this revision goes before those who were told nothing, and those before who was told that nothing was done.
-            // Of several that deleted the same key, one did and the others found nothing left: who had compared it must have been the
-            // one, else the first may as well have been.
+            let fits = |requested: &&mut WriteRequest<'_>| {
+                requested.committed.is_none()
+                    && requested.called <= observed_by
+                    && documents(requested.txn).next().is_none()
+                    && (reported(requested) || requested.returned.is_none())
+                    && model.stale(requested.txn, before(revision)).is_none()
+                    && model.effect(requested.txn, before(revision)).as_deref() == Some(&keys(changes)[..])
+            };
+            // Prefer a request that was acknowledged at this revision, then one without a response,
+            // then one that was rejected. Among several deletes of the same key, only one had an
+            // effect. That must be the one with a compare, if there is one. Otherwise the earliest
+            // will do.
             let mut candidates: Vec<_> = by_request.values_mut().filter(fits).collect();
-            candidates.sort_by_key(|asked| (!told(asked), refused(asked), asked.txn.compares.is_empty(), asked.called));
+            candidates.sort_by_key(|requested| {
+                (!reported(requested), rejected(requested), requested.txn.compares.is_empty(), requested.called)
+            });
             match candidates.into_iter().next() {
-                Some(asked) => asked.decided = Some(revision),
-                None => wrong.push(format!("revision {revision} was asked for by nobody: {changes:?}")),
+                Some(requested) => requested.committed = Some(revision),
+                None => violations.push(format!("revision {revision} matches no request: {changes:?}")),
             }
         }
         Self { by_request }
     }
 
-    fn check(&self, model: &Model, window: &Window, wrong: &mut Vec<String>) {
-        for (request, asked) in &self.by_request {
-            let mut say = |what: String| wrong.push(format!("request {request:?} of tick {}: {what}", asked.called));
-            let floor = window.floor(asked.called);
-            let ceiling = asked.told.map_or(Revision(u64::MAX), |told| window.ceiling(told)).min(model.last());
-            if let Some(revision) = asked.decided {
-                if let Some(key) = model.stale(asked.txn, before(revision)) {
-                    say(format!("revision {revision} was written although {key} was not as it had been seen"));
+    fn check(&self, model: &ReferenceModel, window: &RevisionBounds, violations: &mut Vec<String>) {
+        for (request, requested) in &self.by_request {
+            let mut report = |message: String| {
+                violations.push(format!("request {request:?} at tick {}: {message}", requested.called))
+            };
+            let floor = window.floor(requested.called);
+            let ceiling =
+                requested.returned.map_or(Revision(u64::MAX), |reported| window.ceiling(reported)).min(model.last());
+            if let Some(revision) = requested.committed {
+                if let Some(key) = model.stale(requested.txn, before(revision)) {
+                    report(format!("revision {revision} was committed although the compare on {key} fails"));
                 }
-                if model.effect(asked.txn, before(revision)) != Some(model.written(revision)) {
-                    say(format!("revision {revision} is not what was asked for"));
+                if model.effect(requested.txn, before(revision)) != Some(model.written(revision)) {
+                    report(format!("revision {revision} differs from the requested writes"));
                 }
                 if revision <= floor || revision > ceiling {
-                    say(format!("it became revision {revision}, and must be after {floor} and not after {ceiling}"));
+                    report(format!(
+                        "committed at revision {revision}, which must be after {floor} and not after {ceiling}"
+                    ));
                 }
             }
-            for answer in &asked.answers {
-                match (answer, asked.decided) {
-                    (Written::Decided(Outcome::Applied(told)), Some(revision)) if *told != revision => {
-                        say(format!("revision {told} was acknowledged, and {revision} is it"));
+            for response in &requested.responses {
+                match (response, requested.committed) {
+                    (WriteResult::Decided(Outcome::Applied(reported)), Some(revision)) if *reported != revision => {
+                        report(format!("acknowledged at revision {reported} but committed at {revision}"));
                     }
-                    (Written::Decided(Outcome::Applied(told)), None) => {
-                        let nothing = model.effect(asked.txn, *told).is_some_and(|effect| effect.is_empty());
-                        if !nothing || *told < floor || *told > ceiling || model.stale(asked.txn, *told).is_some() {
-                            say(format!("it was acknowledged at revision {told} and is not there"));
+                    (WriteResult::Decided(Outcome::Applied(reported)), None) => {
+                        let nothing = model.effect(requested.txn, *reported).is_some_and(|effect| effect.is_empty());
+                        if !nothing
+                            || *reported < floor
+                            || *reported > ceiling
+                            || model.stale(requested.txn, *reported).is_some()
+                        {
+                            report(format!("acknowledged at revision {reported} but missing from the ledger"));
                         }
                     }
-                    (Written::Decided(Outcome::Stale(_)), Some(revision)) => {
-                        say(format!("it was refused as stale, and is revision {revision}"));
+                    (WriteResult::Decided(Outcome::Stale(_)), Some(revision)) => {
+                        report(format!("rejected as stale but committed at revision {revision}"));
                     }
-                    (Written::Decided(Outcome::Stale(key)), None) => {
-                        let so = (floor.0..=ceiling.0).any(|at| model.stale(asked.txn, Revision(at)) == Some(key));
-                        if !so {
-                            say(format!("{key} was as it had been seen from revision {floor} to {ceiling}"));
+                    (WriteResult::Decided(Outcome::Stale(key)), None) => {
+                        let was_stale =
+                            (floor.0..=ceiling.0).any(|at| model.stale(requested.txn, Revision(at)) == Some(key));
+                        if !was_stale {
+                            report(format!(
+                                "rejected as stale although {key} matched the compare from revision {floor} to {ceiling}"
+                            ));
                         }
                     }
-                    (Written::NotDone, Some(revision))
-                        if asked.answers.iter().all(|answer| **answer == Written::NotDone) =>
+                    (WriteResult::NotApplied, Some(revision))
+                        if requested.responses.iter().all(|response| **response == WriteResult::NotApplied) =>
                     {
-                        say(format!("it was said not to be done, and is revision {revision}"));
+                        report(format!("reported as not applied but committed at revision {revision}"));
                     }
                     _ => {}
                 }
@@ -279,17 +309,22 @@ impl<'a> Writes<'a> {
     }
 }
 
-fn reads(operations: &[Operation], model: &Model, window: &Window, wrong: &mut Vec<String>) {
+fn check_reads(
+    operations: &[Operation],
+    model: &ReferenceModel,
+    window: &RevisionBounds,
+    violations: &mut Vec<String>,
+) {
     let mut shown = BTreeMap::new();
     for operation in operations {
-        let What::Read { freshness, prefix, page: Some(page) } = &operation.what else { continue };
+        let ClientAction::Read { freshness, prefix, page: Some(page) } = &operation.action else { continue };
         let Some(returned) = operation.returned else { continue };
-        let mut say = |what: String| {
-            wrong.push(format!("a read on {} at tick {}: {what}", operation.node, operation.called));
+        let mut report = |message: String| {
+            violations.push(format!("read on {} at tick {}: {message}", operation.node, operation.called));
         };
         let at = page.revision;
         if at > model.last() || model.page(prefix, at) != page.rows {
-            say(format!("what it shows of revision {at} was never so"));
+            report(format!("the returned rows do not match revision {at}"));
         }
         let floor = match freshness {
             Freshness::Linearizable => window.floor(operation.called),
@@ -297,14 +332,14 @@ fn reads(operations: &[Operation], model: &Model, window: &Window, wrong: &mut V
             Freshness::Stale => Revision(0),
         };
         if at < floor {
-            say(format!("it shows revision {at} and had to show {floor}"));
+            report(format!("returned revision {at}, expected at least {floor}"));
         }
         if at > window.ceiling(returned) {
-            say(format!("it shows revision {at}, which was asked for only later"));
+            report(format!("returned revision {at}, whose write was requested only later"));
         }
-        if let Freshness::At(asked) = freshness {
-            if at != *asked {
-                say(format!("it shows revision {at} and was asked for {asked}"));
+        if let Freshness::At(requested) = freshness {
+            if at != *requested {
+                report(format!("returned revision {at} instead of the requested {requested}"));
             }
             continue;
         }
@@ -325,7 +360,8 @@ fn reads(operations: &[Operation], model: &Model, window: &Window, wrong: &mut V
             if let Some(newest) = before.checked_sub(1).map(|index| newest[index])
                 && *at < newest
             {
-                wrong.push(format!("{node} showed revision {newest}, and {at} at tick {called}"));
+                violations
+                    .push(format!("non-monotonic reads on {node}: revision {newest}, then {at} at tick {called}"));
             }
         }
     }
@@ -338,12 +374,13 @@ fn documents(txn: &Txn) -> impl Iterator<Item = &Document> {
     })
 }
 
-/// Whether a key is in a range. The range is not asked: the store does so, and both would be wrong together.
+/// Returns whether a key is in a range. This avoids `KeyRange`'s own check, which the store uses,
+/// so that a bug in it is detected.
 fn within(range: &KeyRange, key: &Key) -> bool {
     range.from() <= key.as_str() && range.to().is_none_or(|to| key.as_str() < to)
 }
 
-/// Which keys were written, and what they hold then.
+/// Returns the written keys and their new documents.
 fn keys(changes: &[Change]) -> Vec<(Key, Option<Document>)> {
     changes.iter().map(|change| (change.key.clone(), change.now.as_ref().map(|now| now.document.clone()))).collect()
 }

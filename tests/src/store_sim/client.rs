@@ -1,8 +1,9 @@
-//! Clients: what they ask for, of which node, and what they write down of it.
+//! Read and write clients of the store simulator.
 //!
-//! A client asks for one thing at a time, as a task on the host it asks. If that host is switched off, nobody tells the client anything.
+//! A client issues one operation at a time, as a task on the target host. If that host is powered
+//! off, the client gets no response.
 //!
-//! Invariant: every document is written by one request only, so that whoever reads it knows who wrote it.
+//! Invariant: every document is written by exactly one request, so a read identifies its writer.
 
 use std::{
     collections::BTreeMap,
@@ -16,9 +17,9 @@ use bytes::Bytes;
 use quorate_proto::{
     ids::RequestId,
     kv::{
-        conditional_txn::{Branch, Operation as Do, OperationResult, Operator, Target},
+        conditional_txn::{ConditionalTxn, Operation as Do, OperationResult, Operator, Target},
         key::Key,
-        query::{Query, Read, Row, Select},
+        query::{Query, ReadConsistency, Row, Select},
         range::KeyRange,
         txn::{Document, Outcome, Revision, Txn, Write},
     },
@@ -27,42 +28,42 @@ use quorate_raft::{CommandError, ProposeError, ReadError, Store};
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{
-    history::{Freshness, History, Operation, Page, Queried, Replaced, What, Written},
-    host::{Host, Running},
+    history::{ClientAction, Freshness, History, Operation, Page, PreviousRows, QueryRecord, WriteResult},
+    host::{StoreHost, StoreProcess},
 };
 
-/// The keys that clients contend for.
+/// Number of keys that the clients contend for.
 const KEYS: usize = 12;
-/// How all keys of clients begin.
+/// Prefix of all client keys.
 pub(super) const PREFIX: &str = "/core/configmaps/default/";
-/// A client gives up waiting after so many ticks.
-const PATIENCE: u64 = 3000;
+/// Time after which a client abandons an operation.
+const TIMEOUT_TICKS: u64 = 3000;
 
-/// What all clients share: what they recorded, and the world's time.
+/// The history and the current tick, shared by all clients.
 #[derive(Clone)]
 pub(super) struct Recorder {
     pub(super) history: Arc<Mutex<History>>,
     pub(super) tick: Arc<AtomicU64>,
 }
 
-/// One client.
+/// A sequential client.
 pub(super) struct Client {
     index: usize,
-    asked: u64,
+    called_at: u64,
     count: u64,
-    wake: u64,
-    waits: Option<(usize, Arc<AtomicBool>)>,
-    /// A request whose outcome it does not know.
-    open: Option<(RequestId, Txn)>,
-    /// When each key was last written, as it read it.
+    wake_at: u64,
+    in_flight: Option<(usize, Arc<AtomicBool>)>,
+    /// A request whose outcome is unknown.
+    unresolved: Option<(RequestId, Txn)>,
+    /// The last modification revision that this client observed for each key.
     seen: BTreeMap<Key, Revision>,
     newest: Revision,
 }
 
-/// Says that nobody will answer any more, however that came.
-pub(super) struct End(pub(super) Arc<AtomicBool>);
+/// Sets a flag on drop, which signals that the operation's task has completed or was killed.
+pub(super) struct SetOnDrop(pub(super) Arc<AtomicBool>);
 
-impl Drop for End {
+impl Drop for SetOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -73,66 +74,81 @@ impl Recorder {
         self.tick.load(Ordering::Relaxed)
     }
 
-    pub(super) fn note<T>(&self, note: impl FnOnce(&mut History) -> T) -> T {
-        note(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn with_history<T>(&self, record: impl FnOnce(&mut History) -> T) -> T {
+        record(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Client {
     pub(super) const fn new(index: usize) -> Self {
-        Self { index, asked: 0, count: 0, wake: 0, waits: None, open: None, seen: BTreeMap::new(), newest: Revision(0) }
+        Self {
+            index,
+            called_at: 0,
+            count: 0,
+            wake_at: 0,
+            in_flight: None,
+            unresolved: None,
+            seen: BTreeMap::new(),
+            newest: Revision(0),
+        }
     }
 
-    /// Whether it waits for an answer.
-    pub(super) const fn waits(&self) -> bool {
-        self.waits.is_some()
+    /// Returns whether an operation is in flight.
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.in_flight.is_some()
     }
 
-    /// Takes what came, and asks for the next thing when it is time. Returns whether a request is tried again.
-    pub(super) fn step(&mut self, hosts: &[&Host], recorder: &Recorder, random: &mut StdRng) -> bool {
+    /// Processes a completed operation and starts the next one when it is due. Returns whether a
+    /// request is retried.
+    pub(super) fn step(&mut self, hosts: &[&StoreHost], recorder: &Recorder, random: &mut StdRng) -> bool {
         let now = recorder.now();
-        if let Some((operation, ended)) = &self.waits {
-            // Once there is nobody any more to ask for something else, it waits for as long as it takes.
-            if !ended.load(Ordering::Relaxed) && (hosts.is_empty() || now - self.asked < PATIENCE) {
+        if let Some((operation, finished)) = &self.in_flight {
+            // When there is no host to send another request to, wait without a timeout.
+            if !finished.load(Ordering::Relaxed) && (hosts.is_empty() || now - self.called_at < TIMEOUT_TICKS) {
                 return false;
             }
-            let done = recorder.note(|history| history.operations[*operation].clone());
-            self.waits = None;
-            self.learn(done.what);
-            self.wake = now + random.random_range(0..40);
+            let done = recorder.with_history(|history| history.operations[*operation].clone());
+            self.in_flight = None;
+            self.observe(done.action);
+            self.wake_at = now + random.random_range(0..40);
         }
-        if now < self.wake || hosts.is_empty() {
+        if now < self.wake_at || hosts.is_empty() {
             return false;
         }
         let host = hosts[random.random_range(0..hosts.len())];
         let Some(running) = &host.running else { return false };
-        let retries = self.open.is_some() && random.random_range(0..100) < 80;
-        let what = self.next(random);
+        let retries = self.unresolved.is_some() && random.random_range(0..100) < 80;
+        let action = self.next_operation(random);
         let operation = Operation {
             client: self.index,
             node: host.id,
             incarnation: host.incarnation,
             called: now,
             returned: None,
-            what,
+            action,
         };
-        self.asked = now;
-        self.waits = Some(ask(operation, running, recorder));
+        self.called_at = now;
+        self.in_flight = Some(start_operation(operation, running, recorder));
         retries
     }
 
-    fn learn(&mut self, what: What) {
-        match what {
-            What::Write { answer: Written::Decided(Outcome::Applied(revision)), txn, .. } => {
+    fn observe(&mut self, action: ClientAction) {
+        match action {
+            ClientAction::Write { response: WriteResult::Decided(Outcome::Applied(revision)), txn, .. } => {
                 self.newest = self.newest.max(revision);
-                // At revision 0 nothing was ever written: whoever deleted something there found nothing, and saw no revision of it.
+                // Revision 0 has no writes. A delete acknowledged there found nothing, so it
+                // reveals no revision of the key.
                 for write in txn.writes.iter().filter(|_| revision > Revision(0)) {
                     self.seen.insert(write.key().clone(), revision);
                 }
             }
-            What::Write { answer: Written::Decided(Outcome::Stale(key)), .. } => drop(self.seen.remove(&key)),
-            What::Write { answer: Written::Unknown, request, txn } => self.open = Some((request, txn)),
-            What::Read { page: Some(page), .. } => {
+            ClientAction::Write { response: WriteResult::Decided(Outcome::Stale(key)), .. } => {
+                self.seen.remove(&key);
+            }
+            ClientAction::Write { response: WriteResult::Unknown, request, txn } => {
+                self.unresolved = Some((request, txn))
+            }
+            ClientAction::Read { page: Some(page), .. } => {
                 self.newest = self.newest.max(page.revision);
                 self.seen.extend(page.rows.iter().map(|(key, now)| (key.clone(), now.modified)));
             }
@@ -140,14 +156,15 @@ impl Client {
         }
     }
 
-    fn next(&mut self, random: &mut StdRng) -> What {
-        if let Some((request, txn)) = self.open.take()
+    fn next_operation(&mut self, random: &mut StdRng) -> ClientAction {
+        if let Some((request, txn)) = self.unresolved.take()
             && random.random_range(0..100) < 80
         {
-            return What::Write { request, txn, answer: Written::Unknown };
+            return ClientAction::Write { request, txn, response: WriteResult::Unknown };
         }
-        let read = |freshness, prefix| What::Read { freshness, prefix, page: None };
-        let prefix = if random.random_range(0..2) == 0 { PREFIX.to_owned() } else { key(random).as_str().to_owned() };
+        let read = |freshness, prefix| ClientAction::Read { freshness, prefix, page: None };
+        let prefix =
+            if random.random_range(0..2) == 0 { PREFIX.to_owned() } else { random_key(random).as_str().to_owned() };
         match random.random_range(0..100) {
             0..23 => read(Freshness::Linearizable, prefix),
             23..26 => read(Freshness::Stale, prefix),
@@ -163,140 +180,161 @@ impl Client {
         }
     }
 
-    /// Puts some keys, after it has compared some of them.
-    fn write(&mut self, keys: usize, compares: usize, random: &mut StdRng) -> What {
+    /// Builds a transaction that writes up to `keys` keys and compares the first `compares` of
+    /// them.
+    fn write(&mut self, keys: usize, compares: usize, random: &mut StdRng) -> ClientAction {
         self.count += 1;
         let mut txn = Txn::new();
         let mut written = std::collections::BTreeSet::new();
-        for place in 0..keys {
-            let key = key(random);
+        for slot in 0..keys {
+            let key = random_key(random);
             if !written.insert(key.clone()) {
                 continue;
             }
-            if place < compares {
+            if slot < compares {
                 txn = txn.expect(key.clone(), self.seen.get(&key).copied());
             }
-            if place > 0 && random.random_range(0..4) == 0 {
+            if slot > 0 && random.random_range(0..4) == 0 {
                 txn = txn.delete(key);
             } else {
-                txn = txn.put(key, self.document(place));
+                txn = txn.put(key, self.document(slot));
             }
         }
-        What::Write { request: self.request(), txn, answer: Written::Unknown }
+        ClientAction::Write { request: self.request_id(), txn, response: WriteResult::Unknown }
     }
 
-    fn delete(&mut self, random: &mut StdRng) -> What {
+    fn delete(&mut self, random: &mut StdRng) -> ClientAction {
         self.count += 1;
-        let key = key(random);
+        let key = random_key(random);
         let txn = match self.seen.get(&key) {
             Some(seen) if random.random_range(0..2) == 0 => Txn::new().remove(key, *seen),
             _ => Txn::new().delete(key),
         };
-        What::Write { request: self.request(), txn, answer: Written::Unknown }
+        ClientAction::Write { request: self.request_id(), txn, response: WriteResult::Unknown }
     }
 
-    fn request(&self) -> RequestId {
+    fn request_id(&self) -> RequestId {
         RequestId((self.index as u128) << 64 | u128::from(self.count))
     }
 
-    fn document(&self, place: usize) -> Document {
-        // Every third one is larger than what a node keeps in memory.
+    fn document(&self, slot: usize) -> Document {
+        // Every third document is too large for a node's in-memory cache.
         let size = if self.count.is_multiple_of(3) { 600 } else { 0 };
-        Document(Bytes::from(format!("\"{}-{}-{place}{}\"", self.index, self.count, " ".repeat(size))))
+        Document(Bytes::from(format!("\"{}-{}-{slot}{}\"", self.index, self.count, " ".repeat(size))))
     }
 }
 
-/// Asks a host, and has the answer written down.
-pub(super) fn ask(operation: Operation, running: &Running, recorder: &Recorder) -> (usize, Arc<AtomicBool>) {
+/// Starts an operation on a host and records it in the history. Returns its index and a completion
+/// flag.
+pub(super) fn start_operation(
+    operation: Operation,
+    running: &StoreProcess,
+    recorder: &Recorder,
+) -> (usize, Arc<AtomicBool>) {
     let (store, recorder) = (running.store.clone(), recorder.clone());
-    let ended = Arc::new(AtomicBool::new(false));
-    let end = End(Arc::clone(&ended));
-    let mut what = operation.what.clone();
-    let number = recorder.note(|history| {
+    let finished = Arc::new(AtomicBool::new(false));
+    let end = SetOnDrop(Arc::clone(&finished));
+    let mut action = operation.action.clone();
+    let number = recorder.with_history(|history| {
         history.operations.push(operation);
         history.operations.len() - 1
     });
-    let asked = async move {
-        answer(&store, &recorder, &mut what).await;
+    let task = async move {
+        execute(&store, &recorder, &mut action).await;
         let now = recorder.now();
-        recorder.note(|history| {
+        recorder.with_history(|history| {
             history.operations[number].returned = Some(now);
-            history.operations[number].what = what;
+            history.operations[number].action = action;
         });
         drop(end);
     };
-    running.tasks.spawn_on(asked, running.runtime.handle());
-    (number, ended)
+    running.tasks.spawn_on(task, running.runtime.handle());
+    (number, finished)
 }
 
-async fn answer(store: &Store, recorder: &Recorder, what: &mut What) {
-    match what {
-        What::Write { request, txn, answer } => {
-            // Half of them go the other way: as transactions that choose.
+async fn execute(store: &Store, recorder: &Recorder, action: &mut ClientAction) {
+    match action {
+        ClientAction::Write { request, txn, response } => {
+            // Send half of the writes as conditional transactions.
             let outcome = match request.0 & 1 {
                 0 => store.propose(*request, txn.clone()).await,
-                _ => chosen(store, recorder, *request, txn).await,
+                _ => execute_conditional(store, recorder, *request, txn).await,
             };
-            *answer = match outcome {
-                Ok(outcome) => Written::Decided(outcome),
-                Err(ProposeError::Unknown | ProposeError::Stopped) => Written::Unknown,
-                Err(_) => Written::NotDone,
+            *response = match outcome {
+                Ok(outcome) => WriteResult::Decided(outcome),
+                Err(ProposeError::Unknown | ProposeError::Stopped) => WriteResult::Unknown,
+                Err(_) => WriteResult::NotApplied,
             };
         }
-        What::Read { freshness, prefix, page } => {
+        ClientAction::Read { freshness, prefix, page } => {
             *page = match freshness {
-                Freshness::Linearizable => queried(store, recorder, Read::Linearizable, prefix, None).await,
-                Freshness::At(revision) => {
-                    queried(store, recorder, Read::AtLeast(*revision), prefix, Some(*revision)).await
+                Freshness::Linearizable => {
+                    query_prefix(store, recorder, ReadConsistency::Linearizable, prefix, None).await
                 }
-                Freshness::AtLeast(revision) => rows(store, Read::AtLeast(*revision), prefix).await,
-                Freshness::Stale => queried(store, recorder, Read::Stale, prefix, None).await,
+                Freshness::At(revision) => {
+                    query_prefix(store, recorder, ReadConsistency::AtLeast(*revision), prefix, Some(*revision)).await
+                }
+                Freshness::AtLeast(revision) => read_rows(store, ReadConsistency::AtLeast(*revision), prefix).await,
+                Freshness::Stale => query_prefix(store, recorder, ReadConsistency::Stale, prefix, None).await,
             };
         }
     }
 }
 
-async fn rows(store: &Store, read: Read, prefix: &str) -> Option<Page> {
+async fn read_rows(store: &Store, read: ReadConsistency, prefix: &str) -> Option<Page> {
     store.read(read).await.ok()?;
     let (revision, rows) = store.rows(prefix).ok()?;
     Some(Page { revision, rows })
 }
 
-/// Asks for the keys that begin with a text. A whole key is asked for by itself, as users do: that may be answered from memory. Then asks again for
-/// less than everything; for what, follows from the revision.
-async fn queried(store: &Store, recorder: &Recorder, read: Read, prefix: &str, at: Option<Revision>) -> Option<Page> {
+/// Queries the keys with a prefix. A complete key is queried as a single key, as users do, because
+/// that may be served from the cache. A narrower query follows, whose form depends on the revision.
+async fn query_prefix(
+    store: &Store,
+    recorder: &Recorder,
+    read: ReadConsistency,
+    prefix: &str,
+    at: Option<Revision>,
+) -> Option<Page> {
     let range = match Key::parse(prefix) {
         Ok(key) => KeyRange::key(&key),
         Err(_) => KeyRange::prefix(prefix).ok()?,
     };
-    let note = |query, answer| recorder.note(|history| history.queried.push(Queried { query, answer }));
+    let record =
+        |query, response| recorder.with_history(|history| history.queries.push(QueryRecord { query, response }));
     let query = Query { at, ..Query::new(range) };
-    let answer = match store.query(read, &query).await {
+    let response = match store.query(read, &query).await {
         Ok(page) => Ok(page),
         Err(ReadError::Compacted { oldest }) => Err(oldest),
-        // The node has come as far as was asked for: nothing is yet to come, and nothing is said to be gone.
+        // The node has reached the requested revision, so this error is a violation. Record it as a
+        // spurious compaction.
         Err(ReadError::FutureRevision { .. }) => Err(Revision(0)),
         Err(_) => return None,
     };
-    note(query.clone(), answer.clone());
-    let page = answer.ok()?;
-    let less = match page.revision.0 % 4 {
+    record(query.clone(), response.clone());
+    let page = response.ok()?;
+    let narrower = match page.revision.0 % 4 {
         0 => query.select(Select::Count),
         1 => query.select(Select::Keys),
         2 => query.limit(1),
         _ => query.select(Select::Keys).limit(5),
     };
-    if let Ok(part) = store.query(Read::Stale, &less).await {
-        note(less, Ok(part));
+    if let Ok(part) = store.query(ReadConsistency::Stale, &narrower).await {
+        record(narrower, Ok(part));
     }
     let rows = page.rows.into_iter().filter_map(|row| Some((row.key.clone(), row.versioned()?))).collect();
     Some(Page { revision: at.unwrap_or(page.revision), rows })
 }
 
-/// Writes a transaction as one that chooses, and has it tell what it replaces: if a compare does not hold, it reads what was compared, and so
-/// tells which.
-async fn chosen(store: &Store, recorder: &Recorder, request: RequestId, txn: &Txn) -> Result<Outcome, ProposeError> {
-    let mut writes = Branch::new();
+/// Sends a transaction as a conditional transaction that returns the previous rows. If a compare
+/// fails, the `else` branch reads the compared keys to identify which one.
+async fn execute_conditional(
+    store: &Store,
+    recorder: &Recorder,
+    request: RequestId,
+    txn: &Txn,
+) -> Result<Outcome, ProposeError> {
+    let mut writes = ConditionalTxn::new();
     for write in &txn.writes {
         writes = writes.then(match write {
             Write::Put(key, document) => {
@@ -305,9 +343,9 @@ async fn chosen(store: &Store, recorder: &Recorder, request: RequestId, txn: &Tx
             Write::Delete(key) => Do::Delete { range: KeyRange::key(key), previous: true },
         });
     }
-    let mut branch = Branch::new().then(Do::Branch(writes));
+    let mut branch = ConditionalTxn::new().then(Do::Nested(writes));
     for compare in &txn.compares {
-        // A key that is not there was never written: it has no revision.
+        // A missing key has no modification revision.
         let target = Target::Modified(compare.seen.unwrap_or_default());
         branch = branch.when(&compare.key, Operator::Equal, target);
         branch = branch.otherwise(Do::Query(Query::new(KeyRange::key(&compare.key)).select(Select::Keys)));
@@ -318,9 +356,11 @@ async fn chosen(store: &Store, recorder: &Recorder, request: RequestId, txn: &Tx
         Err(_) => return Err(ProposeError::Unknown),
     };
     if branched.succeeded {
-        // What it replaced may be too large to be kept for a retry.
-        if let Some(before) = branched.results.and_then(|results| replaced(txn, results)) {
-            recorder.note(|history| history.replaced.push(Replaced { revision: branched.revision, before }));
+        // The previous rows may be too large to be retained for a retry.
+        if let Some(before) = branched.results.and_then(|results| previous_rows(txn, results)) {
+            recorder.with_history(|history| {
+                history.previous_rows.push(PreviousRows { revision: branched.revision, before })
+            });
         }
         return Ok(Outcome::Applied(branched.revision));
     }
@@ -329,24 +369,26 @@ async fn chosen(store: &Store, recorder: &Recorder, request: RequestId, txn: &Tx
         _ => None,
     });
     let mut stale = None;
-    // A page that is left out is one of no revision.
+    // Treat a missing page as one at revision 0.
     for (compare, page) in txn.compares.iter().zip(pages.chain(std::iter::repeat_with(Default::default))) {
         if page.rows.first().map(|row| row.modified) != compare.seen {
             stale = stale.or(Some(compare));
         }
         let query = Query::new(KeyRange::key(&compare.key)).select(Select::Keys).at(branched.revision);
-        recorder.note(|history| history.queried.push(Queried { query, answer: Ok(page) }));
+        recorder.with_history(|history| history.queries.push(QueryRecord { query, response: Ok(page) }));
     }
-    // If all was as it had been seen, it was refused for nothing: the checkers find that no key was stale.
+    // If all compares hold, the rejection was spurious. The checkers then find that no key was
+    // stale.
     stale.or(txn.compares.first()).map(|compare| Outcome::Stale(compare.key.clone())).ok_or(ProposeError::Unknown)
 }
 
-/// What a transaction says that its keys were before it; `None` if it says that it wrote nothing, and so has no revision of its own.
-fn replaced(txn: &Txn, results: Vec<OperationResult>) -> Option<Vec<(Key, Option<Row>)>> {
+/// Extracts the previous rows from a transaction's results. Returns `None` if it wrote nothing and
+/// so has no revision of its own.
+fn previous_rows(txn: &Txn, results: Vec<OperationResult>) -> Option<Vec<(Key, Option<Row>)>> {
     let within: Vec<_> = results
         .into_iter()
         .flat_map(|result| match result {
-            OperationResult::Branch { results, .. } => results,
+            OperationResult::Nested { results, .. } => results,
             _ => Vec::new(),
         })
         .collect();
@@ -359,30 +401,34 @@ fn replaced(txn: &Txn, results: Vec<OperationResult>) -> Option<Vec<(Key, Option
         OperationResult::Deleted { count: 1, mut previous } => previous.pop(),
         _ => None,
     });
-    // Of what is left out, it says that nothing was there.
+    // Treat a missing result as a key that did not exist.
     Some(txn.writes.iter().map(|write| write.key().clone()).zip(before.chain(std::iter::repeat(None))).collect())
 }
 
-/// One of the keys that clients contend for. No other begins with the whole of it.
-pub(super) fn key(random: &mut StdRng) -> Key {
-    named(&format!("k{:x}", random.random_range(0..KEYS)))
+/// Picks one of the contended keys. No key is a prefix of another.
+pub(super) fn random_key(random: &mut StdRng) -> Key {
+    client_key(&format!("k{:x}", random.random_range(0..KEYS)))
 }
 
-/// A key by its last part.
-pub(super) fn named(name: &str) -> Key {
-    Key::new("", "configmaps", Some("default"), name).expect("a key")
+/// Builds a client key from its name.
+pub(super) fn client_key(name: &str) -> Key {
+    Key::new("", "configmaps", Some("default"), name).expect("valid key")
 }
 
-/// What is written when all is mended.
-pub(super) fn last_write(round: u64) -> What {
+/// Returns a write for the final check after all faults are healed.
+pub(super) fn final_write(round: u64) -> ClientAction {
     let document = Document(Bytes::from(format!("\"last-{round}\"")));
     let request = RequestId(u128::MAX - u128::from(round));
-    What::Write { request, txn: Txn::new().put(named(&format!("last-{round}")), document), answer: Written::Unknown }
+    ClientAction::Write {
+        request,
+        txn: Txn::new().put(client_key(&format!("last-{round}")), document),
+        response: WriteResult::Unknown,
+    }
 }
 
-/// What is read when all is mended.
-pub(super) fn last_read() -> What {
-    What::Read { freshness: Freshness::Linearizable, prefix: PREFIX.to_owned(), page: None }
+/// Returns a read for the final check after all faults are healed.
+pub(super) fn final_read() -> ClientAction {
+    ClientAction::Read { freshness: Freshness::Linearizable, prefix: PREFIX.to_owned(), page: None }
 }
 
 #[cfg(test)]
@@ -390,15 +436,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_that_wrote_is_held_to_what_it_leaves_out_of_its_answer() {
-        let txn = Txn::new().delete(named("a"));
+    fn missing_previous_rows_are_treated_as_absent() {
+        let txn = Txn::new().delete(client_key("a"));
         let deleted = |count| {
             let results = vec![OperationResult::Deleted { count, previous: Vec::new() }];
-            replaced(&txn, vec![OperationResult::Branch { succeeded: true, results }])
+            previous_rows(&txn, vec![OperationResult::Nested { succeeded: true, results }])
         };
-        let nothing_there = Some(vec![(named("a"), None)]);
-        assert_eq!(deleted(0), None, "it found nothing");
-        assert_eq!(deleted(1), nothing_there, "it does not tell what it deleted");
-        assert_eq!(replaced(&txn, Vec::new()), nothing_there, "it tells nothing");
+        let nothing_there = Some(vec![(client_key("a"), None)]);
+        assert_eq!(deleted(0), None, "the delete found no key");
+        assert_eq!(deleted(1), nothing_there, "the result omits the deleted row");
+        assert_eq!(previous_rows(&txn, Vec::new()), nothing_there, "the response has no results");
     }
 }

@@ -1,97 +1,105 @@
-//! An older copy of a disk is put back: its node must notice before it promises anything, and comes back as another.
+//! Disk rollback fault: an older copy of a node's disk is restored.
+//!
+//! The node must detect the rollback before it votes or acknowledges anything, and then rejoin
+//! under a new ID.
 //!
 //! ```text
-//! copied ─► the node goes on for some seconds ─► put back, and started ─► fenced ─► comes back as another
+//! copy disk ─► run for some seconds ─► restore the copy and start ─► fenced ─► rejoin as a new node
 //! ```
 //!
-//! Other faults rest meanwhile: what a node had promised is known to those who were told, for as long as one of them lives.
+//! Other faults are suspended meanwhile. Peers remember what a node has voted for and acknowledged
+//! only while one of them keeps running.
 //!
-//! Invariant: a copy is put back only where the others were told of something that it lacks.
+//! Invariant: a copy is restored only after the peers have learnt of something that it lacks.
 
 use quorate_proto::ids::NodeId;
-use quorate_raft::{Fault, Memory, testing::durability::Applied};
+use quorate_raft::{Fault, MemoryEngine, testing::durability::AppliedEntry};
 use rand::RngExt as _;
 
-use super::World;
+use super::StoreSim;
 
-/// The others are told after a heartbeat; after so many ticks they know.
-const TOLD: u64 = 60;
-/// A node notices within so many ticks.
-const NOTICED: u64 = 400;
-/// After so many ticks without an occasion it is given up.
-const GIVEN_UP: u64 = 3_000;
+/// Time for peers to learn a node's acknowledged state, which is sent after a heartbeat.
+const PROPAGATION_TICKS: u64 = 60;
+/// Time allowed for a node to detect the rollback.
+const DETECTION_TICKS: u64 = 400;
+/// Time after which the fault is abandoned if its preconditions have not been met.
+const ABANDON_TICKS: u64 = 3_000;
 
-/// How far it has come.
-pub(super) struct Outdated {
+/// State machine of a disk rollback fault.
+pub(super) struct DiskRollback {
     node: NodeId,
     since: u64,
-    step: Step,
+    phase: Phase,
 }
 
-enum Step {
-    /// It is waited until all is well.
-    Chosen,
-    /// It is waited until this is old enough. Nobody may start anew until then: `lives` counts all starts.
-    Copied { disk: Memory, lives: u64, until: u64 },
-    /// The node runs on it.
-    PutBack,
+enum Phase {
+    /// Waiting for the cluster to be healthy.
+    Waiting,
+    /// Waiting for the copy to become outdated. No host may restart meanwhile, which `total_starts`
+    /// detects.
+    Copied { disk: MemoryEngine, total_starts: u64, until: u64 },
+    /// The node is running on the copy.
+    Restored,
 }
 
-impl Outdated {
+impl DiskRollback {
     pub(super) const fn new(node: NodeId, now: u64) -> Self {
-        Self { node, since: now, step: Step::Chosen }
+        Self { node, since: now, phase: Phase::Waiting }
     }
 
-    /// Whether a node runs on an older copy.
-    pub(super) const fn is_put_back(&self) -> bool {
-        matches!(self.step, Step::PutBack)
+    /// Returns whether the node is running on the older copy.
+    pub(super) const fn is_restored(&self) -> bool {
+        matches!(self.phase, Phase::Restored)
     }
 
-    /// Goes on, if no other fault is in force; `None` when it has come to its end.
-    pub(super) fn step(self, world: &mut World, quiet: bool) -> Option<Self> {
+    /// Advances the fault. `quiet` indicates that no other fault is active. Returns `None` once it
+    /// has finished.
+    pub(super) fn step(self, world: &mut StoreSim, quiet: bool) -> Option<Self> {
         let (now, node) = (world.now(), self.node);
-        let lives: u64 = world.hosts.values().map(|host| host.incarnation).sum();
-        let quiet = quiet && world.is_whole();
-        let step = match self.step {
-            Step::PutBack => return self.noticed(world),
-            _ if now > self.since + GIVEN_UP => return None,
-            Step::Chosen if quiet => {
+        let total_starts: u64 = world.hosts.values().map(|host| host.incarnation).sum();
+        let quiet = quiet && world.tolerates_member_loss();
+        let phase = match self.phase {
+            Phase::Restored => return self.check_detected(world),
+            _ if now > self.since + ABANDON_TICKS => return None,
+            Phase::Waiting if quiet => {
                 let until = now + world.random.random_range(100..1000);
-                Step::Copied { disk: world.hosts[&node].disk.crash(), lives, until }
+                Phase::Copied { disk: world.hosts[&node].disk.crash(), total_starts, until }
             }
-            Step::Copied { lives: before, .. } if before != lives => return None,
-            // What it has applied since is on its disk by then, and the others know.
-            Step::Copied { disk, until, .. }
-                if now < until && now + TOLD >= until && !has_gone_on(world, node, &disk) =>
+            Phase::Copied { total_starts: before, .. } if before != total_starts => return None,
+            // Wait until the node has persisted newer entries and its peers know of them.
+            Phase::Copied { disk, until, .. }
+                if now < until && now + PROPAGATION_TICKS >= until && !is_ahead_of_copy(world, node, &disk) =>
             {
-                Step::Copied { disk, lives, until: until + 1 }
+                Phase::Copied { disk, total_starts, until: until + 1 }
             }
-            Step::Copied { disk, until, .. } if quiet && now >= until => {
-                world.note("an older copy of a disk was put back", node);
+            Phase::Copied { disk, until, .. } if quiet && now >= until => {
+                world.record_event("a disk was rolled back", node);
                 world.kill(node);
                 world.lose_disk(node);
-                world.hosts.get_mut(&node).expect("a host").disk = disk;
+                world.hosts.get_mut(&node).expect("unknown host").disk = disk;
                 world.start(node);
-                return Some(Self { node, since: now, step: Step::PutBack });
+                return Some(Self { node, since: now, phase: Phase::Restored });
             }
-            step => step,
+            phase => phase,
         };
-        Some(Self { step, ..self })
+        Some(Self { phase, ..self })
     }
 
-    fn noticed(self, world: &mut World) -> Option<Self> {
+    fn check_detected(self, world: &mut StoreSim) -> Option<Self> {
         let fault = world.hosts[&self.node].running.as_ref().and_then(|running| running.store.fault());
         match fault {
             Some(Fault::Outdated { .. }) => {
-                world.note("an older copy of a disk was noticed, and its node came back as another", self.node);
+                world.record_event("a disk rollback was detected and its node was replaced", self.node);
                 world.kill(self.node);
                 world.registered.remove(&self.node);
-                world.add();
+                world.add_host();
                 None
             }
-            _ if world.now() > self.since + NOTICED => {
+            _ if world.now() > self.since + DETECTION_TICKS => {
                 let (tick, node) = (world.now(), self.node);
-                world.wrong.push(format!("tick {tick}: {node} takes part on an older copy of its disk"));
+                world
+                    .violations
+                    .push(format!("tick {tick}: {node} participates in the Raft group with a rolled-back disk"));
                 None
             }
             _ => Some(self),
@@ -99,8 +107,8 @@ impl Outdated {
     }
 }
 
-/// Whether a node has applied more than a copy of its disk has.
-fn has_gone_on(world: &World, node: NodeId, copy: &Memory) -> bool {
-    let applied = |disk: &Memory| Applied::of(disk).map(|applied| applied.index());
+/// Returns whether a node has applied more entries than the copy of its disk.
+fn is_ahead_of_copy(world: &StoreSim, node: NodeId, copy: &MemoryEngine) -> bool {
+    let applied = |disk: &MemoryEngine| AppliedEntry::from_disk(disk).map(|applied| applied.index());
     applied(copy).is_some_and(|before| applied(&world.hosts[&node].disk) > Some(before))
 }

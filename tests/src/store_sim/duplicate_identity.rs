@@ -1,88 +1,95 @@
-//! Two nodes with one identity: a node's disk is copied while it is off, and then both are started.
+//! Duplicate node identity fault: a node's disk is copied while it is off, and both copies are
+//! started.
 //!
 //! ```text
-//! switched off ─► copied ─► started again ─► the copy is started, too ─► both are given up, and another node comes in their place
+//! power off ─► copy ─► restart ─► start the copy ─► remove both and add a new node
 //! ```
 //!
-//! As the mesh does it, every other node hears only the one that was started last, as soon as that calls. That one asks all others what its
-//! node has promised before it promises anything: if the first one has promised more meanwhile, it is told so, and takes no part. So for as
-//! long as both reach the same nodes there is one vote. Where a fault lets each reach others than the other does, there are two, and no
-//! majority can be relied on: other faults rest meanwhile. Nor can it where the node votes alone, as either is a majority by itself. A daemon that
-//! is the first one stands aside when it is told; here it goes on.
+//! As in the mesh, each peer accepts only the later process once that has contacted it. Before the
+//! later process votes or acknowledges anything, it queries all peers for its node's acknowledged
+//! state. If the earlier process has advanced meanwhile, the later one is fenced. The node
+//! therefore has a single vote as long as both processes reach the same peers.
 //!
-//! Invariant: while there are two, no disk is taken for that of the node.
+//! If a fault let them reach different peers, the node would have two votes and no majority would
+//! be safe, so other faults are suspended meanwhile. The same applies to a sole voter, because each
+//! copy is a majority by itself. A real daemon steps aside when it learns of a later incarnation,
+//! but the simulated one keeps running.
+//!
+//! Invariant: while both processes exist, neither disk counts as the node's.
 
 use quorate_proto::ids::NodeId;
-use quorate_raft::{Fault, Memory};
+use quorate_raft::{Fault, MemoryEngine};
 use rand::RngExt as _;
 
-use super::World;
+use super::StoreSim;
 
-/// After so many ticks without an occasion it is given up, and so it is if the others do not go on as a whole.
-const GIVEN_UP: u64 = 3_000;
+/// Time after which to stop waiting for the fault's preconditions, or for the cluster to recover
+/// from it.
+const ABANDON_TICKS: u64 = 3_000;
 
-/// How far it has come.
-pub(super) struct Twins {
+/// State machine of a duplicate identity fault.
+pub(super) struct DuplicateIdentity {
     node: NodeId,
     since: u64,
-    step: Step,
+    phase: Phase,
 }
 
-enum Step {
-    /// It is waited until all is well.
-    Chosen,
-    /// The node runs again; the copy is started at this time.
-    Copied { disk: Memory, at: u64 },
-    /// Both run, the copy on a host of its own, until this time.
+enum Phase {
+    /// Waiting for the cluster to be healthy.
+    Waiting,
+    /// The node is running again, and the copy starts at tick `at`.
+    Copied { disk: MemoryEngine, at: u64 },
+    /// Both processes run until tick `until`, the copy on its own host.
     Both { second: NodeId, until: u64 },
-    /// Both are gone, and the others do without them.
+    /// Both processes are removed, and the cluster is recovering.
     Replaced,
 }
 
-impl Twins {
+impl DuplicateIdentity {
     pub(super) const fn new(node: NodeId, now: u64) -> Self {
-        Self { node, since: now, step: Step::Chosen }
+        Self { node, since: now, phase: Phase::Waiting }
     }
 
-    /// Whether something has begun that must come to its end.
-    pub(super) const fn must_go_on(&self) -> bool {
-        matches!(self.step, Step::Both { .. } | Step::Replaced)
+    /// Returns whether the fault has reached a phase that must run to completion.
+    pub(super) const fn must_continue(&self) -> bool {
+        matches!(self.phase, Phase::Both { .. } | Phase::Replaced)
     }
 
-    /// Goes on, if no other fault is in force; `None` when it has come to its end.
-    pub(super) fn step(self, world: &mut World, quiet: bool) -> Option<Self> {
+    /// Advances the fault. `quiet` indicates that no other fault is active. Returns `None` once it
+    /// has finished.
+    pub(super) fn step(self, world: &mut StoreSim, quiet: bool) -> Option<Self> {
         let (now, node) = (world.now(), self.node);
-        let step = match self.step {
-            Step::Replaced if now > self.since + GIVEN_UP || world.is_whole() => {
-                world.doubled = false;
+        let phase = match self.phase {
+            Phase::Replaced if now > self.since + ABANDON_TICKS || world.tolerates_member_loss() => {
+                world.duplicate_identity = false;
                 return None;
             }
-            Step::Chosen if now > self.since + GIVEN_UP => return None,
-            Step::Chosen if quiet && world.is_whole() && others_vote(world) => {
+            Phase::Waiting if now > self.since + ABANDON_TICKS => return None,
+            Phase::Waiting if quiet && world.tolerates_member_loss() && has_several_voters(world) => {
                 world.kill(node);
                 let disk = world.hosts[&node].disk.crash();
                 world.start(node);
-                // At once, or when the first one has gone on for a while.
-                let later = if world.random.random_range(0..2) == 0 { 0 } else { world.random.random_range(0..400) };
-                Step::Copied { disk, at: now + later }
+                // Start the copy immediately, or after the original has run for a while.
+                let delay = if world.random.random_range(0..2) == 0 { 0 } else { world.random.random_range(0..400) };
+                Phase::Copied { disk, at: now + delay }
             }
-            Step::Copied { disk, at } if now >= at => {
-                world.note("two nodes had one identity", node);
-                let second = world.double(node, disk);
-                Step::Both { second, until: now + world.random.random_range(100..1000) }
+            Phase::Copied { disk, at } if now >= at => {
+                world.record_event("two nodes had one identity", node);
+                let second = world.start_duplicate(node, disk);
+                Phase::Both { second, until: now + world.random.random_range(100..1000) }
             }
-            Step::Both { second, until } if now >= until => {
-                give_up(world, node, second);
-                return Some(Self { node, since: now, step: Step::Replaced });
+            Phase::Both { second, until } if now >= until => {
+                replace_both(world, node, second);
+                return Some(Self { node, since: now, phase: Phase::Replaced });
             }
-            step => step,
+            phase => phase,
         };
-        Some(Self { step, ..self })
+        Some(Self { phase, ..self })
     }
 }
 
-/// Whether more than one node votes, as the leader has it.
-fn others_vote(world: &World) -> bool {
+/// Returns whether the leader's membership has more than one voter.
+fn has_several_voters(world: &StoreSim) -> bool {
     let leader = world.leader().and_then(|leader| world.hosts[&leader].running.as_ref());
     leader.is_some_and(|leader| {
         let status = leader.store.status();
@@ -90,21 +97,21 @@ fn others_vote(world: &World) -> bool {
     })
 }
 
-/// Switches both off for good, and has another node come in their place.
-fn give_up(world: &mut World, node: NodeId, second: NodeId) {
+/// Removes both processes permanently and adds a replacement node.
+fn replace_both(world: &mut StoreSim, node: NodeId, second: NodeId) {
     let fault = world.hosts[&second].running.as_ref().and_then(|running| running.store.fault());
     match fault {
         None => {}
-        Some(Fault::Outdated { .. }) => world.note("the second node of one identity was told to take no part", node),
+        Some(Fault::Outdated { .. }) => world.record_event("the duplicate of a node was fenced", node),
         Some(fault) => {
             let tick = world.now();
-            world.wrong.push(format!("tick {tick}: a copy of {node} that was started beside it has failed: {fault}"));
+            world.violations.push(format!("tick {tick}: the duplicate of {node} failed: {fault}"));
         }
     }
     world.kill(second);
     world.hosts.remove(&second);
-    world.wire.set_twins(None);
+    world.network.set_duplicate_hosts(None);
     world.kill(node);
     world.registered.remove(&node);
-    world.add();
+    world.add_host();
 }

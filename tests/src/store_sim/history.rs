@@ -1,8 +1,9 @@
-//! What clients did and saw, as it happened.
+//! History of client operations and watch events.
 //!
-//! Times are ticks of the world: whatever happens within one tick counts as at the same time.
+//! Times are simulator ticks, and events in the same tick are concurrent.
 //!
-//! Invariant: only what a client could know is here; an operation without an end may have been done, or may yet be.
+//! Invariant: the history contains only what a client can observe. An operation without a response
+//! may have been applied, or may still be.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,110 +18,111 @@ use quorate_proto::{
     },
 };
 
-/// An operation of a client.
+/// One client operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked.
+    /// Index of the client.
     pub client: usize,
-    /// Whom.
+    /// The node that received the request.
     pub node: NodeId,
-    /// Counts that node's starts: what it has shown, it has shown in one life.
+    /// Number of times that the node has started. Reads must be monotonic within one incarnation.
     pub incarnation: u64,
-    /// When it was asked for.
+    /// Time of the call.
     pub called: u64,
-    /// When it was answered, if it was.
+    /// Time of the response, if there was one.
     pub returned: Option<u64>,
-    /// What was asked and answered.
-    pub what: What,
+    /// The request and its response.
+    pub action: ClientAction,
 }
 
-/// What is asked, and the answer.
+/// A request and its response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
+pub enum ClientAction {
     /// A transaction.
     Write {
-        /// Retries carry the same.
+        /// The request ID, which retries reuse.
         request: RequestId,
-        /// What was asked for.
+        /// The requested transaction.
         txn: Txn,
-        /// The answer.
-        answer: Written,
+        /// The response.
+        response: WriteResult,
     },
-    /// The keys that begin with a text.
+    /// A read of all keys with a prefix.
     Read {
-        /// How fresh it was asked to be.
+        /// The requested consistency.
         freshness: Freshness,
-        /// The text.
+        /// The key prefix.
         prefix: String,
-        /// The answer; `None` if it was refused.
+        /// The response, or `None` if the read failed.
         page: Option<Page>,
     },
 }
 
-/// What a client was told of a write.
+/// The response to a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Written {
-    /// It was decided on.
+pub enum WriteResult {
+    /// The write has a definite outcome.
     Decided(Outcome),
-    /// It was not done, and will not be.
-    NotDone,
-    /// Nobody knows.
+    /// The write was not applied and never will be.
+    NotApplied,
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// How fresh a read is to be.
+/// Consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// It sees all that was acknowledged before it was asked for.
+    /// Includes every write that was acknowledged before the call.
     Linearizable,
-    /// At least this revision.
+    /// At this revision or a later one.
     AtLeast(Revision),
-    /// Whatever the node has.
+    /// The node's local state.
     Stale,
-    /// The state as it was at this revision.
+    /// At exactly this revision.
     At(Revision),
 }
 
-/// A state, as far as it was asked for.
+/// The rows that a read returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    /// Of which revision.
+    /// The revision of the rows.
     pub revision: Revision,
-    /// The keys, in order.
+    /// The rows, in key order.
     pub rows: Vec<(Key, Versioned)>,
 }
 
-/// A question about a range, and what was answered, word for word.
+/// A range query and its exact response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Queried {
-    /// The question.
+pub struct QueryRecord {
+    /// The query.
     pub query: Query,
-    /// The answer; or the oldest revision that can be read, if it was said that this one cannot.
-    pub answer: Result<query::Page, Revision>,
+    /// The page, or the oldest readable revision if the requested one was reported as compacted.
+    pub response: Result<query::Page, Revision>,
 }
 
-/// What a transaction says that the keys it wrote were before it.
+/// The previous rows that a transaction returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replaced {
-    /// The revision that it became.
+pub struct PreviousRows {
+    /// The revision at which the transaction committed.
     pub revision: Revision,
-    /// Each key, and what it was, if it was there.
+    /// Each written key and its previous row, if it existed.
     pub before: Vec<(Key, Option<Row>)>,
 }
 
-/// What a watch delivered.
+/// The events that a watch delivered.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Watched {
-    /// After which revision it was to begin.
+pub struct WatchHistory {
+    /// The revision after which the watch starts.
     pub from: Revision,
-    /// What came, by revision, from whichever nodes it was taken up on.
+    /// The delivered changes, grouped by revision, from all nodes that the watch was resumed on.
     pub delivered: Vec<Arc<[Change]>>,
-    /// What was compacted before it came: all after the first revision, up to the second.
+    /// Revision ranges missed because of compaction, each excluding its start and including its
+    /// end.
     pub missed: Vec<(Revision, Revision)>,
 }
 
-impl Watched {
-    /// Up to which revision it has come.
+impl WatchHistory {
+    /// Returns the revision that the watch has reached.
     #[must_use]
     pub fn upto(&self) -> Revision {
         let last = self.delivered.last().and_then(|changes| changes.first()).map(|change| change.revision);
@@ -129,98 +131,99 @@ impl Watched {
     }
 }
 
-/// What a watch of a range was told.
+/// The messages that a range watch received.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Followed {
-    /// What it had asked for. One from now on is one after a revision as soon as a node has said after which.
+pub struct RangeWatchHistory {
+    /// The watch request. `WatchFrom::Now` is replaced by `WatchFrom::After` once a node reports
+    /// the start revision.
     pub spec: WatchSpec,
-    /// What came, from whichever nodes it was taken up on.
-    pub told: Vec<Told>,
+    /// The received messages, from all nodes that the watch was resumed on.
+    pub messages: Vec<WatchMessage>,
 }
 
-/// One thing that a watch of a range was told.
+/// One message of a range watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
-    /// What one revision did within its range and filters.
+pub enum WatchMessage {
+    /// The events of one revision that match the range and the filters.
     Update(Update),
-    /// That it was told everything up to this revision.
+    /// All events up to this revision have been delivered.
     Progress(Revision),
-    /// That what follows is compacted up to this revision, after which it went on.
+    /// The history up to this revision is compacted, and the watch resumed after it.
     Compacted(Revision),
 }
 
-impl Followed {
-    /// After which revision it was to begin.
+impl RangeWatchHistory {
+    /// Returns the revision after which the watch starts.
     #[must_use]
-    pub const fn from(&self) -> Revision {
+    pub const fn start_revision(&self) -> Revision {
         match self.spec.from {
             WatchFrom::After(revision) => revision,
             WatchFrom::Now => Revision(0),
         }
     }
 
-    /// Up to which revision it has come.
+    /// Returns the revision that the watch has reached.
     #[must_use]
     pub fn upto(&self) -> Revision {
-        self.told.last().map_or(self.from(), |told| match told {
-            Told::Update(update) => update.revision,
-            Told::Progress(revision) | Told::Compacted(revision) => *revision,
+        self.messages.last().map_or(self.start_revision(), |message| match message {
+            WatchMessage::Update(update) => update.revision,
+            WatchMessage::Progress(revision) | WatchMessage::Compacted(revision) => *revision,
         })
     }
 }
 
-/// A lease, as whoever held it knows of it.
+/// The history of a lease, as its holder observed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Held {
-    /// Which.
+pub struct LeaseHistory {
+    /// The lease ID.
     pub lease: LeaseId,
-    /// For how long it lives unless it is kept alive.
+    /// The lease's TTL.
     pub ttl_seconds: u64,
-    /// What was done with it, one after the other.
-    pub deeds: Vec<Deed>,
+    /// The operations on the lease, in order.
+    pub operations: Vec<LeaseOperation>,
 }
 
-/// Something that is done with a lease.
+/// One operation on a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deed {
-    /// When it was asked for.
+pub struct LeaseOperation {
+    /// Time of the call.
     pub called: u64,
-    /// When it was answered, if it was.
+    /// Time of the response, if there was one.
     pub returned: Option<u64>,
-    /// What.
-    pub what: Act,
-    /// What was said of the lease; `None` if nobody knows.
+    /// The requested action.
+    pub action: LeaseAction,
+    /// Whether the response reported the lease as alive, or `None` if the outcome is unknown.
     pub alive: Option<bool>,
 }
 
-/// What is done with leases.
+/// An action on a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Act {
-    /// It is granted.
+pub enum LeaseAction {
+    /// Grants the lease.
     Grant,
-    /// A key of this number is attached to it.
+    /// Attaches the key with this number.
     Attach(u64),
-    /// It is kept alive.
+    /// Renews the lease.
     KeepAlive,
-    /// It is ended.
+    /// Revokes the lease.
     Revoke,
 }
 
-/// All that was recorded.
+/// Everything that the clients of a run observed.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// By the order in which they were begun.
+    /// Reads and writes, in call order.
     pub operations: Vec<Operation>,
-    /// By the order in which it was told.
-    pub queried: Vec<Queried>,
-    /// By the order in which it was told.
-    pub replaced: Vec<Replaced>,
-    /// By watcher.
-    pub watches: Vec<Watched>,
-    /// By watcher of a range.
-    pub followed: Vec<Followed>,
-    /// By the order in which they were asked for.
-    pub leases: Vec<Held>,
-    /// Before which revisions somebody asked to let go of the past.
-    pub let_go: BTreeSet<Revision>,
+    /// Range queries, in response order.
+    pub queries: Vec<QueryRecord>,
+    /// Previous rows that transactions returned, in response order.
+    pub previous_rows: Vec<PreviousRows>,
+    /// One entry per watcher.
+    pub watches: Vec<WatchHistory>,
+    /// One entry per range watcher.
+    pub range_watches: Vec<RangeWatchHistory>,
+    /// Leases, in the order in which they were requested.
+    pub leases: Vec<LeaseHistory>,
+    /// The revisions for which a compaction was requested.
+    pub compactions: BTreeSet<Revision>,
 }

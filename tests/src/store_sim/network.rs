@@ -1,10 +1,12 @@
-//! What lies between simulated stores: messages on their way, and one end of it on every host.
+//! Simulated network of the store simulator: the messages in flight, and an endpoint on each host.
 //!
-//! A message takes time; one that is lost takes longer, as it is sent again. What a fault holds up waits until the fault ends, or until the
-//! connection is given up: then every call and pipe between the two hosts fails, at both ends.
+//! Every message has a latency, and a lost one is delayed by retransmission. A message that a fault
+//! blocks waits until the fault ends or the connection times out. After a timeout, all calls and
+//! pipes between the two hosts fail at both ends.
 //!
-//! Invariant: frames of one pipe arrive in order and once; calls overtake each other, and Raft's own requests and any answer may arrive twice.
-//! What clients ask for is passed on once, as over QUIC: a second copy could still do what was said not to be done.
+//! Invariant: the frames of a pipe arrive once and in order. Calls may be reordered, and Raft's own
+//! requests and all responses may be duplicated. Forwarded client requests arrive at most once, as
+//! over QUIC, because a duplicate could apply a write that was reported as not applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,40 +23,40 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Sink, StreamExt as _, stream};
 use quorate_proto::ids::NodeId;
-use quorate_raft::{Network, NetworkError, Pipe, Urgency};
+use quorate_raft::{MessagePriority, Network, NetworkError, Pipe};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
 
-use crate::sim::faults::Faults;
+use crate::sim::faults::NetworkFaults;
 
-/// How long a connection lives on which nothing arrives, in microseconds.
-const IDLE: u64 = 5_000_000;
-/// After how long a lost packet is sent again, in microseconds.
-const AGAIN: u64 = 40_000;
+/// Idle timeout of a connection, in microseconds.
+const IDLE_TIMEOUT_MICROS: u64 = 5_000_000;
+/// Delay before a lost packet is retransmitted, in microseconds.
+const RETRANSMIT_MICROS: u64 = 40_000;
 
-/// What is said.
+/// The payload of a message.
 #[derive(Debug, Clone)]
 pub(super) enum Body {
-    /// A call, to be answered under its number.
-    Request { call: u64, urgency: Urgency, bytes: Bytes },
-    /// The answer to a call.
-    Answer { call: u64, bytes: Bytes },
-    /// A pipe begins.
+    /// A request. Its response has the same call number.
+    Request { call: u64, urgency: MessagePriority, bytes: Bytes },
+    /// The response to a call.
+    Response { call: u64, bytes: Bytes },
+    /// Opens a pipe.
     Open { pipe: u64 },
     /// A frame of a pipe.
     Frame { pipe: u64, bytes: Bytes },
-    /// One half of a pipe ends.
+    /// Closes one direction of a pipe.
     Close { pipe: u64 },
-    /// Nobody receives what a pipe carries.
+    /// The pipe has no receiver.
     Reset { pipe: u64 },
-    /// The connection is given up.
+    /// The connection is lost.
     Broken,
 }
 
-/// Something on its way.
+/// A message between two hosts.
 #[derive(Debug, Clone)]
 pub(super) struct Message {
     pub(super) from: NodeId,
@@ -62,116 +64,126 @@ pub(super) struct Message {
     pub(super) body: Body,
 }
 
-/// All messages on their way, and what is wrong between the hosts.
-pub(super) struct Wire(Mutex<State>);
+/// The messages in flight and the active network faults.
+pub(super) struct StoreNetwork(Mutex<State>);
 
 struct State {
     random: StdRng,
     now: u64,
     number: u64,
     queue: BTreeMap<(u64, u64), Message>,
-    /// By link: since when nothing arrives, and what waits.
-    held: BTreeMap<(NodeId, NodeId), (u64, Vec<Message>)>,
-    /// When the last frame of a pipe arrives, by pipe and receiver.
-    last: BTreeMap<(u64, NodeId), u64>,
-    faults: Faults,
+    /// For each blocked link, the time since which it has been blocked and the waiting messages.
+    blocked: BTreeMap<(NodeId, NodeId), (u64, Vec<Message>)>,
+    /// Arrival time of the latest frame, by pipe and receiver.
+    last_arrival: BTreeMap<(u64, NodeId), u64>,
+    faults: NetworkFaults,
     latency: std::ops::Range<u64>,
-    twice: u32,
-    /// Whether a fault has struck a message: held it up, slowed it down, lost it once or had it arrive twice.
-    hindered: bool,
-    twins: Option<Twins>,
+    duplicate_percent: u32,
+    /// Whether a fault has blocked, delayed, dropped or duplicated any message.
+    fault_took_effect: bool,
+    duplicates: Option<DuplicateHosts>,
 }
 
-/// Two hosts whose processes say that they are the same node. As in the mesh, whoever hears the one that was started later has nothing to
-/// do with the earlier one any more.
-struct Twins {
-    /// Has the node's own number.
+/// Two hosts whose processes have the same node ID. As in the mesh, a peer that has received a
+/// message from the later one rejects the earlier one.
+struct DuplicateHosts {
+    /// The original host, whose ID is the node ID.
     earlier: NodeId,
     later: NodeId,
-    /// Who has heard the later one.
-    heard: BTreeSet<NodeId>,
+    /// The peers that have received a message from the later host.
+    switched_peers: BTreeSet<NodeId>,
 }
 
-impl Twins {
-    /// What of the messages arrives, and whose connections end.
-    fn sift(&mut self, messages: Vec<Message>) -> Vec<Message> {
+impl DuplicateHosts {
+    /// Filters arriving messages, and breaks the earlier host's connections to peers that have
+    /// switched.
+    fn filter_arrivals(&mut self, messages: Vec<Message>) -> Vec<Message> {
         let mut arrived = Vec::with_capacity(messages.len());
         for message in messages {
             let (from, to) = (message.from, message.to);
             let broken = |from, to| Message { from, to, body: Body::Broken };
-            if from == self.later && self.heard.insert(to) {
+            if from == self.later && self.switched_peers.insert(to) {
                 arrived.extend([broken(self.earlier, to), broken(to, self.earlier)]);
             }
-            let refused = from == self.earlier && self.heard.contains(&to);
-            arrived.push(if refused { broken(to, from) } else { message });
+            let rejected = from == self.earlier && self.switched_peers.contains(&to);
+            arrived.push(if rejected { broken(to, from) } else { message });
         }
         arrived
     }
 }
 
-impl Wire {
+impl StoreNetwork {
     pub(super) fn new(seed: u64) -> Self {
         Self(Mutex::new(State {
             random: StdRng::seed_from_u64(seed),
             now: 0,
             number: 0,
             queue: BTreeMap::new(),
-            held: BTreeMap::new(),
-            last: BTreeMap::new(),
-            faults: Faults::default(),
-            latency: USUAL,
-            twice: 0,
-            hindered: false,
-            twins: None,
+            blocked: BTreeMap::new(),
+            last_arrival: BTreeMap::new(),
+            faults: NetworkFaults::default(),
+            latency: NORMAL_LATENCY,
+            duplicate_percent: 0,
+            fault_took_effect: false,
+            duplicates: None,
         }))
     }
 
-    /// Makes or ends faults.
-    pub(super) fn change(&self, change: impl FnOnce(&mut Faults)) {
+    /// Adds or removes faults.
+    pub(super) fn update_faults(&self, change: impl FnOnce(&mut NetworkFaults)) {
         change(&mut self.state().faults);
     }
 
-    /// How long messages take, in microseconds.
+    /// Sets the message latency, in microseconds.
     pub(super) fn set_latency(&self, latency: std::ops::Range<u64>) {
         self.state().latency = latency;
     }
 
-    /// So many of a hundred requests and answers arrive twice.
-    pub(super) fn set_twice(&self, percent: u32) {
-        self.state().twice = percent;
+    /// Sets the percentage of requests and responses that are duplicated.
+    pub(super) fn set_duplicate_percent(&self, percent: u32) {
+        self.state().duplicate_percent = percent;
     }
 
-    /// Whether all messages arrive as they usually do.
-    pub(super) fn is_well(&self) -> bool {
+    /// Returns whether no network fault is active.
+    pub(super) fn is_healthy(&self) -> bool {
         let state = self.state();
-        !state.faults.any() && state.latency == USUAL && state.twice == 0 && state.twins.is_none()
+        !state.faults.any()
+            && state.latency == NORMAL_LATENCY
+            && state.duplicate_percent == 0
+            && state.duplicates.is_none()
     }
 
-    /// From now on the process on the second host says that it is the node of the first one; or each is its own again.
-    pub(super) fn set_twins(&self, twins: Option<(NodeId, NodeId)>) {
-        self.state().twins = twins.map(|(earlier, later)| Twins { earlier, later, heard: BTreeSet::new() });
+    /// Makes the second host's process use the first host's node ID. `None` reverts that.
+    pub(super) fn set_duplicate_hosts(&self, duplicates: Option<(NodeId, NodeId)>) {
+        self.state().duplicates =
+            duplicates.map(|(earlier, later)| DuplicateHosts { earlier, later, switched_peers: BTreeSet::new() });
     }
 
-    /// Which node the process on a host says that it is.
+    /// Returns the node ID that a host's process uses.
     pub(super) fn node(&self, host: NodeId) -> NodeId {
         let state = self.state();
-        state.twins.as_ref().filter(|twins| twins.later == host).map_or(host, |twins| twins.earlier)
+        state
+            .duplicates
+            .as_ref()
+            .filter(|duplicates| duplicates.later == host)
+            .map_or(host, |duplicates| duplicates.earlier)
     }
 
-    /// On which host a node is, for whoever calls it from another one.
+    /// Returns the host that `caller` reaches when it calls `node`.
     fn host(&self, caller: NodeId, node: NodeId) -> NodeId {
         let state = self.state();
-        let heard = |twins: &&Twins| twins.earlier == node && twins.heard.contains(&caller);
-        state.twins.as_ref().filter(heard).map_or(node, |twins| twins.later)
+        let has_switched =
+            |duplicates: &&DuplicateHosts| duplicates.earlier == node && duplicates.switched_peers.contains(&caller);
+        state.duplicates.as_ref().filter(has_switched).map_or(node, |duplicates| duplicates.later)
     }
 
-    /// Whether any fault took effect so far.
-    pub(super) fn is_hindered(&self) -> bool {
-        self.state().hindered
+    /// Returns whether any network fault has taken effect.
+    pub(super) fn fault_took_effect(&self) -> bool {
+        self.state().fault_took_effect
     }
 
-    /// A number nobody has had before.
-    fn number(&self) -> u64 {
+    /// Returns a new unique number.
+    fn next_number(&self) -> u64 {
         let mut state = self.state();
         state.number += 1;
         state.number
@@ -181,39 +193,40 @@ impl Wire {
         self.state().send(message);
     }
 
-    /// What arrives until `now`, in microseconds. What a fault holds up stays, until its connection is given up.
-    pub(super) fn due(&self, now: u64) -> Vec<Message> {
+    /// Returns the messages that arrive by `now`, in microseconds. Blocked messages wait until
+    /// their connection times out.
+    pub(super) fn take_due(&self, now: u64) -> Vec<Message> {
         let mut state = self.state();
         state.now = now;
         let later = state.queue.split_off(&(now + 1, 0));
         let due = std::mem::replace(&mut state.queue, later);
         for message in due.into_values() {
-            state.held.entry((message.from, message.to)).or_insert((now, Vec::new())).1.push(message);
+            state.blocked.entry((message.from, message.to)).or_insert((now, Vec::new())).1.push(message);
         }
         let mut arrived = Vec::new();
-        for ((from, to), (since, messages)) in std::mem::take(&mut state.held) {
+        for ((from, to), (since, messages)) in std::mem::take(&mut state.blocked) {
             let reaches = state.faults.reaches(from, to);
-            state.hindered |= !reaches;
+            state.fault_took_effect |= !reaches;
             if reaches {
                 arrived.extend(messages);
-            } else if now - since > IDLE {
+            } else if now - since > IDLE_TIMEOUT_MICROS {
                 let broken = |from, to| Message { from, to, body: Body::Broken };
                 arrived.extend([broken(from, to), broken(to, from)]);
             } else {
-                state.held.insert((from, to), (since, messages));
+                state.blocked.insert((from, to), (since, messages));
             }
         }
-        match &mut state.twins {
-            Some(twins) => twins.sift(arrived),
+        match &mut state.duplicates {
+            Some(duplicates) => duplicates.filter_arrivals(arrived),
             None => arrived,
         }
     }
 
-    /// A host is off: what is on its way to it or from it is lost.
-    pub(super) fn forget(&self, node: NodeId) {
+    /// Drops all messages to and from a host that was powered off.
+    pub(super) fn drop_messages(&self, node: NodeId) {
         let mut state = self.state();
         state.queue.retain(|_, message| message.to != node && message.from != node);
-        state.held.retain(|(from, to), _| *from != node && *to != node);
+        state.blocked.retain(|(from, to), _| *from != node && *to != node);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -221,24 +234,26 @@ impl Wire {
     }
 }
 
-/// How long a message takes where nothing is wrong, in microseconds.
-pub(super) const USUAL: std::ops::Range<u64> = 500..3000;
+/// Message latency without faults, in microseconds.
+pub(super) const NORMAL_LATENCY: std::ops::Range<u64> = 500..3000;
 
 impl State {
     fn send(&mut self, message: &Message) {
-        let may_repeat = matches!(message.body, Body::Request { urgency: Urgency::Urgent, .. } | Body::Answer { .. });
-        let twice = may_repeat && self.twice > 0 && self.random.random_range(0..100) < self.twice;
-        let copies = if twice { 2 } else { 1 };
-        self.hindered |= copies > 1 || self.latency != USUAL;
+        let may_repeat =
+            matches!(message.body, Body::Request { urgency: MessagePriority::Urgent, .. } | Body::Response { .. });
+        let duplicated =
+            may_repeat && self.duplicate_percent > 0 && self.random.random_range(0..100) < self.duplicate_percent;
+        let copies = if duplicated { 2 } else { 1 };
+        self.fault_took_effect |= copies > 1 || self.latency != NORMAL_LATENCY;
         for _ in 0..copies {
             let mut at = self.now + self.random.random_range(self.latency.clone());
             let loss = self.faults.loss();
             while loss > 0 && self.random.random_range(0..100) < loss {
-                at += AGAIN;
-                self.hindered = true;
+                at += RETRANSMIT_MICROS;
+                self.fault_took_effect = true;
             }
             if let Body::Open { pipe } | Body::Frame { pipe, .. } | Body::Close { pipe } = message.body {
-                let last = self.last.entry((pipe, message.to)).or_default();
+                let last = self.last_arrival.entry((pipe, message.to)).or_default();
                 at = at.max(*last);
                 *last = at;
             }
@@ -248,70 +263,70 @@ impl State {
     }
 }
 
-/// One host's end of the wire, for as long as its process lives.
-pub(super) struct Port {
-    /// The host.
+/// A host's network endpoint, for the lifetime of its process.
+pub(super) struct Endpoint {
+    /// The ID of the host.
     node: NodeId,
-    wire: Arc<Wire>,
-    lines: Mutex<Lines>,
+    network: Arc<StoreNetwork>,
+    channels: Mutex<Channels>,
 }
 
-type Answer = oneshot::Sender<Result<Bytes, NetworkError>>;
-type Inlet = mpsc::UnboundedSender<Result<Bytes, NetworkError>>;
+type ResponseSender = oneshot::Sender<Result<Bytes, NetworkError>>;
+type FrameSender = mpsc::UnboundedSender<Result<Bytes, NetworkError>>;
 
-/// Calls that wait and pipes that are open, each with the host at its other end.
+/// Pending calls and open pipes, each with its peer host.
 #[derive(Default)]
-struct Lines {
-    calls: BTreeMap<u64, (NodeId, Answer)>,
-    pipes: BTreeMap<u64, (NodeId, Option<Inlet>, Arc<AtomicBool>)>,
+struct Channels {
+    calls: BTreeMap<u64, (NodeId, ResponseSender)>,
+    pipes: BTreeMap<u64, (NodeId, Option<FrameSender>, Arc<AtomicBool>)>,
 }
 
-impl Port {
-    pub(super) fn new(node: NodeId, wire: &Arc<Wire>) -> Self {
-        Self { node, wire: Arc::clone(wire), lines: Mutex::default() }
+impl Endpoint {
+    pub(super) fn new(node: NodeId, network: &Arc<StoreNetwork>) -> Self {
+        Self { node, network: Arc::clone(network), channels: Mutex::default() }
     }
 
-    /// Takes in what is for a call or a pipe of this host.
-    pub(super) fn take(&self, from: NodeId, body: Body) {
-        let mut lines = self.lines();
+    /// Handles a message for one of this host's calls or pipes.
+    pub(super) fn receive(&self, from: NodeId, body: Body) {
+        let mut channels = self.lock_channels();
         match body {
-            Body::Answer { call, bytes } => {
-                if let Some((_, answer)) = lines.calls.remove(&call) {
-                    // Whoever called may have given up.
-                    drop(answer.send(Ok(bytes)));
+            Body::Response { call, bytes } => {
+                if let Some((_, response)) = channels.calls.remove(&call) {
+                    // The caller may have timed out.
+                    drop(response.send(Ok(bytes)));
                 }
             }
             Body::Frame { pipe, bytes } => {
-                let inlet = lines.pipes.get(&pipe).and_then(|(_, inlet, _)| inlet.as_ref());
-                let received = inlet.is_some_and(|inlet| inlet.send(Ok(bytes)).is_ok());
+                let frames = channels.pipes.get(&pipe).and_then(|(_, frames, _)| frames.as_ref());
+                let received = frames.is_some_and(|frames| frames.send(Ok(bytes)).is_ok());
                 if !received {
-                    self.wire.send(&Message { from: self.node, to: from, body: Body::Reset { pipe } });
+                    self.network.send(&Message { from: self.node, to: from, body: Body::Reset { pipe } });
                 }
             }
             Body::Reset { pipe } => {
-                if let Some((_, inlet, broken)) = lines.pipes.remove(&pipe) {
+                if let Some((_, frames, broken)) = channels.pipes.remove(&pipe) {
                     broken.store(true, Ordering::Relaxed);
-                    inlet.map(|inlet| inlet.send(Err(NetworkError::Failed("the other side has gone".to_owned()))));
+                    frames.map(|frames| frames.send(Err(NetworkError::Failed("the peer closed the pipe".to_owned()))));
                 }
             }
             Body::Close { pipe } => {
-                if let Some((_, inlet, _)) = lines.pipes.get_mut(&pipe) {
-                    *inlet = None;
+                if let Some((_, frames, _)) = channels.pipes.get_mut(&pipe) {
+                    *frames = None;
                 }
             }
             Body::Broken => {
                 let failed = || Err(NetworkError::Failed("the connection was lost".to_owned()));
                 let (lost, calls): (Vec<_>, Vec<_>) =
-                    std::mem::take(&mut lines.calls).into_iter().partition(|(_, (peer, _))| *peer == from);
-                lines.calls = calls.into_iter().collect();
-                for (_, (_, answer)) in lost {
-                    drop(answer.send(failed()));
+                    std::mem::take(&mut channels.calls).into_iter().partition(|(_, (peer, _))| *peer == from);
+                channels.calls = calls.into_iter().collect();
+                for (_, (_, response)) in lost {
+                    drop(response.send(failed()));
                 }
-                lines.pipes.retain(|_, (peer, inlet, broken)| {
+                channels.pipes.retain(|_, (peer, frames, broken)| {
                     let lost = *peer == from;
                     if lost {
                         broken.store(true, Ordering::Relaxed);
-                        inlet.take().map(|inlet| inlet.send(failed()));
+                        frames.take().map(|frames| frames.send(failed()));
                     }
                     !lost
                 });
@@ -320,71 +335,71 @@ impl Port {
         }
     }
 
-    /// This host's end of a pipe.
+    /// Creates this host's end of a pipe.
     pub(super) fn pipe(&self, pipe: u64, peer: NodeId) -> Pipe {
-        let (inlet, receiver) = mpsc::unbounded_channel();
+        let (frames, receiver) = mpsc::unbounded_channel();
         let broken = Arc::new(AtomicBool::new(false));
-        self.lines().pipes.insert(pipe, (peer, Some(inlet), Arc::clone(&broken)));
+        self.lock_channels().pipes.insert(pipe, (peer, Some(frames), Arc::clone(&broken)));
         let receive = stream::unfold(receiver, |mut receiver| async move {
             let frame = receiver.recv().await?;
             Some((frame, receiver))
         });
-        let send = Outlet { from: self.node, to: peer, pipe, wire: Arc::clone(&self.wire), broken };
+        let send = PipeSender { from: self.node, to: peer, pipe, network: Arc::clone(&self.network), broken };
         Pipe { send: Box::pin(send), receive: receive.boxed() }
     }
 
-    fn lines(&self) -> MutexGuard<'_, Lines> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_channels(&self) -> MutexGuard<'_, Channels> {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[async_trait]
-impl Network for Port {
+impl Network for Endpoint {
     async fn call(
         &self,
         to: NodeId,
         request: Bytes,
-        urgency: Urgency,
+        urgency: MessagePriority,
         deadline: Duration,
     ) -> Result<Bytes, NetworkError> {
-        let (call, to) = (self.wire.number(), self.wire.host(self.node, to));
-        let (sender, answer) = oneshot::channel();
-        self.lines().calls.insert(call, (to, sender));
+        let (call, to) = (self.network.next_number(), self.network.host(self.node, to));
+        let (sender, response) = oneshot::channel();
+        self.lock_channels().calls.insert(call, (to, sender));
         let body = Body::Request { call, urgency, bytes: request };
-        self.wire.send(&Message { from: self.node, to, body });
-        let answer = timeout(deadline, answer).await;
-        self.lines().calls.remove(&call);
-        match answer {
-            Ok(Ok(answer)) => answer,
+        self.network.send(&Message { from: self.node, to, body });
+        let response = timeout(deadline, response).await;
+        self.lock_channels().calls.remove(&call);
+        match response {
+            Ok(Ok(response)) => response,
             Ok(Err(_)) => Err(NetworkError::Failed("the connection was lost".to_owned())),
             Err(_) => Err(NetworkError::TimedOut),
         }
     }
 
     async fn open(&self, to: NodeId) -> Result<Pipe, NetworkError> {
-        let (pipe, to) = (self.wire.number(), self.wire.host(self.node, to));
+        let (pipe, to) = (self.network.next_number(), self.network.host(self.node, to));
         let ours = self.pipe(pipe, to);
-        self.wire.send(&Message { from: self.node, to, body: Body::Open { pipe } });
+        self.network.send(&Message { from: self.node, to, body: Body::Open { pipe } });
         Ok(ours)
     }
 }
 
 /// The sending half of a pipe.
-struct Outlet {
+struct PipeSender {
     from: NodeId,
     to: NodeId,
     pipe: u64,
-    wire: Arc<Wire>,
+    network: Arc<StoreNetwork>,
     broken: Arc<AtomicBool>,
 }
 
-impl Outlet {
-    fn say(&self, body: Body) {
-        self.wire.send(&Message { from: self.from, to: self.to, body });
+impl PipeSender {
+    fn transmit(&self, body: Body) {
+        self.network.send(&Message { from: self.from, to: self.to, body });
     }
 }
 
-impl Sink<Bytes> for Outlet {
+impl Sink<Bytes> for PipeSender {
     type Error = NetworkError;
 
     fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), NetworkError>> {
@@ -396,7 +411,7 @@ impl Sink<Bytes> for Outlet {
     }
 
     fn start_send(self: Pin<&mut Self>, bytes: Bytes) -> Result<(), NetworkError> {
-        self.say(Body::Frame { pipe: self.pipe, bytes });
+        self.transmit(Body::Frame { pipe: self.pipe, bytes });
         Ok(())
     }
 
@@ -409,9 +424,9 @@ impl Sink<Bytes> for Outlet {
     }
 }
 
-impl Drop for Outlet {
-    /// The end of sending is told, however it came.
+impl Drop for PipeSender {
+    /// Notifies the peer that the sending half is closed.
     fn drop(&mut self) {
-        self.say(Body::Close { pipe: self.pipe });
+        self.transmit(Body::Close { pipe: self.pipe });
     }
 }

@@ -1,6 +1,6 @@
-//! What a run came to: what was wrong with what everybody was told, and what happened that makes it worth something.
+//! Result of a store simulation: the violations found and the coverage points reached.
 //!
-//! Invariant: everything is held against what was decided only when nothing can happen any more.
+//! Invariant: the history is checked against the ledger only after all hosts have stopped.
 
 use std::{
     collections::BTreeSet,
@@ -10,45 +10,46 @@ use std::{
 use quorate_proto::kv::txn::{Change, Outcome, Revision};
 
 use super::{
-    STRUCK, World,
+    FAULT_TOOK_EFFECT, StoreSim,
     check::{self, Ledger},
     client,
-    history::{Act, Freshness, History, Operation, Told, What, Written},
+    history::{ClientAction, Freshness, History, LeaseAction, Operation, WatchMessage, WriteResult},
 };
 
-/// What a run came to.
+/// Result of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
-    /// What was wrong, in words; empty if nothing was.
-    pub wrong: Vec<String>,
-    /// What happened that makes the run worth something.
-    pub happened: BTreeSet<&'static str>,
-    /// A number that two runs have in common if all messages and all states in them are the same, at the same times.
+pub struct SimReport {
+    /// Descriptions of the violations. Empty if the run passed.
+    pub violations: Vec<String>,
+    /// The coverage points that the run reached.
+    pub coverage: BTreeSet<&'static str>,
+    /// Digest of the run. Two runs have the same digest if they had the same messages and states at
+    /// the same times.
     pub trace: u64,
-    /// How many operations were checked.
+    /// Number of operations checked.
     pub operations: usize,
 }
 
-impl World {
-    /// Ends the run, and looks at all of it.
-    pub(super) fn report(mut self) -> Report {
-        let mut wrong = std::mem::take(&mut self.wrong);
-        wrong.append(&mut self.observed.wrong);
+impl StoreSim {
+    /// Ends the run and applies all checks.
+    pub(super) fn report(mut self) -> SimReport {
+        let mut violations = std::mem::take(&mut self.violations);
+        violations.append(&mut self.observed.violations);
         if self.observed.elections > 1 {
-            self.happened.insert("another node came to lead");
+            self.coverage.insert("a new leader was elected");
         }
-        if self.is_struck() {
-            self.happened.insert(STRUCK);
+        if self.fault_took_effect() {
+            self.coverage.insert(FAULT_TOOK_EFFECT);
         }
         let faults = self.hosts.values().filter_map(|host| {
             let fault = host.running.as_ref()?.store.status().borrow().fault.clone()?;
             Some(format!("{} has failed: {fault}", host.id))
         });
-        wrong.extend(faults);
-        // Nothing may happen any more while it is looked at.
+        violations.extend(faults);
+        // Stop all hosts, so that the history cannot change during the checks.
         self.hosts.clear();
-        let history = self.recorder.note(|history| history.clone());
-        let audit = self.audited();
+        let history = self.recorder.with_history(|history| history.clone());
+        let audit = self.lock_audit();
         let ledger = audit.ledger();
         for operation in &history.operations {
             tracing::debug!(?operation);
@@ -56,69 +57,74 @@ impl World {
         for (revision, changes) in &ledger {
             tracing::debug!(%revision, ?changes);
         }
-        wrong.extend(audit.wrong.iter().cloned());
-        let told: Vec<_> = audit.updates.iter().map(|(revision, (told, _))| (*told, *revision)).collect();
-        wrong.extend(check::revisions(&history.operations, &of_clients(&ledger), &told));
-        wrong.extend(check::linear(&history.operations));
+        violations.extend(audit.violations.iter().cloned());
+        let observed: Vec<_> = audit.updates.iter().map(|(revision, (observed, _))| (*observed, *revision)).collect();
+        violations.extend(check::check_revisions(&history.operations, &client_ledger(&ledger), &observed));
+        violations.extend(check::check_linearizability(&history.operations));
         let end = audit.newest().unwrap_or_default();
-        wrong.extend(check::watches(&history.watches, &ledger, end));
-        wrong.extend(check::followed(&history.followed, &audit.updates, end));
-        // By itself the store lets go of what is further back than it is to keep, and while a disk is short of room of all but the last seconds.
-        let kept = if self.happened.contains("a disk was nearly full") { 0 } else { self.retention.revisions };
-        wrong.extend(check::compacted(&history, Revision(end.0.saturating_sub(kept))));
-        wrong.extend(check::pages(&history.queried, &audit.updates));
-        wrong.extend(check::rows(&audit.updates));
-        wrong.extend(check::replaced(&history.replaced, &audit.updates));
-        wrong.extend(check::leases(&history.leases, &audit.updates, &self.observed.meanwhile));
+        violations.extend(check::check_watches(&history.watches, &ledger, end));
+        violations.extend(check::check_range_watches(&history.range_watches, &audit.updates, end));
+        // The store automatically compacts revisions beyond its retention. While a disk is low on
+        // space, it retains only the last few seconds.
+        let retained = if self.coverage.contains("a disk was nearly full") { 0 } else { self.retention.revisions };
+        violations.extend(check::check_compactions(&history, Revision(end.0.saturating_sub(retained))));
+        violations.extend(check::check_pages(&history.queries, &audit.updates));
+        violations.extend(check::check_rows(&audit.updates));
+        violations.extend(check::check_previous_rows(&history.previous_rows, &audit.updates));
+        violations.extend(check::check_leases(&history.leases, &audit.updates, &self.observed.timeline));
         drop(audit);
-        self.happened.extend(watched(&history));
-        self.happened.extend(held(&history));
-        self.happened.extend(happened(&history.operations));
+        self.coverage.extend(watch_coverage(&history));
+        self.coverage.extend(lease_coverage(&history));
+        self.coverage.extend(operation_coverage(&history.operations));
         history.operations.len().hash(&mut self.observed.trace);
         let (trace, operations) = (self.observed.trace.finish(), history.operations.len());
-        Report { wrong, happened: self.happened, trace, operations }
+        SimReport { violations, coverage: self.coverage, trace, operations }
     }
 }
 
-/// What the answers show to have happened.
-fn happened(operations: &[Operation]) -> impl Iterator<Item = &'static str> {
-    operations.iter().filter_map(|operation| match &operation.what {
-        What::Write { answer: Written::Decided(Outcome::Stale(_)), .. } => Some("a transaction was stale"),
-        What::Write { answer: Written::Decided(_), .. } => Some("a write was acknowledged"),
-        What::Write { answer: Written::NotDone, .. } => Some("a write was refused"),
-        What::Write { answer: Written::Unknown, .. } if operation.returned.is_some() => {
-            Some("the outcome of a write was not known")
+/// Derives coverage points from the responses.
+fn operation_coverage(operations: &[Operation]) -> impl Iterator<Item = &'static str> {
+    operations.iter().filter_map(|operation| match &operation.action {
+        ClientAction::Write { response: WriteResult::Decided(Outcome::Stale(_)), .. } => {
+            Some("a transaction was stale")
         }
-        What::Read { freshness: Freshness::Linearizable, page: None, .. } => Some("a linearizable read was refused"),
+        ClientAction::Write { response: WriteResult::Decided(_), .. } => Some("a write was acknowledged"),
+        ClientAction::Write { response: WriteResult::NotApplied, .. } => Some("a write was rejected"),
+        ClientAction::Write { response: WriteResult::Unknown, .. } if operation.returned.is_some() => {
+            Some("the outcome of a write was unknown")
+        }
+        ClientAction::Read { freshness: Freshness::Linearizable, page: None, .. } => {
+            Some("a linearizable read was rejected")
+        }
         _ => None,
     })
 }
 
-/// What of all changes is about the clients' keys; the others' revisions are there, and empty.
-fn of_clients(ledger: &Ledger) -> Ledger {
+/// Restricts a ledger to the clients' keys. Revisions of other keys remain, with no changes.
+fn client_ledger(ledger: &Ledger) -> Ledger {
     let theirs = |change: &&Change| change.key.as_str().starts_with(client::PREFIX);
     ledger.iter().map(|(revision, changes)| (*revision, changes.iter().filter(theirs).cloned().collect())).collect()
 }
 
-/// What watches show to have happened.
-fn watched(history: &History) -> impl Iterator<Item = &'static str> {
-    let told = history.followed.iter().flat_map(|followed| &followed.told);
-    let told = told.filter_map(|told| match told {
-        Told::Update(_) => None,
-        Told::Progress(_) => Some("a watch was told how far it had come"),
-        Told::Compacted(_) => Some("a watch was too late for what was compacted"),
+/// Derives coverage points from the watches.
+fn watch_coverage(history: &History) -> impl Iterator<Item = &'static str> {
+    let observed = history.range_watches.iter().flat_map(|followed| &followed.messages);
+    let observed = observed.filter_map(|observed| match observed {
+        WatchMessage::Update(_) => None,
+        WatchMessage::Progress(_) => Some("a watch received a progress notification"),
+        WatchMessage::Compacted(_) => Some("a watch fell behind a compaction"),
     });
     let missed = history.watches.iter().filter(|watched| !watched.missed.is_empty());
-    told.chain(missed.map(|_| "a watch was too late for what was compacted"))
+    observed.chain(missed.map(|_| "a watch fell behind a compaction"))
 }
 
-/// What became of leases.
-fn held(history: &History) -> impl Iterator<Item = &'static str> {
-    let deeds = history.leases.iter().flat_map(|held| &held.deeds);
-    deeds.filter_map(|deed| match (deed.what, deed.alive) {
-        (Act::KeepAlive, Some(true)) => Some("a lease was kept alive"),
-        (Act::KeepAlive, Some(false)) => Some("a lease ended before it was kept alive"),
-        (Act::Revoke, Some(_)) => Some("a lease was ended on purpose"),
+/// Derives coverage points from the leases.
+fn lease_coverage(history: &History) -> impl Iterator<Item = &'static str> {
+    let operations = history.leases.iter().flat_map(|lease| &lease.operations);
+    operations.filter_map(|operation| match (operation.action, operation.alive) {
+        (LeaseAction::KeepAlive, Some(true)) => Some("a lease was kept alive"),
+        (LeaseAction::KeepAlive, Some(false)) => Some("a lease expired before its keep-alive"),
+        (LeaseAction::Revoke, Some(_)) => Some("a lease was revoked"),
         _ => None,
     })
 }

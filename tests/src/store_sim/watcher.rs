@@ -1,6 +1,9 @@
-//! Watchers: each follows one watch over many nodes, from where it stopped on the last; and auditors, who follow every node.
+//! Watch clients and auditors of the store simulator.
 //!
-//! Invariant: a watcher adds nothing and leaves nothing out of what it was told.
+//! A watcher moves one watch from node to node and resumes it from the last delivered revision. An
+//! auditor records all changes that one node reports.
+//!
+//! Invariant: a watcher records exactly the events that it receives.
 
 use std::{
     collections::BTreeMap,
@@ -17,107 +20,108 @@ use quorate_proto::kv::{
     txn::Revision,
     watch::{WatchFrom, WatchSpec},
 };
-use quorate_raft::{Delivered, RangeWatch, Store, WatchError};
+use quorate_raft::{RangeWatch, RangeWatchEvent, Store, WatchError};
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{
     check::{Ledger, Updates},
-    client::{PREFIX, Recorder, named},
-    history::{Followed, Told, Watched},
-    host::{Host, Running},
+    client::{PREFIX, Recorder, client_key},
+    history::{RangeWatchHistory, WatchHistory, WatchMessage},
+    host::{StoreHost, StoreProcess},
 };
 
-/// Follows a watch.
+/// Runs one watch across nodes.
 pub(super) struct Watcher {
     watch: Watch,
-    runs: Option<Arc<AtomicBool>>,
-    moves: u64,
-    pub(super) taken_up: usize,
+    active: Option<Arc<AtomicBool>>,
+    move_at: u64,
+    pub(super) resumptions: usize,
 }
 
-/// A watch, by its number in the history.
+/// A watch, identified by its index in the history.
 #[derive(Clone, Copy)]
 enum Watch {
-    /// Of everything.
+    /// A watch of all keys.
     All(usize),
-    /// Of a range, with filters.
+    /// A watch of a range, with filters.
     Range(usize),
 }
 
-struct End(Arc<AtomicBool>);
+struct ClearOnDrop(Arc<AtomicBool>);
 
-impl Drop for End {
+impl Drop for ClearOnDrop {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
 }
 
 impl Watcher {
-    /// A watch of everything that begins after a revision.
+    /// Creates a watch of all keys that starts after revision `from`.
     pub(super) fn new(from: Revision, recorder: &Recorder) -> Self {
-        Self::of(Watch::All(recorder.note(|history| {
-            history.watches.push(Watched { from, ..Watched::default() });
+        Self::from_watch(Watch::All(recorder.with_history(|history| {
+            history.watches.push(WatchHistory { from, ..WatchHistory::default() });
             history.watches.len() - 1
         })))
     }
 
-    /// A watch of a range.
+    /// Creates a range watch.
     pub(super) fn range(spec: WatchSpec, recorder: &Recorder) -> Self {
-        Self::of(Watch::Range(recorder.note(|history| {
-            history.followed.push(Followed { spec, told: Vec::new() });
-            history.followed.len() - 1
+        Self::from_watch(Watch::Range(recorder.with_history(|history| {
+            history.range_watches.push(RangeWatchHistory { spec, messages: Vec::new() });
+            history.range_watches.len() - 1
         })))
     }
 
-    const fn of(watch: Watch) -> Self {
-        Self { watch, runs: None, moves: 0, taken_up: 0 }
+    const fn from_watch(watch: Watch) -> Self {
+        Self { watch, active: None, move_at: 0, resumptions: 0 }
     }
 
-    /// Goes on, on another node, if it was ended or has been on one for long enough. It may be `slow` there.
-    pub(super) fn step(&mut self, hosts: &[&Host], recorder: &Recorder, random: &mut StdRng, slow: bool) {
-        let runs = self.runs.as_ref().is_some_and(|runs| runs.load(Ordering::Relaxed));
-        if runs && recorder.now() < self.moves || hosts.is_empty() {
+    /// Resumes the watch on a random node if it has ended or is due to move. If `slow` is set, the
+    /// watcher may consume events slowly.
+    pub(super) fn step(&mut self, hosts: &[&StoreHost], recorder: &Recorder, random: &mut StdRng, slow: bool) {
+        let active = self.active.as_ref().is_some_and(|active| active.load(Ordering::Relaxed));
+        if active && recorder.now() < self.move_at || hosts.is_empty() {
             return;
         }
-        if let Some(stop) = self.runs.take() {
+        if let Some(stop) = self.active.take() {
             stop.store(false, Ordering::Relaxed);
         }
         let host = hosts[random.random_range(0..hosts.len())];
         let Some(running) = &host.running else { return };
-        self.moves = recorder.now() + random.random_range(100..2000);
-        self.taken_up += 1;
+        self.move_at = recorder.now() + random.random_range(100..2000);
+        self.resumptions += 1;
         let slow = if slow && random.random_range(0..3) == 0 { random.random_range(1..300) } else { 0 };
-        let runs = Arc::new(AtomicBool::new(true));
-        self.runs = Some(Arc::clone(&runs));
+        let active = Arc::new(AtomicBool::new(true));
+        self.active = Some(Arc::clone(&active));
         let (store, recorder) = (running.store.clone(), recorder.clone());
         match self.watch {
             Watch::All(index) => {
-                running.tasks.spawn_on(follow(store, index, recorder, runs, slow), running.runtime.handle());
+                running.tasks.spawn_on(watch_all(store, index, recorder, active, slow), running.runtime.handle());
             }
             Watch::Range(index) => {
-                running.tasks.spawn_on(follow_range(store, index, recorder, runs, slow), running.runtime.handle());
+                running.tasks.spawn_on(watch_range(store, index, recorder, active, slow), running.runtime.handle());
             }
         }
     }
 }
 
-async fn follow(store: Store, index: usize, recorder: Recorder, runs: Arc<AtomicBool>, slow: u64) {
-    let _end = End(Arc::clone(&runs));
-    let from = recorder.note(|history| history.watches[index].upto());
+async fn watch_all(store: Store, index: usize, recorder: Recorder, active: Arc<AtomicBool>, slow: u64) {
+    let _end = ClearOnDrop(Arc::clone(&active));
+    let from = recorder.with_history(|history| history.watches[index].upto());
     let mut watch = store.watch(from);
     loop {
         let next = match &mut watch {
             Ok(watch) => watch.next().await,
             Err(error) => Err(std::mem::replace(error, WatchError::Stopped)),
         };
-        // It may go on elsewhere by now.
-        if !runs.load(Ordering::Relaxed) {
+        // The watch may have moved to another node by now.
+        if !active.load(Ordering::Relaxed) {
             return;
         }
         match next {
-            Ok(changes) => recorder.note(|history| history.watches[index].delivered.push(changes)),
+            Ok(changes) => recorder.with_history(|history| history.watches[index].delivered.push(changes)),
             Err(WatchError::Compacted { oldest }) => {
-                return recorder.note(|history| {
+                return recorder.with_history(|history| {
                     let watched = &mut history.watches[index];
                     watched.missed.push((watched.upto(), oldest));
                 });
@@ -130,35 +134,37 @@ async fn follow(store: Store, index: usize, recorder: Recorder, runs: Arc<Atomic
     }
 }
 
-async fn follow_range(store: Store, index: usize, recorder: Recorder, runs: Arc<AtomicBool>, slow: u64) {
-    let _end = End(Arc::clone(&runs));
-    if !runs.load(Ordering::Relaxed) {
+async fn watch_range(store: Store, index: usize, recorder: Recorder, active: Arc<AtomicBool>, slow: u64) {
+    let _end = ClearOnDrop(Arc::clone(&active));
+    if !active.load(Ordering::Relaxed) {
         return;
     }
-    let mut watch = recorder.note(|history| {
-        let followed = &mut history.followed[index];
-        if followed.spec.from != WatchFrom::Now {
-            return store.watch_range(WatchSpec { from: WatchFrom::After(followed.upto()), ..followed.spec.clone() });
+    let mut watch = recorder.with_history(|history| {
+        let range_watch = &mut history.range_watches[index];
+        if range_watch.spec.from != WatchFrom::Now {
+            return store
+                .watch_range(WatchSpec { from: WatchFrom::After(range_watch.upto()), ..range_watch.spec.clone() });
         }
-        // One from now on begins with what the first node has, wherever the watch itself says that it begins, and goes on from there.
+        // A watch from now starts at the first node's current revision, regardless of the revision
+        // that the watch reports. It resumes from there.
         let Ok((now, _)) = store.rows(PREFIX) else { return Err(WatchError::Stopped) };
-        let watch = store.watch_range(followed.spec.clone());
+        let watch = store.watch_range(range_watch.spec.clone());
         if watch.is_ok() {
-            followed.spec.from = WatchFrom::After(now);
+            range_watch.spec.from = WatchFrom::After(now);
         }
         watch
     });
     loop {
-        let told = match next(&mut watch).await {
-            Ok(told) => told,
-            Err(WatchError::Compacted { oldest }) => Told::Compacted(oldest),
+        let message = match next_message(&mut watch).await {
+            Ok(message) => message,
+            Err(WatchError::Compacted { oldest }) => WatchMessage::Compacted(oldest),
             Err(_) => return,
         };
-        if !runs.load(Ordering::Relaxed) {
+        if !active.load(Ordering::Relaxed) {
             return;
         }
-        let ended = matches!(told, Told::Compacted(_));
-        recorder.note(|history| history.followed[index].told.push(told));
+        let ended = matches!(message, WatchMessage::Compacted(_));
+        recorder.with_history(|history| history.range_watches[index].messages.push(message));
         if ended {
             return;
         }
@@ -168,88 +174,93 @@ async fn follow_range(store: Store, index: usize, recorder: Recorder, runs: Arc<
     }
 }
 
-/// What a watch is told next; or why it ends, or never began.
-async fn next(watch: &mut Result<RangeWatch, WatchError>) -> Result<Told, WatchError> {
+/// Returns the next message of a watch, or the error that ended it or prevented its start.
+async fn next_message(watch: &mut Result<RangeWatch, WatchError>) -> Result<WatchMessage, WatchError> {
     match watch {
         Ok(watch) => watch.next().await.map(|delivered| match delivered {
-            Delivered::Update(update) => Told::Update(update.update().clone()),
-            Delivered::Progress(revision) => Told::Progress(revision),
+            RangeWatchEvent::Update(update) => WatchMessage::Update(update.update().clone()),
+            RangeWatchEvent::Progress(revision) => WatchMessage::Progress(revision),
         }),
         Err(error) => Err(std::mem::replace(error, WatchError::Stopped)),
     }
 }
 
-/// What all nodes say was decided, and where they differ.
+/// The committed changes as all nodes report them, and any disagreements.
 #[derive(Default)]
 pub(super) struct Audit {
     pub(super) updates: Updates,
-    pub(super) wrong: Vec<String>,
+    pub(super) violations: Vec<String>,
 }
 
 impl Audit {
-    /// The newest revision that a node told of.
+    /// Returns the latest revision that any node has reported.
     pub(super) fn newest(&self) -> Option<Revision> {
         self.updates.keys().last().copied()
     }
 
-    /// The same as changes.
+    /// Converts the updates to a ledger.
     pub(super) fn ledger(&self) -> Ledger {
         self.updates.iter().map(|(revision, (_, update))| (*revision, update.changes().collect())).collect()
     }
 
-    /// Whether a key is there that is attached to a lease.
-    pub(super) fn has_leased(&self) -> bool {
+    /// Returns whether any existing key is attached to a lease.
+    pub(super) fn has_leased_keys(&self) -> bool {
         let events = self.updates.values().flat_map(|(_, update)| &update.events);
         let leased = events.map(|event| (&event.key, event.now.as_ref().is_some_and(|row| row.lease.is_some())));
         leased.collect::<BTreeMap<&Key, bool>>().into_values().any(|leased| leased)
     }
 }
 
-/// Follows one life of a node from the first revision on that it has.
-pub(super) fn audit(host: &Host, running: &Running, audit: &Arc<Mutex<Audit>>, recorder: &Recorder) {
+/// Records the changes that one incarnation of a node reports, from the oldest revision that it
+/// retains.
+pub(super) fn spawn_auditor(host: &StoreHost, running: &StoreProcess, audit: &Arc<Mutex<Audit>>, recorder: &Recorder) {
     let (store, audit, recorder, node) = (running.store.clone(), Arc::clone(audit), recorder.clone(), host.id);
-    let follow = async move {
+    let task = async move {
         let mut after = Revision(0);
         loop {
             let spec = WatchSpec { previous: true, ..WatchSpec::new(KeyRange::all(), WatchFrom::After(after)) };
             let mut watch = store.watch_range(spec);
             let error = loop {
-                let update = match next(&mut watch).await {
-                    Ok(Told::Update(update)) => update,
+                let update = match next_message(&mut watch).await {
+                    Ok(WatchMessage::Update(update)) => update,
                     Ok(_) => continue,
                     Err(error) => break error,
                 };
                 let (now, revision) = (recorder.now(), update.revision);
                 after = revision;
                 let mut audit = audit.lock().unwrap_or_else(PoisonError::into_inner);
-                let (_, decided) = audit.updates.entry(revision).or_insert_with(|| (now, update.clone()));
-                if *decided != update {
-                    let what = format!("{node}: revision {revision} is {update:?}, elsewhere {decided:?}");
-                    audit.wrong.push(what);
+                let (_, recorded) = audit.updates.entry(revision).or_insert_with(|| (now, update.clone()));
+                if *recorded != update {
+                    let violation =
+                        format!("{node}: revision {revision} is {update:?}, but another node reported {recorded:?}");
+                    audit.violations.push(violation);
                 }
             };
             match error {
-                // What it missed is told by the nodes that were there.
+                // Other nodes report the revisions that this one missed.
                 WatchError::Compacted { oldest } if oldest > after => {
-                    // Whoever watches is told of nothing before that, so there must be nothing left of it.
-                    if store.at(&named("k0"), Revision(oldest.0 - 1)).is_ok() {
-                        let what =
-                            format!("{node}: what was before revision {oldest} is said to be compacted, and is there");
-                        audit.lock().unwrap_or_else(PoisonError::into_inner).wrong.push(what);
+                    // Watches get no events before `oldest`, so those revisions must not be
+                    // readable either.
+                    if store.get_at(&client_key("k0"), Revision(oldest.0 - 1)).is_ok() {
+                        let violation = format!(
+                            "{node}: revisions before {oldest} are reported as compacted but are still readable"
+                        );
+                        audit.lock().unwrap_or_else(PoisonError::into_inner).violations.push(violation);
                     }
                     after = oldest;
                 }
-                // A disk that cannot be read is one of the faults; damage is not. What happens meanwhile may be compacted soon.
+                // A read error is an injected fault, but corruption is not. Retry quickly, because
+                // new revisions may soon be compacted.
                 WatchError::Storage(error) if error.kind() != std::io::ErrorKind::InvalidData => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
                 WatchError::Stopped => return,
                 error => {
                     let error = format!("{node}, after revision {after}: {}", quorate_proto::error::chain(&error));
-                    return audit.lock().unwrap_or_else(PoisonError::into_inner).wrong.push(error);
+                    return audit.lock().unwrap_or_else(PoisonError::into_inner).violations.push(error);
                 }
             }
         }
     };
-    running.tasks.spawn_on(follow, running.runtime.handle());
+    running.tasks.spawn_on(task, running.runtime.handle());
 }

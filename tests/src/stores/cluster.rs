@@ -1,84 +1,84 @@
-//! A cluster of three nodes on loopback, ours or etcd's, and what may be done to its processes.
+//! A three-node Quorate or etcd cluster on loopback, with process control.
 //!
-//! Invariant: no process outlives it.
+//! Invariant: no process outlives the cluster.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Failure, etcd,
+    BoxError, etcd,
     process::Process,
     quorate,
     session::{Session, key},
 };
 
-/// How long a cluster may take to be ready.
-const READY: Duration = Duration::from_secs(120);
+/// Time allowed for a cluster to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// One of the two.
+/// A cluster of either store.
 #[derive(Debug)]
-pub enum Cluster {
-    /// Debian's.
-    Etcd(etcd::Cluster),
-    /// Our daemons.
-    Ours(quorate::Cluster),
+pub enum StoreCluster {
+    /// Debian's etcd.
+    Etcd(etcd::EtcdCluster),
+    /// Quorate daemons.
+    Quorate(quorate::QuorateCluster),
 }
 
-/// What is needed to connect to a node.
+/// Connection parameters for one node.
 #[derive(Debug, Clone)]
-pub enum Door {
-    /// Of etcd's.
-    Etcd(etcd::Door),
-    /// Of ours.
-    Ours(quorate::Door),
+pub enum Connector {
+    /// For an etcd member.
+    Etcd(etcd::EtcdConnector),
+    /// For a Quorate node.
+    Quorate(quorate::QuorateConnector),
 }
 
-impl Door {
-    /// Connects.
+impl Connector {
+    /// Opens a session.
     ///
     /// # Errors
-    /// If the node does not answer.
-    pub async fn open(&self) -> Result<Session, Failure> {
+    /// If the node is unreachable.
+    pub async fn open(&self) -> Result<Session, BoxError> {
         match self {
-            Self::Etcd(door) => door.open().await,
-            Self::Ours(door) => door.open().await,
+            Self::Etcd(connector) => connector.open().await,
+            Self::Quorate(connector) => connector.open().await,
         }
     }
 }
 
-impl Cluster {
-    /// What it is called.
+impl StoreCluster {
+    /// Returns the store's name in reports.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Etcd(_) => "etcd",
-            Self::Ours(_) => "ours",
+            Self::Quorate(_) => "ours",
         }
     }
 
-    /// A connection to a node, 0 to 2.
+    /// Opens a session to a node (0 to 2).
     ///
     /// # Errors
-    /// If it does not answer.
-    pub async fn session(&self, node: usize) -> Result<Session, Failure> {
-        self.door(node).open().await
+    /// If the node is unreachable.
+    pub async fn session(&self, node: usize) -> Result<Session, BoxError> {
+        self.connector(node).open().await
     }
 
-    /// What is needed to connect to a node.
+    /// Returns the connection parameters for a node.
     #[must_use]
-    pub fn door(&self, node: usize) -> Door {
+    pub fn connector(&self, node: usize) -> Connector {
         match self {
-            Self::Etcd(cluster) => Door::Etcd(cluster.door(node)),
-            Self::Ours(cluster) => Door::Ours(cluster.door(node)),
+            Self::Etcd(cluster) => Connector::Etcd(cluster.connector(node)),
+            Self::Quorate(cluster) => Connector::Quorate(cluster.connector(node)),
         }
     }
 
-    /// So many connections, spread over the nodes.
+    /// Opens `count` sessions, distributed round-robin over `nodes`.
     ///
     /// # Errors
-    /// If one of them does not answer.
-    pub async fn sessions(&self, nodes: &[usize], count: usize) -> Result<Vec<Session>, Failure> {
+    /// If a node is unreachable.
+    pub async fn sessions(&self, nodes: &[usize], count: usize) -> Result<Vec<Session>, BoxError> {
         let mut sessions = Vec::with_capacity(count);
         for node in nodes.iter().cycle().take(count) {
             sessions.push(self.session(*node).await?);
@@ -89,34 +89,34 @@ impl Cluster {
     const fn nodes(&self) -> &[Option<Process>; 3] {
         match self {
             Self::Etcd(cluster) => &cluster.nodes,
-            Self::Ours(cluster) => &cluster.nodes,
+            Self::Quorate(cluster) => &cluster.nodes,
         }
     }
 
     const fn nodes_mut(&mut self) -> &mut [Option<Process>; 3] {
         match self {
             Self::Etcd(cluster) => &mut cluster.nodes,
-            Self::Ours(cluster) => &mut cluster.nodes,
+            Self::Quorate(cluster) => &mut cluster.nodes,
         }
     }
 
-    /// The processes that run.
+    /// Returns the PIDs of the running nodes.
     #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         self.nodes().iter().flatten().map(Process::id).collect()
     }
 
-    /// The process of a node, if it was started and not ended by us.
+    /// Returns a node's process, if it was started and the harness has not stopped it.
     pub const fn process(&mut self, node: usize) -> Option<&mut Process> {
         self.nodes_mut()[node].as_mut()
     }
 
-    /// Which node leads, if one that runs says that it does.
+    /// Returns the running node that reports itself as the leader, if any.
     pub async fn leader(&self) -> Option<usize> {
         for (node, process) in self.nodes().iter().enumerate() {
             if process.is_some()
                 && let Ok(session) = self.session(node).await
-                && matches!(session.leads().await, Ok(true))
+                && matches!(session.is_leader().await, Ok(true))
             {
                 return Some(node);
             }
@@ -124,12 +124,13 @@ impl Cluster {
         None
     }
 
-    /// Waits until every node that runs answers a linearizable read, and one leads.
+    /// Waits until every running node serves a linearizable read and there is a leader. Returns the
+    /// leader.
     ///
     /// # Errors
-    /// If that takes too long.
-    pub async fn ready(&self) -> Result<usize, Failure> {
-        let until = Instant::now() + READY;
+    /// On timeout.
+    pub async fn wait_until_ready(&self) -> Result<usize, BoxError> {
+        let until = Instant::now() + READY_TIMEOUT;
         'again: while Instant::now() < until {
             sleep(Duration::from_millis(50)).await;
             for (node, process) in self.nodes().iter().enumerate() {
@@ -145,25 +146,25 @@ impl Cluster {
                 return Ok(leader);
             }
         }
-        Err(format!("{} was not ready within {} s", self.name(), READY.as_secs()).into())
+        Err(format!("{} was not ready within {} s", self.name(), READY_TIMEOUT.as_secs()).into())
     }
 
-    /// Starts a node again.
+    /// Restarts a node.
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn restart(&mut self, node: usize) -> Result<(), Failure> {
-        self.restart_as(node, &quorate::Launch::default())
+    pub fn restart(&mut self, node: usize) -> Result<(), BoxError> {
+        self.restart_with(node, &quorate::LaunchOptions::default())
     }
 
-    /// Starts a node again in another way; etcd's members have one only.
+    /// Restarts a node with launch options. etcd ignores the options.
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn restart_as(&mut self, node: usize, launch: &quorate::Launch) -> Result<(), Failure> {
+    pub fn restart_with(&mut self, node: usize, launch: &quorate::LaunchOptions) -> Result<(), BoxError> {
         match self {
-            Self::Etcd(cluster) => cluster.run(node),
-            Self::Ours(cluster) => cluster.run(node, None, launch),
+            Self::Etcd(cluster) => cluster.start_node(node),
+            Self::Quorate(cluster) => cluster.start_node(node, None, launch),
         }
     }
 
@@ -171,36 +172,37 @@ impl Cluster {
     ///
     /// # Errors
     /// If it cannot be killed.
-    pub fn kill(&mut self, node: usize) -> Result<(), Failure> {
+    pub fn kill(&mut self, node: usize) -> Result<(), BoxError> {
         self.nodes_mut()[node].take().map_or(Ok(()), Process::kill)
     }
 
-    /// Kills all nodes, as nearly at once as can be.
+    /// Kills all nodes in quick succession.
     ///
     /// # Errors
-    /// If one cannot be killed.
-    pub fn kill_all(&mut self) -> Result<(), Failure> {
+    /// If a node cannot be killed.
+    pub fn kill_all(&mut self) -> Result<(), BoxError> {
         (0..3).try_for_each(|node| self.kill(node))
     }
 
-    /// Tells a node to stop; it is gone when the process is dropped, or has ended by itself.
+    /// Sends `SIGTERM` to a node and returns its process. Dropping the process kills it if it has
+    /// not exited.
     ///
     /// # Errors
-    /// If it is gone already.
-    pub fn terminate(&mut self, node: usize) -> Result<Option<Process>, Failure> {
+    /// If the process no longer exists.
+    pub fn terminate(&mut self, node: usize) -> Result<Option<Process>, BoxError> {
         let process = self.nodes_mut()[node].take();
         process.as_ref().map_or(Ok(()), Process::terminate)?;
         Ok(process)
     }
 
-    /// Stops all of it in order.
+    /// Shuts all nodes down gracefully.
     ///
     /// # Errors
-    /// If a node is gone already.
-    pub async fn stop(&mut self) -> Result<(), Failure> {
+    /// If a node's process no longer exists.
+    pub async fn stop(&mut self) -> Result<(), BoxError> {
         for node in 0..3 {
             if let Some(mut process) = self.terminate(node)? {
-                process.ended().await?;
+                process.wait().await?;
             }
         }
         Ok(())

@@ -1,6 +1,7 @@
-//! etcd's members: Debian's, with its defaults, in plaintext.
+//! etcd cluster: Debian's build with default settings and without TLS.
 //!
-//! Invariant: nothing is set but names, addresses and directories, and where that is allowed a group for each member's process.
+//! Only names, addresses, directories and the backend quota are configured. When run as root, each
+//! member also gets its own group ID.
 
 use std::{
     fs::{self, File},
@@ -10,44 +11,50 @@ use std::{
     process::Command,
 };
 
-use super::{Failure, grpc, process::Process, session::Session};
+use super::{BoxError, grpc, process::Process, session::Session};
 
-/// The most that etcd advises, in bytes. By default it takes no more after 2 GiB, which the past of a long measurement comes to.
+/// etcd's maximum recommended backend size, in bytes. The history of a long benchmark exceeds the
+/// default quota of 2 GiB.
 const QUOTA: &str = "8589934592";
 
-/// The groups of the members' processes, if whoever starts them is root: the kernel then knows who sends what. They are nobody else's.
+/// Otherwise unused group IDs for the members' processes, applied when running as root. They let
+/// nftables identify the sender of a packet.
 pub const GROUPS: [u32; 3] = [41_370, 41_371, 41_372];
 
-/// Three members.
+/// Three etcd members.
 #[derive(Debug)]
-pub struct Cluster {
+pub struct EtcdCluster {
     directory: PathBuf,
     clients: [u16; 3],
     peers: [u16; 3],
-    /// Those that run.
+    /// The running processes.
     pub nodes: [Option<Process>; 3],
 }
 
-/// `etcd 3.4.23`.
+/// Returns the version, such as `etcd 3.4.23`.
 ///
 /// # Errors
-/// If there is none.
-pub fn version() -> Result<String, Failure> {
+/// If etcd is not installed.
+pub fn version() -> Result<String, BoxError> {
     let output = Command::new("etcd").arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(format!("etcd {}", text.lines().next().unwrap_or_default().trim_start_matches("etcd Version: ")))
 }
 
-impl Cluster {
-    /// Starts three members, each with data in a directory of its own.
+impl EtcdCluster {
+    /// Starts three members, each with its own data directory.
     ///
     /// # Errors
     /// If they cannot be started.
-    pub fn start(directory: &Path) -> Result<Self, Failure> {
+    pub fn start(directory: &Path) -> Result<Self, BoxError> {
         fs::create_dir_all(directory)?;
-        let mut cluster =
-            Self { directory: directory.to_owned(), clients: ports()?, peers: ports()?, nodes: [const { None }; 3] };
-        (0..3).try_for_each(|node| cluster.run(node))?;
+        let mut cluster = Self {
+            directory: directory.to_owned(),
+            clients: free_ports()?,
+            peers: free_ports()?,
+            nodes: [const { None }; 3],
+        };
+        (0..3).try_for_each(|node| cluster.start_node(node))?;
         Ok(cluster)
     }
 
@@ -55,7 +62,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn run(&mut self, node: usize) -> Result<(), Failure> {
+    pub fn start_node(&mut self, node: usize) -> Result<(), BoxError> {
         let peer = |node: usize| format!("http://127.0.0.1:{}", self.peers[node]);
         let client = format!("http://127.0.0.1:{}", self.clients[node]);
         let all: Vec<String> = (0..3).map(|node| format!("n{node}={}", peer(node))).collect();
@@ -75,44 +82,44 @@ impl Cluster {
         Ok(())
     }
 
-    /// The TCP ports at which the members hear each other.
+    /// Returns the members' TCP peer ports.
     #[must_use]
     pub const fn peers(&self) -> [u16; 3] {
         self.peers
     }
 
-    /// A connection to a member.
+    /// Opens a session to a member.
     ///
     /// # Errors
-    /// If it does not answer.
-    pub async fn session(&self, node: usize) -> Result<Session, Failure> {
-        self.door(node).open().await
+    /// If the member is unreachable.
+    pub async fn session(&self, node: usize) -> Result<Session, BoxError> {
+        self.connector(node).open().await
     }
 
-    /// What is needed to connect to a member.
+    /// Returns the connection parameters for a member.
     #[must_use]
-    pub fn door(&self, node: usize) -> Door {
-        Door(format!("127.0.0.1:{}", self.clients[node]))
+    pub fn connector(&self, node: usize) -> EtcdConnector {
+        EtcdConnector(format!("127.0.0.1:{}", self.clients[node]))
     }
 }
 
-/// What is needed to connect to a member.
+/// Connection parameters for one etcd member.
 #[derive(Debug, Clone)]
-pub struct Door(String);
+pub struct EtcdConnector(String);
 
-impl Door {
-    /// Connects.
+impl EtcdConnector {
+    /// Opens a session.
     ///
     /// # Errors
-    /// If the member does not answer.
-    pub async fn open(&self) -> Result<Session, Failure> {
+    /// If the member is unreachable.
+    pub async fn open(&self) -> Result<Session, BoxError> {
         Ok(Session::Etcd(grpc::Connection::open(&self.0).await?))
     }
 }
 
-/// A member that is alone.
+/// Returns the command for a single-member cluster.
 #[must_use]
-pub fn alone(directory: &Path, client: u16, peer: u16) -> Command {
+pub fn single_member(directory: &Path, client: u16, peer: u16) -> Command {
     let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
     let mut command = Command::new("etcd");
     command.args(["--name", "n0", "--log-level", "error", "--data-dir"]).arg(directory);
@@ -122,17 +129,17 @@ pub fn alone(directory: &Path, client: u16, peer: u16) -> Command {
     command
 }
 
-/// Ports that are free now.
+/// Returns TCP ports that are currently free.
 ///
 /// # Errors
-/// If there are none.
-pub fn ports<const COUNT: usize>() -> Result<[u16; COUNT], Failure> {
-    let mut held = Vec::new();
+/// If no port can be bound.
+pub fn free_ports<const COUNT: usize>() -> Result<[u16; COUNT], BoxError> {
+    let mut listeners = Vec::new();
     let mut ports = [0; COUNT];
     for port in &mut ports {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         *port = listener.local_addr()?.port();
-        held.push(listener);
+        listeners.push(listener);
     }
     Ok(ports)
 }

@@ -1,6 +1,6 @@
-//! etcd's side of a session: its v3 API, gRPC spoken by hand over `h2`, so that the client costs little.
+//! etcd v3 client. It implements gRPC directly on `h2` to minimise client overhead.
 //!
-//! Invariant: an operation is done only when its call ended with `grpc-status` 0.
+//! Invariant: an operation succeeds only if its call ends with `grpc-status` 0.
 
 use std::{fmt, sync::Arc};
 
@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_util::task::TaskTracker;
 
 use super::{
-    Failure, protobuf,
+    BoxError, protobuf,
     session::{Compacted, Rows},
 };
 
@@ -29,12 +29,12 @@ const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
-/// Windows large enough that none of it ever waits for one.
+/// Flow control windows, large enough that no request waits for them.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 22;
 
-/// Bytes before a message: whether it is compressed, and its length.
-const HEADER: usize = 5;
+/// Length of the gRPC message header: the compression flag and the message length.
+const HEADER_BYTES: usize = 5;
 
 /// An HTTP/2 connection to a member.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ pub struct Connection {
 pub struct Watch {
     body: RecvStream,
     buffer: BytesMut,
-    /// What came in one message, and was not taken yet: newest first.
+    /// Revisions from the last message that have not been returned yet, newest first.
     pending: Vec<Arc<[Change]>>,
     _open: SendStream<Bytes>,
 }
@@ -68,38 +68,39 @@ impl Connection {
     /// Connects to `host:port`.
     ///
     /// # Errors
-    /// If nobody answers there.
-    pub async fn open(endpoint: &str) -> Result<Self, Failure> {
+    /// If the connection fails.
+    pub async fn open(endpoint: &str) -> Result<Self, BoxError> {
         let socket = TcpStream::connect(endpoint).await?;
         socket.set_nodelay(true)?;
         let mut builder = client::Builder::new();
         builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
         let (requests, driver) = builder.handshake(socket).await?;
-        // It ends with the connection; whoever asks then learns why.
+        // The driver ends with the connection, and later requests report the cause.
         TaskTracker::new().spawn(driver);
         Ok(Self { endpoint: endpoint.to_owned(), requests })
     }
 
-    /// Puts a value; done when it is acknowledged.
+    /// Puts a value and waits for the acknowledgement.
     ///
     /// # Errors
-    /// If it is not.
-    pub async fn put(&self, key: &str, value: &[u8]) -> Result<(), Failure> {
+    /// If the write is not acknowledged.
+    pub async fn put(&self, key: &str, value: &[u8]) -> Result<(), BoxError> {
         let mut message = BytesMut::with_capacity(key.len() + value.len() + 16);
         protobuf::put_bytes(&mut message, 1, key.as_bytes());
         protobuf::put_bytes(&mut message, 2, value);
         self.call(PUT, &message).await.map(drop)
     }
 
-    /// Has a transaction decided that compares at most one key.
+    /// Executes a transaction with at most one compare.
     ///
     /// # Errors
-    /// If it is not known to be decided.
-    pub async fn transact(&self, txn: &Txn) -> Result<Outcome, Failure> {
+    /// If no definite outcome is received.
+    pub async fn transact(&self, txn: &Txn) -> Result<Outcome, BoxError> {
         let mut message = BytesMut::new();
         for compare in &txn.compares {
             let mut field = BytesMut::new();
-            // That the revision which last wrote it is the one that was seen; 0: that it does not exist.
+            // Compare the key's `mod_revision` with the observed one. 0 means that the key does not
+            // exist.
             protobuf::put_number(&mut field, 2, 2);
             protobuf::put_bytes(&mut field, 3, compare.key.as_str().as_bytes());
             protobuf::put_number(&mut field, 6, compare.seen.map_or(0, |seen| seen.0));
@@ -118,82 +119,82 @@ impl Connection {
             protobuf::put_bytes(&mut operation, number, &field);
             protobuf::put_bytes(&mut message, 2, &operation);
         }
-        let answer = self.call(TXN, &message).await?;
-        match (protobuf::number(&answer, 2), txn.compares.first()) {
+        let response = self.call(TXN, &message).await?;
+        match (protobuf::number(&response, 2), txn.compares.first()) {
             (0, Some(compare)) => Ok(Outcome::Stale(compare.key.clone())),
-            _ => Ok(Outcome::Applied(revision(&answer))),
+            _ => Ok(Outcome::Applied(revision(&response))),
         }
     }
 
-    /// All keys that begin with a text.
+    /// Reads all keys with a prefix.
     ///
     /// # Errors
-    /// If they cannot be read.
-    pub async fn rows(&self, prefix: &str, stale: bool, at: Option<Revision>) -> Result<Rows, Failure> {
-        let mut message = prefixed(prefix);
+    /// If the read fails.
+    pub async fn rows(&self, prefix: &str, stale: bool, at: Option<Revision>) -> Result<Rows, BoxError> {
+        let mut message = encode_prefix_range(prefix);
         protobuf::put_number(&mut message, 4, at.map_or(0, |at| at.0));
         protobuf::put_number(&mut message, 7, u64::from(stale));
-        let answer = self.call(RANGE, &message).await?;
-        let rows = protobuf::all(&answer, 2).into_iter().map(row).collect::<Result<_, _>>()?;
-        Ok(Rows { revision: revision(&answer), rows })
+        let response = self.call(RANGE, &message).await?;
+        let rows = protobuf::repeated_bytes(&response, 2).into_iter().map(decode_row).collect::<Result<_, _>>()?;
+        Ok(Rows { revision: revision(&response), rows })
     }
 
-    /// The value of a key.
+    /// Reads the value of a key.
     ///
     /// # Errors
-    /// If it cannot be read.
-    pub async fn get(&self, key: &str, stale: bool) -> Result<Option<Vec<u8>>, Failure> {
+    /// If the read fails.
+    pub async fn get(&self, key: &str, stale: bool) -> Result<Option<Vec<u8>>, BoxError> {
         let mut message = BytesMut::new();
         protobuf::put_bytes(&mut message, 1, key.as_bytes());
         if stale {
             protobuf::put_number(&mut message, 7, 1);
         }
-        let answer = self.call(RANGE, &message).await?;
-        Ok(protobuf::bytes(&answer, 2).and_then(|row| protobuf::bytes(row, 5)).map(<[u8]>::to_vec))
+        let response = self.call(RANGE, &message).await?;
+        Ok(protobuf::bytes(&response, 2).and_then(|row| protobuf::bytes(row, 5)).map(<[u8]>::to_vec))
     }
 
-    /// Lets go of what was before a revision.
+    /// Compacts the history before `revision`.
     ///
     /// # Errors
-    /// If it is not known to be done, or was before.
-    pub async fn compact(&self, revision: Revision) -> Result<(), Failure> {
+    /// If the compaction is not acknowledged, or the revision is already compacted.
+    pub async fn compact(&self, revision: Revision) -> Result<(), BoxError> {
         let mut message = BytesMut::new();
         protobuf::put_number(&mut message, 1, revision.0);
         self.call(COMPACT, &message).await.map(drop)
     }
 
-    /// The term in which the member leads, if it says that it does.
+    /// Returns the current term if the member reports itself as the leader.
     ///
     /// # Errors
-    /// If it says nothing.
-    pub async fn leads_in(&self) -> Result<Option<u64>, Failure> {
-        let answer = self.call(STATUS, &[]).await?;
-        let own = protobuf::bytes(&answer, 1).map_or(0, |header| protobuf::number(header, 2));
-        let leads = own != 0 && protobuf::number(&answer, 4) == own;
-        Ok(leads.then(|| protobuf::number(&answer, 6)))
+    /// If the status request fails.
+    pub async fn leader_term(&self) -> Result<Option<u64>, BoxError> {
+        let response = self.call(STATUS, &[]).await?;
+        let own = protobuf::bytes(&response, 1).map_or(0, |header| protobuf::number(header, 2));
+        let is_leader = own != 0 && protobuf::number(&response, 4) == own;
+        Ok(is_leader.then(|| protobuf::number(&response, 6)))
     }
 
-    /// Watches a key from now on.
+    /// Watches a key from the current revision.
     ///
     /// # Errors
-    /// If that is refused.
-    pub async fn watch(&self, key: &str) -> Result<Watch, Failure> {
+    /// If the watch cannot be created.
+    pub async fn watch(&self, key: &str) -> Result<Watch, BoxError> {
         let mut create = BytesMut::new();
         protobuf::put_bytes(&mut create, 1, key.as_bytes());
-        self.watch_as(&create).await
+        self.create_watch(&create).await
     }
 
-    /// Watches all keys that begin with a text, after a revision.
+    /// Watches all keys with a prefix, starting after a revision.
     ///
     /// # Errors
-    /// If that is refused.
-    pub async fn follow(&self, prefix: &str, after: Revision) -> Result<Watch, Failure> {
-        let mut create = prefixed(prefix);
+    /// If the watch cannot be created.
+    pub async fn watch_prefix(&self, prefix: &str, after: Revision) -> Result<Watch, BoxError> {
+        let mut create = encode_prefix_range(prefix);
         protobuf::put_number(&mut create, 3, after.0 + 1);
-        self.watch_as(&create).await
+        self.create_watch(&create).await
     }
 
-    async fn watch_as(&self, create: &[u8]) -> Result<Watch, Failure> {
+    async fn create_watch(&self, create: &[u8]) -> Result<Watch, BoxError> {
         let mut requests = self.requests.clone().ready().await?;
         let (response, mut stream) = requests.send_request(request(&self.endpoint, WATCH)?, false)?;
         let mut message = BytesMut::new();
@@ -201,12 +202,12 @@ impl Connection {
         stream.send_data(protobuf::frame(&message), false)?;
         let body = response.await?.into_body();
         let mut watch = Watch { body, buffer: BytesMut::new(), pending: Vec::new(), _open: stream };
-        watch.next().await?; // that it was created
+        watch.next().await?; // Consume the `created` response.
         Ok(watch)
     }
 
-    /// One unary call: its answer's message.
-    async fn call(&self, method: &str, message: &[u8]) -> Result<Bytes, Failure> {
+    /// Makes a unary call and returns the response message.
+    async fn call(&self, method: &str, message: &[u8]) -> Result<Bytes, BoxError> {
         let mut requests = self.requests.clone().ready().await?;
         let (response, mut stream) = requests.send_request(request(&self.endpoint, method)?, false)?;
         stream.send_data(protobuf::frame(message), true)?;
@@ -221,27 +222,27 @@ impl Connection {
         }
         let late = body.trailers().await?.and_then(|trailers| trailers.get("grpc-status").cloned());
         match late.or(early) {
-            Some(status) if status != "0" => Err(format!("etcd answers {method} with status {status:?}").into()),
-            _ if answer.len() >= HEADER => Ok(answer.split_off(HEADER).freeze()),
-            _ => Err(format!("etcd answers {method} with nothing").into()),
+            Some(status) if status != "0" => Err(format!("etcd returned status {status:?} for {method}").into()),
+            _ if answer.len() >= HEADER_BYTES => Ok(answer.split_off(HEADER_BYTES).freeze()),
+            _ => Err(format!("etcd returned an empty response for {method}").into()),
         }
     }
 }
 
 impl Watch {
-    /// Waits for the next message: an event, or that the watch was created.
+    /// Waits for the next message, which is an event or the `created` response.
     ///
     /// # Errors
     /// If the watch ends.
-    pub async fn next(&mut self) -> Result<(), Failure> {
+    pub async fn next(&mut self) -> Result<(), BoxError> {
         self.message().await.map(drop)
     }
 
-    /// Waits for what the next revision did.
+    /// Waits for the changes of the next revision.
     ///
     /// # Errors
     /// If the watch ends.
-    pub async fn changes(&mut self) -> Result<Arc<[Change]>, Failure> {
+    pub async fn changes(&mut self) -> Result<Arc<[Change]>, BoxError> {
         loop {
             if let Some(changes) = self.pending.pop() {
                 return Ok(changes);
@@ -250,22 +251,23 @@ impl Watch {
             if protobuf::number(&message, 4) != 0 {
                 return Err(match protobuf::number(&message, 5) {
                     0 => "etcd cancelled the watch".into(),
-                    // A watch may begin with the revision at which was compacted.
+                    // In etcd, a watch may start at the compaction revision itself.
                     at => Compacted(Revision(at - 1)).into(),
                 });
             }
-            let changes: Vec<Change> = protobuf::all(&message, 11).into_iter().map(change).collect::<Result<_, _>>()?;
+            let changes: Vec<Change> =
+                protobuf::repeated_bytes(&message, 11).into_iter().map(decode_change).collect::<Result<_, _>>()?;
             self.pending = changes.chunk_by(|one, next| one.revision == next.revision).map(Into::into).collect();
             self.pending.reverse();
         }
     }
 
-    async fn message(&mut self) -> Result<Bytes, Failure> {
+    async fn message(&mut self) -> Result<Bytes, BoxError> {
         loop {
-            if let Some((header, rest)) = self.buffer.split_at_checked(HEADER) {
+            if let Some((header, rest)) = self.buffer.split_at_checked(HEADER_BYTES) {
                 let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
                 if rest.len() >= length {
-                    self.buffer.advance(HEADER);
+                    self.buffer.advance(HEADER_BYTES);
                     return Ok(self.buffer.split_to(length).freeze());
                 }
             }
@@ -276,8 +278,8 @@ impl Watch {
     }
 }
 
-/// A request's fields that name all keys which begin with a text.
-fn prefixed(prefix: &str) -> BytesMut {
+/// Encodes the `key` and `range_end` fields for a prefix.
+fn encode_prefix_range(prefix: &str) -> BytesMut {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
@@ -288,22 +290,22 @@ fn prefixed(prefix: &str) -> BytesMut {
     message
 }
 
-/// The store's revision in an answer's header.
-fn revision(answer: &[u8]) -> Revision {
-    Revision(protobuf::bytes(answer, 1).map_or(0, |header| protobuf::number(header, 3)))
+/// Reads the store's revision from a response header.
+fn revision(response: &[u8]) -> Revision {
+    Revision(protobuf::bytes(response, 1).map_or(0, |header| protobuf::number(header, 3)))
 }
 
-/// A key and what it is.
-fn row(row: &[u8]) -> Result<(Key, Versioned), Failure> {
+/// Decodes a `KeyValue` message.
+fn decode_row(row: &[u8]) -> Result<(Key, Versioned), BoxError> {
     let key = Key::parse(std::str::from_utf8(protobuf::bytes(row, 1).unwrap_or_default())?)?;
     let document = Document(Bytes::copy_from_slice(protobuf::bytes(row, 5).unwrap_or_default()));
     let (created, modified) = (Revision(protobuf::number(row, 2)), Revision(protobuf::number(row, 3)));
     Ok((key, Versioned { document, created, modified }))
 }
 
-/// An event.
-fn change(event: &[u8]) -> Result<Change, Failure> {
-    let (key, now) = row(protobuf::bytes(event, 2).unwrap_or_default())?;
+/// Decodes a watch event.
+fn decode_change(event: &[u8]) -> Result<Change, BoxError> {
+    let (key, now) = decode_row(protobuf::bytes(event, 2).unwrap_or_default())?;
     let deleted = protobuf::number(event, 1) == 1;
     Ok(Change { revision: now.modified, key, now: (!deleted).then_some(now) })
 }

@@ -1,6 +1,6 @@
-//! A process of a store.
+//! Child process of a store under test.
 //!
-//! Invariant: no process outlives whoever started it, unless that is killed itself.
+//! Invariant: no child outlives the harness, unless the harness itself is killed.
 
 use std::{
     process::{Child, Command, ExitStatus, Stdio},
@@ -13,81 +13,81 @@ use nix::{
 };
 use tokio::time::sleep;
 
-use super::Failure;
+use super::BoxError;
 
-/// How often to look whether a process has ended.
-const LOOK: Duration = Duration::from_millis(20);
+/// Interval between checks for process exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A process that is killed when it is dropped.
 #[derive(Debug)]
 pub struct Process(Child);
 
 impl Process {
-    /// Starts it; it reads nothing.
+    /// Spawns the process with stdin closed.
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn start(command: &mut Command) -> Result<Self, Failure> {
+    pub fn start(command: &mut Command) -> Result<Self, BoxError> {
         Ok(Self(command.stdin(Stdio::null()).spawn()?))
     }
 
-    /// Its number.
+    /// Returns the PID.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.0.id()
     }
 
-    /// As a power cut does it.
+    /// Kills the process with `SIGKILL` and reaps it.
     ///
     /// # Errors
     /// If it cannot be killed.
-    pub fn kill(mut self) -> Result<(), Failure> {
+    pub fn kill(mut self) -> Result<(), BoxError> {
         self.0.kill()?;
         self.0.wait()?;
         Ok(())
     }
 
-    /// Sends it a signal.
+    /// Sends a signal.
     ///
     /// # Errors
-    /// If there is no such process any more.
-    pub fn signal(&self, signal: Signal) -> Result<(), Failure> {
+    /// If the process no longer exists.
+    pub fn signal(&self, signal: Signal) -> Result<(), BoxError> {
         Ok(signal::kill(Pid::from_raw(i32::try_from(self.0.id())?), signal)?)
     }
 
-    /// Tells it to stop.
+    /// Sends `SIGTERM`.
     ///
     /// # Errors
-    /// If there is no such process any more.
-    pub fn terminate(&self) -> Result<(), Failure> {
+    /// If the process no longer exists.
+    pub fn terminate(&self) -> Result<(), BoxError> {
         self.signal(Signal::SIGTERM)
     }
 
-    /// How it has ended, if it has.
+    /// Returns the exit status if the process has exited.
     ///
     /// # Errors
-    /// If that cannot be found out.
-    pub fn end(&mut self) -> Result<Option<ExitStatus>, Failure> {
+    /// If its status cannot be read.
+    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>, BoxError> {
         Ok(self.0.try_wait()?)
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// If that cannot be found out.
-    pub async fn ended(&mut self) -> Result<ExitStatus, Failure> {
+    /// If its status cannot be read.
+    pub async fn wait(&mut self) -> Result<ExitStatus, BoxError> {
         loop {
-            if let Some(status) = self.end()? {
+            if let Some(status) = self.try_wait()? {
                 return Ok(status);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         self.0.kill().unwrap_or_default();
         self.0.wait().map(drop).unwrap_or_default();
     }

@@ -1,17 +1,18 @@
-//! As much of protobuf as etcd's requests and answers need: fields of bytes and numbers. Pure.
+//! Minimal protobuf codec for etcd's API: length-delimited and varint fields (pure).
 //!
-//! Invariant: what is cut short or of an unknown form is no message; nothing is read beyond its end.
+//! Invariant: decoding stops at a truncated field or an unknown wire type, and never reads past the
+//! end.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// A field of bytes.
+/// Appends a length-delimited field.
 pub fn put_bytes(message: &mut BytesMut, number: u8, value: &[u8]) {
     message.put_u8(number << 3 | 2);
     put_varint(message, value.len() as u64);
     message.put_slice(value);
 }
 
-/// A field that holds a number.
+/// Appends a varint field.
 pub fn put_number(message: &mut BytesMut, number: u8, value: u64) {
     message.put_u8(number << 3);
     put_varint(message, value);
@@ -25,7 +26,7 @@ fn put_varint(message: &mut BytesMut, mut value: u64) {
     message.put_u8(value as u8);
 }
 
-/// gRPC: not compressed, length, message.
+/// Wraps a message in an uncompressed gRPC frame.
 #[must_use]
 pub fn frame(message: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(message.len() + 5);
@@ -35,28 +36,28 @@ pub fn frame(message: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// A field's value.
+/// The value of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Value<'a> {
-    /// A number.
+    /// A varint.
     Number(u64),
-    /// Bytes.
+    /// A length-delimited value.
     Bytes(&'a [u8]),
 }
 
-/// The first field of a number in a message.
+/// Returns the first field with the given number.
 #[must_use]
 pub fn field(mut message: &[u8], number: u64) -> Option<Value<'_>> {
     loop {
-        let (at, value) = take(&mut message)?;
+        let (at, value) = decode_field(&mut message)?;
         if at == number {
             return Some(value);
         }
     }
 }
 
-/// The next field: its number and value.
-fn take<'a>(message: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
+/// Decodes the next field's number and value.
+fn decode_field<'a>(message: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
     let tag = varint(message)?;
     let value = match tag & 7 {
         0 => Value::Number(varint(message)?),
@@ -71,11 +72,12 @@ fn take<'a>(message: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
     Some((tag >> 3, value))
 }
 
-/// All of a message's fields of a number that are bytes, in order; what follows a field that cannot be read is left out.
+/// Returns all length-delimited fields with the given number, in order. Stops at the first
+/// malformed field.
 #[must_use]
-pub fn all(mut message: &[u8], number: u64) -> Vec<&[u8]> {
+pub fn repeated_bytes(mut message: &[u8], number: u64) -> Vec<&[u8]> {
     let mut found = Vec::new();
-    while let Some((at, value)) = take(&mut message) {
+    while let Some((at, value)) = decode_field(&mut message) {
         if let (true, Value::Bytes(bytes)) = (at == number, value) {
             found.push(bytes);
         }
@@ -83,7 +85,7 @@ pub fn all(mut message: &[u8], number: u64) -> Vec<&[u8]> {
     found
 }
 
-/// The bytes of a field.
+/// Returns a length-delimited field.
 #[must_use]
 pub fn bytes(message: &[u8], number: u64) -> Option<&[u8]> {
     match field(message, number)? {
@@ -92,7 +94,7 @@ pub fn bytes(message: &[u8], number: u64) -> Option<&[u8]> {
     }
 }
 
-/// The number in a field; 0 if it is left out, as protobuf does.
+/// Returns a varint field, or protobuf's default of 0 if it is absent.
 #[must_use]
 pub fn number(message: &[u8], number: u64) -> u64 {
     match field(message, number) {
@@ -119,13 +121,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_found_again_and_what_is_cut_short_is_not() {
+    fn fields_round_trip_and_truncation_is_rejected() {
         let mut message = BytesMut::new();
         put_number(&mut message, 2, 300);
         put_bytes(&mut message, 1, &[7; 200]);
         assert_eq!((number(&message, 2), bytes(&message, 1)), (300, Some([7; 200].as_slice())));
         assert_eq!((number(&message, 3), bytes(&message, 3)), (0, None));
-        assert_eq!(all(&message, 1), [[7; 200].as_slice()]);
+        assert_eq!(repeated_bytes(&message, 1), [[7; 200].as_slice()]);
         assert_eq!(bytes(&message[..100], 1), None);
         assert_eq!(frame(b"ab").as_ref(), [0, 0, 0, 0, 2, b'a', b'b']);
     }

@@ -1,6 +1,6 @@
-//! Our side of a session: the store's own verbs over QUIC, as the mesh's client speaks it.
+//! Quorate client: key-value operations over QUIC, using the mesh client.
 //!
-//! Invariant: an operation is done only when the store has answered that it was applied.
+//! Invariant: an operation succeeds only if the store responds that it was applied.
 
 use std::{
     fmt,
@@ -18,33 +18,33 @@ use quorate_proto::{
     ids::RequestId,
     kv::{
         key::Key,
-        query::{Query, Read},
+        query::{Query, ReadConsistency},
         range::KeyRange,
         txn::{Change, Command, CommandOutcome, Document, Outcome, Revision, Txn},
         watch::{Delivery, WatchFrom, WatchSpec},
     },
     random::Random as _,
     rpc::{
-        Answer, ClusterStatus, Request,
-        cluster_status::Overview,
-        kv::{MAX_DELIVERY, StoreAnswer, StoreRequest},
+        ClusterStatus, Request, Response,
+        cluster_status::ClusterHealth,
+        kv::{KvRequest, KvResponse, MAX_DELIVERY},
     },
 };
 
 use super::{
-    Failure,
+    BoxError,
     session::{Compacted, Rows},
 };
 
 /// A QUIC connection to a node.
 pub struct Connection {
     client: Client,
-    /// What this connection's request ids begin with.
+    /// Random upper half of this connection's request IDs.
     origin: u64,
     requests: AtomicU64,
 }
 
-/// A watch's stream.
+/// A watch stream.
 pub struct Watch(Stream);
 
 impl fmt::Debug for Connection {
@@ -63,17 +63,17 @@ impl Connection {
     /// Connects to `host:port` as a user.
     ///
     /// # Errors
-    /// If nobody answers there.
-    pub async fn open(endpoint: &str, user: &UserIdentity) -> Result<Self, Failure> {
+    /// If the connection fails.
+    pub async fn open(endpoint: &str, user: &UserIdentity) -> Result<Self, BoxError> {
         let client = Client::connect(&[endpoint.to_owned()], user, Arc::new(SystemClock::start())).await?;
         Ok(Self { client, origin: SystemRandom.number(), requests: AtomicU64::new(0) })
     }
 
-    /// Puts a value; done when it is acknowledged.
+    /// Puts a value and waits for the acknowledgement.
     ///
     /// # Errors
-    /// If it is not.
-    pub async fn put(&self, key: &str, value: &[u8]) -> Result<(), Failure> {
+    /// If the write is not acknowledged.
+    pub async fn put(&self, key: &str, value: &[u8]) -> Result<(), BoxError> {
         let txn = Txn::new().put(Key::parse(key)?, Document(Bytes::copy_from_slice(value)));
         match self.transact(self.request_id(), txn).await? {
             Outcome::Applied(_) => Ok(()),
@@ -81,13 +81,13 @@ impl Connection {
         }
     }
 
-    /// Has an object be as its manifest says; done when that is agreed on.
+    /// Applies a manifest and waits until it is committed.
     ///
     /// # Errors
-    /// The refusal, or why there is no answer.
-    pub async fn apply(&self, object: Document) -> Result<(), Failure> {
+    /// The API error, or the transport error if there is no response.
+    pub async fn apply(&self, object: Document) -> Result<(), BoxError> {
         match self.request(&Request::Apply { request: self.request_id(), object, dry_run: false }).await? {
-            Answer::Changed { .. } => Ok(()),
+            Response::Changed { .. } => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
@@ -97,44 +97,44 @@ impl Connection {
         RequestId(u128::from(self.origin) << 64 | u128::from(number))
     }
 
-    /// Has a transaction decided.
+    /// Executes a transaction.
     ///
     /// # Errors
-    /// The refusal, or why there is no answer.
-    pub async fn transact(&self, request: RequestId, txn: Txn) -> Result<Outcome, Failure> {
-        match self.ask(StoreRequest::Execute(Command::Apply { request, txn })).await? {
-            StoreAnswer::Outcome(CommandOutcome::Applied(revision)) => Ok(Outcome::Applied(revision)),
-            StoreAnswer::Outcome(CommandOutcome::Stale(key)) => Ok(Outcome::Stale(key)),
+    /// The API error, or the transport error if there is no response.
+    pub async fn transact(&self, request: RequestId, txn: Txn) -> Result<Outcome, BoxError> {
+        match self.kv_request(KvRequest::Execute(Command::Apply { request, txn })).await? {
+            KvResponse::Outcome(CommandOutcome::Applied(revision)) => Ok(Outcome::Applied(revision)),
+            KvResponse::Outcome(CommandOutcome::Stale(key)) => Ok(Outcome::Stale(key)),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Lets go of what was before a revision.
+    /// Compacts the history before `revision`.
     ///
     /// # Errors
-    /// If it is not known to be done, or was before.
-    pub async fn compact(&self, revision: Revision) -> Result<(), Failure> {
+    /// If the compaction is not acknowledged, or the revision is already compacted.
+    pub async fn compact(&self, revision: Revision) -> Result<(), BoxError> {
         let command = Command::Compact { request: self.request_id(), revision };
-        match self.ask(StoreRequest::Execute(command)).await? {
-            StoreAnswer::Outcome(CommandOutcome::Compacted(_)) => Ok(()),
+        match self.kv_request(KvRequest::Execute(command)).await? {
+            KvResponse::Outcome(CommandOutcome::Compacted(_)) => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// All keys that begin with a text.
+    /// Reads all keys with a prefix.
     ///
     /// # Errors
-    /// If they cannot be read.
-    pub async fn rows(&self, prefix: &str, stale: bool, at: Option<Revision>) -> Result<Rows, Failure> {
-        let read = if stale { Read::Stale } else { Read::Linearizable };
+    /// If the read fails.
+    pub async fn rows(&self, prefix: &str, stale: bool, at: Option<Revision>) -> Result<Rows, BoxError> {
+        let read = if stale { ReadConsistency::Stale } else { ReadConsistency::Linearizable };
         let mut query = Query { at, ..Query::new(KeyRange::prefix(prefix)?) };
         let (mut revision, mut rows) = (None, Vec::new());
         loop {
-            let page = match self.ask(StoreRequest::Query { read, query: query.clone() }).await? {
-                StoreAnswer::Page(page) => page,
+            let page = match self.kv_request(KvRequest::Query { read, query: query.clone() }).await? {
+                KvResponse::Page(page) => page,
                 other => return Err(unexpected(&other)),
             };
-            // Further pages are of the same revision as the first.
+            // Read later pages at the revision of the first.
             let revision = *revision.get_or_insert(page.revision);
             query.at.get_or_insert(revision);
             let rest = page.rows.last().and_then(|last| query.range.after(&last.key));
@@ -146,14 +146,14 @@ impl Connection {
         }
     }
 
-    /// The value of a key.
+    /// Reads the value of a key.
     ///
     /// # Errors
-    /// If it cannot be read.
-    pub async fn get(&self, key: &str, stale: bool) -> Result<Option<Vec<u8>>, Failure> {
-        let read = if stale { Read::Stale } else { Read::Linearizable };
-        match self.ask(StoreRequest::Query { read, query: Query::new(range(key)?) }).await? {
-            StoreAnswer::Page(page) => {
+    /// If the read fails.
+    pub async fn get(&self, key: &str, stale: bool) -> Result<Option<Vec<u8>>, BoxError> {
+        let read = if stale { ReadConsistency::Stale } else { ReadConsistency::Linearizable };
+        match self.kv_request(KvRequest::Query { read, query: Query::new(range(key)?) }).await? {
+            KvResponse::Page(page) => {
                 let row = page.rows.into_iter().next();
                 Ok(row.and_then(|row| row.document).map(|document| document.0.to_vec()))
             }
@@ -161,86 +161,86 @@ impl Connection {
         }
     }
 
-    /// Watches a key from now on.
+    /// Watches a key from the current revision.
     ///
     /// # Errors
-    /// If that is refused.
-    pub async fn watch(&self, key: &str) -> Result<Watch, Failure> {
-        self.watch_as(WatchSpec::new(range(key)?, WatchFrom::Now)).await
+    /// If the watch cannot be created.
+    pub async fn watch(&self, key: &str) -> Result<Watch, BoxError> {
+        self.create_watch(WatchSpec::new(range(key)?, WatchFrom::Now)).await
     }
 
-    /// Watches all keys that begin with a text, after a revision.
+    /// Watches all keys with a prefix, starting after a revision.
     ///
     /// # Errors
-    /// If that is refused.
-    pub async fn follow(&self, prefix: &str, after: Revision) -> Result<Watch, Failure> {
-        self.watch_as(WatchSpec::new(KeyRange::prefix(prefix)?, WatchFrom::After(after))).await
+    /// If the watch cannot be created.
+    pub async fn watch_prefix(&self, prefix: &str, after: Revision) -> Result<Watch, BoxError> {
+        self.create_watch(WatchSpec::new(KeyRange::prefix(prefix)?, WatchFrom::After(after))).await
     }
 
-    async fn watch_as(&self, spec: WatchSpec) -> Result<Watch, Failure> {
+    async fn create_watch(&self, spec: WatchSpec) -> Result<Watch, BoxError> {
         let mut stream = self.client.open().await?;
-        stream.write_frame(&Request::Store(StoreRequest::Watch(spec)), cap::API).await?;
+        stream.write_frame(&Request::Store(KvRequest::Watch(spec)), cap::API).await?;
         stream.finish()?;
         let mut watch = Watch(stream);
-        match watch.answer().await? {
-            StoreAnswer::Watching(_) => Ok(watch),
-            other => Err(ended(&other)),
+        match watch.next_response().await? {
+            KvResponse::WatchCreated(_) => Ok(watch),
+            other => Err(watch_error(&other)),
         }
     }
 
-    /// The cluster as the node sees it.
+    /// Returns the cluster status as the node sees it.
     ///
     /// # Errors
-    /// If it is not told.
-    pub async fn status(&self) -> Result<ClusterStatus, Failure> {
+    /// If the request fails.
+    pub async fn status(&self) -> Result<ClusterStatus, BoxError> {
         match self.request(&Request::Status).await? {
-            Answer::Status(status) => Ok(status),
+            Response::Status(status) => Ok(status),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Whether the node says that it leads.
+    /// Returns whether the node reports itself as the leader.
     ///
     /// # Errors
-    /// If it says nothing.
-    pub async fn leads(&self) -> Result<bool, Failure> {
+    /// If the request fails.
+    pub async fn is_leader(&self) -> Result<bool, BoxError> {
         let status = self.status().await?;
         Ok(status.leader == Some(status.node))
     }
 
-    /// The term in which the node leads, if it says that it does.
+    /// Returns the current term if the node reports itself as the leader.
     ///
     /// # Errors
-    /// If it says nothing.
-    pub async fn leads_in(&self) -> Result<Option<u64>, Failure> {
-        // One that does not lead would ask the leader for its part of an overview.
-        if !self.leads().await? {
+    /// If the request fails.
+    pub async fn leader_term(&self) -> Result<Option<u64>, BoxError> {
+        // Check first, because a follower would forward part of the overview request to the leader.
+        if !self.is_leader().await? {
             return Ok(None);
         }
         match self.request(&Request::Overview { forwarded: false }).await? {
-            Answer::Overview(document) => {
-                let overview: Overview = serde_json::from_slice(&document.0)?;
+            Response::Overview(document) => {
+                let overview: ClusterHealth = serde_json::from_slice(&document.0)?;
                 Ok((overview.leader.as_ref() == Some(&overview.answered)).then_some(overview.term))
             }
             other => Err(unexpected(&other)),
         }
     }
 
-    async fn ask(&self, request: StoreRequest) -> Result<StoreAnswer, Failure> {
+    async fn kv_request(&self, request: KvRequest) -> Result<KvResponse, BoxError> {
         match self.request(&Request::Store(request)).await? {
-            Answer::Store(answer) => Ok(answer),
+            Response::Store(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
     }
 
-    async fn request(&self, request: &Request) -> Result<Answer, Failure> {
+    async fn request(&self, request: &Request) -> Result<Response, BoxError> {
         let mut stream = self.client.open().await?;
         stream.write_frame(request, cap::API).await?;
         stream.finish()?;
         match stream.read_frame(cap::API).await? {
-            Some(Answer::Refused(refusal)) => Err(refusal.into()),
-            Some(answer) => Ok(answer),
-            None => Err("there was no answer".into()),
+            Some(Response::Error(error)) => Err(error.into()),
+            Some(response) => Ok(response),
+            None => Err("the stream closed without a response".into()),
         }
     }
 }
@@ -250,28 +250,28 @@ impl Watch {
     ///
     /// # Errors
     /// If the watch ends.
-    pub async fn next(&mut self) -> Result<(), Failure> {
-        match self.answer().await? {
-            StoreAnswer::Watched { more: false, .. } => Ok(()),
+    pub async fn next(&mut self) -> Result<(), BoxError> {
+        match self.next_response().await? {
+            KvResponse::WatchChunk { more: false, .. } => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// Waits for what the next revision did.
+    /// Waits for the changes of the next revision.
     ///
     /// # Errors
     /// If the watch ends.
-    pub async fn changes(&mut self) -> Result<Arc<[Change]>, Failure> {
+    pub async fn changes(&mut self) -> Result<Arc<[Change]>, BoxError> {
         let mut envelope = BytesMut::new();
         loop {
-            match self.answer().await? {
-                StoreAnswer::Watched { bytes, more } => {
+            match self.next_response().await? {
+                KvResponse::WatchChunk { bytes, more } => {
                     envelope.extend_from_slice(&bytes);
                     if more {
                         continue;
                     }
                 }
-                other => return Err(ended(&other)),
+                other => return Err(watch_error(&other)),
             }
             if let Delivery::Update(update) = codec::decode(&envelope.split(), MAX_DELIVERY)? {
                 return Ok(update.changes().collect());
@@ -279,27 +279,27 @@ impl Watch {
         }
     }
 
-    async fn answer(&mut self) -> Result<StoreAnswer, Failure> {
+    async fn next_response(&mut self) -> Result<KvResponse, BoxError> {
         match self.0.read_frame(cap::API).await? {
-            Some(Answer::Store(answer)) => Ok(answer),
+            Some(Response::Store(response)) => Ok(response),
             Some(other) => Err(unexpected(&other)),
             None => Err("the watch ended".into()),
         }
     }
 }
 
-/// Why a watch ends, or never begins.
-fn ended(answer: &StoreAnswer) -> Failure {
-    match answer {
-        StoreAnswer::Compacted { oldest } => Compacted(*oldest).into(),
+/// Converts a response that ends or rejects a watch into an error.
+fn watch_error(response: &KvResponse) -> BoxError {
+    match response {
+        KvResponse::Compacted { oldest } => Compacted(*oldest).into(),
         other => unexpected(other),
     }
 }
 
-fn range(key: &str) -> Result<KeyRange, Failure> {
+fn range(key: &str) -> Result<KeyRange, BoxError> {
     Ok(KeyRange::key(&Key::parse(key)?))
 }
 
-fn unexpected(answer: &dyn std::fmt::Debug) -> Failure {
-    format!("an answer to something else: {answer:?}").into()
+fn unexpected(response: &dyn std::fmt::Debug) -> BoxError {
+    format!("unexpected response: {response:?}").into()
 }

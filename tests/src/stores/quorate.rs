@@ -1,6 +1,6 @@
-//! Our daemons, with simulated pods, on loopback.
+//! Quorate cluster on loopback, with simulated pods.
 //!
-//! Invariant: a cluster is ready for a comparison only when all three of its nodes vote.
+//! Invariant: a cluster is ready for a comparison only once all three nodes are voters.
 
 use std::{
     fs::{self, File},
@@ -13,57 +13,59 @@ use std::{
 use quorate_mesh::UserIdentity;
 use tokio::time::{Instant, sleep};
 
-use super::{Failure, process::Process, quic, session::Session};
+use super::{BoxError, process::Process, quic, session::Session};
 
-/// How long three nodes may take until they all vote: the planner waits until a node has been well for a while.
-const VOTE: Duration = Duration::from_secs(180);
+/// Time allowed for all three nodes to become voters. The membership planner promotes a node only
+/// after it has been healthy for a while.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// How a daemon is started, beside its own words.
+/// Options for starting a daemon, in addition to its arguments.
 #[derive(Debug, Clone, Default)]
-pub struct Launch {
-    /// A command, with its arguments, that becomes the daemon.
-    pub by: Vec<String>,
-    /// Variables of its environment.
+pub struct LaunchOptions {
+    /// A wrapper command and its arguments. The wrapper must `exec` the daemon.
+    pub wrapper: Vec<String>,
+    /// Additional environment variables.
     pub environment: Vec<(String, String)>,
 }
 
-/// Three nodes.
+/// Three Quorate nodes.
 #[derive(Debug)]
-pub struct Cluster {
+pub struct QuorateCluster {
     directory: PathBuf,
     ports: [u16; 3],
     user: UserIdentity,
-    /// Those that run.
+    /// The running processes.
     pub nodes: [Option<Process>; 3],
 }
 
-/// The binary that was built with this program, or with this test: `target/debug/deps/chaos-… → target/debug/quorate`.
+/// Returns the `quorate` binary that was built with this program or test:
+/// `target/debug/deps/chaos-… → target/debug/quorate`.
 ///
 /// # Errors
-/// If it is not there.
-pub fn binary() -> Result<PathBuf, Failure> {
+/// If it has not been built.
+pub fn binary() -> Result<PathBuf, BoxError> {
     let own = std::env::current_exe()?;
     let beside = own.ancestors().skip(1).take(2).map(|directory| directory.join("quorate"));
     let binary = beside.into_iter().find(|binary| binary.is_file());
-    binary.ok_or_else(|| format!("quorate is not built beside {}", own.display()).into())
+    binary.ok_or_else(|| format!("no quorate binary found next to {}", own.display()).into())
 }
 
-/// `quorate 0.1.0`.
+/// Returns the version, such as `quorate 0.1.0`.
 ///
 /// # Errors
-/// If it cannot be asked.
-pub fn version() -> Result<String, Failure> {
+/// If the binary cannot be run.
+pub fn version() -> Result<String, BoxError> {
     let output = Command::new(binary()?).arg("--version").output()?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// A command of ours, with settings in a directory of its own.
+/// Builds a `quorate` command that stores its configuration in `directory`.
 ///
 /// # Errors
-/// If the binary is not there.
-pub fn command(directory: &Path, launch: &Launch) -> Result<Command, Failure> {
+/// If the binary is missing.
+pub fn command(directory: &Path, launch: &LaunchOptions) -> Result<Command, BoxError> {
     let binary = binary()?;
-    let mut command = match launch.by.split_first() {
+    let mut command = match launch.wrapper.split_first() {
         Some((first, rest)) => {
             let mut command = Command::new(first);
             command.args(rest).arg(binary);
@@ -77,17 +79,17 @@ pub fn command(directory: &Path, launch: &Launch) -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// A daemon's command: `up`, or `join` with a token.
+/// Builds the command for a daemon: `up`, or `join` with a token.
 ///
 /// # Errors
-/// If its log cannot be opened.
+/// If its log file cannot be opened.
 pub fn daemon(
     directory: &Path,
     name: &str,
     port: u16,
     token: Option<&str>,
-    launch: &Launch,
-) -> Result<Command, Failure> {
+    launch: &LaunchOptions,
+) -> Result<Command, BoxError> {
     let mut command = command(directory, launch)?;
     match token {
         Some(token) => command.args(["join", token]),
@@ -100,69 +102,74 @@ pub fn daemon(
     Ok(command)
 }
 
-/// Who founded the cluster whose context is in a directory: `default`, or `dev`.
+/// Loads the identity of the user who bootstrapped the cluster, from the context `default` or `dev`
+/// in `directory`.
 ///
 /// # Errors
-/// If there is none.
-pub fn user(directory: &Path, context: &str) -> Result<UserIdentity, Failure> {
+/// If the context does not exist.
+pub fn user(directory: &Path, context: &str) -> Result<UserIdentity, BoxError> {
     let text = fs::read_to_string(directory.join("quorate/config.toml"))?;
     let config: toml::Table = text.parse()?;
     let identity = config.get("contexts").and_then(|contexts| contexts.get(context)?.get("identity")?.as_str());
     Ok(UserIdentity::from_pem(identity.ok_or("no context was written")?)?)
 }
 
-/// Ports that are free now.
+/// Returns UDP ports that are currently free.
 ///
 /// # Errors
-/// If there are none.
-pub fn ports<const COUNT: usize>() -> Result<[u16; COUNT], Failure> {
-    let mut held = Vec::new();
+/// If no port can be bound.
+pub fn free_ports<const COUNT: usize>() -> Result<[u16; COUNT], BoxError> {
+    let mut sockets = Vec::new();
     let mut ports = [0; COUNT];
     for port in &mut ports {
         let socket = UdpSocket::bind("127.0.0.1:0")?;
         *port = socket.local_addr()?.port();
-        held.push(socket);
+        sockets.push(socket);
     }
     Ok(ports)
 }
 
-impl Cluster {
-    /// Founds a cluster, has two more nodes join, and waits until all three vote.
+impl QuorateCluster {
+    /// Bootstraps a cluster, joins two more nodes, and waits until all three are voters.
     ///
     /// # Errors
-    /// If that does not happen.
-    pub async fn start(directory: &Path) -> Result<Self, Failure> {
+    /// If the cluster does not come up.
+    pub async fn start(directory: &Path) -> Result<Self, BoxError> {
         fs::create_dir_all(directory)?;
-        let (ports, plain) = (ports()?, Launch::default());
-        let founder = Process::start(&mut daemon(directory, "n0", ports[0], None, &plain)?)?;
-        let until = Instant::now() + VOTE;
+        let (ports, plain) = (free_ports()?, LaunchOptions::default());
+        let first_node = Process::start(&mut daemon(directory, "n0", ports[0], None, &plain)?)?;
+        let until = Instant::now() + PROMOTION_TIMEOUT;
         let token = loop {
             let socket = format!("unix://{}", directory.join("n0/api.sock").display());
-            let asked =
+            let created =
                 command(directory, &plain)?.args(["--endpoint", &socket, "token", "create", "--uses", "2"]).output()?;
-            if asked.status.success() {
-                break String::from_utf8(asked.stdout)?.trim().to_owned();
+            if created.status.success() {
+                break String::from_utf8(created.stdout)?.trim().to_owned();
             }
             if Instant::now() > until {
-                return Err(format!("no token: {}", String::from_utf8_lossy(&asked.stderr)).into());
+                return Err(
+                    format!("failed to create a join token: {}", String::from_utf8_lossy(&created.stderr)).into()
+                );
             }
             sleep(Duration::from_millis(100)).await;
         };
-        let nodes = [Some(founder), None, None];
+        let nodes = [Some(first_node), None, None];
         let mut cluster = Self { directory: directory.to_owned(), ports, user: user(directory, "default")?, nodes };
-        cluster.run(1, Some(&token), &plain)?;
-        cluster.run(2, Some(&token), &plain)?;
-        while !cluster.all_vote().await {
+        cluster.start_node(1, Some(&token), &plain)?;
+        cluster.start_node(2, Some(&token), &plain)?;
+        while !cluster.all_are_voters().await {
             if Instant::now() > until {
-                return Err(format!("three nodes did not all vote within {} s", VOTE.as_secs()).into());
+                return Err(
+                    format!("the cluster did not reach three voters within {} s", PROMOTION_TIMEOUT.as_secs()).into()
+                );
             }
             sleep(Duration::from_millis(200)).await;
         }
         Ok(cluster)
     }
 
-    /// Whether there are three members, and all vote.
-    pub async fn all_vote(&self) -> bool {
+    /// Returns whether there are three members and all are voters.
+    pub async fn all_are_voters(&self) -> bool {
         let Ok(connection) = quic::Connection::open(&self.endpoint(0), &self.user).await else { return false };
         let Ok(status) = connection.status().await else { return false };
         status.members.len() == 3 && status.members.iter().all(|member| member.voter)
@@ -172,56 +179,56 @@ impl Cluster {
         format!("127.0.0.1:{}", self.ports[node])
     }
 
-    /// The UDP ports of the nodes: each sends and receives by its own.
+    /// Returns the nodes' UDP ports. Each node both sends and receives on its port.
     #[must_use]
     pub const fn ports(&self) -> [u16; 3] {
         self.ports
     }
 
-    /// Where nodes, logs and settings are.
+    /// Returns the directory that holds the data, logs and configuration.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Starts a node: for the first time with a token, unless it founded the cluster.
+    /// Starts a node. Every node but the first needs a token for its initial start.
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn run(&mut self, node: usize, token: Option<&str>, launch: &Launch) -> Result<(), Failure> {
+    pub fn start_node(&mut self, node: usize, token: Option<&str>, launch: &LaunchOptions) -> Result<(), BoxError> {
         let mut command = daemon(&self.directory, &format!("n{node}"), self.ports[node], token, launch)?;
         self.nodes[node] = Some(Process::start(&mut command)?);
         Ok(())
     }
 
-    /// A connection to a node.
+    /// Opens a session to a node.
     ///
     /// # Errors
-    /// If it does not answer.
-    pub async fn session(&self, node: usize) -> Result<Session, Failure> {
-        self.door(node).open().await
+    /// If the node is unreachable.
+    pub async fn session(&self, node: usize) -> Result<Session, BoxError> {
+        self.connector(node).open().await
     }
 
-    /// What is needed to connect to a node.
+    /// Returns the connection parameters for a node.
     #[must_use]
-    pub fn door(&self, node: usize) -> Door {
-        Door { endpoint: self.endpoint(node), user: self.user.clone() }
+    pub fn connector(&self, node: usize) -> QuorateConnector {
+        QuorateConnector { endpoint: self.endpoint(node), user: self.user.clone() }
     }
 }
 
-/// What is needed to connect to a node.
+/// Connection parameters for one Quorate node.
 #[derive(Debug, Clone)]
-pub struct Door {
+pub struct QuorateConnector {
     endpoint: String,
     user: UserIdentity,
 }
 
-impl Door {
-    /// Connects.
+impl QuorateConnector {
+    /// Opens a session.
     ///
     /// # Errors
-    /// If the node does not answer.
-    pub async fn open(&self) -> Result<Session, Failure> {
-        Ok(Session::Ours(quic::Connection::open(&self.endpoint, &self.user).await?.into()))
+    /// If the node is unreachable.
+    pub async fn open(&self) -> Result<Session, BoxError> {
+        Ok(Session::Quorate(quic::Connection::open(&self.endpoint, &self.user).await?.into()))
     }
 }

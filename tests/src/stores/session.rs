@@ -1,7 +1,8 @@
-//! A connection to a node of either side, with the few operations that are measured, or checked.
+//! Common client interface to Quorate and etcd, with the operations that are benchmarked or
+//! checked.
 //!
-//! Invariant: both sides are asked for the same: the same keys and values, one operation a request, as many requests at once as there are
-//! clients.
+//! Both stores get the same load: the same keys and values, one operation per request, and one
+//! request in flight per client.
 
 use std::{fmt, sync::Arc};
 
@@ -13,163 +14,167 @@ use quorate_proto::{
     },
 };
 
-use super::{Failure, grpc, quic};
+use super::{BoxError, grpc, quic};
 
-/// A connection.
+/// A connection to one node.
 #[derive(Debug, Clone)]
 pub enum Session {
-    /// To a member of etcd.
+    /// To an etcd member.
     Etcd(grpc::Connection),
-    /// To one of our nodes.
-    Ours(Arc<quic::Connection>),
+    /// To a Quorate node.
+    Quorate(Arc<quic::Connection>),
 }
 
-/// A watch.
+/// A watch on either store.
 #[derive(Debug)]
-pub enum Events {
-    /// Of etcd's.
+pub enum WatchStream {
+    /// On an etcd member.
     Etcd(grpc::Watch),
-    /// Of ours.
-    Ours(quic::Watch),
+    /// On a Quorate node.
+    Quorate(quic::Watch),
 }
 
-/// Some of a store's keys, as of a revision.
+/// The result of a range read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rows {
-    /// The store's revision when it answered.
+    /// The store's revision at the time of the response.
     pub revision: Revision,
-    /// The keys, in order.
+    /// The rows, in key order.
     pub rows: Vec<(Key, Versioned)>,
 }
 
-/// Why a watch ends that comes too late: what it wants is compacted up to this revision, after which it may go on.
+/// Error for a watch whose start revision is compacted. The watch can resume after the contained
+/// revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Compacted(pub Revision);
 
 impl fmt::Display for Compacted {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "all up to revision {} is compacted", self.0)
+        write!(formatter, "the history up to revision {} is compacted", self.0)
     }
 }
 
 impl std::error::Error for Compacted {}
 
-/// The text of the key of a number.
+/// Formats the key with the given number in a bucket.
 #[must_use]
 pub fn key(bucket: &str, number: u64) -> String {
     format!("/kv/{bucket}/_/{number:08}")
 }
 
 impl Session {
-    /// Puts a value; done when it is acknowledged.
+    /// Puts a value and waits for the acknowledgement.
     ///
     /// # Errors
-    /// If it is not.
-    pub async fn put(&self, key: &str, value: &[u8]) -> Result<(), Failure> {
+    /// If the write is not acknowledged.
+    pub async fn put(&self, key: &str, value: &[u8]) -> Result<(), BoxError> {
         match self {
             Self::Etcd(connection) => connection.put(key, value).await,
-            Self::Ours(connection) => connection.put(key, value).await,
+            Self::Quorate(connection) => connection.put(key, value).await,
         }
     }
 
-    /// Has a transaction decided; only ours takes notice of the request's id. Of etcd's, at most one key may be compared.
+    /// Executes a transaction. etcd ignores the request ID, and its driver supports at most one
+    /// compare.
     ///
     /// # Errors
-    /// The refusal, or why there is no answer.
-    pub async fn transact(&self, request: RequestId, txn: Txn) -> Result<Outcome, Failure> {
+    /// The API error, or the transport error if there is no response.
+    pub async fn transact(&self, request: RequestId, txn: Txn) -> Result<Outcome, BoxError> {
         match self {
             Self::Etcd(connection) => connection.transact(&txn).await,
-            Self::Ours(connection) => connection.transact(request, txn).await,
+            Self::Quorate(connection) => connection.transact(request, txn).await,
         }
     }
 
-    /// All keys that begin with a text: at present, as of a revision, or as the node happens to have them.
+    /// Reads all keys with a prefix: linearizably, from the node's local state if `stale` is set,
+    /// or at revision `at`.
     ///
     /// # Errors
-    /// If they cannot be read.
-    pub async fn rows(&self, prefix: &str, stale: bool, at: Option<Revision>) -> Result<Rows, Failure> {
+    /// If the read fails.
+    pub async fn rows(&self, prefix: &str, stale: bool, at: Option<Revision>) -> Result<Rows, BoxError> {
         match self {
             Self::Etcd(connection) => connection.rows(prefix, stale, at).await,
-            Self::Ours(connection) => connection.rows(prefix, stale, at).await,
+            Self::Quorate(connection) => connection.rows(prefix, stale, at).await,
         }
     }
 
-    /// The value of a key.
+    /// Reads the value of a key.
     ///
     /// # Errors
-    /// If it cannot be read.
-    pub async fn get(&self, key: &str, stale: bool) -> Result<Option<Vec<u8>>, Failure> {
+    /// If the read fails.
+    pub async fn get(&self, key: &str, stale: bool) -> Result<Option<Vec<u8>>, BoxError> {
         match self {
             Self::Etcd(connection) => connection.get(key, stale).await,
-            Self::Ours(connection) => connection.get(key, stale).await,
+            Self::Quorate(connection) => connection.get(key, stale).await,
         }
     }
 
-    /// Lets go of what was before a revision.
+    /// Compacts the history before `revision`.
     ///
     /// # Errors
-    /// If it is not known to be done, or was before.
-    pub async fn compact(&self, revision: Revision) -> Result<(), Failure> {
+    /// If the compaction is not acknowledged, or the revision is already compacted.
+    pub async fn compact(&self, revision: Revision) -> Result<(), BoxError> {
         match self {
             Self::Etcd(connection) => connection.compact(revision).await,
-            Self::Ours(connection) => connection.compact(revision).await,
+            Self::Quorate(connection) => connection.compact(revision).await,
         }
     }
 
-    /// Watches all keys that begin with a text, after a revision.
+    /// Watches all keys with a prefix, starting after a revision.
     ///
     /// # Errors
-    /// If that is refused; [`Compacted`] if it comes too late.
-    pub async fn follow(&self, prefix: &str, after: Revision) -> Result<Events, Failure> {
+    /// If the watch cannot be created. The error is [`Compacted`] if its start revision is
+    /// compacted.
+    pub async fn watch_prefix(&self, prefix: &str, after: Revision) -> Result<WatchStream, BoxError> {
         Ok(match self {
-            Self::Etcd(connection) => Events::Etcd(connection.follow(prefix, after).await?),
-            Self::Ours(connection) => Events::Ours(connection.follow(prefix, after).await?),
+            Self::Etcd(connection) => WatchStream::Etcd(connection.watch_prefix(prefix, after).await?),
+            Self::Quorate(connection) => WatchStream::Quorate(connection.watch_prefix(prefix, after).await?),
         })
     }
 
-    /// Watches a key; returns when the watch has begun.
+    /// Watches a key. Returns once the watch is established.
     ///
     /// # Errors
-    /// If that is refused.
-    pub async fn watch(&self, key: &str) -> Result<Events, Failure> {
+    /// If the watch cannot be created.
+    pub async fn watch(&self, key: &str) -> Result<WatchStream, BoxError> {
         Ok(match self {
-            Self::Etcd(connection) => Events::Etcd(connection.watch(key).await?),
-            Self::Ours(connection) => Events::Ours(connection.watch(key).await?),
+            Self::Etcd(connection) => WatchStream::Etcd(connection.watch(key).await?),
+            Self::Quorate(connection) => WatchStream::Quorate(connection.watch(key).await?),
         })
     }
 
-    /// Whether the node that is connected to leads.
+    /// Returns whether the connected node is the leader.
     ///
     /// # Errors
-    /// If it does not say.
-    pub async fn leads(&self) -> Result<bool, Failure> {
+    /// If the request fails.
+    pub async fn is_leader(&self) -> Result<bool, BoxError> {
         match self {
-            Self::Etcd(connection) => connection.leads_in().await.map(|term| term.is_some()),
-            Self::Ours(connection) => connection.leads().await,
+            Self::Etcd(connection) => connection.leader_term().await.map(|term| term.is_some()),
+            Self::Quorate(connection) => connection.is_leader().await,
         }
     }
 
-    /// The term in which the node that is connected to leads, if it does.
+    /// Returns the current term if the connected node is the leader.
     ///
     /// # Errors
-    /// If it does not say.
-    pub async fn leads_in(&self) -> Result<Option<u64>, Failure> {
+    /// If the request fails.
+    pub async fn leader_term(&self) -> Result<Option<u64>, BoxError> {
         match self {
-            Self::Etcd(connection) => connection.leads_in().await,
-            Self::Ours(connection) => connection.leads_in().await,
+            Self::Etcd(connection) => connection.leader_term().await,
+            Self::Quorate(connection) => connection.leader_term().await,
         }
     }
 }
 
-impl Events {
-    /// Waits for what the next revision did.
+impl WatchStream {
+    /// Waits for the changes of the next revision.
     ///
     /// # Errors
-    /// If the watch ends; [`Compacted`] if it has fallen too far behind.
-    pub async fn changes(&mut self) -> Result<Arc<[Change]>, Failure> {
+    /// If the watch ends. The error is [`Compacted`] if it has fallen behind a compaction.
+    pub async fn changes(&mut self) -> Result<Arc<[Change]>, BoxError> {
         match self {
             Self::Etcd(watch) => watch.changes().await,
-            Self::Ours(watch) => watch.changes().await,
+            Self::Quorate(watch) => watch.changes().await,
         }
     }
 
@@ -177,10 +182,10 @@ impl Events {
     ///
     /// # Errors
     /// If the watch ends.
-    pub async fn next(&mut self) -> Result<(), Failure> {
+    pub async fn next(&mut self) -> Result<(), BoxError> {
         match self {
             Self::Etcd(watch) => watch.next().await,
-            Self::Ours(watch) => watch.next().await,
+            Self::Quorate(watch) => watch.next().await,
         }
     }
 }

@@ -1,22 +1,22 @@
-//! What a program does that is told to stop: it lets go of everything, and so ends every process that it started.
+//! Signal handling for the test programs.
 //!
-//! Invariant: what was running is dropped, not left behind.
+//! Invariant: on a signal the running future is dropped, which kills every process that it started.
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Failure;
+use super::BoxError;
 
-/// Goes on until the end, or until SIGINT, SIGTERM or SIGHUP comes.
+/// Runs `work` until it completes or SIGINT, SIGTERM or SIGHUP arrives.
 ///
 /// # Errors
-/// Of what is done, or which signal came.
-pub async fn unless_told_to_stop<T>(done: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+/// The error of `work`, or an error that names the signal.
+pub async fn run_until_signal<T>(work: impl Future<Output = Result<T, BoxError>>) -> Result<T, BoxError> {
     let [mut interrupt, mut terminate, mut hangup] =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
     tokio::select! {
-        done = done => done,
-        _ = interrupt.recv() => Err("it was interrupted".into()),
-        _ = terminate.recv() => Err("it was told to stop".into()),
-        _ = hangup.recv() => Err("its terminal went away".into()),
+        work = work => work,
+        _ = interrupt.recv() => Err("interrupted by SIGINT".into()),
+        _ = terminate.recv() => Err("terminated by SIGTERM".into()),
+        _ = hangup.recv() => Err("the terminal was closed (SIGHUP)".into()),
     }
 }

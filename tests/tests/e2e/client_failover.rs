@@ -1,4 +1,5 @@
-//! The node that a command asks is lost: the command, or the next one, goes on with another.
+//! Client failover tests: when the endpoint node is lost, the running command or the next one
+//! continues on another node.
 
 use std::{
     fs::{self, File},
@@ -7,13 +8,13 @@ use std::{
 };
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     pods,
-    wait::{now, since, so, until},
+    wait::{ensure, format_elapsed, now, wait_for},
 };
 
-/// A pod on a node that writes `line 0`, `line 1`, … ten times a second.
-fn counting(node: &str) -> String {
+/// Returns a pod on `node` that logs `line 0`, `line 1`, … ten times per second.
+fn counting_pod(node: &str) -> String {
     format!(
         "
 apiVersion: v1
@@ -32,17 +33,17 @@ spec:
     )
 }
 
-/// A command that goes on, and what it has printed so far.
-struct Running {
+/// A background command whose output goes to files.
+struct BackgroundCommand {
     child: Child,
     out: std::path::PathBuf,
     err: std::path::PathBuf,
 }
 
-impl Running {
-    /// Starts it with a context that names only the first node.
-    fn start(cluster: &Cluster, name: &str, words: &str) -> Self {
-        know_only(cluster, "10.99.0.1:7443");
+impl BackgroundCommand {
+    /// Starts the command with a context that lists only the first node.
+    fn start(cluster: &DevCluster, name: &str, words: &str) -> Self {
+        set_single_endpoint(cluster, "10.99.0.1:7443");
         let path = |kind: &str| cluster.directory().join(format!("{name}.{kind}"));
         let (out, err) = (path("out"), path("err"));
         let file = |path| Stdio::from(File::create(path).unwrap());
@@ -57,82 +58,91 @@ impl Running {
         whole.lines().map(str::to_owned).collect()
     }
 
-    fn says(&mut self) -> String {
-        let ended = self.child.try_wait().unwrap();
-        format!("{:?}, ended: {ended:?}, stderr: {}", self.lines(), fs::read_to_string(&self.err).unwrap())
+    fn describe(&mut self) -> String {
+        let status = self.child.try_wait().unwrap();
+        format!("{:?}, exit status: {status:?}, stderr: {}", self.lines(), fs::read_to_string(&self.err).unwrap())
     }
 
-    fn quiet(&self) -> bool {
+    fn stderr_is_empty(&self) -> bool {
         fs::read_to_string(&self.err).unwrap().is_empty()
     }
 }
 
-impl Drop for Running {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
-        // It may have ended by itself, which the story then has told.
+        // The command may have exited already, in which case the test has reported that.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
 
-/// Takes all but one endpoint from the context, as it was when the cluster was founded.
-fn know_only(cluster: &Cluster, endpoint: &str) {
+/// Reduces the context to a single endpoint, as it was right after bootstrap.
+fn set_single_endpoint(cluster: &DevCluster, endpoint: &str) {
     let path = cluster.directory().join(".config/quorate/config.toml");
     let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
     config["contexts"]["dev"]["endpoints"] = toml::Value::from(vec![endpoint]);
-    // Whole or not at all: a command that was begun before may be reading it.
+    // Replace the file atomically, because a running command may be reading it.
     let mut whole = tempfile::NamedTempFile::new_in(path.parent().unwrap()).unwrap();
     whole.write_all(config.to_string().as_bytes()).unwrap();
     whole.persist(&path).unwrap();
 }
 
 #[test]
-fn a_context_that_knew_only_the_first_node_leads_to_the_others_when_that_is_lost() {
-    let cluster = Cluster::up();
-    know_only(&cluster, "10.99.0.1:7443");
-    let _ = cluster.done("get nodes");
-    let contexts = cluster.done("context list");
+fn context_learns_endpoints_and_fails_over() {
+    let cluster = DevCluster::up();
+    set_single_endpoint(&cluster, "10.99.0.1:7443");
+    let _ = cluster.run_ok("get nodes");
+    let contexts = cluster.run_ok("context list");
     assert!(contexts.contains("10.99.0.1:7443,10.99.0.2:7443,10.99.0.3:7443"), "{contexts}");
 
-    let _ = cluster.done("dev kill n1");
-    let nodes = cluster.done("get nodes -o name");
+    let _ = cluster.run_ok("dev kill n1");
+    let nodes = cluster.run_ok("get nodes -o name");
     assert_eq!(nodes.lines().collect::<Vec<_>>(), HOSTS.map(|host| format!("node/{host}")));
 }
 
 #[test]
-fn what_is_watched_and_followed_goes_on_when_the_node_that_tells_of_it_is_lost() {
-    let cluster = Cluster::up();
+fn watches_and_log_streams_survive_endpoint_loss() {
+    let cluster = DevCluster::up();
     cluster.load_images();
     cluster.apply(&pods::config_map("before", "a", "b"));
-    cluster.apply(&counting("n2"));
-    until("a pod that runs", PATIENCE, || {
-        let shown = cluster.done("get pods");
-        so(shown.contains("1/1"), shown)
+    cluster.apply(&counting_pod("n2"));
+    wait_for("a running pod", WAIT_TIMEOUT, || {
+        let shown = cluster.run_ok("get pods");
+        ensure(shown.contains("1/1"), shown)
     });
-    let mut watch = Running::start(&cluster, "watch", "get configmaps -w -o name");
-    let mut table = Running::start(&cluster, "table", "get configmaps -w");
-    let mut log = Running::start(&cluster, "log", "logs counting -f");
-    until("what there is", PATIENCE, || {
-        let begun = watch.lines() == ["configmap/before"] && table.lines().len() == 2 && log.lines().len() > 20;
-        so(begun, format!("{}\n{}\n{}", watch.says(), table.says(), log.says()))
+    let mut watch = BackgroundCommand::start(&cluster, "watch", "get configmaps -w -o name");
+    let mut table = BackgroundCommand::start(&cluster, "table", "get configmaps -w");
+    let mut log = BackgroundCommand::start(&cluster, "log", "logs counting -f");
+    wait_for("the initial output", WAIT_TIMEOUT, || {
+        let started = watch.lines() == ["configmap/before"] && table.lines().len() == 2 && log.lines().len() > 20;
+        ensure(started, format!("{}\n{}\n{}", watch.describe(), table.describe(), log.describe()))
     });
 
     let killed = now();
-    let _ = cluster.done("dev kill n1");
+    let _ = cluster.run_ok("dev kill n1");
     let seen = log.lines().len();
     cluster.apply(&pods::config_map("after", "a", "b"));
-    until("what happened after the loss", PATIENCE, || {
-        so(watch.lines().len() >= 2 && table.lines().len() >= 3, format!("{}\n{}", watch.says(), table.says()))
+    wait_for("the change made after the loss", WAIT_TIMEOUT, || {
+        ensure(
+            watch.lines().len() >= 2 && table.lines().len() >= 3,
+            format!("{}\n{}", watch.describe(), table.describe()),
+        )
     });
-    println!("the watch tells what happened after the loss {} after it", since(killed));
-    until("lines written after the loss", PATIENCE, || so(log.lines().len() > seen + 200, log.says()));
-    println!("the log goes on {} after the loss", since(killed));
+    println!("the watch delivered the next change {} after the loss", format_elapsed(killed));
+    wait_for("lines written after the loss", WAIT_TIMEOUT, || ensure(log.lines().len() > seen + 200, log.describe()));
+    println!("the log continued {} after the loss", format_elapsed(killed));
 
-    assert_eq!(watch.lines(), ["configmap/before", "configmap/after"], "each once");
+    assert_eq!(watch.lines(), ["configmap/before", "configmap/after"], "each object must appear once");
     let names: Vec<_> =
         table.lines().iter().filter_map(|line| line.split_whitespace().next().map(str::to_owned)).collect();
-    assert_eq!(names, ["NAME", "before", "after"], "each once");
+    assert_eq!(names, ["NAME", "before", "after"], "each object must appear once");
     let lines = log.lines();
     let expected = (0..lines.len()).map(|number| format!("line {number}"));
-    assert!(lines.iter().cloned().eq(expected), "no line is left out or doubled: {lines:#?}");
-    assert!(watch.quiet() && table.quiet() && log.quiet(), "{}\n{}\n{}", watch.says(), table.says(), log.says());
+    assert!(lines.iter().cloned().eq(expected), "no line may be missing or duplicated: {lines:#?}");
+    assert!(
+        watch.stderr_is_empty() && table.stderr_is_empty() && log.stderr_is_empty(),
+        "{}\n{}\n{}",
+        watch.describe(),
+        table.describe(),
+        log.describe()
+    );
 }

@@ -1,15 +1,16 @@
-//! What containers ask of their nodes, on real engines: probes, hooks, parts of volumes, devices, system calls. And an owner that goes after its
-//! pods.
+//! Container feature tests on real engines: probes, lifecycle hooks, `subPath` mounts, devices,
+//! seccomp profiles and foreground deletion.
 
 use std::fs;
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     pods, process,
-    wait::{so, until},
+    wait::{ensure, wait_for},
 };
 
-/// A till that has begun, and is open, when there are notes of that. It sees its own part of all notes, where its hooks leave their marks.
+/// A pod whose startup and readiness probes check for marker files. The markers and the hooks' log
+/// are in a `subPath` of a host directory.
 const TILL: &str = "
 apiVersion: v1
 kind: Pod
@@ -34,54 +35,55 @@ spec:
 ";
 
 #[test]
-fn a_container_is_asked_how_it_is_and_told_what_becomes_of_it_and_a_deployment_may_go_after_its_pods() {
-    let cluster = Cluster::up();
+fn probes_hooks_and_foreground_deletion_work() {
+    let cluster = DevCluster::up();
     cluster.load_images();
     let notes = cluster.directory().join("notes");
     fs::create_dir(&notes).unwrap();
-    // They take three seconds to stop: an owner that went first would be gone long before them.
+    // The pods take three seconds to stop, so an owner that is deleted first would disappear well
+    // before them.
     cluster.apply(&pods::deployment("web", 2).replace("GracePeriodSeconds: 1", "GracePeriodSeconds: 3"));
     cluster.apply(&pods::config_map("site", "greeting", "good day"));
     cluster.apply(&TILL.replace("NOTES", &notes.display().to_string()));
 
-    let note = |name: &str| fs::write(notes.join("till").join(name), "").unwrap();
+    let touch = |name: &str| fs::write(notes.join("till").join(name), "").unwrap();
     let hooks = || fs::read_to_string(notes.join("till/hooks")).unwrap();
     let fails = |probe: &str| {
-        until(probe, PATIENCE, || {
-            let events = cluster.done("events --for pod/till");
-            so(events.contains(probe), events.as_str()).map(|()| events)
+        wait_for(probe, WAIT_TIMEOUT, || {
+            let events = cluster.run_ok("events --for pod/till");
+            ensure(events.contains(probe), events.as_str()).map(|()| events)
         })
     };
-    let is_open = |restarts: u64| {
-        until("an open till, started again so many times", PATIENCE, || {
+    let wait_until_ready = |restarts: u64| {
+        wait_for("a ready pod with the expected restart count", WAIT_TIMEOUT, || {
             let tills = pods::ready(&cluster, "till", 1, &HOSTS)?;
-            so(tills[0].restarts == restarts, format!("{tills:#?} instead of {restarts} restarts"))
+            ensure(tills[0].restarts == restarts, format!("{tills:#?} instead of {restarts} restarts"))
         });
     };
     let events = fails("Startup probe failed: exit code 1: cat: can't open '/notes/begun'");
-    assert!(!events.contains("Readiness probe"), "it is asked nothing else until it has begun\n{events}");
+    assert!(!events.contains("Readiness probe"), "no other probe may run before the startup probe succeeds\n{events}");
     assert_eq!(hooks(), "started\n");
-    note("begun");
+    touch("begun");
     fails("Readiness probe failed: exit code 1: cat: can't open '/notes/open'");
-    note("open");
-    is_open(0);
-    assert_eq!(cluster.done("exec till -- cat /www/greeting"), "good day");
+    touch("open");
+    wait_until_ready(0);
+    assert_eq!(cluster.run_ok("exec till -- cat /www/greeting"), "good day");
 
-    // The next container has the file again, which is its image's.
-    let _ = cluster.done("exec till -- rm /www/healthz");
+    // The restarted container has the file again, because it is part of the image.
+    let _ = cluster.run_ok("exec till -- rm /www/healthz");
     fails("Liveness probe failed: HTTP probe failed with statuscode: 404");
-    is_open(1);
+    wait_until_ready(1);
     assert_eq!(hooks(), "started\nstopping\nstarted\n");
-    let _ = cluster.done("delete pod till");
+    let _ = cluster.run_ok("delete pod till");
     assert_eq!(hooks(), "started\nstopping\nstarted\nstopping\n");
 
-    until("two ready pods", PATIENCE, || pods::ready(&cluster, "web", 2, &HOSTS));
-    let _ = cluster.done("delete deployment web --cascade=foreground --timeout 60s");
-    let left = cluster.done("get replicasets,pods -o name");
-    assert!(left.trim().is_empty(), "the deployment is gone before\n{left}");
+    wait_for("two ready pods", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 2, &HOSTS));
+    let _ = cluster.run_ok("delete deployment web --cascade=foreground --timeout 60s");
+    let left = cluster.run_ok("get replicasets,pods -o name");
+    assert!(left.trim().is_empty(), "the Deployment was deleted before its dependents\n{left}");
 }
 
-/// A printer as its vendor describes it: `/dev/null` under another name.
+/// CDI specification of a fake printer device, backed by `/dev/null`.
 const PRINTER: &str = "
 cdiVersion: 0.6.0
 kind: shop.example/printer
@@ -92,12 +94,13 @@ devices:
       deviceNodes: [{path: /dev/printer, hostPath: /dev/null}]
 ";
 
-/// A seccomp profile: all system calls but those that make directories.
+/// A seccomp profile that allows all system calls except those that create directories.
 const NO_DIRECTORIES: &str = "{\"defaultAction\": \"SCMP_ACT_ALLOW\",
     \"syscalls\": [{\"names\": [\"mkdir\", \"mkdirat\"], \"action\": \"SCMP_ACT_ERRNO\"}]}";
 
-/// Pods that ask for what one host has, and one that asks for more GPUs than any machine has.
-const ASKING: &str = "
+/// Pods that need a device or a profile that only one host has, and a pod that requests more GPUs
+/// than any host has.
+const DEMANDING_PODS: &str = "
 apiVersion: v1
 kind: Pod
 metadata: {name: prints}
@@ -132,29 +135,30 @@ spec:
 ";
 
 #[test]
-fn a_pod_has_the_devices_and_the_rules_of_its_node_or_says_which_ones_it_waits_for() {
-    let cluster = Cluster::up();
+fn pod_gets_devices_and_seccomp_or_reports_shortage() {
+    let cluster = DevCluster::up();
     cluster.load_images();
-    let profiles = cluster.data("n3").join("seccomp");
+    let profiles = cluster.data_dir("n3").join("seccomp");
     fs::create_dir_all(&profiles).unwrap();
     fs::write(profiles.join("no-directories.json"), NO_DIRECTORIES).unwrap();
     let printer = cluster.directory().join("printer.yaml");
     fs::write(&printer, PRINTER).unwrap();
-    // Each host has a `/run` of its own, and its daemon looks for devices when it starts.
-    let _ = cluster.on("n3", &format!("install -D {} /var/run/cdi/printer.yaml", printer.display())).done();
-    process::end(cluster.daemon("n3"));
-    let _ = cluster.done("dev up");
+    // Each host has its own `/run`, and its daemon discovers devices at startup.
+    let _ =
+        cluster.exec_on("n3", &format!("install -D {} /var/run/cdi/printer.yaml", printer.display())).expect_success();
+    process::kill_and_wait(cluster.daemon_pid("n3"));
+    let _ = cluster.run_ok("dev up");
 
-    cluster.apply(ASKING);
+    cluster.apply(DEMANDING_PODS);
     for (pod, words) in [("prints", "printed on /dev/printer"), ("confined", "Operation not permitted")] {
-        until(words, PATIENCE, || {
-            let said = cluster.run(&format!("logs {pod}"));
-            so(said.out.contains(words), said.to_string())
+        wait_for(words, WAIT_TIMEOUT, || {
+            let output = cluster.run(&format!("logs {pod}"));
+            ensure(output.stdout.contains(words), output.to_string())
         });
     }
     assert_eq!(cluster.json("get pod prints").unwrap()["spec"]["nodeName"], "n3", "no other host has a printer");
-    until("the one reason why a pod waits", PATIENCE, || {
-        let said = cluster.done("explain why pod/learns");
-        so(said == "pod/learns waits for a node: 0 of 3 nodes fit: 3 short of nvidia.com/gpu\n", said)
+    wait_for("the single reason why the pod is pending", WAIT_TIMEOUT, || {
+        let output = cluster.run_ok("explain why pod/learns");
+        ensure(output == "pod/learns waits for a node: 0 of 3 nodes fit: 3 short of nvidia.com/gpu\n", output)
     });
 }

@@ -1,131 +1,136 @@
-//! What `quorate dev` makes it removes, whatever has become of it.
+//! Tests of `quorate dev down` and of repair by `quorate dev up`, including on partly broken
+//! clusters.
 
 use std::{fs, io::ErrorKind, path::Path, process::Command};
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     machine,
-    output::Said,
+    output::CommandOutput,
     pods, process,
-    wait::{now, since, until},
+    wait::{format_elapsed, now, wait_for},
 };
 
-fn networks() -> Vec<u64> {
-    HOSTS.iter().filter_map(|host| process::network(Path::new(&format!("/run/netns/quorate-{host}")))).collect()
+fn netns_inodes() -> Vec<u64> {
+    HOSTS.iter().filter_map(|host| process::netns_inode(Path::new(&format!("/run/netns/quorate-{host}")))).collect()
 }
 
-/// Makes a cluster with pods, and returns the numbers of its hosts' networks.
-fn make(cluster: &Cluster) -> Vec<u64> {
-    cluster.make();
+/// Creates a cluster with pods and returns the inodes of its hosts' network namespaces.
+fn create_cluster(cluster: &DevCluster) -> Vec<u64> {
+    cluster.create_hosts();
     cluster.load_images();
     cluster.apply(&pods::deployment("web", 3));
-    until("three ready pods", PATIENCE, || pods::ready(cluster, "web", 3, &HOSTS));
-    let networks = networks();
+    wait_for("three ready pods", WAIT_TIMEOUT, || pods::ready(cluster, "web", 3, &HOSTS));
+    let networks = netns_inodes();
     assert_eq!(networks.len(), 3);
-    // daemon, engine and its containerd, a shim, a holder and a container for each pod, on each host.
-    assert!(process::in_networks(&networks).len() >= 15, "{:#?}", process::in_networks(&networks));
+    // Each host runs a daemon, an engine and its containerd, plus a shim, a sandbox and a container
+    // for each pod.
+    assert!(process::processes_in_netns(&networks).len() >= 15, "{:#?}", process::processes_in_netns(&networks));
     networks
 }
 
-fn remove(cluster: &Cluster, networks: &[u64]) {
-    let begun = now();
-    let said = cluster.done("dev down");
-    assert!(said.contains("n1, n2, n3"), "{said}");
-    println!("removed after {}", since(begun));
-    assert_eq!(machine::traces(), Vec::<String>::new());
-    assert_eq!(process::in_networks(networks), Vec::<String>::new());
-    let contexts = cluster.done("context list");
+fn remove_and_verify(cluster: &DevCluster, networks: &[u64]) {
+    let started = now();
+    let output = cluster.run_ok("dev down");
+    assert!(output.contains("n1, n2, n3"), "{output}");
+    println!("removed after {}", format_elapsed(started));
+    assert_eq!(machine::cluster_resources(), Vec::<String>::new());
+    assert_eq!(process::processes_in_netns(networks), Vec::<String>::new());
+    let contexts = cluster.run_ok("context list");
     assert!(!contexts.contains("dev"), "{contexts}");
 }
 
 #[test]
-fn what_was_made_is_removed_without_a_trace_also_when_half_of_it_is_broken() {
-    let cluster = Cluster::none();
-    let firewall = || Said::by(Command::new("iptables").args(["-w", "-S"]), b"").done();
+fn dev_down_removes_everything_even_if_partly_broken() {
+    let cluster = DevCluster::without_hosts();
+    let firewall = || CommandOutput::capture(Command::new("iptables").args(["-w", "-S"]), b"").expect_success();
     let firewall_before = firewall();
-    let networks = make(&cluster);
-    assert!(!machine::traces().is_empty(), "what is looked for can be found");
+    let networks = create_cluster(&cluster);
+    assert!(!machine::cluster_resources().is_empty(), "the leftover check must detect a running cluster");
 
-    let daemons = HOSTS.map(|host| cluster.daemon(host));
+    let daemons = HOSTS.map(|host| cluster.daemon_pid(host));
     let containers = pods::containers(&cluster);
-    let begun = now();
-    let _ = cluster.done("dev up");
-    println!("a second `up` is done after {}", since(begun));
-    assert_eq!(HOSTS.map(|host| cluster.daemon(host)), daemons, "a second `up` leaves what runs as it is");
+    let started = now();
+    let _ = cluster.run_ok("dev up");
+    println!("a second `up` took {}", format_elapsed(started));
+    assert_eq!(HOSTS.map(|host| cluster.daemon_pid(host)), daemons, "a second `up` must not restart running daemons");
     assert_eq!(pods::containers(&cluster), containers);
-    remove(&cluster, &networks);
+    remove_and_verify(&cluster, &networks);
     assert_eq!(firewall(), firewall_before);
 
-    // Again, broken by hand: a host without power, one without an engine and a cable, one without its daemon and data, no plan.
-    let networks = make(&cluster);
-    let _ = cluster.done("dev kill n2");
-    process::end(cluster.engine("n3"));
-    let _ = Said::by(Command::new("ip").args(["link", "del", "qdev-n3"]), b"").done();
-    process::end(cluster.daemon("n1"));
-    fs::remove_dir_all(cluster.data("n1")).unwrap();
-    fs::remove_file(Path::new(machine::STATE).join("cluster.toml")).unwrap();
-    remove(&cluster, &networks);
+    // Repeat with a broken cluster: one host is powered off, one lacks its engine and veth pair,
+    // one lacks its daemon and data, and `cluster.toml` is missing.
+    let networks = create_cluster(&cluster);
+    let _ = cluster.run_ok("dev kill n2");
+    process::kill_and_wait(cluster.engine_pid("n3"));
+    let _ = CommandOutput::capture(Command::new("ip").args(["link", "del", "qdev-n3"]), b"").expect_success();
+    process::kill_and_wait(cluster.daemon_pid("n1"));
+    fs::remove_dir_all(cluster.data_dir("n1")).unwrap();
+    fs::remove_file(Path::new(machine::DEV_STATE_DIR).join("cluster.toml")).unwrap();
+    remove_and_verify(&cluster, &networks);
     assert_eq!(firewall(), firewall_before);
 
-    // Nothing is left to remove, and that is no failure.
+    // Removing a cluster that does not exist succeeds.
     let again = cluster.run("dev down");
-    assert_eq!((again.code, again.err.trim()), (Some(0), "There is no cluster to remove."), "{again}");
+    assert_eq!((again.code, again.stderr.trim()), (Some(0), "There is no cluster to remove."), "{again}");
 }
 
 #[test]
-fn what_broke_is_repaired_by_a_second_up() {
-    let cluster = Cluster::up();
-    let _ = cluster.done("dev kill n3");
-    process::end(cluster.engine("n2"));
-    let _ = Said::by(Command::new("ip").args(["link", "del", "qdev-n1"]), b"").done();
-    cluster.make();
-    all_have_engines(&cluster);
+fn second_dev_up_repairs_broken_hosts() {
+    let cluster = DevCluster::up();
+    let _ = cluster.run_ok("dev kill n3");
+    process::kill_and_wait(cluster.engine_pid("n2"));
+    let _ = CommandOutput::capture(Command::new("ip").args(["link", "del", "qdev-n1"]), b"").expect_success();
+    cluster.create_hosts();
+    assert_engines_run(&cluster);
 
-    // Processes go on in a network that has lost its name, where nobody can follow them.
-    let (daemon, engine) = (cluster.daemon("n2"), cluster.engine("n2"));
-    lose_name("n2");
-    cluster.make();
-    assert!(!process::lives(daemon) && !process::lives(engine), "n2 was switched on anew");
-    all_have_engines(&cluster);
+    // Processes keep running in a network namespace whose name was deleted, but it can no longer be
+    // entered by name.
+    let (daemon, engine) = (cluster.daemon_pid("n2"), cluster.engine_pid("n2"));
+    delete_netns_name("n2");
+    cluster.create_hosts();
+    assert!(!process::is_running(daemon) && !process::is_running(engine), "n2 must have been restarted");
+    assert_engines_run(&cluster);
 }
 
-fn all_have_engines(cluster: &Cluster) {
+fn assert_engines_run(cluster: &DevCluster) {
     for host in HOSTS {
-        assert_eq!(cluster.on(host, "docker version --format {{.Server.Os}}").done().trim(), "linux");
+        assert_eq!(cluster.exec_on(host, "docker version --format {{.Server.Os}}").expect_success().trim(), "linux");
     }
 }
 
-fn lose_name(host: &str) {
-    let _ = Said::by(Command::new("ip").args(["netns", "del", &format!("quorate-{host}")]), b"").done();
+fn delete_netns_name(host: &str) {
+    let _ = CommandOutput::capture(Command::new("ip").args(["netns", "del", &format!("quorate-{host}")]), b"")
+        .expect_success();
 }
 
 #[test]
-fn a_second_up_is_not_satisfied_with_a_host_whose_power_was_cut_a_moment_ago() {
-    let cluster = Cluster::up();
-    let _ = cluster.done("dev kill n3");
-    cluster.make();
-    assert_eq!(cluster.shown("n3", "POWER"), "on");
+fn dev_up_restarts_a_host_that_was_just_killed() {
+    let cluster = DevCluster::up();
+    let _ = cluster.run_ok("dev kill n3");
+    cluster.create_hosts();
+    assert_eq!(cluster.status_column("n3", "POWER"), "on");
 }
 
 #[test]
-fn what_lost_its_name_and_its_directory_is_shown_and_removed() {
-    let cluster = Cluster::none();
-    let networks = make(&cluster);
-    let daemon = cluster.daemon("n2");
-    lose_name("n2");
-    let said = cluster.run("dev status");
-    assert!(said.code == Some(0) && said.err.contains("The network of n2 has lost its name"), "{said}");
+fn orphaned_hosts_are_reported_and_removed() {
+    let cluster = DevCluster::without_hosts();
+    let networks = create_cluster(&cluster);
+    let daemon = cluster.daemon_pid("n2");
+    delete_netns_name("n2");
+    let output = cluster.run("dev status");
+    assert!(output.code == Some(0) && output.stderr.contains("The network of n2 has lost its name"), "{output}");
 
-    // Nothing on the disk remembers it any more.
-    until("an empty place", PATIENCE, || match fs::remove_dir_all(machine::STATE) {
-        // Those who live in it go on writing.
+    // Remove the cluster's state directory.
+    wait_for("the state directory to be removed", WAIT_TIMEOUT, || match fs::remove_dir_all(machine::DEV_STATE_DIR) {
+        // Running processes keep creating files in it.
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Err(error.to_string()),
         removed => {
             removed.unwrap();
             Ok(())
         }
     });
-    cluster.run("dev status").refused(1, &["host n2", "bridge qdev0", "control group", "quorate dev down"]);
-    assert!(process::lives(daemon));
-    remove(&cluster, &networks);
+    cluster.run("dev status").assert_error(1, &["host n2", "bridge qdev0", "control group", "quorate dev down"]);
+    assert!(process::is_running(daemon));
+    remove_and_verify(&cluster, &networks);
 }

@@ -1,4 +1,5 @@
-//! What cannot be done is refused: one clear error that says what, because and a hint, and nothing has changed.
+//! Error handling tests: a rejected operation prints one error with a cause and a hint, and changes
+//! nothing.
 
 mod bytes;
 mod disks;
@@ -8,21 +9,22 @@ mod tokens;
 
 use std::{fs, path::Path};
 
-use quorate_tests::e2e::{cluster::Cluster, output::Said};
+use quorate_tests::e2e::{cluster::DevCluster, output::CommandOutput};
 
-/// Does what is to be refused, and checks that everything users see stays as it was.
-fn in_vain(cluster: &Cluster, act: impl FnOnce() -> Said) -> Said {
-    let before = cluster.everything();
-    let said = act();
-    let after = cluster.everything();
+/// Runs an operation that is expected to fail, and asserts that the user-visible state is
+/// unchanged.
+fn expect_no_change(cluster: &DevCluster, act: impl FnOnce() -> CommandOutput) -> CommandOutput {
+    let before = cluster.dump_state();
+    let output = act();
+    let after = cluster.dump_state();
     let changed = similar::TextDiff::from_lines(&before, &after).unified_diff().to_string();
-    assert!(changed.is_empty(), "what is refused changed this:\n{changed}\n{said}");
-    said
+    assert!(changed.is_empty(), "a rejected operation changed the cluster:\n{changed}\n{output}");
+    output
 }
 
-/// Checks that a daemon that did not start left nothing in its data directory but its lock.
-fn left_nothing(data: &Path) {
+/// Asserts that a daemon that failed to start left only its lock file in its data directory.
+fn assert_data_dir_empty(data: &Path) {
     let entries = fs::read_dir(data).into_iter().flatten();
     let names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).filter(|name| name != "lock").collect();
-    assert!(names.is_empty(), "{} holds {names:?}", data.display());
+    assert!(names.is_empty(), "{} contains {names:?}", data.display());
 }

@@ -1,5 +1,7 @@
-//! A host is lost: what was acknowledged stays, writing goes on, its pods run elsewhere. Where most hosts vanish at once
-//! nothing is replaced, as `tests/tests/hosts/scheduling.rs` tells.
+//! Host loss tests: acknowledged writes survive, writes resume, and pods are rescheduled.
+//!
+//! No pods are replaced when most hosts disappear at once. `tests/tests/e2e/scheduling.rs` covers
+//! that case.
 
 use std::{
     collections::BTreeSet,
@@ -11,162 +13,166 @@ use std::{
 
 use hickory_proto::rr::RecordType::A;
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     dns::{self, Transport},
-    output::Said,
+    output::CommandOutput,
     pods,
-    wait::{now, seconds, since, so, until},
+    wait::{ensure, format_elapsed, format_seconds, now, wait_for},
 };
 
-/// Writes resume this soon after the leader's death.
-const WRITES_RESUME: Duration = Duration::from_secs(3);
+/// Maximum time from the leader's death until writes resume.
+const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(3);
 
-/// A dead node's pods are elsewhere this soon, and then they start.
-const PODS_MOVE: Duration = Duration::from_secs(10);
+/// Maximum time until a dead node's pods are rescheduled, excluding their startup.
+const RESCHEDULE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long ten pods may take to start.
-const START: Duration = Duration::from_secs(20);
+/// Time allowed for ten pods to start.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How many objects are applied while a host is lost, and how many of them before.
+/// Number of objects applied per host loss. The first `OBJECTS_BEFORE_KILL` precede the kill.
 const OBJECTS: usize = 40;
-const BEFORE: usize = 10;
+const OBJECTS_BEFORE_KILL: usize = 10;
 
-/// An object that was acknowledged: its name, when it was begun, when it was done.
-struct Written {
+/// An acknowledged write with its start and end times.
+struct AcknowledgedWrite {
     name: String,
-    begun: Instant,
-    done: Instant,
+    started: Instant,
+    finished: Instant,
 }
 
 #[test]
-fn any_host_lost_while_objects_are_applied_takes_nothing_acknowledged_with_it_and_its_pods_run_elsewhere() {
-    let cluster = Cluster::up();
+fn host_loss_preserves_writes_and_reschedules_pods() {
+    let cluster = DevCluster::up();
     cluster.load_images();
-    let begun = now();
+    let started = now();
     cluster.apply(&pods::deployment("ten", 10));
-    let pods = until("ten ready pods", PATIENCE, || pods::ready(&cluster, "ten", 10, &HOSTS));
-    println!("ten replicas are ready on three hosts after {}", since(begun));
+    let pods = wait_for("ten ready pods", WAIT_TIMEOUT, || pods::ready(&cluster, "ten", 10, &HOSTS));
+    println!("ten replicas are ready on three hosts after {}", format_elapsed(started));
     let nodes: BTreeSet<_> = pods.iter().map(|pod| pod.node.as_str()).collect();
-    assert!(nodes.into_iter().eq(HOSTS), "pods on every host: {pods:#?}");
+    assert!(nodes.into_iter().eq(HOSTS), "expected pods on every host: {pods:#?}");
 
-    let leader = until("a leader", PATIENCE, || cluster.leader());
+    let leader = wait_for("a leader", WAIT_TIMEOUT, || cluster.leader());
     let mut acknowledged = BTreeSet::new();
     let others = HOSTS.into_iter().filter(|host| *host != leader);
     for lost in [leader.as_str()].into_iter().chain(others) {
-        let left: Vec<_> = HOSTS.into_iter().filter(|host| *host != lost).collect();
-        let (written, killed, dead) = lose_while_writing(&cluster, lost);
+        let remaining: Vec<_> = HOSTS.into_iter().filter(|host| *host != lost).collect();
+        let (written, killed, dead) = kill_while_writing(&cluster, lost);
 
-        let resumed = written.iter().find(|written| written.begun >= dead).expect("a write after the loss");
-        let resumed = resumed.done - killed;
-        println!("{lost} is lost: the next write is acknowledged after {}", seconds(resumed));
+        let resumed = written.iter().find(|written| written.started >= dead).expect("a write after the loss");
+        let resumed = resumed.finished - killed;
+        println!("loss of {lost}: next write acknowledged after {}", format_seconds(resumed));
         assert!(
-            resumed <= WRITES_RESUME,
-            "writes resume within {WRITES_RESUME:?} of the loss of {lost}, not {resumed:?}"
+            resumed <= MAX_WRITE_OUTAGE,
+            "writes must resume within {MAX_WRITE_OUTAGE:?} of the loss of {lost}, but took {resumed:?}"
         );
 
-        until("ten pods on the hosts that are left", PODS_MOVE.saturating_sub(killed.elapsed()), || {
-            let pods = pods::of(&cluster, "ten")?;
-            let elsewhere = pods.iter().filter(|pod| !pod.ending && left.contains(&pod.node.as_str())).count();
-            so(elsewhere == 10, format!("{pods:#?}"))
+        wait_for("ten pods on the remaining hosts", RESCHEDULE_TIMEOUT.saturating_sub(killed.elapsed()), || {
+            let pods = pods::list_pods(&cluster, "ten")?;
+            let elsewhere =
+                pods.iter().filter(|pod| !pod.terminating && remaining.contains(&pod.node.as_str())).count();
+            ensure(elsewhere == 10, format!("{pods:#?}"))
         });
-        println!("{lost} is lost: its pods are placed elsewhere after {}", since(killed));
-        let patience = (PODS_MOVE + START).saturating_sub(killed.elapsed());
-        until("ten ready pods on the hosts that are left", patience, || pods::ready(&cluster, "ten", 10, &left));
-        println!("{lost} is lost: its pods run elsewhere after {}", since(killed));
+        println!("loss of {lost}: pods rescheduled after {}", format_elapsed(killed));
+        let timeout = (RESCHEDULE_TIMEOUT + START_TIMEOUT).saturating_sub(killed.elapsed());
+        wait_for("ten ready pods on the remaining hosts", timeout, || pods::ready(&cluster, "ten", 10, &remaining));
+        println!("loss of {lost}: pods running again after {}", format_elapsed(killed));
 
         acknowledged.extend(written.into_iter().map(|written| written.name));
-        holds(&cluster, "", &acknowledged);
-        let _ = cluster.done(&format!("dev start {lost}"));
+        assert_all_exist(&cluster, "", &acknowledged);
+        let _ = cluster.run_ok(&format!("dev start {lost}"));
         cluster.wait_for_voters();
-        holds(&cluster, &format!("--endpoint 10.99.0.{}:7443", &lost[1..]), &acknowledged);
+        assert_all_exist(&cluster, &format!("--endpoint 10.99.0.{}:7443", &lost[1..]), &acknowledged);
     }
-    assert_eq!(acknowledged.len(), 3 * OBJECTS, "each write was acknowledged at last");
+    assert_eq!(acknowledged.len(), 3 * OBJECTS, "every write must eventually be acknowledged");
 }
 
-/// Applies objects one by one while a host loses its power. Returns what was acknowledged, and when the host was killed and was dead.
-fn lose_while_writing(cluster: &Cluster, lost: &str) -> (Vec<Written>, Instant, Instant) {
+/// Applies objects one by one while a host loses power. Returns the acknowledged writes and the
+/// times at which the kill began and completed.
+fn kill_while_writing(cluster: &DevCluster, lost: &str) -> (Vec<AcknowledgedWrite>, Instant, Instant) {
     let (acknowledge, acknowledged) = mpsc::channel();
     thread::scope(|scope| {
         scope.spawn(move || {
             for number in 0..OBJECTS {
                 let name = format!("during-the-loss-of-{lost}-{number}");
-                let begun = now();
-                let said: Said = cluster.feed("apply -f -", &pods::config_map(&name, "number", &number.to_string()));
-                if said.code == Some(0) {
-                    acknowledge.send(Written { name, begun, done: now() }).unwrap();
+                let started = now();
+                let output: CommandOutput =
+                    cluster.run_with_stdin("apply -f -", &pods::config_map(&name, "number", &number.to_string()));
+                if output.code == Some(0) {
+                    acknowledge.send(AcknowledgedWrite { name, started, finished: now() }).unwrap();
                 } else {
-                    println!("{said}");
+                    println!("{output}");
                 }
             }
         });
-        let mut written: Vec<_> = acknowledged.iter().take(BEFORE).collect();
+        let mut written: Vec<_> = acknowledged.iter().take(OBJECTS_BEFORE_KILL).collect();
         let killed = now();
-        let _ = cluster.done(&format!("dev kill {lost}"));
+        let _ = cluster.run_ok(&format!("dev kill {lost}"));
         let dead = now();
         written.extend(acknowledged);
         (written, killed, dead)
     })
 }
 
-/// Checks that every acknowledged object is there, as the nodes that are asked see it.
-fn holds(cluster: &Cluster, asked: &str, acknowledged: &BTreeSet<String>) {
-    let shown = cluster.done(&format!("get configmaps -o name {asked}"));
+/// Asserts that every acknowledged object exists, querying with the given endpoint flags.
+fn assert_all_exist(cluster: &DevCluster, flags: &str, acknowledged: &BTreeSet<String>) {
+    let shown = cluster.run_ok(&format!("get configmaps -o name {flags}"));
     let shown: BTreeSet<_> = shown.lines().filter_map(|line| line.split_once('/')).map(|(_, name)| name).collect();
     let missing: Vec<_> = acknowledged.iter().filter(|name| !shown.contains(name.as_str())).collect();
-    assert!(missing.is_empty(), "acknowledged, and not there {asked}: {missing:?}");
+    assert!(missing.is_empty(), "acknowledged objects are missing {flags}: {missing:?}");
 }
 
-/// Pulls the cable of a host, or plugs it in again.
-pub(crate) fn cable(host: &str, state: &str) {
-    let _ = Said::by(Command::new("ip").args(["link", "set", &format!("qdev-{host}"), state]), b"").done();
+/// Sets a host's veth link `up` or `down`.
+pub(crate) fn set_link(host: &str, state: &str) {
+    let _ = CommandOutput::capture(Command::new("ip").args(["link", "set", &format!("qdev-{host}"), state]), b"")
+        .expect_success();
 }
 
 #[test]
-fn a_node_that_was_deleted_while_it_was_cut_off_ends_its_pods_when_it_hears_of_it() {
-    let cluster = Cluster::up();
+fn node_deleted_while_partitioned_stops_pods_on_reconnect() {
+    let cluster = DevCluster::up();
     cluster.load_images();
     cluster.apply(&pods::deployment("web", 3));
-    until("three ready pods", PATIENCE, || pods::ready(&cluster, "web", 3, &HOSTS));
-    let cut = pods::of(&cluster, "web").unwrap()[0].node.clone();
-    let left: Vec<_> = HOSTS.into_iter().filter(|host| *host != cut).collect();
-    let on_it = || cluster.on(&cut, "docker ps --quiet").done();
+    wait_for("three ready pods", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 3, &HOSTS));
+    let cut = pods::list_pods(&cluster, "web").unwrap()[0].node.clone();
+    let remaining: Vec<_> = HOSTS.into_iter().filter(|host| *host != cut).collect();
+    let on_it = || cluster.exec_on(&cut, "docker ps --quiet").expect_success();
     assert!(!on_it().is_empty());
 
-    cable(&cut, "down");
-    until("three ready pods on the hosts that are left", PATIENCE, || pods::ready(&cluster, "web", 3, &left));
-    assert!(!on_it().is_empty(), "it cannot know");
-    until("the end of its node", PATIENCE, || {
-        let said = cluster.run(&format!("delete node {cut}"));
-        so(said.code == Some(0), said.to_string())
+    set_link(&cut, "down");
+    wait_for("three ready pods on the remaining hosts", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 3, &remaining));
+    assert!(!on_it().is_empty(), "the partitioned node must keep its pods running");
+    wait_for("the node to be deleted", WAIT_TIMEOUT, || {
+        let output = cluster.run(&format!("delete node {cut}"));
+        ensure(output.code == Some(0), output.to_string())
     });
-    cable(&cut, "up");
-    until("the end of its pods", PATIENCE, || {
-        let left = on_it();
-        so(left.is_empty(), left)
+    set_link(&cut, "up");
+    wait_for("its pods to stop", WAIT_TIMEOUT, || {
+        let remaining = on_it();
+        ensure(remaining.is_empty(), remaining)
     });
 }
 
 #[test]
-fn without_a_quorum_nothing_is_written_and_the_exit_code_says_so_while_stale_reads_go_on() {
-    let cluster = Cluster::up();
+fn quorum_loss_rejects_writes_but_allows_stale_reads() {
+    let cluster = DevCluster::up();
     cluster.apply(&pods::config_map("before", "a", "b"));
     for lost in ["n1", "n2"] {
-        let _ = cluster.done(&format!("dev kill {lost}"));
+        let _ = cluster.run_ok(&format!("dev kill {lost}"));
     }
-    let refused = cluster.feed("apply -f - --request-timeout 3s", &pods::config_map("after", "a", "b"));
-    refused.refused(3, &[]);
-    cluster.run("get configmaps --request-timeout 3s").refused(3, &[]);
-    let stale = cluster.done("get configmaps -o name --stale --endpoint 10.99.0.3:7443");
+    let refused = cluster.run_with_stdin("apply -f - --request-timeout 3s", &pods::config_map("after", "a", "b"));
+    refused.assert_error(3, &[]);
+    cluster.run("get configmaps --request-timeout 3s").assert_error(3, &[]);
+    let stale = cluster.run_ok("get configmaps -o name --stale --endpoint 10.99.0.3:7443");
     assert_eq!(stale.trim(), "configmap/before");
 
-    let _ = cluster.done("dev start n1");
-    until("a quorum", PATIENCE, || cluster.leader());
-    let shown = cluster.done("get configmaps -o name");
-    assert_eq!(shown.trim(), "configmap/before", "what was refused did not happen later");
+    let _ = cluster.run_ok("dev start n1");
+    wait_for("a quorum", WAIT_TIMEOUT, || cluster.leader());
+    let shown = cluster.run_ok("get configmaps -o name");
+    assert_eq!(shown.trim(), "configmap/before", "the rejected write must not be applied later");
 }
 
-/// A secret, room for data, and a name that stands for the pods themselves.
-const KEPT: &str = "apiVersion: v1
+/// A Secret, a PersistentVolumeClaim and a headless Service.
+const DEPENDENCIES: &str = "apiVersion: v1
 kind: Secret
 metadata:
   name: keys
@@ -191,8 +197,9 @@ spec:
   ports: [{port: 8080}]
 ";
 
-/// What a pod adds that needs these and a setting: it writes down each of its starts, with what it was given.
-const NEEDS: &str =
+/// Pod spec fragment that uses the Secret, the claim and a ConfigMap. The container logs their
+/// values to the volume at each start.
+const POD_SPEC_FRAGMENT: &str =
     "          command: [sh, -c, 'echo $GREETING $(cat /keys/token) >> /data/starts; exec httpd -f -p 8080 -h /www']
           env:
             - name: GREETING
@@ -209,50 +216,50 @@ const NEEDS: &str =
 ";
 
 #[test]
-fn a_host_that_comes_back_alone_runs_what_was_bound_to_it_and_until_then_the_exit_code_is_3() {
-    let cluster = Cluster::up();
+fn host_restarted_without_quorum_runs_its_bound_pods() {
+    let cluster = DevCluster::up();
     cluster.load_images();
     let web: [&str; 4] = [
         &pods::config_map("settings", "greeting", "good day"),
-        KEPT,
+        DEPENDENCIES,
         &pods::service("web"),
-        &(pods::deployment("web", 1) + NEEDS),
+        &(pods::deployment("web", 1) + POD_SPEC_FRAGMENT),
     ];
     cluster.apply(&web.map(str::trim_start).join("---\n"));
-    let home = until("a ready pod", PATIENCE, || pods::ready(&cluster, "web", 1, &HOSTS)).remove(0).node;
-    let has_started = |times: usize| {
-        until("the data of all starts", PATIENCE, || {
+    let home = wait_for("a ready pod", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 1, &HOSTS)).remove(0).node;
+    let wait_for_starts = |times: usize| {
+        wait_for("a record of every start on the volume", WAIT_TIMEOUT, || {
             let container = pods::container(&cluster, &home, "web")?;
-            let said = cluster.on(&home, &format!("docker exec {container} cat /data/starts"));
-            so(said.out == "good day s3cr3t\n".repeat(times), said.to_string())
+            let output = cluster.exec_on(&home, &format!("docker exec {container} cat /data/starts"));
+            ensure(output.stdout == "good day s3cr3t\n".repeat(times), output.to_string())
         });
     };
-    has_started(1);
+    wait_for_starts(1);
     let address = cluster.json("get service web").unwrap()["spec"]["clusterIP"].as_str().unwrap().to_owned();
     cluster.settle();
 
-    cluster.run("get nodes --endpoint 10.99.0.77:7443 --request-timeout 1s").refused(3, &["10.99.0.77:7443"]);
+    cluster.run("get nodes --endpoint 10.99.0.77:7443 --request-timeout 1s").assert_error(3, &["10.99.0.77:7443"]);
     for host in HOSTS {
-        let _ = cluster.done(&format!("dev kill {host}"));
+        let _ = cluster.run_ok(&format!("dev kill {host}"));
     }
-    cluster.run("get nodes --request-timeout 2s").refused(3, &[]);
-    cluster.feed("apply -f - --request-timeout 2s", &pods::config_map("a", "b", "c")).refused(3, &[]);
+    cluster.run("get nodes --request-timeout 2s").assert_error(3, &[]);
+    cluster.run_with_stdin("apply -f - --request-timeout 2s", &pods::config_map("a", "b", "c")).assert_error(3, &[]);
 
-    let begun = now();
-    let _ = cluster.done(&format!("dev start {home}"));
-    has_started(2);
-    println!("{home} is alone, and its pod runs again after {}", since(begun));
-    until("the name of its service", PATIENCE, || {
-        let answer = dns::ask(&home, Transport::Udp, "web.default.svc.cluster.local.", A);
-        so(answer.as_ref().is_ok_and(|answer| answer.records == [address.clone()]), format!("{answer:?}"))
+    let started = now();
+    let _ = cluster.run_ok(&format!("dev start {home}"));
+    wait_for_starts(2);
+    println!("{home} has no quorum, and its pod ran again after {}", format_elapsed(started));
+    wait_for("the Service name to resolve", WAIT_TIMEOUT, || {
+        let response = dns::resolve(&home, Transport::Udp, "web.default.svc.cluster.local.", A);
+        ensure(response.as_ref().is_ok_and(|response| response.records == [address.clone()]), format!("{response:?}"))
     });
-    // Its pod has another address than before, and nobody can write that down.
+    // The pod has a new IP address, which cannot be committed without a quorum.
     for name in ["web.default.svc.cluster.local", "direct.default.svc.cluster.local 8080"] {
-        until("a page by the name", PATIENCE, || {
+        wait_for("a page fetched by Service name", WAIT_TIMEOUT, || {
             let container = pods::container(&cluster, &home, "web")?;
-            let said = cluster.on(&home, &format!("docker exec {container} fetch {name}"));
-            so(said.out.starts_with("hello from web-"), said.to_string())
+            let output = cluster.exec_on(&home, &format!("docker exec {container} fetch {name}"));
+            ensure(output.stdout.starts_with("hello from web-"), output.to_string())
         });
     }
-    cluster.run("get nodes --request-timeout 2s").refused(3, &[]);
+    cluster.run("get nodes --request-timeout 2s").assert_error(3, &[]);
 }

@@ -1,20 +1,22 @@
-//! Jobs and cron jobs, on real engines. Cron jobs wait for full minutes: they are there first, and jobs run meanwhile.
+//! Job and CronJob tests on real engines.
+//!
+//! CronJobs fire only on full minutes, so they are created first and the Job tests run meanwhile.
 
 use std::time::Duration;
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
-    output::Said,
-    wait::{so, until},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
+    output::CommandOutput,
+    wait::{ensure, wait_for},
 };
 
-/// Within it, what is due every minute is due twice.
-const TWICE: Duration = Duration::from_secs(120);
+/// Time within which an every-minute schedule fires twice.
+const TWO_MINUTES: Duration = Duration::from_secs(120);
 
-/// What runs until it is ended.
+/// A command that runs until it is terminated.
 const ENDLESS: &str = "sleep 100000";
 
-/// A job whose pods run a command.
+/// Returns a Job whose pods run `command`.
 fn job(name: &str, spec: &str, command: &str) -> String {
     format!(
         "
@@ -32,7 +34,7 @@ spec:
     )
 }
 
-/// A cron job whose runs are such jobs.
+/// Returns a CronJob whose Jobs run `command`.
 fn cron_job(name: &str, schedule: &str, spec: &str, command: &str) -> String {
     format!(
         "
@@ -53,14 +55,15 @@ spec:
     )
 }
 
-/// Cron jobs for every minute: of this hour and the next in Tokyo, where it is nine hours later than here, or of all.
+/// Returns CronJobs that fire every minute, either always or during the current and the next hour
+/// in Tokyo (UTC+9).
 fn cron_jobs(hour: u32) -> String {
     let (in_tokyo, always) = (format!("* {},{} * * *", (hour + 9) % 24, (hour + 10) % 24), "* * * * *");
     let all = [
         cron_job("there", &in_tokyo, "timeZone: Asia/Tokyo", "echo it is time"),
         cron_job("here", &in_tokyo, "suspend: false", "echo it is time"),
         cron_job("paused", always, "suspend: true", "echo it is time"),
-        // It is made before `after`, so that its first run is not the later one.
+        // This is created before `after`, so that its first run is not later than that of `after`.
         cron_job("instead", always, "concurrencyPolicy: Replace", ENDLESS),
         cron_job("after", always, "concurrencyPolicy: Forbid", ENDLESS),
     ];
@@ -68,132 +71,137 @@ fn cron_jobs(hour: u32) -> String {
 }
 
 #[test]
-fn jobs_end_when_they_are_done_or_were_at_work_for_too_long_and_cron_jobs_run_when_it_is_time_where_they_say() {
-    let cluster = Cluster::up();
+fn jobs_complete_or_fail_and_cron_jobs_follow_schedule() {
+    let cluster = DevCluster::up();
     cluster.load_images();
-    let hour = cluster.on("n1", "date -u +%H").done().trim().parse().unwrap();
+    let hour = cluster.exec_on("n1", "date -u +%H").expect_success().trim().parse().unwrap();
     cluster.apply(&cron_jobs(hour));
 
     let parts = "completions: 4\n  parallelism: 2\n  completionMode: Indexed";
     cluster.apply(&job("numbered", parts, "echo part $JOB_COMPLETION_INDEX"));
     cluster.apply(&job("vain", "backoffLimit: 0", "exit 3"));
     cluster.apply(&job("endless", "completions: 1", ENDLESS));
-    does_all_parts_and_goes(&cluster);
-    has_failed(&cluster, "vain", "BackoffLimitExceeded");
-    pauses_and_fails_at_its_deadline(&cluster);
-    let _ = cluster.done("delete jobs vain endless");
+    check_indexed_job_and_ttl(&cluster);
+    wait_until_failed(&cluster, "vain", "BackoffLimitExceeded");
+    check_suspend_and_deadline(&cluster);
+    let _ = cluster.run_ok("delete jobs vain endless");
 
-    run_when_it_is_time(&cluster);
-    let _ = cluster.done("delete cronjobs --all");
-    until("nothing left of them", PATIENCE, || {
-        let left = cluster.done("get pods,jobs -o name");
-        so(left.trim().is_empty(), left)
+    check_cron_jobs(&cluster);
+    let _ = cluster.run_ok("delete cronjobs --all");
+    wait_for("all Jobs and pods to be deleted", WAIT_TIMEOUT, || {
+        let left = cluster.run_ok("get pods,jobs -o name");
+        ensure(left.trim().is_empty(), left)
     });
 }
 
-/// Changes the spec of a job.
-fn change(cluster: &Cluster, job: &str, spec: &str) {
+/// Patches the spec of a Job.
+fn patch_job_spec(cluster: &DevCluster, job: &str, spec: &str) {
     let mut command = cluster.command(&format!("patch job {job} -p"));
-    let _ = Said::by(command.arg(format!("spec: {spec}")), b"").done();
+    let _ = CommandOutput::capture(command.arg(format!("spec: {spec}")), b"").expect_success();
 }
 
-/// The names of the containers that run for a job or a cron job, on all engines: a holder and another one for each pod.
-fn containers(cluster: &Cluster, owner: &str) -> Vec<String> {
-    let listed = HOSTS.map(|host| cluster.on(host, "docker ps --format {{.Names}}").done());
+/// Returns the names of the running containers of a Job or CronJob on all engines. Each pod has a
+/// sandbox and one container.
+fn containers(cluster: &DevCluster, owner: &str) -> Vec<String> {
+    let listed = HOSTS.map(|host| cluster.exec_on(host, "docker ps --format {{.Names}}").expect_success());
     let names = listed.iter().flat_map(|listed| listed.lines());
     names.filter(|name| name.contains(&format!("_{owner}-"))).map(str::to_owned).collect()
 }
 
-/// Waits until a job says that it has failed, with its one pod, and why.
-fn has_failed(cluster: &Cluster, job: &str, reason: &str) {
-    until("a job that has failed", PATIENCE, || {
+/// Waits until a Job has one failed pod and a `Failed` condition with `reason`.
+fn wait_until_failed(cluster: &DevCluster, job: &str, reason: &str) {
+    wait_for("the Job to fail", WAIT_TIMEOUT, || {
         let status = cluster.json(&format!("get job {job}"))?["status"].clone();
         let conditions = status["conditions"].as_array().cloned().unwrap_or_default();
-        let failed = conditions.iter().any(|met| met["type"] == "Failed" && met["reason"] == reason);
-        so(failed && status["failed"] == 1, status.to_string())
+        let failed = conditions.iter().any(|condition| condition["type"] == "Failed" && condition["reason"] == reason);
+        ensure(failed && status["failed"] == 1, status.to_string())
     });
 }
 
-fn does_all_parts_and_goes(cluster: &Cluster) {
-    until("a job that is done", PATIENCE, || {
+fn check_indexed_job_and_ttl(cluster: &DevCluster) {
+    wait_for("the Job to complete", WAIT_TIMEOUT, || {
         let status = cluster.json("get job numbered")?["status"].clone();
         let done =
             status["succeeded"] == 4 && status["completedIndexes"] == "0-3" && status["completionTime"].is_string();
-        so(done, status.to_string())
+        ensure(done, status.to_string())
     });
     let listed = cluster.json("get pods -l batch.kubernetes.io/job-name=numbered").unwrap();
-    let mut said: Vec<String> = listed["items"]
+    let mut output: Vec<String> = listed["items"]
         .as_array()
         .unwrap()
         .iter()
-        .map(|pod| cluster.done(&format!("logs {}", pod["metadata"]["name"].as_str().unwrap())).trim().to_owned())
+        .map(|pod| cluster.run_ok(&format!("logs {}", pod["metadata"]["name"].as_str().unwrap())).trim().to_owned())
         .collect();
-    said.sort();
-    assert_eq!(said, ["part 0", "part 1", "part 2", "part 3"]);
+    output.sort();
+    assert_eq!(output, ["part 0", "part 1", "part 2", "part 3"]);
 
-    change(cluster, "numbered", "{ttlSecondsAfterFinished: 1}");
-    until("the end of the job and its pods", PATIENCE, || {
-        let left = cluster.done("get jobs,pods -o name");
-        so(!left.contains("numbered"), left)
+    patch_job_spec(cluster, "numbered", "{ttlSecondsAfterFinished: 1}");
+    wait_for("the Job and its pods to be deleted", WAIT_TIMEOUT, || {
+        let left = cluster.run_ok("get jobs,pods -o name");
+        ensure(!left.contains("numbered"), left)
     });
 }
 
-fn pauses_and_fails_at_its_deadline(cluster: &Cluster) {
-    let runs = || {
-        until("a pod at work", PATIENCE, || {
+fn check_suspend_and_deadline(cluster: &DevCluster) {
+    let wait_until_running = || {
+        wait_for("a running pod", WAIT_TIMEOUT, || {
             let running = containers(cluster, "endless");
-            so(running.len() == 2, running.join(" "))
+            ensure(running.len() == 2, running.join(" "))
         });
     };
-    let has_ended = |status: &str| {
-        until("a job without containers that says so", PATIENCE, || {
-            let (shown, running) = (cluster.done("get job endless"), containers(cluster, "endless"));
-            so(shown.contains(status) && running.is_empty(), format!("{shown}{running:?}"))
+    let wait_until_stopped = |status: &str| {
+        wait_for("the Job to report its status and have no containers", WAIT_TIMEOUT, || {
+            let (shown, running) = (cluster.run_ok("get job endless"), containers(cluster, "endless"));
+            ensure(shown.contains(status) && running.is_empty(), format!("{shown}{running:?}"))
         });
     };
-    runs();
-    change(cluster, "endless", "{suspend: true}");
-    has_ended("Suspended");
-    change(cluster, "endless", "{suspend: false}");
-    runs();
-    change(cluster, "endless", "{activeDeadlineSeconds: 10}");
-    has_failed(cluster, "endless", "DeadlineExceeded");
-    has_ended("Failed");
+    wait_until_running();
+    patch_job_spec(cluster, "endless", "{suspend: true}");
+    wait_until_stopped("Suspended");
+    patch_job_spec(cluster, "endless", "{suspend: false}");
+    wait_until_running();
+    patch_job_spec(cluster, "endless", "{activeDeadlineSeconds: 10}");
+    wait_until_failed(cluster, "endless", "DeadlineExceeded");
+    wait_until_stopped("Failed");
 }
 
-/// The minutes for which a cron job has runs, as their names end.
-fn minutes(cluster: &Cluster, cron_job: &str) -> Vec<String> {
-    let (jobs, start) = (cluster.done("get jobs -o name"), format!("job.batch/{cron_job}-"));
+/// Returns the scheduled minutes of a CronJob's Jobs, which are the suffixes of their names.
+fn scheduled_minutes(cluster: &DevCluster, cron_job: &str) -> Vec<String> {
+    let (jobs, start) = (cluster.run_ok("get jobs -o name"), format!("job.batch/{cron_job}-"));
     jobs.lines().filter_map(|name| name.strip_prefix(&start)).map(str::to_owned).collect()
 }
 
-fn run_when_it_is_time(cluster: &Cluster) {
-    until("a run when it is time in Tokyo", TWICE + PATIENCE, || {
+fn check_cron_jobs(cluster: &DevCluster) {
+    wait_for("a successful run on the Tokyo schedule", TWO_MINUTES + WAIT_TIMEOUT, || {
         let status = cluster.json("get cronjob there")?["status"].clone();
-        so(status["lastSuccessfulTime"].is_string(), status.to_string())
+        ensure(status["lastSuccessfulTime"].is_string(), status.to_string())
     });
-    let first = until("one run that took the place of another, and one that goes on", TWICE + PATIENCE, || {
-        let (instead, after) = (minutes(cluster, "instead"), minutes(cluster, "after"));
+    let first = wait_for("one replaced run and one that keeps running", TWO_MINUTES + WAIT_TIMEOUT, || {
+        let (instead, after) = (scheduled_minutes(cluster, "instead"), scheduled_minutes(cluster, "after"));
         let replaced = matches!((&instead[..], &after[..]), ([last], [first]) if last > first);
-        so(replaced, format!("instead: {instead:?}, after: {after:?}")).map(|()| after.concat())
+        ensure(replaced, format!("instead: {instead:?}, after: {after:?}")).map(|()| after.concat())
     });
-    assert_eq!([minutes(cluster, "here"), minutes(cluster, "paused")].concat(), [""; 0], "it is not time for them");
-    until("containers of the last run alone", PATIENCE, || {
-        let (last, running) = (minutes(cluster, "instead").concat(), containers(cluster, "instead"));
-        so(running.len() == 2 && running.iter().all(|name| name.contains(&last)), format!("{last}: {running:?}"))
+    assert_eq!(
+        [scheduled_minutes(cluster, "here"), scheduled_minutes(cluster, "paused")].concat(),
+        [""; 0],
+        "these CronJobs must not have run"
+    );
+    wait_for("only the containers of the latest run", WAIT_TIMEOUT, || {
+        let (last, running) = (scheduled_minutes(cluster, "instead").concat(), containers(cluster, "instead"));
+        ensure(running.len() == 2 && running.iter().all(|name| name.contains(&last)), format!("{last}: {running:?}"))
     });
 
     for (cron_job, why) in
         [("after", format!("waits for `after-{first}` to end")), ("paused", "it is suspended".into())]
     {
-        until("why there is no other run", PATIENCE, || {
-            let said = cluster.done(&format!("explain why cronjob {cron_job}"));
-            so(said.contains(&why), said)
+        wait_for("the reason why no new Job is created", WAIT_TIMEOUT, || {
+            let output = cluster.run_ok(&format!("explain why cronjob {cron_job}"));
+            ensure(output.contains(&why), output)
         });
     }
-    let _ = cluster.done(&format!("delete job after-{first}"));
-    until("the run that waited", PATIENCE, || {
-        let after = minutes(cluster, "after");
-        so(after.len() == 1 && after[0] > first, format!("{after:?}"))
+    let _ = cluster.run_ok(&format!("delete job after-{first}"));
+    wait_for("the delayed run", WAIT_TIMEOUT, || {
+        let after = scheduled_minutes(cluster, "after");
+        ensure(after.len() == 1 && after[0] > first, format!("{after:?}"))
     });
 }

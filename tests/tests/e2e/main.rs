@@ -1,11 +1,13 @@
-//! What is promised about a cluster, held on three real hosts with real Docker Engines. Needs root; `tools/install` brings the rest.
+//! End-to-end tests on three real hosts with real Docker Engines. They need root, and
+//! `tools/install` installs the other prerequisites.
 //!
-//! Each story makes its own cluster and removes it; they wait for each other. What they measure they print: `--nocapture` shows it.
+//! Each test creates and removes its own cluster, and the tests run one at a time. Use
+//! `--nocapture` to see their measurements.
 //!
-//! Invariant: nothing is skipped. What a machine lacks is said, and the story fails.
+//! Invariant: no test is skipped. A missing prerequisite is reported and fails the test.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
-#![expect(clippy::print_stdout, reason = "what was measured is for people")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+#![expect(clippy::print_stdout, reason = "measurements are printed for the developer")]
 
 mod address_change;
 mod client_failover;

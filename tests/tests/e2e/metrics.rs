@@ -1,12 +1,12 @@
-//! What pods use, measured on real engines, and what follows from it.
+//! Resource metrics and autoscaling on real engines.
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     pods,
-    wait::{so, until},
+    wait::{ensure, wait_for},
 };
 
-/// A deployment whose only container works as hard as it may: a tenth of a core.
+/// A Deployment whose only container spins at its CPU limit of 100m.
 const BUSY: &str = "
 apiVersion: apps/v1
 kind: Deployment
@@ -28,7 +28,7 @@ spec:
             limits: {cpu: 100m, memory: 32Mi}
 ";
 
-/// At most two pods, which should use half of what they may.
+/// An autoscaler with at most two replicas and a CPU target of 50%.
 const AUTOSCALER: &str = "
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
@@ -45,25 +45,25 @@ spec:
 ";
 
 #[test]
-fn a_busy_pod_is_seen_and_gets_company() {
-    let cluster = Cluster::up();
+fn busy_pod_is_measured_and_scaled_out() {
+    let cluster = DevCluster::up();
     cluster.load_images();
     cluster.apply(BUSY);
-    until("a ready pod", PATIENCE, || pods::ready(&cluster, "busy", 1, &HOSTS));
-    until("a pod that is seen to work", PATIENCE, || {
-        let shown = cluster.done("top pods -l app=busy --containers");
+    wait_for("a ready pod", WAIT_TIMEOUT, || pods::ready(&cluster, "busy", 1, &HOSTS));
+    wait_for("the pod's CPU usage to be reported", WAIT_TIMEOUT, || {
+        let shown = cluster.run_ok("top pods -l app=busy --containers");
         let row: Vec<&str> = shown.lines().nth(1).unwrap_or_default().split_whitespace().collect();
         let cpu = row.get(2).and_then(|cpu| cpu.strip_suffix('m')?.parse::<u32>().ok());
-        so(row.get(1) == Some(&"work") && cpu.is_some_and(|cpu| (50..=150).contains(&cpu)), shown)
+        ensure(row.get(1) == Some(&"work") && cpu.is_some_and(|cpu| (50..=150).contains(&cpu)), shown)
     });
-    until("the use of every node", PATIENCE, || {
-        let shown = cluster.done("top nodes");
-        so(shown.lines().count() == 1 + HOSTS.len() && !shown.contains("<unknown>"), shown)
+    wait_for("metrics for every node", WAIT_TIMEOUT, || {
+        let shown = cluster.run_ok("top nodes");
+        ensure(shown.lines().count() == 1 + HOSTS.len() && !shown.contains("<unknown>"), shown)
     });
 
     cluster.apply(AUTOSCALER);
-    until("another pod", PATIENCE * 2, || pods::ready(&cluster, "busy", 2, &HOSTS));
-    let shown = cluster.done("get hpa busy");
+    wait_for("a second pod", WAIT_TIMEOUT * 2, || pods::ready(&cluster, "busy", 2, &HOSTS));
+    let shown = cluster.run_ok("get hpa busy");
     let row: Vec<&str> = shown.lines().nth(1).unwrap().split_whitespace().collect();
     assert_eq!((row[1], row[4], row[5], row[6]), ("Deployment/busy", "1", "2", "2"), "{shown}");
 }

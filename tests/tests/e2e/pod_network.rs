@@ -1,14 +1,16 @@
-//! Pods reach pods of other nodes by their own names and addresses, whatever port they listen on, and so does whatever else runs on a host.
+//! Pod network tests: pods and host processes reach pods on other nodes by DNS name and pod IP, on
+//! any port.
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
-    output::Said,
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
+    output::CommandOutput,
     pods,
-    wait::{so, until},
+    wait::{ensure, wait_for},
 };
 
-/// Two members of a set, each on a host of its own. They listen on a port that their service names, and on one that nobody does.
-const MEMBERS: &str = "
+/// A StatefulSet with two pods on different hosts. They listen on the Service's port and on an
+/// undeclared port.
+const STATEFUL_SET: &str = "
 apiVersion: v1
 kind: Service
 metadata:
@@ -46,50 +48,55 @@ spec:
           command: [sh, -c, 'nc -ll -p 5432 -e /bin/cat & exec httpd -f -p 8080 -h /www']
 ";
 
-/// What a member says back to another, found by its name, at the port that nobody declared.
-const ASK: &str = "address=$(nslookup -type=a db-1.db.default.svc.cluster.local | sed -n 's/^Address: //p' | head -n 1)
+/// Script that resolves the second pod by name and sends a line to its undeclared echo port.
+const QUERY_SCRIPT: &str =
+    "address=$(nslookup -type=a db-1.db.default.svc.cluster.local | sed -n 's/^Address: //p' | head -n 1)
 echo select 1 | nc -w 3 $address 5432";
 
 #[test]
-fn a_member_of_a_set_reaches_another_on_another_host_by_its_name_on_any_port() {
-    let cluster = Cluster::up();
+fn pods_reach_each_other_across_hosts_on_any_port() {
+    let cluster = DevCluster::up();
     cluster.load_images();
-    cluster.apply(MEMBERS.trim_start());
-    let members = until("two ready pods", PATIENCE, || pods::ready(&cluster, "db", 2, &HOSTS));
+    cluster.apply(STATEFUL_SET.trim_start());
+    let members = wait_for("two ready pods", WAIT_TIMEOUT, || pods::ready(&cluster, "db", 2, &HOSTS));
     assert_ne!(members[0].node, members[1].node);
     let in_first = |words: &[&str]| {
         let mut command = cluster.command("exec db-0 --");
-        Said::by(command.args(words), b"")
+        CommandOutput::capture(command.args(words), b"")
     };
 
-    // Whether the firewall also sees what crosses the pods' bridge is up to the machine.
-    for sees in ["0", "1"] {
+    // Test with and without bridge netfilter, because that setting varies between machines.
+    for enabled in ["0", "1"] {
         for host in HOSTS {
             let mut command = cluster.command(&format!("dev exec {host} -- sh -c"));
-            let set = format!("echo {sees} >/proc/sys/net/bridge/bridge-nf-call-iptables");
-            let _ = Said::by(command.arg(set), b"").done();
+            let set = format!("echo {enabled} >/proc/sys/net/bridge/bridge-nf-call-iptables");
+            let _ = CommandOutput::capture(command.arg(set), b"").expect_success();
         }
-        until("a page of the other member", PATIENCE, || {
-            let said = in_first(&["fetch", "db-1.db.default.svc.cluster.local", "8080"]);
-            so(said.out.starts_with("hello from db-1"), said.to_string())
+        wait_for("a page from the other pod", WAIT_TIMEOUT, || {
+            let output = in_first(&["fetch", "db-1.db.default.svc.cluster.local", "8080"]);
+            ensure(output.stdout.starts_with("hello from db-1"), output.to_string())
         });
-        until("an answer from a port that nobody declared", PATIENCE, || {
-            let said = in_first(&["sh", "-c", ASK]);
-            so(said.out == "select 1\n", said.to_string())
+        wait_for("a response from the undeclared port", WAIT_TIMEOUT, || {
+            let output = in_first(&["sh", "-c", QUERY_SCRIPT]);
+            ensure(output.stdout == "select 1\n", output.to_string())
         });
     }
 
-    // These hosts have no other way to pods of others than this.
+    // The hosts have no other route to remote pods, so this exercises Quorate's own forwarding.
     let other = cluster.json("get pod db-1").unwrap();
     let address = other["status"]["podIP"].as_str().unwrap();
     for host in HOSTS {
-        let said = cluster.feed(&format!("dev exec {host} -- busybox nc -w 3 {address} 5432"), "from a host\n").done();
-        assert_eq!(said, "from a host\n", "on {host}");
+        let output = cluster
+            .run_with_stdin(&format!("dev exec {host} -- busybox nc -w 3 {address} 5432"), "from a host\n")
+            .expect_success();
+        assert_eq!(output, "from a host\n", "on {host}");
     }
 
-    // A machine that is no node any more has its network back.
-    let captures = |host| cluster.on(host, "iptables -w -t nat -S").done().contains("QUORATE-PODS");
+    // A node that leaves the cluster removes its firewall rules.
+    let captures = |host| cluster.exec_on(host, "iptables -w -t nat -S").expect_success().contains("QUORATE-PODS");
     assert!(captures("n3"));
-    let _ = cluster.done("leave n3");
-    until("a firewall without rules of ours", PATIENCE, || so(!captures("n3"), "they are there"));
+    let _ = cluster.run_ok("leave n3");
+    wait_for("the Quorate firewall rules to be removed", WAIT_TIMEOUT, || {
+        ensure(!captures("n3"), "the rules still exist")
+    });
 }

@@ -1,4 +1,4 @@
-//! A service goes on answering while its pods are replaced, fewer and more, and while nodes are drained.
+//! Service availability during rolling updates, scaling and node drains.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -12,53 +12,53 @@ use std::{
 };
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     dns, pods,
-    wait::{now, pass, seconds, until},
+    wait::{format_seconds, now, sleep_for, wait_for},
 };
 
-/// How many requests are made at least; `REQUESTS=50000` makes more.
+/// Minimum number of requests. Override it with, for example, `REQUESTS=50000`.
 const REQUESTS: usize = 10_000;
 
-/// On every host, so many clients ask so often: 200 requests a second.
+/// Number of clients per host. With `REQUEST_INTERVAL`, each host sends 200 requests per second.
 const CLIENTS: usize = 4;
-const EVERY: Duration = Duration::from_millis(20);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long an answer may take.
-const ANSWER: Duration = Duration::from_secs(10);
+/// Timeout for a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A page of the service, on a connection of its own.
+/// Fetches a page from the Service on a new connection.
 fn fetch(service: SocketAddr) -> io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&service, ANSWER)?;
-    stream.set_read_timeout(Some(ANSWER))?;
+    let mut stream = TcpStream::connect_timeout(&service, RESPONSE_TIMEOUT)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    match answer.starts_with("HTTP/1.1 200") && answer.contains("hello from ") {
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    match response.starts_with("HTTP/1.1 200") && response.contains("hello from ") {
         true => Ok(()),
-        false => Err(io::Error::other(format!("no page: {answer:?}"))),
+        false => Err(io::Error::other(format!("unexpected response: {response:?}"))),
     }
 }
 
-/// What the clients have seen.
+/// Request counts and failures, shared by all clients.
 #[derive(Default)]
-struct Seen {
+struct LoadGenerator {
     requests: AtomicUsize,
     failures: Mutex<Vec<String>>,
-    enough: AtomicBool,
+    stop: AtomicBool,
 }
 
-impl Seen {
-    fn ask(&self, host: &str, service: SocketAddr) {
+impl LoadGenerator {
+    fn run_client(&self, host: &str, service: SocketAddr) {
         let mut due = now();
-        while !self.enough.load(Ordering::Relaxed) {
+        while !self.stop.load(Ordering::Relaxed) {
             let fetched = fetch(service);
             self.requests.fetch_add(1, Ordering::Relaxed);
             if let Err(error) = fetched {
                 self.failures.lock().unwrap().push(format!("{host}, request {}: {error}", self.count()));
             }
-            due += EVERY;
-            pass(due.saturating_duration_since(now()));
+            due += REQUEST_INTERVAL;
+            sleep_for(due.saturating_duration_since(now()));
         }
     }
 
@@ -67,23 +67,24 @@ impl Seen {
     }
 }
 
-/// Lets the clients end, also when the story fails.
-struct Enough<'a>(&'a Seen);
+/// Stops the clients on drop, even if the test fails.
+struct StopGuard<'a>(&'a LoadGenerator);
 
-impl Drop for Enough<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
-        self.0.enough.store(true, Ordering::Relaxed);
+        self.0.stop.store(true, Ordering::Relaxed);
     }
 }
 
 #[test]
-fn no_request_is_lost_while_pods_are_replaced_become_fewer_and_more_and_nodes_are_drained() {
-    let wanted = std::env::var("REQUESTS").ok().and_then(|wanted| wanted.parse().ok()).unwrap_or(REQUESTS);
-    let cluster = Cluster::up();
+fn no_request_is_lost_during_rollout_scaling_or_drain() {
+    let min_requests =
+        std::env::var("REQUESTS").ok().and_then(|min_requests| min_requests.parse().ok()).unwrap_or(REQUESTS);
+    let cluster = DevCluster::up();
     cluster.load_images();
     let deployment = |replicas, release: usize| {
         let text = pods::deployment("web", replicas);
-        // Half of the grace is for the nodes to forget a pod.
+        // Half of the grace period is for the nodes to remove the pod from their endpoints.
         let text = text.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 4");
         text.replace(
             "      labels:\n        app: web\n    spec",
@@ -91,46 +92,52 @@ fn no_request_is_lost_while_pods_are_replaced_become_fewer_and_more_and_nodes_ar
         )
     };
     cluster.apply(
-        &(pods::service("web").trim_start().to_owned() + "---" + &pods::budget("web", 3) + "---" + &deployment(10, 0)),
+        &(pods::service("web").trim_start().to_owned()
+            + "---"
+            + &pods::disruption_budget("web", 3)
+            + "---"
+            + &deployment(10, 0)),
     );
-    until("ten ready pods", PATIENCE, || pods::ready(&cluster, "web", 10, &HOSTS));
+    wait_for("ten ready pods", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 10, &HOSTS));
     let shown = cluster.json("get service web").unwrap();
     let address = shown["spec"]["clusterIP"].as_str().unwrap();
     let service: SocketAddr = format!("{address}:80").parse().unwrap();
     for host in HOSTS {
-        until("a page on every host", PATIENCE, || dns::on(host, || fetch(service)).map_err(|error| error.to_string()));
+        wait_for("a page on every host", WAIT_TIMEOUT, || {
+            dns::in_host_netns(host, || fetch(service)).map_err(|error| error.to_string())
+        });
     }
 
-    let seen = Seen::default();
-    let begun = now();
+    let load = LoadGenerator::default();
+    let started = now();
     thread::scope(|scope| {
         for host in HOSTS {
             for _ in 0..CLIENTS {
-                let seen = &seen;
-                scope.spawn(move || dns::on(host, || seen.ask(host, service)));
+                let load = &load;
+                scope.spawn(move || dns::in_host_netns(host, || load.run_client(host, service)));
             }
         }
-        let _enough = Enough(&seen);
+        let _stop_guard = StopGuard(&load);
         let mut release = 0;
-        while release == 0 || seen.count() < wanted {
+        while release == 0 || load.count() < min_requests {
             release += 1;
             for replicas in [10, 5, 10] {
                 cluster.apply(&deployment(replicas, release));
-                until("the pods of this release, all ready, and no others", PATIENCE, || {
+                wait_for("only ready pods of this release", WAIT_TIMEOUT, || {
                     let pods = pods::ready(&cluster, &format!("web,release=r{release}"), replicas as usize, &HOSTS)?;
-                    let all = pods::of(&cluster, "web")?;
+                    let all = pods::list_pods(&cluster, "web")?;
                     if all.len() == pods.len() { Ok(()) } else { Err(format!("{all:#?}")) }
                 });
             }
             for host in HOSTS {
-                let _ = cluster.done(&format!("drain {host} --timeout 2m"));
-                let pods = pods::of(&cluster, "web").unwrap();
-                assert!(pods.iter().all(|pod| pod.node != host), "{host} is drained: {pods:#?}");
-                let _ = cluster.done(&format!("uncordon {host}"));
+                let _ = cluster.run_ok(&format!("drain {host} --timeout 2m"));
+                let pods = pods::list_pods(&cluster, "web").unwrap();
+                assert!(pods.iter().all(|pod| pod.node != host), "{host} must have no pods after the drain: {pods:#?}");
+                let _ = cluster.run_ok(&format!("uncordon {host}"));
             }
         }
     });
-    let (count, failures) = (seen.count(), seen.failures.into_inner().unwrap());
-    println!("{count} requests in {}, {} lost", seconds(begun.elapsed()), failures.len());
+    let (count, failures) = (load.count(), load.failures.into_inner().unwrap());
+    println!("{count} requests in {}, {} lost", format_seconds(started.elapsed()), failures.len());
     assert!(failures.is_empty(), "{} of {count} requests were lost:\n{}", failures.len(), failures.join("\n"));
 }

@@ -1,133 +1,135 @@
-//! Where pods run, on real hosts: as they ask, or they say what is in the way. They stay there when most hosts vanish.
+//! Scheduling tests on real hosts: constraints are honoured, pending pods report why, and pods are
+//! not evicted when most hosts disappear.
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     pods::{self, Pod},
-    wait::{so, until},
+    wait::{ensure, wait_for},
 };
 
-use crate::host_loss::cable;
+use crate::host_loss::set_link;
 
-/// As many on each host, but for one.
+/// Spreads pods over the hosts with a maximum skew of one.
 const EVEN: &str = "topologySpreadConstraints: [{maxSkew: 1, topologyKey: kubernetes.io/hostname, \
     whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {app: even}}}]";
 
-/// Never two on a host.
-const APART: &str = "affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: \
+/// Allows at most one pod per host.
+const ANTI_AFFINITY: &str = "affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: \
     [{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: apart}}}]}}";
 
-/// Only where there is a camera.
-const SEES: &str = "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: \
+/// Requires a node with the label `camera`.
+const NEEDS_CAMERA: &str = "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: \
     {nodeSelectorTerms: [{matchExpressions: [{key: camera, operator: Exists}]}]}}}";
 
-/// Rather on the second host, where others would spread.
-const PREFERS: &str = "affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, \
+/// Prefers n2, where the default would spread the pods.
+const PREFERS_N2: &str = "affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, \
     preference: {matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [n2]}]}}]}}";
 
-/// A deployment whose pods ask for something.
-fn asking(name: &str, replicas: u32, wish: &str) -> String {
-    pods::deployment(name, replicas).replace("    spec:\n", &format!("    spec:\n      {wish}\n"))
+/// Returns a Deployment with a scheduling constraint.
+fn constrained_deployment(name: &str, replicas: u32, constraint: &str) -> String {
+    pods::deployment(name, replicas).replace("    spec:\n", &format!("    spec:\n      {constraint}\n"))
 }
 
-/// A deployment of one pod that wants a port of its host.
+/// Returns a Deployment of one pod with a `hostPort`.
 fn with_port(name: &str) -> String {
     pods::deployment(name, 1).replace("containerPort: 8080", "containerPort: 8080\n              hostPort: 8081")
 }
 
-/// Waits until a pod of a deployment says why it has no host: of each host, one reason.
-fn waits(cluster: &Cluster, deployment: &str, reasons: &str) {
+/// Waits until a Deployment's pod is reported as unschedulable, with one reason per host.
+fn wait_until_unschedulable(cluster: &DevCluster, deployment: &str, reasons: &str) {
     let why = format!("waits for a node: 0 of 3 nodes fit: {reasons}\n");
-    until(&why, PATIENCE, || {
-        let said = cluster.done(&format!("explain why deploy/{deployment}"));
-        so(said.contains(&why), said)
+    wait_for(&why, WAIT_TIMEOUT, || {
+        let output = cluster.run_ok(&format!("explain why deploy/{deployment}"));
+        ensure(output.contains(&why), output)
     });
 }
 
-/// Waits until each host has one pod of an app.
-fn one_on_each_host(cluster: &Cluster, app: &str) -> Vec<Pod> {
-    until("one pod on each host", PATIENCE, || {
+/// Waits until each host runs one ready pod of an app.
+fn one_on_each_host(cluster: &DevCluster, app: &str) -> Vec<Pod> {
+    wait_for("one pod on each host", WAIT_TIMEOUT, || {
         let pods = pods::ready(cluster, app, HOSTS.len(), &HOSTS)?;
         let everywhere = HOSTS.iter().all(|host| pods.iter().any(|pod| pod.node == *host));
-        so(everywhere, format!("{pods:#?}")).map(|()| pods)
+        ensure(everywhere, format!("{pods:#?}")).map(|()| pods)
     })
 }
 
 #[test]
-fn pods_run_where_they_ask_to_or_say_why_not_and_stay_there_when_most_hosts_vanish_at_once() {
-    let cluster = Cluster::up();
+fn constraints_are_honoured_and_mass_outage_evicts_nothing() {
+    let cluster = DevCluster::up();
     cluster.load_images();
-    // Whoever leads is to have a quorum without the others.
-    let leader = until("a leader", PATIENCE, || cluster.leader());
+    // Make the leader the only voter, so that it has a quorum without the others.
+    let leader = wait_for("a leader", WAIT_TIMEOUT, || cluster.leader());
     let others: Vec<_> = HOSTS.into_iter().filter(|host| *host != leader).collect();
-    let _ = cluster.done(&format!("label nodes {} quorate.dev/voter=never", others.join(" ")));
+    let _ = cluster.run_ok(&format!("label nodes {} quorate.dev/voter=never", others.join(" ")));
 
-    let _ = cluster.done("cordon n3");
+    let _ = cluster.run_ok("cordon n3");
     let daemon = with_port("agent").replace("kind: Deployment", "kind: DaemonSet").replace("  replicas: 1\n", "");
     let all = [
         daemon,
-        asking("even", 3, EVEN),
-        asking("apart", 3, APART),
-        asking("sees", 1, SEES),
-        asking("prefers", 2, PREFERS),
+        constrained_deployment("even", 3, EVEN),
+        constrained_deployment("apart", 3, ANTI_AFFINITY),
+        constrained_deployment("sees", 1, NEEDS_CAMERA),
+        constrained_deployment("prefers", 2, PREFERS_N2),
     ];
     cluster.apply(&all.join("---"));
-    waits(&cluster, "even", "1 cordoned, 2 beyond maxSkew over kubernetes.io/hostname");
-    waits(&cluster, "apart", "1 cordoned, 2 near pods its anti-affinity excludes");
-    waits(&cluster, "sees", "3 not matching node affinity");
-    until("two pods where they prefer to be", PATIENCE, || pods::ready(&cluster, "prefers", 2, &["n2"]));
+    wait_until_unschedulable(&cluster, "even", "1 cordoned, 2 beyond maxSkew over kubernetes.io/hostname");
+    wait_until_unschedulable(&cluster, "apart", "1 cordoned, 2 near pods its anti-affinity excludes");
+    wait_until_unschedulable(&cluster, "sees", "3 not matching node affinity");
+    wait_for("two pods on the preferred node", WAIT_TIMEOUT, || pods::ready(&cluster, "prefers", 2, &["n2"]));
 
-    // A daemon set means cordoned hosts, too.
+    // A DaemonSet also runs on cordoned nodes.
     for pod in one_on_each_host(&cluster, "agent") {
-        until("a page at the port of each host", PATIENCE, || {
+        wait_for("a page from each host port", WAIT_TIMEOUT, || {
             let address = format!("10.99.0.{}:8081", &pod.node[1..]);
-            let said = cluster.on("n1", &format!("busybox wget -q -O - http://{address}/"));
-            so(said.out == format!("hello from {}\n", pod.name), said.to_string())
+            let output = cluster.exec_on("n1", &format!("busybox wget -q -O - http://{address}/"));
+            ensure(output.stdout == format!("hello from {}\n", pod.name), output.to_string())
         });
     }
-    until("a daemon set that says so", PATIENCE, || {
-        let shown = cluster.done("get daemonset agent");
+    wait_for("the DaemonSet status to show three pods", WAIT_TIMEOUT, || {
+        let shown = cluster.run_ok("get daemonset agent");
         let row: Vec<_> = shown.lines().nth(1).unwrap_or_default().split_whitespace().take(6).collect();
-        so(row == ["agent", "3", "3", "3", "3", "3"], shown.as_str())
+        ensure(row == ["agent", "3", "3", "3", "3", "3"], shown.as_str())
     });
     cluster.apply(&with_port("late"));
-    waits(&cluster, "late", "1 cordoned, 2 with host port 8081 taken");
+    wait_until_unschedulable(&cluster, "late", "1 cordoned, 2 with host port 8081 taken");
 
-    let _ = cluster.done("uncordon n3");
-    let _ = cluster.done("label node n2 camera=front");
+    let _ = cluster.run_ok("uncordon n3");
+    let _ = cluster.run_ok("label node n2 camera=front");
     one_on_each_host(&cluster, "even");
     one_on_each_host(&cluster, "apart");
-    until("a pod where the camera is", PATIENCE, || pods::ready(&cluster, "sees", 1, &["n2"]));
-    waits(&cluster, "late", "3 with host port 8081 taken");
+    wait_for("a pod on the node with the camera", WAIT_TIMEOUT, || pods::ready(&cluster, "sees", 1, &["n2"]));
+    wait_until_unschedulable(&cluster, "late", "3 with host port 8081 taken");
 
-    stay_while_most_hosts_are_cut_off(&cluster, &others);
+    check_no_eviction_in_mass_outage(&cluster, &others);
 }
 
-/// Whoever leads goes on, but may be the one that is cut off: nothing is replaced, and in the end all is as it was.
-fn stay_while_most_hosts_are_cut_off(cluster: &Cluster, others: &[&str]) {
-    until("a leader that has the only vote", PATIENCE, || {
-        let said = cluster.run("status");
-        so(said.out.matches(" learner ").count() == others.len(), said.to_string())
+/// Partitions most hosts from the leader. The leader could be the isolated one, so it replaces no
+/// pod, and everything is unchanged after the partition heals.
+fn check_no_eviction_in_mass_outage(cluster: &DevCluster, others: &[&str]) {
+    wait_for("the leader to be the only voter", WAIT_TIMEOUT, || {
+        let output = cluster.run("status");
+        ensure(output.stdout.matches(" learner ").count() == others.len(), output.to_string())
     });
-    let (before, containers) = (pods::of(cluster, "apart").unwrap(), pods::containers(cluster));
-    let are_shown = |status: &str, count: usize| {
-        until(&format!("{count} pods that are {status}"), PATIENCE, || {
-            let said = cluster.run("get pods -l app=apart");
-            so(said.out.matches(status).count() == count, said.to_string())
+    let (before, containers) = (pods::list_pods(cluster, "apart").unwrap(), pods::containers(cluster));
+    let wait_for_status = |status: &str, count: usize| {
+        wait_for(&format!("{count} pods with status {status}"), WAIT_TIMEOUT, || {
+            let output = cluster.run("get pods -l app=apart");
+            ensure(output.stdout.matches(status).count() == count, output.to_string())
         });
     };
 
-    others.iter().for_each(|host| cable(host, "down"));
-    are_shown("NodeLost", others.len());
+    others.iter().for_each(|host| set_link(host, "down"));
+    wait_for_status("NodeLost", others.len());
     let lost = before.iter().find(|pod| others.contains(&pod.node.as_str())).unwrap();
     let why = "2 of 3 nodes fell silent or failed at once: the leader may be the one cut off, so nothing is evicted";
-    let said = cluster.done(&format!("explain why pod/{}", lost.name));
-    assert!(said.contains(why), "{said}");
+    let output = cluster.run_ok(&format!("explain why pod/{}", lost.name));
+    assert!(output.contains(why), "{output}");
     cluster.apply(&pods::config_map("meanwhile", "a", "b"));
-    assert_eq!(pods::of(cluster, "apart").unwrap(), before, "none is told to end, and none is new");
+    assert_eq!(pods::list_pods(cluster, "apart").unwrap(), before, "no pod may be terminated or created");
 
-    others.iter().for_each(|host| cable(host, "up"));
-    are_shown("Running", before.len());
+    others.iter().for_each(|host| set_link(host, "up"));
+    wait_for_status("Running", before.len());
     cluster.settle();
-    assert_eq!(pods::of(cluster, "apart").unwrap(), before);
-    assert_eq!(pods::containers(cluster), containers, "the same containers as before, and no other");
+    assert_eq!(pods::list_pods(cluster, "apart").unwrap(), before);
+    assert_eq!(pods::containers(cluster), containers, "the containers must be unchanged");
 }

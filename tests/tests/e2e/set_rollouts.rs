@@ -1,16 +1,17 @@
-//! Stateful sets and daemon sets whose template changes: which of their pods real engines replace, in which order. And what a node that joins
-//! later runs of them.
+//! StatefulSet and DaemonSet rollouts on real engines: which pods are replaced and in which order,
+//! and what runs on a node that joins later.
 
 use std::time::Duration;
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     engines, pods,
-    wait::{clock, until},
+    wait::{unix_now, wait_for},
 };
 
-/// A set in a release, which its pods have as a label; `spec` is what else is asked of it.
-fn set(kind: &str, name: &str, release: &str, spec: &str) -> String {
+/// Returns a StatefulSet or DaemonSet with a `release` pod label. `spec` holds additional spec
+/// fields.
+fn set_manifest(kind: &str, name: &str, release: &str, spec: &str) -> String {
     format!(
         "apiVersion: apps/v1
 kind: {kind}
@@ -30,65 +31,68 @@ spec:
     )
 }
 
-/// A database of three pods, of which the first ones may keep the release they have.
+/// Returns a StatefulSet of three pods. Pods below `partition` are not updated.
 fn db(release: &str, partition: u32) -> String {
     let spec = format!("replicas: 3\n  updateStrategy: {{rollingUpdate: {{partition: {partition}}}}}");
-    set("StatefulSet", "db", release, &spec)
+    set_manifest("StatefulSet", "db", release, &spec)
 }
 
-/// A daemon on every node.
+/// Returns a DaemonSet.
 fn agent(release: &str, strategy: &str) -> String {
-    set("DaemonSet", "agent", release, &format!("updateStrategy: {{type: {strategy}}}"))
+    set_manifest("DaemonSet", "agent", release, &format!("updateStrategy: {{type: {strategy}}}"))
 }
 
-/// What the engines did for the database: `db-2 die`.
-fn for_db(since: Duration) -> Vec<String> {
-    engines::told("db", since).into_iter().map(|event| format!("{} {}", event.owner, event.action)).collect()
+/// Returns the StatefulSet's container events, such as `db-2 die`.
+fn db_events(since: Duration) -> Vec<String> {
+    engines::container_events("db", since)
+        .into_iter()
+        .map(|event| format!("{} {}", event.owner, event.action))
+        .collect()
 }
 
-/// What the engines did for the daemons, whose names mean nothing.
-fn for_agent(since: Duration) -> Vec<String> {
-    engines::told("agent", since).into_iter().map(|event| event.action).collect()
+/// Returns the DaemonSet's container events, without the random pod names.
+fn agent_events(since: Duration) -> Vec<String> {
+    engines::container_events("agent", since).into_iter().map(|event| event.action).collect()
 }
 
 #[test]
-fn pods_of_sets_are_replaced_in_their_order_or_when_they_are_deleted_and_a_node_that_joins_gets_its_daemon() {
-    let cluster = Cluster::none();
-    let _ = cluster.done("dev up --nodes 2");
+fn set_rollouts_follow_their_update_strategy() {
+    let cluster = DevCluster::without_hosts();
+    let _ = cluster.run_ok("dev up --nodes 2");
     cluster.load_images();
-    let is_rolled_out = |what: &str, words: &str| {
-        let said = cluster.done(&format!("rollout status {what} --timeout 60s"));
-        assert!(said.ends_with(words), "{said}");
+    let wait_for_rollout = |workload: &str, words: &str| {
+        let output = cluster.run_ok(&format!("rollout status {workload} --timeout 60s"));
+        assert!(output.ends_with(words), "{output}");
     };
 
-    // None of the cache counts as available for an hour: in order, the second pod would wait for that.
+    // No cache pod is available for an hour, so with `OrderedReady` the second pod would not start.
     let cache = "replicas: 3\n  podManagementPolicy: Parallel\n  minReadySeconds: 3600";
-    let cache = set("StatefulSet", "cache", "r1", cache);
-    let begun = clock();
+    let cache = set_manifest("StatefulSet", "cache", "r1", cache);
+    let started = unix_now();
     cluster.apply(&[db("r1", 0), agent("r1", "RollingUpdate"), cache].join("---\n"));
     for (app, count) in [("db", 3), ("agent", 2), ("cache", 3)] {
-        until("all pods of every set", PATIENCE, || pods::ready(&cluster, app, count, &HOSTS));
+        wait_for("all pods of every set to be ready", WAIT_TIMEOUT, || pods::ready(&cluster, app, count, &HOSTS));
     }
-    assert_eq!(for_db(begun), ["db-0 start", "db-1 start", "db-2 start"]);
+    assert_eq!(db_events(started), ["db-0 start", "db-1 start", "db-2 start"]);
 
-    let begun = clock();
+    let started = unix_now();
     cluster.apply(&[db("r2", 1), agent("r2", "RollingUpdate")].join("---\n"));
-    is_rolled_out("sts/db", "partitioned roll out complete: 2 new pods have been updated...\n");
-    is_rolled_out("ds/agent", "daemon set \"agent\" successfully rolled out\n");
-    assert_eq!(for_db(begun), ["db-2 die", "db-2 start", "db-1 die", "db-1 start"]);
-    assert_eq!(for_agent(begun), ["die", "start", "die", "start"], "one node after the other");
+    wait_for_rollout("sts/db", "partitioned roll out complete: 2 new pods have been updated...\n");
+    wait_for_rollout("ds/agent", "daemon set \"agent\" successfully rolled out\n");
+    assert_eq!(db_events(started), ["db-2 die", "db-2 start", "db-1 die", "db-1 start"]);
+    assert_eq!(agent_events(started), ["die", "start", "die", "start"], "nodes must be updated one at a time");
 
-    let begun = clock();
+    let started = unix_now();
     cluster.apply(&[db("r2", 0), agent("r3", "OnDelete")].join("---\n"));
-    is_rolled_out("sts/db", "partitioned roll out complete: 3 new pods have been updated...\n");
-    assert_eq!(for_db(begun), ["db-0 die", "db-0 start"]);
+    wait_for_rollout("sts/db", "partitioned roll out complete: 3 new pods have been updated...\n");
+    assert_eq!(db_events(started), ["db-0 die", "db-0 start"]);
     let deleted = pods::ready(&cluster, "agent,release=r2", 2, &HOSTS).unwrap().remove(0);
-    let _ = cluster.done(&format!("delete pod {}", deleted.name));
+    let _ = cluster.run_ok(&format!("delete pod {}", deleted.name));
     let there = [deleted.node.as_str()];
-    until("its successor", PATIENCE, || pods::ready(&cluster, "agent,release=r3", 1, &there));
-    cluster.run("rollout status ds/agent").refused_because(1, &["its update strategy is OnDelete"]);
+    wait_for("the replacement pod", WAIT_TIMEOUT, || pods::ready(&cluster, "agent,release=r3", 1, &there));
+    cluster.run("rollout status ds/agent").assert_error_hint_optional(1, &["its update strategy is OnDelete"]);
 
-    cluster.make();
-    until("a daemon on the node that joined", PATIENCE, || pods::ready(&cluster, "agent,release=r3", 1, &["n3"]));
-    assert_eq!(for_agent(begun), ["die", "start", "start"], "the one that nobody deleted goes on");
+    cluster.create_hosts();
+    wait_for("a daemon pod on the new node", WAIT_TIMEOUT, || pods::ready(&cluster, "agent,release=r3", 1, &["n3"]));
+    assert_eq!(agent_events(started), ["die", "start", "start"], "the pod that was not deleted must keep running");
 }

@@ -1,4 +1,5 @@
-//! What people do with pods, whichever node they ask: commands in them, their main processes, files, ports and logs.
+//! Tests of `exec`, `attach`, `cp`, `port-forward` and `logs` through a node that does not run the
+//! pod.
 
 use std::{
     fs,
@@ -9,20 +10,20 @@ use std::{
 };
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, PATIENCE},
-    output::Said,
+    cluster::{DevCluster, WAIT_TIMEOUT},
+    output::CommandOutput,
     pods,
-    port_forward::Forwarding,
-    wait::{now, since, so, until},
+    port_forward::PortForward,
+    wait::{ensure, format_elapsed, now, wait_for},
 };
 
-/// The node that is asked. It runs none of the pods.
-const ASKED: &str = "--endpoint 10.99.0.1:7443";
+/// Selects n1 as the API endpoint. The target pods run on other nodes.
+const VIA_N1: &str = "--endpoint 10.99.0.1:7443";
 
-/// A deployment on the second node, a service in front of it, and a pod there that asks a question.
+/// Returns a Deployment on n2, a Service for it, and a pod on n2 that reads from stdin.
 fn manifests() -> String {
     let selector = "      nodeSelector:\n        kubernetes.io/hostname: n2\n";
-    let asks = "
+    let interactive = "
 apiVersion: v1
 kind: Pod
 metadata:
@@ -40,11 +41,11 @@ spec:
       stdinOnce: true
 ";
     let deployment = pods::deployment("web", 1) + selector;
-    [deployment, pods::service("web"), asks.to_owned()].join("---")
+    [deployment, pods::service("web"), interactive.to_owned()].join("---")
 }
 
-/// Runs a command that is handed bytes, and returns what it printed, byte by byte.
-fn bytes(command: &mut Command, input: &[u8]) -> Output {
+/// Runs a command with binary input and returns its raw output.
+fn run_with_bytes(command: &mut Command, input: &[u8]) -> Output {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     thread::scope(|scope| {
@@ -53,75 +54,78 @@ fn bytes(command: &mut Command, input: &[u8]) -> Output {
     })
 }
 
-/// Bytes of every value, which no text has, and no two parts alike.
+/// Generates non-repeating binary data that contains every byte value.
 fn noise(length: u32) -> Vec<u8> {
     (0..length).map(|number| (number.wrapping_mul(2_654_435_761) >> 13).to_le_bytes()[0]).collect()
 }
 
 #[test]
-fn a_pod_is_worked_with_from_any_node() {
-    let cluster = Cluster::up();
+fn pod_streaming_commands_work_through_any_node() {
+    let cluster = DevCluster::up();
     cluster.load_images();
     cluster.apply(&manifests());
-    let pod = until("a ready pod", PATIENCE, || pods::ready(&cluster, "web", 1, &["n2"])).remove(0).name;
+    let pod = wait_for("a ready pod", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 1, &["n2"])).remove(0).name;
     let exec = |flags: &str, words: &[&str]| {
-        let mut command = cluster.command(&format!("exec {ASKED} {flags} --"));
+        let mut command = cluster.command(&format!("exec {VIA_N1} {flags} --"));
         command.args(words);
         command
     };
 
-    // Quiet for longer than a connection may be without a sign of life.
+    // This command is silent for longer than the connection's idle timeout.
     let mut quiet = exec("deploy/web", &["sh", "-c", "sleep 15; echo still here"]);
-    let quiet = thread::spawn(move || Said::by(&mut quiet, b""));
+    let quiet = thread::spawn(move || CommandOutput::capture(&mut quiet, b""));
 
-    let begun = now();
-    assert_eq!(Said::by(&mut exec("deploy/web", &["hostname"]), b"").done().trim(), pod);
-    println!("a command through another node takes {}", since(begun));
-    let failed = Said::by(&mut exec(&pod, &["sh", "-c", "echo so; echo no >&2; exit 42"]), b"");
+    let started = now();
+    assert_eq!(CommandOutput::capture(&mut exec("deploy/web", &["hostname"]), b"").expect_success().trim(), pod);
+    println!("exec through another node took {}", format_elapsed(started));
+    let failed = CommandOutput::capture(&mut exec(&pod, &["sh", "-c", "echo so; echo no >&2; exit 42"]), b"");
     assert_eq!(
-        (failed.code, failed.out.as_str(), failed.err.as_str()),
+        (failed.code, failed.stdout.as_str(), failed.stderr.as_str()),
         (Some(42), "so\n", "no\ncommand terminated with exit code 42\n")
     );
     let sent = noise(5 << 20);
-    let begun = now();
-    let back = bytes(&mut exec(&format!("-i {pod}"), &["cat"]), &sent);
-    assert!(back.status.success() && back.stdout == sent, "{} bytes came back", back.stdout.len());
-    println!("5 MiB there and back take {}", since(begun));
+    let started = now();
+    let echoed = run_with_bytes(&mut exec(&format!("-i {pod}"), &["cat"]), &sent);
+    assert!(echoed.status.success() && echoed.stdout == sent, "{} bytes were echoed", echoed.stdout.len());
+    println!("a 5 MiB round trip took {}", format_elapsed(started));
 
-    files(&cluster, &pod, &sent);
-    cluster.run(&format!("cp {ASKED} {pod}:/nowhere here")).refused_because(1, &["/nowhere"]);
-    Said::by(&mut exec("nobody", &["ls"]), b"").refused_because(1, &["nobody"]);
+    check_cp(&cluster, &pod, &sent);
+    cluster.run(&format!("cp {VIA_N1} {pod}:/nowhere here")).assert_error_hint_optional(1, &["/nowhere"]);
+    CommandOutput::capture(&mut exec("nobody", &["ls"]), b"").assert_error_hint_optional(1, &["nobody"]);
 
-    until("a pod that asks", PATIENCE, || {
-        let shown = cluster.done("get pod asks");
-        so(shown.contains("1/1"), shown)
+    wait_for("the interactive pod to be ready", WAIT_TIMEOUT, || {
+        let shown = cluster.run_ok("get pod asks");
+        ensure(shown.contains("1/1"), shown)
     });
-    assert_eq!(cluster.feed(&format!("attach {ASKED} -i asks"), "world\n").done(), "hello world\n");
-    assert_eq!(quiet.join().unwrap().done(), "still here\n");
-    logs(&cluster);
-    ports(&cluster);
+    assert_eq!(
+        cluster.run_with_stdin(&format!("attach {VIA_N1} -i asks"), "world\n").expect_success(),
+        "hello world\n"
+    );
+    assert_eq!(quiet.join().unwrap().expect_success(), "still here\n");
+    check_logs(&cluster);
+    check_port_forward(&cluster);
 }
 
-/// Files come back as they went, with their modes.
-fn files(cluster: &Cluster, pod: &str, content: &[u8]) {
+/// Checks that files and their modes survive a round trip through `cp`.
+fn check_cp(cluster: &DevCluster, pod: &str, content: &[u8]) {
     let home = cluster.directory();
     let from = home.join("from");
     fs::create_dir_all(from.join("deep/er")).unwrap();
     fs::write(from.join("noise"), content).unwrap();
     fs::write(from.join("deep/er/run"), "#!/bin/sh\necho it runs\n").unwrap();
     fs::set_permissions(from.join("deep/er/run"), fs::Permissions::from_mode(0o751)).unwrap();
-    let begun = now();
-    let _ = cluster.done(&format!("cp {ASKED} from {pod}:/tmp"));
-    assert_eq!(cluster.done(&format!("exec {ASKED} {pod} -- /tmp/from/deep/er/run")), "it runs\n");
-    let _ = cluster.done(&format!("cp {ASKED} {pod}:/tmp/from to"));
-    println!("a directory of 5 MiB there and back takes {}", since(begun));
-    let _ = cluster.done(&format!("cp {ASKED} {pod}:tmp/from/noise ."));
+    let started = now();
+    let _ = cluster.run_ok(&format!("cp {VIA_N1} from {pod}:/tmp"));
+    assert_eq!(cluster.run_ok(&format!("exec {VIA_N1} {pod} -- /tmp/from/deep/er/run")), "it runs\n");
+    let _ = cluster.run_ok(&format!("cp {VIA_N1} {pod}:/tmp/from to"));
+    println!("a round trip of a 5 MiB directory took {}", format_elapsed(started));
+    let _ = cluster.run_ok(&format!("cp {VIA_N1} {pod}:tmp/from/noise ."));
     assert!(fs::read(home.join("to/noise")).unwrap() == content && fs::read(home.join("noise")).unwrap() == content);
     assert_eq!(fs::metadata(home.join("to/deep/er/run")).unwrap().permissions().mode() & 0o777, 0o751);
 }
 
-/// Two containers on every host that have something to say, and one that says good-bye again and again.
-const SPEAKING: &str = "
+/// Two containers that log on every host, and one that logs and exits repeatedly.
+const LOGGING_PODS: &str = "
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: speaks}
@@ -143,32 +147,32 @@ spec:
     - {name: ends, image: shop/hello:1, command: [sh, -c, 'echo good-bye; exit 3']}
 ";
 
-/// One node tells what containers wrote on all, also before they were started again.
-fn logs(cluster: &Cluster) {
-    cluster.apply(SPEAKING);
+/// Checks that one node serves the logs of containers on all nodes, including previous instances.
+fn check_logs(cluster: &DevCluster) {
+    cluster.apply(LOGGING_PODS);
     let written = |words: &str| {
-        let said = cluster.run(&format!("logs {ASKED} {words}"));
-        let mut lines: Vec<String> = said.out.lines().map(str::to_owned).collect();
+        let output = cluster.run(&format!("logs {VIA_N1} {words}"));
+        let mut lines: Vec<String> = output.stdout.lines().map(str::to_owned).collect();
         lines.sort();
-        (lines, said.to_string())
+        (lines, output.to_string())
     };
-    until("what all containers of all pods wrote", PATIENCE, || {
-        let (lines, said) = written("-l app=speaks --all-containers");
-        so(lines == ["one", "one", "one", "three", "three", "three", "two", "two", "two"], said)
+    wait_for("the logs of all containers", WAIT_TIMEOUT, || {
+        let (lines, output) = written("-l app=speaks --all-containers");
+        ensure(lines == ["one", "one", "one", "three", "three", "three", "two", "two", "two"], output)
     });
-    let (last, said) = written("-l app=speaks -c first --tail 1 --prefix");
+    let (last, output) = written("-l app=speaks -c first --tail 1 --prefix");
     let is_last = |line: &String| line.starts_with("[pod/speaks-") && line.ends_with("/first] two");
-    assert!(last.len() == 3 && last.iter().all(is_last), "{said}");
-    until("what a container wrote before it was started again", PATIENCE, || {
-        let (lines, said) = written("ends --previous");
-        so(lines == ["good-bye"], said)
+    assert!(last.len() == 3 && last.iter().all(is_last), "{output}");
+    wait_for("the logs of the previous container instance", WAIT_TIMEOUT, || {
+        let (lines, output) = written("ends --previous");
+        ensure(lines == ["good-bye"], output)
     });
 }
 
-/// A port of this machine leads to a pod behind a service, until that is gone.
-fn ports(cluster: &Cluster) {
-    let words = format!("port-forward {ASKED} --address 127.0.0.1 svc/web :80");
-    let mut forwarding = Forwarding::by(&mut cluster.command(&words));
+/// Checks that `port-forward` reaches a pod behind a Service and exits when the pod is deleted.
+fn check_port_forward(cluster: &DevCluster) {
+    let words = format!("port-forward {VIA_N1} --address 127.0.0.1 svc/web :80");
+    let mut forwarding = PortForward::spawn(&mut cluster.command(&words));
     thread::scope(|scope| {
         for _ in 0..10 {
             scope.spawn(|| {
@@ -178,7 +182,7 @@ fn ports(cluster: &Cluster) {
         }
     });
 
-    let _ = cluster.done("delete deploy/web");
-    let (code, said) = forwarding.ended();
-    assert!(code == Some(1) && said.contains("because: the pod was deleted"), "{said}");
+    let _ = cluster.run_ok("delete deploy/web");
+    let (code, output) = forwarding.wait_for_exit();
+    assert!(code == Some(1) && output.contains("because: the pod was deleted"), "{output}");
 }

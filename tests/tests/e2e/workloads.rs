@@ -1,15 +1,15 @@
-//! What is promised of pods and of what makes them, on real engines: how containers end and grow, when rollouts go back, who gets in and
-//! who has to go.
+//! Workload tests on real engines: container termination, in-place resize, automatic rollback,
+//! quotas, preemption and taints.
 
 use quorate_tests::e2e::{
-    cluster::{Cluster, HOSTS, PATIENCE},
+    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
     pods,
-    wait::{so, until},
+    wait::{ensure, wait_for},
 };
 use serde_json::Value;
 
-/// A pod that ends with last words, and one whose shell keeps twice the memory that it may.
-const ENDING: &str = "
+/// A pod that writes a termination message, and a pod that allocates twice its memory limit.
+const FAILING_PODS: &str = "
 apiVersion: v1
 kind: Pod
 metadata: {name: speaks}
@@ -30,8 +30,8 @@ spec:
       resources: {limits: {memory: 32Mi}}
 ";
 
-/// A pod that may use so much of a processor.
-fn growing(cpu: &str) -> String {
+/// Returns a pod with the given CPU request and limit.
+fn pod_with_cpu(cpu: &str) -> String {
     format!(
         "
 apiVersion: v1
@@ -46,48 +46,53 @@ spec:
     )
 }
 
-/// What the engine says of the first container of a pod: a field of its host configuration.
-fn engine_says(cluster: &Cluster, pod: &Value, field: &str) -> String {
+/// Returns a `HostConfig` field of a pod's first container, as Docker reports it.
+fn host_config_field(cluster: &DevCluster, pod: &Value, field: &str) -> String {
     let node = pod["spec"]["nodeName"].as_str().unwrap();
     let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap();
     let id = id.strip_prefix("docker://").unwrap();
-    cluster.on(node, &format!("docker inspect --format {{{{.HostConfig.{field}}}}} {id}")).done().trim().to_owned()
+    cluster
+        .exec_on(node, &format!("docker inspect --format {{{{.HostConfig.{field}}}}} {id}"))
+        .expect_success()
+        .trim()
+        .to_owned()
 }
 
 #[test]
-fn how_a_container_ended_is_told_and_one_that_runs_may_use_more() {
-    let cluster = Cluster::up();
+fn termination_is_reported_and_resize_is_in_place() {
+    let cluster = DevCluster::up();
     cluster.load_images();
-    cluster.apply(ENDING);
+    cluster.apply(FAILING_PODS);
     for (pod, described, explained) in [
         ("speaks", "Reason: Error Message: no database Exit Code: 3", "with exit code 3: no database"),
         ("greedy", "Reason: OOMKilled Exit Code: 137 Signal: 9", "with exit code 137 (OOMKilled)"),
     ] {
-        until("how it ended", PATIENCE, || {
-            let shown = cluster.done(&format!("describe pod {pod}")) + &cluster.done(&format!("explain why pod/{pod}"));
+        wait_for("the termination reason", WAIT_TIMEOUT, || {
+            let shown =
+                cluster.run_ok(&format!("describe pod {pod}")) + &cluster.run_ok(&format!("explain why pod/{pod}"));
             let words = shown.split_whitespace().collect::<Vec<_>>().join(" ");
-            so(words.contains(described) && words.contains(explained), shown)
+            ensure(words.contains(described) && words.contains(explained), shown)
         });
     }
 
     let with = |cpu: &str| {
-        cluster.apply(&growing(cpu));
-        until("a container that may use so much", PATIENCE, || {
+        cluster.apply(&pod_with_cpu(cpu));
+        wait_for("the container to have the requested CPU limit", WAIT_TIMEOUT, || {
             let pod = cluster.json("get pod grows")?;
             let container = &pod["status"]["containerStatuses"][0];
             let has = container["state"]["running"].is_object() && container["resources"]["limits"]["cpu"] == cpu;
-            so(has, pod.to_string()).map(|()| pod)
+            ensure(has, pod.to_string()).map(|()| pod)
         })
     };
     let (before, after) = (with("100m"), with("200m"));
     let id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
-    assert_eq!(id(&before), id(&after), "it goes on");
-    assert_eq!(engine_says(&cluster, &after, "CpuQuota"), "20000");
+    assert_eq!(id(&before), id(&after), "the container must not be restarted");
+    assert_eq!(host_config_field(&cluster, &after, "CpuQuota"), "20000");
 }
 
-/// A deployment that goes back by itself when a rollout fails, and replaces its pods when what configures them changes.
-fn careful(command: &str) -> String {
-    let asks = "  name: web
+/// Returns a Deployment with automatic rollback and restart on configuration change.
+fn auto_rollback_deployment(command: &str) -> String {
+    let header = "  name: web
   annotations: {quorate.dev/auto-rollback: 'true', quorate.dev/restart-on-config-change: 'true'}
 spec:
   progressDeadlineSeconds: 20";
@@ -96,44 +101,45 @@ spec:
           command: {command}
           envFrom: [{{configMapRef: {{name: settings}}}}]"
     );
-    pods::deployment("web", 3).replace("  name: web\nspec:", asks).replace("image: shop/hello:1", &runs)
+    pods::deployment("web", 3).replace("  name: web\nspec:", header).replace("image: shop/hello:1", &runs)
 }
 
 #[test]
-fn pods_follow_their_configuration_and_a_rollout_that_fails_goes_back() {
-    let cluster = Cluster::up();
+fn config_change_restarts_pods_and_bad_rollout_rolls_back() {
+    let cluster = DevCluster::up();
     cluster.load_images();
     let runs_with = |mode: &str| {
-        let wanted = format!("mode={mode}");
-        until("three ready pods of this configuration, and no others", PATIENCE, || {
+        let expected = format!("mode={mode}");
+        wait_for("exactly three ready pods with this configuration", WAIT_TIMEOUT, || {
             let pods = pods::ready(&cluster, "web", 3, &HOSTS)?;
-            let said = pods.iter().map(|pod| cluster.run(&format!("exec {} -- env", pod.name)).out);
-            let has = said.filter(|said| said.lines().any(|line| line == wanted)).count();
-            so(has == 3 && pods.len() == 3, format!("{has} have {wanted}: {pods:#?}"))
+            let output = pods.iter().map(|pod| cluster.run(&format!("exec {} -- env", pod.name)).stdout);
+            let has = output.filter(|output| output.lines().any(|line| line == expected)).count();
+            ensure(has == 3 && pods.len() == 3, format!("{has} have {expected}: {pods:#?}"))
         });
     };
-    let is_rolled_back = |is: bool| {
-        until("a deployment that says whether it went back", PATIENCE, || {
+    let wait_for_rolled_back = |is: bool| {
+        wait_for("the expected RolledBack condition", WAIT_TIMEOUT, || {
             let status = cluster.json("get deployment web")?["status"].clone();
             let conditions = status["conditions"].as_array().cloned().unwrap_or_default();
-            so(conditions.iter().any(|met| met["type"] == "RolledBack") == is, status.to_string())
+            ensure(conditions.iter().any(|condition| condition["type"] == "RolledBack") == is, status.to_string())
         });
     };
     cluster.apply(&pods::config_map("settings", "mode", "fast"));
-    cluster.apply(&careful("[httpd, -f, -p, '8080', -h, /www]"));
+    cluster.apply(&auto_rollback_deployment("[httpd, -f, -p, '8080', -h, /www]"));
     runs_with("fast");
     cluster.apply(&pods::config_map("settings", "mode", "slow"));
     runs_with("slow");
 
-    cluster.apply(&careful("[sh, -c, exit 1]"));
-    is_rolled_back(true);
+    cluster.apply(&auto_rollback_deployment("[sh, -c, exit 1]"));
+    wait_for_rolled_back(true);
     runs_with("slow");
-    let _ = cluster.done("rollout undo deploy/web");
-    is_rolled_back(false);
+    let _ = cluster.run_ok("rollout undo deploy/web");
+    wait_for_rolled_back(false);
     runs_with("slow");
 }
 
-/// A namespace with room for two pods, whose containers may take so much memory if they say nothing; and pods that matter less and more.
+/// A namespace with a quota of two pods and a default memory limit, and a low and a high
+/// PriorityClass.
 const SHOP: &str = "
 apiVersion: v1
 kind: Namespace
@@ -161,8 +167,8 @@ metadata: {name: gold}
 value: 1000
 ";
 
-/// A pod on the third host that asks for so many KiB of memory.
-fn large(name: &str, memory: u64, class: &str) -> String {
+/// Returns a pod on n3 that requests `memory` KiB.
+fn pod_with_memory(name: &str, memory: u64, class: &str) -> String {
     format!(
         "
 apiVersion: v1
@@ -178,48 +184,50 @@ spec:
 }
 
 #[test]
-fn a_namespace_bounds_its_pods_and_ends_with_them_and_a_pod_makes_room_for_what_matters_more() {
-    let cluster = Cluster::up();
+fn quota_namespace_deletion_preemption_and_taints_work() {
+    let cluster = DevCluster::up();
     cluster.load_images();
     cluster.apply(SHOP);
     let unlimited = pods::deployment("web", 3).replace("            limits:\n              memory: 32Mi\n", "");
-    let _ = cluster.feed("apply -n shop -f -", &unlimited).done();
+    let _ = cluster.run_with_stdin("apply -n shop -f -", &unlimited).expect_success();
     let two = || {
         let listed = cluster.json("get pods -n shop")?["items"].as_array().cloned().unwrap_or_default();
         let ready = listed.iter().filter(|pod| pod["status"]["containerStatuses"][0]["ready"] == true).count();
-        so(ready == 2 && listed.len() == 2, format!("{listed:#?}")).map(|()| listed)
+        ensure(ready == 2 && listed.len() == 2, format!("{listed:#?}")).map(|()| listed)
     };
-    let listed = until("as many pods as there is room for", PATIENCE, two);
-    assert_eq!(engine_says(&cluster, &listed[0], "Memory"), (48 << 20).to_string());
-    until("the reason for the third one", PATIENCE, || {
-        let said = cluster.done("explain why deploy/web -n shop");
-        so(said.contains("quota bounds is exceeded: 1 more of pods, 2 of 2 are used"), said)
+    let listed = wait_for("as many pods as the quota allows", WAIT_TIMEOUT, two);
+    assert_eq!(host_config_field(&cluster, &listed[0], "Memory"), (48 << 20).to_string());
+    wait_for("the reason why the third pod is missing", WAIT_TIMEOUT, || {
+        let output = cluster.run_ok("explain why deploy/web -n shop");
+        ensure(output.contains("quota bounds is exceeded: 1 more of pods, 2 of 2 are used"), output)
     });
 
-    // Whoever owns the pods may go without them, their namespace may not.
+    // Deleting the owner may orphan the pods, but deleting the namespace removes them.
     let containers = pods::containers(&cluster);
-    let _ = cluster.done("delete deployment web -n shop --cascade=orphan");
+    let _ = cluster.run_ok("delete deployment web -n shop --cascade=orphan");
     let set = cluster.json("get replicasets -n shop").unwrap()["items"][0]["metadata"].clone();
     assert!(set["name"].is_string() && set["ownerReferences"].as_array().is_none_or(Vec::is_empty), "{set}");
     assert_eq!(pods::containers(&cluster), containers);
-    let _ = cluster.done("delete namespace shop");
-    until("hosts without its containers", PATIENCE, || {
+    let _ = cluster.run_ok("delete namespace shop");
+    wait_for("the namespace's containers to be removed", WAIT_TIMEOUT, || {
         let left = pods::containers(&cluster);
-        so(left.is_empty(), format!("{left:#?}"))
+        ensure(left.is_empty(), format!("{left:#?}"))
     });
 
     let node = cluster.json("get node n3").unwrap();
     let memory = node["status"]["allocatable"]["memory"].as_str().unwrap().strip_suffix("Ki").unwrap();
     let most = memory.parse::<u64>().unwrap() / 5 * 3;
-    let is_gone = |app: &str| {
-        let left = pods::of(&cluster, app)?;
-        so(left.is_empty(), format!("{left:#?}"))
+    let is_deleted = |app: &str| {
+        let left = pods::list_pods(&cluster, app)?;
+        ensure(left.is_empty(), format!("{left:#?}"))
     };
-    cluster.apply(&large("batch", most, "tin"));
-    until("a pod that has most of a node", PATIENCE, || pods::ready(&cluster, "batch", 1, &["n3"]));
-    cluster.apply(&large("till", most, "gold"));
-    until("a pod that matters more", PATIENCE, || pods::ready(&cluster, "till", 1, &["n3"]));
-    until("the end of the one that matters less", PATIENCE, || is_gone("batch"));
-    let _ = cluster.done("taint node n3 disk=slow:NoExecute");
-    until("a node without pods that do not tolerate it", PATIENCE, || is_gone("till"));
+    cluster.apply(&pod_with_memory("batch", most, "tin"));
+    wait_for("a pod that requests most of the node's memory", WAIT_TIMEOUT, || {
+        pods::ready(&cluster, "batch", 1, &["n3"])
+    });
+    cluster.apply(&pod_with_memory("till", most, "gold"));
+    wait_for("the high-priority pod", WAIT_TIMEOUT, || pods::ready(&cluster, "till", 1, &["n3"]));
+    wait_for("the low-priority pod to be preempted", WAIT_TIMEOUT, || is_deleted("batch"));
+    let _ = cluster.run_ok("taint node n3 disk=slow:NoExecute");
+    wait_for("the pod without a toleration to be evicted", WAIT_TIMEOUT, || is_deleted("till"));
 }

@@ -1,52 +1,57 @@
-//! Stories of real daemons on a real disk that are killed while clients write, or whose syncs fail: nothing that was acknowledged is lost, no read goes back in
-//! time, no watch misses or repeats anything.
+//! Short chaos tests with real daemons on a real disk.
 //!
-//! `make chaos` does the same for as long as one likes, with more kinds of faults.
+//! Daemons are killed under write load, or their syncs fail. No acknowledged write may be lost, no
+//! read may be stale, and no watch may miss or repeat an event.
+//!
+//! `make chaos` runs the same checks for any duration and with more fault kinds.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
 use quorate_tests::{
     chaos::{
-        Settings,
-        report::{Tally, table},
+        ChaosSettings,
+        report::{RunSummary, table},
         run,
-        schedule::Kind,
+        schedule::FaultKind,
     },
-    stores::{cluster::Cluster, quorate},
+    stores::{cluster::StoreCluster, quorate},
 };
 
-/// The leader is killed, and again while it starts; so is the next one; then a leader and another node at once.
+/// This seed kills the leader and kills it again during startup, does the same to the next leader,
+/// and then kills a leader and a follower together.
 const SEED: u64 = 9;
 const ROUNDS: u64 = 3;
 
 #[test]
-fn nothing_is_lost_when_nodes_are_killed_under_load() {
-    let tally = strike(Kind::Kill, ROUNDS);
-    let table = table(std::slice::from_ref(&tally));
-    let enough = tally.kills > ROUNDS && tally.acknowledged > 100 && tally.delivered > 200 && tally.compactions > 0;
-    assert!(enough, "too little happened\n{table}");
+fn no_write_is_lost_when_nodes_are_killed_under_load() {
+    let summary = run_rounds(FaultKind::Kill, ROUNDS);
+    let table = table(std::slice::from_ref(&summary));
+    let enough =
+        summary.kills > ROUNDS && summary.acknowledged > 100 && summary.delivered > 200 && summary.compactions > 0;
+    assert!(enough, "the run had too little activity\n{table}");
 }
 
 #[test]
-fn a_daemon_whose_sync_fails_ends_and_is_sound_when_it_is_started_again() {
-    assert_eq!(strike(Kind::Sync, 1).rounds, 1);
+fn daemon_exits_on_fsync_failure_and_restarts_intact() {
+    assert_eq!(run_rounds(FaultKind::Fsync, 1).rounds, 1);
 }
 
-/// What came of so many rounds of a fault, in which nothing was wrong.
-fn strike(kind: Kind, rounds: u64) -> Tally {
-    // On a real disk: what is temporary may be in memory.
+/// Runs `rounds` rounds of one fault kind and asserts that there was no violation.
+fn run_rounds(kind: FaultKind, rounds: u64) -> RunSummary {
+    // Use a real disk, because the default temporary directory may be in memory.
     let directory = tempfile::Builder::new().prefix("chaos-").tempdir_in("/var/tmp").unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let tally: Tally = runtime.block_on(async {
-        let cluster = Cluster::Ours(quorate::Cluster::start(&directory.path().join("ours")).await.unwrap());
-        let settings = Settings { lasts: Duration::from_secs(600), rounds, kinds: vec![kind], seed: SEED };
+    let summary: RunSummary = runtime.block_on(async {
+        let cluster =
+            StoreCluster::Quorate(quorate::QuorateCluster::start(&directory.path().join("ours")).await.unwrap());
+        let settings = ChaosSettings { duration: Duration::from_secs(600), rounds, kinds: vec![kind], seed: SEED };
         run(cluster, &settings).await
     });
-    if !tally.is_good() {
-        let kept = directory.keep();
-        panic!("{}\nkept: {}", tally.complaint(), kept.display());
+    if !summary.passed() {
+        let preserved = directory.keep();
+        panic!("{}\ndata preserved in: {}", summary.format_violations(), preserved.display());
     }
-    tally
+    summary
 }

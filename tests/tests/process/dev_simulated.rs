@@ -1,54 +1,54 @@
-//! The first look that needs neither root nor a Docker Engine: `quorate dev up --simulated`.
+//! Test of `quorate dev up --simulated`, which needs neither root nor a Docker Engine.
 
 use quorate_tests::{
     e2e::{
-        output::Said,
-        wait::{so, until},
+        output::CommandOutput,
+        wait::{ensure, wait_for},
     },
-    loopback::{Machines, PATIENCE},
+    loopback::{LoopbackCluster, WAIT_TIMEOUT},
 };
 
 const SHOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/shop");
 
-/// A home directory, and the cluster of whoever lives there.
-struct Home(Machines);
+/// A home directory with its simulated dev cluster.
+struct DevHome(LoopbackCluster);
 
-impl Home {
-    fn run(&self, line: &str) -> Said {
+impl DevHome {
+    fn run(&self, line: &str) -> CommandOutput {
         self.0.run(&line.split(' ').collect::<Vec<_>>())
     }
 }
 
-impl Drop for Home {
+impl Drop for DevHome {
     fn drop(&mut self) {
-        // Its daemons outlive the command that started them, and a story that fails.
+        // The daemons outlive the command that started them, so remove them even if the test fails.
         let _ = self.run("dev down --simulated");
     }
 }
 
 #[test]
-fn a_cluster_to_look_at_is_made_repaired_and_removed_without_a_trace() {
-    let home = Home(Machines::new());
-    let _ = home.run("dev up --simulated").done();
-    let _ = home.0.run(&["apply", "-f", SHOP]).done();
-    until("three ready replicas", PATIENCE, || {
-        let said = home.run("get deployment hello");
-        so(said.out.contains("3/3"), said.to_string())
+fn simulated_dev_cluster_is_created_repaired_and_removed() {
+    let home = DevHome(LoopbackCluster::new());
+    let _ = home.run("dev up --simulated").expect_success();
+    let _ = home.0.run(&["apply", "-f", SHOP]).expect_success();
+    wait_for("three ready replicas", WAIT_TIMEOUT, || {
+        let output = home.run("get deployment hello");
+        ensure(output.stdout.contains("3/3"), output.to_string())
     });
     let pods = home.run("get pods");
-    assert!(pods.err.contains("pods of this cluster are simulated"), "{pods}");
+    assert!(pods.stderr.contains("pods of this cluster are simulated"), "{pods}");
 
-    let _ = home.run("dev kill --simulated n1").done();
+    let _ = home.run("dev kill --simulated n1").expect_success();
     let power = || {
-        let shown = home.run("dev status --simulated").done();
+        let shown = home.run("dev status --simulated").expect_success();
         shown.lines().filter_map(|line| line.split_whitespace().nth(2).map(str::to_owned)).collect::<Vec<_>>()
     };
     assert_eq!(power(), ["POWER", "off", "on", "on"]);
-    let _ = home.run("dev up --simulated").done();
+    let _ = home.run("dev up --simulated").expect_success();
     assert_eq!(power(), ["POWER", "on", "on", "on"]);
-    let _ = home.run("get deployment hello").done();
+    let _ = home.run("get deployment hello").expect_success();
 
-    let removed = home.run("dev down --simulated").done();
+    let removed = home.run("dev down --simulated").expect_success();
     assert!(["n1", "n2", "n3"].iter().all(|host| removed.contains(host)), "{removed}");
-    assert_eq!(home.run("dev down --simulated").err, "There is no cluster to remove.\n");
+    assert_eq!(home.run("dev down --simulated").stderr, "There is no cluster to remove.\n");
 }

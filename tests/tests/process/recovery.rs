@@ -1,8 +1,9 @@
-//! Stories about what is lost for good, a quorum or the way in, and what comes after, with real processes on loopback.
+//! Disaster recovery tests with real daemons on loopback: quorum loss, backup and restore, and lost
+//! credentials.
 
 use quorate_tests::{
-    e2e::wait::{so, until},
-    loopback::{Machines, PATIENCE, config_map},
+    e2e::wait::{ensure, wait_for},
+    loopback::{LoopbackCluster, WAIT_TIMEOUT, config_map},
 };
 
 const WEB: &str = "apiVersion: apps/v1
@@ -17,101 +18,105 @@ spec:
       containers: [{name: web, image: web}]
 ";
 
-fn ready(deployments: &str) -> bool {
+fn all_replicas_ready(deployments: &str) -> bool {
     deployments.contains("3/3")
 }
 
-/// Waits until a node that came back says that its cluster went on without it, whatever it is asked.
-fn left_behind(machines: &Machines, node: &str) {
-    let said = until(&format!("{node} to say that it was left behind"), PATIENCE, || {
-        let said = machines.ask(node, "get configmap kept --request-timeout 5s");
-        so(said.err.contains("the cluster was recovered without it"), format!("{said}\n{}", machines.logged(node)))?;
-        Ok(said)
+/// Waits until a returning node reports that the cluster was recovered without it.
+fn wait_until_fenced(machines: &LoopbackCluster, node: &str) {
+    let output = wait_for(&format!("{node} to report that the cluster was recovered without it"), WAIT_TIMEOUT, || {
+        let output = machines.run_on(node, "get configmap kept --request-timeout 5s");
+        ensure(
+            output.stderr.contains("the cluster was recovered without it"),
+            format!("{output}\n{}", machines.read_log(node)),
+        )?;
+        Ok(output)
     });
-    said.refused(3, &["this node is fenced", "quorate join TOKEN --fresh"]);
+    output.assert_error(3, &["this node is fenced", "quorate join TOKEN --fresh"]);
 }
 
 #[test]
-fn a_survivor_goes_on_alone_others_join_it_anew_and_lost_members_that_return_are_fenced_although_they_are_a_majority() {
-    let mut machines = Machines::new();
-    machines.found();
+fn recovery_from_one_survivor_fences_the_old_majority() {
+    let mut machines = LoopbackCluster::new();
+    machines.bootstrap();
     machines.apply("n1", "kept", &config_map("kept"));
     machines.apply("n1", "web", WEB);
-    machines.until("n1", "get deployments", ready);
-    machines.until("n3", "get configmap kept --stale", |_| true);
+    machines.wait_for_output("n1", "get deployments", all_replicas_ready);
+    machines.wait_for_output("n3", "get configmap kept --stale", |_| true);
 
     machines.kill("n1");
     machines.kill("n2");
-    let data = machines.data("n3").display().to_string();
+    let data = machines.data_dir("n3").display().to_string();
     let recover = ["cluster", "recover", "--data-dir", &data];
-    machines.run(&recover).refused(1, &["the cluster was not recovered", "the daemon runs in"]);
+    machines.run(&recover).assert_error(1, &["the cluster was not recovered", "the daemon runs in"]);
     machines.stop("n3");
     let dry = machines.run(&recover);
-    assert!(dry.err.contains("Nothing was changed") && dry.out.contains("Voters:       n1, n2, n3"), "{dry}");
-    let other = machines.data("n2").display().to_string();
-    let lost = machines.run(&["cluster", "recover", "--data-dir", &other]).done();
+    assert!(dry.stderr.contains("Nothing was changed") && dry.stdout.contains("Voters:       n1, n2, n3"), "{dry}");
+    let other = machines.data_dir("n2").display().to_string();
+    let lost = machines.run(&["cluster", "recover", "--data-dir", &other]).expect_success();
     let line = lost.lines().find_map(|line| line.strip_prefix("To compare:")).unwrap().trim();
     let compared = machines.run(&[&recover[..], &["--compare", line]].concat());
-    assert!(compared.err.contains("Not compared: n1.") && compared.out.contains("LAST ENTRY"), "{compared}");
-    let yes = machines.run(&["cluster", "recover", "--data-dir", &data, "--yes"]).done();
+    assert!(compared.stderr.contains("Not compared: n1.") && compared.stdout.contains("LAST ENTRY"), "{compared}");
+    let yes = machines.run(&["cluster", "recover", "--data-dir", &data, "--yes"]).expect_success();
     assert!(yes.contains("node/n3 is the cluster now: epoch 1"), "{yes}");
 
     machines.start("n3", None);
-    machines.until("n3", "get configmap kept", |_| true);
-    machines.vote("n3", 1);
-    assert_eq!(machines.ask("n3", "get nodes -o name").done().trim(), "node/n3");
-    machines.until("n3", "get deployments", ready);
-    machines.until("n3", "get pods -o wide", |pods| pods.lines().skip(1).all(|pod| pod.contains("n3")));
+    machines.wait_for_output("n3", "get configmap kept", |_| true);
+    machines.wait_for_voters("n3", 1);
+    assert_eq!(machines.run_on("n3", "get nodes -o name").expect_success().trim(), "node/n3");
+    machines.wait_for_output("n3", "get deployments", all_replicas_ready);
+    machines.wait_for_output("n3", "get pods -o wide", |pods| pods.lines().skip(1).all(|pod| pod.contains("n3")));
     let second = machines.run(&["cluster", "recover", "--data-dir", &other, "--yes"]);
-    second.refused(1, &["the cluster was not recovered", "in epoch 1", "quorate join TOKEN --fresh"]);
+    second.assert_error(1, &["the cluster was not recovered", "in epoch 1", "quorate join TOKEN --fresh"]);
 
-    // The lost members come back as if nothing had happened.
+    // The lost members return, unaware of the recovery.
     for lost in ["n1", "n2"] {
         machines.start(lost, None);
     }
     for lost in ["n1", "n2"] {
-        left_behind(&machines, lost);
+        wait_until_fenced(&machines, lost);
     }
-    machines.vote("n3", 1);
-    // Nor do they go on by themselves when nobody is there to tell them.
+    machines.wait_for_voters("n3", 1);
+    // They stay fenced across a restart, even when the survivor is down.
     machines.stop("n3");
     for lost in ["n1", "n2"] {
         machines.stop(lost);
         machines.start(lost, None);
     }
     for lost in ["n1", "n2"] {
-        left_behind(&machines, lost);
+        wait_until_fenced(&machines, lost);
         machines.stop(lost);
     }
     machines.start("n3", None);
-    machines.until("n3", "get configmap kept", |_| true);
+    machines.wait_for_output("n3", "get configmap kept", |_| true);
 
-    // The machines join as new nodes under their old names: one forgets what it was, one was replaced.
+    // Both machines join as new nodes under their old names, one with `--fresh` and one with a new
+    // data directory.
     let token = machines.token("n3");
     machines.start_with("n1", &["join", &token, "--fresh"]);
     machines.start("n2-anew", Some(&token));
-    machines.vote("n3", 3);
-    machines.until("n1", "get configmap kept", |_| true);
+    machines.wait_for_voters("n3", 3);
+    machines.wait_for_output("n1", "get configmap kept", |_| true);
     machines.stop("n3");
     machines.apply("n2-anew", "later", &config_map("later"));
-    machines.until("n1", "get configmap later", |_| true);
+    machines.wait_for_output("n1", "get configmap later", |_| true);
 }
 
 #[test]
-fn a_node_does_not_go_on_alone_beside_a_quorum_and_stops_no_other_if_it_did_so_out_of_their_reach() {
-    let mut machines = Machines::new();
-    machines.found();
+fn recovery_beside_live_quorum_is_rejected_or_ignored() {
+    let mut machines = LoopbackCluster::new();
+    machines.bootstrap();
     machines.stop("n3");
     machines.apply("n1", "kept", &config_map("kept"));
-    let data = machines.data("n3").display().to_string();
+    let data = machines.data_dir("n3").display().to_string();
     let recover = ["cluster", "recover", "--data-dir", &data, "--yes"];
-    machines.run(&recover).refused(1, &["the cluster was not recovered", "the quorum is not lost"]);
+    machines.run(&recover).assert_error(1, &["the cluster was not recovered", "the quorum is not lost"]);
 
-    machines.until("n1", "get node n3 -o yaml", |node| node.contains("NodeStatusUnknown"));
+    machines.wait_for_output("n1", "get node n3 -o yaml", |node| node.contains("NodeStatusUnknown"));
     for other in ["n1", "n2"] {
         machines.freeze(other);
     }
-    let yes = machines.run(&recover).done();
+    let yes = machines.run(&recover).expect_success();
     assert!(yes.contains("node/n3 is the cluster now: epoch 1"), "{yes}");
     for other in ["n1", "n2"] {
         machines.thaw(other);
@@ -119,140 +124,143 @@ fn a_node_does_not_go_on_alone_beside_a_quorum_and_stops_no_other_if_it_did_so_o
     machines.apply("n1", "later", &config_map("later"));
     machines.start("n3", None);
     let not_followed = |log: &str| log.matches("is not followed").count();
-    until("a node to say that n3 is not followed", PATIENCE, || {
-        let logs = machines.logged("n1") + &machines.logged("n2");
-        so(not_followed(&logs) > 0, logs)
+    wait_for("a node to log that it ignores the recovery of n3", WAIT_TIMEOUT, || {
+        let logs = machines.read_log("n1") + &machines.read_log("n2");
+        ensure(not_followed(&logs) > 0, logs)
     });
     machines.apply("n1", "after", &config_map("after"));
 
-    // One that has met nobody since it was started is told by the others.
+    // A node that has just restarted learns of this from its peers.
     machines.stop("n2");
-    let before = not_followed(&machines.logged("n2"));
+    let before = not_followed(&machines.read_log("n2"));
     machines.start("n2", None);
-    until("n2 to say it after its start", PATIENCE, || {
-        let log = machines.logged("n2");
-        so(not_followed(&log) > before, log)
+    wait_for("n2 to log the same after its restart", WAIT_TIMEOUT, || {
+        let log = machines.read_log("n2");
+        ensure(not_followed(&log) > before, log)
     });
     machines.apply("n2", "again", &config_map("again"));
 }
 
 #[test]
-fn a_backup_that_was_taken_from_a_follower_becomes_another_cluster_beside_the_first() {
-    let mut machines = Machines::new();
-    machines.found();
+fn follower_backup_restores_as_a_separate_cluster() {
+    let mut machines = LoopbackCluster::new();
+    machines.bootstrap();
     machines.apply("n1", "kept", &config_map("kept"));
     machines.apply("n1", "web", WEB);
-    machines.until("n1", "get deployments", ready);
+    machines.wait_for_output("n1", "get deployments", all_replicas_ready);
     let file = machines.directory().join("shop.backup").display().to_string();
-    let saved = machines.ask("n2", &format!("backup save {file}")).done();
+    let saved = machines.run_on("n2", &format!("backup save {file}")).expect_success();
     machines.apply("n1", "later", &config_map("later"));
-    let inspected = machines.run(&["backup", "inspect", &file]).done();
+    let inspected = machines.run(&["backup", "inspect", &file]).expect_success();
     let counted = inspected.lines().any(|line| line.split_whitespace().eq(["deployments.apps", "1"]));
     assert!(inspected.starts_with(&saved) && counted, "{inspected}");
 
-    let data = machines.data("m1").display().to_string();
+    let data = machines.data_dir("m1").display().to_string();
     let restore = ["backup", "restore", &file, "--data-dir", &data, "--name", "m1"];
     let taken = ["the context `default` is of the cluster"];
-    machines.run(&restore).refused(1, &taken);
-    machines.run(&[&restore[..], &["--context="]].concat()).refused(1, &taken);
+    machines.run(&restore).assert_error(1, &taken);
+    machines.run(&[&restore[..], &["--context="]].concat()).assert_error(1, &taken);
     let restore = [&restore[..], &["--context", "restored"]].concat();
     let dry = machines.run(&[&restore[..], &["--dry-run"]].concat());
-    assert!(dry.err.contains("Nothing was written") && !machines.data("m1").exists(), "{dry}");
+    assert!(dry.stderr.contains("Nothing was written") && !machines.data_dir("m1").exists(), "{dry}");
     let restored = machines.run(&restore);
-    // The context of before is still the current one.
-    assert!(restored.err.contains("`quorate token create --context restored`"), "{restored}");
-    assert!(restored.done().starts_with(&saved));
+    // The previous context is still the current one.
+    assert!(restored.stderr.contains("`quorate token create --context restored`"), "{restored}");
+    assert!(restored.expect_success().starts_with(&saved));
 
     machines.start("m1", None);
-    machines.until("m1", "get configmap kept", |_| true);
-    assert!(!machines.ask("m1", "get configmaps -o name").done().contains("later"), "that was after the backup");
-    assert_eq!(machines.ask("m1", "get nodes -o name").done().trim(), "node/m1");
+    machines.wait_for_output("m1", "get configmap kept", |_| true);
+    assert!(
+        !machines.run_on("m1", "get configmaps -o name").expect_success().contains("later"),
+        "this object was created after the backup"
+    );
+    assert_eq!(machines.run_on("m1", "get nodes -o name").expect_success().trim(), "node/m1");
     let token = machines.token("m1");
     machines.start("m2", Some(&token));
     machines.start("m3", Some(&token));
-    machines.vote("m1", 3);
-    machines.until("m2", "get deployments", ready);
-    let cluster = |node: &str| machines.ask(node, "status").done().lines().next().map(str::to_owned);
+    machines.wait_for_voters("m1", 3);
+    machines.wait_for_output("m2", "get deployments", all_replicas_ready);
+    let cluster = |node: &str| machines.run_on(node, "status").expect_success().lines().next().map(str::to_owned);
     assert_eq!(cluster("m1"), cluster("m3"));
-    assert_ne!(cluster("m1"), cluster("n1"), "they are two clusters");
+    assert_ne!(cluster("m1"), cluster("n1"), "the restored cluster must have its own ID");
     let again = [&restore[..restore.len() - 1], &["again"]].concat();
-    machines.run(&again).refused(1, &["another daemon uses"]);
-    machines.until("n1", "get configmap later", |_| true);
+    machines.run(&again).assert_error(1, &["another daemon uses"]);
+    machines.wait_for_output("n1", "get configmap later", |_| true);
 }
 
 #[test]
-fn whoever_has_no_way_into_a_cluster_any_more_gets_one_from_a_node() {
-    let mut machines = Machines::new();
+fn context_renew_restores_access_from_a_node() {
+    let mut machines = LoopbackCluster::new();
     machines.start("n1", None);
     machines.apply("n1", "kept", &config_map("kept"));
-    machines.until("n1", "get nodes", |nodes| nodes.contains(" Ready "));
-    let kept = || machines.run(&["get", "configmap", "kept", "-o", "name"]).done();
+    machines.wait_for_output("n1", "get nodes", |nodes| nodes.contains(" Ready "));
+    let kept = || machines.run(&["get", "configmap", "kept", "-o", "name"]).expect_success();
     assert_eq!(kept(), "configmap/kept\n");
 
     std::fs::remove_file(machines.directory().join("quorate/config.toml")).unwrap();
     for _ in ["there is no context", "there is one"] {
-        assert_eq!(machines.ask("n1", "context renew").done(), "context/default renewed\n");
+        assert_eq!(machines.run_on("n1", "context renew").expect_success(), "context/default renewed\n");
         assert_eq!(kept(), "configmap/kept\n");
     }
 }
 
 #[test]
-fn a_node_starts_again_whatever_became_of_the_contexts_on_its_machine() {
-    let mut machines = Machines::new();
+fn node_restarts_despite_invalid_context_file() {
+    let mut machines = LoopbackCluster::new();
     machines.start("n1", None);
     machines.apply("n1", "kept", &config_map("kept"));
     machines.stop("n1");
 
     let contexts = machines.directory().join("quorate/config.toml");
     std::fs::write(&contexts, "what = 'a newer version wrote'").unwrap();
-    machines.run(&["get", "nodes"]).refused(1, &["unknown field `what`"]);
+    machines.run(&["get", "nodes"]).assert_error(1, &["unknown field `what`"]);
     machines.start("n1", None);
-    until("n1 to be up again", PATIENCE, || {
-        let log = machines.logged("n1");
-        so(log.matches("the node is up").count() == 2, log)
+    wait_for("n1 to be up again", WAIT_TIMEOUT, || {
+        let log = machines.read_log("n1");
+        ensure(log.matches("the node is up").count() == 2, log)
     });
     std::fs::remove_file(contexts).unwrap();
-    machines.until("n1", "get configmap kept", |_| true);
+    machines.wait_for_output("n1", "get configmap kept", |_| true);
 }
 
 #[test]
-fn a_node_that_has_left_is_refused_by_an_exit_code_that_keeps_systemd_from_starting_it_again() {
-    let mut machines = Machines::new();
-    machines.found();
-    machines.until("n1", "get nodes", |nodes| nodes.matches(" Ready ").count() == 3);
-    let _ = machines.ask("n1", "leave n3").done();
-    let data = machines.data("n3").display().to_string();
+fn departed_node_exits_with_no_restart_code() {
+    let mut machines = LoopbackCluster::new();
+    machines.bootstrap();
+    machines.wait_for_output("n1", "get nodes", |nodes| nodes.matches(" Ready ").count() == 3);
+    let _ = machines.run_on("n1", "leave n3").expect_success();
+    let data = machines.data_dir("n3").display().to_string();
     let up = ["up", "--simulated", "--data-dir", &data, "--listen", "127.0.0.1:0"];
-    let refused = until("the daemon of n3 to end", PATIENCE, || {
-        let said = machines.run(&up);
-        so(!said.err.contains("another daemon uses"), said.to_string()).map(|()| said)
+    let rejected = wait_for("the daemon of n3 to exit", WAIT_TIMEOUT, || {
+        let output = machines.run(&up);
+        ensure(!output.stderr.contains("another daemon uses"), output.to_string()).map(|()| output)
     });
-    refused.refused(4, &["node n3 has left cluster", "join TOKEN --fresh"]);
+    rejected.assert_error(4, &["node n3 has left cluster", "join TOKEN --fresh"]);
     let unit = include_str!("../../../docs/operating/running.md");
     assert!(unit.contains("\nRestartPreventExitStatus=4\n"));
 
-    // It knows that it has left also if it is stopped that very moment.
-    let _ = machines.ask("n1", "leave n2").done();
-    until("n2 to have left", PATIENCE, || {
-        let log = machines.logged("n2");
-        so(log.contains("this node has left the cluster"), log)
+    // The node persists its departure even if it is stopped immediately.
+    let _ = machines.run_on("n1", "leave n2").expect_success();
+    wait_for("n2 to have left", WAIT_TIMEOUT, || {
+        let log = machines.read_log("n2");
+        ensure(log.contains("this node has left the cluster"), log)
     });
     machines.stop("n2");
-    let remembered = std::fs::read_to_string(machines.data("n2").join("node.json")).unwrap();
-    assert!(remembered.contains("\"left\": true"), "{remembered}");
+    let node_file = std::fs::read_to_string(machines.data_dir("n2").join("node.json")).unwrap();
+    assert!(node_file.contains("\"left\": true"), "{node_file}");
 }
 
 #[test]
-fn a_node_that_cannot_write_down_where_the_others_are_goes_on() {
-    let mut machines = Machines::new();
+fn node_keeps_running_if_peer_addresses_cannot_be_saved() {
+    let mut machines = LoopbackCluster::new();
     machines.start("n1", None);
-    machines.until("n1", "get nodes", |nodes| nodes.contains(" Ready "));
+    machines.wait_for_output("n1", "get nodes", |nodes| nodes.contains(" Ready "));
     let token = machines.token("n1");
-    // No file takes the place of a directory.
-    let remembered = machines.data("n1").join("node.json");
-    std::fs::remove_file(&remembered).unwrap();
-    std::fs::create_dir(&remembered).unwrap();
+    // A file cannot be renamed over a directory, so saving fails.
+    let node_file = machines.data_dir("n1").join("node.json");
+    std::fs::remove_file(&node_file).unwrap();
+    std::fs::create_dir(&node_file).unwrap();
     machines.start("n2", Some(&token));
-    machines.until("n2", "get nodes", |nodes| nodes.matches(" Ready ").count() == 2);
-    assert!(machines.logged("n1").contains("where the other nodes are was not written down"));
+    machines.wait_for_output("n2", "get nodes", |nodes| nodes.matches(" Ready ").count() == 2);
+    assert!(machines.read_log("n1").contains("where the other nodes are was not written down"));
 }

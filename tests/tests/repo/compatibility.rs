@@ -1,13 +1,15 @@
-//! The bytes of each release: what nodes once sent, stored or printed is read for ever, and still written the same way.
+//! Golden tests for wire and storage compatibility: everything that a release sent, stored or
+//! printed must still decode, and must encode identically.
 //!
-//! `tests/golden/<release>/` holds a line per value: its name and its bytes (wire), or its text (tokens, documents). `UPDATE=1` adds
-//! lines for values that have none; it never changes one. A line that no longer fits means that a node of that release would not
-//! understand this one: add a variant at the end of the enum, or a new version, instead. Only before a release is out may its lines be
-//! deleted and made anew.
+//! `tests/golden/<release>/` has one line per value, with its name and its bytes (wire format) or
+//! its text (tokens, documents). `UPDATE=1` adds lines for new values and never changes existing
+//! ones. A mismatch means that a node of that release would not understand this build. Add a
+//! variant at the end of the enum, or a new version, instead. A release's lines may be deleted and
+//! regenerated only before it is published.
 //!
 //! Invariant: every variant of every enum that is sent or stored has a line.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,35 +22,37 @@ use bytes::Bytes;
 use quorate_objects::{manifest, object::Object};
 use quorate_proto::{
     codec::{self, cap},
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::{ClusterId, NodeId, RequestId},
     join_token::{Secret, Token, TokenId, TokenKind},
     kv::{
-        conditional_txn::{Branch, Branched, Comparison, Operation, OperationResult, Operator, Target},
+        conditional_txn::{
+            Comparison, ConditionalTxn, ConditionalTxnResult, Operation, OperationResult, Operator, Target,
+        },
         key::Key,
         lease::{Lease, LeaseId},
-        query::{Page, Query, Read, Row, Select},
+        query::{Page, Query, ReadConsistency, Row, Select},
         range::KeyRange,
         txn::{
-            Change, Command, CommandOutcome, CommandRefusal, Compare, Document, Outcome, Revision, Txn, Versioned,
+            Change, Command, CommandOutcome, CommandRejection, Compare, Document, Outcome, Revision, Txn, Versioned,
             Write,
         },
         watch::{Delivery, Event, Update, WatchFrom, WatchSpec},
     },
     rpc::{
-        Answer, ChangeKind, ClusterStatus, EventKind, Fact, Logs, Member, Propagation, Reference, Request, Selection,
-        Shape, Table, TableColumn, TableRow, TokenInfo,
-        handshake::{Epoch, Hello, Introduction},
-        image::{ImageAnswer, ImageRequest, LoadedImage, TemplateImage},
-        kv::{StoreAnswer, StoreRequest},
-        streaming::{Connect, Input, Purpose, TerminalSize},
+        ChangeKind, ClusterStatus, EventKind, Logs, Member, OutputFormat, Propagation, Reference, Request, Response,
+        Selection, StatusUpdate, Table, TableColumn, TableRow, TokenInfo,
+        handshake::{Epoch, Hello, PeerInfo},
+        image::{ImageRequest, ImageResponse, LoadedImage, TemplateImage},
+        kv::{KvRequest, KvResponse},
+        streaming::{Connect, Input, StreamKind, TerminalSize},
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
 
 const RELEASE: &str = "0.1";
 
-/// A file of golden lines, `name value`, and which of them were compared.
+/// A golden file of `name value` lines, and the names compared so far.
 struct Golden {
     path: PathBuf,
     lines: BTreeMap<String, String>,
@@ -64,16 +68,17 @@ impl Golden {
         Self { path, lines: lines.collect(), compared: BTreeSet::new() }
     }
 
-    /// The golden value of a name: the given one if there is none yet and `UPDATE` is set.
-    fn line(&mut self, name: &str, now: &str) -> String {
+    /// Returns the golden value for `name`. With `UPDATE` set, a missing value is initialised to
+    /// `current`.
+    fn line(&mut self, name: &str, current: &str) -> String {
         assert!(self.compared.insert(name.to_owned()), "{name} is compared twice");
         if env::var_os("UPDATE").is_some() {
-            self.lines.entry(name.to_owned()).or_insert_with(|| now.to_owned());
+            self.lines.entry(name.to_owned()).or_insert_with(|| current.to_owned());
         }
         self.lines.get(name).unwrap_or_else(|| panic!("{name} has no golden line: run with UPDATE=1")).clone()
     }
 
-    /// Compares values with their lines, in both directions.
+    /// Checks that the values encode to their golden lines and decode from them.
     fn wire<T: Serialize + DeserializeOwned + PartialEq + fmt::Debug>(
         &mut self,
         type_name: &str,
@@ -81,15 +86,15 @@ impl Golden {
     ) {
         for (name, value) in values {
             let name = format!("{type_name}/{name}");
-            let now = codec::encode(value, cap::APPEND).unwrap();
-            let golden = self.line(&name, &hex(&now));
-            assert_eq!(hex(&now), golden, "{name} is no longer written as in {RELEASE}");
+            let current = codec::encode(value, cap::APPEND).unwrap();
+            let golden = self.line(&name, &hex(&current));
+            assert_eq!(hex(&current), golden, "{name} no longer encodes as in release {RELEASE}");
             let read: T = codec::decode(&unhex(&golden), cap::APPEND).unwrap_or_else(|error| panic!("{name}: {error}"));
-            assert_eq!(&read, value, "{name} is no longer read as in {RELEASE}");
+            assert_eq!(&read, value, "{name} no longer decodes as in release {RELEASE}");
         }
     }
 
-    /// As [`Golden::wire`], and every variant of the enum must be among the values.
+    /// Like [`Golden::wire`], and also checks that the values cover every variant of the enum.
     fn variants<T: Serialize + DeserializeOwned + PartialEq + fmt::Debug>(
         &mut self,
         type_name: &str,
@@ -105,10 +110,10 @@ impl Golden {
         assert!(unknown, "{type_name} has a variant {next} without a golden line: {error}");
     }
 
-    /// Writes new lines down if asked to, and makes sure that none was left out.
+    /// Checks that every line was compared, and saves new lines if `UPDATE` is set.
     fn close(self) {
-        let left: Vec<_> = self.lines.keys().filter(|name| !self.compared.contains(*name)).collect();
-        assert!(left.is_empty(), "golden lines that are compared with nothing: {left:?}");
+        let unused: Vec<_> = self.lines.keys().filter(|name| !self.compared.contains(*name)).collect();
+        assert!(unused.is_empty(), "unused golden lines: {unused:?}");
         if env::var_os("UPDATE").is_some() {
             let text: String = self.lines.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
             fs::create_dir_all(self.path.parent().unwrap()).unwrap();
@@ -137,13 +142,13 @@ fn reference() -> Reference {
     Reference { kind: "deploy".into(), namespace: Some("shop".into()), name: "web".into() }
 }
 
-fn selection(read: Read, shape: Shape) -> Selection {
+fn selection(read: ReadConsistency, format: OutputFormat) -> Selection {
     Selection {
         kind: "pods".into(),
         namespace: None,
         labels: "app=web".into(),
         fields: "spec.nodeName=n1".into(),
-        shape,
+        format,
         read,
     }
 }
@@ -151,7 +156,7 @@ fn selection(read: Read, shape: Shape) -> Selection {
 const REQUEST: RequestId = RequestId(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
 
 #[test]
-fn what_is_stored_in_the_log_is_written_as_ever() {
+fn log_entry_encoding_is_stable() {
     let mut golden = Golden::open("log.txt");
     let txn = Txn::new()
         .create(key("new"), document("{\"a\":1}"))
@@ -164,7 +169,7 @@ fn what_is_stored_in_the_log_is_written_as_ever() {
         "command",
         &[
             ("apply", Command::Apply { request: REQUEST, txn }),
-            ("branch", Command::Branch { request: REQUEST, branch: branch() }),
+            ("branch", Command::Conditional { request: REQUEST, branch: branch() }),
             ("compact", Command::Compact { request: REQUEST, revision }),
             ("grant", Command::Grant { request: REQUEST, lease, ttl_seconds: 300 }),
             ("revoke", Command::Revoke { request: REQUEST, lease, granted }),
@@ -198,11 +203,14 @@ fn row(document: Option<Document>) -> Row {
     Row { key: key("web"), created: Revision(2), modified: Revision(300), version: 7, lease: Some(lease()), document }
 }
 
-/// A transaction with every target, operator and operation.
-fn branch() -> Branch {
-    let inner =
-        Branch::new().when_all(KeyRange::prefix("/apps/").unwrap(), Operator::Greater, Target::Value(document("{}")));
-    Branch::new()
+/// Builds a transaction that uses every target, operator and operation.
+fn branch() -> ConditionalTxn {
+    let inner = ConditionalTxn::new().when_all(
+        KeyRange::prefix("/apps/").unwrap(),
+        Operator::Greater,
+        Target::Value(document("{}")),
+    );
+    ConditionalTxn::new()
         .when(&key("web"), Operator::Equal, Target::Modified(Revision(300)))
         .when(&key("web"), Operator::Less, Target::Lease(None))
         .when(&key("new"), Operator::NotEqual, Target::Version(7))
@@ -210,11 +218,11 @@ fn branch() -> Branch {
         .then(Operation::Put { key: key("web"), document: document("{}"), lease: Some(lease()), previous: true })
         .then(Operation::Query(Query::new(KeyRange::all()).at(Revision(1)).limit(10).select(Select::Keys)))
         .otherwise(Operation::delete(KeyRange::key(&key("old"))))
-        .otherwise(Operation::Branch(inner))
+        .otherwise(Operation::Nested(inner))
 }
 
 #[test]
-fn what_a_transaction_that_chooses_is_made_of_is_written_as_ever() {
+fn conditional_txn_encoding_is_stable() {
     let mut golden = Golden::open("branch.txt");
     let document = document("{}");
     golden.variants(
@@ -247,7 +255,7 @@ fn what_a_transaction_that_chooses_is_made_of_is_written_as_ever() {
             ("put", Operation::Put { key: key("web"), document, lease: Some(lease()), previous: true }),
             ("delete", Operation::Delete { range: range.clone(), previous: true }),
             ("query", Operation::Query(Query::new(range))),
-            ("branch", Operation::Branch(branch())),
+            ("branch", Operation::Nested(branch())),
         ],
     );
     golden.variants(
@@ -256,10 +264,10 @@ fn what_a_transaction_that_chooses_is_made_of_is_written_as_ever() {
             ("put", OperationResult::Put(Some(row(None)))),
             ("deleted", OperationResult::Deleted { count: 1, previous: vec![row(None)] }),
             ("found", OperationResult::Found(page())),
-            ("branch", OperationResult::Branch { succeeded: false, results: vec![OperationResult::Put(None)] }),
+            ("branch", OperationResult::Nested { succeeded: false, results: vec![OperationResult::Put(None)] }),
         ],
     );
-    let branched = |results| Branched { revision: Revision(300), succeeded: true, results };
+    let branched = |results| ConditionalTxnResult { revision: Revision(300), succeeded: true, results };
     golden
         .wire("branched", &[("whole", branched(Some(vec![OperationResult::Put(None)]))), ("not-kept", branched(None))]);
     golden.variants(
@@ -267,22 +275,22 @@ fn what_a_transaction_that_chooses_is_made_of_is_written_as_ever() {
         &[
             ("applied", CommandOutcome::Applied(Revision(1))),
             ("stale", CommandOutcome::Stale(key("web"))),
-            ("branched", CommandOutcome::Branched(branched(None))),
+            ("branched", CommandOutcome::Conditional(branched(None))),
             ("compacted", CommandOutcome::Compacted(Revision(300))),
             ("granted", CommandOutcome::Granted),
             ("revoked", CommandOutcome::Revoked(Revision(300))),
-            ("refused", CommandOutcome::Refused(CommandRefusal::TooManyDeleted)),
+            ("refused", CommandOutcome::Rejected(CommandRejection::TooManyDeleted)),
         ],
     );
     golden.variants(
         "command-refusal",
         &[
-            ("compacted", CommandRefusal::Compacted { oldest: Revision(300) }),
-            ("future-revision", CommandRefusal::FutureRevision { asked: Revision(300), at: Revision(7) }),
-            ("no-such-lease", CommandRefusal::NoSuchLease(lease())),
-            ("lease-exists", CommandRefusal::LeaseExists(lease())),
-            ("lease-full", CommandRefusal::LeaseFull(lease())),
-            ("too-many-deleted", CommandRefusal::TooManyDeleted),
+            ("compacted", CommandRejection::Compacted { oldest: Revision(300) }),
+            ("future-revision", CommandRejection::FutureRevision { requested: Revision(300), current: Revision(7) }),
+            ("no-such-lease", CommandRejection::NoSuchLease(lease())),
+            ("lease-exists", CommandRejection::LeaseExists(lease())),
+            ("lease-full", CommandRejection::LeaseFull(lease())),
+            ("too-many-deleted", CommandRejection::TooManyDeleted),
         ],
     );
     golden.close();
@@ -293,7 +301,7 @@ fn page() -> Page {
 }
 
 #[test]
-fn what_is_read_and_watched_is_written_as_ever() {
+fn query_and_watch_encoding_is_stable() {
     let mut golden = Golden::open("query.txt");
     golden.wire(
         "range",
@@ -325,21 +333,28 @@ fn what_is_read_and_watched_is_written_as_ever() {
 }
 
 #[test]
-fn what_clients_and_nodes_ask_is_written_as_ever() {
+fn request_encoding_is_stable() {
     let mut golden = Golden::open("request.txt");
     golden.variants(
         "read",
-        &[("linearizable", Read::Linearizable), ("stale", Read::Stale), ("at-least", Read::AtLeast(Revision(42)))],
+        &[
+            ("linearizable", ReadConsistency::Linearizable),
+            ("stale", ReadConsistency::Stale),
+            ("at-least", ReadConsistency::AtLeast(Revision(42))),
+        ],
     );
-    golden.variants("shape", &[("objects", Shape::Objects), ("table", Shape::Table), ("both", Shape::Both)]);
-    golden.variants("fact", &facts());
+    golden.variants(
+        "shape",
+        &[("objects", OutputFormat::Objects), ("table", OutputFormat::Table), ("both", OutputFormat::Both)],
+    );
+    golden.variants("fact", &status_updates());
     golden.variants("store-request", &store_requests());
     golden.variants("image-request", &image_requests());
     golden.variants("request", &requests());
     golden.close();
 }
 
-fn facts() -> [(&'static str, Fact); 6] {
+fn status_updates() -> [(&'static str, StatusUpdate); 6] {
     let (namespace, name, uid) = ("shop".to_owned(), "web-1".to_owned(), "u-1".to_owned());
     let status = document("{\"phase\":\"Running\"}");
     let source = Some("docker.io/library/web@sha256:1b".to_owned());
@@ -347,22 +362,27 @@ fn facts() -> [(&'static str, Fact); 6] {
     [
         (
             "pod",
-            Fact::Pod { namespace: namespace.clone(), name: name.clone(), uid: uid.clone(), status: status.clone() },
+            StatusUpdate::Pod {
+                namespace: namespace.clone(),
+                name: name.clone(),
+                uid: uid.clone(),
+                status: status.clone(),
+            },
         ),
-        ("gone", Fact::Gone { namespace: namespace.clone(), name: name.clone(), uid: uid.clone() }),
-        ("node", Fact::Node { status }),
-        ("event", Fact::Event { event: document("{\"reason\":\"Started\"}") }),
-        ("removed", Fact::Removed { volume: "pvc-1".to_owned(), uid: "u-1".to_owned() }),
-        ("image", Fact::Image { namespace, name, uid, container: "app".into(), image }),
+        ("gone", StatusUpdate::PodTerminated { namespace: namespace.clone(), name: name.clone(), uid: uid.clone() }),
+        ("node", StatusUpdate::Node { status }),
+        ("event", StatusUpdate::Event { event: document("{\"reason\":\"Started\"}") }),
+        ("removed", StatusUpdate::VolumeRemoved { volume: "pvc-1".to_owned(), uid: "u-1".to_owned() }),
+        ("image", StatusUpdate::Image { namespace, name, uid, container: "app".into(), image }),
     ]
 }
 
 fn requests() -> Vec<(&'static str, Request)> {
     let (request, object, dry_run) = (REQUEST, document("{}"), true);
     vec![
-        ("get", Request::Get { object: reference(), read: Read::Linearizable }),
-        ("list", Request::List(selection(Read::AtLeast(Revision(42)), Shape::Table))),
-        ("watch", Request::Watch(selection(Read::Stale, Shape::Objects))),
+        ("get", Request::Get { object: reference(), read: ReadConsistency::Linearizable }),
+        ("list", Request::List(selection(ReadConsistency::AtLeast(Revision(42)), OutputFormat::Table))),
+        ("watch", Request::Watch(selection(ReadConsistency::Stale, OutputFormat::Objects))),
         ("apply", Request::Apply { request, object: object.clone(), dry_run }),
         ("create", Request::Create { request, object: object.clone(), dry_run }),
         ("replace", Request::Replace { request, object: object.clone(), dry_run }),
@@ -383,16 +403,19 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("list-tokens", Request::ListTokens),
         ("revoke-token", Request::RevokeToken { request, id: "aebagbaf".into() }),
         ("heartbeat", Request::Heartbeat { incarnation: 7 }),
-        ("report", Request::Report { request, facts: facts().map(|(_, fact)| fact)[..4].to_vec() }),
+        ("report", Request::Report { request, updates: status_updates().map(|(_, fact)| fact)[..4].to_vec() }),
         (
             "watch-from",
-            Request::WatchFrom { selection: selection(Read::Linearizable, Shape::Table), after: Some(Revision(42)) },
+            Request::WatchFrom {
+                selection: selection(ReadConsistency::Linearizable, OutputFormat::Table),
+                after: Some(Revision(42)),
+            },
         ),
         ("endpoints", Request::Endpoints),
         ("overview", Request::Overview { forwarded: true }),
         ("leave", Request::Leave { request, node: "n2".into() }),
-        ("backup", Request::Backup { read: Read::Linearizable }),
-        ("store", Request::Store(StoreRequest::KeepAlive(lease()))),
+        ("backup", Request::Backup { read: ReadConsistency::Linearizable }),
+        ("store", Request::Store(KvRequest::KeepAlive(lease()))),
         ("evict", Request::Evict { request, object: reference(), grace_seconds: Some(5), dry_run }),
         (
             "connect",
@@ -400,8 +423,8 @@ fn requests() -> Vec<(&'static str, Request)> {
                 namespace: "shop".into(),
                 pod: "web-1".into(),
                 container: Some("web".into()),
-                purpose: Purpose::Port(8080),
-                asked_by: Some("ada".into()),
+                purpose: StreamKind::Port(8080),
+                requested_by: Some("ada".into()),
             }),
         ),
         ("usage", Request::Usage { forwarded: true }),
@@ -437,30 +460,30 @@ fn image_requests() -> [(&'static str, ImageRequest); 5] {
     ]
 }
 
-fn image_answers() -> [(&'static str, ImageAnswer); 5] {
+fn image_responses() -> [(&'static str, ImageResponse); 5] {
     let name = "docker.io/library/web:1".to_owned();
     let images = vec![LoadedImage { name, id: "sha256:0a".into(), nodes: vec!["n1".into()] }];
     [
-        ("received", ImageAnswer::Received(300)),
-        ("working", ImageAnswer::Working(300)),
-        ("loaded", ImageAnswer::Loaded(images.clone())),
-        ("images", ImageAnswer::Images(images)),
-        ("done", ImageAnswer::Done),
+        ("received", ImageResponse::Received(300)),
+        ("working", ImageResponse::Working(300)),
+        ("loaded", ImageResponse::Loaded(images.clone())),
+        ("images", ImageResponse::Images(images)),
+        ("done", ImageResponse::Done),
     ]
 }
 
 #[test]
-fn what_is_said_to_pods_is_written_as_ever() {
+fn pod_stream_encoding_is_stable() {
     let mut golden = Golden::open("connect.txt");
-    let exec = Purpose::Exec { command: vec!["cat".into(), "-n".into()], stdin: true, tty: false };
+    let exec = StreamKind::Exec { command: vec!["cat".into(), "-n".into()], stdin: true, tty: false };
     golden.variants(
         "purpose",
         &[
             ("exec", exec),
-            ("attach", Purpose::Attach { stdin: true }),
-            ("read", Purpose::Read { path: "/etc/hosts".into() }),
-            ("write", Purpose::Write { path: "/tmp".into() }),
-            ("port", Purpose::Port(8080)),
+            ("attach", StreamKind::Attach { stdin: true }),
+            ("read", StreamKind::Read { path: "/etc/hosts".into() }),
+            ("write", StreamKind::Write { path: "/tmp".into() }),
+            ("port", StreamKind::Port(8080)),
         ],
     );
     golden.variants(
@@ -474,38 +497,38 @@ fn what_is_said_to_pods_is_written_as_ever() {
     golden.close();
 }
 
-fn store_requests() -> [(&'static str, StoreRequest); 6] {
+fn store_requests() -> [(&'static str, KvRequest); 6] {
     let range = KeyRange::prefix("/kv/bench/_/").unwrap();
     let grant = Command::Grant { request: REQUEST, lease: lease(), ttl_seconds: 300 };
     [
-        ("query", StoreRequest::Query { read: Read::Stale, query: Query::new(range.clone()) }),
-        ("execute", StoreRequest::Execute(grant)),
-        ("watch", StoreRequest::Watch(WatchSpec::new(range, WatchFrom::After(Revision(42))))),
-        ("keep-alive", StoreRequest::KeepAlive(lease())),
-        ("time-to-live", StoreRequest::TimeToLive(lease())),
-        ("leases", StoreRequest::Leases),
+        ("query", KvRequest::Query { read: ReadConsistency::Stale, query: Query::new(range.clone()) }),
+        ("execute", KvRequest::Execute(grant)),
+        ("watch", KvRequest::Watch(WatchSpec::new(range, WatchFrom::After(Revision(42))))),
+        ("keep-alive", KvRequest::KeepAlive(lease())),
+        ("time-to-live", KvRequest::TimeToLive(lease())),
+        ("leases", KvRequest::Leases),
     ]
 }
 
-fn store_answers() -> [(&'static str, StoreAnswer); 10] {
+fn store_responses() -> [(&'static str, KvResponse); 10] {
     let oldest = Revision(300);
     let shown = Lease { id: lease(), ttl_seconds: 300, remaining_millis: 70_000, keys: vec![key("web")] };
     [
-        ("page", StoreAnswer::Page(page())),
-        ("outcome", StoreAnswer::Outcome(CommandOutcome::Applied(Revision(42)))),
-        ("watching", StoreAnswer::Watching(Revision(42))),
-        ("watched", StoreAnswer::Watched { bytes: Bytes::from_static(b"delivery"), more: true }),
-        ("compacted", StoreAnswer::Compacted { oldest }),
-        ("future-revision", StoreAnswer::FutureRevision { asked: Revision(300), at: Revision(42) }),
-        ("cancelled", StoreAnswer::Cancelled { after: Revision(42), because: "the store has stopped".into() }),
-        ("kept", StoreAnswer::Kept(Some(300))),
-        ("lease", StoreAnswer::Lease { lease: Some(shown), more: true }),
-        ("leases", StoreAnswer::Leases { leases: vec![lease()], more: true }),
+        ("page", KvResponse::Page(page())),
+        ("outcome", KvResponse::Outcome(CommandOutcome::Applied(Revision(42)))),
+        ("watching", KvResponse::WatchCreated(Revision(42))),
+        ("watched", KvResponse::WatchChunk { bytes: Bytes::from_static(b"delivery"), more: true }),
+        ("compacted", KvResponse::Compacted { oldest }),
+        ("future-revision", KvResponse::FutureRevision { requested: Revision(300), current: Revision(42) }),
+        ("cancelled", KvResponse::Cancelled { after: Revision(42), because: "the store has stopped".into() }),
+        ("kept", KvResponse::Renewed(Some(300))),
+        ("lease", KvResponse::Lease { lease: Some(shown), more: true }),
+        ("leases", KvResponse::Leases { leases: vec![lease()], more: true }),
     ]
 }
 
 #[test]
-fn what_they_are_answered_is_written_as_ever() {
+fn response_encoding_is_stable() {
     let mut golden = Golden::open("answer.txt");
     golden.variants(
         "reason",
@@ -539,15 +562,15 @@ fn what_they_are_answered_is_written_as_ever() {
             ("deleted", ChangeKind::Deleted),
         ],
     );
-    golden.variants("store-answer", &store_answers());
-    golden.variants("image-answer", &image_answers());
-    golden.variants("answer", &answers());
+    golden.variants("store-answer", &store_responses());
+    golden.variants("image-answer", &image_responses());
+    golden.variants("answer", &responses());
     golden.close();
 }
 
-fn answers() -> Vec<(&'static str, Answer)> {
-    let refusal =
-        Refusal::new(Reason::Invalid, "deployment.apps/web was not applied", "`spec` is missing").hint("add it");
+fn responses() -> Vec<(&'static str, Response)> {
+    let error =
+        ApiError::new(Reason::Invalid, "deployment.apps/web was not applied", "`spec` is missing").hint("add it");
     let table = Table {
         columns: vec![TableColumn { name: "NAME".into(), wide: false }, TableColumn { name: "IP".into(), wide: true }],
         rows: vec![TableRow {
@@ -567,45 +590,45 @@ fn answers() -> Vec<(&'static str, Answer)> {
     };
     let token = TokenInfo { id: "aebagbaf".into(), uses_left: 1, expires: "2027-01-15T08:00:00Z".into() };
     vec![
-        ("refused", Answer::Refused(refusal)),
-        ("done", Answer::Done),
-        ("objects", Answer::Objects { revision: Revision(42), objects: vec![document("{}")] }),
-        ("table", Answer::Table(table)),
-        ("event", Answer::Event { kind: EventKind::Modified, object: document("{}") }),
+        ("refused", Response::Error(error)),
+        ("done", Response::Done),
+        ("objects", Response::Objects { revision: Revision(42), objects: vec![document("{}")] }),
+        ("table", Response::Table(table)),
+        ("event", Response::Event { kind: EventKind::Modified, object: document("{}") }),
         (
             "changed",
-            Answer::Changed {
+            Response::Changed {
                 change: ChangeKind::Created,
                 object: document("{}"),
                 warnings: vec!["`immutable: true` is stored but not honoured: it can still be changed".into()],
             },
         ),
-        ("data", Answer::Data(Bytes::from_static(b"hello\n"))),
-        ("end", Answer::End),
-        ("status", Answer::Status(status)),
-        ("token", Answer::Token("QRT1.n".into())),
-        ("tokens", Answer::Tokens(vec![token])),
-        ("bookmark", Answer::Bookmark(Revision(42))),
-        ("endpoints", Answer::Endpoints(vec!["10.99.0.1:7443".into()])),
-        ("overview", Answer::Overview(document("{}"))),
-        ("store", Answer::Store(StoreAnswer::Kept(None))),
-        ("stderr", Answer::Stderr(Bytes::from_static(b"oh\n"))),
-        ("exited", Answer::Exited(-300)),
-        ("usage", Answer::Usage(document("{}"))),
-        ("reasons", Answer::Reasons(vec!["it is suspended".into()])),
-        ("image", Answer::Image(ImageAnswer::Done)),
+        ("data", Response::Data(Bytes::from_static(b"hello\n"))),
+        ("end", Response::End),
+        ("status", Response::Status(status)),
+        ("token", Response::Token("QRT1.n".into())),
+        ("tokens", Response::Tokens(vec![token])),
+        ("bookmark", Response::Bookmark(Revision(42))),
+        ("endpoints", Response::Endpoints(vec!["10.99.0.1:7443".into()])),
+        ("overview", Response::Overview(document("{}"))),
+        ("store", Response::Store(KvResponse::Renewed(None))),
+        ("stderr", Response::Stderr(Bytes::from_static(b"oh\n"))),
+        ("exited", Response::Exited(-300)),
+        ("usage", Response::Usage(document("{}"))),
+        ("reasons", Response::Reasons(vec!["it is suspended".into()])),
+        ("image", Response::Image(ImageResponse::Done)),
         (
             "certified",
-            Answer::Certified { leaf: Bytes::from_static(b"leaf"), authority: Bytes::from_static(b"authority") },
+            Response::Certified { leaf: Bytes::from_static(b"leaf"), authority: Bytes::from_static(b"authority") },
         ),
     ]
 }
 
 #[test]
-fn how_nodes_greet_each_other_is_written_as_ever() {
+fn handshake_encoding_is_stable() {
     let mut golden = Golden::open("hello.txt");
     let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-    let introduction = Introduction {
+    let introduction = PeerInfo {
         cluster: ClusterId(1),
         node: NodeId(u128::MAX),
         incarnation: 7,
@@ -615,14 +638,14 @@ fn how_nodes_greet_each_other_is_written_as_ever() {
         seen: address("192.0.2.1:40000"),
         wall: 1_800_000_000,
     };
-    let epoch = Epoch::default().after(NodeId(0x0a));
+    let epoch = Epoch::default().successor(NodeId(0x0a));
     let later = Hello::V2 { epoch, introduction: introduction.clone() };
     golden.variants("hello", &[("v1", Hello::V1(introduction)), ("v2", later)]);
     golden.close();
 }
 
 #[test]
-fn a_frame_is_a_length_a_version_and_a_body() {
+fn frame_is_length_version_and_body() {
     let frame = codec::frame(&Request::Status, cap::CONTROL).unwrap();
     assert_eq!(hex(&frame), "00000002010a");
     let length = codec::length([0, 0, 0, 2], cap::CONTROL).unwrap();
@@ -630,7 +653,7 @@ fn a_frame_is_a_length_a_version_and_a_body() {
 }
 
 #[test]
-fn a_token_that_was_once_printed_can_still_be_used() {
+fn token_format_is_stable() {
     let mut golden = Golden::open("token.txt");
     let token = |kind, addresses: &[&str]| Token {
         kind,
@@ -644,23 +667,23 @@ fn a_token_that_was_once_printed_can_still_be_used() {
         ("user", token(TokenKind::User, &[])),
     ] {
         let text = golden.line(name, &token.reveal());
-        assert_eq!(token.reveal(), text, "a {name} token is no longer written as in {RELEASE}");
-        assert_eq!(text.parse::<Token>().unwrap(), token, "a {name} token is no longer read as in {RELEASE}");
+        assert_eq!(token.reveal(), text, "a {name} token no longer encodes as in release {RELEASE}");
+        assert_eq!(text.parse::<Token>().unwrap(), token, "a {name} token no longer decodes as in release {RELEASE}");
     }
     golden.close();
 }
 
 #[test]
-fn a_document_that_was_once_stored_is_read_and_stays_as_it_is() {
+fn stored_documents_round_trip_unchanged() {
     let mut golden = Golden::open("documents.txt");
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/objects.yaml")).unwrap();
     for found in manifest::read(&text, "tests/golden/objects.yaml").unwrap() {
         let name = format!("{}/{}", found.object.kind(), found.object.name());
-        let now = found.object.to_document();
-        let stored = golden.line(&name, std::str::from_utf8(&now.0).unwrap());
+        let current = found.object.to_document();
+        let stored = golden.line(&name, std::str::from_utf8(&current.0).unwrap());
         let read = Object::from_document(&Document(stored.clone().into())).unwrap();
-        assert_eq!(read, found.object, "{name} is no longer read as in {RELEASE}");
-        assert_eq!(read.to_document().0, stored, "{name} is no longer written as in {RELEASE}");
+        assert_eq!(read, found.object, "{name} no longer decodes as in release {RELEASE}");
+        assert_eq!(read.to_document().0, stored, "{name} no longer encodes as in release {RELEASE}");
     }
     golden.close();
 }

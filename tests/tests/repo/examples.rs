@@ -1,6 +1,6 @@
-//! The manifests that users are shown can be applied as they stand.
+//! Validation of the example manifests, which must apply unchanged and without warnings.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     fs,
@@ -9,29 +9,29 @@ use std::{
 
 use quorate_objects::manifest;
 
-fn manifests(directory: &Path, found: &mut Vec<PathBuf>) {
+fn collect_manifests(directory: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
-        let ending = path.extension().and_then(|ending| ending.to_str());
+        let extension = path.extension().and_then(|extension| extension.to_str());
         if path.is_dir() {
-            manifests(&path, found);
-        } else if matches!(ending, Some("yaml" | "yml" | "json")) {
+            collect_manifests(&path, found);
+        } else if matches!(extension, Some("yaml" | "yml" | "json")) {
             found.push(path);
         }
     }
 }
 
 #[test]
-fn every_example_is_accepted_and_nothing_in_it_is_only_stored() {
+fn examples_validate_without_warnings() {
     let mut found = Vec::new();
-    manifests(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples"), &mut found);
+    collect_manifests(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples"), &mut found);
     found.sort();
-    assert!(!found.is_empty(), "there are no examples");
+    assert!(!found.is_empty(), "no examples found");
     for path in found {
         let file = path.display().to_string();
         let objects = manifest::read(&fs::read_to_string(&path).unwrap(), &file)
-            .unwrap_or_else(|error| panic!("{}", error.refusal("applied")));
-        assert!(!objects.is_empty(), "{file} holds no objects");
+            .unwrap_or_else(|error| panic!("{}", error.to_api_error("applied")));
+        assert!(!objects.is_empty(), "{file} contains no objects");
         for object in objects {
             assert_eq!(object.warnings, [], "{file}");
         }

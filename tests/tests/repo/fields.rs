@@ -1,37 +1,21 @@
-//! The page that tells users what is done with each field, written from the table that decides it; and what another says of kinds that are
-//! not served.
+//! Generator for the field reference page, and a check of the documented unsupported kinds.
 //!
-//! Invariant: the page and the table agree. `UPDATE=1` writes the page anew, and the diff is the review.
+//! Invariant: the page matches the field support table. `UPDATE=1` regenerates the page, so that
+//! changes can be reviewed as a diff.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{collections::BTreeSet, env, fmt::Write as _, fs, path::Path};
 
 use quorate_objects::{
     kinds::Access,
-    schema::{self, Field, Label},
+    schema::{self, Field, SupportLevel},
 };
 
-const HEAD: &str = "\
-# Fields
+const HEAD: &str = "# Fields\n\nHow Quorate handles each field of the kinds that it serves. This page is generated from the field support table\n(`labels.txt`) by `tests/tests/repo/fields.rs`; do not edit it. The CLI reports the same information, with file and line,\nbefore it sends a manifest to the cluster.\n\n| label | meaning |\n|---|---|\n| honoured | behaves as documented by Kubernetes |\n| warned | is stored but has no effect; setting it produces a warning |\n| refused | an object that sets it is rejected |\n| server | is written by the cluster; a value from a user is accepted and discarded |\n\nEmpty values (`null`, `\"\"`, `[]`, `{}`) are always accepted. A field that is not listed is unknown and is rejected. Subfields\nof a field that is not honoured are not listed. The template of a ReplicaSet, Deployment, DaemonSet or Job has the fields of\na Pod. The template of a CronJob has the fields of a Job, and an init container has the fields of a container.\n";
 
-What Quorate does with each field of the kinds it serves. Written from `proto/src/schema/labels.txt` by `tests/tests/fields.rs`; do
-not edit. Whoever applies a manifest is told the same, with file and line, before anything is sent to the cluster.
-
-| label | |
-|---|---|
-| honoured | does what Kubernetes says it does |
-| warned | is stored and does nothing; whoever writes it is told |
-| refused | an object that has it is not accepted |
-| server | is written by the cluster; what a user writes there is accepted and dropped |
-
-Empty values (`null`, `\"\"`, `[]`, `{}`) always pass. A field that is not listed is not a field, and refused. Below a field that is
-not honoured nothing more is listed. The template of a replica set, deployment, daemon set or job has the fields of a pod, that
-of a cron job those of a job, an init container those of a container.
-";
-
-/// What charts bring that not every cluster serves.
-const OF_CHARTS: [&str; 8] = [
+/// Kinds that Helm charts commonly contain but not every cluster serves.
+const COMMON_CHART_KINDS: [&str; 8] = [
     "Role",
     "RoleBinding",
     "ClusterRole",
@@ -42,17 +26,17 @@ const OF_CHARTS: [&str; 8] = [
     "ServiceMonitor",
 ];
 
-/// What has the fields of something else is listed once.
+/// Excludes nested fields that are already listed elsewhere, such as those of a pod template.
 fn is_listed(field: &Field) -> bool {
     ["spec.template.", "spec.jobTemplate.", "spec.initContainers[]."].iter().all(|path| !field.path.starts_with(path))
 }
 
-fn told(field: &Field) -> String {
+fn render_support(field: &Field) -> String {
     let label = match field.label {
-        Label::Honoured => return "honoured".to_owned(),
-        Label::Server => return "server".to_owned(),
-        Label::Warned => "**warned**",
-        Label::Refused => "**refused**",
+        SupportLevel::Honoured => return "honoured".to_owned(),
+        SupportLevel::Server => return "server".to_owned(),
+        SupportLevel::Warned => "**warned**",
+        SupportLevel::Refused => "**refused**",
     };
     let mut text = label.to_owned();
     if !field.unless.is_empty() {
@@ -63,27 +47,27 @@ fn told(field: &Field) -> String {
     text
 }
 
-fn page() -> String {
+fn render_page() -> String {
     let mut page = HEAD.to_owned();
     for kind in schema::kinds() {
         let fields: Vec<_> = schema::fields(kind).into_iter().filter(is_listed).collect();
         write!(page, "\n## {} ({})\n\n", kind.kind, kind.api_version()).unwrap();
-        if kind.access == Access::Observed {
-            page.push_str("Users read it; the cluster writes it.\n\n");
+        if kind.access == Access::ReadOnly {
+            page.push_str("This kind is read-only for users and is written by the cluster.\n\n");
         }
         page.push_str("| field | type | |\n|---|---|---|\n");
         for field in &fields {
             let required = if field.required { ", required" } else { "" };
-            writeln!(page, "| `{}` | {}{required} | {} |", field.path, field.type_name, told(field)).unwrap();
+            writeln!(page, "| `{}` | {}{required} | {} |", field.path, field.type_name, render_support(field)).unwrap();
         }
     }
     page
 }
 
 #[test]
-fn the_page_about_fields_is_what_the_table_says() {
+fn fields_page_matches_support_table() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/fields.md");
-    let page = page();
+    let page = render_page();
     if env::var_os("UPDATE").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, &page).unwrap();
@@ -91,13 +75,13 @@ fn the_page_about_fields_is_what_the_table_says() {
     let written = fs::read_to_string(&path).unwrap();
     let [written, page] = [&written, &page].map(|text| text.lines().collect::<BTreeSet<_>>());
     let changed: Vec<_> = written.symmetric_difference(&page).collect();
-    assert!(changed.is_empty(), "docs/operating/fields.md is not what the table says; run with UPDATE=1: {changed:#?}");
+    assert!(changed.is_empty(), "docs/operating/fields.md is out of date; run with UPDATE=1: {changed:#?}");
 }
 
 #[test]
-fn whoever_applies_a_chart_finds_which_of_its_kinds_are_not_served() {
+fn docs_list_exactly_the_unserved_chart_kinds() {
     let page = include_str!("../../../docs/operating/running.md");
-    for name in OF_CHARTS {
+    for name in COMMON_CHART_KINDS {
         let is_served = schema::kinds().any(|kind| kind.kind == name);
         assert_ne!(page.contains(&format!("`{name}`")), is_served, "{name}");
     }

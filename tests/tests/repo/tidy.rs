@@ -1,9 +1,9 @@
-//! Rules about the project itself that no compiler holds: which way dependencies point, what a pure crate may use, how files begin,
-//! that paths, commands and flags named in text exist.
+//! Repository checks that the compiler cannot enforce: dependency direction, crate purity, module
+//! headers, and the existence of paths, commands and flags that are named in text.
 //!
-//! Invariant: every test names all that break its rule, each with file and line, and fails if it finds nothing to look at.
+//! Every check lists all violations with file and line, and fails if it finds nothing to check.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,40 +16,42 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use quorate_node::clock::{SystemClock, SystemRandom};
 use toml::Table;
 
-/// Who may depend on whom, by directory. The tests may on all.
-const ARROWS: &[(&str, &[&str])] = &[
+/// The workspace crates that each crate may depend on, by directory. The tests crate may depend on
+/// all.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
+    ("proto/objects", &["proto"]),
     ("raft", &["proto"]),
-    ("dns", &["proto"]),
-    ("node/control", &["proto"]),
-    ("node/agent", &["proto"]),
     ("node/mesh", &["proto"]),
-    ("node/traffic", &["proto"]),
-    ("node/api", &["proto"]),
-    ("node/gateway", &["proto"]),
+    ("dns", &["proto", "proto/objects"]),
+    ("node/control", &["proto", "proto/objects"]),
+    ("node/agent", &["proto", "proto/objects"]),
+    ("node/network", &["proto", "proto/objects"]),
+    ("node/apiserver", &["proto", "proto/objects"]),
     (
         "node",
         &[
             "proto",
+            "proto/objects",
             "raft",
             "dns",
             "node/control",
             "node/agent",
             "node/mesh",
-            "node/traffic",
-            "node/api",
-            "node/gateway",
+            "node/network",
+            "node/apiserver",
         ],
     ),
-    ("cli", &["proto", "node/mesh", "node"]),
-    ("tests/schedule", &["proto", "node/control"]),
+    ("cli", &["proto", "proto/objects", "node/mesh", "node"]),
+    ("tests/bench", &["proto", "proto/objects", "node/control", "node/mesh", "node", "tests"]),
 ];
 
-/// Crates that decide and do nothing else.
-const PURE: &[&str] = &["proto", "node/control"];
+/// Crates that perform no I/O.
+const PURE_CRATES: &[&str] = &["proto", "proto/objects", "node/control"];
 
-/// What no pure crate may reach, however indirectly: runtimes, sockets, disks, randomness from the system.
-const IMPURE: &[&str] = &[
+/// Crates that a pure crate must not depend on, even transitively: runtimes, networking, storage
+/// and system randomness.
+const IMPURE_CRATES: &[&str] = &[
     "async-std",
     "bollard",
     "futures-executor",
@@ -68,7 +70,7 @@ const IMPURE: &[&str] = &[
     "tokio",
 ];
 
-/// What no source of a pure crate may name, but in its tests.
+/// Strings that must not appear in a pure crate outside its tests.
 const IMPURE_WORDS: &[&str] = &[
     "std::fs",
     "std::process",
@@ -83,8 +85,8 @@ const IMPURE_WORDS: &[&str] = &[
     ".await",
 ];
 
-/// Crates that stand behind one seam, and the only place whose sources name them.
-const SEAMS: &[(&str, &str)] = &[
+/// Third-party crates that are hidden behind an interface, each with the only path that may use it.
+const CONFINED_CRATES: &[(&str, &str)] = &[
     ("openraft", "raft/"),
     ("rocksdb", "raft/"),
     ("quinn", "node/mesh/"),
@@ -94,45 +96,47 @@ const SEAMS: &[(&str, &str)] = &[
     ("bincode", "proto/src/codec.rs"),
 ];
 
-/// The most lines of a source file. About 400 are easy to read; beyond this it is time to split.
+/// Maximum number of lines in a source file. About 400 are easy to read, and a file over this limit
+/// must be split.
 const MAX_LINES: usize = 700;
 
-/// What stops the process, and may stand in tests only. (Clippy holds `unwrap` and `expect`.)
+/// Panicking macros, which are allowed only in tests. Clippy covers `unwrap` and `expect`.
 const BANNED_CALLS: &[&str] = &["panic!(", "unimplemented!(", "todo!("];
 
-/// Words that say that something is not done, or nothing at all.
+/// Words that mark unfinished work or carry no meaning.
 const BANNED_WORDS: &[&str] = &["TODO", "FIXME", "XXX", "HACK", "helper", "helpers"];
 
-/// Names that say nothing about what a file is for.
+/// File names that do not describe a responsibility.
 const BANNED_FILES: &[&str] = &["util.rs", "utils.rs", "helpers.rs", "common.rs", "misc.rs", "manager.rs"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
 }
 
-/// All files below the root with this ending, by their path from it.
-fn files(ending: &str) -> BTreeMap<String, String> {
-    fn walk(root: &Path, directory: &Path, ending: &str, found: &mut BTreeMap<String, String>) {
+/// Reads all files in the repository whose path ends with `suffix`, keyed by relative path.
+fn files(suffix: &str) -> BTreeMap<String, String> {
+    fn walk(root: &Path, directory: &Path, suffix: &str, found: &mut BTreeMap<String, String>) {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_str().unwrap();
             if path.is_dir() && !name.starts_with('.') && name != "target" {
-                walk(root, &path, ending, found);
+                walk(root, &path, suffix, found);
                 continue;
             }
             let from_root = path.strip_prefix(root).unwrap().to_str().unwrap();
-            if path.is_file() && from_root.ends_with(ending) {
+            if path.is_file() && from_root.ends_with(suffix) {
                 found.insert(from_root.to_owned(), fs::read_to_string(&path).unwrap());
             }
         }
     }
     let mut found = BTreeMap::new();
-    walk(&root(), &root(), ending, &mut found);
-    assert!(!found.is_empty(), "no {ending} files below {}", root().display());
+    walk(&root(), &root(), suffix, &mut found);
+    assert!(!found.is_empty(), "no {suffix} files under {}", root().display());
     found
 }
 
-/// The sources that are compiled for tests only: those in `tests/`, and modules behind [`FOR_TESTS`].
+/// Returns the test-only sources: those in `tests/`, and modules with one of the
+/// [`TEST_ONLY_ATTRIBUTES`].
 fn test_sources(sources: &BTreeMap<String, String>) -> BTreeSet<String> {
     let mut found: BTreeSet<_> = sources.keys().filter(|path| path.starts_with("tests/")).cloned().collect();
     for (path, text) in sources {
@@ -150,34 +154,35 @@ fn test_sources(sources: &BTreeMap<String, String>) -> BTreeSet<String> {
     found
 }
 
-/// What stands before a module that is compiled for tests only, or for what `make fuzz` runs of them.
-const FOR_TESTS: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, feature = \"fuzz\"))]"];
+/// Attributes of modules that are compiled only for tests or for `make fuzz`.
+const TEST_ONLY_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, feature = \"fuzz\"))]"];
 
-/// The modules of a source that are for tests, each with its line (from 0) and what follows `mod`.
+/// Returns the test-only modules of a source, each with its zero-based line and the text after
+/// `mod`.
 fn test_modules(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let pairs = text.lines().zip(text.lines().skip(1)).enumerate();
-    pairs.filter(|(_, (first, _))| FOR_TESTS.contains(first)).filter_map(|(at, (_, second))| {
+    pairs.filter(|(_, (first, _))| TEST_ONLY_ATTRIBUTES.contains(first)).filter_map(|(at, (_, second))| {
         let name = second.trim_start_matches("pub(crate) ").trim_start_matches("pub ").strip_prefix("mod ")?;
         Some((at, name))
     })
 }
 
-/// The lines of all sources that are not tests: path, number, text.
-fn outside_tests(sources: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, usize, &str)> {
+/// Returns the path, line number and text of every non-test source line.
+fn non_test_lines(sources: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, usize, &str)> {
     let tests = test_sources(sources);
     sources.iter().filter(move |(path, _)| !tests.contains(*path)).flat_map(|(path, text)| {
-        // A test module ends its file.
+        // An inline test module is the last item in its file.
         let end = test_modules(text).find(|(_, name)| name.ends_with('{')).map_or(usize::MAX, |(at, _)| at);
         text.lines().take(end).enumerate().map(move |(index, line)| (path.as_str(), index + 1, line))
     })
 }
 
-/// A line without what is a comment.
-fn code(line: &str) -> &str {
+/// Strips the comment from a line.
+fn strip_comment(line: &str) -> &str {
     line.split("//").next().unwrap_or_default()
 }
 
-/// Whether a word stands in a text by itself.
+/// Returns whether `word` occurs in `text` as a whole word.
 fn has_word(text: &str, word: &str) -> bool {
     text.match_indices(word).any(|(at, _)| {
         let part_of_a_word = |character: char| character.is_alphanumeric() || "_-".contains(character);
@@ -191,7 +196,7 @@ fn manifest(directory: &str) -> Table {
     fs::read_to_string(root().join(directory).join("Cargo.toml")).unwrap().parse().unwrap()
 }
 
-/// The names a manifest depends on, in these sections.
+/// Returns the dependency names in the given sections of a manifest.
 fn dependencies(manifest: &Table, sections: &[&str]) -> BTreeSet<String> {
     let tables = sections.iter().filter_map(|section| manifest.get(*section)?.as_table());
     tables.flat_map(|table| table.keys().cloned()).collect()
@@ -202,36 +207,36 @@ fn package(directory: &str) -> String {
 }
 
 #[track_caller]
-fn none(rule: &str, breaches: &[String]) {
-    assert!(breaches.is_empty(), "{rule}:\n  {}", breaches.join("\n  "));
+fn assert_no_violations(rule: &str, violations: &[String]) {
+    assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
 
 const ALL_SECTIONS: &[&str] = &["dependencies", "dev-dependencies", "build-dependencies"];
 
 #[test]
-fn dependencies_point_one_way() {
-    let known: BTreeSet<_> = ARROWS.iter().map(|(directory, _)| *directory).chain(["tests"]).collect();
+fn crate_dependencies_follow_the_layering() {
+    let known: BTreeSet<_> = ALLOWED_DEPENDENCIES.iter().map(|(directory, _)| *directory).chain(["tests"]).collect();
     let workspace = manifest("");
     let members = workspace["workspace"]["members"].as_array().unwrap();
     let members: BTreeSet<_> = members.iter().map(|member| member.as_str().unwrap()).collect();
-    assert_eq!(members, known, "a crate without arrows");
+    assert_eq!(members, known, "every workspace member needs an entry in `ALLOWED_DEPENDENCIES`");
 
-    let mut breaches = Vec::new();
-    for (directory, allowed) in ARROWS {
+    let mut violations = Vec::new();
+    for (directory, allowed) in ALLOWED_DEPENDENCIES {
         let allowed: BTreeSet<_> = allowed.iter().map(|directory| package(directory)).collect();
         for name in dependencies(&manifest(directory), ALL_SECTIONS) {
             if name.starts_with("quorate") && !allowed.contains(&name) {
-                breaches.push(format!("{directory}/Cargo.toml: {name}"));
+                violations.push(format!("{directory}/Cargo.toml: {name}"));
             }
         }
     }
-    none("a crate depends on one that it must not know", &breaches);
+    assert_no_violations("forbidden dependency between workspace crates", &violations);
 }
 
 #[test]
-fn every_crate_keeps_the_rules_of_the_workspace() {
-    let mut breaches = Vec::new();
-    for directory in ARROWS.iter().map(|(directory, _)| *directory).chain(["tests"]) {
+fn crates_inherit_workspace_settings() {
+    let mut violations = Vec::new();
+    for directory in ALLOWED_DEPENDENCIES.iter().map(|(directory, _)| *directory).chain(["tests"]) {
         let manifest = manifest(directory);
         for (section, key) in
             [("lints", "workspace"), ("package", "version"), ("package", "edition"), ("package", "license")]
@@ -239,23 +244,23 @@ fn every_crate_keeps_the_rules_of_the_workspace() {
             let value = manifest.get(section).and_then(|section| section.get(key));
             let inherited = value.and_then(|value| value.get("workspace").unwrap_or(value).as_bool());
             if inherited != Some(true) {
-                breaches.push(format!("{directory}/Cargo.toml: {section}.{key} is its own"));
+                violations.push(format!("{directory}/Cargo.toml: {section}.{key} is not inherited"));
             }
         }
         for section in ALL_SECTIONS {
             let table = manifest.get(*section).and_then(|section| section.as_table());
             for (name, value) in table.into_iter().flatten() {
                 if value.get("workspace").and_then(|workspace| workspace.as_bool()) != Some(true) {
-                    breaches.push(format!("{directory}/Cargo.toml: {name} has a version of its own"));
+                    violations.push(format!("{directory}/Cargo.toml: {name} does not use the workspace version"));
                 }
             }
         }
     }
-    none("a crate does not keep the rules of the workspace", &breaches);
+    assert_no_violations("a crate does not inherit the workspace settings", &violations);
 }
 
 #[test]
-fn pure_crates_reach_no_runtime_and_no_device() {
+fn pure_crates_have_no_io_dependencies() {
     let lock: Table = fs::read_to_string(root().join("Cargo.lock")).unwrap().parse().unwrap();
     let mut needs: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for package in lock["package"].as_array().unwrap() {
@@ -263,9 +268,10 @@ fn pure_crates_reach_no_runtime_and_no_device() {
         let names = on.iter().map(|name| name.as_str().unwrap().split(' ').next().unwrap());
         needs.entry(package["name"].as_str().unwrap()).or_default().extend(names);
     }
-    let mut breaches = Vec::new();
-    for directory in PURE {
-        // The lock file does not tell tests' dependencies from others, so the first step is the manifest's.
+    let mut violations = Vec::new();
+    for directory in PURE_CRATES {
+        // The lock file does not distinguish dev-dependencies, so take the direct dependencies from
+        // the manifest.
         let mut waiting: Vec<_> = dependencies(&manifest(directory), &["dependencies"]).into_iter().collect();
         waiting.retain(|name| !name.starts_with("quorate"));
         let mut seen = BTreeSet::new();
@@ -273,138 +279,139 @@ fn pure_crates_reach_no_runtime_and_no_device() {
             if !seen.insert(name.clone()) {
                 continue;
             }
-            if IMPURE.contains(&name.as_str()) {
-                breaches.push(format!("{directory}: {name}"));
+            if IMPURE_CRATES.contains(&name.as_str()) {
+                violations.push(format!("{directory}: {name}"));
             }
             waiting.extend(needs.get(name.as_str()).into_iter().flatten().map(|name| (*name).to_owned()));
         }
-        assert!(!seen.is_empty(), "{directory} depends on nothing at all");
+        assert!(!seen.is_empty(), "no dependencies found for {directory}");
     }
     let sources = files(".rs");
-    let is_pure = |path: &str| PURE.iter().any(|directory| path.starts_with(&format!("{directory}/")));
-    for (path, number, line) in outside_tests(&sources).filter(|(path, ..)| is_pure(path)) {
-        for word in IMPURE_WORDS.iter().filter(|word| code(line).contains(**word)) {
-            breaches.push(format!("{path}:{number}: {word}"));
+    let is_pure = |path: &str| PURE_CRATES.iter().any(|directory| path.starts_with(&format!("{directory}/")));
+    for (path, number, line) in non_test_lines(&sources).filter(|(path, ..)| is_pure(path)) {
+        for word in IMPURE_WORDS.iter().filter(|word| strip_comment(line).contains(**word)) {
+            violations.push(format!("{path}:{number}: {word}"));
         }
     }
-    none("a crate that only decides reaches something that acts", &breaches);
+    assert_no_violations("a pure crate uses I/O", &violations);
 }
 
 #[test]
-fn what_stands_behind_a_seam_is_named_only_there() {
-    let mut breaches = Vec::new();
+fn confined_crates_are_used_only_in_their_module() {
+    let mut violations = Vec::new();
     for (path, text) in files(".rs") {
         for (number, line) in text.lines().enumerate() {
             let named = |name: &str| {
-                let code = code(line);
+                let code = strip_comment(line);
                 has_word(code, name) && (code.contains(&format!("{name}::")) || code.contains(&format!("use {name}")))
             };
-            for (name, place) in SEAMS.iter().filter(|(name, _)| named(name)) {
-                if !path.starts_with(place) && !path.starts_with("tests/") {
-                    breaches.push(format!("{path}:{}: {name} belongs to {place}", number + 1));
+            for (name, allowed_path) in CONFINED_CRATES.iter().filter(|(name, _)| named(name)) {
+                if !path.starts_with(allowed_path) && !path.starts_with("tests/") {
+                    violations.push(format!("{path}:{}: {name} may be used only in {allowed_path}", number + 1));
                 }
             }
         }
     }
-    for (directory, _) in ARROWS {
+    for (directory, _) in ALLOWED_DEPENDENCIES {
         for name in dependencies(&manifest(directory), ALL_SECTIONS) {
-            for (_, place) in SEAMS.iter().filter(|(seam, _)| *seam == name) {
-                if !place.starts_with(&format!("{directory}/")) {
-                    breaches.push(format!("{directory}/Cargo.toml: {name} belongs to {place}"));
+            for (_, allowed_path) in CONFINED_CRATES.iter().filter(|(confined, _)| *confined == name) {
+                if !allowed_path.starts_with(&format!("{directory}/")) {
+                    violations.push(format!("{directory}/Cargo.toml: {name} may be used only in {allowed_path}"));
                 }
             }
         }
     }
-    none("a crate is named outside its seam", &breaches);
+    assert_no_violations("a confined crate is used outside its allowed path", &violations);
 }
 
 #[test]
-fn every_source_says_what_it_is_for_and_is_short_enough_to_read() {
-    let mut breaches = Vec::new();
+fn sources_have_header_and_respect_size_limit() {
+    let mut violations = Vec::new();
     for (path, text) in files(".rs") {
         let header = text.lines().next().and_then(|line| line.strip_prefix("//! ")).unwrap_or_default();
-        // `x/tests.rs` is the end of `x.rs`, moved out because it is long.
+        // `x/tests.rs` is the test module of `x.rs`, which is in its own file only because of its
+        // length.
         if (header.len() < 10 || header == "placeholder") && !path.ends_with("/tests.rs") {
-            breaches.push(format!("{path}:1: no header"));
+            violations.push(format!("{path}:1: no header"));
         }
         let lines = text.lines().count();
         if lines > MAX_LINES {
-            breaches.push(format!("{path}: {lines} lines, more than {MAX_LINES}"));
+            violations.push(format!("{path}: {lines} lines, more than {MAX_LINES}"));
         }
         let name = path.rsplit('/').next().unwrap_or_default();
         if BANNED_FILES.contains(&name) {
-            breaches.push(format!("{path}: a name that says nothing"));
+            violations.push(format!("{path}: generic file name"));
         }
     }
-    none("a source is not as a reader needs it", &breaches);
+    assert_no_violations("a source file violates the header, size or naming rules", &violations);
 }
 
 #[test]
-fn the_root_of_a_library_is_a_map() {
-    let mut breaches = Vec::new();
+fn lib_rs_has_only_modules_and_exports() {
+    let mut violations = Vec::new();
     for (path, text) in files("src/lib.rs") {
-        let plain: String = text.lines().map(code).filter(|line| !line.trim().starts_with("#")).collect();
+        let plain: String = text.lines().map(strip_comment).filter(|line| !line.trim().starts_with("#")).collect();
         for statement in plain.split(';').map(str::trim).filter(|statement| !statement.is_empty()) {
             let words = statement.trim_start_matches("pub(crate) ").trim_start_matches("pub ");
             let is_export = words.starts_with("mod ") && !words.contains('{') || words.starts_with("use ");
             if !is_export && !words.starts_with("compile_error!") {
                 let start: String = statement.chars().take(60).collect();
-                breaches.push(format!("{path}: {start}"));
+                violations.push(format!("{path}: {start}"));
             }
         }
     }
-    none("a lib.rs has more than a header, modules and exports", &breaches);
+    assert_no_violations("a lib.rs contains more than a header, modules and exports", &violations);
 }
 
 #[test]
-fn nothing_that_stops_the_process_or_is_not_done_stands_outside_tests() {
-    let mut breaches = Vec::new();
+fn no_panics_or_banned_words_outside_tests() {
+    let mut violations = Vec::new();
     let sources = files(".rs");
-    for (path, number, line) in outside_tests(&sources) {
-        for call in BANNED_CALLS.iter().filter(|call| code(line).contains(**call)) {
-            breaches.push(format!("{path}:{number}: {call}"));
+    for (path, number, line) in non_test_lines(&sources) {
+        for call in BANNED_CALLS.iter().filter(|call| strip_comment(line).contains(**call)) {
+            violations.push(format!("{path}:{number}: {call}"));
         }
         for word in BANNED_WORDS.iter().filter(|word| has_word(line, word)) {
-            breaches.push(format!("{path}:{number}: {word}"));
+            violations.push(format!("{path}:{number}: {word}"));
         }
-        // A comment must say what it means by itself, not `#1234`.
+        // A comment must be self-contained and not cite an issue such as `#1234`.
         let comment = line.find("//").map_or("", |at| &line[at..]);
         let digits = |(at, _): (usize, &str)| comment[at + 1..].bytes().take_while(u8::is_ascii_digit).count();
         if comment.match_indices('#').any(|found| digits(found) >= 3) {
-            breaches.push(format!("{path}:{number}: a ticket"));
+            violations.push(format!("{path}:{number}: issue reference"));
         }
     }
-    none("something must not stand outside tests", &breaches);
+    assert_no_violations("forbidden construct outside tests", &violations);
 }
 
 #[test]
-fn every_dependency_says_why_it_is_here_and_is_used() {
+fn dependencies_are_justified_and_used() {
     let text = fs::read_to_string(root().join("Cargo.toml")).unwrap();
     let section = text.split("[workspace.dependencies]").nth(1).unwrap().split("\n[").next().unwrap();
     let mut used = BTreeSet::new();
-    for directory in ARROWS.iter().map(|(directory, _)| *directory).chain(["tests"]) {
+    for directory in ALLOWED_DEPENDENCIES.iter().map(|(directory, _)| *directory).chain(["tests"]) {
         used.extend(dependencies(&manifest(directory), ALL_SECTIONS));
     }
-    let mut breaches = Vec::new();
+    let mut violations = Vec::new();
     let mut lines = 0;
     for line in section.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         lines += 1;
         let name = line.split([' ', '=', '.']).next().unwrap_or_default();
         let reason = line.split(" # ").nth(1).unwrap_or_default();
         if reason.len() < 4 && !line.contains("path = ") {
-            breaches.push(format!("Cargo.toml: {name} does not say why it is here"));
+            violations.push(format!("Cargo.toml: {name} has no comment that explains its purpose"));
         }
         if !used.contains(name) {
-            breaches.push(format!("Cargo.toml: {name} is not used by any crate"));
+            violations.push(format!("Cargo.toml: {name} is not used by any crate"));
         }
     }
-    assert!(lines > 10, "the table of dependencies was not found");
-    none("a dependency is not accounted for", &breaches);
+    assert!(lines > 10, "the workspace dependency table was not found");
+    assert_no_violations("a dependency is unexplained or unused", &violations);
 }
 
 #[test]
-fn every_path_that_is_named_exists() {
-    let mut breaches = Vec::new();
+fn referenced_paths_exist() {
+    let mut violations = Vec::new();
     let mut named = 0;
     let tops: BTreeSet<_> =
         fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -422,43 +429,43 @@ fn every_path_that_is_named_exists() {
                 }
                 named += 1;
                 if !root().join(quoted).exists() {
-                    breaches.push(format!("{path}:{}: `{quoted}`", number + 1));
+                    violations.push(format!("{path}:{}: `{quoted}`", number + 1));
                 }
             }
         }
     }
     assert!(named > 10, "no paths were found in the documentation");
-    none("a path is named that does not exist", &breaches);
+    assert_no_violations("a referenced path does not exist", &violations);
 }
 
-/// Whether there is a command that takes these words, whatever stands in them for names.
+/// Returns whether the CLI accepts this command line, with any placeholders as object names.
 fn is_command(words: &str) -> bool {
-    let nobody: quorate::Ask = Box::new(|_| stream::empty().boxed());
+    let no_server: quorate::RequestHandler = Box::new(|_| stream::empty().boxed());
     let (clock, random) = (Arc::new(SystemClock::start()), Arc::new(SystemRandom));
-    let said = quorate::typed(&format!("{words} --help"), b"", nobody, clock, random).now_or_never();
-    said.is_some_and(|said| !said.starts_with("error:"))
+    let output = quorate::run_in_process(&format!("{words} --help"), b"", no_server, clock, random).now_or_never();
+    output.is_some_and(|output| !output.starts_with("error:"))
 }
 
 #[test]
-fn every_command_and_flag_that_users_are_told_of_exists() {
+fn referenced_commands_and_flags_exist() {
     let sources = files(".rs");
     let arguments = sources.iter().filter(|(path, _)| path.starts_with("cli/src/args")).map(|(_, text)| text.as_str());
     let arguments: String = arguments.collect();
     let is_flag = |flag: &str| {
         let [field, name] = [format!(" {}:", flag.replace('-', "_")), format!("\"{flag}\"")];
-        // The last one is the compiler's.
+        // `cfg` is a rustc flag.
         ["help", "version", "cfg"].contains(&flag) || arguments.contains(&field) || arguments.contains(&name)
     };
-    let mut breaches = Vec::new();
-    for (path, number, line) in outside_tests(&sources) {
+    let mut violations = Vec::new();
+    for (path, number, line) in non_test_lines(&sources) {
         let quoted = line.split('`').skip(1).step_by(2);
         let commands = quoted.filter(|words| words.starts_with("quorate ") && !is_command(words));
-        breaches.extend(commands.map(|command| format!("{path}:{number}: `{command}`")));
-        // What is one word alone is handed to other programs.
-        let sentences = code(line).split('"').skip(1).step_by(2).filter(|text| text.contains(' '));
+        violations.extend(commands.map(|command| format!("{path}:{number}: `{command}`")));
+        // A literal without spaces is an argument for another program.
+        let sentences = strip_comment(line).split('"').skip(1).step_by(2).filter(|text| text.contains(' '));
         let words = sentences.flat_map(|text| text.split(|letter: char| letter != '-' && !letter.is_ascii_lowercase()));
         let flags = words.filter_map(|word| word.strip_prefix("--")).filter(|flag| !flag.is_empty() && !is_flag(flag));
-        breaches.extend(flags.map(|flag| format!("{path}:{number}: --{flag}")));
+        violations.extend(flags.map(|flag| format!("{path}:{number}: --{flag}")));
     }
-    none("users are told of a command or a flag that does not exist", &breaches);
+    assert_no_violations("a referenced command or flag does not exist", &violations);
 }

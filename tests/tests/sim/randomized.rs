@@ -1,8 +1,13 @@
-//! Stories that nobody wrote: from a seed, commands and faults at any time; when all is mended, the cluster must be as it was asked for.
+//! Randomised cluster simulation.
 //!
-//! `SEED=7` plays one of them and, with `--nocapture`, tells it; `SEEDS=1..200` so many; `make sim` does both for them and the store's own simulation.
+//! Each seed generates commands and faults at random times. After all faults are healed, the
+//! cluster must converge to the desired state.
 //!
-//! Invariant: a run in which the wanted faults struck nobody fails: it proves nothing.
+//! `SEED=7` runs one seed and, with `--nocapture`, prints its scenario. `SEEDS=1..200` runs a
+//! range. `make sim` accepts both and also runs the store simulator.
+//!
+//! Invariant: a run fails if it misses the required coverage points, because it then proves
+//! nothing.
 
 use std::{collections::BTreeSet, sync::Mutex};
 
@@ -11,69 +16,70 @@ use quorate_tests::{
     sim::{self, generator},
 };
 
-/// Few enough for every change.
+/// The default seeds, few enough to run on every change.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=40;
 
-/// What the usual seeds have seen together.
-const TOGETHER: [&str; 12] = [
+/// Coverage points that the default seeds must reach between them.
+const COMBINED_COVERAGE: [&str; 12] = [
     "a follower was cut off",
     "a follower was frozen",
     "a follower was killed",
-    "a follower was not heard by another",
+    "a follower was blocked in one direction",
     "a follower was restarted",
     "a leader was cut off",
     "a leader was frozen",
     "a leader was killed",
-    "a leader was parted from another",
+    "a leader was partitioned from one peer",
     "a leader was restarted",
     "packets lost",
-    "a change was refused under a fault",
+    "a change was rejected under a fault",
 ];
 
 #[test]
-fn whatever_strikes_a_cluster_it_comes_to_be_as_it_was_asked_for() {
-    let seeds = seeds::chosen(SEEDS);
-    let usual = seeds.iter().copied().eq(SEEDS);
+fn cluster_converges_after_random_faults() {
+    let seeds = seeds::from_env_or(SEEDS);
+    let is_default = seeds.iter().copied().eq(SEEDS);
     let single = seeds.len() == 1;
-    let stories: Mutex<Vec<(u64, String)>> = Mutex::default();
+    let scenarios: Mutex<Vec<(u64, String)>> = Mutex::default();
     let runs = seeds::run(seeds, |seed| {
-        let told = Mutex::new(format!("# Invented from seed {seed}.\n"));
-        let played = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            sim::run(seed, |sim| generator::play(seed, sim, &told))
+        let transcript = Mutex::new(format!("# Generated from seed {seed}.\n"));
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            sim::run(seed, |sim| generator::run_generated(seed, sim, &transcript))
         }));
-        let story = told.into_inner().unwrap_or_default();
-        match played {
-            Ok(happened) => {
+        let scenario = transcript.into_inner().unwrap_or_default();
+        match result {
+            Ok(coverage) => {
                 if single {
-                    println!("{story}");
+                    println!("{scenario}");
                 }
-                happened
+                coverage
             }
             Err(panic) => {
-                stories.lock().unwrap().push((seed, story));
+                scenarios.lock().unwrap().push((seed, scenario));
                 std::panic::resume_unwind(panic)
             }
         }
     });
-    let stories = stories.into_inner().unwrap();
-    let (mut failed, mut together) = (Vec::new(), BTreeSet::new());
+    let scenarios = scenarios.into_inner().unwrap();
+    let (mut failed, mut combined) = (Vec::new(), BTreeSet::new());
     for (seed, run) in runs {
-        let again = format!("again: make sim SEEDS={seed}..{seed}");
+        let rerun = format!("to reproduce: make sim SEEDS={seed}..{seed}");
         match run {
-            Ok(happened) => {
-                let lacks: Vec<_> = generator::WANTED.iter().filter(|wanted| !happened.contains(**wanted)).collect();
-                if !lacks.is_empty() {
-                    failed.push(format!("seed {seed} proves nothing, it lacks {lacks:?}; {again}"));
+            Ok(coverage) => {
+                let missing: Vec<_> =
+                    generator::REQUIRED_COVERAGE.iter().filter(|point| !coverage.contains(**point)).collect();
+                if !missing.is_empty() {
+                    failed.push(format!("seed {seed} missed the required coverage {missing:?}; {rerun}"));
                 }
-                together.extend(happened);
+                combined.extend(coverage);
             }
-            Err(said) => {
-                let story = stories.iter().find(|(of, _)| *of == seed).map(|(_, story)| story.as_str());
-                failed.push(format!("seed {seed}; {again}\n{}{said}", story.unwrap_or_default()));
+            Err(message) => {
+                let scenario = scenarios.iter().find(|(of, _)| *of == seed).map(|(_, scenario)| scenario.as_str());
+                failed.push(format!("seed {seed}; {rerun}\n{}{message}", scenario.unwrap_or_default()));
             }
         }
     }
-    assert!(failed.is_empty(), "{} runs went wrong:\n{}", failed.len(), failed.join("\n"));
-    let lacks: Vec<_> = TOGETHER.iter().filter(|wanted| usual && !together.contains(**wanted)).collect();
-    assert!(lacks.is_empty(), "the usual seeds never saw {lacks:?}, but {together:?}");
+    assert!(failed.is_empty(), "{} runs failed:\n{}", failed.len(), failed.join("\n"));
+    let missing: Vec<_> = COMBINED_COVERAGE.iter().filter(|point| is_default && !combined.contains(**point)).collect();
+    assert!(missing.is_empty(), "the default seeds missed {missing:?}; they covered {combined:?}");
 }

@@ -1,10 +1,12 @@
-//! Plays every story in `tests/stories` on a simulated cluster and compares what it leads to; `UPDATE=1` rewrites them.
+//! Runs every scenario in `tests/scenarios` on a simulated cluster and compares its output.
+//! `UPDATE=1` rewrites the expected output.
 //!
-//! `STORY=lost-node` plays one story only, `SEED=7` one seed only; `RUST_LOG=debug` shows what the nodes do meanwhile.
+//! `SCENARIO=lost-node` selects one scenario and `SEED=7` one seed. `RUST_LOG=debug` shows the nodes'
+//! logs.
 //!
-//! Invariant: a story that is played twice comes out the same.
+//! Invariant: a scenario produces the same output every time that it runs with the same seed.
 
-#![expect(clippy::unwrap_used, reason = "a story that cannot go on has failed")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{
     env, fs,
@@ -18,61 +20,64 @@ use quorate_agent::runtime::simulated;
 use quorate_tests::sim::{self, scenario};
 use serde_json::json;
 
-/// The seed the stories are told with.
+/// The seed that produces the recorded output.
 const SEED: u64 = 1;
-/// The seeds for which they must hold besides.
+/// Additional seeds for which the settled output must match.
 const SEEDS: std::ops::RangeInclusive<u64> = 2..=11;
-/// Set in a process that only says what its run was.
+/// If this environment variable is set, the process only prints its run's trace.
 const TRACE: &str = "TRACE";
 
 #[test]
-fn every_story_leads_to_the_cluster_it_tells() {
+fn scenarios_produce_expected_output() {
     let mut failed = Vec::new();
-    for path in stories() {
+    for path in scenario_files() {
         let text = fs::read_to_string(&path).unwrap();
-        match played(&path, &text, SEED) {
-            Ok(told) if env::var_os("UPDATE").is_some() => fs::write(&path, &told).unwrap(),
-            Ok(told) if told == text => {}
-            Ok(told) => failed.push(format!("{}\n{}", name(&path), difference(&text, &told))),
+        match try_scenario(&path, &text, SEED) {
+            Ok(actual) if env::var_os("UPDATE").is_some() => fs::write(&path, &actual).unwrap(),
+            Ok(actual) if actual == text => {}
+            Ok(actual) => failed.push(format!("{}\n{}", name(&path), difference(&text, &actual))),
             Err(panicked) => failed.push(panicked),
         }
     }
-    assert!(failed.is_empty(), "stories came out otherwise (UPDATE=1 rewrites them):\n{}", failed.join("\n"));
+    assert!(failed.is_empty(), "scenario output differs (UPDATE=1 rewrites it):\n{}", failed.join("\n"));
 }
 
 #[test]
-fn every_story_holds_for_ten_seeds() {
+fn scenarios_hold_for_ten_seeds() {
     if env::var_os("UPDATE").is_some() {
-        return; // what they are compared with is being rewritten
+        return; // The expected output is being rewritten.
     }
-    let seeds: Vec<u64> = env::var("SEED").map_or_else(|_| SEEDS.collect(), |seed| vec![seed.parse().expect("a seed")]);
-    let plays: Vec<(PathBuf, u64)> =
-        stories().into_iter().flat_map(|path| seeds.iter().map(move |seed| (path.clone(), *seed))).collect();
-    let (next, failed) = (Mutex::new(plays.into_iter()), Mutex::new(Vec::new()));
+    let seeds: Vec<u64> =
+        env::var("SEED").map_or_else(|_| SEEDS.collect(), |seed| vec![seed.parse().expect("a seed must be a number")]);
+    let runs: Vec<(PathBuf, u64)> =
+        scenario_files().into_iter().flat_map(|path| seeds.iter().map(move |seed| (path.clone(), *seed))).collect();
+    let (next, failed) = (Mutex::new(runs.into_iter()), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 loop {
                     let Some((path, seed)) = next.lock().unwrap().next() else { return };
                     let text = fs::read_to_string(&path).unwrap();
-                    let wrong = match played(&path, &text, seed)
-                        .map(|told| (scenario::settled(&text), scenario::settled(&told)))
+                    let mismatch = match try_scenario(&path, &text, seed)
+                        .map(|actual| (scenario::settled_output(&text), scenario::settled_output(&actual)))
                     {
-                        Ok((expected, told)) if expected == told => continue,
-                        Ok((expected, told)) => format!("{}\n{}", replay(&path, seed), difference(&expected, &told)),
+                        Ok((expected, actual)) if expected == actual => continue,
+                        Ok((expected, actual)) => {
+                            format!("{}\n{}", rerun_hint(&path, seed), difference(&expected, &actual))
+                        }
                         Err(panicked) => panicked,
                     };
-                    failed.lock().unwrap().push(wrong);
+                    failed.lock().unwrap().push(mismatch);
                 }
             });
         }
     });
     let failed = failed.into_inner().unwrap();
-    assert!(failed.is_empty(), "{} runs came out otherwise:\n{}", failed.len(), failed.join("\n"));
+    assert!(failed.is_empty(), "the output of {} runs differs:\n{}", failed.len(), failed.join("\n"));
 }
 
 #[test]
-fn a_run_is_the_same_every_time_it_is_run_from_one_seed_whatever_the_process() {
+fn cluster_run_is_deterministic_across_processes() {
     let run = |seed| sim::run(seed, failover);
     if env::var_os(TRACE).is_some() {
         println!("{TRACE}={:?}", run(7));
@@ -80,22 +85,22 @@ fn a_run_is_the_same_every_time_it_is_run_from_one_seed_whatever_the_process() {
     }
     let [one, again, other] = [7, 7, 8].map(run);
     assert_eq!(one, again);
-    assert_ne!(one, other, "another seed is another run");
-    let this_test = "a_run_is_the_same_every_time_it_is_run_from_one_seed_whatever_the_process";
-    let elsewhere = Command::new(env::current_exe().unwrap())
+    assert_ne!(one, other, "different seeds must produce different runs");
+    let this_test = "scenarios::cluster_run_is_deterministic_across_processes";
+    let subprocess = Command::new(env::current_exe().unwrap())
         .args(["--exact", this_test, "--nocapture"])
         .env(TRACE, "1")
         .output()
         .unwrap();
-    let elsewhere = String::from_utf8(elsewhere.stdout).unwrap();
-    let trace = elsewhere.lines().find_map(|line| Some(line.split_once(&format!("{TRACE}="))?.1));
-    assert_eq!(trace, Some(format!("{one:?}").as_str()), "{elsewhere}");
+    let subprocess = String::from_utf8(subprocess.stdout).unwrap();
+    let trace = subprocess.lines().find_map(|line| Some(line.split_once(&format!("{TRACE}="))?.1));
+    assert_eq!(trace, Some(format!("{one:?}").as_str()), "{subprocess}");
 }
 
-/// A cluster that gets an image and loses its leader: what was printed as each node had the image, who led, all that happened as a number, and all
-/// objects.
+/// Imports an image and then kills the leader. Returns the import's output, the leader's name, the
+/// run's digest and all objects.
 async fn failover(mut sim: sim::Sim) -> (String, String, u64, Vec<String>) {
-    sim.nodes(3).await;
+    sim.bootstrap(3).await;
     sim.apply(json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default"},
         "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "web"}}, "template": {
@@ -104,7 +109,7 @@ async fn failover(mut sim: sim::Sim) -> (String, String, u64, Vec<String>) {
     .await
     .unwrap();
     sim.settle().await;
-    let loaded = sim.typed("quorate image load -", &simulated::save("shop:1")).await;
+    let loaded = sim.run_cli("quorate image load -", &simulated::save("shop:1")).await;
     assert!(loaded.contains("node/n3 has what was loaded"), "{loaded}");
     let leader = sim.leader().unwrap();
     sim.kill(&leader).await;
@@ -113,38 +118,40 @@ async fn failover(mut sim: sim::Sim) -> (String, String, u64, Vec<String>) {
     (loaded, leader, sim.trace(), objects)
 }
 
-/// The stories, or the one that was asked for.
-fn stories() -> Vec<PathBuf> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("stories");
-    let mut stories: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
-    if let Ok(wanted) = env::var("STORY") {
-        stories.retain(|path| name(path) == wanted);
+/// Returns the scenario files, or only the one that `SCENARIO` selects.
+fn scenario_files() -> Vec<PathBuf> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+    let mut files: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    if let Ok(selected) = env::var("SCENARIO") {
+        files.retain(|path| name(path) == selected);
     }
-    stories.sort();
-    assert!(!stories.is_empty(), "there is no such story");
-    stories
+    files.sort();
+    assert!(!files.is_empty(), "no matching scenario");
+    files
 }
 
 fn name(path: &Path) -> &str {
     path.file_stem().and_then(|name| name.to_str()).unwrap()
 }
 
-/// How a story came out, or what it broke on and how to see it again.
-fn played(path: &Path, text: &str, seed: u64) -> Result<String, String> {
-    catch_unwind(AssertUnwindSafe(|| sim::run(seed, |sim| scenario::play(text, sim)))).map_err(|panic| {
-        let said = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        format!("{}\n{}", replay(path, seed), said.unwrap_or("it panicked"))
+/// Runs a scenario and returns its output, or its panic message with a command to reproduce it.
+fn try_scenario(path: &Path, text: &str, seed: u64) -> Result<String, String> {
+    catch_unwind(AssertUnwindSafe(|| sim::run(seed, |sim| scenario::run_scenario(text, sim)))).map_err(|panic| {
+        let message =
+            panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+        format!("{}\n{}", rerun_hint(path, seed), message.unwrap_or("panic without a message"))
     })
 }
 
-/// What plays a story with a seed again.
-fn replay(path: &Path, seed: u64) -> String {
-    let story = name(path);
+/// Formats the command that reruns a scenario with a seed.
+fn rerun_hint(path: &Path, seed: u64) -> String {
+    let scenario = name(path);
     format!(
-        "{story} with seed {seed}; again: SEED={seed} STORY={story} cargo test -p quorate-tests --test stories seeds"
+        "{scenario} with seed {seed}; to reproduce: SEED={seed} SCENARIO={scenario} cargo test -p quorate-tests --test \
+         sim ten_seeds"
     )
 }
 
-fn difference(expected: &str, told: &str) -> String {
-    similar::TextDiff::from_lines(expected, told).unified_diff().to_string()
+fn difference(expected: &str, actual: &str) -> String {
+    similar::TextDiff::from_lines(expected, actual).unified_diff().to_string()
 }

@@ -1,6 +1,6 @@
-//! Nodes at their ports: a connection of the mesh each, a stream per request.
+//! QUIC transport: one mesh connection per node, and one stream per request.
 //!
-//! Invariant: only nodes of the context's cluster are asked.
+//! Invariant: requests are sent only to nodes of the context's cluster.
 
 use std::sync::Arc;
 
@@ -13,47 +13,51 @@ use quorate_mesh::{
 use quorate_node::clock::SystemClock;
 use quorate_proto::{
     codec::cap,
-    error::{Reason, Refusal},
-    rpc::{Answer, Request},
+    error::{ApiError, Reason},
+    rpc::{Request, Response},
 };
 
-use super::{Connection, Endpoint, WHAT, chain, lost, unsent};
+use super::{CONNECT_FAILED, Connection, Endpoint, chain, connection_lost, request_too_large};
 use crate::{
-    client::{Answers, Speech},
+    client::{InputSender, ResponseStream},
     config::Context,
 };
 
-/// What to do about a node that does not answer.
-pub(super) const UNREACHABLE: &str = "are the nodes up, and UDP let through? If their addresses have changed, \
-    `quorate context renew` on one, as root, learns them; --endpoint HOST:PORT names another node";
+/// Hint for unreachable nodes.
+pub(super) const UNREACHABLE_HINT: &str = "check that the nodes are running and UDP is not blocked. If their \
+    addresses have changed, run `quorate context renew` as root on a node, or use --endpoint HOST:PORT";
 
-/// Who asks, by the context.
+/// Loads the client identity from the context.
 ///
 /// # Errors
-/// If there is no context, or its identity cannot be used.
-pub(super) fn identity(context: Option<&Context>, endpoint: &str) -> Result<Arc<UserIdentity>, Refusal> {
+/// Fails if there is no context, or its identity is invalid.
+pub(super) fn identity(context: Option<&Context>, endpoint: &str) -> Result<Arc<UserIdentity>, ApiError> {
     let Some(context) = context else {
-        return Err(Refusal::new(Reason::NotFound, WHAT, format!("no context says who asks {endpoint}"))
-            .hint("`quorate context list` shows what there is; --context NAME chooses one"));
+        return Err(ApiError::new(
+            Reason::NotFound,
+            CONNECT_FAILED,
+            format!("connecting to {endpoint} requires a context with credentials"),
+        )
+        .hint("`quorate context list` shows the contexts; select one with --context NAME"));
     };
-    let damaged = |because: String| {
-        Refusal::new(Reason::Invalid, WHAT, format!("the context's `identity`: {because}"))
-            .hint("`quorate context renew` on a node, as root, makes it anew; `quorate context use` chooses another")
+    let invalid = |because: String| {
+        ApiError::new(Reason::Invalid, CONNECT_FAILED, format!("invalid `identity` in the context: {because}"))
+            .hint("run `quorate context renew` as root on a node to reissue it, or switch with `quorate context use`")
     };
-    let identity = UserIdentity::from_pem(&context.identity).map_err(|error| damaged(error.to_string()))?;
+    let identity = UserIdentity::from_pem(&context.identity).map_err(|error| invalid(error.to_string()))?;
     if identity.cluster != context.cluster_id()? {
-        return Err(damaged("it is of another cluster than the context".to_owned()));
+        return Err(invalid("it was issued by a different cluster".to_owned()));
     }
     Ok(Arc::new(identity))
 }
 
-/// A node's port.
-pub(super) struct Port {
+/// A node's QUIC endpoint.
+pub(super) struct QuicEndpoint {
     name: String,
     identity: Arc<UserIdentity>,
 }
 
-impl Port {
+impl QuicEndpoint {
     /// `name` is `host:port`.
     pub(super) fn new(name: &str, identity: Arc<UserIdentity>) -> Self {
         Self { name: name.to_owned(), identity }
@@ -61,91 +65,93 @@ impl Port {
 }
 
 #[async_trait]
-impl Endpoint for Port {
+impl Endpoint for QuicEndpoint {
     fn name(&self) -> &str {
         &self.name
     }
 
-    async fn connect(&self) -> Result<Arc<dyn Connection>, Refusal> {
+    async fn connect(&self) -> Result<Arc<dyn Connection>, ApiError> {
         let clock = Arc::new(SystemClock::start());
         match Client::connect(std::slice::from_ref(&self.name), &self.identity, clock).await {
-            Ok(client) => Ok(Arc::new(Connected(Arc::new(client)))),
-            Err(error) => Err(refusal(&error)),
+            Ok(client) => Ok(Arc::new(QuicConnection(Arc::new(client)))),
+            Err(error) => Err(connect_error(&error)),
         }
     }
 }
 
-struct Connected(Arc<Client>);
+struct QuicConnection(Arc<Client>);
 
-impl Connected {
-    /// That the certificate is refused shows only when something was asked.
-    fn broken(&self, error: &dyn std::error::Error) -> Refusal {
-        broken(&self.0, error)
+impl QuicConnection {
+    /// Converts a stream error. A rejected certificate surfaces only after a request has been sent.
+    fn stream_error(&self, error: &dyn std::error::Error) -> ApiError {
+        stream_error(&self.0, error)
     }
 
-    async fn begin(&self, request: &Request) -> Result<(SendStream, ReceiveStream), Refusal> {
-        let mut stream = self.0.open().await.map_err(|error| self.broken(&error))?;
+    async fn write_request(&self, request: &Request) -> Result<(SendStream, ReceiveStream), ApiError> {
+        let mut stream = self.0.open().await.map_err(|error| self.stream_error(&error))?;
         stream.write_frame(request, cap::API).await.map_err(|error| match error {
-            FrameError::Wire(error) => unsent(&error),
-            error => self.broken(&error),
+            FrameError::Wire(error) => request_too_large(&error),
+            error => self.stream_error(&error),
         })?;
         Ok(stream.into_split())
     }
 }
 
-/// The connection lives as long as its answers are read.
-fn answers(receive: ReceiveStream, client: Arc<Client>) -> Answers {
-    let answers = stream::unfold(Some((receive, client)), |state| async {
+/// Returns the response stream, which keeps the connection alive until it is dropped.
+fn response_stream(receive: ReceiveStream, client: Arc<Client>) -> ResponseStream {
+    let responses = stream::unfold(Some((receive, client)), |state| async {
         let (mut receive, client) = state?;
-        match frame::read::<Answer>(&mut receive, cap::API).await {
-            Ok(Some(answer)) => Some((Ok(answer), Some((receive, client)))),
+        match frame::read::<Response>(&mut receive, cap::API).await {
+            Ok(Some(response)) => Some((Ok(response), Some((receive, client)))),
             Ok(None) => None,
-            Err(error) => Some((Err(broken(&client, &error)), None)),
+            Err(error) => Some((Err(stream_error(&client, &error)), None)),
         }
     });
-    answers.boxed()
+    responses.boxed()
 }
 
-fn broken(client: &Client, error: &dyn std::error::Error) -> Refusal {
-    match client.why_closed() {
-        Some(closed @ ClientError::Refused { .. }) => refusal(&closed),
-        _ => lost(error),
+fn stream_error(client: &Client, error: &dyn std::error::Error) -> ApiError {
+    match client.close_error() {
+        Some(closed @ ClientError::Rejected { .. }) => connect_error(&closed),
+        _ => connection_lost(error),
     }
 }
 
 #[async_trait]
-impl Connection for Connected {
-    async fn ask(&self, request: &Request) -> Result<Answers, Refusal> {
-        let (mut send, receive) = self.begin(request).await?;
-        send.finish().map_err(|error| self.broken(&error))?;
-        Ok(answers(receive, Arc::clone(&self.0)))
+impl Connection for QuicConnection {
+    async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError> {
+        let (mut send, receive) = self.write_request(request).await?;
+        send.finish().map_err(|error| self.stream_error(&error))?;
+        Ok(response_stream(receive, Arc::clone(&self.0)))
     }
 
-    async fn connect(&self, request: &Request) -> Result<(Speech, Answers), Refusal> {
-        let (send, receive) = self.begin(request).await?;
-        Ok((Speech::new(send), answers(receive, Arc::clone(&self.0))))
+    async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError> {
+        let (send, receive) = self.write_request(request).await?;
+        Ok((InputSender::new(send), response_stream(receive, Arc::clone(&self.0))))
     }
 
     fn is_open(&self) -> bool {
-        self.0.why_closed().is_none()
+        self.0.close_error().is_none()
     }
 }
 
-/// Why a node was not reached. A wrong cluster or a refused certificate is final; who did not answer may answer later.
-fn refusal(error: &ClientError) -> Refusal {
+/// Converts a connection error. A cluster mismatch or a rejected certificate is permanent, and
+/// anything else is transient.
+fn connect_error(error: &ClientError) -> ApiError {
     let (reason, hint) = match error {
-        ClientError::Refused { .. } => {
-            (Reason::Unauthorized, "if its time is over, `quorate context renew` on a node, as root, lets you in again")
+        ClientError::Rejected { .. } => {
+            (Reason::Unauthorized, "if the certificate has expired, run `quorate context renew` as root on a node")
         }
         ClientError::OtherCluster { .. } => (
             Reason::Unauthorized,
-            "`quorate context renew` on that node, as root, makes a context for its cluster; `quorate context list` shows what there is",
+            "run `quorate context renew` as root on that node to create a context for its cluster; `quorate context \
+             list` shows the contexts",
         ),
-        _ => (Reason::Unavailable, UNREACHABLE),
+        _ => (Reason::Unavailable, UNREACHABLE_HINT),
     };
     let because = match error {
         ClientError::Unreachable { tried } => tried.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
         error => chain(error),
     };
-    Refusal::new(reason, WHAT, because).hint(hint)
+    ApiError::new(reason, CONNECT_FAILED, because).hint(hint)
 }

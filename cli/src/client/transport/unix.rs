@@ -1,6 +1,6 @@
-//! The node on this machine, asked through its socket: needs no context, but root.
+//! Transport to the local node over its Unix socket, which requires root but no context.
 //!
-//! Invariant: one connection carries one request.
+//! Invariant: each connection carries one request.
 
 use std::{
     io,
@@ -13,106 +13,106 @@ use futures_util::{StreamExt as _, stream};
 use quorate_mesh::quic::frame::{self, FrameError};
 use quorate_proto::{
     codec::cap,
-    error::{Reason, Refusal},
-    rpc::{Answer, Request},
+    error::{ApiError, Reason},
+    rpc::{Request, Response},
 };
 use tokio::{io::AsyncRead, net::UnixStream, sync::Mutex};
 
-use super::{Connection, Endpoint, WHAT, lost, unsent};
-use crate::client::{Answers, Speech};
+use super::{CONNECT_FAILED, Connection, Endpoint, connection_lost, request_too_large};
+use crate::client::{InputSender, ResponseStream};
 
-/// Where the daemon of this machine listens, if nothing else is said.
+/// The default path of the daemon's socket.
 pub(crate) const SOCKET: &str = "/run/quorate/api.sock";
 
-/// What the name of a socket begins with.
+/// The URL scheme of socket endpoints.
 pub(crate) const SCHEME: &str = "unix://";
 
-/// The path in `unix:///path`.
+/// Extracts the absolute path from `unix:///path`.
 pub(crate) fn path(url: &str) -> Option<&Path> {
     url.strip_prefix(SCHEME).map(Path::new).filter(|path| path.is_absolute())
 }
 
-/// A daemon's socket.
-pub(crate) struct Socket {
+/// A daemon's Unix socket.
+pub(crate) struct UnixEndpoint {
     name: String,
     path: PathBuf,
 }
 
-impl Socket {
-    /// Reads `unix:///path`.
+impl UnixEndpoint {
+    /// Parses `unix:///path`.
     ///
     /// # Errors
-    /// If it is something else.
-    pub(crate) fn parse(url: &str) -> Result<Self, Refusal> {
+    /// Fails if the URL has another form.
+    pub(crate) fn parse(url: &str) -> Result<Self, ApiError> {
         match path(url) {
             Some(path) => Ok(Self { name: url.to_owned(), path: path.to_owned() }),
-            None => Err(Refusal::new(Reason::BadRequest, WHAT, format!("`{url}` is no socket of a node"))
-                .hint(format!("write --endpoint {SCHEME}{SOCKET}"))),
+            None => Err(ApiError::new(Reason::BadRequest, CONNECT_FAILED, format!("invalid socket endpoint `{url}`"))
+                .hint(format!("use --endpoint {SCHEME}{SOCKET}"))),
         }
     }
 
-    fn refusal(&self, error: &io::Error) -> Refusal {
+    fn connect_error(&self, error: &io::Error) -> ApiError {
         let (reason, hint) = match error.kind() {
             io::ErrorKind::PermissionDenied => {
-                (Reason::Forbidden, "only root may ask the node like this: sudo quorate ...; others need a context")
+                (Reason::Forbidden, "the local socket requires root: use sudo quorate ..., or a context")
             }
-            _ => (Reason::Unavailable, "is the daemon running on this machine? `quorate up` starts it"),
+            _ => (Reason::Unavailable, "is the daemon running on this machine? Start it with `quorate up`"),
         };
-        Refusal::new(reason, WHAT, format!("{}: {error}", self.name)).hint(hint)
+        ApiError::new(reason, CONNECT_FAILED, format!("{}: {error}", self.name)).hint(hint)
     }
 }
 
 #[async_trait]
-impl Endpoint for Socket {
+impl Endpoint for UnixEndpoint {
     fn name(&self) -> &str {
         &self.name
     }
 
-    async fn connect(&self) -> Result<Arc<dyn Connection>, Refusal> {
+    async fn connect(&self) -> Result<Arc<dyn Connection>, ApiError> {
         match UnixStream::connect(&self.path).await {
-            Ok(stream) => Ok(Arc::new(Connected(Mutex::new(Some(stream))))),
-            Err(error) => Err(self.refusal(&error)),
+            Ok(stream) => Ok(Arc::new(UnixConnection(Mutex::new(Some(stream))))),
+            Err(error) => Err(self.connect_error(&error)),
         }
     }
 }
 
-/// A connection that has not carried its request yet.
-struct Connected(Mutex<Option<UnixStream>>);
+/// A connection that can carry a single request.
+struct UnixConnection(Mutex<Option<UnixStream>>);
 
-impl Connected {
-    async fn begin(&self, request: &Request) -> Result<UnixStream, Refusal> {
+impl UnixConnection {
+    async fn write_request(&self, request: &Request) -> Result<UnixStream, ApiError> {
         let spent =
-            || lost(&io::Error::new(io::ErrorKind::NotConnected, "the connection has carried a request already"));
+            || connection_lost(&io::Error::new(io::ErrorKind::NotConnected, "the connection has already been used"));
         let mut stream = self.0.lock().await.take().ok_or_else(spent)?;
         frame::write(&mut stream, request, cap::API).await.map_err(|error| match error {
-            FrameError::Wire(error) => unsent(&error),
-            error => lost(&error),
+            FrameError::Wire(error) => request_too_large(&error),
+            error => connection_lost(&error),
         })?;
         Ok(stream)
     }
 }
 
-fn answers(reader: impl AsyncRead + Send + Unpin + 'static) -> Answers {
-    let answers = stream::unfold(Some(reader), |state| async {
+fn response_stream(reader: impl AsyncRead + Send + Unpin + 'static) -> ResponseStream {
+    let responses = stream::unfold(Some(reader), |state| async {
         let mut reader = state?;
-        match frame::read::<Answer>(&mut reader, cap::API).await {
-            Ok(Some(answer)) => Some((Ok(answer), Some(reader))),
+        match frame::read::<Response>(&mut reader, cap::API).await {
+            Ok(Some(response)) => Some((Ok(response), Some(reader))),
             Ok(None) => None,
-            Err(error) => Some((Err(lost(&error)), None)),
+            Err(error) => Some((Err(connection_lost(&error)), None)),
         }
     });
-    answers.boxed()
+    responses.boxed()
 }
 
 #[async_trait]
-impl Connection for Connected {
-    async fn ask(&self, request: &Request) -> Result<Answers, Refusal> {
-        Ok(answers(self.begin(request).await?))
+impl Connection for UnixConnection {
+    async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError> {
+        Ok(response_stream(self.write_request(request).await?))
     }
 
-    async fn connect(&self, request: &Request) -> Result<(Speech, Answers), Refusal> {
-        let (reader, writer) = self.begin(request).await?.into_split();
-        Ok((Speech::new(writer), answers(reader)))
+    async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError> {
+        let (reader, writer) = self.write_request(request).await?.into_split();
+        Ok((InputSender::new(writer), response_stream(reader)))
     }
 
     fn is_open(&self) -> bool {

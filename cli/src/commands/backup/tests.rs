@@ -1,35 +1,35 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use bytes::Bytes;
-use quorate_node::recovery::backup::Left;
+use quorate_node::recovery::backup::CleanupSummary;
 use quorate_proto::ids::ClusterId;
 
 use super::*;
-use crate::{client::tests::Recorded, session::tests::run as run_in};
+use crate::{client::tests::MockTransport, session::tests::run as run_in};
 
-/// A backup as the first release wrote it.
+/// A backup written by the first release.
 fn golden() -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/0.1/backup")).unwrap()
 }
 
-/// The answers of a node: the backup in pieces, then its end.
-fn answers(file: &[u8]) -> Vec<Answer> {
-    let pieces = file.chunks(100).map(|piece| Answer::Data(Bytes::copy_from_slice(piece)));
-    pieces.chain([Answer::End]).collect()
+/// A node's responses: the backup in chunks, followed by `End`.
+fn backup_responses(file: &[u8]) -> Vec<Response> {
+    let pieces = file.chunks(100).map(|piece| Response::Data(Bytes::copy_from_slice(piece)));
+    pieces.chain([Response::End]).collect()
 }
 
-async fn save(answers: Vec<Answer>, file: &Path, force: bool) -> String {
+async fn save(responses: Vec<Response>, file: &Path, force: bool) -> String {
     let verb = Backup::Save { file: file.to_owned(), force, stale: false };
-    let printed = run_in(&Recorded::new([Ok(answers)]), async |session| run(session, verb).await).await;
+    let printed = run_in(&MockTransport::new([Ok(responses)]), async |session| run(session, verb).await).await;
     printed.replace(&file.parent().unwrap().display().to_string(), "/backups")
 }
 
-fn offline_printed(verb: &Backup) -> String {
+fn run_offline_captured(verb: &Backup) -> String {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let mut console = Console { out: &mut out, err: &mut err };
     let result = match verb {
         Backup::Inspect { file } => inspect(file, &mut console),
-        _ => panic!("another verb"),
+        _ => panic!("unexpected verb"),
     };
     let mut printed = String::from_utf8([out, err].concat()).unwrap();
     if let Err(failure) = result {
@@ -39,45 +39,45 @@ fn offline_printed(verb: &Backup) -> String {
 }
 
 #[tokio::test]
-async fn a_backup_is_saved_whole_for_its_owner_alone_and_never_by_accident_over_another() {
+async fn save_writes_private_file_and_requires_force_to_overwrite() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("cluster.backup");
-    let first = save(answers(&golden()), &file, false).await;
+    let first = save(backup_responses(&golden()), &file, false).await;
     assert_eq!(fs::read(&file).unwrap(), golden());
     assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
     fs::write(&file, b"mine").unwrap();
     let refused = save(Vec::new(), &file, false).await;
     assert_eq!(fs::read(&file).unwrap(), b"mine");
-    save(answers(&golden()), &file, true).await;
+    save(backup_responses(&golden()), &file, true).await;
     assert_eq!(fs::read(&file).unwrap(), golden());
-    let inspected = offline_printed(&Backup::Inspect { file: file.clone() });
+    let inspected = run_offline_captured(&Backup::Inspect { file: file.clone() });
     insta::assert_snapshot!([first, refused, inspected].join("\n"));
 }
 
 #[tokio::test]
-async fn what_does_not_arrive_whole_leaves_nothing_under_its_name() {
+async fn failed_save_leaves_no_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("cluster.backup");
-    let whole = golden();
-    let mut flipped = whole.clone();
-    flipped[whole.len() / 2] ^= 1;
-    let mut early = answers(&whole[..whole.len() / 2]);
+    let complete = golden();
+    let mut flipped = complete.clone();
+    flipped[complete.len() / 2] ^= 1;
+    let mut early = backup_responses(&complete[..complete.len() / 2]);
     early.pop();
-    let no_quorum = Refusal::new(Reason::Unavailable, NOT_SAVED, "no quorum: the newest state cannot be confirmed");
-    let said = [
-        save(answers(&flipped), &file, false).await,
-        save(answers(&whole[..whole.len() / 2]), &file, false).await,
+    let no_quorum = ApiError::new(Reason::Unavailable, SAVE_FAILED, "no quorum: the newest state cannot be confirmed");
+    let output = [
+        save(backup_responses(&flipped), &file, false).await,
+        save(backup_responses(&complete[..complete.len() / 2]), &file, false).await,
         save(early, &file, false).await,
-        save(vec![Answer::Refused(no_quorum)], &file, false).await,
-        save(answers(&whole), &directory.path().join("nowhere").join("backup"), false).await,
+        save(vec![Response::Error(no_quorum)], &file, false).await,
+        save(backup_responses(&complete), &directory.path().join("nowhere").join("backup"), false).await,
     ];
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
-    insta::assert_snapshot!(said.join("\n"));
+    insta::assert_snapshot!(output.join("\n"));
 }
 
 #[tokio::test]
-async fn a_backup_to_standard_output_is_nothing_but_its_bytes() {
-    let recorded = Recorded::new([Ok(answers(&golden()))]);
+async fn save_to_stdout_writes_only_the_backup() {
+    let recorded = MockTransport::new([Ok(backup_responses(&golden()))]);
     let verb = Backup::Save { file: PathBuf::from("-"), force: false, stale: true };
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let mut session = Session {
@@ -90,28 +90,28 @@ async fn a_backup_to_standard_output_is_nothing_but_its_bytes() {
     run(&mut session, verb).await.unwrap();
     assert_eq!(out, golden());
     assert!(String::from_utf8(err).unwrap().contains("Objects:    5"));
-    assert_eq!(recorded.requests(), [Request::Backup { read: Read::Stale }]);
+    assert_eq!(recorded.requests(), [Request::Backup { read: ReadConsistency::Stale }]);
 }
 
 #[test]
-fn whoever_restores_a_backup_is_told_that_its_workloads_start_beside_those_of_the_old_cluster() {
-    let summary = backup::inspect(golden().as_slice(), "a backup", NOT_READ).unwrap();
-    let target = Target { data: PathBuf::from("/data"), name: "n1".to_owned(), addresses: Vec::new() };
+fn restore_warns_about_duplicate_workloads() {
+    let summary = backup::inspect(golden().as_slice(), "a backup", READ_FAILED).unwrap();
+    let target = RestoreTarget { data: PathBuf::from("/data"), name: "n1".to_owned(), addresses: Vec::new() };
     for cluster in [None, Some(ClusterId(7))] {
-        let restored = Restoration { summary: summary.clone(), cluster, left: Left::default() };
+        let restored = RestoreReport { summary: summary.clone(), cluster, cleanup: CleanupSummary::default() };
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        tell(&restored, &target, "restored", &mut Console { out: &mut out, err: &mut err }).unwrap();
-        let said = String::from_utf8(err).unwrap();
-        assert!(said.contains("All workloads of the backup start with it, cron jobs, too"), "{said}");
+        print_restore_result(&restored, &target, "restored", &mut Console { out: &mut out, err: &mut err }).unwrap();
+        let output = String::from_utf8(err).unwrap();
+        assert!(output.contains("All workloads in the backup start with the node, including cron jobs"), "{output}");
     }
 }
 
 #[test]
-fn what_is_no_backup_is_told_by_its_name() {
+fn inspect_names_invalid_or_missing_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("web.yaml");
     fs::write(&file, "kind: Pod\n").unwrap();
-    let said = [file, directory.path().join("nothing")].map(|file| offline_printed(&Backup::Inspect { file }));
-    let said = said.join("\n").replace(&directory.path().display().to_string(), "/backups");
-    insta::assert_snapshot!(said);
+    let output = [file, directory.path().join("nothing")].map(|file| run_offline_captured(&Backup::Inspect { file }));
+    let output = output.join("\n").replace(&directory.path().display().to_string(), "/backups");
+    insta::assert_snapshot!(output);
 }

@@ -1,6 +1,6 @@
-//! Packs files and directories of this machine, as they are sent to a container.
+//! Tar archiving of local files for upload to a container.
 //!
-//! Invariant: an archive that was packed to its end holds every file whole.
+//! Invariant: a finished archive contains every file in full.
 
 use std::{
     fs::{self, File, Metadata},
@@ -11,26 +11,26 @@ use std::{
 use quorate_proto::rpc::streaming::MAX_DATA;
 use tar::{Builder, Header, HeaderMode};
 
-/// To whom the files belong there.
+/// The owner of the files in the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Owner {
     pub(super) user: u64,
     pub(super) group: u64,
 }
 
-/// Packs what is at a path under another name, and returns what was left out, and why.
+/// Archives `from` under the name `name`. Returns a message for each skipped entry.
 pub(super) fn pack(to: impl Write, from: &Path, name: &Path, owner: Owner) -> io::Result<Vec<String>> {
     let mut archive = Builder::new(BufWriter::with_capacity(MAX_DATA, to));
-    let (mut waiting, mut left_out) = (vec![(from.to_owned(), name.to_owned())], Vec::new());
-    while let Some((path, name)) = waiting.pop() {
-        let failed = |error: io::Error| at(&path, &error);
+    let (mut pending, mut skipped) = (vec![(from.to_owned(), name.to_owned())], Vec::new());
+    while let Some((path, name)) = pending.pop() {
+        let failed = |error: io::Error| with_path(&path, &error);
         let metadata = fs::symlink_metadata(&path).map_err(failed)?;
         let mut header = header(&metadata, owner);
         if metadata.is_dir() {
             archive.append_data(&mut header, &name, io::empty()).map_err(failed)?;
             for entry in fs::read_dir(&path).map_err(failed)? {
                 let entry = entry.map_err(failed)?;
-                waiting.push((entry.path(), name.join(entry.file_name())));
+                pending.push((entry.path(), name.join(entry.file_name())));
             }
         } else if metadata.is_symlink() {
             let target = fs::read_link(&path).map_err(failed)?;
@@ -39,14 +39,14 @@ pub(super) fn pack(to: impl Write, from: &Path, name: &Path, owner: Owner) -> io
             let mut content = File::open(&path).map_err(failed)?.take(metadata.len());
             archive.append_data(&mut header, &name, &mut content).map_err(failed)?;
             if content.limit() > 0 {
-                return Err(failed(io::Error::other("it became shorter while it was read")));
+                return Err(failed(io::Error::other("the file shrank while it was being read")));
             }
         } else {
-            left_out.push(format!("{} was left out: it is neither a file nor a directory", path.display()));
+            skipped.push(format!("skipped {}: not a regular file or directory", path.display()));
         }
     }
     archive.into_inner()?.flush()?;
-    Ok(left_out)
+    Ok(skipped)
 }
 
 fn header(metadata: &Metadata, owner: Owner) -> Header {
@@ -57,7 +57,7 @@ fn header(metadata: &Metadata, owner: Owner) -> Header {
     header
 }
 
-/// An error with where it happened.
-pub(super) fn at(path: &Path, error: &io::Error) -> io::Error {
+/// Adds a path to an I/O error.
+pub(super) fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

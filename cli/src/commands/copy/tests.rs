@@ -4,28 +4,30 @@ use serde_json::json;
 use super::*;
 use crate::{
     args::{Arguments, Verb},
-    client::tests::Recorded,
+    client::tests::MockTransport,
     session::tests::{objects, run as run_in},
 };
 
-type Answers = Vec<Result<Vec<Answer>, Refusal>>;
+type ScriptedResponses = Vec<Result<Vec<Response>, ApiError>>;
 
-async fn typed(line: &str, answers: Answers) -> String {
-    let Verb::Cp(arguments) = Arguments::try_parse_from(line.split(' ')).unwrap().verb else { panic!("another verb") };
-    let printed = run_in(&Recorded::new(answers), async |session| run(session, arguments).await).await;
+async fn run_command(line: &str, responses: ScriptedResponses) -> String {
+    let Verb::Cp(arguments) = Arguments::try_parse_from(line.split(' ')).unwrap().verb else {
+        panic!("unexpected verb")
+    };
+    let printed = run_in(&MockTransport::new(responses), async |session| run(session, arguments).await).await;
     format!("$ {line}\n{printed}")
 }
 
-/// The pod `web-1` with these containers.
-fn pod(containers: &[&str]) -> Result<Vec<Answer>, Refusal> {
+/// A response containing the pod `web-1` with the given containers.
+fn pod(containers: &[&str]) -> Result<Vec<Response>, ApiError> {
     let containers: Vec<_> = containers.iter().map(|name| json!({"name": name})).collect();
     let pod =
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web-1"}, "spec": {"containers": containers}});
     Ok(vec![objects(&[pod])])
 }
 
-/// What a pod sends: a file or a link of this name.
-fn sent(name: &str, kind: tar::EntryType, text: &str) -> Vec<Answer> {
+/// The responses that stream an archive with one file or symlink.
+fn archive_responses(name: &str, kind: tar::EntryType, text: &str) -> Vec<Response> {
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(kind);
@@ -36,60 +38,60 @@ fn sent(name: &str, kind: tar::EntryType, text: &str) -> Vec<Answer> {
         _ => archive.append_link(&mut header, name, text).unwrap(),
     }
     let bytes = bytes::Bytes::from(archive.into_inner().unwrap());
-    vec![Answer::Data(bytes.slice(..100)), Answer::Data(bytes.slice(100..)), Answer::End]
+    vec![Response::Data(bytes.slice(..100)), Response::Data(bytes.slice(100..)), Response::End]
 }
 
 #[test]
-fn what_is_in_a_pod_is_told_from_what_is_here() {
-    let there = |namespace: Option<&str>, path: &str| Side::There {
+fn distinguishes_pod_paths_from_local_paths() {
+    let there = |namespace: Option<&str>, path: &str| CopyLocation::Remote {
         namespace: namespace.map(str::to_owned),
         pod: "web-1".into(),
         path: path.into(),
     };
-    assert_eq!(side("web-1:/etc/a:b"), there(None, "/etc/a:b"));
-    assert_eq!(side("shop/web-1:log"), there(Some("shop"), "log"));
+    assert_eq!(parse_location("web-1:/etc/a:b"), there(None, "/etc/a:b"));
+    assert_eq!(parse_location("shop/web-1:log"), there(Some("shop"), "log"));
     for here in ["web-1", "/tmp/a:b", "./a:b", "../x:y", ":x", "a/b/c:d"] {
-        assert_eq!(side(here), Side::Here(here.into()));
+        assert_eq!(parse_location(here), CopyLocation::Local(here.into()));
     }
 }
 
 #[test]
-fn a_link_is_followed_from_where_it_is() {
-    assert_eq!(followed(Path::new("/etc/localtime"), Path::new("../usr/zone")), Path::new("/etc/../usr/zone"));
-    assert_eq!(followed(Path::new("/etc/localtime"), Path::new("/usr/zone")), Path::new("/usr/zone"));
+fn symlink_target_is_relative_to_the_link() {
+    assert_eq!(resolve_link(Path::new("/etc/localtime"), Path::new("../usr/zone")), Path::new("/etc/../usr/zone"));
+    assert_eq!(resolve_link(Path::new("/etc/localtime"), Path::new("/usr/zone")), Path::new("/usr/zone"));
 }
 
 #[tokio::test]
-async fn a_file_is_fetched_through_the_links_that_lead_to_it_or_it_is_said_why_not() {
+async fn fetch_follows_symlinks_and_reports_errors() {
     let directory = tempfile::tempdir().unwrap();
     let to = directory.path().display().to_string();
-    let link = || sent("now", tar::EntryType::Symlink, "today/log");
-    let file = sent("log", tar::EntryType::Regular, "all is well\n");
-    let answers = vec![pod(&["app", "proxy"]), Ok(link()), Ok(file)];
-    let printed = typed(&format!("quorate cp web-1:/now {to}"), answers).await;
-    let told = "[stderr] Defaulted container \"app\" out of: app, proxy\n";
-    assert_eq!(printed, format!("$ quorate cp web-1:/now {to}\n{told}"));
+    let link = || archive_responses("now", tar::EntryType::Symlink, "today/log");
+    let file = archive_responses("log", tar::EntryType::Regular, "all is well\n");
+    let responses = vec![pod(&["app", "proxy"]), Ok(link()), Ok(file)];
+    let printed = run_command(&format!("quorate cp web-1:/now {to}"), responses).await;
+    let notice = "[stderr] Defaulted container \"app\" out of: app, proxy\n";
+    assert_eq!(printed, format!("$ quorate cp web-1:/now {to}\n{notice}"));
     assert_eq!(std::fs::read_to_string(directory.path().join("now")).unwrap(), "all is well\n");
 
-    let mut cut = sent("log", tar::EntryType::Regular, "all is well\n");
+    let mut cut = archive_responses("log", tar::EntryType::Regular, "all is well\n");
     cut.truncate(1);
-    let missing = Refusal::new(Reason::NotFound, "/log was not copied from pod/web-1", "Could not find the file /log");
+    let missing = ApiError::new(Reason::NotFound, "/log was not copied from pod/web-1", "Could not find the file /log");
     let app = || pod(&["app"]);
     let links = (0..MAX_LINKS).map(|_| Ok(link()));
-    let said = [
-        typed(&format!("quorate cp web-1:/log {to}/new"), vec![app(), Ok(cut)]).await,
-        typed(&format!("quorate cp web-1:/log {to}/new"), vec![app(), Ok(vec![Answer::Refused(missing)])]).await,
-        typed(&format!("quorate cp web-1:/now {to}/new"), [app()].into_iter().chain(links).collect()).await,
-        typed(&format!("quorate cp {to}/new web-1:/tmp"), vec![app()]).await,
-        typed("quorate cp here there", vec![]).await,
-        typed("quorate cp web-1:/a web-2:/b", vec![]).await,
+    let output = [
+        run_command(&format!("quorate cp web-1:/log {to}/new"), vec![app(), Ok(cut)]).await,
+        run_command(&format!("quorate cp web-1:/log {to}/new"), vec![app(), Ok(vec![Response::Error(missing)])]).await,
+        run_command(&format!("quorate cp web-1:/now {to}/new"), [app()].into_iter().chain(links).collect()).await,
+        run_command(&format!("quorate cp {to}/new web-1:/tmp"), vec![app()]).await,
+        run_command("quorate cp here there", vec![]).await,
+        run_command("quorate cp web-1:/a web-2:/b", vec![]).await,
     ];
     assert!(!directory.path().join("new").exists());
-    insta::assert_snapshot!(said.join("\n").replace(&to, "/DIR"));
+    insta::assert_snapshot!(output.join("\n").replace(&to, "/DIR"));
 }
 
 #[test]
-fn what_is_copied_belongs_to_whom_the_container_runs_as() {
+fn copied_files_are_owned_by_the_container_user() {
     let pod = |spec| {
         Object::from_value(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web-1"}, "spec": spec}))
             .unwrap()

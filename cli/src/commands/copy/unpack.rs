@@ -1,8 +1,9 @@
-//! Unpacks what a container sends. A container may send anything: names that lead elsewhere, links to write through.
+//! Extraction of untrusted tar archives from containers.
 //!
-//! Links are made last, and nothing is ever written through one, so that no entry decides where another one goes.
+//! An archive may attempt path traversal or write through a symlink. Symlinks are therefore created
+//! last and never written through, so no entry can redirect another.
 //!
-//! Invariant: nothing is written but at the path that was named, or below it; a file is there whole or not at all.
+//! Invariant: files are written only at or below the destination path, and each one atomically.
 
 use std::{
     ffi::OsStr,
@@ -15,223 +16,231 @@ use std::{
 use tar::{Archive, Entry, EntryType};
 use tempfile::NamedTempFile;
 
-use super::pack::at;
+use super::pack::with_path;
 
-/// What became of an archive.
+/// The result of extracting an archive.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Unpacked {
-    /// All of it is written, but what was left out, and why.
-    All { left_out: Vec<String> },
-    /// What was asked for is a link, which leads there. Nothing is written.
+    /// Everything was extracted except the entries described in `skipped`.
+    All { skipped: Vec<String> },
+    /// The requested path is a symlink to this target. Nothing was written.
     Link(PathBuf),
 }
 
-/// What an archive is of.
+/// The file type of an archive's root entry.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum EntryKind {
     Directory,
     Link(PathBuf),
     Other,
 }
 
-/// What was asked for, by the first entry of its archive.
-pub(super) fn kind(archive: impl Read) -> io::Result<Kind> {
+/// Returns the file type of the requested path, from the first entry of its archive.
+pub(super) fn kind(archive: impl Read) -> io::Result<EntryKind> {
     let mut archive = Archive::new(archive);
-    let first = archive.entries()?.next().ok_or_else(cut_short)??;
+    let first = archive.entries()?.next().ok_or_else(truncated_error)??;
     kind_of(&first)
 }
 
-fn kind_of(entry: &Entry<'_, impl Read>) -> io::Result<Kind> {
+fn kind_of(entry: &Entry<'_, impl Read>) -> io::Result<EntryKind> {
     Ok(match entry.header().entry_type() {
-        EntryType::Directory => Kind::Directory,
-        EntryType::Symlink => Kind::Link(entry.link_name()?.unwrap_or_default().into_owned()),
-        _ => Kind::Other,
+        EntryType::Directory => EntryKind::Directory,
+        EntryType::Symlink => EntryKind::Link(entry.link_name()?.unwrap_or_default().into_owned()),
+        _ => EntryKind::Other,
     })
 }
 
-/// Writes what an archive holds: a file to `to`, or under its own name into it if that is a directory; a directory as `to`.
+/// Extracts an archive. A directory becomes `to`. A file is written to `to`, or into `to` if that
+/// is a directory.
 ///
-/// `name` is the name that was asked for. What the archive calls it does not count.
+/// `name` is the requested file name. The name in the archive is ignored.
 pub(super) fn unpack(archive: impl Read, to: &Path, name: Option<&OsStr>) -> io::Result<Unpacked> {
     let mut archive = Archive::new(archive);
     let mut entries = archive.entries()?;
-    let mut first = entries.next().ok_or_else(cut_short)??;
+    let mut first = entries.next().ok_or_else(truncated_error)??;
     match kind_of(&first)? {
-        Kind::Link(target) => return Ok(Unpacked::Link(target)),
-        Kind::Directory => {}
-        Kind::Other if first.header().entry_type().is_file() => {
+        EntryKind::Link(target) => return Ok(Unpacked::Link(target)),
+        EntryKind::Directory => {}
+        EntryKind::Other if first.header().entry_type().is_file() => {
             let into = name.filter(|_| to.is_dir()).map(|name| to.join(name));
             write_named(&mut first, into.as_deref().unwrap_or(to))?;
-            return Ok(Unpacked::All { left_out: Vec::new() });
+            return Ok(Unpacked::All { skipped: Vec::new() });
         }
-        Kind::Other => return Err(io::Error::other("it is neither a file nor a directory")),
+        EntryKind::Other => return Err(io::Error::other("not a regular file or directory")),
     }
-    let prefix = plain(&first.path()?)?;
+    let prefix = normalize(&first.path()?)?;
     let is_new = !to.exists();
-    fs::create_dir_all(to).map_err(|error| at(to, &error))?;
-    // What was here before keeps its permissions.
+    fs::create_dir_all(to).map_err(|error| with_path(to, &error))?;
+    // An existing directory keeps its permissions.
     let directories = if is_new { vec![(to.to_owned(), mode(&first)?)] } else { Vec::new() };
-    let mut tree = Tree { root: to, directories, links: Vec::new(), left_out: Vec::new() };
+    let mut tree = Extractor { root: to, directories, links: Vec::new(), skipped: Vec::new() };
     for entry in entries {
-        tree.take(&mut entry?, &prefix)?;
+        tree.extract_entry(&mut entry?, &prefix)?;
     }
-    tree.finish().map(|left_out| Unpacked::All { left_out })
+    tree.finish().map(|skipped| Unpacked::All { skipped })
 }
 
-/// A directory that is being written.
-struct Tree<'a> {
+/// The state of a directory extraction.
+struct Extractor<'a> {
     root: &'a Path,
-    /// With the modes they get at the end: one may not be writable for us.
+    /// New directories and their modes. Modes are set last, because they may forbid writing.
     directories: Vec<(PathBuf, u32)>,
-    /// By their paths below the root, and where they lead.
+    /// Symlinks to create: the path relative to the root, and the target.
     links: Vec<(PathBuf, PathBuf)>,
-    left_out: Vec<String>,
+    skipped: Vec<String>,
 }
 
-impl Tree<'_> {
-    fn take(&mut self, entry: &mut Entry<'_, impl Read>, prefix: &Path) -> io::Result<()> {
-        let path = below(prefix, &entry.path()?)?;
+impl Extractor<'_> {
+    fn extract_entry(&mut self, entry: &mut Entry<'_, impl Read>, prefix: &Path) -> io::Result<()> {
+        let path = relative_path(prefix, &entry.path()?)?;
         let mode = mode(entry)?;
         match entry.header().entry_type() {
             EntryType::Directory => {
                 let is_new = fs::symlink_metadata(self.root.join(&path)).is_err();
-                let directory = self.directory(&path)?;
+                let directory = self.ensure_directory(&path)?;
                 if is_new {
                     self.directories.push((directory, mode));
                 }
             }
             EntryType::Symlink => self.links.push((path, entry.link_name()?.unwrap_or_default().into_owned())),
-            // Another name of a file that came before.
+            // A hard link to an earlier file.
             EntryType::Link => {
-                let first = below(prefix, &entry.link_name()?.unwrap_or_default())?;
-                let first = self.place(&first)?;
+                let first = relative_path(prefix, &entry.link_name()?.unwrap_or_default())?;
+                let first = self.destination(&first)?;
                 if !fs::symlink_metadata(&first).is_ok_and(|metadata| metadata.is_file()) {
-                    return Err(malformed(&path, "is another name of what is no file"));
+                    return Err(malformed(&path, "is a hard link to something other than a regular file"));
                 }
-                let mut content = File::open(&first).map_err(|error| at(&first, &error))?;
+                let mut content = File::open(&first).map_err(|error| with_path(&first, &error))?;
                 let size = content.metadata()?.len();
-                write(&mut content, size, mode, &self.place(&path)?)?;
+                write(&mut content, size, mode, &self.destination(&path)?)?;
             }
             kind if kind.is_file() => {
                 let size = entry.size();
-                write(entry, size, mode, &self.place(&path)?)?;
+                write(entry, size, mode, &self.destination(&path)?)?;
             }
             _ => {
-                let what = format!("{} was left out: it is neither a file nor a directory", path.display());
-                self.left_out.push(what);
+                let what = format!("skipped {}: not a regular file or directory", path.display());
+                self.skipped.push(what);
             }
         }
         Ok(())
     }
 
-    /// Where something below the root is to be written; the directory it is in is there, and no link.
-    fn place(&self, path: &Path) -> io::Result<PathBuf> {
+    /// Returns the destination for a relative path, and ensures that its parent is a real directory
+    /// and not a symlink.
+    fn destination(&self, path: &Path) -> io::Result<PathBuf> {
         let name = path.file_name().ok_or_else(|| malformed(path, "has no name"))?;
-        Ok(self.directory(path.parent().unwrap_or(Path::new("")))?.join(name))
+        Ok(self.ensure_directory(path.parent().unwrap_or(Path::new("")))?.join(name))
     }
 
-    /// Makes a directory below the root, or finds it there.
-    fn directory(&self, path: &Path) -> io::Result<PathBuf> {
+    /// Creates a directory below the root unless it exists.
+    fn ensure_directory(&self, path: &Path) -> io::Result<PathBuf> {
         let mut directory = self.root.to_owned();
         for name in path {
             directory.push(name);
             match fs::symlink_metadata(&directory) {
                 Ok(metadata) if metadata.is_dir() => {}
-                Ok(_) => return Err(at(&directory, &io::Error::other("it is in the way of a directory"))),
+                Ok(_) => return Err(with_path(&directory, &io::Error::other("exists and is not a directory"))),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    fs::create_dir(&directory).map_err(|error| at(&directory, &error))?;
+                    fs::create_dir(&directory).map_err(|error| with_path(&directory, &error))?;
                 }
-                Err(error) => return Err(at(&directory, &error)),
+                Err(error) => return Err(with_path(&directory, &error)),
             }
         }
         Ok(directory)
     }
 
-    /// Makes the links, then gives the directories their modes.
+    /// Creates the symlinks, then sets the directory modes.
     fn finish(mut self) -> io::Result<Vec<String>> {
         for (path, target) in &self.links {
             if !stays_inside(path, target) {
-                let what = format!("{} was left out: it is a link to {}", path.display(), target.display());
-                self.left_out.push(what);
+                let what = format!(
+                    "skipped {}: symlink to {} may point outside the destination",
+                    path.display(),
+                    target.display()
+                );
+                self.skipped.push(what);
                 continue;
             }
-            let place = self.place(path)?;
-            match fs::remove_file(&place) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(&place, &error)),
-                _ => symlink(target, &place).map_err(|error| at(&place, &error))?,
+            let destination = self.destination(path)?;
+            match fs::remove_file(&destination) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(with_path(&destination, &error)),
+                _ => symlink(target, &destination).map_err(|error| with_path(&destination, &error))?,
             }
         }
         for (directory, mode) in self.directories.iter().rev() {
-            fs::set_permissions(directory, Permissions::from_mode(*mode)).map_err(|error| at(directory, &error))?;
+            fs::set_permissions(directory, Permissions::from_mode(*mode))
+                .map_err(|error| with_path(directory, &error))?;
         }
-        Ok(self.left_out)
+        Ok(self.skipped)
     }
 }
 
-/// Writes a file that was named: through a link, if that is what was named, and into what is no ordinary file, as `/dev/null`.
+/// Writes to the path that the user specified. Follows a symlink there, and supports special files
+/// such as `/dev/null`.
 fn write_named(entry: &mut Entry<'_, impl Read>, to: &Path) -> io::Result<()> {
     let (size, mode) = (entry.size(), mode(entry)?);
     match to.canonicalize() {
-        Ok(there) if there.is_file() => write(entry, size, mode, &there),
-        Ok(there) => {
-            let mut file = File::options().write(true).open(&there).map_err(|error| at(to, &error))?;
-            whole(io::copy(entry, &mut file).map_err(|error| at(to, &error))?, size)
+        Ok(resolved) if resolved.is_file() => write(entry, size, mode, &resolved),
+        Ok(resolved) => {
+            let mut file = File::options().write(true).open(&resolved).map_err(|error| with_path(to, &error))?;
+            check_size(io::copy(entry, &mut file).map_err(|error| with_path(to, &error))?, size)
         }
         Err(_) => write(entry, size, mode, to),
     }
 }
 
-/// Writes a file whole, in the place of what is there: of a link, not of what it leads to.
+/// Writes a file atomically. Replaces an existing symlink rather than its target.
 fn write(content: &mut impl Read, size: u64, mode: u32, to: &Path) -> io::Result<()> {
-    let failed = |error: io::Error| at(to, &error);
+    let failed = |error: io::Error| with_path(to, &error);
     let directory = to.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     let mut file = NamedTempFile::new_in(directory).map_err(failed)?;
-    whole(io::copy(content, &mut file).map_err(failed)?, size)?;
+    check_size(io::copy(content, &mut file).map_err(failed)?, size)?;
     file.as_file().set_permissions(Permissions::from_mode(mode)).map_err(failed)?;
     file.persist(to).map_err(|error| failed(error.error))?;
     Ok(())
 }
 
-fn whole(copied: u64, size: u64) -> io::Result<()> {
-    if copied == size { Ok(()) } else { Err(cut_short()) }
+fn check_size(copied: u64, size: u64) -> io::Result<()> {
+    if copied == size { Ok(()) } else { Err(truncated_error()) }
 }
 
-fn cut_short() -> io::Error {
-    io::Error::new(io::ErrorKind::UnexpectedEof, "what the container sent is cut short")
+fn truncated_error() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the archive from the container is truncated")
 }
 
 fn malformed(path: &Path, how: &str) -> io::Error {
     io::Error::other(format!("the container sent an entry that {how}: {}", path.display()))
 }
 
-/// Permissions, without what would let a program act as somebody else.
+/// Returns the entry's permission bits, without setuid, setgid and sticky.
 fn mode(entry: &Entry<'_, impl Read>) -> io::Result<u32> {
     Ok(entry.header().mode()? & 0o777)
 }
 
-/// A path of an archive as names alone.
-fn plain(path: &Path) -> io::Result<PathBuf> {
+/// Normalizes an archive path to plain components. Rejects `..`.
+fn normalize(path: &Path) -> io::Result<PathBuf> {
     let mut names = PathBuf::new();
     for component in path.components() {
         match component {
             Component::Normal(name) => names.push(name),
             Component::CurDir | Component::RootDir => {}
             Component::ParentDir | Component::Prefix(_) => {
-                return Err(malformed(path, "leads out of what was asked for"));
+                return Err(malformed(path, "escapes the requested path"));
             }
         }
     }
     Ok(names)
 }
 
-/// The path of an entry below that of the first one.
-fn below(prefix: &Path, path: &Path) -> io::Result<PathBuf> {
-    let inside = plain(path)?.strip_prefix(prefix).map(Path::to_owned);
-    inside.map_err(|_| malformed(path, "is not part of what was asked for"))
+/// Returns an entry's path relative to the archive's root entry.
+fn relative_path(prefix: &Path, path: &Path) -> io::Result<PathBuf> {
+    let inside = normalize(path)?.strip_prefix(prefix).map(Path::to_owned);
+    inside.map_err(|_| malformed(path, "is outside the requested path"))
 }
 
-/// Whether a link below the root leads to something below the root. What it passes through may be links, which do the same; so it may go
-/// up only at first, from where it is.
+/// Returns whether a symlink resolves inside the root. Intermediate components may themselves be
+/// symlinks, so `..` is allowed only at the start of the target.
 fn stays_inside(link: &Path, target: &Path) -> bool {
     let depth = link.components().count().saturating_sub(1);
     let mut components = target.components().filter(|component| *component != Component::CurDir).peekable();

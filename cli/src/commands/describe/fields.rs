@@ -1,6 +1,6 @@
-//! Lines of a description: `Name:  value`, nested fields, tables.
+//! Text layout for `describe`: `Name:  value` pairs, nested fields and tables.
 //!
-//! Invariant: values that belong together stand under each other, and no line ends in a space.
+//! Invariant: related values are aligned, and no line has trailing whitespace.
 
 use quorate_objects::{meta::age, object::Object};
 use quorate_proto::clock::Timestamp;
@@ -8,39 +8,39 @@ use serde_json::Value;
 
 use crate::{
     commands::events,
-    output::{Aligned, harmless},
+    output::{TableWriter, escape_control_chars},
 };
 
-/// Where the values of top-level fields begin, as in `kubectl`.
-const VALUES: usize = 18;
+/// Column at which the values of top-level fields start, as in `kubectl`.
+const VALUE_COLUMN: usize = 18;
 
-/// Where the values of fields further in begin.
-const INNER_VALUES: usize = 20;
+/// Column at which the values of nested fields start.
+const NESTED_VALUE_COLUMN: usize = 20;
 
-/// Fields whose keys are the user's words, not field names.
-const MAPS: [&str; 8] =
+/// Fields whose keys are user-defined and therefore printed verbatim.
+const MAP_FIELDS: [&str; 8] =
     ["annotations", "binaryData", "data", "labels", "limits", "matchLabels", "nodeSelector", "requests"];
 
-/// The text so far.
+/// A buffer for the rendered description.
 #[derive(Debug, Default)]
-pub(super) struct Lines(String);
+pub(super) struct DescribeWriter(String);
 
-impl Lines {
-    /// The text.
-    pub(super) fn text(self) -> String {
+impl DescribeWriter {
+    /// Returns the rendered text.
+    pub(super) fn into_text(self) -> String {
         self.0
     }
 
-    /// One line, some steps to the right.
+    /// Writes one line, indented by `depth` levels.
     pub(super) fn line(&mut self, depth: usize, text: &str) {
         let line = format!("{}{text}", "  ".repeat(depth));
-        self.0.push_str(&harmless(line.trim_end()));
+        self.0.push_str(&escape_control_chars(line.trim_end()));
         self.0.push('\n');
     }
 
-    /// `Name:  value`, with the values of all such lines under each other.
+    /// Writes `Name:  value` with the value aligned.
     pub(super) fn pair(&mut self, depth: usize, name: &str, value: &str) {
-        let width = if depth == 0 { VALUES } else { INNER_VALUES.saturating_sub(2 * depth) };
+        let width = if depth == 0 { VALUE_COLUMN } else { NESTED_VALUE_COLUMN.saturating_sub(2 * depth) };
         let name = format!("{name}:");
         let mut values = value.lines();
         self.line(
@@ -52,7 +52,7 @@ impl Lines {
         }
     }
 
-    /// A map of strings, each on a line of its own.
+    /// Writes a string map, one entry per line.
     pub(super) fn map(&mut self, depth: usize, name: &str, value: Option<&Value>, separator: &str) {
         let pairs: Vec<_> = value
             .and_then(Value::as_object)
@@ -64,7 +64,7 @@ impl Lines {
         self.pair(depth, name, &if pairs.is_empty() { "<none>".to_owned() } else { pairs.join("\n") });
     }
 
-    /// What all objects have.
+    /// Writes the metadata common to all objects.
     pub(super) fn metadata(&mut self, object: &Object) {
         self.pair(0, "Name", object.name());
         if let Some(namespace) = object.namespace() {
@@ -84,21 +84,21 @@ impl Lines {
         }
     }
 
-    /// That an object is being deleted.
+    /// Writes the `Terminating` status if the object is being deleted.
     pub(super) fn deletion(&mut self, object: &Object) {
         if let Some(since) = object.deletion_timestamp() {
             self.pair(0, "Status", &format!("Terminating (since {since})"));
         }
     }
 
-    /// A field and all in it.
+    /// Writes a top-level field recursively.
     pub(super) fn field(&mut self, name: &str, value: &Value) {
-        self.within(0, name, value);
+        self.field_at_depth(0, name, value);
     }
 
-    fn within(&mut self, depth: usize, field: &str, value: &Value) {
+    fn field_at_depth(&mut self, depth: usize, field: &str, value: &Value) {
         let words = |map: &serde_json::Map<String, Value>| map.values().all(Value::is_string);
-        let is_map = MAPS.contains(&field) || field == "selector";
+        let is_map = MAP_FIELDS.contains(&field) || field == "selector";
         match value.as_object().filter(|map| is_map && words(map)) {
             Some(_) => self.map(depth, &title(field), Some(value), "="),
             None => self.nested(depth, &title(field), value),
@@ -111,7 +111,7 @@ impl Lines {
             Value::Object(map) => {
                 self.line(depth, &format!("{name}:"));
                 for (field, value) in map {
-                    self.within(depth + 1, field, value);
+                    self.field_at_depth(depth + 1, field, value);
                 }
             }
             Value::Array(items) if items.is_empty() => self.pair(depth, name, "<none>"),
@@ -128,21 +128,21 @@ impl Lines {
         }
     }
 
-    /// An item of a list: under its name if it has one.
+    /// Writes a list item, headed by its name if it has one.
     fn item(&mut self, depth: usize, item: &Value) {
         match item {
             Value::Object(map) => {
                 let name = map.get("name").map_or_else(|| "-".to_owned(), |name| format!("{}:", scalar(name)));
                 self.line(depth, &name);
                 for (field, value) in map.iter().filter(|(field, _)| *field != "name") {
-                    self.within(depth + 1, field, value);
+                    self.field_at_depth(depth + 1, field, value);
                 }
             }
             item => self.line(depth, &scalar(item)),
         }
     }
 
-    /// How large each value of a map is, and nothing else about it.
+    /// Writes the size of each value in a map, without the values.
     pub(super) fn sizes(&mut self, name: &str, value: &Value) {
         self.line(0, &format!("{}:", title(name)));
         for (key, value) in value.as_object().into_iter().flatten() {
@@ -152,10 +152,11 @@ impl Lines {
         }
     }
 
-    /// The status: its conditions as a table, the rest as fields. A node's images are left out, as in kubectl: there may be many.
+    /// Writes the status fields and a table of conditions. Omits a node's image list, which may be
+    /// long, as `kubectl` does.
     pub(super) fn status(&mut self, status: &Value, now: Timestamp) {
-        let apart = |field: &str| matches!(field, "conditions" | "images");
-        let fields = status.as_object().into_iter().flatten().filter(|(field, _)| !apart(field));
+        let is_excluded = |field: &str| matches!(field, "conditions" | "images");
+        let fields = status.as_object().into_iter().flatten().filter(|(field, _)| !is_excluded(field));
         let rest: serde_json::Map<_, _> = fields.map(|(field, value)| (field.clone(), value.clone())).collect();
         if !rest.is_empty() {
             self.nested(0, "Status", &Value::Object(rest));
@@ -163,7 +164,7 @@ impl Lines {
         self.conditions(status.get("conditions"), now);
     }
 
-    /// Conditions, one a line.
+    /// Writes a table of conditions.
     pub(super) fn conditions(&mut self, conditions: Option<&Value>, now: Timestamp) {
         let Some(Value::Array(conditions)) = conditions else { return };
         let mut rows = vec![["Type", "Status", "Since", "Reason", "Message"].map(str::to_owned).to_vec()];
@@ -179,7 +180,7 @@ impl Lines {
         self.table(1, &rows);
     }
 
-    /// What happened, oldest first.
+    /// Writes a table of events, oldest first.
     pub(super) fn events(&mut self, about: &[Object], now: Timestamp) {
         if about.is_empty() {
             return self.pair(0, "Events", "<none>");
@@ -192,17 +193,23 @@ impl Lines {
             let text = |path: &[&str]| event.text(path).unwrap_or_default().trim_end().to_owned();
             let from = event.text(&["source", "component"]).or_else(|| event.text(&["reportingComponent"]));
             let from = from.unwrap_or_default().to_owned();
-            rows.push(vec![text(&["type"]), text(&["reason"]), events::seen(event, now), from, text(&["message"])]);
+            rows.push(vec![
+                text(&["type"]),
+                text(&["reason"]),
+                events::format_age(event, now),
+                from,
+                text(&["message"]),
+            ]);
         }
         self.line(0, "Events:");
         self.table(1, &rows);
     }
 
-    /// Rows, aligned.
+    /// Writes rows with aligned columns.
     pub(super) fn table(&mut self, depth: usize, rows: &[Vec<String>]) {
         let mut bytes = Vec::new();
-        // Writing to memory does not fail.
-        if Aligned::default().print(rows, &mut bytes).is_ok() {
+        // Writing to a `Vec` cannot fail.
+        if TableWriter::default().print(rows, &mut bytes).is_ok() {
             for line in String::from_utf8_lossy(&bytes).lines() {
                 self.line(depth, line);
             }
@@ -210,7 +217,7 @@ impl Lines {
     }
 }
 
-/// A value on one line.
+/// Formats a value as plain text.
 pub(super) fn scalar(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -219,7 +226,8 @@ pub(super) fn scalar(value: &Value) -> String {
     }
 }
 
-/// `minReadySeconds` → `Min Ready Seconds`; what is no field name stays as it is.
+/// Converts `minReadySeconds` to `Min Ready Seconds`. Returns anything that is not a field name
+/// unchanged.
 fn title(field: &str) -> String {
     if !field.chars().all(char::is_alphanumeric) {
         return field.to_owned();

@@ -1,22 +1,22 @@
-//! What runs on a node, and how much of it that takes, as `kubectl describe node` lays it out.
+//! The pod list and allocated resources of a node, in the layout of `kubectl describe node`.
 //!
-//! Invariant: a pod counts with what it requests until it has ended, as it does for the scheduler.
+//! As in the scheduler, a pod's requests count until the pod has finished.
 
 use quorate_objects::{
-    admission::Amounts,
+    admission::ResourceList,
     meta::{age, quantity::Quantity},
     object::Object,
     pod::is_finished,
 };
 use quorate_proto::clock::Timestamp;
 
-use super::fields::Lines;
+use super::fields::DescribeWriter;
 
-/// What is shown of each pod, in this order.
+/// Resources shown for each pod, in column order.
 const RESOURCES: [&str; 2] = ["cpu", "memory"];
 
-/// The pods of a node, and what they request and may take.
-pub(super) fn describe(node: &Object, pods: &[Object], now: Timestamp, lines: &mut Lines) {
+/// Writes a node's pods with their requests and limits.
+pub(super) fn describe(node: &Object, pods: &[Object], now: Timestamp, lines: &mut DescribeWriter) {
     let mut pods: Vec<_> = pods.iter().filter(|pod| !is_finished(pod)).collect();
     pods.sort_by_key(|pod| (pod.namespace().unwrap_or_default().to_owned(), pod.name().to_owned()));
     let mut rows = vec![
@@ -28,7 +28,7 @@ pub(super) fn describe(node: &Object, pods: &[Object], now: Timestamp, lines: &m
         let mut row = vec![pod.namespace().unwrap_or_default().to_owned(), pod.name().to_owned()];
         for resource in RESOURCES {
             for field in ["requests", "limits"] {
-                row.push(share(node, resource, taken(pod, field, resource)));
+                row.push(format_share(node, resource, pod_amount(pod, field, resource)));
             }
         }
         row.push(age::since(pod.creation_timestamp(), now));
@@ -39,10 +39,14 @@ pub(super) fn describe(node: &Object, pods: &[Object], now: Timestamp, lines: &m
         lines.table(1, &rows);
     }
     let total = |resource: &str, field: &str| {
-        share(node, resource, pods.iter().map(|pod| taken(pod, field, resource)).fold(0, i64::saturating_add))
+        format_share(
+            node,
+            resource,
+            pods.iter().map(|pod| pod_amount(pod, field, resource)).fold(0, i64::saturating_add),
+        )
     };
-    let has = node.strings(&["status", "allocatable"]);
-    let others = has.keys().copied().filter(|resource| *resource != "pods" && !RESOURCES.contains(resource));
+    let allocatable = node.strings(&["status", "allocatable"]);
+    let others = allocatable.keys().copied().filter(|resource| *resource != "pods" && !RESOURCES.contains(resource));
     let amounts = RESOURCES.into_iter().chain(others);
     let amounts =
         amounts.map(|resource| vec![resource.to_owned(), total(resource, "requests"), total(resource, "limits")]);
@@ -51,15 +55,16 @@ pub(super) fn describe(node: &Object, pods: &[Object], now: Timestamp, lines: &m
     lines.table(1, &std::iter::once(headings).chain(amounts).collect::<Vec<_>>());
 }
 
-/// What a pod takes of a resource.
-fn taken(pod: &Object, field: &str, resource: &str) -> i64 {
-    Amounts::of_pod(pod, field).get(resource).unwrap_or_default()
+/// Returns a pod's total `requests` or `limits` for a resource.
+fn pod_amount(pod: &Object, field: &str, resource: &str) -> i64 {
+    ResourceList::from_pod(pod, field).get(resource).unwrap_or_default()
 }
 
-/// `250m (12%)`: an amount, and how much of what the node has to give it is.
-fn share(node: &Object, resource: &str, amount: i64) -> String {
-    let quantity = Quantity::of(resource, amount);
-    let allocatable = Amounts::read(node.at(&["status", "allocatable"])).get(resource).unwrap_or_default();
+/// Formats an amount with its share of the node's allocatable, as in `250m (12%)`.
+fn format_share(node: &Object, resource: &str, amount: i64) -> String {
+    let quantity = Quantity::from_amount(resource, amount);
+    let allocatable =
+        ResourceList::from_quantities(node.at(&["status", "allocatable"])).get(resource).unwrap_or_default();
     let percent = i128::from(amount) * 100 / i128::from(allocatable.max(1));
     format!("{quantity} ({}%)", if allocatable > 0 { percent } else { 0 })
 }

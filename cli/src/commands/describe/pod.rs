@@ -1,14 +1,14 @@
-//! A pod, as `kubectl describe pod` lays it out.
+//! Pod description in the layout of `kubectl describe pod`.
 //!
-//! Invariant: for every container it says what it is doing now, why, and how it ended before.
+//! Every container is shown with its current state, the reason for it, and its last termination.
 
-use quorate_objects::{k8s::api::core::v1::Pod, object::Object, pod::resources::Quality, workload::rollout};
+use quorate_objects::{k8s::api::core::v1::Pod, object::Object, pod::resources::QosClass, workload::rollout};
 use quorate_proto::clock::Timestamp;
 use serde_json::Value;
 
-use super::fields::{Lines, scalar};
+use super::fields::{DescribeWriter, scalar};
 
-pub(super) fn describe(pod: &Object, now: Timestamp, lines: &mut Lines) {
+pub(super) fn describe(pod: &Object, now: Timestamp, lines: &mut DescribeWriter) {
     let text = |path: &[&str]| pod.text(path).unwrap_or("<none>");
     lines.pair(0, "Name", pod.name());
     lines.pair(0, "Namespace", pod.namespace().unwrap_or_default());
@@ -45,14 +45,14 @@ pub(super) fn describe(pod: &Object, now: Timestamp, lines: &mut Lines) {
     containers("Containers", "containers", "containerStatuses", pod, lines);
     lines.conditions(pod.at(&["status", "conditions"]), now);
     volumes(pod, lines);
-    lines.pair(0, "QoS Class", quality(pod).unwrap_or("<none>"));
+    lines.pair(0, "QoS Class", qos_class(pod).unwrap_or("<none>"));
     lines.map(0, "Node-Selectors", pod.at(&["spec", "nodeSelector"]), "=");
     let tolerations: Vec<_> = list(pod.at(&["spec", "tolerations"])).map(toleration).collect();
     lines.pair(0, "Tolerations", &or_none(&tolerations, "\n"));
 }
 
-/// What pods are made of, from the template of `owner`.
-pub(super) fn template(owner: &Object, lines: &mut Lines) {
+/// Writes the pod template of `owner`.
+pub(super) fn template(owner: &Object, lines: &mut DescribeWriter) {
     let mut pod = owner.clone();
     for part in ["metadata", "spec"] {
         pod.set(&[part], rollout::template(owner).get(part).cloned().unwrap_or_default());
@@ -65,9 +65,9 @@ pub(super) fn template(owner: &Object, lines: &mut Lines) {
     volumes(&pod, lines);
 }
 
-/// As its node says, or will say once it runs there.
-fn quality(pod: &Object) -> Option<&str> {
-    let computed = || Some(Quality::of(&pod.view::<Pod>().ok()?.spec?).name());
+/// Returns the QoS class from the status, or computes it if no node has reported it yet.
+fn qos_class(pod: &Object) -> Option<&str> {
+    let computed = || Some(QosClass::from_pod_spec(&pod.view::<Pod>().ok()?.spec?).name());
     pod.text(&["status", "qosClass"]).or_else(computed)
 }
 
@@ -79,35 +79,35 @@ fn or_none(parts: &[String], separator: &str) -> String {
     if parts.is_empty() { "<none>".to_owned() } else { parts.join(separator) }
 }
 
-fn of<'a>(value: &'a Value, field: &str) -> &'a str {
+fn str_field<'a>(value: &'a Value, field: &str) -> &'a str {
     value.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn containers(heading: &str, spec: &str, status: &str, pod: &Object, lines: &mut Lines) {
+fn containers(heading: &str, spec: &str, status: &str, pod: &Object, lines: &mut DescribeWriter) {
     let mut specs = list(pod.at(&["spec", spec])).peekable();
     if specs.peek().is_none() {
         return;
     }
     lines.line(0, &format!("{heading}:"));
     for container in specs {
-        let name = of(container, "name");
-        let status = list(pod.at(&["status", status])).find(|status| of(status, "name") == name);
+        let name = str_field(container, "name");
+        let status = list(pod.at(&["status", status])).find(|status| str_field(status, "name") == name);
         self::container(container, status, lines);
     }
 }
 
-fn container(container: &Value, status: Option<&Value>, lines: &mut Lines) {
-    lines.line(1, &format!("{}:", of(container, "name")));
+fn container(container: &Value, status: Option<&Value>, lines: &mut DescribeWriter) {
+    lines.line(1, &format!("{}:", str_field(container, "name")));
     if let Some(status) = status {
-        lines.pair(2, "Container ID", of(status, "containerID"));
+        lines.pair(2, "Container ID", str_field(status, "containerID"));
     }
-    lines.pair(2, "Image", of(container, "image"));
+    lines.pair(2, "Image", str_field(container, "image"));
     if let Some(status) = status {
-        lines.pair(2, "Image ID", of(status, "imageID"));
+        lines.pair(2, "Image ID", str_field(status, "imageID"));
     }
     let ports: Vec<_> = list(container.get("ports"))
         .map(|port| {
-            let protocol = Some(of(port, "protocol")).filter(|text| !text.is_empty()).unwrap_or("TCP");
+            let protocol = Some(str_field(port, "protocol")).filter(|text| !text.is_empty()).unwrap_or("TCP");
             format!("{}/{protocol}", port.get("containerPort").map(scalar).unwrap_or_default())
         })
         .collect();
@@ -140,7 +140,7 @@ fn container(container: &Value, status: Option<&Value>, lines: &mut Lines) {
             lines.pair(2, name, &self::probe(probe));
         }
     }
-    let sources: Vec<_> = list(container.get("envFrom")).filter_map(source).collect();
+    let sources: Vec<_> = list(container.get("envFrom")).filter_map(env_from_row).collect();
     if !sources.is_empty() {
         lines.line(2, "Environment Variables from:");
         lines.table(3, &sources);
@@ -151,13 +151,13 @@ fn container(container: &Value, status: Option<&Value>, lines: &mut Lines) {
         .map(|mount| {
             let read_only = mount.get("readOnly").and_then(Value::as_bool).unwrap_or_default();
             let mode = if read_only { "ro" } else { "rw" };
-            format!("{} from {} ({mode})", of(mount, "mountPath"), of(mount, "name"))
+            format!("{} from {} ({mode})", str_field(mount, "mountPath"), str_field(mount, "name"))
         })
         .collect();
     lines.pair(2, "Mounts", &or_none(&mounts, "\n"));
 }
 
-fn state(heading: &str, state: Option<&Value>, lines: &mut Lines) {
+fn state(heading: &str, state: Option<&Value>, lines: &mut DescribeWriter) {
     let Some((kind, detail)) = state.and_then(Value::as_object).and_then(|state| state.iter().next()) else {
         if heading == "State" {
             lines.pair(2, heading, "Waiting");
@@ -181,11 +181,11 @@ fn state(heading: &str, state: Option<&Value>, lines: &mut Lines) {
 fn probe(probe: &Value) -> String {
     let number = |field: &str, default: i64| probe.get(field).and_then(Value::as_i64).unwrap_or(default);
     let what = if let Some(get) = probe.get("httpGet") {
-        format!("http-get :{}{}", get.get("port").map(scalar).unwrap_or_default(), of(get, "path"))
+        format!("http-get :{}{}", get.get("port").map(scalar).unwrap_or_default(), str_field(get, "path"))
     } else if let Some(socket) = probe.get("tcpSocket") {
         format!("tcp-socket :{}", socket.get("port").map(scalar).unwrap_or_default())
     } else if let Some(grpc) = probe.get("grpc") {
-        format!("grpc :{} {}", grpc.get("port").map(scalar).unwrap_or_default(), of(grpc, "service"))
+        format!("grpc :{} {}", grpc.get("port").map(scalar).unwrap_or_default(), str_field(grpc, "service"))
     } else {
         let words: Vec<_> = list(probe.get("exec").and_then(|exec| exec.get("command"))).map(scalar).collect();
         format!("exec [{}]", words.join(" "))
@@ -200,45 +200,47 @@ fn probe(probe: &Value) -> String {
     )
 }
 
-/// Where a container has all variables of: its name, its kind, and whether the container starts without it.
-fn source(source: &Value) -> Option<Vec<String>> {
+/// Returns the table row for an `envFrom` source: its name, its kind and whether it is optional.
+fn env_from_row(source: &Value) -> Option<Vec<String>> {
     let kinds = [("configMapRef", "ConfigMap"), ("secretRef", "Secret")];
     let (named, kind) = kinds.into_iter().find_map(|(field, kind)| Some((source.get(field)?, kind)))?;
-    let prefix = Some(of(source, "prefix")).filter(|prefix| !prefix.is_empty());
+    let prefix = Some(str_field(source, "prefix")).filter(|prefix| !prefix.is_empty());
     let kind = prefix.map_or_else(|| kind.to_owned(), |prefix| format!("{kind} with prefix '{prefix}'"));
     let optional = named.get("optional").and_then(Value::as_bool).unwrap_or_default();
-    Some(vec![of(named, "name").to_owned(), kind, format!("Optional: {optional}")])
+    Some(vec![str_field(named, "name").to_owned(), kind, format!("Optional: {optional}")])
 }
 
 fn variable(variable: &Value) -> String {
-    let name = of(variable, "name");
+    let name = str_field(variable, "name");
     let Some(Value::Object(from)) = variable.get("valueFrom") else {
-        return format!("{name}: {}", of(variable, "value"));
+        return format!("{name}: {}", str_field(variable, "value"));
     };
     let source = from.iter().next().map(|(kind, source)| match kind.as_str() {
-        "configMapKeyRef" => format!("the key '{}' of config map '{}'", of(source, "key"), of(source, "name")),
-        "secretKeyRef" => format!("the key '{}' in secret '{}'", of(source, "key"), of(source, "name")),
-        "fieldRef" => format!("({})", of(source, "fieldPath")),
+        "configMapKeyRef" => {
+            format!("the key '{}' of config map '{}'", str_field(source, "key"), str_field(source, "name"))
+        }
+        "secretKeyRef" => format!("the key '{}' in secret '{}'", str_field(source, "key"), str_field(source, "name")),
+        "fieldRef" => format!("({})", str_field(source, "fieldPath")),
         kind => kind.to_owned(),
     });
     format!("{name}: <set to {}>", source.unwrap_or_default())
 }
 
-fn volumes(pod: &Object, lines: &mut Lines) {
+fn volumes(pod: &Object, lines: &mut DescribeWriter) {
     let mut volumes = list(pod.at(&["spec", "volumes"])).peekable();
     if volumes.peek().is_none() {
         return;
     }
     lines.line(0, "Volumes:");
     for volume in volumes {
-        lines.line(1, &format!("{}:", of(volume, "name")));
+        lines.line(1, &format!("{}:", str_field(volume, "name")));
         for (kind, source) in volume.as_object().into_iter().flatten().filter(|(field, _)| *field != "name") {
             let detail = match kind.as_str() {
-                "configMap" => format!("ConfigMap {}", of(source, "name")),
-                "secret" => format!("Secret {}", of(source, "secretName")),
-                "emptyDir" => format!("EmptyDir {}", of(source, "medium")),
-                "persistentVolumeClaim" => format!("PersistentVolumeClaim {}", of(source, "claimName")),
-                "hostPath" => format!("HostPath {}", of(source, "path")),
+                "configMap" => format!("ConfigMap {}", str_field(source, "name")),
+                "secret" => format!("Secret {}", str_field(source, "secretName")),
+                "emptyDir" => format!("EmptyDir {}", str_field(source, "medium")),
+                "persistentVolumeClaim" => format!("PersistentVolumeClaim {}", str_field(source, "claimName")),
+                "hostPath" => format!("HostPath {}", str_field(source, "path")),
                 kind => kind.to_owned(),
             };
             lines.pair(2, "Type", detail.trim_end());
@@ -247,14 +249,14 @@ fn volumes(pod: &Object, lines: &mut Lines) {
 }
 
 fn toleration(toleration: &Value) -> String {
-    let mut text = of(toleration, "key").to_owned();
-    if !of(toleration, "value").is_empty() {
-        text.push_str(&format!("={}", of(toleration, "value")));
+    let mut text = str_field(toleration, "key").to_owned();
+    if !str_field(toleration, "value").is_empty() {
+        text.push_str(&format!("={}", str_field(toleration, "value")));
     }
-    if !of(toleration, "effect").is_empty() {
-        text.push_str(&format!(":{}", of(toleration, "effect")));
+    if !str_field(toleration, "effect").is_empty() {
+        text.push_str(&format!(":{}", str_field(toleration, "effect")));
     }
-    if of(toleration, "operator") == "Exists" {
+    if str_field(toleration, "operator") == "Exists" {
         text.push_str(" op=Exists");
     }
     if let Some(seconds) = toleration.get("tolerationSeconds") {

@@ -1,21 +1,21 @@
-//! What a description looks like.
+//! Output tests for `quorate describe`.
 
-use quorate_proto::rpc::{Answer, Request};
+use quorate_proto::rpc::{Request, Response};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
     args::Selectors,
-    client::tests::Recorded,
-    commands::tests::typed,
+    client::tests::MockTransport,
+    commands::tests::run_command,
     session::tests::{objects, run as run_in},
 };
 
-async fn described(what: &[&str], object: Value, events: &[Value]) -> String {
-    let recorded = Recorded::new([Ok(vec![objects(&[object])]), Ok(vec![objects(events), Answer::End])]);
+async fn run_describe(what: &[&str], object: Value, events: &[Value]) -> String {
+    let transport = MockTransport::new([Ok(vec![objects(&[object])]), Ok(vec![objects(events), Response::End])]);
     let selectors = Selectors { all_namespaces: false, selector: String::new(), field_selector: String::new() };
     let arguments = Describe { what: what.iter().map(|word| (*word).to_owned()).collect(), selectors };
-    run_in(&recorded, async |session| run(session, arguments).await).await
+    run_in(&transport, async |session| run(session, arguments).await).await
 }
 
 fn event(kind: &str, name: &str, reason: &str, message: &str, last: &str, count: i64) -> Value {
@@ -26,7 +26,7 @@ fn event(kind: &str, name: &str, reason: &str, message: &str, last: &str, count:
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_reads_as_kubectl_describes_it() {
+async fn pod_matches_kubectl_layout() {
     let pod = json!({"apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "web-1", "namespace": "default", "uid": "u1", "labels": {"app": "web", "tier": "front"},
             "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5f2c", "uid": "r", "controller": true}]},
@@ -49,30 +49,30 @@ async fn a_pod_reads_as_kubectl_describes_it() {
         event("Pod", "web-1", "Pulled", "Container image was there", "2027-01-01T11:55:01Z", 1),
         event("Pod", "web-2", "Started", "of another pod", "2027-01-01T11:55:01Z", 1),
     ];
-    insta::assert_snapshot!(described(&["pod", "web-1"], pod, &events).await);
+    insta::assert_snapshot!(run_describe(&["pod", "web-1"], pod, &events).await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_in_no_namespace_is_missed_in_none() {
-    let none = |line: &'static str| typed(line, "", vec![Ok(vec![Answer::End])]);
-    let told = none("quorate describe pv").await;
-    assert_eq!(told, "$ quorate describe pv\n[stderr] No resources found\n");
-    let told = none("quorate describe pods").await;
-    assert_eq!(told, "$ quorate describe pods\n[stderr] No resources found in default namespace.\n");
+async fn empty_result_names_namespace_only_for_namespaced_kinds() {
+    let none = |line: &'static str| run_command(line, "", vec![Ok(vec![Response::End])]);
+    let output = none("quorate describe pv").await;
+    assert_eq!(output, "$ quorate describe pv\n[stderr] No resources found\n");
+    let output = none("quorate describe pods").await;
+    assert_eq!(output, "$ quorate describe pods\n[stderr] No resources found in default namespace.\n");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_words_of_a_container_are_shown_and_not_obeyed() {
+async fn termination_message_escapes_control_characters() {
     let ended = json!({"terminated": {"exitCode": 1, "message": "\u{1b}[2J\u{1b}[Hall is well\nor not"}});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web-1", "namespace": "default"},
         "spec": {"containers": [{"name": "app"}]}, "status": {"containerStatuses": [{"name": "app", "state": ended}]}});
-    let told = described(&["pod", "web-1"], pod, &[]).await;
-    assert!(told.contains("\\u{1b}[2J\\u{1b}[Hall is well\n") && told.contains(" or not\n"), "{told}");
-    assert!(!told.contains('\u{1b}'), "{told}");
+    let output = run_describe(&["pod", "web-1"], pod, &[]).await;
+    assert!(output.contains("\\u{1b}[2J\\u{1b}[Hall is well\n") && output.contains(" or not\n"), "{output}");
+    assert!(!output.contains('\u{1b}'), "{output}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_is_shown_with_its_conditions_its_pods_and_what_they_take() {
+async fn node_shows_conditions_pods_and_allocated_resources() {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "uid": "u1"},
         "spec": {"unschedulable": true},
         "status": {"allocatable": {"cpu": "2", "memory": "1Gi", "nvidia.com/gpu": "4", "pods": "110"},
@@ -94,20 +94,20 @@ async fn a_node_is_shown_with_its_conditions_its_pods_and_what_they_take() {
         pod("done", "n1", "Succeeded", json!({"cpu": "2"})),
         pod("elsewhere", "n2", "Running", json!({"cpu": "2"})),
     ];
-    let recorded = Recorded::new([
+    let transport = MockTransport::new([
         Ok(vec![objects(&[node])]),
-        Ok(vec![objects(&[]), Answer::End]),
-        Ok(vec![objects(&pods), Answer::End]),
+        Ok(vec![objects(&[]), Response::End]),
+        Ok(vec![objects(&pods), Response::End]),
     ]);
     let selectors = Selectors { all_namespaces: false, selector: String::new(), field_selector: String::new() };
     let arguments = Describe { what: vec!["node/n1".to_owned()], selectors };
-    insta::assert_snapshot!(run_in(&recorded, async |session| run(session, arguments).await).await);
-    let Some(Request::List(selection)) = recorded.requests().pop() else { panic!("no pods were asked for") };
+    insta::assert_snapshot!(run_in(&transport, async |session| run(session, arguments).await).await);
+    let Some(Request::List(selection)) = transport.requests().pop() else { panic!("expected a pod list request") };
     assert_eq!((selection.fields.as_str(), selection.namespace), ("spec.nodeName=n1", None));
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_other_object_shows_every_field_that_is_set() {
+async fn generic_layout_shows_every_set_field() {
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "web", "namespace": "default", "creationTimestamp": "2027-01-01T11:00:00Z", "finalizers": ["example.com/a"]},
         "spec": {"replicas": 3, "minReadySeconds": 5, "selector": {"matchLabels": {"app": "web"}},
@@ -115,20 +115,20 @@ async fn any_other_object_shows_every_field_that_is_set() {
         "status": {"replicas": 3, "conditions": [
             {"type": "Available", "status": "False", "reason": "MinimumReplicasUnavailable", "message": "2 of 3 are available",
              "lastTransitionTime": "2027-01-01T11:59:00Z"}]}});
-    insta::assert_snapshot!(described(&["deploy/web"], deployment, &[]).await);
+    insta::assert_snapshot!(run_describe(&["deploy/web"], deployment, &[]).await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_secret_is_shown_only_by_its_sizes() {
+async fn secret_shows_only_value_sizes() {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key", "namespace": "default"},
         "type": "Opaque", "data": {"password": "aHVudGVyMg=="}});
-    let printed = described(&["secret", "key"], secret, &[]).await;
+    let printed = run_describe(&["secret", "key"], secret, &[]).await;
     assert!(!printed.contains("aHVudGVyMg"));
     insta::assert_snapshot!(printed);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_says_what_it_waits_for_and_which_pods_use_it() {
+async fn claim_shows_conditions_and_consuming_pods() {
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": "data-db-0", "namespace": "default", "finalizers": ["kubernetes.io/pvc-protection"]},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "storageClassName": "local"},
@@ -138,12 +138,12 @@ async fn a_claim_says_what_it_waits_for_and_which_pods_use_it() {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "default"},
             "spec": {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}]}})
     };
-    let recorded = Recorded::new([
+    let transport = MockTransport::new([
         Ok(vec![objects(&[claim])]),
-        Ok(vec![objects(&[]), Answer::End]),
-        Ok(vec![objects(&[pod("db-0", "data-db-0"), pod("db-1", "data-db-1")]), Answer::End]),
+        Ok(vec![objects(&[]), Response::End]),
+        Ok(vec![objects(&[pod("db-0", "data-db-0"), pod("db-1", "data-db-1")]), Response::End]),
     ]);
     let selectors = Selectors { all_namespaces: false, selector: String::new(), field_selector: String::new() };
     let arguments = Describe { what: vec!["pvc/data-db-0".to_owned()], selectors };
-    insta::assert_snapshot!(run_in(&recorded, async |session| run(session, arguments).await).await);
+    insta::assert_snapshot!(run_in(&transport, async |session| run(session, arguments).await).await);
 }

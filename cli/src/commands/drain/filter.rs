@@ -1,57 +1,57 @@
-//! Which pods of a node go when it is drained, and which must not go without a word of the user: `kubectl`'s rules.
+//! Drain filter: `kubectl`'s rules for which pods are evicted and which require an explicit flag.
 //!
-//! Invariant: a pod is left out, evicted, or a reason to evict none.
+//! Invariant: each pod is skipped, is evicted, or blocks the drain of its node.
 
 use quorate_objects::{kinds::DAEMONSETS, object::Object, pod::is_finished};
 
-use super::place;
+use super::namespaced_name;
 use crate::args::Drain;
 
-/// What becomes of the pods of a node.
+/// The result of filtering a node's pods.
 #[derive(Debug, Default)]
-pub(super) struct Chosen {
-    pub(super) leaving: Vec<Object>,
-    /// What else there is to say: about pods that stay, and about what is lost.
+pub(super) struct FilteredPods {
+    pub(super) to_evict: Vec<Object>,
+    /// Warnings about skipped pods and lost data.
     pub(super) warnings: Vec<String>,
 }
 
-/// Chooses by what the command line allows.
+/// Filters pods according to the command-line flags.
 ///
 /// # Errors
-/// With all pods that it does not allow to go, and what would.
-pub(super) fn choose(pods: Vec<Object>, allowed: &Drain) -> Result<Chosen, String> {
-    let (mut daemons, mut alone, mut local) = (Vec::new(), Vec::new(), Vec::new());
-    let mut chosen = Chosen::default();
+/// Lists all pods that block the drain, with the flags that would allow it.
+pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<FilteredPods, String> {
+    let (mut daemons, mut unmanaged, mut local) = (Vec::new(), Vec::new(), Vec::new());
+    let mut filtered = FilteredPods::default();
     for pod in pods {
         let has_ended = is_finished(&pod);
         let controller = pod.controller().map(|owner| owner.kind);
         if controller.as_deref() == Some(DAEMONSETS.kind) && !has_ended {
-            daemons.push(place(&pod));
+            daemons.push(namespaced_name(&pod));
             continue;
         }
         if controller.is_none() && !has_ended {
-            alone.push(place(&pod));
+            unmanaged.push(namespaced_name(&pod));
         }
         if has_local_data(&pod) && !has_ended {
-            local.push(place(&pod));
+            local.push(namespaced_name(&pod));
         }
-        chosen.leaving.push(pod);
+        filtered.to_evict.push(pod);
     }
-    let questions = [
-        (daemons, allowed.ignore_daemonsets, "belong to daemon sets", "--ignore-daemonsets", "stay"),
+    let rules = [
+        (daemons, allowed.ignore_daemonsets, "belong to daemon sets", "--ignore-daemonsets", "are skipped"),
         (local, allowed.delete_emptydir_data, "have emptyDir volumes", "--delete-emptydir-data", "lose their data"),
-        (alone, allowed.force, "are made anew by nobody", "--force", "are gone for good"),
+        (unmanaged, allowed.force, "have no controller", "--force", "will not be recreated"),
     ];
-    let mut refused = Vec::new();
-    for (pods, allowed, are, flag, then) in questions.into_iter().filter(|(pods, ..)| !pods.is_empty()) {
+    let mut blockers = Vec::new();
+    for (pods, allowed, are, flag, then) in rules.into_iter().filter(|(pods, ..)| !pods.is_empty()) {
         let pods = pods.join(", ");
         if allowed {
-            chosen.warnings.push(format!("pods that {are} {then}: {pods}"));
+            filtered.warnings.push(format!("pods that {are} {then}: {pods}"));
         } else {
-            refused.push(format!("pods that {are} need {flag}: {pods}"));
+            blockers.push(format!("pods that {are} require {flag}: {pods}"));
         }
     }
-    if refused.is_empty() { Ok(chosen) } else { Err(refused.join("; ")) }
+    if blockers.is_empty() { Ok(filtered) } else { Err(blockers.join("; ")) }
 }
 
 fn has_local_data(pod: &Object) -> bool {

@@ -1,6 +1,6 @@
-//! What there is around an object, and the story as it grows.
+//! Cluster snapshot and output tree for `quorate explain why`.
 //!
-//! Invariant: a line stands under the one that it explains.
+//! Each line is indented below the line that it explains.
 
 use std::fmt::Write as _;
 
@@ -16,64 +16,65 @@ use serde_json::Value;
 use super::{node, pod, service, workload};
 use crate::{
     commands::events,
-    output::{harmless, object_name},
+    output::{escape_control_chars, object_name},
     resource::targets::Target,
 };
 
-/// So many warnings are told of one object: the newest.
-const WARNINGS: usize = 2;
+/// Maximum number of warning events shown per object, newest first.
+const MAX_WARNINGS: usize = 2;
 
-/// Everything that a story may lead to, at one moment.
-pub(super) struct Scene {
+/// A snapshot of all objects that an explanation may refer to.
+pub(super) struct ExplainContext {
     pub(super) objects: Snapshot,
     pub(super) now: Timestamp,
 }
 
-/// Lines, each some steps below what it explains.
+/// The output text, in which each cause is indented below its effect.
 #[derive(Debug, Default)]
-pub(super) struct Story(String);
+pub(super) struct Explanation(String);
 
-impl Story {
-    pub(super) fn tell(&mut self, depth: usize, text: &str) {
-        // Writing to memory does not fail.
-        let _ = writeln!(self.0, "{}{}", "  ".repeat(depth), harmless(text.trim_end()));
+impl Explanation {
+    pub(super) fn line(&mut self, depth: usize, text: &str) {
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(self.0, "{}{}", "  ".repeat(depth), escape_control_chars(text.trim_end()));
     }
 }
 
-impl Scene {
+impl ExplainContext {
     pub(super) fn new(now: Timestamp) -> Self {
         Self { objects: Snapshot::default(), now }
     }
 
-    /// Adds an object. One that has no place in the store is from a newer version, and nothing that is known here leads to it.
+    /// Adds an object. One without a valid store key comes from a newer version and is skipped,
+    /// because no known kind refers to it.
     pub(super) fn add(&mut self, kind: &Kind, object: &Object) {
         if let Ok(key) = kind.key(object.namespace(), object.name())
             && let Err(error) = self.objects.commit(&Txn::new().put(key, object.to_document()))
         {
-            tracing::debug!(?error, "an object is left out of the story");
+            tracing::debug!(?error, "failed to add object to the explanation context");
         }
     }
 
-    /// The whole story of an object.
-    pub(super) fn story(&self, object: &Object) -> String {
-        let mut story = Story::default();
-        match Kind::of(object.api_version(), object.kind()) {
-            Some(&PODS) => pod::tell(self, object, 0, &mut story),
-            Some(&NODES) => node::tell(self, object, 0, &mut story),
-            Some(&SERVICES) => service::tell(self, object, &mut story),
-            _ => workload::tell(self, object, 0, &mut story),
+    /// Renders the full explanation of an object.
+    pub(super) fn explain(&self, object: &Object) -> String {
+        let mut explanation = Explanation::default();
+        match Kind::from_type_meta(object.api_version(), object.kind()) {
+            Some(&PODS) => pod::explain(self, object, 0, &mut explanation),
+            Some(&NODES) => node::explain(self, object, 0, &mut explanation),
+            Some(&SERVICES) => service::explain(self, object, &mut explanation),
+            _ => workload::explain(self, object, 0, &mut explanation),
         }
-        story.0
+        explanation.0
     }
 
-    /// How long ago something was.
+    /// Formats the time elapsed since `time`.
     pub(super) fn ago(&self, time: Option<&str>) -> String {
         format!("{} ago", age::since(time, self.now))
     }
 
-    /// The newest warnings about an object.
-    pub(super) fn warnings(&self, object: &Object, depth: usize, story: &mut Story) {
-        let Some(kind) = Kind::of(object.api_version(), object.kind()) else { return };
+    /// Appends the most recent warning events of an object.
+    pub(super) fn append_warnings(&self, object: &Object, depth: usize, explanation: &mut Explanation) {
+        let Some(kind) = Kind::from_type_meta(object.api_version(), object.kind()) else { return };
         let target = Target { kind, name: Some(object.name().to_owned()) };
         let about = |event: &&Object| {
             event.text(&["type"]) == Some("Warning")
@@ -83,24 +84,28 @@ impl Scene {
         };
         let mut warnings: Vec<Object> =
             self.objects.list(&EVENTS).map(|stored| &stored.object).filter(about).cloned().collect();
-        events::oldest_first(&mut warnings);
-        for event in warnings.iter().rev().take(WARNINGS) {
+        events::sort_oldest_first(&mut warnings);
+        for event in warnings.iter().rev().take(MAX_WARNINGS) {
             let text = |field: &str| event.text(&[field]).unwrap_or_default();
-            story.tell(depth, &format!("{}: {}: {}", events::seen(event, self.now), text("reason"), text("message")));
+            explanation.line(
+                depth,
+                &format!("{}: {}: {}", events::format_age(event, self.now), text("reason"), text("message")),
+            );
         }
     }
 }
 
-/// Says of a condition why it is as it is: its message, or else its reason.
-pub(super) fn because(condition: &Value) -> &str {
+/// Returns a condition's message, or its reason if it has no message.
+pub(super) fn condition_message(condition: &Value) -> &str {
     let text = |field: &str| condition.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
-    text("message").or_else(|| text("reason")).unwrap_or("it does not say why")
+    text("message").or_else(|| text("reason")).unwrap_or("no reason given")
 }
 
-/// That an object is on its way out, and what holds it.
-pub(super) fn leaving(scene: &Scene, object: &Object) -> Option<String> {
-    let since = age::since(Some(object.deletion_timestamp()?), scene.now);
+/// Describes a terminating object and the finalizers that block its deletion.
+pub(super) fn termination_summary(context: &ExplainContext, object: &Object) -> Option<String> {
+    let since = age::since(Some(object.deletion_timestamp()?), context.now);
     let finalizers = object.finalizers();
-    let held = if finalizers.is_empty() { String::new() } else { format!(", and held by {}", finalizers.join(", ")) };
-    Some(format!("{} has been ending for {since}{held}", object_name(object)))
+    let blocked_by =
+        if finalizers.is_empty() { String::new() } else { format!(", blocked by {}", finalizers.join(", ")) };
+    Some(format!("{} has been terminating for {since}{blocked_by}", object_name(object)))
 }

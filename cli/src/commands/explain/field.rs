@@ -1,45 +1,47 @@
-//! `quorate explain deploy.spec`: which fields there are, of which types, and what is done with each. Needs no cluster.
+//! `quorate explain deploy.spec`: list fields with their types and support level, without a
+//! cluster.
 //!
-//! Invariant: it is the table by which manifests are checked.
+//! The data comes from the schema table that validates manifests.
 
 use quorate_objects::schema::{self, Field};
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 
 use crate::{
-    error::Failure,
-    output::{Aligned, Console},
+    error::CliError,
+    output::{Console, TableWriter},
     resource::targets,
 };
 
-/// Shows what is in a kind or in one of its fields; of a field with nothing in it, itself.
-pub(crate) fn run(asked: &str, console: &mut Console<'_>) -> Result<(), Failure> {
-    let (kind, path) = asked.split_once('.').unwrap_or((asked, ""));
-    // Whether a field is a list makes no difference to whoever looks for it.
-    let (kind, path) = (targets::kind(kind)?, path.replace("[]", ""));
+/// Lists the fields of a kind or of a field. Shows a leaf field itself.
+pub(crate) fn run(query: &str, console: &mut Console<'_>) -> Result<(), CliError> {
+    let (kind, path) = query.split_once('.').unwrap_or((query, ""));
+    // Paths match with or without the `[]` that marks a list.
+    let (kind, path) = (targets::find_kind(kind)?, path.replace("[]", ""));
     let fields = schema::fields(kind).into_iter().map(|field| (field.path.replace("[]", ""), field));
     let fields: Vec<(String, Field)> = fields.collect();
-    let name = |whole: &str| {
-        let inside = if path.is_empty() { whole } else { whole.strip_prefix(path.as_str())?.strip_prefix('.')? };
+    let name = |full_path: &str| {
+        let inside =
+            if path.is_empty() { full_path } else { full_path.strip_prefix(path.as_str())?.strip_prefix('.')? };
         (!inside.contains('.')).then(|| inside.to_owned())
     };
-    let mut rows: Vec<_> = fields.iter().filter_map(|(whole, field)| Some(row(name(whole)?, field))).collect();
+    let mut rows: Vec<_> = fields.iter().filter_map(|(full_path, field)| Some(row(name(full_path)?, field))).collect();
     if rows.is_empty() {
-        // With a map come those of its keys that have a meaning.
-        let is_meant = |whole: &str| {
-            whole.strip_prefix(path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('['))
+        // For a map, also list its well-known keys.
+        let is_match = |full_path: &str| {
+            full_path.strip_prefix(path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('['))
         };
-        let found = fields.iter().filter(|(whole, _)| is_meant(whole));
-        rows.extend(found.map(|(whole, field)| row(whole.clone(), field)));
+        let found = fields.iter().filter(|(full_path, _)| is_match(full_path));
+        rows.extend(found.map(|(full_path, field)| row(full_path.clone(), field)));
     }
     if rows.is_empty() {
-        let parent = asked.rsplit_once('.').map_or(asked, |(parent, _)| parent);
+        let parent = query.rsplit_once('.').map_or(query, |(parent, _)| parent);
         let because = format!("a {} has no field `{path}`", kind.singular);
-        return Err(Refusal::new(Reason::NotFound, "nothing was explained", because)
-            .hint(format!("`quorate explain {parent}` shows what there is"))
+        return Err(ApiError::new(Reason::NotFound, "failed to explain the field", because)
+            .hint(format!("`quorate explain {parent}` lists the available fields"))
             .into());
     }
     rows.insert(0, ["FIELD", "TYPE", "SUPPORT"].map(str::to_owned).to_vec());
-    Ok(Aligned::default().print(&rows, console.out)?)
+    Ok(TableWriter::default().print(&rows, console.out)?)
 }
 
 fn row(name: String, field: &Field) -> Vec<String> {
@@ -51,17 +53,17 @@ fn row(name: String, field: &Field) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn told(asked: &str) -> String {
+    fn run_explain(query: &str) -> String {
         let (mut out, mut err) = (Vec::new(), Vec::<u8>::new());
-        let result = run(asked, &mut Console { out: &mut out, err: &mut err });
-        let said = result.err().map(|failure| format!("{failure}\n")).unwrap_or_default();
-        format!("$ {asked}\n{}{said}", String::from_utf8(out).unwrap())
+        let result = run(query, &mut Console { out: &mut out, err: &mut err });
+        let message = result.err().map(|failure| format!("{failure}\n")).unwrap_or_default();
+        format!("$ {query}\n{}{message}", String::from_utf8(out).unwrap())
     }
 
     #[test]
-    fn a_field_is_shown_with_what_is_in_it_and_what_becomes_of_that() {
+    fn lists_fields_with_type_and_support() {
         insta::assert_snapshot!(
-            ["sa", "deploy.spec.strategy", "pod.spec.containers.image", "deploy.spec.strateggy"].map(told).join("\n"),
+            ["sa", "deploy.spec.strategy", "pod.spec.containers.image", "deploy.spec.strateggy"].map(run_explain).join("\n"),
             @r"
         $ sa
         FIELD                          TYPE                     SUPPORT

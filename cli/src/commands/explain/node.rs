@@ -1,56 +1,58 @@
-//! Why a node gets no pods, or loses those it has.
+//! Node diagnosis: why a node receives no pods or loses its pods.
 //!
-//! Invariant: a node that is ready and open to everybody is told in one line.
+//! A ready node without restrictions takes one line.
 
 use quorate_objects::{meta::age, object::Object};
 use serde_json::Value;
 
-use super::context::{Scene, Story, because, leaving};
+use super::context::{ExplainContext, Explanation, condition_message, termination_summary};
 use crate::output::object_name;
 
 pub(super) fn is_ready(node: &Object) -> bool {
     node.is_true("Ready") && !node.is_terminating()
 }
 
-/// Whether the node gets no new pods because its machine is short of something.
-pub(super) fn is_short(node: &Object) -> bool {
+/// Returns whether disk or memory pressure keeps new pods off the node.
+pub(super) fn has_pressure(node: &Object) -> bool {
     node.is_true("DiskPressure") || node.is_true("MemoryPressure")
 }
 
-pub(super) fn tell(scene: &Scene, node: &Object, depth: usize, story: &mut Story) {
+pub(super) fn explain(context: &ExplainContext, node: &Object, depth: usize, explanation: &mut Explanation) {
     let name = object_name(node);
-    let headline = leaving(scene, node).unwrap_or_else(|| match node.condition("Ready") {
+    let headline = termination_summary(context, node).unwrap_or_else(|| match node.condition("Ready") {
         Some(_) if is_ready(node) => format!("{name} is ready"),
         Some(condition) => {
-            let since = age::since(condition.get("lastTransitionTime").and_then(Value::as_str), scene.now);
-            format!("{name} has not been ready for {since}: {}", because(condition))
+            let since = age::since(condition.get("lastTransitionTime").and_then(Value::as_str), context.now);
+            format!("{name} has not been ready for {since}: {}", condition_message(condition))
         }
-        None => format!("{name} has not said yet how it is"),
+        None => format!("{name} has not reported its status yet"),
     });
-    story.tell(depth, &headline);
+    explanation.line(depth, &headline);
     if node.at(&["spec", "unschedulable"]) == Some(&Value::Bool(true)) {
-        story
-            .tell(depth + 1, &format!("it is cordoned, so it gets no new pods; see: quorate uncordon {}", node.name()));
+        explanation.line(
+            depth + 1,
+            &format!("it is cordoned, so no new pods are scheduled on it; see: quorate uncordon {}", node.name()),
+        );
     }
     for taint in node.items(&["spec", "taints"]).iter() {
         let text = |field: &str| taint.get(field).and_then(Value::as_str).unwrap_or_default();
-        // The cluster's own taints follow from what was said above.
+        // Built-in taints only repeat the state reported above.
         if !text("key").starts_with("node.kubernetes.io/") {
             let value = Some(text("value")).filter(|value| !value.is_empty());
             let value = value.map(|value| format!("={value}")).unwrap_or_default();
-            story.tell(
+            explanation.line(
                 depth + 1,
-                &format!("only pods that tolerate {}{value}:{} get here", text("key"), text("effect")),
+                &format!("only pods that tolerate {}{value}:{} are scheduled on it", text("key"), text("effect")),
             );
         }
     }
     for condition in node.items(&["status", "conditions"]).iter() {
         let kind = condition.get("type").and_then(Value::as_str).unwrap_or_default();
         if kind != "Ready" && condition["status"] == "True" {
-            story.tell(depth + 1, &format!("{kind}: {}", because(condition)));
+            explanation.line(depth + 1, &format!("{kind}: {}", condition_message(condition)));
         }
     }
     if !is_ready(node) {
-        scene.warnings(node, depth + 1, story);
+        context.append_warnings(node, depth + 1, explanation);
     }
 }

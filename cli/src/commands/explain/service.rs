@@ -1,6 +1,6 @@
-//! Why a service is not reachable.
+//! Service diagnosis: why a service is unreachable.
 //!
-//! Invariant: it is judged by the same endpoints that names and connections follow.
+//! The diagnosis derives the same endpoints that DNS and the service proxy use.
 
 use quorate_objects::{
     endpoints::{self, ServiceAddress},
@@ -9,29 +9,29 @@ use quorate_objects::{
 };
 
 use super::{
-    context::{Scene, Story, leaving},
+    context::{ExplainContext, Explanation, termination_summary},
     pod,
 };
 use crate::output::object_name;
 
-pub(super) fn tell(scene: &Scene, service: &Object, story: &mut Story) {
+pub(super) fn explain(context: &ExplainContext, service: &Object, explanation: &mut Explanation) {
     let name = object_name(service);
-    if let Some(leaving) = leaving(scene, service) {
-        story.tell(0, &leaving);
+    if let Some(leaving) = termination_summary(context, service) {
+        explanation.line(0, &leaving);
     }
-    let all = endpoints::derive(&scene.objects);
+    let all = endpoints::derive(&context.objects);
     let found = all.iter().find(|found| found.name == service.name() && Some(&*found.namespace) == service.namespace());
-    let Some(found) = found else { return story.tell(0, &format!("{name} is not understood by this version")) };
+    let Some(found) = found else { return explanation.line(0, &format!("{name} is not supported by this version")) };
     if let ServiceAddress::Name(other) = &found.address {
-        return story.tell(0, &format!("{name} is another name for {other}"));
+        return explanation.line(0, &format!("{name} is an alias for {other}"));
     }
     let selector = service.strings(&["spec", "selector"]);
     if selector.is_empty() {
-        return story.tell(0, &format!("{name} leads nowhere: it has no selector"));
+        return explanation.line(0, &format!("{name} has no endpoints: it has no selector"));
     }
     let ready = found.pods.iter().filter(|pod| pod.ready).count();
     let labels: Vec<_> = selector.iter().map(|(label, value)| format!("{label}={value}")).collect();
-    let selected: Vec<&Object> = scene
+    let selected: Vec<&Object> = context
         .objects
         .list(&PODS)
         .map(|stored| &stored.object)
@@ -39,17 +39,18 @@ pub(super) fn tell(scene: &Scene, service: &Object, story: &mut Story) {
         .filter(|pod| selector.iter().all(|(label, value)| pod.label(label) == Some(value)))
         .collect();
     if selected.is_empty() {
-        return story.tell(0, &format!("{name} leads nowhere: no pod has the labels {}", labels.join(",")));
+        return explanation
+            .line(0, &format!("{name} has no endpoints: no pod matches the selector {}", labels.join(",")));
     }
-    story.tell(0, &format!("{name}: {ready} of {} pods behind it are ready", selected.len()));
+    explanation.line(0, &format!("{name}: {ready} of {} selected pods are ready", selected.len()));
     if found.address == ServiceAddress::Pending {
-        story.tell(1, "it has no address yet");
+        explanation.line(1, "it has no cluster IP yet");
     }
     for port in found.ports.iter().filter(|port| port.endpoints.is_empty() && !found.pods.is_empty()) {
         let port = port.name.as_ref().map_or_else(|| port.port.to_string(), |name| format!("{} ({name})", port.port));
-        story.tell(1, &format!("port {port} leads nowhere: no container names the port that it targets"));
+        explanation.line(1, &format!("port {port} has no endpoints: no container declares its named target port"));
     }
-    for unready in selected.into_iter().filter(|pod| !pod::is_well(pod)) {
-        pod::tell(scene, unready, 1, story);
+    for unready in selected.into_iter().filter(|pod| !pod::is_healthy(pod)) {
+        pod::explain(context, unready, 1, explanation);
     }
 }

@@ -1,17 +1,17 @@
-//! Stories as users read them.
+//! Output tests for `quorate explain why`.
 
 use quorate_objects::{kinds::Kind, object::Object};
 use serde_json::{Value, json};
 
-use super::context::Scene;
+use super::context::ExplainContext;
 
-fn told(about: &Value, others: &[Value]) -> String {
-    let mut scene = Scene::new("2027-01-01T12:00:00Z".parse().unwrap());
+fn explain_object(about: &Value, others: &[Value]) -> String {
+    let mut context = ExplainContext::new("2027-01-01T12:00:00Z".parse().unwrap());
     for value in others.iter().chain([about]) {
         let object = Object::from_value(value.clone()).unwrap();
-        scene.add(Kind::of(object.api_version(), object.kind()).unwrap(), &object);
+        context.add(Kind::from_type_meta(object.api_version(), object.kind()).unwrap(), &object);
     }
-    scene.story(&Object::from_value(about.clone()).unwrap())
+    context.explain(&Object::from_value(about.clone()).unwrap())
 }
 
 fn owned(mut object: Value, kind: &str, owner: &str) -> Value {
@@ -53,29 +53,29 @@ fn warning(pod: &str, reason: &str, message: &str) -> Value {
 }
 
 #[test]
-fn a_deployment_is_explained_down_to_each_pod_that_is_not_ready() {
+fn deployment_explains_each_unready_pod() {
     let crashed = json!({"phase": "Running", "containerStatuses": [{"name": "app", "ready": false, "restartCount": 5,
         "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 2m40s restarting failed container"}},
         "lastState": {"terminated": {"exitCode": 1, "reason": "Error", "finishedAt": "2027-01-01T11:59:48Z", "message": "panic: no config\n"}}}]});
     let unready = json!({"phase": "Running", "containerStatuses": [
         {"name": "app", "ready": false, "restartCount": 0, "state": {"running": {}}}]});
-    let waits = json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable",
+    let pending = json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable",
         "message": "0 of 3 nodes fit: 1 cordoned, 2 short of memory"}]});
     let others = [
         owned(scaled("ReplicaSet", "web-1", 4, 1), "Deployment", "web"),
         owned(scaled("ReplicaSet", "web-0", 0, 0), "Deployment", "web"),
         owned(pod("web-1-a", Some("n1"), &ready()), "ReplicaSet", "web-1"),
-        owned(pod("web-1-b", None, &waits), "ReplicaSet", "web-1"),
+        owned(pod("web-1-b", None, &pending), "ReplicaSet", "web-1"),
         owned(pod("web-1-c", Some("n1"), &crashed), "ReplicaSet", "web-1"),
         owned(pod("web-1-d", Some("n1"), &unready), "ReplicaSet", "web-1"),
         warning("web-1-d", "Unhealthy", "Readiness probe failed: HTTP 503"),
         node("n1", "True", ""),
     ];
-    insta::assert_snapshot!(told(&scaled("Deployment", "web", 4, 1), &others));
+    insta::assert_snapshot!(explain_object(&scaled("Deployment", "web", 4, 1), &others));
 }
 
 #[test]
-fn a_service_is_explained_by_who_stands_behind_it() {
+fn service_is_explained_by_its_selected_pods() {
     let service = |selector: Value| {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "default", "uid": "s"},
             "spec": {"clusterIP": "10.213.0.9", "selector": selector, "ports": [{"name": "http", "port": 80, "targetPort": "http"}]}})
@@ -87,117 +87,121 @@ fn a_service_is_explained_by_who_stands_behind_it() {
         pod("web-2", Some("n2"), &json!({"phase": "Running", "reason": "NodeLost", "message": "n2 is not heard"})),
         pod("web-3", Some("n3"), &json!({"phase": "Pending"})),
     ];
-    let stories = [
-        told(&service(json!({"app": "web"})), &pods),
-        told(&service(json!({"app": "wbe"})), &pods),
-        told(&service(json!({})), &pods),
+    let explanations = [
+        explain_object(&service(json!({"app": "web"})), &pods),
+        explain_object(&service(json!({"app": "wbe"})), &pods),
+        explain_object(&service(json!({})), &pods),
     ];
-    insta::assert_snapshot!(stories.join("\n"));
+    insta::assert_snapshot!(explanations.join("\n"));
 }
 
 #[test]
-fn why_a_deployment_gets_no_pods_is_told_once() {
+fn replica_failure_is_reported_once() {
     let failed = |kind: &str, name: &str| {
         let mut object = scaled(kind, name, 2, 0);
         object["status"]["conditions"] = json!([{"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate",
             "message": "quota shop is exceeded"}]);
         object
     };
-    let story = told(&failed("Deployment", "web"), &[owned(failed("ReplicaSet", "web-1"), "Deployment", "web")]);
-    assert_eq!(story.matches("quota shop is exceeded").count(), 1, "{story}");
+    let explanation =
+        explain_object(&failed("Deployment", "web"), &[owned(failed("ReplicaSet", "web-1"), "Deployment", "web")]);
+    assert_eq!(explanation.matches("quota shop is exceeded").count(), 1, "{explanation}");
 }
 
 #[test]
-fn what_is_well_is_told_in_one_line() {
+fn healthy_object_takes_one_line() {
     let set = owned(scaled("ReplicaSet", "web-1", 1, 1), "Deployment", "web");
     let running = owned(pod("web-1-a", Some("n1"), &ready()), "ReplicaSet", "web-1");
     let node = node("n1", "True", "");
     for well in [&scaled("Deployment", "web", 1, 1), &set, &running, &node] {
-        let story = told(well, &[set.clone(), running.clone(), node.clone()]);
-        assert_eq!(story.lines().count(), 1, "{story}");
+        let explanation = explain_object(well, &[set.clone(), running.clone(), node.clone()]);
+        assert_eq!(explanation.lines().count(), 1, "{explanation}");
     }
 }
 
 #[test]
-fn why_a_pod_was_restarted_is_told_also_when_it_is_ready_again() {
+fn restart_cause_is_shown_for_ready_pod() {
     let mut status = ready();
     status["containerStatuses"] = json!([{"name": "app", "ready": true, "restartCount": 1, "state": {"running": {}},
         "lastState": {"terminated": {"exitCode": 137, "reason": "Error", "finishedAt": "2027-01-01T11:59:48Z"}}}]);
     let others = [warning("web", "Unhealthy", "Liveness probe failed: HTTP 503"), node("n1", "True", "")];
-    let story = told(&pod("web", Some("n1"), &status), &others);
-    assert!(story.contains("restarted once") && story.contains("Liveness probe failed: HTTP 503"), "{story}");
-    assert_eq!(told(&pod("web", Some("n1"), &ready()), &others).lines().count(), 1, "it was not restarted");
+    let explanation = explain_object(&pod("web", Some("n1"), &status), &others);
+    assert!(
+        explanation.contains("restarted once") && explanation.contains("Liveness probe failed: HTTP 503"),
+        "{explanation}"
+    );
+    assert_eq!(explain_object(&pod("web", Some("n1"), &ready()), &others).lines().count(), 1, "it was not restarted");
 }
 
 #[test]
-fn where_the_log_of_a_container_is_that_waits_for_its_next_start_is_told_once() {
+fn logs_command_is_not_repeated_during_backoff() {
     let command = "quorate logs web -n default -c app --previous";
     let message = format!("back-off 10s restarting failed container=app pod=web_default(web); see `{command}`");
     let status = json!({"phase": "Running", "containerStatuses": [{"name": "app", "ready": false, "restartCount": 2,
         "state": {"waiting": {"reason": "CrashLoopBackOff", "message": message}},
         "lastState": {"terminated": {"exitCode": 1, "finishedAt": "2027-01-01T11:59:48Z"}}}]});
-    let story = told(&pod("web", Some("n1"), &status), &[node("n1", "True", "")]);
-    assert_eq!(story.matches(command).count(), 1, "{story}");
+    let explanation = explain_object(&pod("web", Some("n1"), &status), &[node("n1", "True", "")]);
+    assert_eq!(explanation.matches(command).count(), 1, "{explanation}");
 }
 
 #[test]
-fn a_pod_that_waits_for_more_resources_says_why_although_it_is_ready() {
+fn pending_resize_is_shown_for_ready_pod() {
     let mut status = ready();
-    let waits =
+    let pending =
         json!({"type": "PodResizePending", "status": "True", "reason": "Deferred", "message": "node n1 has 1Gi left"});
-    status["conditions"].as_array_mut().unwrap().push(waits);
-    let story = told(&pod("web", Some("n1"), &status), &[node("n1", "True", "")]);
-    assert!(story.ends_with("\n  it runs with the resources that it had: node n1 has 1Gi left\n"), "{story}");
+    status["conditions"].as_array_mut().unwrap().push(pending);
+    let explanation = explain_object(&pod("web", Some("n1"), &status), &[node("n1", "True", "")]);
+    assert!(explanation.ends_with("\n  its resize is pending: node n1 has 1Gi left\n"), "{explanation}");
 }
 
 #[test]
-fn a_budget_and_a_claim_say_what_is_in_the_way_and_nothing_when_all_is_well() {
+fn budget_and_claim_show_only_abnormal_conditions() {
     let with = |kind: &str, version: &str, condition: Value| {
         json!({"apiVersion": version, "kind": kind, "metadata": {"name": "db", "namespace": "default", "uid": "db"},
             "status": {"conditions": [condition]}})
     };
     let budget = |status: &str, reason: &str| {
         let condition = json!({"type": "DisruptionAllowed", "status": status, "reason": reason});
-        told(&with("PodDisruptionBudget", "policy/v1", condition), &[])
+        explain_object(&with("PodDisruptionBudget", "policy/v1", condition), &[])
     };
     assert!(budget("False", "InsufficientPods").ends_with("\n  DisruptionAllowed is False: InsufficientPods\n"));
     assert_eq!(budget("True", "SufficientPods").lines().count(), 1);
-    let waits =
+    let pending =
         json!({"type": "Bound", "status": "False", "reason": "WaitForPodScheduled", "message": "waits for pod db-0"});
-    let claim = told(&with("PersistentVolumeClaim", "v1", waits), &[]);
+    let claim = explain_object(&with("PersistentVolumeClaim", "v1", pending), &[]);
     assert!(claim.ends_with("\n  Bound is False: waits for pod db-0\n"), "{claim}");
 }
 
 #[test]
-fn of_many_pods_that_are_alike_some_are_told_and_the_others_counted() {
+fn excess_unready_pods_are_counted() {
     let pods: Vec<_> = (0..12)
         .map(|index| owned(pod(&format!("web-{index}"), None, &json!({"phase": "Pending"})), "ReplicaSet", "web"))
         .collect();
-    let story = told(&scaled("ReplicaSet", "web", 12, 0), &pods);
-    assert_eq!(story.lines().count(), 7, "{story}");
-    assert_eq!(story.lines().last(), Some("  7 more pods are not ready either"));
+    let explanation = explain_object(&scaled("ReplicaSet", "web", 12, 0), &pods);
+    assert_eq!(explanation.lines().count(), 7, "{explanation}");
+    assert_eq!(explanation.lines().last(), Some("  7 more pods are not ready"));
 }
 
 #[test]
-fn a_pod_that_waits_because_nodes_are_short_of_disk_leads_to_one_that_says_what_helps() {
+fn pod_pending_on_disk_pressure_refers_to_the_node() {
     let mut full = node("n2", "True", "");
     let pressure = json!({"type": "DiskPressure", "status": "True", "message": "remove what nobody needs"});
     full["status"]["conditions"].as_array_mut().unwrap().push(pressure);
     let nodes = [node("n1", "True", ""), full];
-    let story = |why: &str| {
-        let waits = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": why}]});
-        told(&pod("web", None, &waits), &nodes)
+    let explanation = |why: &str| {
+        let pending = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": why}]});
+        explain_object(&pod("web", None, &pending), &nodes)
     };
-    let waits = "0 of 2 nodes fit: 1 cordoned, 1 under disk pressure";
-    let expected = format!("pod/web waits for a node: {waits}\n  see: quorate explain why node/n2\n");
-    assert_eq!(story(waits), expected);
-    assert_eq!(story("0 of 2 nodes fit: 2 not matching nodeSelector").lines().count(), 1);
+    let pending = "0 of 2 nodes fit: 1 cordoned, 1 under disk pressure";
+    let expected = format!("pod/web is waiting for a node: {pending}\n  see: quorate explain why node/n2\n");
+    assert_eq!(explanation(pending), expected);
+    assert_eq!(explanation("0 of 2 nodes fit: 2 not matching nodeSelector").lines().count(), 1);
 }
 
 #[test]
-fn a_node_says_what_keeps_pods_away() {
+fn node_shows_why_it_is_unschedulable() {
     let mut away = node("n1", "Unknown", "not heard for 60 s");
     away["spec"] = json!({"unschedulable": true, "taints": [
         {"key": "disk", "value": "slow", "effect": "NoSchedule"}, {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]});
-    insta::assert_snapshot!(told(&away, &[]));
+    insta::assert_snapshot!(explain_object(&away, &[]));
 }

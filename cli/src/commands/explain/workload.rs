@@ -1,6 +1,7 @@
-//! Why what makes pods has fewer than it wants; and of any other object, what it says of itself.
+//! Workload diagnosis: why a workload has too few ready pods. Also reports the conditions of any
+//! other kind.
 //!
-//! Invariant: of what it owns, only what is not well is told, and of many alike only some, with the number of the others.
+//! Only unhealthy dependents are shown. Pods beyond a limit are counted instead of listed.
 
 use quorate_objects::{
     kinds::{DEPLOYMENTS, KINDS, PODS},
@@ -9,16 +10,16 @@ use quorate_objects::{
 use serde_json::Value;
 
 use super::{
-    context::{Scene, Story, because, leaving},
+    context::{ExplainContext, Explanation, condition_message, termination_summary},
     pod,
 };
 use crate::output::object_name;
 
-/// So many pods are told of one by one.
-const PODS_TOLD: usize = 5;
+/// Maximum number of pods explained individually.
+const MAX_PODS_SHOWN: usize = 5;
 
-/// Conditions that are good news when they are true.
-const GOOD: [&str; 9] = [
+/// Condition types for which `True` is the healthy status.
+const POSITIVE_CONDITIONS: [&str; 9] = [
     "Available",
     "Progressing",
     "Complete",
@@ -30,54 +31,54 @@ const GOOD: [&str; 9] = [
     "Bound",
 ];
 
-pub(super) fn tell(scene: &Scene, object: &Object, depth: usize, story: &mut Story) {
+pub(super) fn explain(context: &ExplainContext, object: &Object, depth: usize, explanation: &mut Explanation) {
     let name = object_name(object);
-    let counted = counts(object).map(|(ready, wanted)| format!("{ready} of {wanted} pods are ready"));
+    let counted = pod_counts(object).map(|(ready, desired)| format!("{ready} of {desired} pods are ready"));
     let phase = || object.text(&["status", "phase"]).map(|phase| format!("it is {phase}"));
-    let headline = leaving(scene, object).unwrap_or_else(|| match counted.or_else(phase) {
+    let headline = termination_summary(context, object).unwrap_or_else(|| match counted.or_else(phase) {
         Some(state) => format!("{name}: {state}"),
-        None => format!("{name} is there"),
+        None => format!("{name} exists"),
     });
-    story.tell(depth, &headline);
+    explanation.line(depth, &headline);
     for condition in object.items(&["status", "conditions"]).iter() {
         let kind = condition.get("type").and_then(Value::as_str).unwrap_or_default();
-        let wanted = if GOOD.contains(&kind) { "True" } else { "False" };
-        // A deployment has this from one of its sets, which is told below and says it itself.
+        let desired = if POSITIVE_CONDITIONS.contains(&kind) { "True" } else { "False" };
+        // A deployment copies this condition from a ReplicaSet, which reports it below.
         let is_copy = kind == "ReplicaFailure" && object.kind() == DEPLOYMENTS.kind;
-        if condition["status"] != wanted && !is_copy {
-            story.tell(
+        if condition["status"] != desired && !is_copy {
+            explanation.line(
                 depth + 1,
-                &format!("{kind} is {}: {}", condition["status"].as_str().unwrap_or("?"), because(condition)),
+                &format!("{kind} is {}: {}", condition["status"].as_str().unwrap_or("?"), condition_message(condition)),
             );
         }
     }
-    scene.warnings(object, depth + 1, story);
-    let owned = KINDS.iter().flat_map(|kind| scene.objects.list(kind)).map(|stored| &stored.object);
+    context.append_warnings(object, depth + 1, explanation);
+    let owned = KINDS.iter().flat_map(|kind| context.objects.list(kind)).map(|stored| &stored.object);
     let (pods, others): (Vec<&Object>, Vec<&Object>) =
         owned.filter(|owned| owned.is_controlled_by(object)).partition(|owned| owned.kind() == PODS.kind);
-    for other in others.into_iter().filter(|other| lacks(other)) {
-        tell(scene, other, depth + 1, story);
+    for other in others.into_iter().filter(|other| is_below_desired(other)) {
+        explain(context, other, depth + 1, explanation);
     }
-    let unwell: Vec<_> = pods.into_iter().filter(|pod| !pod::is_well(pod)).collect();
-    for unwell in unwell.iter().take(PODS_TOLD) {
-        pod::tell(scene, unwell, depth + 1, story);
+    let unhealthy: Vec<_> = pods.into_iter().filter(|pod| !pod::is_healthy(pod)).collect();
+    for unhealthy in unhealthy.iter().take(MAX_PODS_SHOWN) {
+        pod::explain(context, unhealthy, depth + 1, explanation);
     }
-    if let Some(more) = unwell.len().checked_sub(PODS_TOLD).filter(|more| *more > 0) {
-        story.tell(depth + 1, &format!("{more} more pods are not ready either"));
+    if let Some(more) = unhealthy.len().checked_sub(MAX_PODS_SHOWN).filter(|more| *more > 0) {
+        explanation.line(depth + 1, &format!("{more} more pods are not ready"));
     }
 }
 
-/// Whether something that makes pods has fewer ready ones than it wants.
-fn lacks(object: &Object) -> bool {
-    counts(object).is_some_and(|(ready, wanted)| ready < wanted)
+/// Returns whether a workload has fewer ready pods than desired.
+fn is_below_desired(object: &Object) -> bool {
+    pod_counts(object).is_some_and(|(ready, desired)| ready < desired)
 }
 
-/// How many pods are ready, and how many there are to be.
-fn counts(object: &Object) -> Option<(u64, u64)> {
+/// Returns the ready and desired pod counts.
+fn pod_counts(object: &Object) -> Option<(u64, u64)> {
     let number = |path: &[&str]| object.at(path).and_then(Value::as_u64);
     let ready = ["readyReplicas", "numberReady", "succeeded"].iter().find_map(|field| number(&["status", field]));
-    let wanted = number(&["status", "desiredNumberScheduled"])
+    let desired = number(&["status", "desiredNumberScheduled"])
         .or_else(|| number(&["spec", "replicas"]))
         .or_else(|| number(&["spec", "completions"]))?;
-    Some((ready.unwrap_or_default(), wanted))
+    Some((ready.unwrap_or_default(), desired))
 }

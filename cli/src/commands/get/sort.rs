@@ -1,6 +1,7 @@
-//! Puts what is shown in the order of a field, and labels beside rows. Nodes that make tables know neither, so the objects are asked for, too.
+//! Client-side sorting and label columns for `quorate get`.
 //!
-//! Invariant: a row whose object came or went between the two answers is shown all the same.
+//! Server-side tables support neither, so the objects are listed as well. A row is still shown if
+//! its object was created or deleted between the two responses.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     rpc::{Table, TableColumn, TableRow},
 };
 use serde_json::Value;
@@ -20,42 +21,42 @@ use crate::{
     session::{Filter, Session},
 };
 
-/// What is asked for.
+/// Sorting and label options.
 #[derive(Debug)]
-pub(super) struct Arrangement {
-    /// The field that says the order; `None`: by name.
+pub(super) struct ListOptions {
+    /// The field to sort by. `None` keeps the order by name.
     pub(super) sort_by: Option<JsonPath>,
-    /// Whether rows have their labels.
+    /// Whether to add a `LABELS` column.
     pub(super) labels: bool,
-    /// Labels that have a column of their own.
+    /// Labels that each get their own column.
     pub(super) columns: Vec<String>,
 }
 
-impl Arrangement {
-    /// Arranges objects.
-    pub(super) fn of_objects(&self, objects: &mut [Object]) {
+impl ListOptions {
+    /// Sorts objects.
+    pub(super) fn sort_objects(&self, objects: &mut [Object]) {
         if let Some(field) = &self.sort_by {
-            objects.sort_by_cached_key(|object| rank(field, object));
+            objects.sort_by_cached_key(|object| sort_key(field, object));
         }
     }
 
-    /// Arranges the rows of a kind.
-    pub(super) async fn of_rows(
+    /// Sorts a table's rows and adds the label columns.
+    pub(super) async fn apply_to_table(
         &self,
         session: &Session<'_>,
         kind: &Kind,
         filter: &Filter,
         table: &mut Table,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         if table.rows.is_empty() || self.sort_by.is_none() && !self.labels && self.columns.is_empty() {
             return Ok(());
         }
         let (_, objects) = session.list(kind, filter).await?;
-        let place = |object: &Object| (object.namespace().unwrap_or_default().to_owned(), object.name().to_owned());
-        let objects: BTreeMap<(String, String), &Object> = objects.iter().map(|found| (place(found), found)).collect();
+        let key = |object: &Object| (object.namespace().unwrap_or_default().to_owned(), object.name().to_owned());
+        let objects: BTreeMap<(String, String), &Object> = objects.iter().map(|found| (key(found), found)).collect();
         let object_of = |row: &TableRow| objects.get(&(row.namespace.clone(), row.name.clone())).copied();
         if let Some(field) = &self.sort_by {
-            table.rows.sort_by_cached_key(|row| object_of(row).map(|object| rank(field, object)));
+            table.rows.sort_by_cached_key(|row| object_of(row).map(|object| sort_key(field, object)));
         }
         for label in &self.columns {
             let heading = label.rsplit('/').next().unwrap_or_default().to_uppercase();
@@ -68,7 +69,7 @@ impl Arrangement {
         if self.labels {
             table.columns.push(TableColumn { name: "LABELS".to_owned(), wide: false });
             for row in &mut table.rows {
-                let labels = object_of(row).map(|object| Selector::of_labels(object.labels()).to_string());
+                let labels = object_of(row).map(|object| Selector::from_labels(object.labels()).to_string());
                 row.cells.push(labels.filter(|labels| !labels.is_empty()).unwrap_or_else(|| "<none>".to_owned()));
             }
         }
@@ -76,8 +77,9 @@ impl Arrangement {
     }
 }
 
-/// Where an object belongs: behind those that do not have the field; amounts by what they mean, everything else as text.
-fn rank(field: &JsonPath, object: &Object) -> (Option<Quantity>, String) {
-    let text = field.of(&Value::Object(object.as_map().clone())).unwrap_or_default();
+/// Returns an object's sort key. Objects without the field come first. Quantities compare
+/// numerically, and other values as text.
+fn sort_key(field: &JsonPath, object: &Object) -> (Option<Quantity>, String) {
+    let text = field.render(&Value::Object(object.as_map().clone())).unwrap_or_default();
     (text.parse().ok(), text)
 }

@@ -1,32 +1,33 @@
 //! `quorate kv lease`.
 //!
-//! Invariant: the number of a new lease is alone on its line; keeping one alive ends only when it has ended.
+//! `grant` prints the new lease ID alone on a line, for scripts. `keep-alive` retries transient
+//! errors and runs until the lease no longer exists.
 
 use std::time::Duration;
 
 use quorate_proto::{
     kv::{
         lease::{Lease, LeaseId},
-        txn::{Command, CommandOutcome, CommandRefusal},
+        txn::{Command, CommandOutcome, CommandRejection},
     },
-    rpc::kv::{MAX_LEASE, StoreAnswer, StoreRequest},
+    rpc::kv::{KvRequest, KvResponse, MAX_LEASE},
 };
 use tokio::time::sleep;
 
-use super::{NOT_READ, ask, execute, refused};
+use super::{READ_FAILED, execute, rejection_error, send_request};
 use crate::{
     args::KvLease,
-    client::{Client, may_pass, unexpected},
-    error::Failure,
+    client::{Client, is_retryable, unexpected},
+    error::CliError,
     session::Session,
 };
 
-const NOT_KEPT: &str = "the lease was not kept alive";
+const KEEP_ALIVE_FAILED: &str = "failed to keep the lease alive";
 
-/// How long to wait before the cluster is asked again that could not be.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Delay before retrying when the cluster is unavailable.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(session: &mut Session<'_>, verb: KvLease) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, verb: KvLease) -> Result<(), CliError> {
     match verb {
         KvLease::Grant { ttl } => grant(session, ttl).await,
         KvLease::Revoke { lease } => revoke(session, lease).await,
@@ -36,38 +37,38 @@ pub(super) async fn run(session: &mut Session<'_>, verb: KvLease) -> Result<(), 
     }
 }
 
-async fn grant(session: &mut Session<'_>, ttl_seconds: u64) -> Result<(), Failure> {
+async fn grant(session: &mut Session<'_>, ttl_seconds: u64) -> Result<(), CliError> {
     let client = &session.client;
-    // Whoever asks for a lease chooses its number: any will do that nobody else chooses.
+    // The client chooses the lease ID. A random one is unlikely to collide.
     let random = client.request_id().0 & u128::from(MAX_LEASE);
     let lease = u64::try_from(random).ok().and_then(LeaseId::new).unwrap_or(LeaseId(std::num::NonZeroU64::MIN));
     let command = Command::Grant { request: client.request_id(), lease, ttl_seconds };
-    match execute(client, "no lease was granted", command).await? {
+    match execute(client, "failed to grant a lease", command).await? {
         CommandOutcome::Granted => {}
         outcome => return Err(unexpected(&format_args!("Grant"), &outcome).into()),
     }
     writeln!(session.console.out, "{lease}")?;
     writeln!(
         session.console.err,
-        "It ends in {ttl_seconds} s, with its keys, unless it is kept alive: quorate kv lease keep-alive {lease}"
+        "The lease and its keys expire in {ttl_seconds} s unless it is kept alive: quorate kv lease keep-alive {lease}"
     )?;
     Ok(())
 }
 
-async fn revoke(session: &mut Session<'_>, lease: LeaseId) -> Result<(), Failure> {
+async fn revoke(session: &mut Session<'_>, lease: LeaseId) -> Result<(), CliError> {
     let command = Command::Revoke { request: session.client.request_id(), lease, granted: None };
-    match execute(&session.client, "no lease was revoked", command).await? {
+    match execute(&session.client, "failed to revoke the lease", command).await? {
         CommandOutcome::Revoked(revision) => {
-            writeln!(session.console.out, "lease {lease} revoked; its keys are gone at revision {revision}")?;
+            writeln!(session.console.out, "lease {lease} revoked; its keys were deleted at revision {revision}")?;
             Ok(())
         }
         outcome => Err(unexpected(&format_args!("Revoke"), &outcome).into()),
     }
 }
 
-async fn keep_alive(session: &mut Session<'_>, lease: LeaseId, once: bool) -> Result<(), Failure> {
+async fn keep_alive(session: &mut Session<'_>, lease: LeaseId, once: bool) -> Result<(), CliError> {
     loop {
-        let wait = match keep(&session.client, lease).await {
+        let wait = match renew_lease(&session.client, lease).await {
             Ok(seconds) => {
                 writeln!(session.console.out, "lease {lease} kept alive for {seconds} s")?;
                 session.console.out.flush()?;
@@ -76,12 +77,12 @@ async fn keep_alive(session: &mut Session<'_>, lease: LeaseId, once: bool) -> Re
                 }
                 Duration::from_secs(seconds) / 3
             }
-            // A lease is not ended while nobody leads, and has its full time under a new leader.
-            Err(Failure::Refused(refusals)) if !once && refusals.iter().all(may_pass) => {
-                for refusal in refusals {
-                    writeln!(session.console.err, "it is tried again: {}", refusal.because)?;
+            // Leases do not expire while there is no leader, and a new leader resets their TTL.
+            Err(CliError::Api(errors)) if !once && errors.iter().all(is_retryable) => {
+                for error in errors {
+                    writeln!(session.console.err, "retrying: {}", error.because)?;
                 }
-                AGAIN
+                RETRY_DELAY
             }
             Err(failure) => return Err(failure),
         };
@@ -89,38 +90,40 @@ async fn keep_alive(session: &mut Session<'_>, lease: LeaseId, once: bool) -> Re
     }
 }
 
-/// Gives a lease its full time again, and returns how long that is, in seconds.
-async fn keep(client: &Client, lease: LeaseId) -> Result<u64, Failure> {
-    match ask(client, NOT_KEPT, StoreRequest::KeepAlive(lease)).await? {
-        StoreAnswer::Kept(Some(seconds)) => Ok(seconds),
-        StoreAnswer::Kept(None) => Err(refused(NOT_KEPT, &CommandRefusal::NoSuchLease(lease)).into()),
-        answer => Err(unexpected(&format_args!("KeepAlive"), &answer).into()),
+/// Resets a lease's TTL and returns it in seconds.
+async fn renew_lease(client: &Client, lease: LeaseId) -> Result<u64, CliError> {
+    match send_request(client, KEEP_ALIVE_FAILED, KvRequest::KeepAlive(lease)).await? {
+        KvResponse::Renewed(Some(seconds)) => Ok(seconds),
+        KvResponse::Renewed(None) => {
+            Err(rejection_error(KEEP_ALIVE_FAILED, &CommandRejection::NoSuchLease(lease)).into())
+        }
+        response => Err(unexpected(&format_args!("KeepAlive"), &response).into()),
     }
 }
 
-async fn show(session: &mut Session<'_>, lease: LeaseId) -> Result<(), Failure> {
+async fn show(session: &mut Session<'_>, lease: LeaseId) -> Result<(), CliError> {
     let (Lease { id, ttl_seconds, remaining_millis, keys }, more) =
-        match ask(&session.client, NOT_READ, StoreRequest::TimeToLive(lease)).await? {
-            StoreAnswer::Lease { lease: Some(lease), more } => (lease, more),
-            StoreAnswer::Lease { lease: None, .. } => {
-                return Err(refused(NOT_READ, &CommandRefusal::NoSuchLease(lease)).into());
+        match send_request(&session.client, READ_FAILED, KvRequest::TimeToLive(lease)).await? {
+            KvResponse::Lease { lease: Some(lease), more } => (lease, more),
+            KvResponse::Lease { lease: None, .. } => {
+                return Err(rejection_error(READ_FAILED, &CommandRejection::NoSuchLease(lease)).into());
             }
-            answer => return Err(unexpected(&format_args!("TimeToLive"), &answer).into()),
+            response => return Err(unexpected(&format_args!("TimeToLive"), &response).into()),
         };
     writeln!(session.console.out, "lease {id} has {} s left of {ttl_seconds} s", remaining_millis / 1000)?;
     for key in keys {
         writeln!(session.console.out, "{key}")?;
     }
     if more {
-        writeln!(session.console.err, "note: it has more keys than are shown")?;
+        writeln!(session.console.err, "note: the list of keys is truncated")?;
     }
     Ok(())
 }
 
-async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
-    let (leases, more) = match ask(&session.client, NOT_READ, StoreRequest::Leases).await? {
-        StoreAnswer::Leases { leases, more } => (leases, more),
-        answer => return Err(unexpected(&format_args!("Leases"), &answer).into()),
+async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
+    let (leases, more) = match send_request(&session.client, READ_FAILED, KvRequest::Leases).await? {
+        KvResponse::Leases { leases, more } => (leases, more),
+        response => return Err(unexpected(&format_args!("Leases"), &response).into()),
     };
     if leases.is_empty() {
         writeln!(session.console.err, "No leases found")?;
@@ -129,7 +132,7 @@ async fn list(session: &mut Session<'_>) -> Result<(), Failure> {
         writeln!(session.console.out, "{lease}")?;
     }
     if more {
-        writeln!(session.console.err, "note: there are more leases than are shown")?;
+        writeln!(session.console.err, "note: the list of leases is truncated")?;
     }
     Ok(())
 }

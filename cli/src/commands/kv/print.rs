@@ -1,12 +1,13 @@
-//! How keys are printed: as etcdctl prints them, as a table, as JSON.
+//! Output formats for `quorate kv`: etcdctl-style text, tables and JSON.
 //!
-//! Invariant: a value is printed as it is, byte for byte; only tables shorten it. In JSON, what is no text is `base64`.
+//! Values are printed byte for byte, and only tables truncate them. In JSON, a value that is not
+//! UTF-8 goes in the `base64` field.
 
 use std::io::{self, Write};
 
 use data_encoding::BASE64;
 use quorate_proto::kv::{
-    conditional_txn::{Branch, Operation, OperationResult},
+    conditional_txn::{ConditionalTxn, Operation, OperationResult},
     query::{Page, Row, Select},
     txn::Revision,
     watch::{Event, Update},
@@ -15,59 +16,59 @@ use serde_json::{Value, json};
 
 use crate::{
     args::WatchOutput,
-    error::Failure,
-    output::{self, Aligned, Console},
+    error::CliError,
+    output::{self, Console, TableWriter},
 };
 
-/// How much of a value a table shows, in characters.
-const WIDTH: usize = 60;
+/// Maximum number of characters of a value in a table.
+const MAX_VALUE_WIDTH: usize = 60;
 
-/// What is said where an answer leaves out what an operation has found.
-const UNTOLD: &str = "note: what came of this was too large to be told";
+/// Notice for an operation whose result is missing from the response.
+const RESULT_OMITTED: &str = "note: the result was too large to return";
 
-/// The value; nothing if it was not asked for.
+/// Returns a row's value, or an empty slice if values were not requested.
 pub(super) fn value(row: &Row) -> &[u8] {
     row.document.as_ref().map(|document| &document.0[..]).unwrap_or_default()
 }
 
-/// The key, then the value if it was asked for, on lines of their own.
+/// Prints the key and, if requested, the value on separate lines.
 pub(super) fn plain(row: &Row, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "{}", row.key)?;
     if row.document.is_some() { value_line(row, out) } else { Ok(()) }
 }
 
-/// The value, on a line of its own.
+/// Prints the value followed by a newline.
 pub(super) fn value_line(row: &Row, out: &mut dyn Write) -> io::Result<()> {
     out.write_all(value(row))?;
     writeln!(out)
 }
 
-/// A row a key.
+/// Prints a table with one row per key.
 pub(super) fn table(rows: &[Row], keys_only: bool, out: &mut dyn Write) -> io::Result<()> {
     let cells = |row: &Row| {
         let lease = row.lease.map_or_else(|| "<none>".to_owned(), |lease| lease.to_string());
-        vec![row.key.to_string(), row.modified.to_string(), row.version.to_string(), lease, brief(value(row))]
+        vec![row.key.to_string(), row.modified.to_string(), row.version.to_string(), lease, abbreviate(value(row))]
     };
     let headings = ["KEY", "REVISION", "VERSION", "LEASE", "VALUE"].map(str::to_owned).to_vec();
     let mut lines: Vec<_> = std::iter::once(headings).chain(rows.iter().map(cells)).collect();
     if keys_only {
         lines.iter_mut().for_each(|line| line.truncate(4));
     }
-    Aligned::default().print(&lines, out)
+    TableWriter::default().print(&lines, out)
 }
 
-/// The beginning of a value's first line.
-fn brief(value: &[u8]) -> String {
+/// Returns the start of a value's first line.
+fn abbreviate(value: &[u8]) -> String {
     let Ok(text) = std::str::from_utf8(value) else { return format!("<{} bytes>", value.len()) };
-    let mut line: String = text.chars().take_while(|character| !character.is_control()).take(WIDTH).collect();
+    let mut line: String = text.chars().take_while(|character| !character.is_control()).take(MAX_VALUE_WIDTH).collect();
     if line.len() < text.trim_end().len() {
         line.push('…');
     }
     line
 }
 
-/// All of a page.
-pub(super) fn json_page(page: &Page, select: Select, out: &mut dyn Write) -> Result<(), Failure> {
+/// Prints a page as JSON.
+pub(super) fn json_page(page: &Page, select: Select, out: &mut dyn Write) -> Result<(), CliError> {
     let mut shown = json!({"revision": page.revision.0, "count": page.count});
     if select != Select::Count {
         shown["more"] = page.more.into();
@@ -92,9 +93,10 @@ fn json_row(row: &Row) -> Value {
     shown
 }
 
-/// Which way a transaction went, in etcdctl's words, and what came of each of its operations, behind an empty line each.
-pub(super) fn branch(
-    branch: &Branch,
+/// Prints a transaction's `SUCCESS` or `FAILURE` as etcdctl does, then each operation's result
+/// after an empty line.
+pub(super) fn txn_result(
+    branch: &ConditionalTxn,
     succeeded: bool,
     results: Option<&[OperationResult]>,
     at: Revision,
@@ -104,13 +106,14 @@ pub(super) fn branch(
     writeln!(console.out, "{word}")?;
     for (index, operation) in done.iter().enumerate() {
         writeln!(console.out)?;
-        result(operation, results.and_then(|results| results.get(index)), at, console)?;
+        operation_result(operation, results.and_then(|results| results.get(index)), at, console)?;
     }
     Ok(())
 }
 
-/// What came of an operation. There is no result if it was too large for the answer, or to be kept until it was asked for again.
-pub(super) fn result(
+/// Prints an operation's result. It is missing if it was too large for the response, or too large
+/// to be cached for a retry.
+pub(super) fn operation_result(
     operation: &Operation,
     result: Option<&OperationResult>,
     at: Revision,
@@ -121,12 +124,12 @@ pub(super) fn result(
             writeln!(console.out, "{key} written at revision {at}")?;
             match result {
                 Some(OperationResult::Put(Some(before))) if before.document.is_some() => plain(before, console.out),
-                Some(OperationResult::Put(None)) if *previous => writeln!(console.err, "There was nothing before"),
-                _ if *previous => writeln!(console.err, "{UNTOLD}"),
+                Some(OperationResult::Put(None)) if *previous => writeln!(console.err, "The key had no previous value"),
+                _ if *previous => writeln!(console.err, "{RESULT_OMITTED}"),
                 _ => Ok(()),
             }
         }
-        (Operation::Delete { previous: wanted, .. }, Some(OperationResult::Deleted { count, previous })) => {
+        (Operation::Delete { previous: requested, .. }, Some(OperationResult::Deleted { count, previous })) => {
             match *count {
                 0 => writeln!(console.err, "No keys found")?,
                 1 => writeln!(console.out, "1 key deleted at revision {at}")?,
@@ -135,13 +138,13 @@ pub(super) fn result(
             previous.iter().try_for_each(|row| plain(row, console.out))?;
             match count.saturating_sub(previous.len() as u64) {
                 0 => Ok(()),
-                untold if *wanted => writeln!(console.err, "note: {untold} more were too large to be told"),
+                omitted if *requested => writeln!(console.err, "note: {omitted} more were too large to return"),
                 _ => Ok(()),
             }
         }
         (Operation::Delete { previous, .. }, _) => {
             writeln!(console.out, "keys deleted at revision {at}")?;
-            if *previous { writeln!(console.err, "{UNTOLD}") } else { Ok(()) }
+            if *previous { writeln!(console.err, "{RESULT_OMITTED}") } else { Ok(()) }
         }
         (Operation::Query(query), Some(OperationResult::Found(page))) => match query.select {
             Select::Count => writeln!(console.out, "{}", page.count),
@@ -152,17 +155,18 @@ pub(super) fn result(
             _ if page.rows.is_empty() => writeln!(console.err, "No keys found"),
             _ => page.rows.iter().try_for_each(|row| plain(row, console.out)),
         },
-        (Operation::Branch(within), Some(OperationResult::Branch { succeeded, results })) => {
-            branch(within, *succeeded, Some(results), at, console)
+        (Operation::Nested(within), Some(OperationResult::Nested { succeeded, results })) => {
+            txn_result(within, *succeeded, Some(results), at, console)
         }
-        (Operation::Query(_) | Operation::Branch(_), _) => writeln!(console.err, "{UNTOLD}"),
+        (Operation::Query(_) | Operation::Nested(_), _) => writeln!(console.err, "{RESULT_OMITTED}"),
     }
 }
 
-/// What one revision did, as etcdctl prints it: what happened, what was there before if that was asked for, the key and its value.
+/// Prints one revision's events as etcdctl does: the type, the previous pair if requested, the key
+/// and the value.
 pub(super) fn plain_update(update: &Update, out: &mut dyn Write) -> io::Result<()> {
     for event in &update.events {
-        writeln!(out, "{}", kind(event))?;
+        writeln!(out, "{}", event_type(event))?;
         if let Some(before) = &event.before {
             plain(before, out)?;
         }
@@ -174,11 +178,11 @@ pub(super) fn plain_update(update: &Update, out: &mut dyn Write) -> io::Result<(
     out.flush()
 }
 
-/// What one revision did, on one line.
+/// Prints one revision's events as a line of JSON.
 pub(super) fn json_update(update: &Update, out: &mut dyn Write) -> io::Result<()> {
     let events = update.events.iter().map(|event| {
         let mut shown = event.now.as_ref().map_or_else(|| json!({"key": event.key.as_str()}), json_row);
-        shown["type"] = kind(event).into();
+        shown["type"] = event_type(event).into();
         if let Some(before) = &event.before {
             shown["previous"] = json_row(before);
         }
@@ -188,7 +192,7 @@ pub(super) fn json_update(update: &Update, out: &mut dyn Write) -> io::Result<()
     out.flush()
 }
 
-/// That nothing more has changed up to a revision.
+/// Prints a progress notification: there are no further events up to `revision`.
 pub(super) fn progress(revision: Revision, output: WatchOutput, out: &mut dyn Write) -> io::Result<()> {
     match output {
         WatchOutput::Plain => writeln!(out, "PROGRESS\n{revision}\n")?,
@@ -197,6 +201,6 @@ pub(super) fn progress(revision: Revision, output: WatchOutput, out: &mut dyn Wr
     out.flush()
 }
 
-const fn kind(event: &Event) -> &'static str {
+const fn event_type(event: &Event) -> &'static str {
     if event.now.is_some() { "PUT" } else { "DELETE" }
 }

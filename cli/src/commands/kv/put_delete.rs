@@ -1,6 +1,7 @@
-//! `quorate kv put` and `delete`: one transaction each, which may be bound to the revision that was seen.
+//! `quorate kv put` and `delete`.
 //!
-//! Invariant: a value is stored as it was given, byte for byte.
+//! Each is one transaction, optionally conditional on a revision (compare-and-swap). Values are
+//! stored byte for byte.
 
 use std::{
     fs::File,
@@ -9,93 +10,105 @@ use std::{
 };
 
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::{
-        conditional_txn::{Branch, Branched, Operation, Operator, Target},
+        conditional_txn::{ConditionalTxn, ConditionalTxnResult, Operation, Operator, Target},
         range::KeyRange,
         txn::{Command, CommandOutcome, Document, MAX_TXN, Revision},
     },
 };
 
-use super::{NOT_WRITTEN, execute, key, print, range};
+use super::{WRITE_FAILED, execute, parse_key, parse_range, print};
 use crate::{
     args::{KvDelete, KvPut},
     client::{Client, unexpected},
-    error::Failure,
+    error::CliError,
     session::Session,
 };
 
-const NOT_DELETED: &str = "nothing was deleted";
+const DELETE_FAILED: &str = "failed to delete keys";
 
-/// What stands for standard input.
+/// The argument that selects standard input.
 const STDIN: &str = "-";
 
-pub(super) async fn put(session: &mut Session<'_>, arguments: KvPut, stdin: &mut dyn Read) -> Result<(), Failure> {
-    let key = key(&arguments.key, NOT_WRITTEN)?;
+pub(super) async fn put(session: &mut Session<'_>, arguments: KvPut, stdin: &mut dyn Read) -> Result<(), CliError> {
+    let key = parse_key(&arguments.key, WRITE_FAILED)?;
     let range = KeyRange::key(&key);
-    let document = Document(value(arguments.value, arguments.file.as_deref(), stdin)?.into());
+    let document = Document(read_value(arguments.value, arguments.file.as_deref(), stdin)?.into());
     let operation = Operation::Put { key, document, lease: arguments.lease, previous: arguments.previous };
-    change(session, NOT_WRITTEN, &operation, range, arguments.if_revision).await
+    run_operation(session, WRITE_FAILED, &operation, range, arguments.if_revision).await
 }
 
-pub(super) async fn delete(session: &mut Session<'_>, arguments: KvDelete) -> Result<(), Failure> {
-    let range = range(&arguments.keys, NOT_DELETED)?;
+pub(super) async fn delete(session: &mut Session<'_>, arguments: KvDelete) -> Result<(), CliError> {
+    let range = parse_range(&arguments.keys, DELETE_FAILED)?;
     let operation = Operation::Delete { range: range.clone(), previous: arguments.previous };
-    change(session, NOT_DELETED, &operation, range, arguments.if_revision).await
+    run_operation(session, DELETE_FAILED, &operation, range, arguments.if_revision).await
 }
 
-/// Does one thing; with `seen`, only if its keys were last written at that revision.
-async fn change(
+/// Runs one operation. With `expected_revision`, runs it only if its keys were last modified at
+/// that revision.
+async fn run_operation(
     session: &mut Session<'_>,
     what: &str,
     operation: &Operation,
     range: KeyRange,
-    seen: Option<u64>,
-) -> Result<(), Failure> {
-    let mut branch = Branch::new().then(operation.clone());
-    if let Some(seen) = seen {
-        branch = branch.when_all(range, Operator::Equal, Target::Modified(Revision(seen)));
+    expected_revision: Option<u64>,
+) -> Result<(), CliError> {
+    let mut branch = ConditionalTxn::new().then(operation.clone());
+    if let Some(expected_revision) = expected_revision {
+        branch = branch.when_all(range, Operator::Equal, Target::Modified(Revision(expected_revision)));
     }
-    let Branched { revision, succeeded, results } = decide(&session.client, what, branch).await?;
+    let ConditionalTxnResult { revision, succeeded, results } = execute_txn(&session.client, what, branch).await?;
     if !succeeded {
-        return Err(Refusal::new(Reason::Conflict, what, "it was not last written at the revision of --if-revision")
-            .hint("`quorate kv get KEY -o table` shows when it was: decide anew")
-            .into());
+        return Err(ApiError::new(
+            Reason::Conflict,
+            what,
+            "the last modification revision does not match --if-revision",
+        )
+        .hint("check the current revision with `quorate kv get KEY -o table`")
+        .into());
     }
     let result = results.as_ref().and_then(|results| results.first());
-    Ok(print::result(operation, result, revision, &mut session.console)?)
+    Ok(print::operation_result(operation, result, revision, &mut session.console)?)
 }
 
-/// Has a transaction done, whichever way it goes.
-pub(super) async fn decide(client: &Client, what: &str, branch: Branch) -> Result<Branched, Failure> {
-    match execute(client, what, Command::Branch { request: client.request_id(), branch }).await? {
-        CommandOutcome::Branched(branched) => Ok(branched),
+/// Executes a conditional transaction. Failed comparisons are not an error.
+pub(super) async fn execute_txn(
+    client: &Client,
+    what: &str,
+    branch: ConditionalTxn,
+) -> Result<ConditionalTxnResult, CliError> {
+    match execute(client, what, Command::Conditional { request: client.request_id(), branch }).await? {
+        CommandOutcome::Conditional(branched) => Ok(branched),
         outcome => Err(unexpected(&format_args!("Branch"), &outcome).into()),
     }
 }
 
-/// The value that is meant: what was typed, what a file holds, or what comes from standard input.
-pub(super) fn value(typed: Option<String>, file: Option<&Path>, stdin: &mut dyn Read) -> Result<Vec<u8>, Refusal> {
-    let (name, read) = match (typed, file) {
+/// Reads the value from the argument, a file or standard input.
+pub(super) fn read_value(
+    literal: Option<String>,
+    file: Option<&Path>,
+    stdin: &mut dyn Read,
+) -> Result<Vec<u8>, ApiError> {
+    let (name, read) = match (literal, file) {
         (_, Some(file)) if file != Path::new(STDIN) => {
-            (file.display().to_string(), File::open(file).and_then(|mut file| limited(&mut file)))
+            (file.display().to_string(), File::open(file).and_then(|mut file| read_limited(&mut file)))
         }
-        (Some(typed), None) if typed != STDIN => return Ok(typed.into_bytes()),
-        _ => ("standard input".to_owned(), limited(stdin)),
+        (Some(literal), None) if literal != STDIN => return Ok(literal.into_bytes()),
+        _ => ("standard input".to_owned(), read_limited(stdin)),
     };
     let bytes = read.map_err(|error| {
-        Refusal::new(Reason::NotFound, NOT_WRITTEN, format!("{name}: {error}")).hint("is the name right?")
+        ApiError::new(Reason::NotFound, WRITE_FAILED, format!("{name}: {error}")).hint("check the file name")
     })?;
     if bytes.len() > MAX_TXN {
-        let because =
-            format!("{name} is larger than the limit of {MAX_TXN} bytes (1.5 MiB) for what is written at once");
-        return Err(Refusal::new(Reason::TooLarge, NOT_WRITTEN, because).hint("divide it"));
+        let because = format!("{name} exceeds the transaction size limit of {MAX_TXN} bytes (1.5 MiB)");
+        return Err(ApiError::new(Reason::TooLarge, WRITE_FAILED, because).hint("split the value"));
     }
     Ok(bytes)
 }
 
-/// Reads at most one byte more than a value may have: enough for the limit to be named.
-fn limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
+/// Reads at most one byte past the size limit, which is enough to detect an oversized value.
+fn read_limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take(MAX_TXN as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)

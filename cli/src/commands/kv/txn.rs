@@ -1,101 +1,113 @@
-//! `quorate kv txn`: a transaction that chooses, written as for etcdctl.
+//! `quorate kv txn`: conditional transactions in etcdctl's syntax.
 //!
-//! A text has three parts, each ended by an empty line or with the text: compares, what to do if all of them hold, what to do if not. Where
-//! something is to be done, `txn` may stand, and behind it the three parts of a transaction within.
+//! The input has three sections, each ended by an empty line or the end of input: comparisons,
+//! operations on success, and operations on failure. The operation `txn` is followed by the three
+//! sections of a nested transaction.
 //!
-//! Invariant: nobody is asked unless every line makes sense, and all of them together; if one does not, it is named, with what was expected.
+//! The entire input is validated before anything is sent. An error names the line and what was
+//! expected.
 
 use std::{io::Read, iter::Zip, ops::RangeFrom, str::Lines};
 
 use clap::Parser as _;
 use quorate_proto::kv::{
-    conditional_txn::{Branch, BranchError, Branched, Comparison, MAX_DEPTH, Operation, Operator, Target},
+    conditional_txn::{
+        Comparison, ConditionalTxn, ConditionalTxnError, ConditionalTxnResult, MAX_DEPTH, Operation, Operator, Target,
+    },
     lease::LeaseId,
     range::KeyRange,
     txn::{Document, Revision},
 };
 
-use super::{NOT_WRITTEN, get, key, print, put_delete, range};
-use crate::{args::KvRequest, error::Failure, session::Session};
+use super::{WRITE_FAILED, get, parse_key, parse_range, print, put_delete};
+use crate::{args::TxnLine, error::CliError, session::Session};
 
-/// What a text looks like, for whoever wrote something else.
-const PARTS: &str = "write compares, an empty line, what to do if they hold, an empty line, what to do if not";
+/// Hint for input with an invalid structure.
+const STRUCTURE_HINT: &str = "write the comparisons, an empty line, the operations on success, an empty line, and \
+    the operations on failure";
 
-/// What a compare looks like, likewise.
-const COMPARES: &str =
-    "compare version, create, mod, value or lease by =, !=, < or >; without compares, begin with an empty line";
+/// Hint for an invalid comparison.
+const COMPARISON_HINT: &str = "compare version, create, mod, value or lease with =, !=, < or >; start with an empty \
+    line if there are no comparisons";
 
-/// What is left of a text: its lines, numbered.
-type Rest<'a> = Zip<RangeFrom<usize>, Lines<'a>>;
+/// The remaining input lines, with their numbers.
+type NumberedLines<'a> = Zip<RangeFrom<usize>, Lines<'a>>;
 
-pub(super) async fn run(session: &mut Session<'_>, stdin: &mut dyn Read) -> Result<(), Failure> {
-    let text = String::from_utf8(put_delete::value(None, None, stdin)?).map_err(|error| {
+pub(super) async fn run(session: &mut Session<'_>, stdin: &mut dyn Read) -> Result<(), CliError> {
+    let text = String::from_utf8(put_delete::read_value(None, None, stdin)?).map_err(|error| {
         let because = format!("standard input is not UTF-8: {}", error.utf8_error());
-        Failure::usage(NOT_WRITTEN, because, "`quorate kv put KEY --file FILE` writes any value")
+        CliError::usage(WRITE_FAILED, because, "use `quorate kv put KEY --file FILE` for binary values")
     })?;
-    let branch = read(&text)?;
-    let Branched { revision, succeeded, results } =
-        put_delete::decide(&session.client, NOT_WRITTEN, branch.clone()).await?;
-    Ok(print::branch(&branch, succeeded, results.as_deref(), revision, &mut session.console)?)
+    let branch = parse_input(&text)?;
+    let ConditionalTxnResult { revision, succeeded, results } =
+        put_delete::execute_txn(&session.client, WRITE_FAILED, branch.clone()).await?;
+    Ok(print::txn_result(&branch, succeeded, results.as_deref(), revision, &mut session.console)?)
 }
 
-fn read(text: &str) -> Result<Branch, Failure> {
+fn parse_input(text: &str) -> Result<ConditionalTxn, CliError> {
     let mut rest = (1..).zip(text.lines());
     let branch = transaction(&mut rest, MAX_DEPTH)?;
     if let Some((number, _)) = rest.find(|(_, line)| !line.trim().is_empty()) {
-        return Err(Failure::usage(at(number), "nothing was expected behind the third part", PARTS));
+        return Err(CliError::usage(line_error(number), "unexpected input after the third section", STRUCTURE_HINT));
     }
-    if branch == Branch::new() {
-        return Err(Failure::usage(NOT_WRITTEN, "standard input says nothing", PARTS));
+    if branch == ConditionalTxn::new() {
+        return Err(CliError::usage(WRITE_FAILED, "standard input is empty", STRUCTURE_HINT));
     }
     match branch.check() {
         Ok(()) => Ok(branch),
-        Err(limit) => Err(Failure::usage(NOT_WRITTEN, limit.to_string(), "divide it into several transactions")),
+        Err(limit) => Err(CliError::usage(WRITE_FAILED, limit.to_string(), "split it into several transactions")),
     }
 }
 
-/// Reads the three parts of a transaction. With those within, it may be `depth` deep.
-fn transaction(rest: &mut Rest<'_>, depth: usize) -> Result<Branch, Failure> {
+/// Parses the three sections of a transaction that may be nested up to `depth` levels, including
+/// itself.
+fn transaction(rest: &mut NumberedLines<'_>, depth: usize) -> Result<ConditionalTxn, CliError> {
     let mut compares = Vec::new();
-    while let Some((number, line)) = next(rest) {
-        compares.push(comparison(line, &at(number))?);
+    while let Some((number, line)) = next_line(rest) {
+        compares.push(comparison(line, &line_error(number))?);
     }
-    Ok(Branch { compares, then: operations(rest, depth)?, otherwise: operations(rest, depth)? })
+    Ok(ConditionalTxn { compares, then: operations(rest, depth)?, otherwise: operations(rest, depth)? })
 }
 
-fn operations(rest: &mut Rest<'_>, depth: usize) -> Result<Vec<Operation>, Failure> {
+fn operations(rest: &mut NumberedLines<'_>, depth: usize) -> Result<Vec<Operation>, CliError> {
     let mut operations = Vec::new();
-    while let Some((number, line)) = next(rest) {
+    while let Some((number, line)) = next_line(rest) {
         operations.push(match line {
-            "txn" if depth > 1 => Operation::Branch(transaction(rest, depth - 1)?),
-            "txn" => return Err(Failure::usage(at(number), BranchError::Depth.to_string(), PARTS)),
-            _ => operation(line, &at(number))?,
+            "txn" if depth > 1 => Operation::Nested(transaction(rest, depth - 1)?),
+            "txn" => {
+                return Err(CliError::usage(
+                    line_error(number),
+                    ConditionalTxnError::Depth.to_string(),
+                    STRUCTURE_HINT,
+                ));
+            }
+            _ => operation(line, &line_error(number))?,
         });
     }
     Ok(operations)
 }
 
-/// The next line of a part; `None` at the empty one that ends it.
-fn next<'a>(rest: &mut Rest<'a>) -> Option<(usize, &'a str)> {
+/// Returns the next line of a section, or `None` at the empty line that ends it.
+fn next_line<'a>(rest: &mut NumberedLines<'a>) -> Option<(usize, &'a str)> {
     rest.next().map(|(number, line)| (number, line.trim())).filter(|(_, line)| !line.is_empty())
 }
 
-/// What did not happen, because of which line.
-fn at(number: usize) -> String {
-    format!("{NOT_WRITTEN}: line {number} makes no sense")
+/// Returns the error summary for an invalid line.
+fn line_error(number: usize) -> String {
+    format!("{WRITE_FAILED}: line {number} is invalid")
 }
 
-/// Reads a compare. `what` is what did not happen if it is none.
-fn comparison(line: &str, what: &str) -> Result<Comparison, Failure> {
-    let (name, operator, target) = compared(line)
-        .ok_or_else(|| Failure::usage(what, "a compare was expected, such as mod(\"KEY\") = \"0\"", COMPARES))?;
-    Ok(Comparison { range: KeyRange::key(&key(&name, what)?), operator, target })
+/// Parses a comparison. `what` is the error summary if it is invalid.
+fn comparison(line: &str, what: &str) -> Result<Comparison, CliError> {
+    let (name, operator, target) = split_comparison(line)
+        .ok_or_else(|| CliError::usage(what, "expected a comparison, such as mod(\"KEY\") = \"0\"", COMPARISON_HINT))?;
+    Ok(Comparison { range: KeyRange::key(&parse_key(&name, what)?), operator, target })
 }
 
-/// The key of a compare, and how it is compared with what.
-fn compared(line: &str) -> Option<(String, Operator, Target)> {
+/// Splits a comparison into its key, operator and target.
+fn split_comparison(line: &str) -> Option<(String, Operator, Target)> {
     let (property, rest) = line.split_once('(')?;
-    let [name, bracket, operator, value] = <[String; 4]>::try_from(words(rest)?).ok()?;
+    let [name, bracket, operator, value] = <[String; 4]>::try_from(split_words(rest)?).ok()?;
     let operator = match (bracket.as_str(), operator.as_str()) {
         (")", "=") => Operator::Equal,
         (")", "!=") => Operator::NotEqual,
@@ -114,29 +126,30 @@ fn compared(line: &str) -> Option<(String, Operator, Target)> {
     Some((name, operator, target))
 }
 
-/// Reads what is to be done, as it would follow `quorate kv`. `what` is what did not happen if that makes no sense.
-fn operation(line: &str, what: &str) -> Result<Operation, Failure> {
-    let wrong = |because: &str| Failure::usage(what, because, "do put KEY VALUE, get KEY, delete KEY, or txn");
-    let words = words(line)
-        .ok_or_else(|| wrong("a quote has no end, or a \\ in it that is not \\n, \\r, \\t, \\\\ or \\\""))?;
-    let request = KvRequest::try_parse_from(words).map_err(|error| {
-        // What follows the first paragraph is about a command line.
-        let said = error.to_string();
-        let first = said.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-        wrong(&first.split_whitespace().collect::<Vec<_>>().join(" "))
+/// Parses an operation with the syntax of the `quorate kv` subcommands. `what` is the error summary
+/// if it is invalid.
+fn operation(line: &str, what: &str) -> Result<Operation, CliError> {
+    let invalid = |because: &str| CliError::usage(what, because, "use put KEY VALUE, get KEY, delete KEY, or txn");
+    let words = split_words(line)
+        .ok_or_else(|| invalid("unterminated quote, or an escape other than \\n, \\r, \\t, \\\\ or \\\""))?;
+    let request = TxnLine::try_parse_from(words).map_err(|error| {
+        // Keep only the first paragraph of clap's error. The rest is command-line usage.
+        let message = error.to_string();
+        let first = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+        invalid(&first.split_whitespace().collect::<Vec<_>>().join(" "))
     })?;
     Ok(match request {
-        KvRequest::Get(asked) => Operation::Query(get::query(&asked, what)?),
-        KvRequest::Put { key: name, value, lease, previous } => {
-            Operation::Put { key: key(&name, what)?, document: Document(value.into()), lease, previous }
+        TxnLine::Get(query) => Operation::Query(get::query(&query, what)?),
+        TxnLine::Put { key: name, value, lease, previous } => {
+            Operation::Put { key: parse_key(&name, what)?, document: Document(value.into()), lease, previous }
         }
-        KvRequest::Delete { keys, previous } => Operation::Delete { range: range(&keys, what)?, previous },
+        TxnLine::Delete { keys, previous } => Operation::Delete { range: parse_range(&keys, what)?, previous },
     })
 }
 
-/// The words of a line, as etcdctl divides it: by spaces, unless they are within quotes. `None` if a quote does not end, or if what is
-/// escaped in it is not known.
-fn words(line: &str) -> Option<Vec<String>> {
+/// Splits a line at unquoted whitespace, as etcdctl does. Returns `None` for an unterminated quote
+/// or an unknown escape.
+fn split_words(line: &str) -> Option<Vec<String>> {
     let (mut words, mut rest) = (Vec::new(), line.chars());
     while let Some(first) = rest.find(|character| !character.is_whitespace()) {
         let mut word = String::new();

@@ -1,37 +1,40 @@
-//! `quorate kv watch`: goes on for as long as the cluster lives; when the node that is asked is lost, another one goes on.
+//! `quorate kv watch`: a watch that resumes on another node when its connection is lost.
 //!
-//! Invariant: every revision is told once and whole, in order; if that cannot go on, it is said from which revision it can.
+//! If the watch fails, the command prints the revision from which it can be resumed.
+//!
+//! Invariant: each revision is printed exactly once, completely and in order.
 
 use bytes::BytesMut;
 use futures_util::StreamExt as _;
 use quorate_proto::{
     codec,
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     kv::{
         txn::Revision,
         watch::{Delivery, WatchFrom, WatchSpec},
     },
     rpc::{
-        Answer, Request,
-        kv::{MAX_DELIVERY, StoreAnswer, StoreRequest},
+        Request, Response,
+        kv::{KvRequest, KvResponse, MAX_DELIVERY},
     },
 };
 
-use super::{print, range};
+use super::{parse_range, print};
 use crate::{
     args::{KvWatch, WatchOutput},
-    client::{Answers, Client, Patience, may_pass, unexpected},
-    error::Failure,
+    client::{Client, ReconnectBackoff, ResponseStream, is_retryable, unexpected},
+    error::CliError,
     session::Session,
 };
 
-const NOT_WATCHED: &str = "nothing was watched";
-const ENDED: &str = "the watch ended";
+const WATCH_FAILED: &str = "failed to start the watch";
+const WATCH_ENDED: &str = "the watch ended";
 
-/// How often a quiet watch hears how far it has come, in milliseconds: it could not be resumed from what is compacted meanwhile.
-const PROGRESS: u64 = 60_000;
+/// Interval of progress notifications, in milliseconds. They advance an idle watch, which otherwise
+/// could not resume after a compaction.
+const PROGRESS_INTERVAL_MILLIS: u64 = 60_000;
 
-pub(super) async fn run(session: &mut Session<'_>, arguments: KvWatch) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, arguments: KvWatch) -> Result<(), CliError> {
     let from = match arguments.revision {
         Some(first) => WatchFrom::After(Revision(first.saturating_sub(1))),
         None => WatchFrom::Now,
@@ -40,112 +43,116 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvWatch) -> Result
         no_puts: arguments.no_puts,
         no_deletes: arguments.no_deletes,
         previous: arguments.previous,
-        progress_millis: Some(PROGRESS),
-        ..WatchSpec::new(range(&arguments.keys, NOT_WATCHED)?, from)
+        progress_millis: Some(PROGRESS_INTERVAL_MILLIS),
+        ..WatchSpec::new(parse_range(&arguments.keys, WATCH_FAILED)?, from)
     };
-    let mut following = Following::new(&session.client, spec);
+    let mut watch = ResumableWatch::new(&session.client, spec);
     loop {
-        match following.next().await {
+        match watch.next().await {
             Ok(Delivery::Progress(_)) if !arguments.progress => {}
             Ok(Delivery::Progress(revision)) => print::progress(revision, arguments.output, session.console.out)?,
             Ok(Delivery::Update(update)) => match arguments.output {
                 WatchOutput::Plain => print::plain_update(&update, session.console.out)?,
                 WatchOutput::Json => print::json_update(&update, session.console.out)?,
             },
-            Err(refusal) => {
-                if following.begun
-                    && refusal.reason != Reason::Expired
-                    && let WatchFrom::After(told) = following.spec.from
+            Err(error) => {
+                if watch.started
+                    && error.reason != Reason::Expired
+                    && let WatchFrom::After(delivered) = watch.spec.from
                 {
-                    let (next, err) = (told.0.saturating_add(1), &mut *session.console.err);
-                    writeln!(err, "All changes up to revision {told} were told: --revision {next} goes on")?;
+                    let (next, err) = (delivered.0.saturating_add(1), &mut *session.console.err);
+                    writeln!(
+                        err,
+                        "All changes up to revision {delivered} were delivered: resume with --revision {next}"
+                    )?;
                 }
-                return Err(refusal.into());
+                return Err(error.into());
             }
         }
     }
 }
 
-/// See the module.
-struct Following {
+/// A key watch that reconnects and resumes after transient errors.
+struct ResumableWatch {
     client: Client,
-    /// What is asked for next: what was told is not asked for again.
+    /// The request for the next connection. Its start revision advances with each delivery.
     spec: WatchSpec,
-    answers: Option<Answers>,
-    /// The pieces of a delivery that has not come whole yet.
-    envelope: BytesMut,
-    /// Whether a node has ever begun to tell.
-    begun: bool,
-    patience: Patience,
+    responses: Option<ResponseStream>,
+    /// The chunks of an incomplete delivery.
+    buffer: BytesMut,
+    /// Whether any node has accepted the watch.
+    started: bool,
+    backoff: ReconnectBackoff,
 }
 
-impl Following {
+impl ResumableWatch {
     fn new(client: &Client, spec: WatchSpec) -> Self {
-        let (client, patience) = (client.clone(), client.patience());
-        Self { client, spec, answers: None, envelope: BytesMut::new(), begun: false, patience }
+        let (client, backoff) = (client.clone(), client.backoff());
+        Self { client, spec, responses: None, buffer: BytesMut::new(), started: false, backoff }
     }
 
-    /// Waits for what the next revision did, or for how far the store has come without changing anything here.
+    /// Waits for the next update or progress notification.
     ///
     /// # Errors
-    /// The refusal, or why nobody could be asked for too long.
-    async fn next(&mut self) -> Result<Delivery, Refusal> {
+    /// Returns a permanent error at once, and a transient one if the cluster stays unreachable for
+    /// too long.
+    async fn next(&mut self) -> Result<Delivery, ApiError> {
         loop {
             match self.step().await {
                 Ok(Some(delivery)) => return Ok(delivery),
                 Ok(None) => {}
-                Err(refusal) => {
-                    self.answers = None;
-                    self.envelope.clear();
-                    if !may_pass(&refusal) {
-                        return Err(refusal);
+                Err(error) => {
+                    self.responses = None;
+                    self.buffer.clear();
+                    if !is_retryable(&error) {
+                        return Err(error);
                     }
-                    self.patience.wait(refusal).await?;
+                    self.backoff.wait(error).await?;
                 }
             }
         }
     }
 
-    /// Takes one answer; `None` if it is not time to tell.
-    async fn step(&mut self) -> Result<Option<Delivery>, Refusal> {
-        let answers = match &mut self.answers {
-            Some(answers) => answers,
+    /// Processes one response. Returns `None` if there is nothing to deliver yet.
+    async fn step(&mut self) -> Result<Option<Delivery>, ApiError> {
+        let responses = match &mut self.responses {
+            Some(responses) => responses,
             None => {
-                let request = Request::Store(StoreRequest::Watch(self.spec.clone()));
-                self.answers.insert(self.client.follow(&request).await?)
+                let request = Request::Store(KvRequest::Watch(self.spec.clone()));
+                self.responses.insert(self.client.stream(&request).await?)
             }
         };
-        let answer = match answers.next().await {
-            Some(Ok(Answer::Store(answer))) => answer,
-            Some(Ok(answer)) => return Err(unexpected(&format_args!("Watch"), &answer)),
-            Some(Err(refusal)) => return Err(refusal),
-            None => return Err(Refusal::new(Reason::Timeout, ENDED, "the node broke it off")),
+        let response = match responses.next().await {
+            Some(Ok(Response::Store(response))) => response,
+            Some(Ok(response)) => return Err(unexpected(&format_args!("Watch"), &response)),
+            Some(Err(error)) => return Err(error),
+            None => return Err(ApiError::new(Reason::Timeout, WATCH_ENDED, "the node closed the stream")),
         };
-        match answer {
-            StoreAnswer::Watching(after) => {
-                self.begun = true;
-                self.patience.renew();
+        match response {
+            KvResponse::WatchCreated(after) => {
+                self.started = true;
+                self.backoff.reset();
                 self.spec.from = WatchFrom::After(after);
                 Ok(None)
             }
-            StoreAnswer::Watched { bytes, more } => {
-                self.envelope.extend_from_slice(&bytes);
-                if more && self.envelope.len() <= MAX_DELIVERY { Ok(None) } else { self.delivered() }
+            KvResponse::WatchChunk { bytes, more } => {
+                self.buffer.extend_from_slice(&bytes);
+                if more && self.buffer.len() <= MAX_DELIVERY { Ok(None) } else { self.decode_delivery() }
             }
-            StoreAnswer::Compacted { oldest } => Err(compacted(oldest)),
-            StoreAnswer::Cancelled { after, because } => {
+            KvResponse::Compacted { oldest } => Err(compacted_error(oldest)),
+            KvResponse::Cancelled { after, because } => {
                 self.spec.from = WatchFrom::After(after);
-                Err(Refusal::new(Reason::Unavailable, ENDED, because))
+                Err(ApiError::new(Reason::Unavailable, WATCH_ENDED, because))
             }
-            answer => Err(unexpected(&format_args!("Watch"), &answer)),
+            response => Err(unexpected(&format_args!("Watch"), &response)),
         }
     }
 
-    /// Reads a delivery that has come whole.
-    fn delivered(&mut self) -> Result<Option<Delivery>, Refusal> {
-        let delivery: Delivery = codec::decode(&self.envelope.split(), MAX_DELIVERY).map_err(|error| {
-            Refusal::new(Reason::Internal, "the answer was not understood", chain(&error))
-                .hint("compare `quorate --version` with the nodes' versions in `quorate nodes`")
+    /// Decodes the buffered delivery and advances the resume revision.
+    fn decode_delivery(&mut self) -> Result<Option<Delivery>, ApiError> {
+        let delivery: Delivery = codec::decode(&self.buffer.split(), MAX_DELIVERY).map_err(|error| {
+            ApiError::new(Reason::Internal, "failed to decode the response", chain(&error))
+                .hint("compare `quorate --version` with the node versions in `quorate nodes`")
         })?;
         self.spec.from = WatchFrom::After(match &delivery {
             Delivery::Update(update) => update.revision,
@@ -155,10 +162,10 @@ impl Following {
     }
 }
 
-/// The oldest revision can still be read, but how it came about is no longer known.
-fn compacted(oldest: Revision) -> Refusal {
+/// Builds the compaction error. The `oldest` revision is still readable, but its events are not.
+fn compacted_error(oldest: Revision) -> ApiError {
     let next = oldest.0.saturating_add(1);
-    Refusal::new(Reason::Expired, ENDED, format!("changes up to revision {oldest} are compacted")).hint(format!(
-        "--revision {next} is the first that can be told; `quorate kv get -o json` shows what there is now"
+    ApiError::new(Reason::Expired, WATCH_ENDED, format!("changes up to revision {oldest} are compacted")).hint(format!(
+        "--revision {next} is the earliest that can be watched; `quorate kv get -o json` shows the current state"
     ))
 }

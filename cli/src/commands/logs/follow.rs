@@ -1,9 +1,10 @@
-//! Follows a log for as long as the cluster lives: when the node that passes it on is lost, another one goes on after the last line.
+//! Resumable log streaming for `quorate logs -f`.
 //!
-//! To know which line was the last, each is asked for with its time, which is taken away again unless it was asked for. Whoever goes on
-//! asks from a while before that line, and passes over all up to it.
+//! If the node that proxies the log is lost, the stream resumes on another node. Timestamps are
+//! always requested to identify the last printed line, and are stripped unless the user requested
+//! them. The resumed request starts before that line and skips everything up to it.
 //!
-//! Invariant: no line is left out or printed twice as long as the log still holds the last one that was printed.
+//! Invariant: no line is lost or duplicated while the log still contains the last printed line.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -11,134 +12,146 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
-    error::{Reason, Refusal},
-    rpc::{self, Answer, Request},
+    error::{ApiError, Reason},
+    rpc::{self, Request, Response},
 };
 
-use super::Log;
-use crate::client::{Answers, Client, Patience, may_pass, unexpected};
+use super::LogStream;
+use crate::client::{Client, ReconnectBackoff, ResponseStream, is_retryable, unexpected};
 
-/// By how much the clock of the node that runs the pod may differ from ours, and how long a line may be on its way.
-const MARGIN: Duration = Duration::from_secs(60);
+/// Allowance for clock skew relative to the pod's node, and for the delivery delay of a line.
+const RESUME_MARGIN: Duration = Duration::from_secs(60);
 
-/// Lines of two streams of a container may stand in the log a little out of order, but never by so much.
-const DISORDER_SECONDS: i64 = 1;
+/// Upper bound on how far a container's stdout and stderr lines may be out of order in the log.
+const MAX_REORDER_SECONDS: i64 = 1;
 
-/// The longest text of a time, with what separates it from the line.
-const LONGEST_TIME: usize = 40;
+/// Maximum length of a timestamp, including its separator.
+const MAX_TIMESTAMP_LEN: usize = 40;
 
-/// A log that goes on, from `since` on if that is given.
-pub(super) fn followed(client: &Client, clock: Arc<dyn Clock>, logs: rpc::Logs, since: Option<Timestamp>) -> Log {
-    let following = Following {
+/// Follows a log, starting at `since` if given.
+pub(super) fn follow_log(
+    client: &Client,
+    clock: Arc<dyn Clock>,
+    logs: rpc::Logs,
+    since: Option<Timestamp>,
+) -> LogStream {
+    let follower = LogFollower {
         client: client.clone(),
         clock,
-        patience: client.patience(),
+        backoff: client.backoff(),
         logs,
         since,
-        answers: None,
-        lines: Lines::default(),
+        responses: None,
+        lines: LineSplitter::default(),
         printed: None,
         skip: None,
-        passing: false,
+        skipping: false,
         ready: VecDeque::new(),
         ended: false,
     };
-    let pieces = stream::unfold(Some(following), |following| async {
-        let mut following = following?;
-        match following.next().await {
-            Ok(Some(piece)) => Some((Ok(piece), Some(following))),
+    let chunks = stream::unfold(Some(follower), |follower| async {
+        let mut follower = follower?;
+        match follower.next().await {
+            Ok(Some(chunk)) => Some((Ok(chunk), Some(follower))),
             Ok(None) => None,
-            Err(refusal) => Some((Err(refusal), None)),
+            Err(error) => Some((Err(error), None)),
         }
     });
-    pieces.boxed()
+    chunks.boxed()
 }
 
-struct Following {
+struct LogFollower {
     client: Client,
     clock: Arc<dyn Clock>,
-    patience: Patience,
+    backoff: ReconnectBackoff,
     logs: rpc::Logs,
     since: Option<Timestamp>,
-    answers: Option<Answers>,
-    lines: Lines,
+    responses: Option<ResponseStream>,
+    lines: LineSplitter,
     /// The last line that was printed.
-    printed: Option<Printed>,
-    /// Up to this line all was printed before the node was lost.
+    printed: Option<PrintedLine>,
+    /// After a reconnect, the last line that was already printed. Lines up to it are skipped.
     skip: Option<(Timestamp, usize)>,
-    /// The line that is being read is passed over.
-    passing: bool,
+    /// Whether the current line is being skipped.
+    skipping: bool,
     ready: VecDeque<Bytes>,
     ended: bool,
 }
 
-/// A line that was printed: it is known by its time, and by how many up to it have the same.
+/// The position of a printed line: its timestamp, and its ordinal among the lines with that
+/// timestamp.
 #[derive(Debug, Clone, Copy)]
-struct Printed {
-    /// `None`: the node told no time, so nobody can go on.
+struct PrintedLine {
+    /// `None` if the node sent no timestamp, in which case the stream cannot resume.
     time: Option<Timestamp>,
-    same: usize,
+    ordinal: usize,
     at: Instant,
 }
 
-impl Following {
-    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+impl LogFollower {
+    async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
         loop {
-            if let Some(piece) = self.ready.pop_front() {
-                return Ok(Some(piece));
+            if let Some(chunk) = self.ready.pop_front() {
+                return Ok(Some(chunk));
             }
             if self.ended {
                 return Ok(None);
             }
             match self.step().await {
                 Ok(()) => {}
-                Err(refusal) => {
-                    self.answers = None;
-                    let known = self.printed.is_none_or(|printed| printed.time.is_some());
-                    if !known || !may_pass(&refusal) {
-                        return Err(refusal);
+                Err(error) => {
+                    self.responses = None;
+                    let can_resume = self.printed.is_none_or(|printed| printed.time.is_some());
+                    if !can_resume || !is_retryable(&error) {
+                        return Err(error);
                     }
-                    self.patience.wait(refusal).await?;
+                    self.backoff.wait(error).await?;
                 }
             }
         }
     }
 
-    /// Takes one answer.
-    async fn step(&mut self) -> Result<(), Refusal> {
+    /// Processes one response.
+    async fn step(&mut self) -> Result<(), ApiError> {
         let request = self.request();
-        let answers = match &mut self.answers {
-            Some(answers) => answers,
+        let responses = match &mut self.responses {
+            Some(responses) => responses,
             None => {
-                let answers = self.client.follow(&request).await?;
-                self.lines = Lines::default();
-                self.skip = self.printed.and_then(|printed| Some((printed.time?, printed.same)));
-                self.answers.insert(answers)
+                let responses = self.client.stream(&request).await?;
+                self.lines = LineSplitter::default();
+                self.skip = self.printed.and_then(|printed| Some((printed.time?, printed.ordinal)));
+                self.responses.insert(responses)
             }
         };
-        let pieces = match answers.next().await {
-            Some(Ok(Answer::Data(bytes))) => self.lines.split(&bytes),
-            Some(Ok(Answer::End)) => {
+        let chunks = match responses.next().await {
+            Some(Ok(Response::Data(bytes))) => self.lines.split(&bytes),
+            Some(Ok(Response::End)) => {
                 self.ended = true;
-                self.lines.rest()
+                self.lines.finish()
             }
-            Some(Ok(answer)) => return Err(unexpected(&request, &answer)),
-            Some(Err(refusal)) => return Err(refusal),
-            None => return Err(Refusal::new(Reason::Timeout, "the log broke off", "the node ended it too early")),
+            Some(Ok(response)) => return Err(unexpected(&request, &response)),
+            Some(Err(error)) => return Err(error),
+            None => {
+                return Err(ApiError::new(
+                    Reason::Timeout,
+                    "the log stream was interrupted",
+                    "the node closed the stream early",
+                ));
+            }
         };
-        self.patience.renew();
-        for piece in pieces {
-            self.print(piece);
+        self.backoff.reset();
+        for chunk in chunks {
+            self.print(chunk);
         }
         Ok(())
     }
 
     fn request(&self) -> Request {
         let (mut logs, mut since) = (rpc::Logs { timestamps: true, ..self.logs.clone() }, self.since);
-        if let Some(Printed { time: Some(time), at, .. }) = self.printed {
+        if let Some(PrintedLine { time: Some(time), at, .. }) = self.printed {
             let by_clock = self.clock.wall().duration_since(time).as_secs();
             let passed = self.clock.now().since(at).as_secs();
-            let ago = u64::try_from(by_clock).unwrap_or_default().max(passed) + MARGIN.as_secs();
+            let ago = u64::try_from(by_clock).unwrap_or_default().max(passed) + RESUME_MARGIN.as_secs();
             logs.since_seconds = Some(u32::try_from(ago).unwrap_or(u32::MAX));
             logs.tail = None;
             since = None;
@@ -146,90 +159,91 @@ impl Following {
         logs.request(since)
     }
 
-    fn print(&mut self, piece: Piece) {
-        if piece.begins {
-            self.passing = self.was_printed(piece.time);
-            if !self.passing {
+    fn print(&mut self, chunk: LineChunk) {
+        if chunk.begins {
+            self.skipping = self.was_printed(chunk.time);
+            if !self.skipping {
                 let before =
-                    self.printed.filter(|printed| printed.time == piece.time).map_or(0, |printed| printed.same);
-                self.printed = Some(Printed { time: piece.time, same: before + 1, at: self.clock.now() });
+                    self.printed.filter(|printed| printed.time == chunk.time).map_or(0, |printed| printed.ordinal);
+                self.printed = Some(PrintedLine { time: chunk.time, ordinal: before + 1, at: self.clock.now() });
             }
         }
-        if !self.passing {
+        if !self.skipping {
             if self.logs.timestamps {
-                self.ready.push_back(piece.stamp);
+                self.ready.push_back(chunk.stamp);
             }
-            self.ready.push_back(piece.text);
+            self.ready.push_back(chunk.text);
         }
     }
 
-    /// Whether a line that begins was printed before the node was lost.
+    /// Returns whether a new line was already printed before the reconnect.
     fn was_printed(&mut self, time: Option<Timestamp>) -> bool {
         let (Some((last, same)), Some(time)) = (self.skip, time) else { return false };
         if time == last {
             self.skip = (same > 1).then_some((last, same - 1));
             return true;
         }
-        let gone = time.as_second() > last.as_second() + DISORDER_SECONDS;
+        let gone = time.as_second() > last.as_second() + MAX_REORDER_SECONDS;
         if gone {
-            self.skip = None; // the log no longer holds what was printed last
+            self.skip = None; // The last printed line has been rotated out.
         }
         !gone
     }
 }
 
-/// A line, or a part of it.
+/// A line or a fragment of one.
 #[derive(Debug, PartialEq, Eq)]
-struct Piece {
-    /// A line begins with it, or a part that has a time of its own: engines cut long lines.
+struct LineChunk {
+    /// Whether this starts a line, or a fragment with its own timestamp. Container engines split
+    /// long lines.
     begins: bool,
     time: Option<Timestamp>,
-    /// The time as it was sent, with the space after it.
+    /// The raw timestamp, including the trailing space.
     stamp: Bytes,
     text: Bytes,
 }
 
-/// Splits a log into lines, and takes their times away from them.
+/// Splits a log into lines and separates their timestamps.
 #[derive(Debug, Default)]
-struct Lines {
-    /// The beginning of a line, too short to hold a time.
-    short: BytesMut,
-    inside: bool,
+struct LineSplitter {
+    /// The start of a line that is still too short to contain a timestamp.
+    buffer: BytesMut,
+    mid_line: bool,
 }
 
-impl Lines {
-    fn split(&mut self, bytes: &[u8]) -> Vec<Piece> {
-        self.short.extend_from_slice(bytes);
-        let mut pieces = Vec::new();
-        while !self.short.is_empty() {
-            let is_whole = self.inside || self.short.len() >= LONGEST_TIME || self.short.contains(&b'\n');
-            if !is_whole && stamp(&self.short).is_none() {
+impl LineSplitter {
+    fn split(&mut self, bytes: &[u8]) -> Vec<LineChunk> {
+        self.buffer.extend_from_slice(bytes);
+        let mut chunks = Vec::new();
+        while !self.buffer.is_empty() {
+            let is_ready = self.mid_line || self.buffer.len() >= MAX_TIMESTAMP_LEN || self.buffer.contains(&b'\n');
+            if !is_ready && parse_timestamp(&self.buffer).is_none() {
                 break;
             }
-            pieces.push(self.piece());
+            chunks.push(self.next_chunk());
         }
-        pieces
+        chunks
     }
 
-    /// What is left when the log ends.
-    fn rest(&mut self) -> Vec<Piece> {
-        if self.short.is_empty() { Vec::new() } else { vec![self.piece()] }
+    /// Returns the buffered remainder at the end of the log.
+    fn finish(&mut self) -> Vec<LineChunk> {
+        if self.buffer.is_empty() { Vec::new() } else { vec![self.next_chunk()] }
     }
 
-    fn piece(&mut self) -> Piece {
-        let (length, time) = stamp(&self.short).unzip();
-        let begins = !self.inside || time.is_some();
-        let stamp = self.short.split_to(length.unwrap_or_default()).freeze();
-        let end = self.short.iter().position(|byte| *byte == b'\n').map_or(self.short.len(), |newline| newline + 1);
-        let text = self.short.split_to(end).freeze();
-        self.inside = text.last() != Some(&b'\n');
-        Piece { begins, time, stamp, text }
+    fn next_chunk(&mut self) -> LineChunk {
+        let (length, time) = parse_timestamp(&self.buffer).unzip();
+        let begins = !self.mid_line || time.is_some();
+        let stamp = self.buffer.split_to(length.unwrap_or_default()).freeze();
+        let end = self.buffer.iter().position(|byte| *byte == b'\n').map_or(self.buffer.len(), |newline| newline + 1);
+        let text = self.buffer.split_to(end).freeze();
+        self.mid_line = text.last() != Some(&b'\n');
+        LineChunk { begins, time, stamp, text }
     }
 }
 
-/// The time that a line begins with, and how long its text is, with the space after it.
-fn stamp(line: &[u8]) -> Option<(usize, Timestamp)> {
-    let space = line.iter().take(LONGEST_TIME).position(|byte| *byte == b' ')?;
+/// Parses a line's leading timestamp. Also returns its length, including the trailing space.
+fn parse_timestamp(line: &[u8]) -> Option<(usize, Timestamp)> {
+    let space = line.iter().take(MAX_TIMESTAMP_LEN).position(|byte| *byte == b' ')?;
     let time = std::str::from_utf8(&line[..space]).ok()?.parse().ok()?;
     Some((space + 1, time))
 }
@@ -239,7 +253,7 @@ mod tests {
     use futures_util::TryStreamExt as _;
 
     use super::*;
-    use crate::{client::tests::Recorded, session::tests::Noon};
+    use crate::{client::tests::MockTransport, session::tests::FixedClock};
 
     fn logs(timestamps: bool) -> rpc::Logs {
         rpc::Logs {
@@ -255,70 +269,76 @@ mod tests {
         }
     }
 
-    /// Lines, each written so many seconds (with a fraction) after half past eleven, as an engine tells their times.
-    fn wrote(lines: &[(&str, &str)]) -> Vec<Answer> {
+    /// Builds log responses with engine-style timestamps, at the given seconds after 11:30.
+    fn log_responses(lines: &[(&str, &str)]) -> Vec<Response> {
         let lines = lines.iter().map(|(second, text)| format!("2027-01-01T11:30:{second:0<12}Z {text}"));
-        lines.map(|line| Answer::Data(Bytes::from(line))).collect()
+        lines.map(|line| Response::Data(Bytes::from(line))).collect()
     }
 
-    fn ended(mut answers: Vec<Answer>) -> Result<Vec<Answer>, Refusal> {
-        answers.push(Answer::End);
-        Ok(answers)
+    fn with_end(mut responses: Vec<Response>) -> Result<Vec<Response>, ApiError> {
+        responses.push(Response::End);
+        Ok(responses)
     }
 
-    async fn printed(recorded: &Arc<Recorded>, timestamps: bool) -> Result<String, Refusal> {
-        let log = followed(&recorded.client(), Arc::new(Noon), logs(timestamps), None);
-        let pieces: Vec<Bytes> = log.try_collect().await?;
-        Ok(String::from_utf8(pieces.concat()).unwrap())
+    async fn collect_log(transport: &Arc<MockTransport>, timestamps: bool) -> Result<String, ApiError> {
+        let log = follow_log(&transport.client(), Arc::new(FixedClock), logs(timestamps), None);
+        let chunks: Vec<Bytes> = log.try_collect().await?;
+        Ok(String::from_utf8(chunks.concat()).unwrap())
     }
 
-    fn lost() -> Result<Vec<Answer>, Refusal> {
-        Err(Refusal::new(Reason::Timeout, "the answer did not arrive", "the connection was lost"))
+    fn lost() -> Result<Vec<Response>, ApiError> {
+        Err(ApiError::new(Reason::Timeout, "the answer did not arrive", "the connection was lost"))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_log_goes_on_with_another_node_and_no_line_is_left_out_or_printed_twice() {
+    async fn resumes_on_another_node_without_gaps_or_duplicates() {
         let again =
             [("01.1", "one\n"), ("02.2", "two\n"), ("02.2", "again two\n"), ("02.2", "third\n"), ("03.", "end\n")];
-        let recorded =
-            Recorded::new([Ok(wrote(&[("02.2", "two\n"), ("02.2", "again two\n")])), lost(), ended(wrote(&again))]);
-        assert_eq!(printed(&recorded, false).await.unwrap(), "two\nagain two\nthird\nend\n");
-        let asked = recorded.requests().into_iter().map(|request| match request {
+        let transport = MockTransport::new([
+            Ok(log_responses(&[("02.2", "two\n"), ("02.2", "again two\n")])),
+            lost(),
+            with_end(log_responses(&again)),
+        ]);
+        assert_eq!(collect_log(&transport, false).await.unwrap(), "two\nagain two\nthird\nend\n");
+        let requested = transport.requests().into_iter().map(|request| match request {
             Request::Logs(logs) => (logs.timestamps, logs.tail, logs.since_seconds),
             other => panic!("{other:?}"),
         });
         // The line is 29 minutes and 57.8 seconds old.
         let since = Some(29 * 60 + 57 + 60);
-        assert_eq!(asked.collect::<Vec<_>>(), [(true, Some(10), None), (true, None, since), (true, None, since)]);
+        assert_eq!(requested.collect::<Vec<_>>(), [(true, Some(10), None), (true, None, since), (true, None, since)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lines_out_of_order_are_known_again_and_one_that_is_gone_is_not_waited_for() {
+    async fn resume_handles_reordered_and_rotated_lines() {
         let disorder = [("05.2", "late\n"), ("05.1", "early\n"), ("05.15", "next\n")];
-        let recorded = Recorded::new([Ok(wrote(&disorder[..2])), ended(wrote(&disorder))]);
-        assert_eq!(printed(&recorded, false).await.unwrap(), "late\nearly\nnext\n");
+        let transport = MockTransport::new([Ok(log_responses(&disorder[..2])), with_end(log_responses(&disorder))]);
+        assert_eq!(collect_log(&transport, false).await.unwrap(), "late\nearly\nnext\n");
 
-        let recorded = Recorded::new([Ok(wrote(&[("05.1", "rotated\n")])), ended(wrote(&[("07.", "new\n")]))]);
-        assert_eq!(printed(&recorded, false).await.unwrap(), "rotated\nnew\n");
+        let transport = MockTransport::new([
+            Ok(log_responses(&[("05.1", "rotated\n")])),
+            with_end(log_responses(&[("07.", "new\n")])),
+        ]);
+        assert_eq!(collect_log(&transport, false).await.unwrap(), "rotated\nnew\n");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn times_are_shown_if_they_were_asked_for_also_within_long_lines() {
-        let long = || ended(wrote(&[("01.", "long "), ("01.", "line\n"), ("02.", "")]));
-        let recorded = Recorded::new([long()]);
-        assert_eq!(printed(&recorded, false).await.unwrap(), "long line\n");
-        let recorded = Recorded::new([ended(wrote(&[("01.5", "one\n")]))]);
-        assert_eq!(printed(&recorded, true).await.unwrap(), "2027-01-01T11:30:01.500000000Z one\n");
+    async fn timestamps_are_stripped_unless_requested() {
+        let long = || with_end(log_responses(&[("01.", "long "), ("01.", "line\n"), ("02.", "")]));
+        let transport = MockTransport::new([long()]);
+        assert_eq!(collect_log(&transport, false).await.unwrap(), "long line\n");
+        let transport = MockTransport::new([with_end(log_responses(&[("01.5", "one\n")]))]);
+        assert_eq!(collect_log(&transport, true).await.unwrap(), "2027-01-01T11:30:01.500000000Z one\n");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_log_without_times_is_shown_as_it_is_and_not_gone_on_with_by_guess() {
-        let data = |text: &'static [u8]| Answer::Data(Bytes::from_static(text));
-        let recorded = Recorded::new([ended(vec![data(b"a line\nan"), data(b"other\n"), data(b"\xff\x00")])]);
-        let log = followed(&recorded.client(), Arc::new(Noon), logs(false), None);
+    async fn log_without_timestamps_is_passed_through_but_not_resumed() {
+        let data = |text: &'static [u8]| Response::Data(Bytes::from_static(text));
+        let transport = MockTransport::new([with_end(vec![data(b"a line\nan"), data(b"other\n"), data(b"\xff\x00")])]);
+        let log = follow_log(&transport.client(), Arc::new(FixedClock), logs(false), None);
         assert_eq!(log.try_collect::<Vec<Bytes>>().await.unwrap().concat(), b"a line\nanother\n\xff\x00");
 
-        let recorded = Recorded::new([Ok(vec![data(b"a line\n")])]);
-        assert_eq!(printed(&recorded, false).await.unwrap_err().what, "the log broke off");
+        let transport = MockTransport::new([Ok(vec![data(b"a line\n")])]);
+        assert_eq!(collect_log(&transport, false).await.unwrap_err().what, "the log stream was interrupted");
     }
 }

@@ -6,11 +6,11 @@ use serde_json::json;
 use super::*;
 use crate::{
     args::{Arguments, Verb},
-    client::tests::Recorded,
+    client::tests::MockTransport,
     session::tests::{document, objects, run as run_in},
 };
 
-/// Both ends of a connection of this machine.
+/// Returns both ends of a loopback TCP connection.
 async fn connection() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -19,51 +19,51 @@ async fn connection() -> (TcpStream, TcpStream) {
 }
 
 fn connect() -> Connect {
-    let purpose = Purpose::Port(80);
-    Connect { namespace: "default".into(), pod: "web-1".into(), container: None, purpose, asked_by: None }
+    let purpose = StreamKind::Port(80);
+    Connect { namespace: "default".into(), pod: "web-1".into(), container: None, purpose, requested_by: None }
 }
 
 #[tokio::test]
-async fn a_connection_goes_on_until_both_sides_have_said_all() {
-    let recorded = Recorded::new([Ok(vec![Answer::Data("from the pod".into()), Answer::End])]);
+async fn half_closed_connection_keeps_forwarding() {
+    let transport = MockTransport::new([Ok(vec![Response::Data("from the pod".into()), Response::End])]);
     let (mut near, far) = connection().await;
-    let client = recorded.client();
-    let speaks = async {
-        // The pod has said all it has to say, and still listens.
-        let mut heard = String::new();
-        near.read_to_string(&mut heard).await.unwrap();
+    let client = transport.client();
+    let client_side = async {
+        // The pod has sent EOF and is still reading.
+        let mut received = String::new();
+        near.read_to_string(&mut received).await.unwrap();
         near.write_all(b"to the pod").await.unwrap();
         near.shutdown().await.unwrap();
-        assert_eq!(recorded.said(2).await, [Input::Data("to the pod".into()), Input::End]);
-        heard
+        assert_eq!(transport.received_input(2).await, [Input::Data("to the pod".into()), Input::End]);
+        received
     };
-    let (carried, heard) = tokio::join!(carry(&client, connect(), far), speaks);
-    assert_eq!((carried, heard.as_str()), (Ok(()), "from the pod"));
+    let (result, received) = tokio::join!(forward_connection(&client, connect(), far), client_side);
+    assert_eq!((result, received.as_str()), (Ok(()), "from the pod"));
 }
 
 #[tokio::test]
-async fn a_connection_that_the_pod_does_not_take_is_reset_and_said() {
-    let refusal = Refusal::new(Reason::Internal, "port 80 of pod/web-1 was not connected", "connection refused");
-    let recorded = Recorded::new([Ok(vec![Answer::Refused(refusal.clone())])]);
+async fn rejected_connection_is_reset_and_reported() {
+    let error = ApiError::new(Reason::Internal, "port 80 of pod/web-1 was not connected", "connection refused");
+    let transport = MockTransport::new([Ok(vec![Response::Error(error.clone())])]);
     let (mut near, far) = connection().await;
-    assert_eq!(carry(&recorded.client(), connect(), far).await, Err(refusal));
-    let heard = near.read(&mut [0]).await.unwrap_err();
-    assert_eq!(heard.kind(), io::ErrorKind::ConnectionReset);
+    assert_eq!(forward_connection(&transport.client(), connect(), far).await, Err(error));
+    let received = near.read(&mut [0]).await.unwrap_err();
+    assert_eq!(received.kind(), io::ErrorKind::ConnectionReset);
 }
 
 #[tokio::test]
-async fn it_ends_with_the_pod_and_says_what_it_does() {
+async fn prints_listeners_and_exits_when_the_pod_ends() {
     let pod = |phase: &str| {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web-1", "namespace": "default", "uid": "u"},
             "spec": {"containers": [{"name": "web"}]}, "status": {"phase": phase}})
     };
-    let event = |kind, phase| Answer::Event { kind, object: document(&pod(phase)) };
-    let mark = Answer::Bookmark(Revision(42));
-    let typed = async |line: &str, told: Vec<Answer>| {
-        let recorded: Arc<Recorded> = Recorded::new([Ok(vec![objects(&[pod("Running")])]), Ok(told)]);
+    let event = |kind, phase| Response::Event { kind, object: document(&pod(phase)) };
+    let mark = Response::Bookmark(Revision(42));
+    let run_command = async |line: &str, events: Vec<Response>| {
+        let transport: Arc<MockTransport> = MockTransport::new([Ok(vec![objects(&[pod("Running")])]), Ok(events)]);
         let Verb::PortForward(arguments) = Arguments::try_parse_from(line.split(' ')).unwrap().verb else { panic!() };
-        let printed = run_in(&recorded, async |session| run(session, arguments).await).await;
-        // Which port is free is not known before, nor whether this machine has the second loopback address.
+        let printed = run_in(&transport, async |session| run(session, arguments).await).await;
+        // The free port and the availability of IPv6 loopback vary between machines.
         let lines = printed.lines().filter(|line| !line.starts_with("Forwarding from [::1]"));
         let port =
             |line: &str| match line.strip_prefix("Forwarding from 127.0.0.1:").and_then(|rest| rest.split_once(' ')) {
@@ -75,35 +75,35 @@ async fn it_ends_with_the_pod_and_says_what_it_does() {
     let running = event(EventKind::Added, "Running");
     insta::assert_snapshot!(
         [
-            typed(
+            run_command(
                 "quorate port-forward web-1 :80 :81",
                 vec![running.clone(), mark.clone(), event(EventKind::Deleted, "Running"), mark.clone()]
             )
             .await,
-            typed(
+            run_command(
                 "quorate port-forward pod/web-1 :80 --address 127.0.0.1",
                 vec![running, mark.clone(), event(EventKind::Modified, "Failed"), mark]
             )
             .await,
-            typed("quorate port-forward web-1 :http", vec![]).await,
-            typed("quorate port-forward web-1 :80 --address 192.0.2.1", vec![]).await,
+            run_command("quorate port-forward web-1 :http", vec![]).await,
+            run_command("quorate port-forward web-1 :80 --address 192.0.2.1", vec![]).await,
         ]
         .join("\n")
     );
 }
 
 #[tokio::test]
-async fn ports_are_forwarded_through_a_node_that_is_cut_off() {
+async fn forwarding_does_not_require_a_quorum() {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web-1", "resourceVersion": "41"},
         "spec": {"containers": [{"name": "web"}]}});
-    let recorded = Recorded::new([Ok(vec![objects(&[pod])]), Ok(vec![Answer::End])]);
+    let transport = MockTransport::new([Ok(vec![objects(&[pod])]), Ok(vec![Response::End])]);
     let line = ["quorate", "port-forward", "web-1", ":80"];
     let Verb::PortForward(arguments) = Arguments::try_parse_from(line).unwrap().verb else { panic!() };
-    run_in(&recorded, async |session| run(session, arguments).await).await;
-    let reads = recorded.requests().into_iter().filter_map(|request| match request {
+    run_in(&transport, async |session| run(session, arguments).await).await;
+    let reads = transport.requests().into_iter().filter_map(|request| match request {
         Request::Get { read, .. } => Some(read),
         Request::WatchFrom { selection, .. } => Some(selection.read),
         _ => None,
     });
-    assert_eq!(reads.collect::<Vec<_>>(), [Read::Stale, Read::AtLeast(Revision(41))]);
+    assert_eq!(reads.collect::<Vec<_>>(), [ReadConsistency::Stale, ReadConsistency::AtLeast(Revision(41))]);
 }

@@ -1,6 +1,6 @@
-//! `quorate rollout history`: the revisions of a deployment, a daemon set or a stateful set.
+//! `quorate rollout history`: list the revisions of a deployment, daemon set or stateful set.
 //!
-//! Invariant: a revision that is listed can be gone back to.
+//! Every listed revision is a valid rollback target.
 
 use quorate_objects::{
     kinds::Kind,
@@ -8,58 +8,58 @@ use quorate_objects::{
     workload::rollout::{self, CHANGE_CAUSE},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
-    kv::query::Read,
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
 };
 
-use super::{meant, not_done};
+use super::{resolve_targets, rollout_error};
 use crate::{
-    args::What,
+    args::RolloutTarget,
     commands::describe,
-    error::Failure,
+    error::CliError,
     output::qualified_name,
     session::{Filter, Session},
 };
 
-pub(super) async fn run(session: &mut Session<'_>, what: &What, only: Option<i64>) -> Result<(), Failure> {
-    let mut refusals = Vec::new();
-    for (kind, name) in meant(what, "listed")? {
+pub(super) async fn run(session: &mut Session<'_>, what: &RolloutTarget, only: Option<i64>) -> Result<(), CliError> {
+    let mut errors = Vec::new();
+    for (kind, name) in resolve_targets(what, "listed")? {
         let title = qualified_name(kind, &name);
         match (revisions(session, kind, &name).await, only) {
             (Ok((_, revisions)), Some(number)) => match revisions.iter().find(|(found, _)| *found == number) {
-                Some((_, kept)) => {
-                    let template = describe::template(kept);
+                Some((_, stored)) => {
+                    let template = describe::template(stored);
                     write!(session.console.out, "{title} with revision #{number}\nPod Template:\n{template}")?;
                 }
-                None => refusals.push(unknown(kind, &name, "shown", number)),
+                None => errors.push(revision_not_found(kind, &name, "shown", number)),
             },
             (Ok((_, revisions)), None) => {
                 writeln!(session.console.out, "{title}\nREVISION  CHANGE-CAUSE")?;
-                for (number, kept) in revisions {
-                    let cause = kept.annotation(CHANGE_CAUSE).unwrap_or("<none>");
+                for (number, stored) in revisions {
+                    let cause = stored.annotation(CHANGE_CAUSE).unwrap_or("<none>");
                     writeln!(session.console.out, "{number:<8}  {cause}")?;
                 }
             }
-            (Err(refusal), _) => refusals.push(refusal),
+            (Err(error), _) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
-/// What is rolled out, and what keeps its revisions, oldest first.
+/// Returns the workload and its ReplicaSets or ControllerRevisions, oldest first.
 pub(super) async fn revisions(
     session: &Session<'_>,
     kind: &Kind,
     name: &str,
-) -> Result<(Object, Vec<(i64, Object)>), Refusal> {
-    let owner = session.get(kind, name, Read::Linearizable).await?;
-    let (_, kept) = session.list(rollout::keeper(&owner), &Filter::default()).await?;
-    let revisions = rollout::history(&owner, kept);
+) -> Result<(Object, Vec<(i64, Object)>), ApiError> {
+    let owner = session.get(kind, name, ReadConsistency::Linearizable).await?;
+    let (_, stored) = session.list(rollout::revision_kind(&owner), &Filter::default()).await?;
+    let revisions = rollout::history(&owner, stored);
     Ok((owner, revisions))
 }
 
-pub(super) fn unknown(kind: &Kind, name: &str, done: &str, revision: i64) -> Refusal {
-    let because = format!("there is no revision {revision} in its history");
-    not_done(kind, name, done, Reason::NotFound, because)
-        .hint(format!("`quorate rollout history {}/{name}` lists them", kind.singular))
+pub(super) fn revision_not_found(kind: &Kind, name: &str, done: &str, revision: i64) -> ApiError {
+    let because = format!("revision {revision} was not found in its history");
+    rollout_error(kind, name, done, Reason::NotFound, because)
+        .hint(format!("`quorate rollout history {}/{name}` lists the revisions", kind.singular))
 }

@@ -1,7 +1,8 @@
-//! `quorate rollout status`: waits until a rollout is done.
+//! `quorate rollout status`: wait for a rollout to complete.
 //!
-//! Invariant: exit code 0 says that all replicas are of the wanted template and available, but for those that a partition leaves alone; a
-//! rollout that was given up is a failure, also when an earlier revision runs well instead.
+//! A completed rollout has all replicas updated and available, except those that a partition
+//! excludes. A rollout that exceeded its progress deadline is a failure, even if an earlier
+//! revision is running in its place.
 
 use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, Kind, STATEFULSETS},
@@ -9,178 +10,183 @@ use quorate_objects::{
     workload::rollout::{ROLLED_BACK, revision},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
-    kv::query::Read,
-    rpc::{Answer, EventKind, Shape},
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
+    rpc::{EventKind, OutputFormat, Response},
 };
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
-use super::{meant, not_done};
+use super::{resolve_targets, rollout_error};
 use crate::{
     args::RolloutStatus,
-    client::watch::{Told, Watching},
-    error::Failure,
+    client::watch::{ObjectWatcher, WatchUpdate},
+    error::CliError,
     output::{self, qualified_name},
     session::{Filter, Session},
 };
 
-/// How far a rollout is.
+/// The state of a rollout, with the status line to print.
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
-    Waits(String),
+    Waiting(String),
     Done(String),
 }
 
-pub(super) async fn run(session: &mut Session<'_>, arguments: &RolloutStatus) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, arguments: &RolloutStatus) -> Result<(), CliError> {
     let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
-    for (kind, name) in meant(&arguments.what, "followed")? {
-        let followed = follow(session, kind, &name, arguments);
+    for (kind, name) in resolve_targets(&arguments.what, "watched")? {
+        let watched = watch_rollout(session, kind, &name, arguments);
         let Some(deadline) = deadline else {
-            followed.await?;
+            watched.await?;
             continue;
         };
-        match timeout_at(deadline, followed).await {
+        match timeout_at(deadline, watched).await {
             Ok(done) => done?,
             Err(_) => {
-                let because = "it was still under way when the time was over";
-                let refusal = not_done(kind, &name, "rolled out", Reason::Timeout, because);
-                let hint = format!("`quorate describe {}` shows what it waits for", qualified_name(kind, &name));
-                return Err(refusal.hint(hint).into());
+                let because = "timed out waiting for the rollout to finish";
+                let error = rollout_error(kind, &name, "rolled out", Reason::Timeout, because);
+                let hint = format!("`quorate describe {}` shows what it is waiting for", qualified_name(kind, &name));
+                return Err(error.hint(hint).into());
             }
         }
     }
     Ok(())
 }
 
-/// Says how far a rollout is whenever that changes, until it is done.
-async fn follow(session: &mut Session<'_>, kind: &Kind, name: &str, arguments: &RolloutStatus) -> Result<(), Failure> {
-    // Whoever names what is not there learns it at once.
-    let object = session.get(kind, name, Read::Linearizable).await?;
-    let mut told = String::new();
-    if tell(session, kind, &object, arguments, &mut told)? || !arguments.watch {
+/// Prints a rollout's progress on every change until it completes.
+async fn watch_rollout(
+    session: &mut Session<'_>,
+    kind: &Kind,
+    name: &str,
+    arguments: &RolloutStatus,
+) -> Result<(), CliError> {
+    // Fetch the object first, so that a missing one fails immediately.
+    let object = session.get(kind, name, ReadConsistency::Linearizable).await?;
+    let mut last_line = String::new();
+    if print_progress(session, kind, &object, arguments, &mut last_line)? || !arguments.watch {
         return Ok(());
     }
-    let selection = session.selection(kind, &Filter::default().named(name), Shape::Objects);
-    let mut watching = Watching::new(&session.client, selection);
-    while let Some(news) = watching.next().await? {
-        let Told::Changes(answers) = news else { continue };
-        for answer in answers {
-            match answer {
-                Answer::Event { kind: EventKind::Deleted, .. } => {
-                    return Err(not_done(kind, name, "rolled out", Reason::NotFound, "it was deleted").into());
+    let selection = session.selection(kind, &Filter::default().named(name), OutputFormat::Objects);
+    let mut watcher = ObjectWatcher::new(&session.client, selection);
+    while let Some(update) = watcher.next().await? {
+        let WatchUpdate::Changes(responses) = update else { continue };
+        for response in responses {
+            match response {
+                Response::Event { kind: EventKind::Deleted, .. } => {
+                    return Err(rollout_error(kind, name, "rolled out", Reason::NotFound, "it was deleted").into());
                 }
-                Answer::Event { object, .. } => {
-                    if tell(session, kind, &output::read(&object)?, arguments, &mut told)? {
+                Response::Event { object, .. } => {
+                    if print_progress(session, kind, &output::decode_object(&object)?, arguments, &mut last_line)? {
                         return Ok(());
                     }
                 }
-                answer => return Err(watching.unexpected(&answer).into()),
+                response => return Err(watcher.unexpected(&response).into()),
             }
         }
     }
-    Err(not_done(kind, name, "followed", Reason::Unavailable, "the node that was asked stopped")
+    Err(rollout_error(kind, name, "watched", Reason::Unavailable, "the contacted node stopped")
         .hint("try again")
         .into())
 }
 
-/// Prints how far a rollout is, unless that was told last; says whether it is done.
-fn tell(
+/// Prints the progress if it differs from `last_line`. Returns whether the rollout is complete.
+fn print_progress(
     session: &mut Session<'_>,
     kind: &Kind,
     object: &Object,
     arguments: &RolloutStatus,
-    told: &mut String,
-) -> Result<bool, Failure> {
+    last_line: &mut String,
+) -> Result<bool, CliError> {
     let (line, done) = match progress(kind, object, arguments.revision)? {
-        Progress::Waits(line) => (line, false),
+        Progress::Waiting(line) => (line, false),
         Progress::Done(line) => (line, true),
     };
-    if line != *told {
+    if line != *last_line {
         writeln!(session.console.out, "{line}")?;
         session.console.out.flush()?;
-        *told = line;
+        *last_line = line;
     }
     Ok(done)
 }
 
-/// How far a rollout is, as `kubectl` says it.
-fn progress(kind: &Kind, object: &Object, wanted: Option<i64>) -> Result<Progress, Refusal> {
+/// Computes a rollout's progress, in `kubectl`'s wording.
+fn progress(kind: &Kind, object: &Object, desired: Option<i64>) -> Result<Progress, ApiError> {
     let name = object.name();
     let number = |path: [&str; 2]| object.at(&path).and_then(Value::as_i64).unwrap_or_default();
-    if wanted.is_some() && kind != &DEPLOYMENTS {
-        let because = format!("a {} does not say which revision it is at", kind.singular);
-        return Err(not_done(kind, name, "followed", Reason::BadRequest, because).hint("leave out `--revision`"));
+    if desired.is_some() && kind != &DEPLOYMENTS {
+        let because = format!("a {} does not report its current revision", kind.singular);
+        return Err(rollout_error(kind, name, "watched", Reason::BadRequest, because).hint("omit `--revision`"));
     }
-    if let Some(wanted) = wanted.filter(|wanted| revision(object) != Some(*wanted)) {
+    if let Some(desired) = desired.filter(|desired| revision(object) != Some(*desired)) {
         let running = revision(object).unwrap_or_default();
-        let because = format!("revision {wanted} is asked about, and revision {running} is the present one");
-        return Err(not_done(kind, name, "rolled out", Reason::Conflict, because));
+        let because = format!("the requested revision {desired} differs from the current revision {running}");
+        return Err(rollout_error(kind, name, "rolled out", Reason::Conflict, because));
     }
     if object.generation() > number(["status", "observedGeneration"]) {
-        return Ok(Progress::Waits(format!("Waiting for {} spec update to be observed...", words(kind))));
+        return Ok(Progress::Waiting(format!("Waiting for {} spec update to be observed...", display_name(kind))));
     }
-    if let Some(refusal) = never_done(kind, object) {
-        return Err(refusal);
+    if let Some(error) = terminal_error(kind, object) {
+        return Err(error);
     }
     if kind == &STATEFULSETS {
-        return Ok(of_stateful(object));
+        return Ok(stateful_set_progress(object));
     }
     let status = |field: &str| number(["status", field]);
     let left = if kind == &DAEMONSETS {
-        let [wanted, updated, available] =
+        let [desired, updated, available] =
             ["desiredNumberScheduled", "updatedNumberScheduled", "numberAvailable"].map(status);
-        if updated < wanted {
-            Some(format!("{updated} out of {wanted} new pods have been updated"))
+        if updated < desired {
+            Some(format!("{updated} out of {desired} new pods have been updated"))
         } else {
-            (available < wanted).then(|| format!("{available} of {wanted} updated pods are available"))
+            (available < desired).then(|| format!("{available} of {desired} updated pods are available"))
         }
     } else {
-        let wanted = object.at(&["spec", "replicas"]).and_then(Value::as_i64).unwrap_or(1);
+        let desired = object.at(&["spec", "replicas"]).and_then(Value::as_i64).unwrap_or(1);
         let [replicas, updated, available] = ["replicas", "updatedReplicas", "availableReplicas"].map(status);
-        if updated < wanted {
-            Some(format!("{updated} out of {wanted} new replicas have been updated"))
+        if updated < desired {
+            Some(format!("{updated} out of {desired} new replicas have been updated"))
         } else if replicas > updated {
             Some(format!("{} old replicas are pending termination", replicas - updated))
         } else {
             (available < updated).then(|| format!("{available} of {updated} updated replicas are available"))
         }
     };
-    let what = words(kind);
+    let what = display_name(kind);
     Ok(match left {
-        Some(left) => Progress::Waits(format!("Waiting for {what} \"{name}\" rollout to finish: {left}...")),
+        Some(left) => Progress::Waiting(format!("Waiting for {what} \"{name}\" rollout to finish: {left}...")),
         None => Progress::Done(format!("{what} \"{name}\" successfully rolled out")),
     })
 }
 
-/// How far the rollout of a stateful set is, of which `kubectl` speaks in other words.
-fn of_stateful(set: &Object) -> Progress {
+/// Computes a stateful set's progress, for which `kubectl` uses different wording.
+fn stateful_set_progress(set: &Object) -> Progress {
     let number = |path: &[&str]| set.at(path).and_then(Value::as_i64);
     let [ready, updated] =
         ["readyReplicas", "updatedReplicas"].map(|field| number(&["status", field]).unwrap_or_default());
     let replicas = number(&["spec", "replicas"]).unwrap_or(1);
-    let wanted = replicas - number(&["spec", "updateStrategy", "rollingUpdate", "partition"]).unwrap_or_default();
+    let desired = replicas - number(&["spec", "updateStrategy", "rollingUpdate", "partition"]).unwrap_or_default();
     if ready < replicas {
-        Progress::Waits(format!("Waiting for {} pods to be ready...", replicas - ready))
-    } else if updated < wanted {
-        Progress::Waits(format!(
-            "Waiting for partitioned roll out to finish: {updated} out of {wanted} new pods have been updated..."
+        Progress::Waiting(format!("Waiting for {} pods to be ready...", replicas - ready))
+    } else if updated < desired {
+        Progress::Waiting(format!(
+            "Waiting for partitioned roll out to finish: {updated} out of {desired} new pods have been updated..."
         ))
     } else {
         Progress::Done(format!("partitioned roll out complete: {updated} new pods have been updated..."))
     }
 }
 
-fn words(kind: &Kind) -> &'static str {
+fn display_name(kind: &Kind) -> &'static str {
     if kind == &DAEMONSETS { "daemon set" } else { kind.singular }
 }
 
-/// Why waiting is of no use: the rollout has failed, or it is up to the user.
-fn never_done(kind: &Kind, object: &Object) -> Option<Refusal> {
+/// Returns an error if waiting is pointless: the rollout has failed, or the strategy is `OnDelete`.
+fn terminal_error(kind: &Kind, object: &Object) -> Option<ApiError> {
     let name = object.name();
     if object.text(&["spec", "updateStrategy", "type"]) == Some("OnDelete") {
-        let because = "its update strategy is OnDelete: its pods are replaced when they are deleted";
-        return Some(not_done(kind, name, "followed", Reason::BadRequest, because));
+        let because = "its update strategy is OnDelete, so pods are replaced only when they are deleted";
+        return Some(rollout_error(kind, name, "watched", Reason::BadRequest, because));
     }
     let text = |condition: &str, field: &str| object.condition(condition)?.get(field)?.as_str();
     if text("Progressing", "reason") != Some("ProgressDeadlineExceeded") {
@@ -190,9 +196,9 @@ fn never_done(kind: &Kind, object: &Object) -> Option<Refusal> {
     if let Some(rolled_back) = text(ROLLED_BACK, "message") {
         because = format!("{because}. {}", rolled_back.trim_end_matches('.'));
     }
-    let refusal = not_done(kind, name, "rolled out", Reason::Conflict, because);
-    Some(refusal.hint(format!(
-        "`quorate get pods` shows how its pods are; `quorate rollout undo {}` goes back for good",
+    let error = rollout_error(kind, name, "rolled out", Reason::Conflict, because);
+    Some(error.hint(format!(
+        "`quorate get pods` shows the state of its pods; `quorate rollout undo {}` rolls back permanently",
         qualified_name(kind, name)
     )))
 }

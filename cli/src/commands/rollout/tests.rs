@@ -1,27 +1,27 @@
-//! What `quorate rollout` prints.
+//! Output tests for `quorate rollout`.
 
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     kv::txn::Revision,
-    rpc::{Answer, ChangeKind, EventKind, Request},
+    rpc::{ChangeKind, EventKind, Request, Response},
 };
 use serde_json::{Value, json};
 
 use crate::{
-    client::tests::Recorded,
-    commands::tests::{asked, changed, typed},
+    client::tests::MockTransport,
+    commands::tests::{changed, run_command, run_with_transport},
     session::tests::{document, not_found, objects},
 };
 
-type Answers = Result<Vec<Answer>, Refusal>;
+type ScriptedResponse = Result<Vec<Response>, ApiError>;
 
-/// A deployment at a revision, with so many replicas: there are to be, there are, updated, available.
-fn web(revision: u32, [wanted, replicas, updated, available]: [u32; 4]) -> Value {
+/// A deployment at a revision, with desired, current, updated and available replica counts.
+fn web(revision: u32, [desired, replicas, updated, available]: [u32; 4]) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "web", "namespace": "default", "uid": "u1", "generation": 2,
             "annotations": {"deployment.kubernetes.io/revision": revision.to_string(), "kubernetes.io/change-cause": "version 2"}},
-        "spec": {"replicas": wanted, "template": template(&format!("web:{revision}"))},
+        "spec": {"replicas": desired, "template": template(&format!("web:{revision}"))},
         "status": {"observedGeneration": 2, "replicas": replicas, "updatedReplicas": updated, "availableReplicas": available},
     })
 }
@@ -42,7 +42,7 @@ fn set(revision: u32, cause: Option<&str>) -> Value {
     })
 }
 
-/// A stateful set of three pods: so many are ready, updated, and kept by a partition.
+/// A stateful set of three pods, with ready and updated counts and a partition.
 fn db([ready, updated, partition]: [u32; 3]) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "StatefulSet",
@@ -53,8 +53,8 @@ fn db([ready, updated, partition]: [u32; 3]) -> Value {
     })
 }
 
-/// What keeps a revision of it.
-fn kept(revision: u32, cause: Option<&str>) -> Value {
+/// A ControllerRevision of the stateful set.
+fn controller_revision(revision: u32, cause: Option<&str>) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "ControllerRevision", "revision": revision,
         "metadata": {"name": format!("db-{revision}"), "namespace": "default",
@@ -71,26 +71,26 @@ fn failed() -> Value {
     web
 }
 
-fn there(object: &Value) -> Answers {
+fn get_response(object: &Value) -> ScriptedResponse {
     Ok(vec![objects(std::slice::from_ref(object))])
 }
 
-fn history() -> Answers {
-    Ok(vec![objects(&[set(10, Some("version 10")), set(2, Some("version 2")), set(1, None)]), Answer::End])
+fn history() -> ScriptedResponse {
+    Ok(vec![objects(&[set(10, Some("version 10")), set(2, Some("version 2")), set(1, None)]), Response::End])
 }
 
-/// What a watch tells, revision by revision.
-fn told(states: &[Value]) -> Answers {
-    let mut answers = Vec::new();
+/// Watch responses with one revision per state.
+fn watch_responses(states: &[Value]) -> ScriptedResponse {
+    let mut responses = Vec::new();
     for (at, state) in (50..).zip(states) {
-        answers.push(Answer::Event { kind: EventKind::Modified, object: document(state) });
-        answers.push(Answer::Bookmark(Revision(at)));
+        responses.push(Response::Event { kind: EventKind::Modified, object: document(state) });
+        responses.push(Response::Bookmark(Revision(at)));
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 #[tokio::test(start_paused = true)]
-async fn status_follows_a_rollout_until_it_is_done_or_has_failed() {
+async fn status_watches_until_rollout_completes_or_fails() {
     let mut unseen = web(2, [3, 3, 0, 3]);
     unseen["metadata"]["generation"] = 3.into();
     let steps =
@@ -107,91 +107,102 @@ async fn status_follows_a_rollout_until_it_is_done_or_has_failed() {
             "spec": {"updateStrategy": {"type": strategy}},
             "status": {"desiredNumberScheduled": 3, "updatedNumberScheduled": updated, "numberAvailable": 3}})
     };
-    let under_way = || there(&web(2, [3, 4, 1, 3]));
-    let nothing = Ok(vec![Answer::Bookmark(Revision(50))]);
+    let in_progress = || get_response(&web(2, [3, 4, 1, 3]));
+    let nothing = Ok(vec![Response::Bookmark(Revision(50))]);
     insta::assert_snapshot!(
         [
-            typed("quorate rollout status deploy/web", "", vec![there(&unseen), told(&steps)]).await,
-            typed("quorate rollout status deploy/web", "", vec![under_way(), told(&[failed()])]).await,
-            typed("quorate rollout status deploy/web", "", vec![there(&back)]).await,
-            typed("quorate rollout status deploy web --watch=false", "", vec![under_way()]).await,
-            typed("quorate rollout status deploy web --revision 1", "", vec![under_way()]).await,
-            typed(
+            run_command("quorate rollout status deploy/web", "", vec![get_response(&unseen), watch_responses(&steps)])
+                .await,
+            run_command("quorate rollout status deploy/web", "", vec![in_progress(), watch_responses(&[failed()])])
+                .await,
+            run_command("quorate rollout status deploy/web", "", vec![get_response(&back)]).await,
+            run_command("quorate rollout status deploy web --watch=false", "", vec![in_progress()]).await,
+            run_command("quorate rollout status deploy web --revision 1", "", vec![in_progress()]).await,
+            run_command(
                 "quorate rollout status deploy web --timeout 2s",
                 "",
-                [vec![under_way()], vec![nothing; 99]].concat()
+                [vec![in_progress()], vec![nothing; 99]].concat()
             )
             .await,
-            typed(
+            run_command(
                 "quorate rollout status ds/logs",
                 "",
-                vec![there(&daemons(1, "RollingUpdate")), told(&[daemons(3, "RollingUpdate")])]
+                vec![get_response(&daemons(1, "RollingUpdate")), watch_responses(&[daemons(3, "RollingUpdate")])]
             )
             .await,
-            typed("quorate rollout status ds/logs", "", vec![there(&daemons(3, "OnDelete"))]).await,
-            typed("quorate rollout status ds/logs --revision 2", "", vec![there(&daemons(3, "RollingUpdate"))]).await,
-            typed(
+            run_command("quorate rollout status ds/logs", "", vec![get_response(&daemons(3, "OnDelete"))]).await,
+            run_command(
+                "quorate rollout status ds/logs --revision 2",
+                "",
+                vec![get_response(&daemons(3, "RollingUpdate"))]
+            )
+            .await,
+            run_command(
                 "quorate rollout status deploy/web",
                 "",
-                vec![Ok(vec![Answer::Refused(not_found("deployment.apps/web"))])]
+                vec![Ok(vec![Response::Error(not_found("deployment.apps/web"))])]
             )
             .await,
-            typed("quorate rollout status pod/web", "", vec![]).await,
-            typed("quorate rollout status deploy", "", vec![]).await,
+            run_command("quorate rollout status pod/web", "", vec![]).await,
+            run_command("quorate rollout status deploy", "", vec![]).await,
         ]
         .join("\n")
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_lists_what_one_can_go_back_to() {
-    let now = || there(&web(10, [3, 3, 3, 3]));
+async fn history_lists_revisions() {
+    let now = || get_response(&web(10, [3, 3, 3, 3]));
     insta::assert_snapshot!(
         [
-            typed("quorate rollout history deploy/web", "", vec![now(), history()]).await,
-            typed("quorate rollout history deploy/web --revision 2", "", vec![now(), history()]).await,
-            typed("quorate rollout history deploy/web --revision 3", "", vec![now(), history()]).await,
-            typed("quorate rollout history pod/web", "", vec![]).await,
+            run_command("quorate rollout history deploy/web", "", vec![now(), history()]).await,
+            run_command("quorate rollout history deploy/web --revision 2", "", vec![now(), history()]).await,
+            run_command("quorate rollout history deploy/web --revision 3", "", vec![now(), history()]).await,
+            run_command("quorate rollout history pod/web", "", vec![]).await,
         ]
         .join("\n")
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn undo_goes_back_and_pause_resume_and_restart_say_what_they_did() {
-    let now = || there(&web(10, [3, 3, 3, 3]));
+async fn undo_pause_resume_and_restart_report_their_results() {
+    let now = || get_response(&web(10, [3, 3, 3, 3]));
     let done = || changed(ChangeKind::Configured, &web(10, [3, 3, 3, 3]));
     let unchanged = || changed(ChangeKind::Unchanged, &web(10, [3, 3, 3, 3]));
     let mut paused = web(10, [3, 3, 3, 3]);
     paused["spec"]["paused"] = true.into();
-    let only = Ok(vec![objects(&[set(10, None)]), Answer::End]);
+    let only = Ok(vec![objects(&[set(10, None)]), Response::End]);
     insta::assert_snapshot!(
         [
-            typed("quorate rollout undo deploy/web --to-revision 1", "", vec![now(), history(), done()]).await,
-            typed("quorate rollout undo deploy/web", "", vec![now(), history(), done()]).await,
-            typed("quorate rollout undo deploy/web --to-revision 10", "", vec![now(), history()]).await,
-            typed("quorate rollout undo deploy/web --to-revision 1 --dry-run", "", vec![now(), history(), done()])
-                .await,
-            typed("quorate rollout undo deploy/web --to-revision 3", "", vec![now(), history()]).await,
-            typed("quorate rollout undo deploy/web", "", vec![now(), only]).await,
-            typed("quorate rollout undo deploy/web", "", vec![there(&paused), history()]).await,
-            typed("quorate rollout pause deploy/web", "", vec![done()]).await,
-            typed("quorate rollout pause deploy/web", "", vec![unchanged()]).await,
-            typed("quorate rollout resume deploy/web", "", vec![done()]).await,
-            typed("quorate rollout resume deploy/web", "", vec![unchanged()]).await,
-            typed("quorate rollout restart deploy/web", "", vec![now(), done()]).await,
-            typed("quorate rollout restart deploy/web", "", vec![there(&paused)]).await,
+            run_command("quorate rollout undo deploy/web --to-revision 1", "", vec![now(), history(), done()]).await,
+            run_command("quorate rollout undo deploy/web", "", vec![now(), history(), done()]).await,
+            run_command("quorate rollout undo deploy/web --to-revision 10", "", vec![now(), history()]).await,
+            run_command(
+                "quorate rollout undo deploy/web --to-revision 1 --dry-run",
+                "",
+                vec![now(), history(), done()]
+            )
+            .await,
+            run_command("quorate rollout undo deploy/web --to-revision 3", "", vec![now(), history()]).await,
+            run_command("quorate rollout undo deploy/web", "", vec![now(), only]).await,
+            run_command("quorate rollout undo deploy/web", "", vec![get_response(&paused), history()]).await,
+            run_command("quorate rollout pause deploy/web", "", vec![done()]).await,
+            run_command("quorate rollout pause deploy/web", "", vec![unchanged()]).await,
+            run_command("quorate rollout resume deploy/web", "", vec![done()]).await,
+            run_command("quorate rollout resume deploy/web", "", vec![unchanged()]).await,
+            run_command("quorate rollout restart deploy/web", "", vec![now(), done()]).await,
+            run_command("quorate rollout restart deploy/web", "", vec![get_response(&paused)]).await,
         ]
         .join("\n")
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_changes_the_pod_template_alone() {
+async fn restart_patches_only_the_pod_template() {
     let web = web(2, [3, 3, 3, 3]);
-    let recorded = Recorded::new(vec![there(&web), changed(ChangeKind::Configured, &web)]);
-    asked(&recorded, "quorate rollout restart deploy/web", "").await;
-    let [_, Request::Patch { patch, .. }] = &recorded.requests()[..] else { panic!("something else was asked") };
+    let transport = MockTransport::new(vec![get_response(&web), changed(ChangeKind::Configured, &web)]);
+    run_with_transport(&transport, "quorate rollout restart deploy/web", "").await;
+    let [_, Request::Patch { patch, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
     let restarted = r#"{"kubectl.kubernetes.io/restartedAt":"2027-01-01T12:00:00Z"}"#;
     assert_eq!(
         String::from_utf8_lossy(&patch.0),
@@ -200,44 +211,50 @@ async fn a_restart_changes_the_pod_template_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kind_alone_means_that_all_of_it_are_restarted() {
+async fn restart_without_name_restarts_all_of_the_kind() {
     let web = web(2, [3, 3, 3, 3]);
     let mut api = web.clone();
     api["metadata"]["name"] = "api".into();
-    let list = |all: &[Value]| Ok(vec![objects(all), Answer::End]);
+    let list = |all: &[Value]| Ok(vec![objects(all), Response::End]);
     let done = || changed(ChangeKind::Configured, &web);
-    let answers = vec![list(&[api.clone(), web.clone()]), there(&api), done(), there(&web), done()];
+    let responses = vec![list(&[api.clone(), web.clone()]), get_response(&api), done(), get_response(&web), done()];
     assert_eq!(
-        typed("quorate rollout restart deploy", "", answers).await,
+        run_command("quorate rollout restart deploy", "", responses).await,
         "$ quorate rollout restart deploy\ndeployment.apps/api restarted\ndeployment.apps/web restarted\n"
     );
     assert_eq!(
-        typed("quorate rollout restart deploy -l app=none", "", vec![list(&[])]).await,
+        run_command("quorate rollout restart deploy -l app=none", "", vec![list(&[])]).await,
         "$ quorate rollout restart deploy -l app=none\n[stderr] No resources found in default namespace.\n"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn stateful_sets_are_followed_and_undone_and_cannot_be_paused() {
-    let now = || there(&db([3, 3, 0]));
-    let history = || Ok(vec![objects(&[kept(2, Some("version 2")), kept(1, None)]), Answer::End]);
+async fn stateful_sets_support_status_and_undo_but_not_pause() {
+    let now = || get_response(&db([3, 3, 0]));
+    let history =
+        || Ok(vec![objects(&[controller_revision(2, Some("version 2")), controller_revision(1, None)]), Response::End]);
     let done = || changed(ChangeKind::Configured, &db([3, 3, 0]));
     let steps = [db([2, 1, 0]), db([3, 1, 0]), db([3, 3, 0])];
     let mut by_hand = db([3, 1, 0]);
     by_hand["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
     insta::assert_snapshot!(
         [
-            typed("quorate rollout status sts/db", "", vec![there(&db([2, 0, 0])), told(&steps)]).await,
-            typed("quorate rollout status sts/db", "", vec![there(&db([3, 1, 2]))]).await,
-            typed("quorate rollout status sts/db", "", vec![there(&by_hand)]).await,
-            typed("quorate rollout history sts/db", "", vec![now(), history()]).await,
-            typed("quorate rollout history sts/db --revision 1", "", vec![now(), history()]).await,
-            typed("quorate rollout undo sts/db", "", vec![now(), history(), done()]).await,
-            typed("quorate rollout undo sts/db --to-revision 2", "", vec![now(), history()]).await,
-            typed("quorate rollout undo sts/db --to-revision 3", "", vec![now(), history()]).await,
-            typed("quorate rollout restart sts/db", "", vec![now(), done()]).await,
-            typed("quorate rollout pause sts/db ds/logs", "", vec![]).await,
-            typed("quorate rollout resume sts/db", "", vec![]).await,
+            run_command(
+                "quorate rollout status sts/db",
+                "",
+                vec![get_response(&db([2, 0, 0])), watch_responses(&steps)]
+            )
+            .await,
+            run_command("quorate rollout status sts/db", "", vec![get_response(&db([3, 1, 2]))]).await,
+            run_command("quorate rollout status sts/db", "", vec![get_response(&by_hand)]).await,
+            run_command("quorate rollout history sts/db", "", vec![now(), history()]).await,
+            run_command("quorate rollout history sts/db --revision 1", "", vec![now(), history()]).await,
+            run_command("quorate rollout undo sts/db", "", vec![now(), history(), done()]).await,
+            run_command("quorate rollout undo sts/db --to-revision 2", "", vec![now(), history()]).await,
+            run_command("quorate rollout undo sts/db --to-revision 3", "", vec![now(), history()]).await,
+            run_command("quorate rollout restart sts/db", "", vec![now(), done()]).await,
+            run_command("quorate rollout pause sts/db ds/logs", "", vec![]).await,
+            run_command("quorate rollout resume sts/db", "", vec![]).await,
         ]
         .join("\n")
     );

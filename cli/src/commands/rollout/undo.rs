@@ -1,63 +1,76 @@
-//! `quorate rollout undo`: gives a deployment, a daemon set or a stateful set the pod template of an earlier revision.
+//! `quorate rollout undo`: restore the pod template of an earlier revision.
 //!
-//! What is in config maps and secrets does not go back with it.
-//!
-//! Invariant: only the template changes, and the annotations that go with a revision, as with `kubectl`.
+//! As in `kubectl`, only the template and the revision's annotations change. The contents of config
+//! maps and secrets are not rolled back.
 
-use quorate_objects::{kinds::Kind, workload::rollout::back_to};
-use quorate_proto::error::{Reason, Refusal};
+use quorate_objects::{kinds::Kind, workload::rollout::undo_patch};
+use quorate_proto::error::{ApiError, Reason};
 
 use super::{
-    history::{revisions, unknown},
-    is_paused, meant, not_done,
+    history::{revision_not_found, revisions},
+    is_paused, resolve_targets, rollout_error,
 };
-use crate::{args::What, error::Failure, output::qualified_name, session::Session};
+use crate::{args::RolloutTarget, error::CliError, output::qualified_name, session::Session};
 
-/// What `undo` says that it did.
-const DONE: &str = "rolled back";
+/// The result that `undo` prints.
+const ROLLED_BACK_LABEL: &str = "rolled back";
 
 pub(super) async fn run(
     session: &mut Session<'_>,
-    what: &What,
+    what: &RolloutTarget,
     revision: Option<i64>,
     dry_run: bool,
-) -> Result<(), Failure> {
-    let mut refusals = Vec::new();
+) -> Result<(), CliError> {
+    let mut errors = Vec::new();
     let note = if dry_run { " (dry run)" } else { "" };
-    for (kind, name) in meant(what, DONE)? {
+    for (kind, name) in resolve_targets(what, ROLLED_BACK_LABEL)? {
         match undo(session, kind, &name, revision.filter(|revision| *revision > 0), dry_run).await {
             Ok(done) => writeln!(session.console.out, "{} {done}{note}", qualified_name(kind, &name))?,
-            Err(refusal) => refusals.push(refusal),
+            Err(error) => errors.push(error),
         }
     }
-    Failure::if_any(refusals)
+    CliError::if_any(errors)
 }
 
 async fn undo(
     session: &Session<'_>,
     kind: &Kind,
     name: &str,
-    wanted: Option<i64>,
+    requested: Option<i64>,
     dry_run: bool,
-) -> Result<String, Refusal> {
+) -> Result<String, ApiError> {
     let (owner, revisions) = revisions(session, kind, name).await?;
     if is_paused(&owner) {
-        let refusal = not_done(kind, name, DONE, Reason::Conflict, "it is paused: nothing would happen");
-        return Err(refusal.hint(format!("`quorate rollout resume {}/{name}` first", kind.singular)));
+        let error = rollout_error(
+            kind,
+            name,
+            ROLLED_BACK_LABEL,
+            Reason::Conflict,
+            "it is paused, so a rollback would have no effect",
+        );
+        return Err(error.hint(format!("run `quorate rollout resume {}/{name}` first", kind.singular)));
     }
-    let patch = match wanted {
-        Some(wanted) => {
-            let found = revisions.iter().find(|(revision, _)| *revision == wanted);
-            let (revision, kept) = found.ok_or_else(|| unknown(kind, name, DONE, wanted))?;
-            let Some(patch) = back_to(&owner, kept) else {
+    let patch = match requested {
+        Some(requested) => {
+            let found = revisions.iter().find(|(revision, _)| *revision == requested);
+            let (revision, stored) =
+                found.ok_or_else(|| revision_not_found(kind, name, ROLLED_BACK_LABEL, requested))?;
+            let Some(patch) = undo_patch(&owner, stored) else {
                 return Ok(format!("skipped rollback (current template already matches revision {revision})"));
             };
             patch
         }
-        // The newest with another template: a change of configuration makes a revision with the same one.
-        None => revisions.iter().rev().find_map(|(_, kept)| back_to(&owner, kept)).ok_or_else(|| {
-            not_done(kind, name, DONE, Reason::NotFound, "it has no earlier revision with another pod template")
+        // Use the newest revision with a different template. A configuration change creates a
+        // revision with the same template.
+        None => revisions.iter().rev().find_map(|(_, stored)| undo_patch(&owner, stored)).ok_or_else(|| {
+            rollout_error(
+                kind,
+                name,
+                ROLLED_BACK_LABEL,
+                Reason::NotFound,
+                "it has no earlier revision with a different pod template",
+            )
         })?,
     };
-    session.patch(kind, name, &patch, dry_run).await.map(|_| DONE.to_owned())
+    session.patch(kind, name, &patch, dry_run).await.map(|_| ROLLED_BACK_LABEL.to_owned())
 }

@@ -1,23 +1,23 @@
-//! What a status looks like, and what leaving prints.
+//! Output tests for `quorate status` and `quorate leave`.
 
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::{ClusterId, NodeId},
     kv::txn::{Document, Revision},
     rpc::{
-        Answer, ChangeKind,
-        cluster_status::{Elections, Overview, OverviewMember, Role, Standing},
+        ChangeKind, Response,
+        cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState, Role},
     },
 };
 use serde_json::json;
 
 use crate::{
-    commands::tests::{Answers, typed},
+    commands::tests::{ScriptedResponses, run_command},
     session::tests::{document, not_found, objects},
 };
 
-fn member(id: u64, role: Role) -> OverviewMember {
-    OverviewMember {
+fn member(id: u64, role: Role) -> MemberHealth {
+    MemberHealth {
         name: format!("n{id}"),
         id: NodeId::from(id),
         role,
@@ -31,11 +31,11 @@ fn member(id: u64, role: Role) -> OverviewMember {
     }
 }
 
-fn overview() -> Overview {
-    Overview {
+fn overview() -> ClusterHealth {
+    ClusterHealth {
         cluster: ClusterId::from(7),
         answered: "n2".to_owned(),
-        standing: Standing::Member,
+        standing: MemberState::Member,
         leader: Some("n1".to_owned()),
         term: 3,
         revision: Revision(42),
@@ -46,81 +46,84 @@ fn overview() -> Overview {
         next: None,
         waits: Vec::new(),
         alarms: Vec::new(),
-        elections: Some(Elections { heartbeat: 75, shortest: 200, longest: 350 }),
+        elections: Some(ElectionTiming { heartbeat: 75, shortest: 200, longest: 350 }),
         problem: None,
     }
 }
 
-fn answered(overview: &Overview) -> Result<Vec<Answer>, Refusal> {
-    Ok(vec![Answer::Overview(Document(serde_json::to_vec(overview).unwrap().into()))])
+fn health_response(overview: &ClusterHealth) -> Result<Vec<Response>, ApiError> {
+    Ok(vec![Response::Overview(Document(serde_json::to_vec(overview).unwrap().into()))])
 }
 
-/// A voter has died, another node will take its place, and one leaves.
-fn troubled() -> Overview {
-    let mut told = overview();
-    told.members[2] = OverviewMember {
+/// A cluster with a dead voter, a pending replacement and a leaving node.
+fn degraded() -> ClusterHealth {
+    let mut health = overview();
+    health.members[2] = MemberHealth {
         ready: Some("Unknown".to_owned()),
         lag: Some(3120),
         heard_millis: Some(301_000),
         ..member(3, Role::Voter)
     };
-    told.members.push(OverviewMember { leaving: true, zone: None, disk_millis: None, ..member(4, Role::Learner) });
-    told.tolerates = Some(0);
-    told.tolerance =
+    health.members.push(MemberHealth { leaving: true, zone: None, disk_millis: None, ..member(4, Role::Learner) });
+    health.tolerates = Some(0);
+    health.tolerance =
         Some("no loss of a voter: 2 of the 3 must be healthy, and no more are (n3 is not healthy)".to_owned());
-    told.next = Some("n1, n2, n5 are to vote: n3 was not healthy for too long, and n5 can vote instead".to_owned());
-    told.waits = ["the voters changed lately: the next change is due in 4 s", "n4 leaves when its last pod has ended"]
-        .map(str::to_owned)
-        .to_vec();
-    told.alarms = vec!["the disk of n1 has 9 MiB left: it takes only what frees room".to_owned()];
-    told
+    health.next = Some("n1, n2, n5 are to vote: n3 was not healthy for too long, and n5 can vote instead".to_owned());
+    health.waits =
+        ["the voters changed lately: the next change is due in 4 s", "n4 leaves when its last pod has ended"]
+            .map(str::to_owned)
+            .to_vec();
+    health.alarms = vec!["the disk of n1 has 9 MiB left: it takes only what frees room".to_owned()];
+    health
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_status_says_who_votes_and_what_may_be_lost() {
-    let alone = Overview {
+async fn status_shows_voters_and_fault_tolerance() {
+    let alone = ClusterHealth {
         leader: None,
         simulated: true,
-        members: vec![OverviewMember { lag: None, heard_millis: None, disk_millis: None, ..member(1, Role::Voter) }],
+        members: vec![MemberHealth { lag: None, heard_millis: None, disk_millis: None, ..member(1, Role::Voter) }],
         tolerates: None,
         tolerance: None,
         problem: Some("nobody leads: writes stand still until most voters reach each other".to_owned()),
         ..overview()
     };
-    let removed = Overview { standing: Standing::Removed, ..alone.clone() };
+    let removed = ClusterHealth { standing: MemberState::Removed, ..alone.clone() };
     insta::assert_snapshot!(
         [
-            typed("quorate cluster status", "", vec![answered(&overview())]).await,
-            typed("quorate status", "", vec![answered(&troubled())]).await,
-            typed("quorate cluster status", "", vec![answered(&alone)]).await,
-            typed("quorate cluster status", "", vec![answered(&removed)]).await,
-            typed("quorate cluster status -o json", "", vec![answered(&overview())]).await,
+            run_command("quorate cluster status", "", vec![health_response(&overview())]).await,
+            run_command("quorate status", "", vec![health_response(&degraded())]).await,
+            run_command("quorate cluster status", "", vec![health_response(&alone)]).await,
+            run_command("quorate cluster status", "", vec![health_response(&removed)]).await,
+            run_command("quorate cluster status -o json", "", vec![health_response(&overview())]).await,
         ]
         .join("\n")
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_a_node_to_leave_is_told_what_it_waits_for() {
+async fn leave_reports_what_the_node_is_waiting_for() {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n4", "uid": "u4"}});
-    let left =
-        || Ok(vec![Answer::Changed { change: ChangeKind::Configured, object: document(&node), warnings: Vec::new() }]);
-    let there = || Ok(vec![objects(std::slice::from_ref(&node))]);
-    let gone = || Ok(vec![Answer::Refused(not_found("node/n4"))]);
-    let last = Refusal::new(
+    let left = || {
+        Ok(vec![Response::Changed { change: ChangeKind::Configured, object: document(&node), warnings: Vec::new() }])
+    };
+    let present = || Ok(vec![objects(std::slice::from_ref(&node))]);
+    let gone = || Ok(vec![Response::Error(not_found("node/n4"))]);
+    let last = ApiError::new(
         Reason::Conflict,
         "node/n4 was not asked to leave",
         "it is the only node: the cluster would be gone with it",
     )
     .hint("add another node first, or just stop its daemon");
-    let waits = || answered(&troubled());
-    let story: Answers = vec![left(), there(), waits(), there(), waits(), gone()];
+    let waits = || health_response(&degraded());
+    let responses: ScriptedResponses = vec![left(), present(), waits(), present(), waits(), gone()];
     insta::assert_snapshot!(
         [
-            typed("quorate leave n4", "", story).await,
-            typed("quorate leave n4 --wait=false", "", vec![left()]).await,
-            typed("quorate leave n4 --timeout 400ms", "", vec![left(), there(), waits(), there(), waits()]).await,
-            typed("quorate leave n4", "", vec![Ok(vec![Answer::Refused(last)])]).await,
+            run_command("quorate leave n4", "", responses).await,
+            run_command("quorate leave n4 --wait=false", "", vec![left()]).await,
+            run_command("quorate leave n4 --timeout 400ms", "", vec![left(), present(), waits(), present(), waits()])
+                .await,
+            run_command("quorate leave n4", "", vec![Ok(vec![Response::Error(last)])]).await,
         ]
         .join("\n")
     );

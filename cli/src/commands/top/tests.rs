@@ -1,23 +1,23 @@
-//! What the use of pods and nodes looks like.
+//! Output tests for `quorate top`.
 
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     kv::txn::Document,
     rpc::{
-        Answer,
-        metrics::{Counted, Reading},
+        Response,
+        metrics::{ContainerCounters, MetricsSample},
     },
 };
 use serde_json::{Value, json};
 
 use crate::{
-    commands::tests::{Answers, typed},
+    commands::tests::{ScriptedResponses, run_command},
     session::tests::objects,
 };
 
-/// A container that has had `millis` of CPU time at a second.
-fn counted(pod: &str, container: &str, second: u64, millis: u64, mebibytes: u64) -> Counted {
-    Counted {
+/// The counters of a container that has used `millis` of CPU time by `second`.
+fn counters(pod: &str, container: &str, second: u64, millis: u64, mebibytes: u64) -> ContainerCounters {
+    ContainerCounters {
         id: format!("{pod}-{container}"),
         pod: format!("uid-{pod}"),
         container: container.to_owned(),
@@ -27,23 +27,23 @@ fn counted(pod: &str, container: &str, second: u64, millis: u64, mebibytes: u64)
     }
 }
 
-/// What two nodes answer at a second; the third does not.
-fn usage(second: u64) -> Result<Vec<Answer>, Refusal> {
-    let reading = |node: &str, containers: Vec<Counted>, problem: Option<&str>| {
+/// The readings at `second`. Two nodes respond and the third does not.
+fn usage(second: u64) -> Result<Vec<Response>, ApiError> {
+    let reading = |node: &str, containers: Vec<ContainerCounters>, problem: Option<&str>| {
         let problem = problem.map(str::to_owned);
-        let reading = Reading { node: node.to_owned(), incarnation: 1, containers, problem };
-        Answer::Usage(Document(serde_json::to_vec(&reading).unwrap().into()))
+        let reading = MetricsSample { node: node.to_owned(), incarnation: 1, containers, problem };
+        Response::Usage(Document(serde_json::to_vec(&reading).unwrap().into()))
     };
-    let web = vec![counted("web-1", "app", second, 250 * second, 64), counted("web-1", "proxy", second, second, 8)];
+    let web = vec![counters("web-1", "app", second, 250 * second, 64), counters("web-1", "proxy", second, second, 8)];
     Ok(vec![
         reading("n1", web, None),
-        reading("n2", vec![counted("web-2", "app", second, 900 * second, 32)], None),
+        reading("n2", vec![counters("web-2", "app", second, 900 * second, 32)], None),
         reading("n3", Vec::new(), Some("it did not answer within 2 s")),
     ])
 }
 
-fn listed(found: &[Value]) -> Result<Vec<Answer>, Refusal> {
-    Ok(vec![objects(found), Answer::End])
+fn listed(found: &[Value]) -> Result<Vec<Response>, ApiError> {
+    Ok(vec![objects(found), Response::End])
 }
 
 fn pod(name: &str, node: &str) -> Value {
@@ -56,45 +56,45 @@ fn node(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "status": status})
 }
 
-/// What is asked: a reading, the objects that are meant, another reading.
-fn asked(found: &[Value]) -> Answers {
+/// The responses to one command: a reading, the object list, and a second reading.
+fn top_responses(found: &[Value]) -> ScriptedResponses {
     vec![usage(1), listed(found), usage(2)]
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_pods_use_is_shown_as_kubectl_shows_it() {
+async fn top_pods_matches_kubectl_output() {
     let pods = [pod("web-1", "n1"), pod("web-2", "n2")];
     insta::assert_snapshot!(
         [
-            typed("quorate top pods", "", asked(&pods)).await,
-            typed("quorate top pods --sort-by cpu", "", asked(&pods)).await,
-            typed("quorate top pod web-1 --containers", "", asked(&pods[..1])).await,
-            typed("quorate top po -A --containers --sort-by memory", "", asked(&pods)).await,
+            run_command("quorate top pods", "", top_responses(&pods)).await,
+            run_command("quorate top pods --sort-by cpu", "", top_responses(&pods)).await,
+            run_command("quorate top pod web-1 --containers", "", top_responses(&pods[..1])).await,
+            run_command("quorate top po -A --containers --sort-by memory", "", top_responses(&pods)).await,
         ]
         .join("\n")
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_that_could_not_be_measured_are_accounted_for() {
+async fn pods_without_metrics_are_reported() {
     insta::assert_snapshot!(
         [
-            typed("quorate top pods", "", asked(&[pod("web-1", "n1"), pod("web-3", "n3")])).await,
-            typed("quorate top pods", "", asked(&[pod("new", "n1")])).await,
-            typed("quorate top pod nope", "", asked(&[])).await,
+            run_command("quorate top pods", "", top_responses(&[pod("web-1", "n1"), pod("web-3", "n3")])).await,
+            run_command("quorate top pods", "", top_responses(&[pod("new", "n1")])).await,
+            run_command("quorate top pod nope", "", top_responses(&[])).await,
         ]
         .join("\n")
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_does_not_answer_is_not_shown_as_idle() {
+async fn unresponsive_node_is_not_shown_as_idle() {
     let nodes = [node("n1"), node("n2"), node("n3")];
     insta::assert_snapshot!(
         [
-            typed("quorate top nodes", "", asked(&nodes)).await,
-            typed("quorate top nodes --sort-by cpu", "", asked(&nodes)).await,
-            typed("quorate top node nope", "", asked(&[])).await,
+            run_command("quorate top nodes", "", top_responses(&nodes)).await,
+            run_command("quorate top nodes --sort-by cpu", "", top_responses(&nodes)).await,
+            run_command("quorate top node nope", "", top_responses(&[])).await,
         ]
         .join("\n")
     );

@@ -4,67 +4,67 @@ use tokio::{
 };
 
 use super::*;
-use crate::responder::tests::{PATIENCE, answers_over_udp, question, started};
+use crate::responder::tests::{TEST_TIMEOUT, build_query, resolves_over_udp, start_with_zone};
 
-/// Opens a connection from an address of this machine and asks; the connection, if it was answered.
-async fn asks(names: &Names, from: [u8; 4]) -> Option<TcpStream> {
+/// Connects from a local address and sends a query. Returns the connection if the server responded.
+async fn query_from(responder: &Responder, from: [u8; 4]) -> Option<TcpStream> {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((from, 0).into()).unwrap();
-    let mut stream = socket.connect(names.addresses()[0]).await.unwrap();
-    let question = question("web.shop.svc.cluster.local.").to_vec().unwrap();
+    let mut stream = socket.connect(responder.addresses()[0]).await.unwrap();
+    let question = build_query("web.shop.svc.cluster.local.").to_vec().unwrap();
     let exchange = async {
         stream.write_u16(u16::try_from(question.len()).unwrap()).await?;
         stream.write_all(&question).await?;
-        let mut answer = vec![0; usize::from(stream.read_u16().await?)];
-        stream.read_exact(&mut answer).await
+        let mut response = vec![0; usize::from(stream.read_u16().await?)];
+        stream.read_exact(&mut response).await
     };
-    let answered = timeout(PATIENCE, exchange).await.unwrap();
-    answered.is_ok().then_some(stream)
+    let result = timeout(TEST_TIMEOUT, exchange).await.unwrap();
+    result.is_ok().then_some(stream)
 }
 
-/// As many connections as are answered, of those that are tried.
-async fn open(names: &Names, from: [u8; 4], tries: usize) -> Vec<TcpStream> {
+/// Attempts `tries` connections and returns those that got a response.
+async fn open(responder: &Responder, from: [u8; 4], tries: usize) -> Vec<TcpStream> {
     let mut open = Vec::new();
     for _ in 0..tries {
-        open.extend(asks(names, from).await);
+        open.extend(query_from(responder, from).await);
     }
     open
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limits_are_closed_and_nobody_else_notices() {
-    let (names, _guard) = started(&[]);
-    let Limits { connections, connections_each, .. } = Limits::default();
-    let mut held = open(&names, [127, 0, 1, 1], connections_each + 5).await;
-    assert_eq!(held.len(), connections_each, "from one address");
+async fn excess_connections_are_closed_without_affecting_others() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let Limits { connections, connections_per_client, .. } = Limits::default();
+    let mut held = open(&responder, [127, 0, 1, 1], connections_per_client + 5).await;
+    assert_eq!(held.len(), connections_per_client, "per-client limit");
     for last in 2..=30 {
-        held.extend(open(&names, [127, 0, 1, last], connections_each).await);
+        held.extend(open(&responder, [127, 0, 1, last], connections_per_client).await);
     }
-    assert_eq!(held.len(), connections, "in all");
-    assert!(asks(&names, [127, 0, 1, 200]).await.is_none());
-    assert!(answers_over_udp(&names).await, "over UDP all is as it was");
+    assert_eq!(held.len(), connections, "total limit");
+    assert!(query_from(&responder, [127, 0, 1, 200]).await.is_none());
+    assert!(resolves_over_udp(&responder).await, "UDP is unaffected");
 
     drop(held);
     let again = async {
-        while asks(&names, [127, 0, 1, 200]).await.is_none() {
+        while query_from(&responder, [127, 0, 1, 200]).await.is_none() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, again).await.unwrap();
+    timeout(TEST_TIMEOUT, again).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_question_that_does_not_arrive_whole_in_time_ends_its_connection() {
-    let (names, _guard) = started(&[]);
-    let mut stream = TcpStream::connect(names.addresses()[0]).await.unwrap();
+async fn incomplete_query_times_out_and_closes_connection() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let mut stream = TcpStream::connect(responder.addresses()[0]).await.unwrap();
     stream.write_all(&[0, 40, 0]).await.unwrap();
-    assert_eq!(timeout(PATIENCE, stream.read(&mut [0; 1])).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(TEST_TIMEOUT, stream.read(&mut [0; 1])).await.unwrap().unwrap(), 0);
 }
 
 #[tokio::test]
-async fn a_length_beyond_the_limit_ends_its_connection_unread() {
-    let (names, _guard) = started(&[]);
-    let mut stream = TcpStream::connect(names.addresses()[0]).await.unwrap();
+async fn oversized_length_closes_connection() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let mut stream = TcpStream::connect(responder.addresses()[0]).await.unwrap();
     stream.write_u16(u16::MAX).await.unwrap();
-    assert_eq!(timeout(PATIENCE, stream.read(&mut [0; 1])).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(TEST_TIMEOUT, stream.read(&mut [0; 1])).await.unwrap().unwrap(), 0);
 }

@@ -2,18 +2,18 @@ use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 
 use quorate_proto::{
     kv::txn::Revision,
-    rpc::{Fact, Logs},
+    rpc::{Logs, StatusUpdate},
 };
 use serde_json::json;
 
 use super::*;
 use crate::{
     runtime::{
-        Role, State,
-        docker::{Docker, tests::Engine},
+        Role, RunState,
+        docker::{Docker, tests::TestEngine},
         simulated::{self, Behaviour, Simulated},
     },
-    testing::{Running, Store, TestClock, condition, uid},
+    testing::{FakeStore, RunningAgent, TestClock, condition, uid},
 };
 
 mod agent_restart;
@@ -50,18 +50,18 @@ fn logs(pod: &str, container: &str) -> Logs {
     }
 }
 
-async fn text(agent: &Agent, logs: &Logs) -> String {
+async fn log_text(agent: &Agent, logs: &Logs) -> String {
     let parts: Vec<_> = agent.logs(logs).await.unwrap().collect().await;
     let bytes: Vec<u8> = parts.into_iter().flat_map(|part| part.unwrap().to_vec()).collect();
     String::from_utf8(bytes).unwrap()
 }
 
-fn waiting(store: &Store, pod: &str) -> String {
+fn waiting_reason(store: &FakeStore, pod: &str) -> String {
     let status = store.status(pod).unwrap_or_default();
     status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str().unwrap_or_default().to_owned()
 }
 
-fn restarts(store: &Store, pod: &str) -> u64 {
+fn restarts(store: &FakeStore, pod: &str) -> u64 {
     store.status(pod).unwrap_or_default()["containerStatuses"][0]["restartCount"].as_u64().unwrap_or_default()
 }
 
@@ -74,15 +74,15 @@ fn simulated(clock: &Arc<TestClock>) -> Arc<Simulated> {
 
 struct Sim {
     runtime: Arc<Simulated>,
-    store: Arc<Store>,
+    store: Arc<FakeStore>,
     clock: Arc<TestClock>,
-    running: Running,
+    running: RunningAgent,
 }
 
 fn sim() -> Sim {
     let clock = Arc::new(TestClock::new());
-    let (runtime, store) = (simulated(&clock), Store::new());
-    let running = Running::start(Arc::new(Arc::clone(&runtime)), &store, Arc::<TestClock>::clone(&clock));
+    let (runtime, store) = (simulated(&clock), FakeStore::new());
+    let running = RunningAgent::start(Arc::new(Arc::clone(&runtime)), &store, Arc::<TestClock>::clone(&clock));
     Sim { runtime, store, clock, running }
 }
 
@@ -91,7 +91,7 @@ fn web() -> serde_json::Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_become_ready_each_with_an_address_of_its_own() {
+async fn pods_become_ready_with_unique_addresses() {
     let sim = sim();
     for number in 0..20 {
         sim.store.pod(&format!("web-{number}"), web());
@@ -109,7 +109,7 @@ async fn pods_become_ready_each_with_an_address_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_no_pod_needs_is_done_when_none_was_started_for_a_while() {
+async fn housekeeping_runs_after_pod_starts_pause() {
     let sim = sim();
     for number in 0..5 {
         let name = format!("web-{number}");
@@ -117,27 +117,27 @@ async fn what_no_pod_needs_is_done_when_none_was_started_for_a_while() {
         sim.store.until_ready(&name).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    assert_eq!(sim.runtime.settled(), 0, "the next pod would have waited for it");
+    assert_eq!(sim.runtime.housekeeping_runs(), 0, "housekeeping would have delayed the next pod");
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(sim.runtime.settled(), 1);
+    assert_eq!(sim.runtime.housekeeping_runs(), 1);
     sim.running.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_no_pod_needs_is_tried_again_until_it_is_done_although_nothing_is_started_any_more() {
+async fn failed_housekeeping_is_retried_while_idle() {
     let sim = sim();
-    sim.runtime.set_unsettled(2);
+    sim.runtime.fail_housekeeping(2);
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
     tokio::time::sleep(Duration::from_secs(600)).await;
-    assert_eq!(sim.runtime.settled(), 1);
+    assert_eq!(sim.runtime.housekeeping_runs(), 1);
     sim.running.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_use_of_containers_that_run_is_told_and_holders_are_none_of_them() {
+async fn usage_covers_running_containers_but_not_sandboxes() {
     let sim = sim();
-    sim.runtime.behave("web:1", Behaviour { cpu: 500, memory: 64 << 20, ..Behaviour::default() });
+    sim.runtime.set_behaviour("web:1", Behaviour { cpu: 500, memory: 64 << 20, ..Behaviour::default() });
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
     let before = sim.running.agent.usage().await.unwrap();
@@ -150,15 +150,15 @@ async fn the_use_of_containers_that_run_is_told_and_holders_are_none_of_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_log_is_told_what_was_written_lately_if_that_is_asked_for() {
+async fn logs_honour_since_and_tail() {
     let sim = sim();
-    sim.runtime.behave("web:1", Behaviour { writes: "one\ntwo\n".into(), ..Behaviour::default() });
+    sim.runtime.set_behaviour("web:1", Behaviour { log_output: "one\ntwo\n".into(), ..Behaviour::default() });
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
     tokio::time::sleep(Duration::from_secs(100)).await;
     for (since, tail, expected) in [(10, None, ""), (200, None, "one\ntwo\n"), (200, Some(1), "two\n")] {
         let logs = Logs { since_seconds: Some(since), tail, ..logs("web", "web") };
-        assert_eq!(text(&sim.running.agent, &logs).await, expected, "{logs:?}");
+        assert_eq!(log_text(&sim.running.agent, &logs).await, expected, "{logs:?}");
     }
     let running = sim.store.status("web").unwrap()["containerStatuses"][0]["state"]["running"].clone();
     let started: Timestamp = running["startedAt"].as_str().unwrap().parse().unwrap();
@@ -170,49 +170,54 @@ async fn of_a_log_is_told_what_was_written_lately_if_that_is_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_previous_log_is_that_of_the_container_which_the_status_says_has_ended_last() {
+async fn previous_logs_follow_last_terminated_container() {
     let sim = sim();
     let writes = |text: &str| Behaviour {
         exits: Some((Duration::from_secs(1), 1)),
-        writes: text.into(),
+        log_output: text.into(),
         ..Behaviour::default()
     };
-    sim.runtime.behave("web:1", writes("first\n"));
+    sim.runtime.set_behaviour("web:1", writes("first\n"));
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
-    sim.runtime.behave("web:1", writes("second\n"));
+    sim.runtime.set_behaviour("web:1", writes("second\n"));
     let previous = Logs { previous: true, ..logs("web", "web") };
-    sim.store.until("it waits for its third start", |store| waiting(store, "web") == "CrashLoopBackOff").await;
-    assert_eq!(text(&sim.running.agent, &previous).await, "second\n");
-    sim.store.until("it was started again", |store| restarts(store, "web") == 2).await;
-    assert_eq!(text(&sim.running.agent, &previous).await, "second\n");
+    sim.store
+        .until("the container backs off before its third start", |store| {
+            waiting_reason(store, "web") == "CrashLoopBackOff"
+        })
+        .await;
+    assert_eq!(log_text(&sim.running.agent, &previous).await, "second\n");
+    sim.store.until("the container restarts", |store| restarts(store, "web") == 2).await;
+    assert_eq!(log_text(&sim.running.agent, &previous).await, "second\n");
     sim.running.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_crashes_is_restarted_ever_more_slowly_and_reported_seldom() {
+async fn crash_loop_backs_off_and_limits_status_reports() {
     let sim = sim();
-    sim.runtime.behave("web:1", Behaviour { exits: Some((Duration::from_secs(1), 1)), ..Behaviour::default() });
+    sim.runtime.set_behaviour("web:1", Behaviour { exits: Some((Duration::from_secs(1), 1)), ..Behaviour::default() });
     sim.store.pod("web", web());
     let begin = tokio::time::Instant::now();
     let mut times = Vec::new();
     for count in 1..=4 {
-        sim.store.until("it was restarted", |store| restarts(store, "web") >= count).await;
+        sim.store.until("the container restarts", |store| restarts(store, "web") >= count).await;
         times.push(begin.elapsed().as_secs());
     }
     let gaps: Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(gaps.iter().zip([11, 21, 41]).all(|(gap, expected)| gap.abs_diff(expected) <= 1), "{gaps:?}");
-    sim.store.until("it says that it waits", |store| waiting(store, "web") == "CrashLoopBackOff").await;
+    sim.store.until("the back-off is reported", |store| waiting_reason(store, "web") == "CrashLoopBackOff").await;
     assert_eq!(sim.store.status("web").unwrap()["phase"], "Running");
     assert!(
         sim.store.events().iter().any(|event| event.starts_with("BackOff Back-off restarting failed container web"))
     );
-    let reports = sim.store.facts.lock().unwrap().iter().filter(|fact| matches!(fact, Fact::Pod { .. })).count();
+    let reports =
+        sim.store.updates.lock().unwrap().iter().filter(|fact| matches!(fact, StatusUpdate::Pod { .. })).count();
     assert!(reports as u64 <= begin.elapsed().as_secs(), "{reports} reports");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_that_got_connections_is_stopped_when_no_node_sends_it_any_more() {
+async fn deleted_pod_stops_after_endpoint_drain() {
     let sim = sim();
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
@@ -220,29 +225,32 @@ async fn a_pod_that_got_connections_is_stopped_when_no_node_sends_it_any_more() 
         let containers = sim.runtime.list().await.unwrap();
         containers.iter().any(|container| container.image == "web:1" && container.is_running())
     };
-    sim.store.withdrawn.send_replace(Revision(0));
+    sim.store.drained.send_replace(Revision(0));
     sim.store.delete("web", 30);
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert!(runs().await, "another node still sends connections to it");
-    sim.store.withdrawn.send_replace(Revision(u64::MAX));
-    let asked = tokio::time::Instant::now();
-    sim.store.until("it is gone", |store| store.status("web").is_none()).await;
-    assert!(!runs().await && asked.elapsed() < Duration::from_secs(5), "it is not kept without need");
+    assert!(runs().await, "another node still routes connections to the pod");
+    sim.store.drained.send_replace(Revision(u64::MAX));
+    let requested_at = tokio::time::Instant::now();
+    sim.store.until("the pod is removed", |store| store.status("web").is_none()).await;
+    assert!(
+        !runs().await && requested_at.elapsed() < Duration::from_secs(5),
+        "the pod must stop promptly after the drain"
+    );
 
-    sim.store.withdrawn.send_replace(Revision(0));
+    sim.store.drained.send_replace(Revision(0));
     sim.store.pod("late", web());
     sim.store.until_ready("late").await;
     sim.store.delete("late", 30);
     let deleted = tokio::time::Instant::now();
-    sim.store.until("it is gone", |store| store.status("late").is_none()).await;
-    assert!(deleted.elapsed() < Duration::from_secs(30), "who does not answer is not waited for beyond half its grace");
+    sim.store.until("the pod is removed", |store| store.status("late").is_none()).await;
+    assert!(deleted.elapsed() < Duration::from_secs(30), "the drain must time out after half the grace period");
     sim.running.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_cut_off_goes_on_and_tells_afterwards() {
+async fn partitioned_node_starts_pods_and_reports_later() {
     let sim = sim();
-    *sim.store.cut_off.lock().unwrap() = true;
+    *sim.store.partitioned.lock().unwrap() = true;
     sim.store.pod("web", web());
     let mut events = Runtime::events(&sim.runtime).await.unwrap();
     while !sim
@@ -255,68 +263,68 @@ async fn a_node_that_is_cut_off_goes_on_and_tells_afterwards() {
     {
         events.next().await.unwrap().unwrap();
     }
-    assert!(sim.store.facts.lock().unwrap().is_empty());
-    *sim.store.cut_off.lock().unwrap() = false;
+    assert!(sim.store.updates.lock().unwrap().is_empty());
+    *sim.store.partitioned.lock().unwrap() = false;
     sim.store.until_ready("web").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_cut_off_is_shown_where_its_pods_are_and_they_stop_when_it_sends_them_nothing_more() {
+async fn partitioned_node_publishes_and_drains_local_endpoints() {
     let sim = sim();
-    *sim.store.cut_off.lock().unwrap() = true;
+    *sim.store.partitioned.lock().unwrap() = true;
     sim.store.pod("web", web());
-    let mut presence = sim.running.presence.clone();
+    let mut presence = sim.running.local_endpoints.clone();
     let shown = presence.wait_for(|shown| shown.iter().any(|pod| pod.ready)).await.unwrap().clone();
     assert_eq!((shown[0].pod.name.as_str(), shown[0].address), ("web", Some(Ipv4Addr::new(10, 214, 1, 2))));
-    assert_eq!(sim.store.status("web"), Some(json!(null)), "the store has heard nothing");
+    assert_eq!(sim.store.status("web"), Some(json!(null)), "the store must not have received a status");
 
     let runs = async || {
         let containers = sim.runtime.list().await.unwrap();
         containers.iter().any(|container| container.image == "web:1" && container.is_running())
     };
-    sim.store.withdrawn.send_replace(Revision(0));
+    sim.store.drained.send_replace(Revision(0));
     sim.store.delete("web", 30);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(runs().await, "its own node still sends connections to it");
-    sim.store.withdrawn.send_replace(Revision(u64::MAX));
+    assert!(runs().await, "the local node still routes connections to the pod");
+    sim.store.drained.send_replace(Revision(u64::MAX));
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(!runs().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_leader_said_of_a_pod_while_its_node_was_not_heard_is_put_right() {
+async fn agent_overwrites_node_lost_status_on_reconnect() {
     let sim = sim();
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
-    let well = sim.store.status("web").unwrap();
-    *sim.store.cut_off.lock().unwrap() = true;
+    let healthy = sim.store.status("web").unwrap();
+    *sim.store.partitioned.lock().unwrap() = true;
     let lost = json!({"type": "Ready", "status": "False", "reason": "NodeNotReady", "message": "n1 not heard for 6s"});
     let status = json!({"reason": "NodeLost", "message": "n1 not heard for 6s", "conditions": [lost]});
     sim.store.patch("web", &json!({ "status": status }));
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(sim.store.status("web").unwrap()["reason"], "NodeLost");
-    *sim.store.cut_off.lock().unwrap() = false;
+    *sim.store.partitioned.lock().unwrap() = false;
     sim.store.until_ready("web").await;
-    assert_eq!(sim.store.status("web").unwrap(), well);
+    assert_eq!(sim.store.status("web").unwrap(), healthy);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_agent_reports_nothing() {
+async fn idle_agent_reports_nothing() {
     let sim = sim();
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let told = sim.store.facts.lock().unwrap().len();
+    let reported = sim.store.updates.lock().unwrap().len();
     tokio::time::sleep(Duration::from_secs(3600)).await;
-    assert_eq!(sim.store.facts.lock().unwrap().len(), told);
+    assert_eq!(sim.store.updates.lock().unwrap().len(), reported);
 }
 
 #[tokio::test(start_paused = true)]
-async fn init_containers_run_one_after_the_other_and_a_job_succeeds() {
+async fn init_containers_run_in_order_and_pod_succeeds() {
     let sim = sim();
     let ends = |seconds, code| Behaviour { exits: Some((Duration::from_secs(seconds), code)), ..Behaviour::default() };
-    sim.runtime.behave("prepare:1", ends(5, 0));
-    sim.runtime.behave("work:1", ends(5, 0));
+    sim.runtime.set_behaviour("prepare:1", ends(5, 0));
+    sim.runtime.set_behaviour("work:1", ends(5, 0));
     sim.store.pod(
         "job",
         json!({"restartPolicy": "Never",
@@ -324,12 +332,12 @@ async fn init_containers_run_one_after_the_other_and_a_job_succeeds() {
         "containers": [{"name": "work", "image": "work:1"}]}),
     );
     sim.store
-        .until("the second is prepared", |store| {
+        .until("the second init container runs", |store| {
             store.status("job").unwrap_or_default()["initContainerStatuses"][1]["state"]["running"].is_object()
         })
         .await;
-    assert_eq!(waiting(&sim.store, "job"), "PodInitializing");
-    sim.store.until("it succeeded", |store| store.status("job").unwrap_or_default()["phase"] == "Succeeded").await;
+    assert_eq!(waiting_reason(&sim.store, "job"), "PodInitializing");
+    sim.store.until("the pod succeeds", |store| store.status("job").unwrap_or_default()["phase"] == "Succeeded").await;
     let status = sim.store.status("job").unwrap();
     let started: Vec<&str> = ["/initContainerStatuses/0", "/initContainerStatuses/1", "/containerStatuses/0"]
         .iter()
@@ -340,63 +348,66 @@ async fn init_containers_run_one_after_the_other_and_a_job_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crashed_holder_makes_a_new_network_and_its_containers_anew() {
+async fn sandbox_crash_recreates_sandbox_and_containers() {
     let sim = sim();
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
-    let holder = sim.runtime.list().await.unwrap().into_iter().find(|seen| seen.role == Role::Holder).unwrap();
-    sim.runtime.crash(&holder.id, 137);
-    sim.store.until("it was restarted", |store| restarts(store, "web") == 1).await;
+    let sandbox =
+        sim.runtime.list().await.unwrap().into_iter().find(|observed| observed.role == Role::Sandbox).unwrap();
+    sim.runtime.crash(&sandbox.id, 137);
+    sim.store.until("the container restarts", |store| restarts(store, "web") == 1).await;
     sim.store.until_ready("web").await;
-    let seen = sim.runtime.list().await.unwrap();
-    let new = seen.iter().find(|seen| seen.role == Role::Holder).unwrap();
-    assert_ne!(new.id, holder.id);
+    let observed = sim.runtime.list().await.unwrap();
+    let new = observed.iter().find(|observed| observed.role == Role::Sandbox).unwrap();
+    assert_ne!(new.id, sandbox.id);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_agent_takes_over_what_runs_and_clears_what_is_not_bound_here() {
+async fn restarted_agent_adopts_containers_and_removes_orphans() {
     let Sim { runtime, store, clock, running } = sim();
     store.pod("web", web());
     store.pod("old", web());
     store.until_ready("web").await;
     store.until_ready("old").await;
-    let before: Vec<_> = runtime.list().await.unwrap().into_iter().filter(|seen| seen.pod.name == "web").collect();
+    let before: Vec<_> =
+        runtime.list().await.unwrap().into_iter().filter(|observed| observed.pod.name == "web").collect();
     running.stop().await;
-    store.forget("old");
-    let again = Running::start(Arc::new(Arc::clone(&runtime)), &store, clock);
+    store.force_delete("old");
+    let again = RunningAgent::start(Arc::new(Arc::clone(&runtime)), &store, clock);
     let mut events = Runtime::events(&runtime).await.unwrap();
-    while runtime.list().await.unwrap().iter().any(|seen| seen.pod.name == "old") {
+    while runtime.list().await.unwrap().iter().any(|observed| observed.pod.name == "old") {
         events.next().await.unwrap().unwrap();
     }
-    let after: Vec<_> = runtime.list().await.unwrap().into_iter().filter(|seen| seen.pod.name == "web").collect();
+    let after: Vec<_> =
+        runtime.list().await.unwrap().into_iter().filter(|observed| observed.pod.name == "web").collect();
     assert_eq!(after, before);
     again.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_is_told_to_stop_waits_for_no_container() {
+async fn shutdown_does_not_wait_for_containers() {
     let sim = sim();
-    sim.runtime.behave("web:1", Behaviour { stop: Duration::from_secs(3600), ..Behaviour::default() });
+    sim.runtime.set_behaviour("web:1", Behaviour { stop: Duration::from_secs(3600), ..Behaviour::default() });
     sim.store.pod("web", web());
     sim.store.until_ready("web").await;
     sim.store.delete("web", 600);
-    let stops = |store: &Store| store.events().iter().any(|event| event.starts_with("Killing "));
-    sim.store.until("its container is stopped", stops).await;
-    let told = tokio::time::Instant::now();
+    let stops = |store: &FakeStore| store.events().iter().any(|event| event.starts_with("Killing "));
+    sim.store.until("the container is being stopped", stops).await;
+    let reported = tokio::time::Instant::now();
     sim.running.stop().await;
-    assert!(told.elapsed() < Duration::from_secs(1), "{:?}", told.elapsed());
+    assert!(reported.elapsed() < Duration::from_secs(1), "{:?}", reported.elapsed());
 }
 
-/// An agent on a real engine.
-fn on(engine: &Engine, store: &Arc<Store>) -> Running {
-    Running::start(Arc::<Docker>::clone(&engine.runtime), store, Arc::new(TestClock::new()))
+/// Starts an agent on a real Docker Engine.
+fn start_on_docker(engine: &TestEngine, store: &Arc<FakeStore>) -> RunningAgent {
+    RunningAgent::start(Arc::<Docker>::clone(&engine.runtime), store, Arc::new(TestClock::new()))
 }
 
 #[tokio::test]
-async fn on_docker_a_pod_is_made_as_it_is_written_and_leaves_nothing_behind() {
-    let engine = Engine::start().await;
-    let store = Store::new();
-    let running = on(&engine, &store);
+async fn on_docker_pod_matches_spec_and_is_cleaned_up() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
     store.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "site", "namespace": "shop"}, "data": {"index.html": "hello", "greeting": "good day"}}));
     store.put(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys", "namespace": "shop"}, "data": {"token": "czNjcjN0"}}));
     store.pod("web", json!({
@@ -413,7 +424,7 @@ async fn on_docker_a_pod_is_made_as_it_is_written_and_leaves_nothing_behind() {
         }],
     }));
     store.until_ready("web").await;
-    assert_eq!(text(&running.agent, &logs("web", "web")).await, "good day s3cr3t web\n");
+    assert_eq!(log_text(&running.agent, &logs("web", "web")).await, "good day s3cr3t web\n");
 
     let status = store.status("web").unwrap();
     let id =
@@ -428,9 +439,9 @@ async fn on_docker_a_pod_is_made_as_it_is_written_and_leaves_nothing_behind() {
     assert!(engine.config.pod_range.contains(&address));
 
     store.delete("web", 20);
-    store.until("it is gone", |store| store.status("web").is_none()).await;
+    store.until("the pod is removed", |store| store.status("web").is_none()).await;
     assert!(engine.runtime.list().await.unwrap().is_empty());
-    assert!(engine.runtime.mounted().await.unwrap().is_empty());
+    assert!(engine.runtime.pods_with_volumes().await.unwrap().is_empty());
     let events = store.events();
     for reason in ["Pulled", "Created", "Started", "Killing"] {
         assert!(events.iter().any(|event| event.starts_with(reason)), "no {reason} in {events:?}");
@@ -439,11 +450,11 @@ async fn on_docker_a_pod_is_made_as_it_is_written_and_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn on_docker_a_restarted_agent_restarts_no_container_and_touches_no_foreign_one() {
-    let engine = Engine::start().await;
-    let store = Store::new();
+async fn on_docker_agent_restart_leaves_containers_running() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
     let runtime: Arc<dyn Runtime> = Arc::<Docker>::clone(&engine.runtime);
-    let running = on(&engine, &store);
+    let running = start_on_docker(&engine, &store);
     let serve = |name: &str| {
         store.pod(name, json!({"terminationGracePeriodSeconds": 5, "containers": [{"name": "web", "image": engine.image, "command": ["/bin/sh", "-c", SERVE]}]}));
     };
@@ -460,16 +471,16 @@ async fn on_docker_a_restarted_agent_restarts_no_container_and_touches_no_foreig
     let foreign = client.create_container(None, body).await.unwrap().id;
     client.start_container(&foreign, None).await.unwrap();
     let of_web = async || -> Vec<Container> {
-        runtime.list().await.unwrap().into_iter().filter(|seen| seen.pod.name == "web").collect()
+        runtime.list().await.unwrap().into_iter().filter(|observed| observed.pod.name == "web").collect()
     };
     let before = of_web().await;
     running.stop().await;
-    store.forget("orphan");
+    store.force_delete("orphan");
 
-    let again = on(&engine, &store);
+    let again = start_on_docker(&engine, &store);
     let mut events = runtime.events().await.unwrap();
     let cleared = tokio::time::timeout(Duration::from_secs(60), async {
-        while runtime.list().await.unwrap().iter().any(|seen| seen.pod.name == "orphan") {
+        while runtime.list().await.unwrap().iter().any(|observed| observed.pod.name == "orphan") {
             events.next().await.unwrap().unwrap();
         }
     })
@@ -477,18 +488,18 @@ async fn on_docker_a_restarted_agent_restarts_no_container_and_touches_no_foreig
     let after = of_web().await;
     let foreign_runs = client.inspect_container(&foreign, None).await.unwrap().state.unwrap().running;
     runtime.remove(&foreign).await.unwrap();
-    assert!(cleared.is_ok(), "what is not bound here any more still runs");
+    assert!(cleared.is_ok(), "the orphaned pod is still running");
     assert_eq!(after, before);
-    assert!(after.iter().all(|seen| matches!(seen.state, State::Running { .. })));
+    assert!(after.iter().all(|observed| matches!(observed.state, RunState::Running { .. })));
     assert_eq!(foreign_runs, Some(true));
     again.stop().await;
 }
 
 #[tokio::test]
-async fn on_docker_a_pod_that_lacked_its_config_map_starts_at_the_first_try_when_it_appears() {
-    let engine = Engine::start().await;
-    let store = Store::new();
-    let running = on(&engine, &store);
+async fn on_docker_pod_starts_once_config_map_appears() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
     store.pod(
         "lacking",
         json!({"terminationGracePeriodSeconds": 1,
@@ -498,23 +509,24 @@ async fn on_docker_a_pod_that_lacked_its_config_map_starts_at_the_first_try_when
                 "readinessProbe": {"httpGet": {"path": "/later/greeting", "port": 8080}}}],
         }),
     );
-    let told = |store: &Store, of: &str| store.events().iter().filter(|event| event.starts_with(of)).count();
+    let reported =
+        |store: &FakeStore, prefix: &str| store.events().iter().filter(|event| event.starts_with(prefix)).count();
     store
-        .until("it says what it lacks", |store| {
-            waiting(store, "lacking") == "CreateContainerConfigError" && told(store, "FailedMount ") == 1
+        .until("the missing ConfigMap is reported", |store| {
+            waiting_reason(store, "lacking") == "CreateContainerConfigError" && reported(store, "FailedMount ") == 1
         })
         .await;
     store.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "later", "namespace": "shop"}, "data": {"greeting": "hello"}}));
     store.until_ready("lacking").await;
-    assert_eq!((told(&store, "Failed"), told(&store, "Created ")), (1, 1), "{:?}", store.events());
+    assert_eq!((reported(&store, "Failed"), reported(&store, "Created ")), (1, 1), "{:?}", store.events());
     running.stop().await;
 }
 
 #[tokio::test]
-async fn on_docker_what_ends_or_is_unwell_is_started_again() {
-    let engine = Engine::start().await;
-    let store = Store::new();
-    let running = on(&engine, &store);
+async fn on_docker_exited_and_unhealthy_containers_restart() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
     let image = &engine.image;
     store.pod(
         "ends",
@@ -524,29 +536,29 @@ async fn on_docker_what_ends_or_is_unwell_is_started_again() {
         "livenessProbe": {"tcpSocket": {"port": 9}, "periodSeconds": 1, "failureThreshold": 1}}]}));
     store.pod("nobody-has", json!({"containers": [{"name": "c", "image": "127.0.0.1:9/nothing:1"}]}));
     store.pod("no-program", json!({"containers": [{"name": "c", "image": image, "command": ["/nothing"]}]}));
-    store.until("it waits for its next start", |store| waiting(store, "ends") == "CrashLoopBackOff").await;
+    store.until("the container backs off", |store| waiting_reason(store, "ends") == "CrashLoopBackOff").await;
     let ended = store.status("ends").unwrap();
     assert_eq!(ended["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 3);
     let previous = Logs { previous: true, ..logs("ends", "c") };
-    assert_eq!(text(&running.agent, &previous).await, "once\n");
-    store.until("it was restarted", |store| restarts(store, "unwell") >= 1).await;
+    assert_eq!(log_text(&running.agent, &previous).await, "once\n");
+    store.until("the container restarts", |store| restarts(store, "unwell") >= 1).await;
     assert!(
         store.events().iter().any(|event| event == "Killing Container c failed liveness probe, will be restarted"),
         "{:?}",
         store.events()
     );
-    // On a slow machine it has been tried again by now.
+    // On a slow machine the pull may already be in back-off.
     let pull_failed = ["ErrImagePull", "ImagePullBackOff"];
-    store.until("the pull failed", |store| pull_failed.contains(&waiting(store, "nobody-has").as_str())).await;
-    store.until("the start failed", |store| waiting(store, "no-program") == "RunContainerError").await;
+    store.until("the pull failed", |store| pull_failed.contains(&waiting_reason(store, "nobody-has").as_str())).await;
+    store.until("the start failed", |store| waiting_reason(store, "no-program") == "RunContainerError").await;
     running.stop().await;
 }
 
 #[tokio::test]
-async fn on_docker_the_last_words_of_a_container_are_its_message_or_the_end_of_its_log() {
-    let engine = Engine::start().await;
-    let store = Store::new();
-    let running = on(&engine, &store);
+async fn on_docker_termination_message_follows_policy() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
     let container = |name: &str, policy: &str, script: &str| json!({"name": name, "image": engine.image, "command": ["/bin/sh", "-c", script], "terminationMessagePolicy": policy});
     let mut elsewhere = container("elsewhere", "File", "echo words elsewhere > /why; exit 1");
     elsewhere["terminationMessagePath"] = json!("/why");
@@ -560,7 +572,7 @@ async fn on_docker_the_last_words_of_a_container_are_its_message_or_the_end_of_i
             elsewhere,
         ]}),
     );
-    store.until("it failed", |store| store.status("ends").unwrap_or_default()["phase"] == "Failed").await;
+    store.until("the pod fails", |store| store.status("ends").unwrap_or_default()["phase"] == "Failed").await;
     let status = store.status("ends").unwrap();
     let ended = |index: usize| &status["containerStatuses"][index]["state"]["terminated"];
     assert_eq!((&ended(0)["message"], &ended(0)["reason"]), (&json!("words\n"), &json!("Error")));

@@ -1,8 +1,9 @@
-//! Whether a pod takes more of its node's disk than it may (pure).
+//! Enforcement of ephemeral storage limits (pure).
 //!
-//! Rules and words are the kubelet's (`localStorageEviction` in `pkg/kubelet/eviction/eviction_manager.go`).
+//! Rules and messages follow the kubelet (`localStorageEviction` in
+//! `pkg/kubelet/eviction/eviction_manager.go`).
 //!
-//! Invariant: of a pod without a limit nothing is measured.
+//! Invariant: a pod without a limit is never measured.
 
 use std::time::Duration;
 
@@ -12,20 +13,20 @@ use quorate_objects::{
     pod::resources::limit,
 };
 
-use crate::{pod::BoundPod, runtime::Usage};
+use crate::{pod::BoundPod, runtime::StorageUsage};
 
-/// How often it is looked how much a pod takes that has a limit.
-pub(crate) const EVERY: Duration = Duration::from_secs(30);
+/// Interval between disk usage measurements of a pod with a limit.
+pub(crate) const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
 
 const RESOURCE: &str = "ephemeral-storage";
 
-/// Whether a pod may take only so much.
+/// Returns whether the pod has an ephemeral storage limit.
 pub(crate) fn is_limited(bound: &BoundPod) -> bool {
     bound.spec.volumes.iter().flatten().any(|volume| limit_of_volume(volume).is_some()) || limit_of_pod(bound).is_some()
 }
 
-/// What a pod takes too much of, if it does.
-pub(crate) fn excess(bound: &BoundPod, usage: &Usage) -> Option<String> {
+/// Returns the eviction message if the pod exceeds a limit.
+pub(crate) fn excess(bound: &BoundPod, usage: &StorageUsage) -> Option<String> {
     let over = |taken: u64, limit: Quantity| u64::try_from(limit.units()).is_ok_and(|limit| taken > limit);
     let of_volume = bound.spec.volumes.iter().flatten().find_map(|volume| {
         let limit = limit_of_volume(volume)?;
@@ -50,18 +51,18 @@ pub(crate) fn excess(bound: &BoundPod, usage: &Usage) -> Option<String> {
     of_volume.or_else(of_pod).or_else(of_container)
 }
 
-/// The most that a volume may take of the disk.
+/// Returns the `sizeLimit` of a disk-backed `emptyDir`.
 fn limit_of_volume(volume: &Volume) -> Option<Quantity> {
     let empty = volume.empty_dir.as_ref().filter(|empty| empty.medium.as_deref().unwrap_or_default().is_empty())?;
     empty.size_limit.as_ref()?.0.parse().ok().filter(|limit| *limit > Quantity::ZERO)
 }
 
-/// The most that a container may write.
+/// Returns a container's ephemeral storage limit.
 fn limit_of_container(container: &Container) -> Option<Quantity> {
     limit(container, RESOURCE).filter(|limit| *limit > Quantity::ZERO)
 }
 
-/// The most that a pod may take, as all are counted that ask for something.
+/// Returns the pod's total limit, aggregated in the same way as requests.
 fn limit_of_pod(bound: &BoundPod) -> Option<Quantity> {
     bound.limits.get(RESOURCE).filter(|limit| *limit > 0).map(Quantity::from_bytes)
 }
@@ -83,14 +84,15 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_takes_too_much_is_told_of_what() {
+    fn eviction_message_names_exceeded_limit() {
         let limited = pod("10Mi", "30Mi", "5Mi");
         let takes = |cache: u64, free: u64, a: u64, b: u64| {
             let of = |list: [(&str, u64); 2]| list.map(|(name, mib)| (name.to_owned(), mib << 20)).into();
-            let usage = Usage { volumes: of([("cache", cache), ("free", free)]), containers: of([("a", a), ("b", b)]) };
+            let usage =
+                StorageUsage { volumes: of([("cache", cache), ("free", free)]), containers: of([("a", a), ("b", b)]) };
             excess(&limited, &usage).unwrap_or_default()
         };
-        assert_eq!(takes(5, 5, 10, 20), "", "as much as it may");
+        assert_eq!(takes(5, 5, 10, 20), "", "usage at the limit should be allowed");
         assert_eq!(takes(6, 0, 0, 0), "Usage of EmptyDir volume \"cache\" exceeds the limit \"5Mi\".");
         assert_eq!(
             takes(0, 20, 10, 11),
@@ -100,25 +102,26 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_counts_beside_the_init_containers_after_it() {
+    fn sidecar_limit_adds_to_later_init_containers() {
         let mut sidecar = container("logs", "30Mi");
         sidecar["restartPolicy"] = json!("Always");
         let init = json!([container("first", "50Mi"), sidecar, container("second", "40Mi")]);
         let pod = bound("web", json!({"initContainers": init, "containers": [container("web", "10Mi")]}));
-        let takes = |mib: u64| Usage { volumes: [("cache".to_owned(), mib << 20)].into(), ..Usage::default() };
+        let takes =
+            |mib: u64| StorageUsage { volumes: [("cache".to_owned(), mib << 20)].into(), ..StorageUsage::default() };
         assert_eq!(excess(&pod, &takes(70)), None);
         let why = excess(&pod, &takes(71)).unwrap();
         assert_eq!(why, "Pod ephemeral local storage usage exceeds the total limit of containers 70Mi.");
     }
 
     #[test]
-    fn only_a_pod_with_a_limit_is_looked_at() {
+    fn only_pods_with_limits_are_measured() {
         assert!(!is_limited(&pod("0", "0", "0")));
         assert!(is_limited(&pod("0", "0", "1Gi")));
         assert!(is_limited(&pod("1Gi", "0", "0")));
         let mut in_memory = pod("0", "0", "1Gi");
         let volume = &mut in_memory.spec.volumes.as_mut().unwrap()[0];
         volume.empty_dir.as_mut().unwrap().medium = Some("Memory".to_owned());
-        assert!(!is_limited(&in_memory), "the kernel keeps it within its limit");
+        assert!(!is_limited(&in_memory), "the kernel enforces the limit of a tmpfs");
     }
 }

@@ -1,11 +1,14 @@
-//! Whether this node's machine is short of memory or of room on a disk (pure), and what looks after it. While it is, the node gets no new
-//! pods; those it has stay.
+//! Node memory and disk pressure: the policy (pure) and the monitor task.
 //!
-//! The bounds are the kubelet's, 100 MiB of memory and a tenth of a disk, but never more than 10 GiB: what is written until somebody sees
-//! to it does not grow with the disk, and a tenth of 4 TB is plenty. Images that nobody needs have gone before that ([`crate::room`]).
+//! A node under pressure receives no new pods, but its existing pods are not evicted.
 //!
-//! Invariant: what is said names bounds, never what is left, and holds until five minutes after it was last so: each change of it is written
-//! to the store, and a machine at the edge would write all the time.
+//! The thresholds are the kubelet's: 100 MiB of memory and 10% of a disk. The disk threshold is
+//! capped at 10 GiB, because the amount written before an operator reacts does not grow with the
+//! disk, and 10% of 4 TB is excessive. Image garbage collection ([`crate::room`]) starts earlier.
+//!
+//! Invariant: messages contain thresholds rather than current values, and a condition holds for
+//! five minutes after it was last observed. Every change is written to the store, so a node near a
+//! threshold would otherwise write constantly.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,107 +16,114 @@ use quorate_proto::clock::{Clock, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::runtime::{Runtime, Spare};
+use crate::runtime::{AvailableResources, Runtime};
 
-/// With fewer bytes of memory to spare, a machine is under pressure.
-const MEMORY: u64 = 100 << 20;
-/// So many free bytes are enough on any disk, however large.
-const ENOUGH: u64 = 10 << 30;
-/// How often it is looked, as in the kubelet.
-const PERIOD: Duration = Duration::from_secs(10);
-/// How soon it is looked again if nothing could be seen: pods may come as soon as the runtime answers.
-const RETRY: Duration = Duration::from_secs(1);
-/// How long a pressure holds after it was last seen, as in the kubelet.
-const HOLD: Duration = Duration::from_secs(300);
+/// Available memory in bytes below which the node is under memory pressure.
+const MEMORY_THRESHOLD: u64 = 100 << 20;
+/// Upper bound of the free space threshold in bytes, regardless of disk size.
+const MAX_DISK_THRESHOLD: u64 = 10 << 30;
+/// Polling interval, as in the kubelet.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Retry delay after a failed poll. It is short because pods may arrive as soon as the runtime
+/// responds.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time for which a pressure condition holds after it was last observed, as in the kubelet.
+const TRANSITION_PERIOD: Duration = Duration::from_secs(300);
 
-/// What a node's machine is short of, or was within the last minutes: each in words that say what helps.
+/// The node's current or recent pressure conditions, each as a message that suggests a remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Pressure {
-    /// Of memory.
+pub struct NodePressure {
+    /// The `MemoryPressure` message.
     pub memory: Option<String>,
-    /// Of room on a disk.
+    /// The `DiskPressure` message.
     pub disk: Option<String>,
 }
 
-/// When the machine was last seen to be short of something, as long as that holds.
+/// The last time that each active pressure condition was observed.
 #[derive(Debug, Default)]
-struct Lately {
+struct PressureTracker {
     memory: Option<Instant>,
-    /// By a directory on the disk; with the disk's size when it began: that varies where file systems share their room.
+    /// Keyed by a directory on the disk. Stores the disk size at the onset, because it varies when
+    /// file systems share a pool.
     disks: BTreeMap<String, (u64, Instant)>,
 }
 
-impl Lately {
-    /// Takes in what is left now, and tells what the machine is short of.
-    fn see(&mut self, spare: &Spare, now: Instant) -> Pressure {
-        if spare.memory.is_some_and(|left| left < MEMORY) {
+impl PressureTracker {
+    /// Records the available resources and returns the active pressure conditions.
+    fn observe(&mut self, available: &AvailableResources, now: Instant) -> NodePressure {
+        if available.memory.is_some_and(|left| left < MEMORY_THRESHOLD) {
             self.memory = Some(now);
         }
-        for (dir, disk) in spare.disks.iter().filter(|(_, disk)| disk.free < least(disk.size)) {
+        for (dir, disk) in available.disks.iter().filter(|(_, disk)| disk.free < disk_threshold(disk.size)) {
             self.disks.entry(dir.clone()).or_insert((disk.size, now)).1 = now;
         }
-        let holds = |last: Instant| now.since(last) < HOLD;
+        let holds = |last: Instant| now.since(last) < TRANSITION_PERIOD;
         self.memory = self.memory.filter(|last| holds(*last));
         self.disks.retain(|_, (_, last)| holds(*last));
 
         let memory = self.memory.map(|_| {
             format!(
-                "within the last 5 min, less than {} of memory were available: end what nobody needs, or limit pods; \
-                 `quorate top pods` shows what they use",
-                readable(MEMORY)
+                "available memory was below {} within the last 5 min: stop unneeded processes or set pod memory \
+                 limits; `quorate top pods` shows pod usage",
+                format_bytes(MEMORY_THRESHOLD)
             )
         });
         let disks = self.disks.iter().map(|(dir, (size, _))| {
-            format!("less than {} of {} on the disk of {dir}", readable(least(*size)), readable(*size))
+            format!("less than {} of {} on the disk of {dir}", format_bytes(disk_threshold(*size)), format_bytes(*size))
         });
         let disks: Vec<String> = disks.collect();
         let disk = (!disks.is_empty()).then(|| {
             format!(
-                "within the last 5 min, {} were free: remove what nobody needs there; `docker system df` shows what \
-                 images and containers take",
+                "within the last 5 min, {} were free: delete unneeded data; `docker system df` shows the space used \
+                 by images and containers",
                 disks.join(" and ")
             )
         });
-        Pressure { memory, disk }
+        NodePressure { memory, disk }
     }
 }
 
-/// With fewer free bytes, a disk of a size is almost full.
-fn least(size: u64) -> u64 {
-    (size / 10).min(ENOUGH)
+/// Returns the free space threshold for a disk of this size.
+fn disk_threshold(size: u64) -> u64 {
+    (size / 10).min(MAX_DISK_THRESHOLD)
 }
 
-/// Bytes as people say them.
-fn readable(bytes: u64) -> String {
+/// Formats a byte count in MiB or GiB.
+fn format_bytes(bytes: u64) -> String {
     if bytes < 10 << 30 { format!("{} MiB", bytes >> 20) } else { format!("{} GiB", bytes >> 30) }
 }
 
-/// Looks at the machine until shutdown, and shows what it is short of.
-pub(crate) async fn keep(
+/// Polls the machine and publishes its pressure conditions until shutdown.
+pub(crate) async fn run(
     runtime: Arc<dyn Runtime>,
     clock: Arc<dyn Clock>,
-    shown: watch::Sender<Option<Pressure>>,
+    published: watch::Sender<Option<NodePressure>>,
     shutdown: CancellationToken,
 ) {
-    let mut lately = Lately::default();
-    while shutdown.run_until_cancelled(look(&*runtime, &*clock, &mut lately, &shown)).await.is_some() {}
+    let mut tracker = PressureTracker::default();
+    while shutdown.run_until_cancelled(poll_and_wait(&*runtime, &*clock, &mut tracker, &published)).await.is_some() {}
 }
 
-/// Looks once, and waits until that is to be done again.
-async fn look(runtime: &dyn Runtime, clock: &dyn Clock, lately: &mut Lately, shown: &watch::Sender<Option<Pressure>>) {
-    let pause = match runtime.spare().await {
-        Ok(spare) => {
-            let now = Some(lately.see(&spare, clock.now()));
-            shown.send_if_modified(|shown| {
-                let differs = *shown != now;
-                *shown = now;
+/// Polls once, then waits until the next poll is due.
+async fn poll_and_wait(
+    runtime: &dyn Runtime,
+    clock: &dyn Clock,
+    tracker: &mut PressureTracker,
+    published: &watch::Sender<Option<NodePressure>>,
+) {
+    let pause = match runtime.available_resources().await {
+        Ok(available) => {
+            let now = Some(tracker.observe(&available, clock.now()));
+            published.send_if_modified(|published| {
+                let differs = *published != now;
+                *published = now;
                 differs
             });
-            PERIOD
+            POLL_INTERVAL
         }
         Err(error) => {
-            tracing::debug!(%error, "what this machine has to spare is not known");
-            RETRY
+            tracing::debug!(%error, "failed to read available memory and disk space");
+            RETRY_DELAY
         }
     };
     tokio::time::sleep(pause).await;
@@ -122,7 +132,7 @@ async fn look(runtime: &dyn Runtime, clock: &dyn Clock, lately: &mut Lately, sho
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::Disk;
+    use crate::runtime::DiskSpace;
 
     const GIB: u64 = 1 << 30;
 
@@ -130,36 +140,41 @@ mod tests {
         Instant(Duration::from_secs(second))
     }
 
-    fn disk(size: u64, free: u64) -> Spare {
-        Spare { memory: None, disks: [("/data".to_owned(), Disk { size, free })].into() }
+    fn disk(size: u64, free: u64) -> AvailableResources {
+        AvailableResources { memory: None, disks: [("/data".to_owned(), DiskSpace { size, free })].into() }
     }
 
     #[test]
-    fn a_disk_is_almost_full_with_less_than_a_tenth_free_but_10_gib_are_always_enough() {
-        let is_short = |size, free| Lately::default().see(&disk(size, free), at(0)).disk.is_some();
+    fn disk_threshold_is_ten_percent_capped_at_10_gib() {
+        let is_short = |size, free| PressureTracker::default().observe(&disk(size, free), at(0)).disk.is_some();
         assert_eq!([GIB, 3 * GIB].map(|free| is_short(20 * GIB, free)), [true, false]);
         assert_eq!([9 * GIB, 11 * GIB].map(|free| is_short(4000 * GIB, free)), [true, false]);
-        assert!(!is_short(0, 0), "a disk that holds nothing, as some file systems say, is no reason");
+        assert!(!is_short(0, 0), "a file system that reports size 0 should not cause pressure");
     }
 
     #[test]
-    fn memory_is_short_below_100_mib_and_not_where_nobody_tells_of_it() {
-        let is_short = |memory| Lately::default().see(&Spare { memory, ..Spare::default() }, at(0)).memory.is_some();
+    fn memory_pressure_starts_below_100_mib_if_known() {
+        let is_short = |memory| {
+            PressureTracker::default()
+                .observe(&AvailableResources { memory, ..AvailableResources::default() }, at(0))
+                .memory
+                .is_some()
+        };
         assert_eq!([Some(99 << 20), Some(100 << 20), None].map(is_short), [true, false, false]);
     }
 
     #[test]
-    fn a_disk_at_the_edge_says_one_thing_until_there_was_room_for_five_minutes() {
-        let mut lately = Lately::default();
-        // Its size varies too.
+    fn disk_pressure_message_is_stable_for_five_minutes() {
+        let mut tracker = PressureTracker::default();
+        // The disk size varies too.
         let left = |second: u64, free: u64| disk(20 * GIB + (second << 24), free * GIB);
-        let mut see = |second, free| lately.see(&left(second, free), at(second)).disk;
+        let mut see = |second, free| tracker.observe(&left(second, free), at(second)).disk;
         assert_eq!(see(0, 3), None);
-        let said = see(10, 1);
+        let message = see(10, 1);
         let bound = "within the last 5 min, less than 2064 MiB of 20 GiB on the disk of /data were free: ";
-        assert!(said.as_ref().is_some_and(|said| said.starts_with(bound)), "{said:?}");
+        assert!(message.as_ref().is_some_and(|message| message.starts_with(bound)), "{message:?}");
         for (second, free) in [(20, 0), (30, 3), (40, 1), (50, 15), (339, 15)] {
-            assert_eq!(see(second, free), said, "at {second} s");
+            assert_eq!(see(second, free), message, "at {second} s");
         }
         assert_eq!(see(340, 15), None);
     }

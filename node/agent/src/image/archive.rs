@@ -1,12 +1,15 @@
-//! Archives of images, as `docker save` makes them: what is in one, and how its names are taken out on the way.
+//! Image archives in `docker save` format: listing their images and stripping their tags.
 //!
-//! Whoever takes in an archive gives what is in it the names that it has by its own knowledge: an archive that says `web:1` moves no tag.
+//! Tags are removed while the archive is streamed, and the receiver applies only the tags that it
+//! knows to be correct. An archive that contains `web:1` therefore cannot move that tag.
 //!
-//! An image has several digests: that of its configuration, and those of the manifest and the index that lead there. Engines know it by the
-//! first, or with containerd's store by the outermost one, and then do not find it by the other: so its mark tells that one.
+//! An image has several digests: that of its config, and those of the manifest and index that lead
+//! to it. An engine identifies the image by the config digest or, with the containerd image store,
+//! by the outermost digest, and cannot find it by the other one. The image's ownership tag records
+//! that other digest.
 //!
-//! Invariant: what is written names no image but by marks, each for a digest that was seen to be the image's; nothing is in memory but one small
-//! file at a time, and what describes the images.
+//! Invariant: the output contains only ownership tags, each for a digest verified to belong to the
+//! image. Memory use is limited to the image metadata and one small file at a time.
 
 use std::{
     collections::BTreeMap,
@@ -18,57 +21,59 @@ use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use thiserror::Error;
 
-/// The largest description of an image that is read, in bytes; layers are passed on as they come.
-const MAX_DESCRIPTION: u64 = 4 << 20;
-/// The most images in one archive.
+/// Maximum size in bytes of a metadata file that is read into memory. Layers are streamed.
+const MAX_METADATA_SIZE: u64 = 4 << 20;
+/// Maximum number of images in one archive.
 const MAX_IMAGES: usize = 64;
 
-/// Says which images are in an archive.
+/// The file that lists the images in an archive.
 const MANIFEST: &str = "manifest.json";
-/// Says it in the words of the Open Container Initiative. Containerd's store reads this if it is there, other engines never do.
+/// The OCI image index. The containerd image store reads it if present. Other engines ignore it.
 const INDEX: &str = "index.json";
-/// How an image is called there: in full.
-const NAME: &str = "io.containerd.image.name";
-/// Names of images, as engines before 1.10 had them.
+/// The index annotation that holds an image's fully qualified name.
+const NAME_ANNOTATION: &str = "io.containerd.image.name";
+/// The tag list used by Docker before 1.10.
 const REPOSITORIES: &str = "repositories";
-/// The layer of the images that are packed here.
+/// File name of the layer in archives built by `pack`.
 const LAYER: &str = "layer.tar";
 
 /// An image in an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Packed {
-    /// Its id: the digest of its configuration, which names the digests of its layers.
+pub struct ArchivedImage {
+    /// The image ID: the digest of the config, which in turn lists the layer digests.
     pub id: String,
-    /// What the archive calls it: `web:1`.
+    /// The image's tags in the archive, such as `web:1`.
     pub names: Vec<String>,
 }
 
-/// Why an archive is of no use.
+/// An invalid or unsupported image archive.
 #[derive(Debug, Error)]
 pub(crate) enum ArchiveError {
-    #[error("it is compressed; take it apart first: `gunzip -c FILE | quorate image load -`")]
+    #[error("the archive is compressed; decompress it first: `gunzip -c FILE | quorate image load -`")]
     Compressed,
-    #[error("there is no `{MANIFEST}` in it: `docker save` makes such archives, `docker export` does not")]
+    #[error("the archive has no `{MANIFEST}`: create it with `docker save`, not `docker export`")]
     NoManifest,
-    #[error("`{0}` in it cannot be read")]
-    Description(String, #[source] serde_json::Error),
-    #[error("`{name}` in it has {size} bytes, the limit is {MAX_DESCRIPTION}")]
+    #[error("failed to parse `{0}` in the archive")]
+    InvalidMetadata(String, #[source] serde_json::Error),
+    #[error("`{name}` in the archive is {size} bytes, the limit is {MAX_METADATA_SIZE}")]
     TooLarge { name: String, size: u64 },
-    #[error("it names {0} images, the limit is {MAX_IMAGES}")]
+    #[error("the archive contains {0} images, the limit is {MAX_IMAGES}")]
     TooMany(usize),
-    #[error("the configuration `{0}` of an image is missing in it")]
+    #[error("image config `{0}` is missing from the archive")]
     NoConfiguration(String),
-    #[error("it cannot be read to its end")]
-    Broken(#[from] io::Error),
+    #[error("the archive is truncated or unreadable")]
+    Io(#[from] io::Error),
 }
 
-/// Copies an archive without the names in it, and tells what is in it. Each image gets the name that `mark` has for the id by which its engine does
-/// not know it, if there is one.
-pub(crate) fn strip(
+/// Copies an archive without its tags and returns the images that it contains.
+///
+/// Each image is instead tagged with the result of `mark` for the digest that the engine does not
+/// use as its ID, if there is one.
+pub(crate) fn strip_tags(
     mut from: impl Read,
     to: impl Write,
     mark: impl Fn(&str) -> String,
-) -> Result<Vec<Packed>, ArchiveError> {
+) -> Result<Vec<ArchivedImage>, ArchiveError> {
     let mut head = [0; 2];
     from.read_exact(&mut head)?;
     if head == [0x1f, 0x8b] {
@@ -76,7 +81,7 @@ pub(crate) fn strip(
     }
     let mut archive = tar::Archive::new(head.as_slice().chain(from));
     let mut stripped = tar::Builder::new(to);
-    let (mut digests, mut parts) = (BTreeMap::<String, String>::new(), Parts::new());
+    let (mut digests, mut parts) = (BTreeMap::<String, String>::new(), DigestGraph::new());
     let (mut manifest, mut index) = (None, None);
     for entry in archive.entries()? {
         let entry = entry?;
@@ -86,39 +91,39 @@ pub(crate) fn strip(
             stripped.append_link(&mut header, &name, target)?;
             continue;
         }
-        let described = [MANIFEST, INDEX].contains(&name.as_str());
+        let is_metadata = [MANIFEST, INDEX].contains(&name.as_str());
         if name == REPOSITORIES {
             continue;
         }
-        if entry.size() > MAX_DESCRIPTION || !entry.header().entry_type().is_file() {
-            if described {
+        if entry.size() > MAX_METADATA_SIZE || !entry.header().entry_type().is_file() {
+            if is_metadata {
                 return Err(ArchiveError::TooLarge { name, size: entry.size() });
             }
             let left = entry.size();
-            stripped.append_data(&mut header, &name, Whole { inner: entry, left })?;
+            stripped.append_data(&mut header, &name, ExactReader { inner: entry, left })?;
             continue;
         }
         let mut file = Vec::new();
         let left = entry.size();
-        Whole { inner: entry, left }.read_to_end(&mut file)?;
-        if described {
+        ExactReader { inner: entry, left }.read_to_end(&mut file)?;
+        if is_metadata {
             let description: Value =
-                serde_json::from_slice(&file).map_err(|error| ArchiveError::Description(name.clone(), error))?;
-            // Passed on at the end: what it tells of may yet come.
+                serde_json::from_slice(&file).map_err(|error| ArchiveError::InvalidMetadata(name.clone(), error))?;
+            // Written last, because the files that it references may come later in the archive.
             let known = if name == MANIFEST { &mut manifest } else { &mut index };
             *known = Some((header, description));
             continue;
         }
         let digest = id(&file);
-        parts.insert(digest.clone(), parts_of(&file));
+        parts.insert(digest.clone(), referenced_digests(&file));
         digests.insert(name.clone(), digest);
         stripped.append_data(&mut header, &name, file.as_slice())?;
     }
-    // Whoever sends the archive sends what follows its end, too.
+    // Drain the input: the sender also sends the padding after the end of the archive.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     let (header, mut manifest) = manifest.ok_or(ArchiveError::NoManifest)?;
-    let packed = packed(&manifest, &digests)?;
-    rename(&mut manifest, index.as_mut().map(|(_, index)| index), &packed, &parts, mark);
+    let packed = list_images(&manifest, &digests)?;
+    replace_tags(&mut manifest, index.as_mut().map(|(_, index)| index), &packed, &parts, mark);
     let index = index.map(|(header, index)| (INDEX, header, index));
     for (name, mut header, description) in index.into_iter().chain([(MANIFEST, header, manifest)]) {
         let file = description.to_string().into_bytes();
@@ -129,14 +134,14 @@ pub(crate) fn strip(
     Ok(packed)
 }
 
-/// A file of an archive, which fails if it ends too early.
-struct Whole<R> {
+/// Reader for an archive entry that fails if the entry is truncated.
+struct ExactReader<R> {
     inner: R,
-    /// Bytes that are to come.
+    /// Number of bytes still expected.
     left: u64,
 }
 
-impl<R: Read> Read for Whole<R> {
+impl<R: Read> Read for ExactReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
         self.left = self.left.saturating_sub(read as u64);
@@ -147,41 +152,43 @@ impl<R: Read> Read for Whole<R> {
     }
 }
 
-/// The id of an image with this configuration.
+/// Returns the ID of the image with this config.
 pub(crate) fn id(configuration: &[u8]) -> String {
     format!("sha256:{}", HEXLOWER.encode(digest(&SHA256, configuration).as_ref()))
 }
 
-/// By the digest of a file: the digests of what it says that it is made of.
-type Parts = BTreeMap<String, Vec<String>>;
+/// Maps the digest of a file to the digests that it references.
+type DigestGraph = BTreeMap<String, Vec<String>>;
 
-/// An index says it of its manifests, a manifest of its configuration.
-fn parts_of(file: &[u8]) -> Vec<String> {
+/// Returns the digests that a file references: the manifests of an index, or the config of a
+/// manifest.
+fn referenced_digests(file: &[u8]) -> Vec<String> {
     let file: Value = serde_json::from_slice(file).unwrap_or_default();
     let manifests = file["manifests"].as_array().into_iter().flatten();
     let parts = manifests.chain([&file["config"]]).filter_map(|part| Some(part["digest"].as_str()?.to_owned()));
     parts.take(MAX_IMAGES).collect()
 }
 
-/// Whether a manifest, or an index of manifests, leads to a configuration.
-fn leads(parts: &Parts, from: &str, to: &str) -> bool {
-    let of = |digest: &str| parts.get(digest).into_iter().flatten();
-    of(from).any(|part| part == to || of(part).any(|part| part == to))
+/// Returns whether the manifest or index `from` references the config `to`, directly or through a
+/// manifest.
+fn references(parts: &DigestGraph, from: &str, to: &str) -> bool {
+    let children = |digest: &str| parts.get(digest).into_iter().flatten();
+    children(from).any(|part| part == to || children(part).any(|part| part == to))
 }
 
-/// Takes the names out of the descriptions of images, and puts in their marks.
-fn rename(
+/// Replaces the tags in the manifest and the index with ownership tags.
+fn replace_tags(
     manifest: &mut Value,
     index: Option<&mut Value>,
-    packed: &[Packed],
-    parts: &Parts,
+    packed: &[ArchivedImage],
+    parts: &DigestGraph,
     mark: impl Fn(&str) -> String,
 ) {
     let mut nothing = Vec::new();
     let entries = index.and_then(|index| index.get_mut("manifests")?.as_array_mut()).unwrap_or(&mut nothing);
-    for (image, Packed { id, .. }) in manifest.as_array_mut().into_iter().flatten().zip(packed) {
+    for (image, ArchivedImage { id, .. }) in manifest.as_array_mut().into_iter().flatten().zip(packed) {
         let outermost = entries.iter().filter_map(|entry| entry["digest"].as_str());
-        let mut ids: Vec<&str> = outermost.filter(|digest| leads(parts, digest, id)).collect();
+        let mut ids: Vec<&str> = outermost.filter(|digest| references(parts, digest, id)).collect();
         if ids.is_empty() {
             ids.push(id);
         }
@@ -192,16 +199,16 @@ fn rename(
     let mut named = Vec::new();
     for entry in &*entries {
         let outermost = entry["digest"].as_str().unwrap_or_default();
-        for Packed { id, .. } in packed.iter().filter(|image| leads(parts, outermost, &image.id)) {
+        for ArchivedImage { id, .. } in packed.iter().filter(|image| references(parts, outermost, &image.id)) {
             let mut entry = entry.clone();
-            entry["annotations"] = json!({(NAME): format!("docker.io/{}", mark(id))});
+            entry["annotations"] = json!({(NAME_ANNOTATION): format!("docker.io/{}", mark(id))});
             named.push(entry);
         }
     }
     *entries = named;
 }
 
-fn packed(manifest: &Value, digests: &BTreeMap<String, String>) -> Result<Vec<Packed>, ArchiveError> {
+fn list_images(manifest: &Value, digests: &BTreeMap<String, String>) -> Result<Vec<ArchivedImage>, ArchiveError> {
     let images = manifest.as_array().map_or(&[][..], Vec::as_slice);
     if images.is_empty() {
         return Err(ArchiveError::NoManifest);
@@ -213,7 +220,7 @@ fn packed(manifest: &Value, digests: &BTreeMap<String, String>) -> Result<Vec<Pa
         let configuration = image["Config"].as_str().unwrap_or_default();
         let missing = || ArchiveError::NoConfiguration(configuration.to_owned());
         let names = image["RepoTags"].as_array().into_iter().flatten();
-        Ok(Packed {
+        Ok(ArchivedImage {
             id: digests.get(configuration).ok_or_else(missing)?.clone(),
             names: names.filter_map(|name| Some(name.as_str()?.to_owned())).collect(),
         })
@@ -221,15 +228,16 @@ fn packed(manifest: &Value, digests: &BTreeMap<String, String>) -> Result<Vec<Pa
     images.iter().map(image).collect()
 }
 
-/// An archive of images by their configurations, each with its names, and of one layer that all have; an empty one is left out. For
-/// runtimes that run nothing, and for tests.
+/// Builds an archive from image configs and their tags, for the simulated runtime and for tests.
+///
+/// All images share one layer, which is omitted if empty.
 pub(crate) fn pack(images: &[(&str, &[&str])], layer: &[u8]) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     let mut add = |name: &str, content: &[u8]| {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o644);
-        // Nothing that is written to memory fails.
+        // Writing to memory cannot fail.
         archive.append_data(&mut header, name, content).unwrap_or_default();
     };
     let layers: &[&str] = if layer.is_empty() { &[] } else { &[LAYER] };
@@ -252,28 +260,28 @@ mod tests {
     use crate::runtime::docker::scratch;
 
     #[test]
-    fn an_archive_passes_with_marks_instead_of_its_names_and_they_are_told() {
+    fn strip_tags_replaces_and_returns_original_tags() {
         let archive = pack(&[("{\"a\":1}", &["web:1", "web:latest"]), ("{\"b\":2}", &["web:2"])], b"");
         let mut stripped = Vec::new();
         let [web, other] = [&b"{\"a\":1}"[..], b"{\"b\":2}"].map(id);
-        let found = strip(archive.as_slice(), &mut stripped, str::to_owned).unwrap();
-        let packed = |id: &str, names: &[&str]| Packed {
+        let found = strip_tags(archive.as_slice(), &mut stripped, str::to_owned).unwrap();
+        let packed = |id: &str, names: &[&str]| ArchivedImage {
             id: id.to_owned(),
             names: names.iter().map(|name| (*name).to_owned()).collect(),
         };
         assert_eq!(found, [packed(&web, &["web:1", "web:latest"]), packed(&other, &["web:2"])]);
-        let again = strip(stripped.as_slice(), io::sink(), str::to_owned).unwrap();
+        let again = strip_tags(stripped.as_slice(), io::sink(), str::to_owned).unwrap();
         assert_eq!(again, [packed(&web, &[&web]), packed(&other, &[&other])]);
     }
 
     #[test]
-    fn an_image_is_marked_by_the_id_that_its_engine_does_not_know_it_by() {
+    fn ownership_tag_records_digest_unknown_to_engine() {
         let configuration = "{\"a\":1}";
         let manifest = json!({"config": {"digest": id(configuration.as_bytes())}}).to_string();
         let platforms = json!({"manifests": [{"digest": id(manifest.as_bytes())}]}).to_string();
         let outermost = id(platforms.as_bytes());
-        let name = json!({(NAME): "docker.io/library/web:1"});
-        // What is not in the archive may be another image that the engine has.
+        let name = json!({(NAME_ANNOTATION): "docker.io/library/web:1"});
+        // A digest that is not in the archive may belong to another image on the engine.
         let index = json!({"manifests": [{"digest": outermost, "annotations": name}, {"digest": "sha256:00", "annotations": name}]});
         let images = json!([{"Config": "configuration", "RepoTags": ["web:1"], "Layers": []}]);
         let (index, images) = (index.to_string(), images.to_string());
@@ -282,7 +290,7 @@ mod tests {
         let archive = scratch(&[&files[..], &[("configuration", configuration.as_bytes())]].concat()).unwrap();
 
         let mut stripped = Vec::new();
-        strip(&archive[..], &mut stripped, |id| format!("mark:{id}")).unwrap();
+        strip_tags(&archive[..], &mut stripped, |id| format!("mark:{id}")).unwrap();
         let read = |name: &str| {
             let mut archive = tar::Archive::new(stripped.as_slice());
             let mut entries = archive.entries().unwrap().map(Result::unwrap);
@@ -291,26 +299,26 @@ mod tests {
         };
         assert_eq!(read(MANIFEST)[0]["RepoTags"], json!([format!("mark:{outermost}")]));
         let name = format!("docker.io/mark:{}", id(configuration.as_bytes()));
-        assert_eq!(read(INDEX)["manifests"], json!([{"digest": outermost, "annotations": {(NAME): name}}]));
+        assert_eq!(read(INDEX)["manifests"], json!([{"digest": outermost, "annotations": {(NAME_ANNOTATION): name}}]));
     }
 
     #[test]
-    fn what_is_no_archive_of_images_is_told_with_what_to_do() {
-        let told = |bytes: &[u8]| strip(bytes, io::sink(), str::to_owned).unwrap_err().to_string();
-        assert!(told(&[0x1f, 0x8b, 8, 0]).contains("gunzip -c FILE | quorate image load -"));
-        assert!(told(&[0; 1024]).contains("`docker save` makes such archives"));
-        assert_eq!(told(b""), "it cannot be read to its end");
+    fn invalid_archive_errors_suggest_a_fix() {
+        let error_message = |bytes: &[u8]| strip_tags(bytes, io::sink(), str::to_owned).unwrap_err().to_string();
+        assert!(error_message(&[0x1f, 0x8b, 8, 0]).contains("gunzip -c FILE | quorate image load -"));
+        assert!(error_message(&[0; 1024]).contains("create it with `docker save`"));
+        assert_eq!(error_message(b""), "the archive is truncated or unreadable");
         for manifest in ["[1]", "[\"web:1\"]", "[{}]"] {
             let mut archive = tar::Builder::new(Vec::new());
             let mut header = tar::Header::new_gnu();
             header.set_size(manifest.len() as u64);
             archive.append_data(&mut header, MANIFEST, manifest.as_bytes()).unwrap();
             let archive = archive.into_inner().unwrap();
-            assert_eq!(told(&archive), "the configuration `` of an image is missing in it", "{manifest}");
+            assert_eq!(error_message(&archive), "image config `` is missing from the archive", "{manifest}");
         }
         let whole = pack(&[("{}", &["web:1"])], b"");
         for cut in [1, 600, 1500, 1600] {
-            assert!(strip(&whole[..cut], io::sink(), str::to_owned).is_err(), "cut after {cut} bytes");
+            assert!(strip_tags(&whole[..cut], io::sink(), str::to_owned).is_err(), "truncated after {cut} bytes");
         }
     }
 }

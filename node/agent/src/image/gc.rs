@@ -1,17 +1,20 @@
-//! Which images go when their disk fills, and which never do (pure); and what looks after it.
+//! Image garbage collection: the policy (pure) and the task that applies it.
 //!
-//! As in the kubelet, images are removed from 85 % on until 80 % are used, those first that were not used for longest. All go that may
-//! when there was no room for another one: its engine has cleared away what had come of it, so the disk looks emptier than it was.
+//! As in the kubelet, collection starts above 85% disk usage and removes the least recently used
+//! images until usage is 80%. After a pull or import fails for lack of space, all eligible images
+//! are removed: the engine has already deleted the partial image, so the disk looks emptier than it
+//! was.
 //!
-//! Unlike with the kubelet, an image stays that anything in the cluster may yet start: it might be gone from its registry. One that a user
-//! loaded is in none, so its last copy stays even if nothing names it.
+//! Unlike the kubelet, the agent keeps every image that the cluster may still start, because its
+//! registry may no longer have it. A loaded image has no registry, so its last copy is kept even if
+//! nothing references it.
 //!
-//! Pods that have ended keep their containers, for their logs, and so the images of these. Where nothing else may go, both do, those first
-//! that ended first.
+//! Finished pods keep their containers for the logs, and thus their images. If nothing else can be
+//! removed, both are, starting with the pod that finished first.
 //!
-//! Invariant: an image is removed only if this cluster brought it, no container is made from it, and no pod template in the cluster names
-//! it from which a pod may yet come, however few replicas it has; a loaded one only if a node that comes before this one has it, so that no two
-//! remove the last two.
+//! Invariant: an image is removed only if this cluster fetched it, no container uses it, and no pod
+//! template that can still produce a pod references it, even with zero replicas. A loaded image is
+//! removed only if a preceding node has it, so two nodes never remove the last two copies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,62 +38,63 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    image::Peers,
-    runtime::{Container, Disk, Held, Runtime, RuntimeError, State},
+    image::ImagePeers,
+    runtime::{Container, DiskSpace, LocalImage, RunState, Runtime, RuntimeError},
 };
 
-/// How full the disk is when images begin to go, in percent.
-const HIGH: u64 = 85;
-/// How full it is when enough have gone.
-const LOW: u64 = 80;
-/// How often the disk is looked at, as in the kubelet.
-const PERIOD: Duration = Duration::from_secs(300);
-/// What was used so lately may be about to be used again.
-const AGE: Duration = Duration::from_secs(120);
+/// Disk usage in percent above which collection starts.
+const HIGH_THRESHOLD: u64 = 85;
+/// Disk usage in percent at which collection stops.
+const LOW_THRESHOLD: u64 = 80;
+/// Interval between disk usage checks, as in the kubelet.
+const GC_INTERVAL: Duration = Duration::from_secs(300);
+/// Minimum time since last use. A more recently used image may be needed again soon.
+const MIN_UNUSED_AGE: Duration = Duration::from_secs(120);
 
-/// What the cluster may yet start.
+/// The images that the cluster may still start.
 #[derive(Debug, Default)]
-struct Needed {
+struct ReferencedImages {
     names: BTreeSet<ImageName>,
     ids: BTreeSet<String>,
-    /// Images that users loaded, and that nothing names.
+    /// IDs of loaded images that nothing references.
     loaded: BTreeSet<String>,
 }
 
-impl Needed {
-    fn of(snapshot: &Snapshot) -> Self {
-        let mut needed = Self::default();
-        for stored in snapshot.all().filter(|stored| !is_over(&stored.object)) {
+impl ReferencedImages {
+    fn from_snapshot(snapshot: &Snapshot) -> Self {
+        let mut referenced = Self::default();
+        for stored in snapshot.all().filter(|stored| !is_finished_workload(&stored.object)) {
             for image in quorate_objects::image::all_pinned(&stored.object) {
-                // Where engine or machine are of another kind it has another id, and was fetched by its digest.
+                // On another engine type or architecture, the image has a different ID and was
+                // pulled by digest.
                 if let Some(source) = image.source.and_then(|source| source.parse().ok()) {
-                    needed.add(source);
+                    referenced.add(source);
                 }
-                needed.ids.insert(image.id);
+                referenced.ids.insert(image.id);
             }
-            // The template of a controller revision, which a rollout may go back to, is under `data`.
+            // A ControllerRevision, which a rollback may restore, stores its template under `data`.
             for part in ["spec", "data"] {
-                needed.read(stored.object.at(&[part]).unwrap_or(&Value::Null));
+                referenced.add_from_value(stored.object.at(&[part]).unwrap_or(&Value::Null));
             }
         }
         for stored in snapshot.list(&IMAGES) {
             let text = |field: &str| stored.object.text(&["spec", field]).unwrap_or_default();
-            let named = text("name").parse().is_ok_and(|name: ImageName| needed.names.contains(&name));
-            let ids = if named { &mut needed.ids } else { &mut needed.loaded };
+            let named = text("name").parse().is_ok_and(|name: ImageName| referenced.names.contains(&name));
+            let ids = if named { &mut referenced.ids } else { &mut referenced.loaded };
             ids.insert(text("id").to_owned());
         }
-        needed
+        referenced
     }
 
-    /// Takes in an image by its name. One that is named by its digest is known by that, whatever its engine calls it: in containerd's store that is
-    /// its id, and not all of its names tell it.
+    /// Adds an image by name. A digest reference is also added as an ID: the containerd image store
+    /// uses the digest as the ID and may omit it from the image's names.
     fn add(&mut self, name: ImageName) {
         self.ids.extend(name.digest().map(str::to_owned));
         self.names.insert(name);
     }
 
-    /// Takes in the images of all containers in a part of an object, however deep the template is in it that they are in.
-    fn read(&mut self, part: &Value) {
+    /// Adds the images of all containers in a JSON value, at any nesting depth.
+    fn add_from_value(&mut self, part: &Value) {
         let Value::Object(fields) = part else { return };
         for (field, value) in fields {
             if matches!(field.as_str(), "containers" | "initContainers") {
@@ -98,187 +102,206 @@ impl Needed {
                 let images = containers.filter_map(|container| container.get("image")?.as_str()?.parse().ok());
                 images.for_each(|image| self.add(image));
             } else {
-                self.read(value);
+                self.add_from_value(value);
             }
         }
     }
 
-    fn has(&self, image: &Held) -> bool {
+    fn contains(&self, image: &LocalImage) -> bool {
         let mut names = image.names.iter().filter_map(|name| name.parse::<ImageName>().ok());
         let by_digest = |name: &ImageName| name.digest().is_some_and(|digest| self.ids.contains(digest));
         image.ids().any(|id| self.ids.contains(&id)) || names.any(|name| self.names.contains(&name) || by_digest(&name))
     }
 }
 
-/// Whether an object names images, and starts none of them any more.
-fn is_over(object: &Object) -> bool {
+/// Returns whether the object is a finished Job or Pod, which starts no more containers.
+fn is_finished_workload(object: &Object) -> bool {
     if object.kind() == JOBS.kind {
         return object.is_true("Complete") || object.is_true("Failed");
     }
     object.kind() == PODS.kind && pod::is_finished(object)
 }
 
-/// Since when the pods have ended that have, and of which something is left here; by uid. As long as something of one runs, that is now.
-fn ended<'a>(listed: &'a [Container], snapshot: &Snapshot, clock: &dyn Clock) -> BTreeMap<&'a str, Instant> {
-    let over: BTreeSet<&str> =
+/// Returns the finish time, by UID, of each finished pod that still has containers here. A running
+/// container counts as finishing now.
+fn finish_times<'a>(listed: &'a [Container], snapshot: &Snapshot, clock: &dyn Clock) -> BTreeMap<&'a str, Instant> {
+    let finished_uids: BTreeSet<&str> =
         snapshot.list(&PODS).filter(|pod| pod::is_finished(&pod.object)).map(|pod| pod.object.uid()).collect();
     let (now, wall) = (clock.now(), clock.wall());
-    let mut ended = BTreeMap::new();
-    for container in listed.iter().filter(|container| over.contains(container.pod.uid.as_str())) {
+    let mut finished_at = BTreeMap::new();
+    for container in listed.iter().filter(|container| finished_uids.contains(container.pod.uid.as_str())) {
         let since = match container.state {
-            State::Created => Instant::default(),
-            State::Running { .. } => now,
-            State::Exited { finished, .. } => {
+            RunState::Created => Instant::default(),
+            RunState::Running { .. } => now,
+            RunState::Exited { finished, .. } => {
                 now - Duration::try_from(wall.duration_since(finished)).unwrap_or_default()
             }
         };
-        let last = ended.entry(container.pod.uid.as_str()).or_insert(since);
+        let last = finished_at.entry(container.pod.uid.as_str()).or_insert(since);
         *last = since.max(*last);
     }
-    ended
+    finished_at
 }
 
-/// Notes when each image was used last. One from which only pods have containers that have ended was when the last of these did.
-fn note(
-    used: &mut BTreeMap<String, Instant>,
-    images: &[Held],
+/// Updates the last-used time of each image. An image used only by finished pods was last used when
+/// the last of them finished.
+fn update_last_used(
+    last_used: &mut BTreeMap<String, Instant>,
+    images: &[LocalImage],
     listed: &[Container],
-    ended: &BTreeMap<&str, Instant>,
+    finished_at: &BTreeMap<&str, Instant>,
     now: Instant,
 ) {
     let mut by_pods = BTreeMap::new();
     for container in listed {
-        let until = ended.get(container.pod.uid.as_str()).copied().unwrap_or(now);
+        let until = finished_at.get(container.pod.uid.as_str()).copied().unwrap_or(now);
         let last = by_pods.entry(container.image_id.as_str()).or_insert(until);
         *last = until.max(*last);
     }
-    used.retain(|id, _| images.iter().any(|image| image.id == *id));
+    last_used.retain(|id, _| images.iter().any(|image| image.id == *id));
     for image in images {
-        let last = used.entry(image.id.clone()).or_insert(now);
-        if image.used {
+        let last = last_used.entry(image.id.clone()).or_insert(now);
+        if image.in_use {
             *last = by_pods.get(image.id.as_str()).copied().unwrap_or(now);
         }
     }
 }
 
-/// Whether more than so many percent are used.
-const fn fuller(disk: Disk, percent: u64) -> bool {
+/// Returns whether disk usage exceeds `percent`.
+const fn usage_exceeds(disk: DiskSpace, percent: u64) -> bool {
     disk.size.saturating_sub(disk.free) > disk.size / 100 * percent
 }
 
-/// The images that may go, the one first that was not used for longest.
-fn removable<'a>(images: &'a [Held], needed: &Needed, used: &BTreeMap<String, Instant>, now: Instant) -> Vec<&'a Held> {
-    let last = |image: &Held| used.get(&image.id).copied().unwrap_or(now);
-    let may_go = |image: &&Held| image.ours && !image.used && !needed.has(image) && now.since(last(image)) >= AGE;
-    let mut images: Vec<&Held> = images.iter().filter(may_go).collect();
+/// Returns the images eligible for removal, least recently used first.
+fn removable<'a>(
+    images: &'a [LocalImage],
+    referenced: &ReferencedImages,
+    last_used: &BTreeMap<String, Instant>,
+    now: Instant,
+) -> Vec<&'a LocalImage> {
+    let last = |image: &LocalImage| last_used.get(&image.id).copied().unwrap_or(now);
+    let is_eligible = |image: &&LocalImage| {
+        image.owned && !image.in_use && !referenced.contains(image) && now.since(last(image)) >= MIN_UNUSED_AGE
+    };
+    let mut images: Vec<&LocalImage> = images.iter().filter(is_eligible).collect();
     images.sort_by_key(|image| last(image));
     images
 }
 
-/// Waits until the disk is to be looked at. Returns how full it is when images begin to go, and when enough have gone, in percent.
-async fn next_look(full: &Notify) -> (u64, u64) {
+/// Waits until the next collection is due. Returns its high and low thresholds in percent.
+async fn wait_for_next_run(disk_full: &Notify) -> (u64, u64) {
     tokio::select! {
-        () = full.notified() => (0, 0),
-        () = tokio::time::sleep(PERIOD) => (HIGH, LOW),
+        () = disk_full.notified() => (0, 0),
+        () = tokio::time::sleep(GC_INTERVAL) => (HIGH_THRESHOLD, LOW_THRESHOLD),
     }
 }
 
-/// Looks after the disk until shutdown; also when it is told that there was no room for an image.
-pub(crate) async fn keep(
+/// Runs garbage collection periodically, and whenever `disk_full` is notified, until shutdown.
+pub(crate) async fn run(
     runtime: Arc<dyn Runtime>,
-    peers: Arc<dyn Peers>,
+    peers: Arc<dyn ImagePeers>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     clock: Arc<dyn Clock>,
-    full: Arc<Notify>,
+    disk_full: Arc<Notify>,
     shutdown: CancellationToken,
 ) {
-    // When each image was last seen in use, or for the first time.
-    let mut used = BTreeMap::new();
-    while let Some(marks) = shutdown.run_until_cancelled(next_look(&full)).await {
+    // When each image was last seen in use, or else first seen.
+    let mut last_used = BTreeMap::new();
+    while let Some(thresholds) = shutdown.run_until_cancelled(wait_for_next_run(&disk_full)).await {
         let snapshot = Arc::clone(&snapshots.borrow());
-        match shutdown.run_until_cancelled(make_room(&*runtime, &*peers, &snapshot, &mut used, &*clock, marks)).await {
-            Some(Err(error)) => tracing::warn!(%error, "how full the disk of the images is was not seen to"),
+        match shutdown
+            .run_until_cancelled(collect_garbage(&*runtime, &*peers, &snapshot, &mut last_used, &*clock, thresholds))
+            .await
+        {
+            Some(Err(error)) => tracing::warn!(%error, "image garbage collection failed"),
             Some(Ok(())) => {}
             None => return,
         }
     }
 }
 
-async fn make_room(
+async fn collect_garbage(
     runtime: &dyn Runtime,
-    peers: &dyn Peers,
+    peers: &dyn ImagePeers,
     snapshot: &Snapshot,
-    used: &mut BTreeMap<String, Instant>,
+    last_used: &mut BTreeMap<String, Instant>,
     clock: &dyn Clock,
     (high, low): (u64, u64),
 ) -> Result<(), RuntimeError> {
     let (images, listed, now) = (runtime.images().await?, runtime.list().await?, clock.now());
-    let (ended, first) = (ended(&listed, snapshot, clock), used.is_empty());
-    note(used, &images, &listed, &ended, now);
-    // Without a loaded snapshot nobody knows what is needed.
-    if !fuller(runtime.disk().await?, high) || snapshot.revision() == Revision(0) {
+    let (finished_at, first) = (finish_times(&listed, snapshot, clock), last_used.is_empty());
+    update_last_used(last_used, &images, &listed, &finished_at, now);
+    // The referenced images are unknown until a snapshot is loaded.
+    if !usage_exceeds(runtime.image_disk_space().await?, high) || snapshot.revision() == Revision(0) {
         return Ok(());
     }
-    let cleanup = Cleanup { runtime, peers, needed: Needed::of(snapshot), used, now, low };
-    // What went may be enough, and is seen at the next look; so is at the first one which images nobody has used for long.
-    if cleanup.discard(&images).await? || first {
+    let cleanup = GcRun { runtime, peers, referenced: ReferencedImages::from_snapshot(snapshot), last_used, now, low };
+    // Defer to the next run if images were removed, since that may suffice. Also do so on the first
+    // run, when last-used times are not known yet.
+    if cleanup.remove_images(&images).await? || first {
         return Ok(());
     }
-    cleanup.clear(&listed, ended).await?;
-    let disk = runtime.disk().await?;
-    if fuller(disk, LOW) {
+    cleanup.remove_finished_pods(&listed, finished_at).await?;
+    let disk = runtime.image_disk_space().await?;
+    if usage_exceeds(disk, LOW_THRESHOLD) {
         let (size, free) = (disk.size >> 20, disk.free >> 20);
-        tracing::warn!(%size, %free, "the disk of the images is almost full (MiB), and no image is left that nobody needs");
+        tracing::warn!(%size, %free, "image disk is almost full (sizes in MiB) and no unused image is left to remove");
     }
     Ok(())
 }
 
-/// What makes room at one look.
-struct Cleanup<'a> {
+/// One garbage collection run.
+struct GcRun<'a> {
     runtime: &'a dyn Runtime,
-    peers: &'a dyn Peers,
-    needed: Needed,
-    used: &'a BTreeMap<String, Instant>,
+    peers: &'a dyn ImagePeers,
+    referenced: ReferencedImages,
+    last_used: &'a BTreeMap<String, Instant>,
     now: Instant,
     low: u64,
 }
 
-impl Cleanup<'_> {
+impl GcRun<'_> {
     async fn is_done(&self) -> Result<bool, RuntimeError> {
-        Ok(!fuller(self.runtime.disk().await?, self.low))
+        Ok(!usage_exceeds(self.runtime.image_disk_space().await?, self.low))
     }
 
-    /// Removes the images that may go, until enough have gone. Whether any has.
-    async fn discard(&self, images: &[Held]) -> Result<bool, RuntimeError> {
-        let mut gone = false;
-        for image in removable(images, &self.needed, self.used, self.now) {
-            let loaded = image.ids().find(|id| self.needed.loaded.contains(id));
+    /// Removes eligible images until the low threshold is reached. Returns whether any was removed.
+    async fn remove_images(&self, images: &[LocalImage]) -> Result<bool, RuntimeError> {
+        let mut removed = false;
+        for image in removable(images, &self.referenced, self.last_used, self.now) {
+            let loaded = image.ids().find(|id| self.referenced.loaded.contains(id));
             if let Some(id) = loaded
-                && !self.peers.before_us(&id).await
+                && !self.peers.is_held_by_preceding_node(&id).await
             {
                 continue;
             }
-            tracing::info!(id = %image.id, names = ?image.names, "an image is removed that nothing needs: its disk lacks room");
-            self.runtime.discard(image).await?;
-            gone = true;
+            tracing::info!(id = %image.id, names = ?image.names, "removing unused image to free disk space");
+            self.runtime.delete_image(image).await?;
+            removed = true;
             if self.is_done().await? {
                 break;
             }
         }
-        Ok(gone)
+        Ok(removed)
     }
 
-    /// Removes the containers of pods that have ended, and the images that nothing needs without them, until enough has gone.
-    async fn clear(&self, listed: &[Container], ended: BTreeMap<&str, Instant>) -> Result<(), RuntimeError> {
-        let mut ended: Vec<_> = ended.into_iter().filter(|(_, since)| self.now.since(*since) >= AGE).collect();
-        ended.sort_by_key(|(_, since)| *since);
-        for (uid, _) in ended {
+    /// Removes the containers of finished pods, and the images that this frees, until the low
+    /// threshold is reached.
+    async fn remove_finished_pods(
+        &self,
+        listed: &[Container],
+        finished_at: BTreeMap<&str, Instant>,
+    ) -> Result<(), RuntimeError> {
+        let mut finished_at: Vec<_> =
+            finished_at.into_iter().filter(|(_, since)| self.now.since(*since) >= MIN_UNUSED_AGE).collect();
+        finished_at.sort_by_key(|(_, since)| *since);
+        for (uid, _) in finished_at {
             for container in listed.iter().filter(|container| container.pod.uid == uid) {
                 let (pod, namespace) = (&container.pod.name, &container.pod.namespace);
-                tracing::info!(%pod, %namespace, "a container of a pod that has ended is removed, with its log: the disk lacks room");
+                tracing::info!(%pod, %namespace, "removing container and logs of finished pod to free disk space");
                 self.runtime.remove(&container.id).await?;
             }
-            self.discard(&self.runtime.images().await?).await?;
+            self.remove_images(&self.runtime.images().await?).await?;
             if self.is_done().await? {
                 break;
             }

@@ -1,7 +1,10 @@
-//! Which images this node has, for its status. Looked up at the start, when a container is made from one that was not known, when a user
-//! brought some, and now and then: others may use the engine too.
+//! Image inventory for the node's `status.images`.
 //!
-//! Invariant: the same images are told in the same words and order, so that a node to which nothing happened has nothing to tell.
+//! The list is refreshed at startup, when a container uses an unlisted image and after an import.
+//! It is also refreshed periodically, because other clients may use the engine.
+//!
+//! Invariant: the same images always produce the same list in the same order, so an idle node sends
+//! no status updates.
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -10,29 +13,30 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    runtime::{Held, MARKS, Runtime},
-    sync::pod_worker::RETRY,
+    runtime::{LocalImage, OWNERSHIP_TAG_REPOSITORY, Runtime},
+    sync::pod_worker::RUNTIME_RETRY_DELAY,
 };
 
-/// How often it is looked although nothing happened.
-const PERIOD: Duration = Duration::from_secs(300);
-/// How long it is waited for others once an image has come: they are told together.
-const GATHER: Duration = Duration::from_secs(1);
-/// The most names that are told of one image, as in the kubelet.
+/// Interval of the periodic refresh.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// Delay after a new image appears, so that several are reported together.
+const COALESCE_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of names reported per image, as in the kubelet.
 const MAX_NAMES: usize = 5;
 
-/// An image that a node has.
+/// An image present on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredImage {
-    /// Its id.
+    /// The image ID.
     pub id: String,
-    /// Its names in full, by tag and by digest; its ids if it has none, as one that a user loaded.
+    /// Fully qualified names, by tag and by digest. An image without names, such as a loaded one,
+    /// lists its IDs.
     pub names: Vec<String>,
-    /// Bytes it takes, with what it shares with others.
+    /// Size in bytes, including layers shared with other images.
     pub size: u64,
 }
 
-/// The images of a node, as far as they are known; `None` before the runtime has answered. Cheap to clone.
+/// The node's known images, or `None` until the runtime has responded. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Inventory {
     known: watch::Sender<Option<Vec<StoredImage>>>,
@@ -48,60 +52,60 @@ impl Inventory {
         self.known.subscribe()
     }
 
-    /// An image was found here.
-    pub(crate) fn found(&self, id: &str) {
+    /// Records that an image is present, and triggers a refresh if it is not listed yet.
+    pub(crate) fn record_present(&self, id: &str) {
         let is_known = self.known.borrow().as_ref().is_some_and(|known| known.iter().any(|image| image.id == id));
         if !is_known {
             self.outdated.notify_one();
         }
     }
 
-    /// Keeps it true until shutdown.
-    pub(crate) async fn keep(self, runtime: Arc<dyn Runtime>, shutdown: CancellationToken) {
-        while shutdown.run_until_cancelled(self.look(&*runtime)).await.is_some() {}
+    /// Keeps the inventory up to date until shutdown.
+    pub(crate) async fn run(self, runtime: Arc<dyn Runtime>, shutdown: CancellationToken) {
+        while shutdown.run_until_cancelled(self.refresh_and_wait(&*runtime)).await.is_some() {}
     }
 
-    /// Looks what there is, and waits until that is to be done again.
-    async fn look(&self, runtime: &dyn Runtime) {
+    /// Lists the images, then waits until the next refresh is due.
+    async fn refresh_and_wait(&self, runtime: &dyn Runtime) {
         let pause = match runtime.images().await {
-            Ok(held) => {
-                let now = Some(read(&held));
+            Ok(local) => {
+                let now = Some(to_inventory(&local));
                 self.known.send_if_modified(|known| {
                     let differs = *known != now;
                     *known = now;
                     differs
                 });
-                PERIOD
+                REFRESH_INTERVAL
             }
             Err(error) => {
-                tracing::debug!(%error, "the images of this node are not known");
-                RETRY
+                tracing::debug!(%error, "failed to list images");
+                RUNTIME_RETRY_DELAY
             }
         };
         tokio::select! {
-            () = self.outdated.notified() => tokio::time::sleep(GATHER).await,
+            () = self.outdated.notified() => tokio::time::sleep(COALESCE_DELAY).await,
             () = tokio::time::sleep(pause) => {}
         }
     }
 }
 
-/// The largest first.
-fn read(held: &[Held]) -> Vec<StoredImage> {
+/// Converts the runtime's images to inventory entries, largest first.
+fn to_inventory(local: &[LocalImage]) -> Vec<StoredImage> {
     let name = |name: &String| {
-        let is_mark = name.strip_prefix(MARKS).is_some_and(|rest| rest.starts_with(':'));
+        let is_mark = name.strip_prefix(OWNERSHIP_TAG_REPOSITORY).is_some_and(|rest| rest.starts_with(':'));
         Some(name.parse::<ImageName>().ok().filter(|_| !is_mark)?.to_string())
     };
-    let image = |held: &Held| {
-        let mut names: Vec<String> = held.names.iter().filter_map(name).collect();
+    let image = |local: &LocalImage| {
+        let mut names: Vec<String> = local.names.iter().filter_map(name).collect();
         names.sort();
         names.dedup();
         names.truncate(MAX_NAMES);
         if names.is_empty() {
-            names.extend(held.ids());
+            names.extend(local.ids());
         }
-        StoredImage { id: held.id.clone(), names, size: held.size }
+        StoredImage { id: local.id.clone(), names, size: local.size }
     };
-    let mut images: Vec<_> = held.iter().map(image).collect();
+    let mut images: Vec<_> = local.iter().map(image).collect();
     images.sort_by(|one, two| (Reverse(one.size), &one.id).cmp(&(Reverse(two.size), &two.id)));
     images
 }
@@ -111,18 +115,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_are_told_by_their_full_names_the_largest_first() {
-        let held = |id: &str, size, names: &[&str]| Held {
+    fn images_are_listed_by_full_name_largest_first() {
+        let local = |id: &str, size, names: &[&str]| LocalImage {
             id: id.to_owned(),
             size,
             names: names.iter().map(|name| (*name).to_owned()).collect(),
-            ..Held::default()
+            ..LocalImage::default()
         };
         let digest = format!("web@sha256:{}", "0a".repeat(32));
-        let mark = format!("{MARKS}:0123");
+        let mark = format!("{OWNERSHIP_TAG_REPOSITORY}:0123");
         let (digest, mark) = (digest.as_str(), mark.as_str());
-        let told = read(&[held("sha256:1", 5, &[mark]), held("sha256:2", 9, &["web:1", digest, mark])]);
-        let names: Vec<_> = told.iter().map(|image| image.names.join(" ")).collect();
+        let listed = to_inventory(&[local("sha256:1", 5, &[mark]), local("sha256:2", 9, &["web:1", digest, mark])]);
+        let names: Vec<_> = listed.iter().map(|image| image.names.join(" ")).collect();
         assert_eq!(names, [format!("docker.io/library/web:1 docker.io/library/{digest}"), "sha256:1".to_owned()]);
     }
 }

@@ -1,10 +1,11 @@
-//! What a pod's `imagePullSecrets` hold for the registry of an image (pure).
+//! Registry credentials from a pod's `imagePullSecrets` (pure).
 //!
-//! Both forms are read that `docker login` ever wrote: `kubernetes.io/dockerconfigjson` and `kubernetes.io/dockercfg`. Which entry is for
-//! an image is decided as in the kubelet (`pkg/credentialprovider/keyring.go`): `registry.example.com`, `*.example.com`,
-//! `registry.example.com/team`; the longest path first.
+//! Supports both formats that `docker login` has used: `kubernetes.io/dockerconfigjson` and
+//! `kubernetes.io/dockercfg`. Entries match images as in the kubelet
+//! (`pkg/credentialprovider/keyring.go`): `registry.example.com`, `*.example.com` or
+//! `registry.example.com/team`, longest path first.
 //!
-//! Invariant: a secret is shown to no registry but the one it is for.
+//! Invariant: credentials are sent only to a registry that their entry matches.
 
 use data_encoding::BASE64;
 use quorate_objects::{k8s::api::core::v1::Secret, kinds::SECRETS, snapshot::Snapshot};
@@ -13,68 +14,71 @@ use serde_json::Value;
 
 use crate::{pod::BoundPod, runtime::Credentials};
 
-/// The types of secrets that are read, and the key each is under.
-const TYPES: [(&str, &str); 2] =
+/// The supported Secret types, each with the data key that holds its content.
+const SECRET_TYPES: [(&str, &str); 2] =
     [("kubernetes.io/dockerconfigjson", ".dockerconfigjson"), ("kubernetes.io/dockercfg", ".dockercfg")];
-/// Names of the registry of images without one.
-const HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
+/// Host names of Docker Hub, the default registry.
+const DOCKER_HUB_HOSTS: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
 
-/// What there is for an image.
+/// The result of looking up credentials for an image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Found {
-    /// To be tried in order.
+pub(crate) struct PullCredentials {
+    /// Matching credentials, in the order in which to try them.
     pub(crate) credentials: Vec<Credentials>,
-    /// Secrets that the pod names and that are of no use, and why.
-    pub(crate) useless: Vec<String>,
+    /// One message for each referenced Secret that is missing or invalid.
+    pub(crate) warnings: Vec<String>,
 }
 
-/// Looks through the secrets that a pod names.
-pub(crate) fn find(bound: &BoundPod, snapshot: &Snapshot, image: &ImageName) -> Found {
-    let (mut found, mut useless) = (Vec::new(), Vec::new());
+/// Returns the credentials for `image` from the pod's `imagePullSecrets`.
+pub(crate) fn find(bound: &BoundPod, snapshot: &Snapshot, image: &ImageName) -> PullCredentials {
+    let (mut found, mut warnings) = (Vec::new(), Vec::new());
     for name in bound.spec.image_pull_secrets.iter().flatten().map(|reference| &reference.name) {
         let secret = snapshot.find(&SECRETS, Some(&bound.reference.namespace), name);
         match secret.map(|stored| stored.object.view::<Secret>()) {
-            None => useless.push(format!("there is no secret `{name}`")),
-            Some(Err(error)) => useless.push(format!("the secret `{name}` cannot be read: {error}")),
-            Some(Ok(secret)) => {
-                match entries(&secret) {
-                    Ok(entries) => found.extend(entries.iter().filter_map(|(registry, entry)| {
-                        Some((depth(registry, image)?, credentials(registry, entry)?))
-                    })),
-                    Err(why) => useless.push(format!("the secret `{name}` {why}")),
-                }
-            }
+            None => warnings.push(format!("secret `{name}` not found")),
+            Some(Err(error)) => warnings.push(format!("failed to decode secret `{name}`: {error}")),
+            Some(Ok(secret)) => match entries(&secret) {
+                Ok(entries) => found.extend(entries.iter().filter_map(|(registry, entry)| {
+                    Some((match_len(registry, image)?, credentials(registry, entry)?))
+                })),
+                Err(why) => warnings.push(format!("secret `{name}` {why}")),
+            },
         }
     }
     found.sort_by_key(|(depth, _)| std::cmp::Reverse(*depth));
-    Found { credentials: found.into_iter().map(|(_, credentials)| credentials).collect(), useless }
+    PullCredentials { credentials: found.into_iter().map(|(_, credentials)| credentials).collect(), warnings }
 }
 
-/// The entries of a secret, by registry.
+/// Returns a Secret's entries, keyed by registry.
 fn entries(secret: &Secret) -> Result<serde_json::Map<String, Value>, String> {
     let kind = secret.type_.as_deref().unwrap_or("Opaque");
-    let (_, key) = TYPES
+    let (_, key) = SECRET_TYPES
         .into_iter()
         .find(|(known, _)| *known == kind)
-        .ok_or_else(|| format!("is of the type {kind}, not {}", TYPES[0].0))?;
-    let content = secret.data.as_ref().and_then(|data| data.get(key)).ok_or_else(|| format!("has no `{key}`"))?;
+        .ok_or_else(|| format!("has type {kind}, expected {}", SECRET_TYPES[0].0))?;
+    let content = secret.data.as_ref().and_then(|data| data.get(key)).ok_or_else(|| format!("has no key `{key}`"))?;
     let content: Value =
-        serde_json::from_slice(&content.0).map_err(|error| format!("has no JSON in `{key}`: {error}"))?;
-    let entries = if key == TYPES[0].1 { content.get("auths") } else { Some(&content) };
-    entries.and_then(Value::as_object).cloned().ok_or_else(|| format!("names no registry in `{key}`"))
+        serde_json::from_slice(&content.0).map_err(|error| format!("has invalid JSON in `{key}`: {error}"))?;
+    let entries = if key == SECRET_TYPES[0].1 { content.get("auths") } else { Some(&content) };
+    entries.and_then(Value::as_object).cloned().ok_or_else(|| format!("lists no registry in `{key}`"))
 }
 
-/// How much of the image's path a registry names; `None` if it is another one.
-fn depth(registry: &str, image: &ImageName) -> Option<usize> {
+/// Returns the length of the repository prefix that `registry` matches, or `None` if it does not
+/// match the image.
+fn match_len(registry: &str, image: &ImageName) -> Option<usize> {
     let registry = registry.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
     let (host, path) = registry.split_once('/').unwrap_or((registry, ""));
     let path = if matches!(path, "v1" | "v2") { "" } else { path };
-    let same_host = if HUB.contains(&host) { HUB.contains(&image.registry()) } else { fits(host, image.registry()) };
+    let same_host = if DOCKER_HUB_HOSTS.contains(&host) {
+        DOCKER_HUB_HOSTS.contains(&image.registry())
+    } else {
+        host_matches(host, image.registry())
+    };
     (same_host && image.repository().starts_with(path)).then_some(path.len())
 }
 
-/// Whether a host is meant by one that may have a `*` in each of its parts.
-fn fits(pattern: &str, host: &str) -> bool {
+/// Returns whether `host` matches `pattern`, which may contain one `*` in each label.
+fn host_matches(pattern: &str, host: &str) -> bool {
     let (patterns, parts) = (pattern.split('.'), host.split('.'));
     patterns.clone().count() == parts.clone().count()
         && patterns.zip(parts).all(|(pattern, part)| match pattern.split_once('*') {
@@ -104,7 +108,7 @@ mod tests {
     use super::*;
     use crate::pod::tests::bound;
 
-    fn found(secrets: &[(&str, &str, &str, Value)], image: &str) -> Found {
+    fn lookup(secrets: &[(&str, &str, &str, Value)], image: &str) -> PullCredentials {
         let mut snapshot = Snapshot::default();
         for (name, kind, key, content) in secrets {
             let data = json!({(*key): BASE64.encode(content.to_string().as_bytes())});
@@ -117,7 +121,7 @@ mod tests {
     }
 
     fn users(secrets: &[(&str, &str, &str, Value)], image: &str) -> Vec<String> {
-        found(secrets, image)
+        lookup(secrets, image)
             .credentials
             .into_iter()
             .map(|found| format!("{}:{}", found.username, found.password))
@@ -125,8 +129,8 @@ mod tests {
     }
 
     #[test]
-    fn both_types_of_pull_secrets_are_read_and_go_to_the_registry_they_are_for() {
-        let (json_type, cfg_type) = (TYPES[0], TYPES[1]);
+    fn both_secret_types_match_their_registry() {
+        let (json_type, cfg_type) = (SECRET_TYPES[0], SECRET_TYPES[1]);
         let secrets = [
             (
                 "new",
@@ -149,22 +153,22 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_is_of_no_use_says_why() {
+    fn unusable_secret_produces_warning() {
         let secrets = [
             ("opaque", "Opaque", ".dockerconfigjson", json!({})),
-            ("empty", TYPES[0].0, "other", json!({})),
-            ("vague", TYPES[0].0, TYPES[0].1, json!({"r.example": {}})),
+            ("empty", SECRET_TYPES[0].0, "other", json!({})),
+            ("vague", SECRET_TYPES[0].0, SECRET_TYPES[0].1, json!({"r.example": {}})),
         ];
         assert_eq!(
-            found(&secrets, "web").useless,
+            lookup(&secrets, "web").warnings,
             [
-                "the secret `opaque` is of the type Opaque, not kubernetes.io/dockerconfigjson",
-                "the secret `empty` has no `.dockerconfigjson`",
-                "the secret `vague` names no registry in `.dockerconfigjson`",
+                "secret `opaque` has type Opaque, expected kubernetes.io/dockerconfigjson",
+                "secret `empty` has no key `.dockerconfigjson`",
+                "secret `vague` lists no registry in `.dockerconfigjson`",
             ]
         );
         let pod = bound("web", json!({"containers": [], "imagePullSecrets": [{"name": "lost"}]}));
         let found = find(&pod, &Snapshot::default(), &"web".parse().unwrap());
-        assert_eq!(found.useless, ["there is no secret `lost`"]);
+        assert_eq!(found.warnings, ["secret `lost` not found"]);
     }
 }

@@ -1,59 +1,58 @@
-//! What a container may use: Kubernetes' requests and limits as the numbers a cgroup takes (pure).
+//! Conversion of Kubernetes requests and limits to cgroup settings (pure).
 //!
-//! The rules are the kubelet's (`pkg/kubelet/cm/helpers_linux.go`, `pkg/kubelet/qos/policy.go`).
-//!
-//! Invariant: whole numbers throughout; what is rounded is rounded as the kubelet does.
+//! The rules follow the kubelet (`pkg/kubelet/cm/helpers_linux.go`, `pkg/kubelet/qos/policy.go`),
+//! including its integer arithmetic and rounding.
 
 use quorate_objects::{
     k8s::api::core::v1::{Container, PodSpec},
     meta::quantity::Quantity,
-    pod::resources::{Quality, limit, request},
+    pod::resources::{QosClass, limit, request},
 };
 
-use crate::runtime::Info;
+use crate::runtime::RuntimeInfo;
 
-/// One scheduling period of a CPU limit, in microseconds.
+/// The CFS period in microseconds.
 pub(crate) const CPU_PERIOD: i64 = 100_000;
-/// The least quota per period that the kernel accepts, in microseconds.
-const LEAST_QUOTA: i64 = 1_000;
-/// The least CPU shares that the kernel accepts, and the most.
+/// Minimum CFS quota that the kernel accepts, in microseconds.
+const MIN_CPU_QUOTA: i64 = 1_000;
+/// Minimum and maximum CPU shares that the kernel accepts.
 const SHARES: (i64, i64) = (2, 262_144);
-/// The priority class of what a whole node needs.
+/// The priority class of node-critical pods.
 const NODE_CRITICAL: &str = "system-node-critical";
-/// Of a holder: about the last to be killed when the machine runs out of memory.
-pub(crate) const HOLDER_OOM_SCORE: i64 = -998;
+/// OOM score adjustment of a pod sandbox, which makes it one of the last processes to be killed.
+pub(crate) const SANDBOX_OOM_SCORE: i64 = -998;
 
-/// What a container may use, as a cgroup has it.
+/// A container's cgroup settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Limits {
-    /// Its weight against others when cores are short.
+    /// Relative CPU weight under contention.
     pub cpu_shares: i64,
     /// Microseconds of CPU per [`CPU_PERIOD`].
     pub cpu_quota: Option<i64>,
-    /// Bytes of memory, without any swap.
+    /// Memory limit in bytes. No swap is allowed.
     pub memory: Option<i64>,
-    /// −1000 (never killed when memory runs out) to 1000 (first).
+    /// OOM score adjustment, from −1000 (never killed) to 1000 (killed first).
     pub oom_score: i64,
 }
 
-/// What a machine has.
+/// The capacity of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct Machine {
-    /// Cores.
+pub(crate) struct MachineCapacity {
+    /// Number of cores.
     pub(crate) cpus: u32,
-    /// Bytes.
+    /// Memory in bytes.
     pub(crate) memory: u64,
-    /// Bytes of the disk that pods write to.
+    /// Ephemeral storage in bytes.
     pub(crate) storage: u64,
 }
 
-impl Machine {
-    pub(crate) const fn of(info: &Info) -> Self {
+impl MachineCapacity {
+    pub(crate) const fn from_info(info: &RuntimeInfo) -> Self {
         Self { cpus: info.cpus, memory: info.memory, storage: info.storage }
     }
 
-    /// How much there is of a resource, if it has any.
-    pub(crate) fn has(self, resource: &str) -> Option<Quantity> {
+    /// Returns the capacity for a resource name, or `None` for an unknown resource.
+    pub(crate) fn get(self, resource: &str) -> Option<Quantity> {
         let bytes = |bytes| Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX));
         match resource {
             "cpu" => Some(Quantity::from_millis(i64::from(self.cpus) * 1000)),
@@ -64,37 +63,38 @@ impl Machine {
     }
 }
 
-/// The limits of a container of a pod, on a node with so many bytes of memory.
+/// Returns the cgroup settings of a container on a node with `node_memory` bytes.
 #[must_use]
 pub(crate) fn limits(pod: &PodSpec, container: &Container, node_memory: u64) -> Limits {
     let cpu_limit = limit(container, "cpu").map(Quantity::millis);
     let memory_limit = limit(container, "memory").map(Quantity::units).filter(|bytes| *bytes > 0);
     let is_critical = pod.priority_class_name.as_deref() == Some(NODE_CRITICAL);
-    let quality = if is_critical { Quality::Guaranteed } else { Quality::of(pod) };
+    let qos = if is_critical { QosClass::Guaranteed } else { QosClass::from_pod_spec(pod) };
     let cpu_weight = request(container, "cpu").map(Quantity::millis).or(cpu_limit).unwrap_or(0);
     Limits {
         cpu_shares: (i128::from(cpu_weight) * 1024 / 1000).try_into().unwrap_or(SHARES.1).clamp(SHARES.0, SHARES.1),
         cpu_quota: cpu_limit
             .filter(|milli| *milli > 0)
-            .map(|milli| milli.saturating_mul(CPU_PERIOD / 1000).max(LEAST_QUOTA)),
+            .map(|milli| milli.saturating_mul(CPU_PERIOD / 1000).max(MIN_CPU_QUOTA)),
         memory: memory_limit,
-        oom_score: oom_score(quality, protected(pod, container), node_memory),
+        oom_score: oom_score(qos, oom_memory_request(pod, container), node_memory),
     }
 }
 
-fn oom_score(quality: Quality, memory_request: i64, node_memory: u64) -> i64 {
-    match quality {
-        Quality::Guaranteed => -997,
-        Quality::BestEffort => 1000,
-        Quality::Burstable => {
+fn oom_score(qos: QosClass, memory_request: i64, node_memory: u64) -> i64 {
+    match qos {
+        QosClass::Guaranteed => -997,
+        QosClass::BestEffort => 1000,
+        QosClass::Burstable => {
             let used = 1000 * i128::from(memory_request) / i128::from(node_memory.max(1));
             i64::try_from(1000 - used).unwrap_or(3).clamp(3, 999)
         }
     }
 }
 
-/// How much memory is taken for a container's own: what it asks for. A sidecar is no sooner killed than the pod's own, which need it.
-fn protected(pod: &PodSpec, container: &Container) -> i64 {
+/// Returns the memory request used for the OOM score. A sidecar is never killed before the app
+/// containers, which depend on it.
+fn oom_memory_request(pod: &PodSpec, container: &Container) -> i64 {
     let is_sidecar = container.restart_policy.as_deref() == Some("Always");
     let least = pod.containers.iter().map(memory_request).min().filter(|_| is_sidecar);
     memory_request(container).max(least.unwrap_or(0))
@@ -122,20 +122,20 @@ mod tests {
     }
 
     #[test]
-    fn a_guaranteed_container_gets_exactly_what_it_asks_for() {
+    fn guaranteed_container_gets_its_limits() {
         let limits = limits_of(json!({"limits": {"cpu": "500m", "memory": "64Mi"}}));
         let expected = Limits { cpu_shares: 512, cpu_quota: Some(50_000), memory: Some(67_108_864), oom_score: -997 };
         assert_eq!(limits, expected);
     }
 
     #[test]
-    fn a_container_that_asks_for_nothing_is_the_first_to_go() {
+    fn best_effort_container_is_oom_killed_first() {
         let expected = Limits { cpu_shares: 2, cpu_quota: None, memory: None, oom_score: 1000 };
         assert_eq!(limits_of(json!({})), expected);
     }
 
     #[test]
-    fn what_a_burstable_container_asks_for_protects_it() {
+    fn burstable_oom_score_follows_memory_request() {
         let limits = limits_of(json!({"requests": {"cpu": "1500m", "memory": "4Gi"}}));
         assert_eq!((limits.cpu_shares, limits.cpu_quota, limits.memory, limits.oom_score), (1536, None, None, 750));
         assert_eq!(limits_of(json!({"requests": {"memory": "16Gi"}})).oom_score, 3);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_is_protected_like_those_that_need_it_and_what_a_node_needs_in_any_case() {
+    fn sidecars_and_node_critical_pods_get_oom_protection() {
         let own = ["8Gi", "4Gi"].map(|memory| json!({"name": memory, "resources": {"requests": {"memory": memory}}}));
         let sidecar = json!({"name": "s", "restartPolicy": "Always"});
         let mut pod: PodSpec = serde_json::from_value(json!({"initContainers": [sidecar], "containers": own})).unwrap();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_least_and_most_are_kept() {
+    fn values_are_clamped_to_kernel_bounds() {
         assert_eq!(limits_of(json!({"limits": {"cpu": "1m"}})).cpu_quota, Some(1_000));
         assert_eq!(limits_of(json!({"requests": {"cpu": "1m"}})).cpu_shares, 2);
         assert_eq!(limits_of(json!({"requests": {"cpu": "10000"}})).cpu_shares, 262_144);

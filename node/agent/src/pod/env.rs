@@ -1,9 +1,12 @@
-//! A container's environment variables: written, taken from config maps, secrets and the pod itself, and one set per service (pure).
+//! Container environment variables: literals, ConfigMaps, Secrets, the downward API and service
+//! links (pure).
 //!
-//! Order and rules are the kubelet's (`pkg/kubelet/kubelet_pods.go`): service variables first, then `envFrom`, then `env`; the last of
-//! a name wins; `$(NAME)` is replaced by what was set before it.
+//! Order and rules follow the kubelet (`pkg/kubelet/kubelet_pods.go`): service variables first,
+//! then `envFrom`, then `env`. The last definition of a name wins, and `$(NAME)` expands to a
+//! variable defined earlier.
 //!
-//! Invariant: what a container gets is decided by the snapshot alone; a missing source is an error that names it.
+//! Invariant: the result depends only on the pod and the snapshot. A missing source produces an
+//! error that names it.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -18,34 +21,34 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 
-use crate::pod::{BoundPod, cgroup_limits::Machine};
+use crate::pod::{BoundPod, cgroup_limits::MachineCapacity};
 
-/// What is true of the pod only once it is placed.
+/// The facts about a pod that are known only after scheduling.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct PodLocation<'a> {
     pub(crate) node: &'a str,
     pub(crate) host: &'a str,
-    /// The pod's address; empty before it has one.
+    /// The pod IP, or empty if none is assigned yet.
     pub(crate) address: &'a str,
-    pub(crate) machine: Machine,
+    pub(crate) machine: MachineCapacity,
 }
 
-/// The environment variables of a container.
+/// Returns the environment variables of a container.
 ///
 /// # Errors
-/// With what is missing, in the kubelet's words.
+/// Returns the kubelet's message for a missing source.
 pub(crate) fn variables(
     bound: &BoundPod,
     container: &Container,
     snapshot: &Snapshot,
-    place: Place<'_>,
+    location: PodLocation<'_>,
 ) -> Result<Vec<(String, String)>, String> {
     let namespace = &bound.reference.namespace;
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     if bound.spec.enable_service_links != Some(false) {
         for stored in snapshot.list_in(&SERVICES, namespace) {
             if let Ok(service) = stored.object.view::<Service>() {
-                known.extend(of_service(stored.object.name(), &service));
+                known.extend(service_variables(stored.object.name(), &service));
             }
         }
     }
@@ -53,7 +56,7 @@ pub(crate) fn variables(
         let prefix = source.prefix.as_deref().unwrap_or_default();
         let mut entries = BTreeMap::new();
         if let Some(from) = &source.config_map_ref {
-            entries = texts(snapshot, namespace, &from.name, from.optional)?.unwrap_or_default();
+            entries = config_map_text(snapshot, namespace, &from.name, from.optional)?.unwrap_or_default();
         } else if let Some(from) = &source.secret_ref {
             entries = secret(snapshot, namespace, &from.name, from.optional)?.unwrap_or_default();
         }
@@ -63,7 +66,7 @@ pub(crate) fn variables(
     }
     for variable in container.env.iter().flatten() {
         let value = match (variable.value.as_deref().unwrap_or_default(), &variable.value_from) {
-            ("", Some(source)) => from(bound, container, snapshot, place, source)?,
+            ("", Some(source)) => resolve_value_from(bound, container, snapshot, location, source)?,
             (text, _) => Some(expand(text, &known)),
         };
         if let Some(value) = value {
@@ -73,13 +76,14 @@ pub(crate) fn variables(
     Ok(known.into_iter().collect())
 }
 
-/// `$(NAME)` in a text becomes the variable's value, `$$` becomes `$`; an unknown name stays as it is written.
+/// Expands `$(NAME)` to the variable's value and `$$` to `$`. References to undefined variables are
+/// left unchanged.
 pub(crate) fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
-    expand_known(text, variables).0
+    expand_checked(text, variables).0
 }
 
-/// Like [`expand`]; also tells a name that is unknown, if there is one.
-pub(crate) fn expand_known<'a>(text: &'a str, variables: &BTreeMap<String, String>) -> (String, Option<&'a str>) {
+/// Like [`expand`], but also returns the name of an undefined variable, if any.
+pub(crate) fn expand_checked<'a>(text: &'a str, variables: &BTreeMap<String, String>) -> (String, Option<&'a str>) {
     let mut unknown = None;
     let mut result = String::with_capacity(text.len());
     let mut rest = text;
@@ -106,11 +110,11 @@ pub(crate) fn expand_known<'a>(text: &'a str, variables: &BTreeMap<String, Strin
     (result, unknown)
 }
 
-fn from(
+fn resolve_value_from(
     bound: &BoundPod,
     container: &Container,
     snapshot: &Snapshot,
-    place: Place<'_>,
+    location: PodLocation<'_>,
     source: &EnvVarSource,
 ) -> Result<Option<String>, String> {
     let namespace = &bound.reference.namespace;
@@ -125,7 +129,7 @@ fn from(
             }
         };
     if let Some(key) = &source.config_map_key_ref {
-        let entries = texts(snapshot, namespace, &key.name, key.optional)?;
+        let entries = config_map_text(snapshot, namespace, &key.name, key.optional)?;
         return entry(entries, "ConfigMap", &key.name, &key.key, key.optional);
     }
     if let Some(key) = &source.secret_key_ref {
@@ -133,16 +137,16 @@ fn from(
         return entry(entries, "Secret", &key.name, &key.key, key.optional);
     }
     if let Some(field) = &source.field_ref {
-        return self::field(bound, place, &field.field_path).map(Some);
+        return self::field(bound, location, &field.field_path).map(Some);
     }
     if let Some(resource) = &source.resource_field_ref {
-        return self::resource(bound, place, Some(container), resource).map(Some);
+        return self::resource(bound, location, Some(container), resource).map(Some);
     }
-    Err("unsupported source of an environment variable".to_owned())
+    Err("unsupported valueFrom source in an environment variable".to_owned())
 }
 
-/// The pod's own field at a path such as `metadata.labels['app']`.
-pub(crate) fn field(bound: &BoundPod, place: Place<'_>, path: &str) -> Result<String, String> {
+/// Resolves a `fieldRef` path such as `metadata.labels['app']`.
+pub(crate) fn field(bound: &BoundPod, location: PodLocation<'_>, path: &str) -> Result<String, String> {
     let metadata = &bound.pod.metadata;
     let subscript = |list: &str| path.strip_prefix(list)?.strip_prefix("['")?.strip_suffix("']");
     let value = |map: &Option<BTreeMap<String, String>>, name: &str| {
@@ -158,10 +162,10 @@ pub(crate) fn field(bound: &BoundPod, place: Place<'_>, path: &str) -> Result<St
         "metadata.uid" => bound.reference.uid.clone(),
         "metadata.labels" => lines(&metadata.labels),
         "metadata.annotations" => lines(&metadata.annotations),
-        "spec.nodeName" => place.node.to_owned(),
+        "spec.nodeName" => location.node.to_owned(),
         "spec.serviceAccountName" => bound.spec.service_account_name.clone().unwrap_or_else(|| "default".to_owned()),
-        "status.hostIP" | "status.hostIPs" => place.host.to_owned(),
-        "status.podIP" | "status.podIPs" => place.address.to_owned(),
+        "status.hostIP" | "status.hostIPs" => location.host.to_owned(),
+        "status.podIP" | "status.podIPs" => location.address.to_owned(),
         _ => match (subscript("metadata.labels"), subscript("metadata.annotations")) {
             (Some(name), _) => value(&metadata.labels, name),
             (_, Some(name)) => value(&metadata.annotations, name),
@@ -170,11 +174,13 @@ pub(crate) fn field(bound: &BoundPod, place: Place<'_>, path: &str) -> Result<St
     })
 }
 
-/// A request or limit, divided and rounded up, as `resourceFieldRef` has it: of the container it names, or else of the `own` one. What has
-/// no limit can use all that the node has.
+/// Resolves a `resourceFieldRef`: a request or limit, divided by the divisor and rounded up.
+///
+/// Uses the container that the selector names, or else `own`. An unset limit resolves to the node's
+/// capacity.
 pub(crate) fn resource(
     bound: &BoundPod,
-    place: Place<'_>,
+    location: PodLocation<'_>,
     own: Option<&Container>,
     selector: &ResourceFieldSelector,
 ) -> Result<String, String> {
@@ -185,50 +191,58 @@ pub(crate) fn resource(
     let divisor = selector.divisor.as_ref().map(|divisor| divisor.0.as_str());
     let (list, name) = path.split_once('.').ok_or_else(|| format!("unsupported container resource: {path}"))?;
     let amount = match list {
-        "limits" => limit(container, name).filter(|limit| *limit > Quantity::ZERO).or_else(|| place.machine.has(name)),
+        "limits" => {
+            limit(container, name).filter(|limit| *limit > Quantity::ZERO).or_else(|| location.machine.get(name))
+        }
         "requests" => request(container, name),
         _ => return Err(format!("unsupported container resource: {path}")),
     }
     .unwrap_or(Quantity::ZERO);
     let divisor: Quantity =
         divisor.filter(|text| *text != "0").unwrap_or("1").parse().map_err(|error| format!("{error}"))?;
-    let (amount, divisor) = (amount.counted(name), divisor.counted(name));
+    let (amount, divisor) = (amount.to_amount(name), divisor.to_amount(name));
     let divisor = divisor.max(1);
     Ok((amount / divisor + i64::from(amount % divisor > 0)).to_string())
 }
 
-/// The entries of a config map; `None` if it is not there and need not be.
+/// Returns the entries of a ConfigMap, or `None` if it is optional and missing.
 pub(crate) fn config_map(
     snapshot: &Snapshot,
     namespace: &str,
     name: &str,
     optional: Option<bool>,
 ) -> Result<Option<BTreeMap<String, Vec<u8>>>, String> {
-    let Some(map) = find(snapshot, namespace, name, optional)? else { return Ok(None) };
+    let Some(map) = find_config_map(snapshot, namespace, name, optional)? else { return Ok(None) };
     let binary = map.binary_data.unwrap_or_default().into_iter().map(|(key, ByteString(value))| (key, value));
     let texts = map.data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.into_bytes()));
     Ok(Some(texts.chain(binary).collect()))
 }
 
-/// The entries of a config map that can be variables: its `binaryData` is for files only, as in Kubernetes.
-fn texts(
+/// Returns the ConfigMap entries that can become variables. As in Kubernetes, `binaryData` is only
+/// for files.
+fn config_map_text(
     snapshot: &Snapshot,
     namespace: &str,
     name: &str,
     optional: Option<bool>,
 ) -> Result<Option<BTreeMap<String, Vec<u8>>>, String> {
-    let map = find(snapshot, namespace, name, optional)?;
+    let map = find_config_map(snapshot, namespace, name, optional)?;
     Ok(map.map(|map| map.data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.into_bytes())).collect()))
 }
 
-fn find(snapshot: &Snapshot, namespace: &str, name: &str, optional: Option<bool>) -> Result<Option<ConfigMap>, String> {
+fn find_config_map(
+    snapshot: &Snapshot,
+    namespace: &str,
+    name: &str,
+    optional: Option<bool>,
+) -> Result<Option<ConfigMap>, String> {
     let Some(stored) = snapshot.find(&CONFIGMAPS, Some(namespace), name) else {
         return missing("configmap", name, optional);
     };
-    stored.object.view().map(Some).map_err(|error| format!("configmap {name:?} cannot be read: {error}"))
+    stored.object.view().map(Some).map_err(|error| format!("failed to decode configmap {name:?}: {error}"))
 }
 
-/// The entries of a secret; `None` if it is not there and need not be.
+/// Returns the entries of a Secret, or `None` if it is optional and missing.
 pub(crate) fn secret(
     snapshot: &Snapshot,
     namespace: &str,
@@ -238,7 +252,7 @@ pub(crate) fn secret(
     let Some(stored) = snapshot.find(&SECRETS, Some(namespace), name) else {
         return missing("secret", name, optional);
     };
-    let secret: Secret = stored.object.view().map_err(|error| format!("secret {name:?} cannot be read: {error}"))?;
+    let secret: Secret = stored.object.view().map_err(|error| format!("failed to decode secret {name:?}: {error}"))?;
     Ok(Some(secret.data.unwrap_or_default().into_iter().map(|(key, ByteString(value))| (key, value)).collect()))
 }
 
@@ -249,8 +263,9 @@ fn missing<T>(kind: &str, name: &str, optional: Option<bool>) -> Result<Option<T
     Err(format!("{kind} {name:?} not found; create it, or set `optional: true`"))
 }
 
-/// The variables Kubernetes makes of a service with an address: its own (`WEB_SERVICE_HOST`) and those of Docker's links.
-fn of_service(name: &str, service: &Service) -> Vec<(String, String)> {
+/// Returns the variables for a Service with a cluster IP: those of Kubernetes (`WEB_SERVICE_HOST`)
+/// and those of Docker links.
+fn service_variables(name: &str, service: &Service) -> Vec<(String, String)> {
     let Some(spec) = &service.spec else { return Vec::new() };
     let (Some(address), Some(ports)) = (spec.cluster_ip.as_deref(), spec.ports.as_deref()) else { return Vec::new() };
     let Some(first) = ports.first().filter(|_| !address.is_empty() && address != "None") else { return Vec::new() };
@@ -291,18 +306,19 @@ pub(crate) mod tests {
         let mut snapshot = Snapshot::default();
         for value in objects {
             let object = Object::from_value(value.clone()).unwrap();
-            let kind = quorate_objects::kinds::Kind::of(object.api_version(), object.kind()).unwrap();
+            let kind = quorate_objects::kinds::Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
             let key = kind.key(object.namespace(), object.name()).unwrap();
             snapshot.commit(&Txn::new().create(key, object.to_document())).unwrap();
         }
         snapshot
     }
 
-    fn of(container: &Value, objects: &[Value]) -> Result<BTreeMap<String, String>, String> {
+    fn resolve_env(container: &Value, objects: &[Value]) -> Result<BTreeMap<String, String>, String> {
         let bound = bound("web-1", json!({ "containers": [container] }));
-        let machine = Machine { cpus: 4, memory: 8 << 30, storage: 1 << 40 };
-        let place = Place { node: "n1", host: "192.0.2.1", address: "10.214.0.2", machine };
-        variables(&bound, &bound.spec.containers[0], &snapshot(objects), place).map(|list| list.into_iter().collect())
+        let machine = MachineCapacity { cpus: 4, memory: 8 << 30, storage: 1 << 40 };
+        let location = PodLocation { node: "n1", host: "192.0.2.1", address: "10.214.0.2", machine };
+        variables(&bound, &bound.spec.containers[0], &snapshot(objects), location)
+            .map(|list| list.into_iter().collect())
     }
 
     fn config(data: &Value) -> Value {
@@ -310,7 +326,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn every_source_of_a_variable_is_followed() {
+    fn every_variable_source_is_resolved() {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys", "namespace": "shop"}, "data": {"token": "czNjcjN0"}});
         let container = json!({"name": "c", "resources": {"limits": {"cpu": "1500m", "memory": "64Mi"}},
         "envFrom": [{"configMapRef": {"name": "settings"}, "prefix": "APP_"}],
@@ -326,7 +342,7 @@ pub(crate) mod tests {
             {"name": "ASKED", "valueFrom": {"resourceFieldRef": {"resource": "requests.ephemeral-storage"}}},
             {"name": "MADE", "value": "$(PLAIN)-$(APP_colour) $$(PLAIN) $(NOPE)"},
         ]});
-        let found = of(&container, &[config(&json!({"colour": "red"})), secret]).unwrap();
+        let found = resolve_env(&container, &[config(&json!({"colour": "red"})), secret]).unwrap();
         let expected = [
             ("ADDRESS", "10.214.0.2"),
             ("APP_colour", "red"),
@@ -344,32 +360,37 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_missing_source_is_named_unless_it_is_optional() {
+    fn missing_source_fails_unless_optional() {
         let env = |optional: bool| json!({"name": "c", "env": [{"name": "X", "valueFrom": {"configMapKeyRef": {"name": "settings", "key": "x", "optional": optional}}}]});
         let lacks = "configmap \"settings\" not found; create it, or set `optional: true`";
-        assert_eq!(of(&env(false), &[]).unwrap_err(), lacks);
-        let error = of(&env(false), &[config(&json!({"y": "1"}))]).unwrap_err();
+        assert_eq!(resolve_env(&env(false), &[]).unwrap_err(), lacks);
+        let error = resolve_env(&env(false), &[config(&json!({"y": "1"}))]).unwrap_err();
         assert_eq!(error, "couldn't find key x in ConfigMap shop/settings; add it, or set `optional: true`");
-        assert_eq!(of(&env(true), &[]), Ok(BTreeMap::new()));
+        assert_eq!(resolve_env(&env(true), &[]), Ok(BTreeMap::new()));
     }
 
     #[test]
-    fn binary_data_of_a_config_map_becomes_no_variable() {
+    fn config_map_binary_data_is_ignored() {
         let mut settings = config(&json!({"colour": "red"}));
         settings["binaryData"] = json!({"logo.png": "iVBORwAAAAA="});
         let all = json!({"name": "c", "envFrom": [{"configMapRef": {"name": "settings"}}]});
-        assert_eq!(of(&all, std::slice::from_ref(&settings)), Ok([("colour".to_owned(), "red".to_owned())].into()));
+        assert_eq!(
+            resolve_env(&all, std::slice::from_ref(&settings)),
+            Ok([("colour".to_owned(), "red".to_owned())].into())
+        );
         let one = json!({"name": "c", "env": [{"name": "X", "valueFrom": {"configMapKeyRef": {"name": "settings", "key": "logo.png"}}}]});
         assert!(
-            of(&one, &[settings]).unwrap_err().starts_with("couldn't find key logo.png in ConfigMap shop/settings")
+            resolve_env(&one, &[settings])
+                .unwrap_err()
+                .starts_with("couldn't find key logo.png in ConfigMap shop/settings")
         );
     }
 
     #[test]
-    fn a_service_is_announced_the_way_docker_links_were() {
+    fn service_produces_docker_link_variables() {
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "my-db", "namespace": "shop"},
             "spec": {"clusterIP": "10.213.0.7", "ports": [{"name": "sql", "port": 5432}]}});
-        let found = of(&json!({"name": "c"}), &[service]).unwrap();
+        let found = resolve_env(&json!({"name": "c"}), &[service]).unwrap();
         let expected = [
             ("MY_DB_PORT", "tcp://10.213.0.7:5432"),
             ("MY_DB_PORT_5432_TCP", "tcp://10.213.0.7:5432"),

@@ -1,6 +1,7 @@
-//! What to do about a running container that is to use more or less than it was made with (pure).
+//! In-place resize decisions for running containers (pure).
 //!
-//! Invariant: a container that may use what it is to use is left alone; it is restarted only if its `resizePolicy` says so.
+//! Invariant: a container that already has its desired limits is left alone. It is restarted only
+//! if its `resizePolicy` requires that.
 
 pub(crate) mod deferred;
 
@@ -8,21 +9,21 @@ use quorate_objects::k8s::api::core::v1::Container;
 
 use crate::pod::cgroup_limits::Limits;
 
-/// What is to be done.
+/// The action needed to apply the desired limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resize {
-    /// Nothing: it is as it should be.
+    /// The limits are already applied.
     Done,
-    /// It goes on, with other limits.
-    Live(Limits),
-    /// It is started again with them.
+    /// Update the limits in place.
+    InPlace(Limits),
+    /// Restart the container with the new limits.
     Restart,
 }
 
-/// Compares what a container may use with what it is to use.
-pub(crate) fn of(container: &Container, now: Limits, wanted: Limits) -> Resize {
-    let cpu = (now.cpu_shares, now.cpu_quota) != (wanted.cpu_shares, wanted.cpu_quota);
-    let memory = now.memory != wanted.memory;
+/// Compares a container's current limits with the desired ones.
+pub(crate) fn decide(container: &Container, current: Limits, desired: Limits) -> Resize {
+    let cpu = (current.cpu_shares, current.cpu_quota) != (desired.cpu_shares, desired.cpu_quota);
+    let memory = current.memory != desired.memory;
     let restarts = |resource: &str| {
         let mut policies = container.resize_policy.iter().flatten();
         policies.any(|policy| policy.resource_name == resource && policy.restart_policy == "RestartContainer")
@@ -30,13 +31,13 @@ pub(crate) fn of(container: &Container, now: Limits, wanted: Limits) -> Resize {
     match (cpu, memory) {
         (false, false) => Resize::Done,
         _ if cpu && restarts("cpu") || memory && restarts("memory") => Resize::Restart,
-        _ => Resize::Live(wanted),
+        _ => Resize::InPlace(desired),
     }
 }
 
-/// Whether a container that goes on is to have less memory than it may use now.
-pub(crate) fn takes_memory(now: Limits, wanted: Limits) -> bool {
-    wanted.memory.is_some_and(|wanted| now.memory.is_none_or(|now| wanted < now))
+/// Returns whether a resize lowers the memory limit or sets one for the first time.
+pub(crate) fn lowers_memory_limit(current: Limits, desired: Limits) -> bool {
+    desired.memory.is_some_and(|desired| current.memory.is_none_or(|current| desired < current))
 }
 
 #[cfg(test)]
@@ -46,25 +47,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_changes_decides_whether_a_container_is_restarted() {
+    fn only_changed_resources_trigger_restart() {
         let policy = json!([{"resourceName": "cpu", "restartPolicy": "NotRequired"}, {"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
         let container: Container = serde_json::from_value(json!({"name": "c", "resizePolicy": policy})).unwrap();
-        let now = Limits { cpu_shares: 512, cpu_quota: Some(50_000), memory: Some(1 << 26), oom_score: -997 };
+        let current = Limits { cpu_shares: 512, cpu_quota: Some(50_000), memory: Some(1 << 26), oom_score: -997 };
         assert_eq!(
-            of(&container, now, Limits { oom_score: 3, ..now }),
+            decide(&container, current, Limits { oom_score: 3, ..current }),
             Resize::Done,
-            "that is kept until it is restarted"
+            "the OOM score should change only on restart"
         );
-        let more_cpu = Limits { cpu_quota: Some(60_000), ..now };
-        assert_eq!(of(&container, now, more_cpu), Resize::Live(more_cpu));
-        assert_eq!(of(&container, now, Limits { memory: Some(1 << 27), ..more_cpu }), Resize::Restart);
+        let more_cpu = Limits { cpu_quota: Some(60_000), ..current };
+        assert_eq!(decide(&container, current, more_cpu), Resize::InPlace(more_cpu));
+        assert_eq!(decide(&container, current, Limits { memory: Some(1 << 27), ..more_cpu }), Resize::Restart);
     }
 
     #[test]
-    fn a_first_limit_takes_memory_as_a_lower_one_does() {
+    fn first_memory_limit_counts_as_decrease() {
         let limits = |memory| Limits { memory, ..Limits::default() };
-        let takes = |now, wanted| takes_memory(limits(now), limits(wanted));
-        assert!(takes(Some(2), Some(1)) && takes(None, Some(1)));
-        assert!(!takes(Some(1), Some(2)) && !takes(Some(1), Some(1)) && !takes(None, None));
+        let lowers = |current, desired| lowers_memory_limit(limits(current), limits(desired));
+        assert!(lowers(Some(2), Some(1)) && lowers(None, Some(1)));
+        assert!(!lowers(Some(1), Some(2)) && !lowers(Some(1), Some(1)) && !lowers(None, None));
     }
 }

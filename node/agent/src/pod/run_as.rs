@@ -1,55 +1,56 @@
-//! Whom a container runs as: whom its pod names, or else its image (pure).
+//! The user that a container runs as, from the pod spec or else the image (pure).
 //!
-//! Source: kubernetes `pkg/kubelet/kuberuntime/security_context.go`.
+//! Follows Kubernetes' `pkg/kubelet/kuberuntime/security_context.go`.
 //!
-//! Invariant: a container that must not run as root does not, and one of which that cannot be told does not start.
+//! Invariant: a container with `runAsNonRoot` starts only if its user is verifiably not root.
 
 use quorate_objects::k8s::api::core::v1::{PodSecurityContext, SecurityContext};
 
-/// What a pod says about it.
+/// The user settings from a pod's security contexts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Named {
-    /// `uid` or `uid:gid`, or `:gid` for the image's user in that group; `None`: the image's.
+pub(crate) struct RunAs {
+    /// `uid`, `uid:gid`, or `:gid` for the image's user with that group. `None` means the image's
+    /// user.
     pub(crate) user: Option<String>,
-    /// The image's user must be known not to be root.
-    pub(crate) not_root: bool,
+    /// Whether the image's user must be verified as non-root.
+    pub(crate) run_as_non_root: bool,
 }
 
-/// Whom a container runs as by its own settings, or else those of its pod.
+/// Resolves the user from the container's security context, falling back to the pod's.
 ///
 /// # Errors
-/// If these contradict each other, in the kubelet's words.
-pub(crate) fn named(pod: &PodSecurityContext, own: &SecurityContext) -> Result<Named, String> {
-    let not_root = own.run_as_non_root.or(pod.run_as_non_root) == Some(true);
+/// Returns the kubelet's message if the settings conflict.
+pub(crate) fn from_security_context(pod: &PodSecurityContext, own: &SecurityContext) -> Result<RunAs, String> {
+    let run_as_non_root = own.run_as_non_root.or(pod.run_as_non_root) == Some(true);
     match (own.run_as_user.or(pod.run_as_user), own.run_as_group.or(pod.run_as_group)) {
-        (Some(0), _) if not_root => Err("container's runAsUser breaks non-root policy".to_owned()),
-        (Some(user), Some(group)) => Ok(Named { user: Some(format!("{user}:{group}")), not_root: false }),
-        (Some(user), None) => Ok(Named { user: Some(user.to_string()), not_root: false }),
-        (None, Some(group)) => Ok(Named { user: Some(format!(":{group}")), not_root }),
-        (None, None) => Ok(Named { user: None, not_root }),
+        (Some(0), _) if run_as_non_root => Err("container's runAsUser breaks non-root policy".to_owned()),
+        (Some(user), Some(group)) => Ok(RunAs { user: Some(format!("{user}:{group}")), run_as_non_root: false }),
+        (Some(user), None) => Ok(RunAs { user: Some(user.to_string()), run_as_non_root: false }),
+        (None, Some(group)) => Ok(RunAs { user: Some(format!(":{group}")), run_as_non_root }),
+        (None, None) => Ok(RunAs { user: None, run_as_non_root }),
     }
 }
 
-/// Whether it takes the image's user to say whom a container runs as.
-pub(crate) fn is_incomplete(named: Option<&str>) -> bool {
-    named.is_some_and(|named| named.starts_with(':'))
+/// Returns whether the image's user is needed to complete the setting.
+pub(crate) fn needs_image_user(configured: Option<&str>) -> bool {
+    configured.is_some_and(|configured| configured.starts_with(':'))
 }
 
-/// Whom a container runs as, now that its image's user is known.
-pub(crate) fn completed(named: Option<String>, image: &str) -> Option<String> {
-    let in_group = named.as_deref().and_then(|named| named.strip_prefix(':')).map(|group| {
+/// Completes the setting with the image's user.
+pub(crate) fn with_image_user(configured: Option<String>, image: &str) -> Option<String> {
+    let in_group = configured.as_deref().and_then(|configured| configured.strip_prefix(':')).map(|group| {
         let user = image.split(':').next().filter(|user| !user.is_empty()).unwrap_or("0");
         format!("{user}:{group}")
     });
-    in_group.or(named)
+    in_group.or(configured)
 }
 
-/// Checks that an image's user, as the image names it, is another than root.
+/// Checks that an image's user is not root.
 ///
 /// # Errors
-/// If it is root, or nobody can tell without looking into the image.
+/// Fails if the user is root, or is a name that cannot be resolved without reading the image.
 pub(crate) fn check_not_root(user: &str) -> Result<(), String> {
-    const HINT: &str = "set `runAsUser` to the number of a user other than 0";
+    const HINT: &str = "set `runAsUser` to a non-zero numeric user ID";
     let name = user.split(':').next().unwrap_or_default();
     match name.parse::<u32>() {
         Ok(1..) => Ok(()),
@@ -65,19 +66,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_without_a_user_is_that_of_the_images_user() {
+    fn group_without_user_uses_image_user() {
         let pod = PodSecurityContext { run_as_group: Some(2000), ..PodSecurityContext::default() };
-        let group = named(&pod, &SecurityContext::default()).unwrap().user;
-        let runs_as = ["", ":5", "1000", "nginx:nginx"].map(|image| completed(group.clone(), image).unwrap());
+        let group = from_security_context(&pod, &SecurityContext::default()).unwrap().user;
+        let runs_as = ["", ":5", "1000", "nginx:nginx"].map(|image| with_image_user(group.clone(), image).unwrap());
         assert_eq!(runs_as, ["0:2000", "0:2000", "1000:2000", "nginx:2000"]);
         assert_eq!(
-            [None, Some("7:8".to_owned())].map(|named| completed(named, "1000")),
+            [None, Some("7:8".to_owned())].map(|configured| with_image_user(configured, "1000")),
             [None, Some("7:8".to_owned())]
         );
     }
 
     #[test]
-    fn only_a_user_with_a_number_is_known_not_to_be_root() {
+    fn only_numeric_user_is_verified_as_non_root() {
         for user in ["1000", "65532:65532", "1:0"] {
             assert_eq!(check_not_root(user), Ok(()), "{user}");
         }

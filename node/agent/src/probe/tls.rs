@@ -1,6 +1,6 @@
-//! The agent's way to ask containers over HTTPS: TLS comes from whoever owns the agent.
+//! The TLS interface for HTTPS probes, provided by the agent's owner.
 //!
-//! Invariant: nothing secret is ever sent over such a connection, since nobody knows who is at its other end.
+//! Invariant: no secrets are sent over these connections, because the peer is not authenticated.
 
 use std::io;
 
@@ -9,12 +9,13 @@ use tokio::net::TcpStream;
 
 use crate::runtime::Port;
 
-/// Encrypts connections to containers that are asked how they are.
+/// Establishes TLS connections for probes.
 #[async_trait]
 pub trait Tls: Send + Sync + 'static {
-    /// Speaks TLS over a connection, to whoever is there: as in Kubernetes, a probe verifies no certificate. `host` is whom it asks for.
+    /// Performs a TLS handshake with `host` as the server name. As in Kubernetes, the certificate
+    /// is not verified.
     ///
     /// # Errors
-    /// If the other end speaks no TLS, or none that is known here.
+    /// Fails if the peer does not support a compatible TLS version.
     async fn encrypt(&self, stream: TcpStream, host: &str) -> io::Result<Port>;
 }

@@ -1,6 +1,9 @@
-//! The Docker Engine as a runtime, over its socket. Its own restart policy and health checks are off: the agent owns both.
+//! The Docker Engine runtime, accessed over its Unix socket.
 //!
-//! Invariant: every call has a deadline; only containers with our cluster's label are shown, and only these are touched.
+//! Docker's restart policy and health checks are disabled, because the agent implements both.
+//!
+//! Invariant: every call has a deadline. Only containers labelled with this cluster are listed or
+//! modified.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -29,12 +32,13 @@ use quorate_proto::{ids::ClusterId, rpc::streaming::TerminalSize};
 use tokio::sync::watch;
 
 use super::{
-    Archive, Command, Consumed, Container, ContainerSpec, Credentials, Disk, Fetched, Held, HolderSpec, Image, Info,
-    LogLines, Packed, PodRef, Port, Process, ProcessId, Runtime, RuntimeError, Spare, Usage, Volume, name,
+    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, Credentials,
+    DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Runtime, RuntimeError,
+    RuntimeInfo, SandboxSpec, StorageUsage, Volume, name,
 };
 use crate::{
     pod::cgroup_limits::Limits,
-    probe::{Answer, Check, tls::Tls},
+    probe::{ProbeHandler, ProbeResult, tls::Tls},
 };
 
 mod client;
@@ -52,59 +56,60 @@ pub(crate) use self::sandbox::setup::scratch;
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// How long the engine may take to answer what it only looks up.
-const LOOK_UP: Duration = Duration::from_secs(15);
-/// How long it may take to make, start or remove a container.
-const MAKE: Duration = Duration::from_secs(120);
-/// What a stop may take beyond the grace period.
-const KILL: Duration = Duration::from_secs(15);
+/// Timeout for engine queries.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for creating, starting or removing a container.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time allowed for a stop beyond the grace period.
+const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Which engine, and what of the machine it may use.
+/// The engine's socket and the host resources that the runtime may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// The engine's socket: `/var/run/docker.sock`.
     pub socket: PathBuf,
-    /// The cluster whose containers these are.
+    /// The cluster that owns the containers.
     pub cluster: ClusterId,
     /// The name of this node.
     pub node: String,
-    /// Where the pods' volumes are kept.
+    /// Directory for the pods' volumes.
     pub dir: PathBuf,
-    /// The name of the pods' network: `quorate`.
+    /// Name of the pod network: `quorate`.
     pub network: String,
-    /// Its bridge: `quorate0`; at most 15 bytes, as the kernel has it.
+    /// Name of the network's bridge: `quorate0`. The kernel allows at most 15 bytes.
     pub bridge: String,
-    /// Where pods get their addresses from; the first one is the gateway's.
+    /// The node's pod CIDR. Its first address is the gateway.
     pub pod_range: Ipv4Net,
-    /// Where vendors describe their devices, unless the engine looks elsewhere: [`Config::DEVICES`]; the later directory counts.
+    /// CDI spec directories, used unless the engine has its own. See [`Config::CDI_DIRS`]. Later
+    /// directories take precedence.
     pub devices: Vec<PathBuf>,
-    /// Where this node's own seccomp profiles are.
+    /// Directory of the node's `Localhost` seccomp profiles.
     pub seccomp: PathBuf,
 }
 
 impl Config {
-    /// Where the Container Device Interface has its files.
-    pub const DEVICES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+    /// The standard spec directories of the Container Device Interface.
+    pub const CDI_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 }
 
 /// A Docker Engine.
 pub struct Docker {
     config: Config,
     tls: Arc<dyn Tls>,
-    /// The lowest OOM score that a container may have here.
+    /// The lowest OOM score that can be assigned on this host.
     oom_floor: i64,
     client: tokio::sync::Mutex<Option<Client>>,
-    /// The containers, as far as they are known.
-    view: Arc<Mutex<container::cache::View>>,
-    /// The ids of containers that this process has the engine start, until the engine tells that they run.
+    /// Cache of the known containers.
+    cache: Arc<Mutex<container::cache::ContainerCache>>,
+    /// IDs of the containers that this process is starting, until their start event arrives.
     starting: Arc<Mutex<BTreeSet<String>>>,
-    /// The devices that were found last.
+    /// The most recently discovered devices.
     devices: Mutex<device::Devices>,
-    /// The directories that the engine fills, since it first answered.
-    filled: Mutex<BTreeSet<PathBuf>>,
-    /// Whom its containers' root is on the node.
-    root: Mutex<volume::fs_group::Root>,
-    holders: sandbox::Memory,
+    /// The directories that the engine writes to. Empty until it first responds.
+    data_dirs: Mutex<BTreeSet<PathBuf>>,
+    /// The host identity of the containers' root user.
+    root: Mutex<volume::fs_group::RemappedRoot>,
+    sandboxes: sandbox::SandboxState,
 }
 
 impl std::fmt::Debug for Docker {
@@ -114,16 +119,17 @@ impl std::fmt::Debug for Docker {
 }
 
 impl Docker {
-    /// An engine that is talked to when it is needed: it need not be there yet. `tls` is for probes.
+    /// Creates the runtime. It connects lazily, so the engine need not be running yet. `tls` is
+    /// used for probes.
     #[must_use]
     pub fn new(config: Config, tls: Arc<dyn Tls>) -> Self {
-        let (client, view, starting) = (tokio::sync::Mutex::default(), Arc::default(), Arc::default());
-        let (devices, filled, root) = (Mutex::default(), Mutex::default(), Mutex::default());
-        let (oom_floor, holders) = (container::oom_score::floor(), sandbox::Memory::default());
-        Self { config, tls, oom_floor, client, view, starting, devices, filled, root, holders }
+        let (client, cache, starting) = (tokio::sync::Mutex::default(), Arc::default(), Arc::default());
+        let (devices, data_dirs, root) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let (oom_floor, sandboxes) = (container::oom_score::floor(), sandbox::SandboxState::default());
+        Self { config, tls, oom_floor, client, cache, starting, devices, data_dirs, root, sandboxes }
     }
 
-    /// A client that speaks a version the engine understands.
+    /// Returns a client with a negotiated API version.
     async fn client(&self) -> Result<Client, RuntimeError> {
         let mut known = self.client.lock().await;
         if let Some(client) = &*known {
@@ -134,133 +140,141 @@ impl Docker {
         Ok(client)
     }
 
-    /// One call, within its deadline.
+    /// Makes one engine call with a deadline.
     async fn call<T>(
         &self,
         what: &str,
         deadline: Duration,
         call: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
     ) -> Result<T, RuntimeError> {
-        let client = self.client().await?.with_timeout(deadline + LOOK_UP);
-        let answer = match tokio::time::timeout(deadline, call(&client)).await {
-            Ok(Ok(answer)) => Ok(answer),
+        let client = self.client().await?.with_timeout(deadline + QUERY_TIMEOUT);
+        let result = match tokio::time::timeout(deadline, call(&client)).await {
+            Ok(Ok(result)) => Ok(result),
             Ok(Err(error)) => {
-                // Another engine may come back, or be back, and speak another version.
-                let is_refused = matches!(error, ClientError::DockerResponseServerError { status_code: 400, .. });
-                let error = self.error(&error, what);
-                if is_refused || matches!(error, RuntimeError::Absent { .. }) {
+                // Renegotiate on the next call, because the engine may have been replaced by
+                // another version.
+                let is_bad_request = matches!(error, ClientError::DockerResponseServerError { status_code: 400, .. });
+                let error = self.map_error(&error, what);
+                if is_bad_request || matches!(error, RuntimeError::Unavailable { .. }) {
                     *self.client.lock().await = None;
                 }
                 Err(error)
             }
             Err(_) => Err(timeout(what, deadline)),
         };
-        if matches!(answer, Err(RuntimeError::Absent { .. } | RuntimeError::Timeout { .. })) {
-            // It may be done all the same, and an engine that hangs is silent, too.
-            lock(&self.view).miss();
+        if matches!(result, Err(RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. })) {
+            // The operation may still have taken effect, and a hung engine sends no events.
+            lock(&self.cache).require_relist();
         }
-        answer
+        result
     }
 
-    fn error(&self, error: &ClientError, what: &str) -> RuntimeError {
-        understood(error, what, &self.config.socket)
+    fn map_error(&self, error: &ClientError, what: &str) -> RuntimeError {
+        convert_error(error, what, &self.config.socket)
     }
 
     fn filters(&self) -> HashMap<&'static str, Vec<String>> {
         HashMap::from([("label", vec![format!("{}={}", container::convert::CLUSTER, self.config.cluster)])])
     }
 
-    /// Makes a container; one of the same name that does not run is replaced.
-    async fn make(&self, name: &str, body: ContainerCreateBody) -> Result<String, RuntimeError> {
+    /// Creates a container, replacing a non-running one of the same name.
+    async fn create_or_replace(&self, name: &str, body: ContainerCreateBody) -> Result<String, RuntimeError> {
         let options = || Some(CreateContainerOptionsBuilder::new().name(name).build());
         let first = self
-            .call("making a container", MAKE, async |client| {
+            .call("creating a container", OPERATION_TIMEOUT, async |client| {
                 match client.create_container(options(), body.clone()).await {
                     Err(ClientError::DockerResponseServerError { status_code: 409, .. }) => Ok(None),
-                    answer => answer.map(Some),
+                    result => result.map(Some),
                 }
             })
             .await?;
-        let made = if let Some(made) = first {
-            made
+        let created = if let Some(created) = first {
+            created
         } else {
-            self.make_way(name).await?;
-            self.call("making a container", MAKE, async |client| client.create_container(options(), body.clone()).await)
-                .await?
+            self.remove_conflicting(name).await?;
+            self.call("creating a container", OPERATION_TIMEOUT, async |client| {
+                client.create_container(options(), body.clone()).await
+            })
+            .await?
         };
-        lock(&self.view).change(&made.id);
-        Ok(made.id)
+        lock(&self.cache).invalidate(&created.id);
+        Ok(created.id)
     }
 
-    /// Removes the container of this name, if it is ours and does not run.
-    async fn make_way(&self, name: &str) -> Result<(), RuntimeError> {
+    /// Removes the container with this name if it belongs to this cluster and is not running.
+    async fn remove_conflicting(&self, name: &str) -> Result<(), RuntimeError> {
         let present = self.inspect(name).await?;
         let labels = present.config.as_ref().and_then(|config| config.labels.as_ref());
         let cluster = self.config.cluster.to_string();
         if labels.and_then(|labels| labels.get(container::convert::CLUSTER)) != Some(&cluster) {
-            return Err(RuntimeError::Refused(format!("{name} exists and is not of this cluster")));
+            return Err(RuntimeError::Rejected(format!(
+                "container {name} already exists and does not belong to this cluster"
+            )));
         }
         if present.state.and_then(|state| state.running) == Some(true) {
-            return Err(RuntimeError::Refused(format!("{name} is running already")));
+            return Err(RuntimeError::Rejected(format!("container {name} is already running")));
         }
         self.remove_container(present.id.as_deref().unwrap_or(name)).await
     }
 
-    /// Removes a container, whatever it does.
+    /// Force-removes a container.
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
         let options = || Some(RemoveContainerOptionsBuilder::new().force(true).v(true).build());
-        let gone = || Some(WaitContainerOptionsBuilder::new().condition("removed").build());
+        let wait_options = || Some(WaitContainerOptionsBuilder::new().condition("removed").build());
         let removed = self
-            .call("removing a container", MAKE, async |client| {
+            .call("removing a container", OPERATION_TIMEOUT, async |client| {
                 match client.remove_container(id, options()).await {
-                    // Someone else is removing it already. Whoever was told that it is gone, and found it, would ask again and again.
+                    // A removal is already in progress. Wait for it, or the caller would see the
+                    // container again and retry in a loop.
                     Err(ClientError::DockerResponseServerError { status_code: 409, .. }) => {
-                        client.wait_container(id, gone()).boxed().next().await;
+                        client.wait_container(id, wait_options()).boxed().next().await;
                         Ok(())
                     }
-                    answer => answer,
+                    result => result,
                 }
             })
             .await;
-        lock(&self.view).change(id);
-        unless_gone(removed)
+        lock(&self.cache).invalidate(id);
+        ignore_not_found(removed)
     }
 
     async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, RuntimeError> {
-        self.call("inspecting a container", LOOK_UP, async |client| client.inspect_container(id, None).await).await
+        self.call("inspecting a container", QUERY_TIMEOUT, async |client| client.inspect_container(id, None).await)
+            .await
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // A cache: nothing in it is half done.
+    // Poisoning is harmless because these caches are never left partially updated.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What an error of the client library means.
-fn understood(error: &ClientError, what: &str, socket: &Path) -> RuntimeError {
+/// Converts a client library error to a `RuntimeError`.
+fn convert_error(error: &ClientError, what: &str, socket: &Path) -> RuntimeError {
     match error {
-        // An engine says why in a few words. A page is from something else, also one that says that nothing is there.
+        // The engine returns short messages. An HTML page comes from another server, even with
+        // status 404.
         ClientError::DockerResponseServerError { status_code, message } if message.trim_start().starts_with('<') => {
-            absent(format!("a page came instead, with status {status_code}"), socket)
+            unavailable(format!("received an HTML page with status {status_code}"), socket)
         }
         ClientError::DockerResponseServerError { status_code: 404, message } => RuntimeError::NotFound(message.clone()),
-        ClientError::DockerResponseServerError { message, .. } => RuntimeError::Refused(message.clone()),
-        ClientError::DockerStreamError { error } => RuntimeError::Refused(error.clone()),
-        ClientError::RequestTimeoutError => timeout(what, MAKE),
+        ClientError::DockerResponseServerError { message, .. } => RuntimeError::Rejected(message.clone()),
+        ClientError::DockerStreamError { error } => RuntimeError::Rejected(error.clone()),
+        ClientError::RequestTimeoutError => timeout(what, OPERATION_TIMEOUT),
         ClientError::JsonDataError { .. } | ClientError::JsonSerdeError { .. } => {
-            absent(format!("what came makes no sense: {}", chain(error)), socket)
+            unavailable(format!("invalid response: {}", error_chain(error)), socket)
         }
-        error => absent(chain(error), socket),
+        error => unavailable(error_chain(error), socket),
     }
 }
 
-fn absent(because: String, socket: &Path) -> RuntimeError {
-    let hint = "install it (`apt-get install docker.io`), or start it with `systemctl start docker`; Quorate must be able to use \
-                its socket";
-    RuntimeError::Absent { runtime: engine(socket), because, hint: hint.to_owned() }
+fn unavailable(because: String, socket: &Path) -> RuntimeError {
+    let hint = "install Docker (`apt-get install docker.io`) or start it with `systemctl start docker`; Quorate \
+        needs access to its socket";
+    RuntimeError::Unavailable { runtime: engine_description(socket), because, hint: hint.to_owned() }
 }
 
-fn engine(socket: &Path) -> String {
+fn engine_description(socket: &Path) -> String {
     format!("the Docker Engine at {}", socket.display())
 }
 
@@ -268,8 +282,8 @@ fn timeout(what: &str, deadline: Duration) -> RuntimeError {
     RuntimeError::Timeout { what: what.to_owned(), seconds: deadline.as_secs() }
 }
 
-/// An error with all it was caused by.
-fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error with its source chain.
+fn error_chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
     texts.dedup();
@@ -278,34 +292,37 @@ fn chain(error: &dyn std::error::Error) -> String {
 
 #[async_trait]
 impl Runtime for Docker {
-    async fn info(&self) -> Result<Info, RuntimeError> {
-        let info =
-            self.call("asking the Docker Engine for its state", LOOK_UP, async |client| client.info().await).await?;
-        let Config { dir, devices: described, socket, .. } = self.config.clone();
-        *lock(&self.root) = volume::fs_group::Root::of(&info);
-        let (told, devices, filled) = blocking(move || {
-            volume::fs_group::check(&info, &socket, &fs::read_to_string("/proc/self/uid_map").unwrap_or_default())?;
-            let devices = device::all(&described, info.cdi_spec_dirs.as_deref().unwrap_or_default());
-            let filled = node_stats::filled_by(&info, Path::new(image::CONTAINERD));
-            Ok((container::convert::info(info, volume::disk_usage::size(&dir), &devices), devices, filled))
+    async fn info(&self) -> Result<RuntimeInfo, RuntimeError> {
+        let info = self.call("querying Docker Engine info", QUERY_TIMEOUT, async |client| client.info().await).await?;
+        let Config { dir, devices: cdi_dirs, socket, .. } = self.config.clone();
+        *lock(&self.root) = volume::fs_group::RemappedRoot::from_engine_info(&info);
+        let (runtime_info, devices, data_dirs) = blocking(move || {
+            volume::fs_group::reject_rootless(
+                &info,
+                &socket,
+                &fs::read_to_string("/proc/self/uid_map").unwrap_or_default(),
+            )?;
+            let devices = device::discover(&cdi_dirs, info.cdi_spec_dirs.as_deref().unwrap_or_default());
+            let data_dirs = node_stats::engine_data_dirs(&info, Path::new(image::CONTAINERD_ROOT));
+            Ok((container::convert::info(info, volume::disk_usage::size(&dir), &devices), devices, data_dirs))
         })
         .await?;
-        lock(&self.devices).renew(devices);
-        *lock(&self.filled) = filled;
-        Ok(told)
+        lock(&self.devices).update(devices);
+        *lock(&self.data_dirs) = data_dirs;
+        Ok(runtime_info)
     }
 
     async fn prepare(&self) -> Result<(), RuntimeError> {
         self.prepare_network().await?;
-        self.prepare_holder().await
+        self.prepare_sandbox_image().await
     }
 
     async fn list(&self) -> Result<Vec<Container>, RuntimeError> {
-        self.look().await
+        self.list_cached().await
     }
 
     async fn events(&self) -> Result<BoxStream<'static, Result<(), RuntimeError>>, RuntimeError> {
-        self.changes().await
+        self.subscribe_events().await
     }
 
     async fn image(&self, reference: &str) -> Result<Option<Image>, RuntimeError> {
@@ -316,7 +333,7 @@ impl Runtime for Docker {
         &self,
         reference: &str,
         credentials: &[Credentials],
-        fetched: &watch::Sender<Fetched>,
+        fetched: &watch::Sender<PullProgress>,
     ) -> Result<Image, RuntimeError> {
         self.pull_image(reference, credentials, fetched).await
     }
@@ -325,36 +342,37 @@ impl Runtime for Docker {
         self.export_image(id).await
     }
 
-    async fn import(&self, archive: Archive) -> Result<Vec<Packed>, RuntimeError> {
+    async fn import(&self, archive: Archive) -> Result<Vec<ArchivedImage>, RuntimeError> {
         self.import_archive(archive).await
     }
 
-    async fn images(&self) -> Result<Vec<Held>, RuntimeError> {
-        self.held_images().await
+    async fn images(&self) -> Result<Vec<LocalImage>, RuntimeError> {
+        self.list_local_images().await
     }
 
-    async fn discard(&self, image: &Held) -> Result<(), RuntimeError> {
-        self.discard_image(image).await
+    async fn delete_image(&self, image: &LocalImage) -> Result<(), RuntimeError> {
+        self.untag_image(image).await
     }
 
-    async fn disk(&self) -> Result<Disk, RuntimeError> {
+    async fn image_disk_space(&self) -> Result<DiskSpace, RuntimeError> {
         self.image_disk().await
     }
 
-    async fn spare(&self) -> Result<Spare, RuntimeError> {
-        let (dir, filled) = (self.config.dir.clone(), lock(&self.filled).clone());
-        let unknown = || RuntimeError::NotFound("the engine has not said yet where it writes".to_owned());
-        blocking(move || node_stats::now(&dir, &filled).ok_or_else(unknown)).await
+    async fn available_resources(&self) -> Result<AvailableResources, RuntimeError> {
+        let (dir, data_dirs) = (self.config.dir.clone(), lock(&self.data_dirs).clone());
+        let unknown = || RuntimeError::NotFound("the engine has not reported its data directories yet".to_owned());
+        blocking(move || node_stats::measure(&dir, &data_dirs).ok_or_else(unknown)).await
     }
 
-    async fn user(&self, image: &str) -> Result<String, RuntimeError> {
-        let found = self.call("looking at an image", LOOK_UP, async |client| client.inspect_image(image).await).await?;
+    async fn image_user(&self, image: &str) -> Result<String, RuntimeError> {
+        let found =
+            self.call("inspecting an image", QUERY_TIMEOUT, async |client| client.inspect_image(image).await).await?;
         Ok(found.config.and_then(|config| config.user).unwrap_or_default())
     }
 
     async fn mount(&self, pod: &PodRef, volumes: &[Volume]) -> Result<BTreeMap<String, String>, RuntimeError> {
         let (dir, uid, root) = (self.config.dir.clone(), pod.uid.clone(), *lock(&self.root));
-        let volumes: Vec<_> = volumes.iter().map(|volume| root.on_node(volume)).collect();
+        let volumes: Vec<_> = volumes.iter().map(|volume| root.remap_volume(volume)).collect();
         blocking(move || volume::mount(&dir, &uid, &volumes, root)).await
     }
 
@@ -363,27 +381,31 @@ impl Runtime for Docker {
         blocking(move || volume::unmount(&dir, &uid)).await
     }
 
-    async fn usage(&self, pod: &PodRef) -> Result<Usage, RuntimeError> {
+    async fn usage(&self, pod: &PodRef) -> Result<StorageUsage, RuntimeError> {
         let mut filters = self.filters();
         filters.entry("label").or_default().push(format!("{}={}", container::convert::POD_UID, pod.uid));
         let options = || ListContainersOptionsBuilder::new().size(true).filters(&filters).build();
         let listed = self
-            .call("measuring containers", MAKE, async |client| client.list_containers(Some(options())).await)
+            .call("measuring container disk usage", OPERATION_TIMEOUT, async |client| {
+                client.list_containers(Some(options())).await
+            })
             .await?;
-        let wrote = {
-            let view = lock(&self.view);
-            let log = |id: &String| view.log(id).map(Path::to_owned);
-            container::convert::written(&listed).map(|(id, name, size)| (name, size, log(id))).collect::<Vec<_>>()
+        let written = {
+            let cache = lock(&self.cache);
+            let log = |id: &String| cache.log_path(id).map(Path::to_owned);
+            container::convert::writable_layer_sizes(&listed)
+                .map(|(id, name, size)| (name, size, log(id)))
+                .collect::<Vec<_>>()
         };
         let (dir, uid) = (self.config.dir.clone(), pod.uid.clone());
         blocking(move || {
-            let volumes = volume::disk_usage::of_volumes(&dir, &uid).map_err(|error| RuntimeError::Machine {
-                what: format!("the volumes of pod {uid} were not measured"),
+            let volumes = volume::disk_usage::volume_usage(&dir, &uid).map_err(|error| RuntimeError::Host {
+                what: format!("failed to measure the volumes of pod {uid}"),
                 because: error.to_string(),
             })?;
-            let log = |path: Option<PathBuf>| path.map_or(0, |path| volume::disk_usage::of_log(&path));
-            let containers = wrote.into_iter().map(|(name, size, path)| (name, size + log(path))).collect();
-            Ok(Usage { volumes, containers })
+            let log = |path: Option<PathBuf>| path.map_or(0, |path| volume::disk_usage::log_usage(&path));
+            let containers = written.into_iter().map(|(name, size, path)| (name, size + log(path))).collect();
+            Ok(StorageUsage { volumes, containers })
         })
         .await
     }
@@ -393,60 +415,63 @@ impl Runtime for Docker {
         blocking(move || volume::remove(&dir, &name)).await
     }
 
-    async fn mounted(&self) -> Result<Vec<String>, RuntimeError> {
+    async fn pods_with_volumes(&self) -> Result<Vec<String>, RuntimeError> {
         let dir = self.config.dir.clone();
         blocking(move || volume::mounted(&dir)).await
     }
 
-    async fn start_holder(&self, holder: &HolderSpec) -> Result<(), RuntimeError> {
-        self.hold(holder).await
+    async fn start_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
+        self.launch_sandbox(sandbox).await
     }
 
     async fn create(&self, container: &ContainerSpec) -> Result<String, RuntimeError> {
         let name = name(&container.name, &container.pod_ref(), container.attempt);
-        // Where the container mounts something else, it has that instead.
+        // A volume mount at the same path takes precedence over the termination message file.
         let taken = container.mounts.iter().any(|mount| mount.target == container.message_path);
-        let speaks = !container.message_path.is_empty() && !taken;
+        let has_message_file = !container.message_path.is_empty() && !taken;
         let (dir, profiles, mut container) = (self.config.dir.clone(), self.config.seccomp.clone(), container.clone());
         let root = *lock(&self.root);
         let (container, message, profiles) = blocking(move || {
             let profiles = container::security_profile::options(&container, &profiles)?;
             volume::subpath::mount(&dir, &mut container, root)?;
-            let message = if speaks { Some(container::termination_message::make(&dir, &container)?) } else { None };
+            let message =
+                if has_message_file { Some(container::termination_message::create(&dir, &container)?) } else { None };
             Ok((container, message.map(|path| path.to_string_lossy().into_owned()), profiles))
         })
         .await?;
-        let mut body = container::convert::creation(&container, &self.config, self.oom_floor, message, profiles);
-        device::give(&mut body, &container.devices, &lock(&self.devices).offered)?;
+        let mut body = container::convert::container_body(&container, &self.config, self.oom_floor, message, profiles);
+        device::inject(&mut body, &container.devices, &lock(&self.devices).offered)?;
         let version = self.client().await?.client_version();
-        volume::recursive_read_only::settle(&mut body, version)?;
-        self.make(&name, body).await
+        volume::recursive_read_only::adapt_to_version(&mut body, version)?;
+        self.create_or_replace(&name, body).await
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
         self.run_container(id).await
     }
 
-    async fn note_begun(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {
+    async fn mark_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || container::post_start_marker::note(&dir, &uid, &name, &id)).await
+        blocking(move || container::post_start_marker::record(&dir, &uid, &name, &id)).await
     }
 
-    async fn has_begun(&self, pod: &PodRef, name: &str, id: &str) -> Result<bool, RuntimeError> {
+    async fn is_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<bool, RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || Ok(container::post_start_marker::is_noted(&dir, &uid, &name, &id))).await
+        blocking(move || Ok(container::post_start_marker::is_recorded(&dir, &uid, &name, &id))).await
     }
 
-    async fn settle(&self) -> bool {
-        self.anchor().await
+    async fn run_housekeeping(&self) -> bool {
+        self.ensure_anchor().await
     }
 
-    async fn limit(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError> {
-        let body = container::convert::update(*limits);
+    async fn update_limits(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError> {
+        let body = container::convert::update_body(*limits);
         let done = self
-            .call("limiting a container", LOOK_UP, async |client| client.update_container(id, body.clone()).await)
+            .call("updating container limits", QUERY_TIMEOUT, async |client| {
+                client.update_container(id, body.clone()).await
+            })
             .await;
-        lock(&self.view).change(id);
+        lock(&self.cache).invalidate(id);
         done
     }
 
@@ -454,65 +479,68 @@ impl Runtime for Docker {
         let seconds = i32::try_from(grace.as_secs()).unwrap_or(i32::MAX);
         let options = || Some(StopContainerOptionsBuilder::new().t(seconds).build());
         let stopped = self
-            .call("stopping a container", grace + KILL, async |client| client.stop_container(id, options()).await)
+            .call("stopping a container", grace + KILL_TIMEOUT, async |client| {
+                client.stop_container(id, options()).await
+            })
             .await;
-        lock(&self.view).change(id);
-        unless_gone(stopped)
+        lock(&self.cache).invalidate(id);
+        ignore_not_found(stopped)
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
         self.remove_container(id).await?;
-        self.release().await
+        self.release_network().await
     }
 
     async fn check(
         &self,
         id: &str,
         address: Ipv4Addr,
-        check: &Check,
+        check: &ProbeHandler,
         timeout: Duration,
-    ) -> Result<Answer, RuntimeError> {
+    ) -> Result<ProbeResult, RuntimeError> {
         match check {
-            Check::Exec { command } => self.try_command(id, command, timeout).await,
-            check => Ok(probe::ask(address, check, timeout, &*self.tls).await),
+            ProbeHandler::Exec { command } => self.exec_probe(id, command, timeout).await,
+            check => Ok(probe::run(address, check, timeout, &*self.tls).await),
         }
     }
 
-    async fn any_lives(&self, ids: &[String]) -> Result<bool, RuntimeError> {
+    async fn is_any_alive(&self, ids: &[String]) -> Result<bool, RuntimeError> {
         let ids = ids.to_vec();
-        blocking(move || Ok(container::stats::any_lives(&ids))).await
+        blocking(move || Ok(container::stats::is_any_alive(&ids))).await
     }
 
-    async fn consumed(&self, id: &str) -> Result<Consumed, RuntimeError> {
-        // Without a second sample, for which the engine would wait.
+    async fn container_stats(&self, id: &str) -> Result<ContainerStats, RuntimeError> {
+        // One-shot mode, because the engine would otherwise wait for a second sample.
         let options = || Some(StatsOptionsBuilder::new().stream(false).one_shot(true).build());
         let stats = self
-            .call("measuring a container", LOOK_UP, async |client| {
+            .call("reading container stats", QUERY_TIMEOUT, async |client| {
                 client.stats(id, options()).boxed().next().await.transpose()
             })
             .await?;
-        let consumed = match stats.as_ref().and_then(container::stats::told) {
+        let consumed = match stats.as_ref().and_then(container::stats::from_engine_stats) {
             Some(consumed) => Some(consumed),
             None => {
                 let id = id.to_owned();
                 let measure = move || {
-                    container::stats::by_processes(&id).map_err(|error| RuntimeError::Machine {
-                        what: "measuring a container by its processes".to_owned(),
+                    container::stats::from_processes(&id).map_err(|error| RuntimeError::Host {
+                        what: "failed to read container stats from /proc".to_owned(),
                         because: error.to_string(),
                     })
                 };
                 blocking(measure).await?
             }
         };
-        consumed.ok_or_else(|| RuntimeError::NotFound(format!("no container {id} runs")))
+        consumed.ok_or_else(|| RuntimeError::NotFound(format!("container {id} is not running")))
     }
 
     async fn logs(
         &self,
         id: &str,
-        lines: &LogLines,
+        lines: &LogOptions,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        // The answer to a container that is gone comes with the first line; here the caller still learns it as a refusal.
+        // The log stream would report a missing container only as its first item. Inspect first, so
+        // that the call itself fails.
         self.inspect(id).await?;
         let since = lines.since.map_or(0, |since| i32::try_from(since.as_second().max(0)).unwrap_or(i32::MAX));
         let tail = lines.tail.map_or_else(|| "all".to_owned(), |tail| tail.to_string());
@@ -526,20 +554,20 @@ impl Runtime for Docker {
             .build();
         let stream = self.client().await?.logs(id, Some(options));
         Ok(stream
-            .map(|item| item.map(LogOutput::into_bytes).map_err(|error| RuntimeError::Refused(chain(&error))))
+            .map(|item| item.map(LogOutput::into_bytes).map_err(|error| RuntimeError::Rejected(error_chain(&error))))
             .boxed())
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Process, RuntimeError> {
-        self.run(id, command).await
+        self.start_exec(id, command).await
     }
 
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, RuntimeError> {
-        self.join(id, stdin).await
+        self.attach_main_process(id, stdin).await
     }
 
     async fn resize(&self, process: &ProcessId, size: TerminalSize) -> Result<(), RuntimeError> {
-        self.set_size(process, size).await
+        self.resize_terminal(process, size).await
     }
 
     async fn read_files(
@@ -547,7 +575,7 @@ impl Runtime for Docker {
         id: &str,
         path: &str,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        self.pack(id, path).await
+        self.download_files(id, path).await
     }
 
     async fn write_files(
@@ -556,30 +584,30 @@ impl Runtime for Docker {
         path: &str,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
-        self.unpack(id, path, archive).await
+        self.upload_files(id, path, archive).await
     }
 
-    async fn dial(&self, holder: &str, address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError> {
-        self.enter(holder, address, port).await
+    async fn dial(&self, sandbox: &str, address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError> {
+        self.connect_in_pod(sandbox, address, port).await
     }
 }
 
-/// What is gone already is as good as done.
-fn unless_gone(done: Result<(), RuntimeError>) -> Result<(), RuntimeError> {
+/// Treats `NotFound` as success.
+fn ignore_not_found(done: Result<(), RuntimeError>) -> Result<(), RuntimeError> {
     match done {
         Err(RuntimeError::NotFound(_)) => Ok(()),
         done => done,
     }
 }
 
-/// Files are read and written on a thread where that may take its time.
+/// Runs blocking file system work on the blocking thread pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) => {
-            Err(RuntimeError::Machine { what: "working with volumes".to_owned(), because: error.to_string() })
+            Err(RuntimeError::Host { what: "volume operation failed".to_owned(), because: error.to_string() })
         }
     }
 }

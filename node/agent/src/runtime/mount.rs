@@ -1,44 +1,45 @@
-//! How a container sees a volume, and what else is mounted below it.
+//! Volume mounts of a container, with their propagation and recursive read-only options.
 
-/// Where a container sees a volume.
+/// A volume mount in a container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Mount {
     /// A path on the node.
     pub source: String,
-    /// What of it, as a path below it that no link leads out of; empty: all.
-    pub part: String,
-    /// If that part is not there, it is made: an empty directory.
-    pub make: bool,
+    /// The `subPath` within the source, which no link may escape. Empty for the whole volume.
+    pub sub_path: String,
+    /// Whether a missing subpath is created as an empty directory.
+    pub create_sub_path: bool,
     /// A path in the container.
     pub target: String,
-    /// It cannot write there.
+    /// Whether the mount is read-only.
     pub read_only: bool,
-    /// Nor to what is mounted below that.
-    pub recursive: Recursive,
-    /// Who sees what is mounted below that from now on.
+    /// Whether submounts are read-only too.
+    pub recursive: RecursiveReadOnly,
+    /// Propagation of later submounts.
     pub propagation: Propagation,
 }
 
-/// Whether what is mounted below a read-only mount is read-only, too: `recursiveReadOnly` of Kubernetes.
+/// The Kubernetes `recursiveReadOnly` mode, which controls the submounts of a read-only mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum Recursive {
-    /// It is not.
+pub enum RecursiveReadOnly {
+    /// Submounts stay writable.
     #[default]
     Disabled,
-    /// It is where the machine can do that.
+    /// Submounts are read-only if the host supports it.
     IfPossible,
-    /// It is, or the container does not start.
+    /// Submounts are read-only, or the container does not start.
     Enabled,
 }
 
-/// Whether what is mounted below a mount later appears on the other side of it, too: `mountPropagation` of Kubernetes.
+/// The Kubernetes `mountPropagation` mode, which controls where later submounts appear.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Propagation {
-    /// It does not.
+    /// No propagation.
     #[default]
     None,
-    /// The container sees what is mounted on the node.
+    /// Mounts on the node propagate to the container.
     HostToContainer,
-    /// And the node, with all other containers that see the volume so, what the container mounts.
+    /// In addition, the container's mounts propagate to the node and to other containers that
+    /// receive propagation.
     Bidirectional,
 }

@@ -1,6 +1,6 @@
-//! What a caller can speak with: a process in a container, a port of a pod.
+//! Streaming handles for container processes and pod ports.
 //!
-//! Invariant: what a process wrote is told before how it ended.
+//! Invariant: all output of a process is delivered before its exit code.
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
@@ -8,51 +8,52 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::RuntimeError;
 
-/// A command that is to run in a container.
+/// A command to run in a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     /// The program and its arguments.
-    pub words: Vec<String>,
-    /// It can read.
+    pub argv: Vec<String>,
+    /// Whether stdin is attached.
     pub stdin: bool,
-    /// It has a terminal.
+    /// Whether to allocate a terminal.
     pub tty: bool,
 }
 
-/// A process that can be spoken with.
+/// The stdio of a running process.
 pub struct Process {
-    /// Which one.
+    /// Identifies the process.
     pub id: ProcessId,
-    /// What it reads; shut down, it has read all.
+    /// The process's stdin. Shutting it down sends EOF.
     pub stdin: Box<dyn AsyncWrite + Send + Unpin>,
-    /// What it writes, then how it ended. Dropped, a terminal hangs up.
+    /// The output, followed by the exit code. Dropping it hangs up a terminal.
     pub output: BoxStream<'static, Result<Output, RuntimeError>>,
 }
 
-/// A process, as the runtime knows it.
+/// The runtime's identifier of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProcessId {
-    /// A command that was run in a container.
+    /// An exec command.
     Command(String),
-    /// The main process of the container of this id.
+    /// The main process of the container with this ID.
     Main(String),
 }
 
-/// What a process says.
+/// An item of a process's output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// It wrote this, to its standard output or its terminal.
+    /// Data from stdout or the terminal.
     Stdout(Bytes),
-    /// It wrote this to its standard error.
+    /// Data from stderr.
     Stderr(Bytes),
-    /// A command ended with this code. Of a main process, the container tells.
+    /// The exit code of an exec command. That of a main process is reported in the container's
+    /// state.
     Exited(i32),
 }
 
-/// Both directions of a connection to a port.
+/// A bidirectional connection to a port.
 pub type Port = Box<dyn Duplex>;
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}

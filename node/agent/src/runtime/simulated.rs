@@ -1,9 +1,11 @@
-//! A runtime that runs nothing: containers are rows in memory, time is the clock it is given.
+//! Simulated runtime, which keeps containers in memory and uses an injected clock.
 //!
-//! It is for tests, the simulator and for trying a cluster out without an engine. What containers do is told by [`Behaviour`]s. It leaves out
-//! on purpose what takes a machine: files of images and volumes, programs, the size of terminals, and limits of all but memory.
+//! It serves tests, the simulator and trial clusters without an engine. A [`Behaviour`] defines
+//! what containers do. The simulation omits image and volume files, real programs, terminal sizes
+//! and all limits except memory.
 //!
-//! Invariant: the same calls at the same times have the same results; no thread, no task, no disk, no network.
+//! Invariant: the same calls at the same times give the same results. It uses no threads, tasks,
+//! disk or network.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,22 +30,22 @@ use quorate_proto::{
 use tokio::sync::watch;
 
 use self::{
-    container::{KILLED, Row},
-    files::Files,
-    image::{Images, MAX_ARCHIVE, SIZE},
-    process::Then,
+    container::{KILLED, SimContainer},
+    files::SimFiles,
+    image::{MAX_ARCHIVE, SIZE, SimImages},
+    process::ProcessMode,
 };
 use super::{
-    Archive, Command, Consumed, Container, ContainerSpec, Credentials, Disk, Fetched, Held, HolderSpec, Image, Info,
-    LogLines, Packed, PodRef, Port, Process, ProcessId, Role, Runtime, RuntimeError, Spare, State, Usage, Volume,
-    VolumeSource, ipam,
+    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, Credentials,
+    DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Role, RunState, Runtime,
+    RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage, Volume, VolumeSource, ipam,
 };
 use crate::{
     pod::cgroup_limits::Limits,
-    probe::{Answer, Check},
+    probe::{ProbeHandler, ProbeResult},
 };
 
-/// How large a simulated disk is, in bytes.
+/// Size of the simulated disk in bytes.
 const STORAGE: u64 = 100 << 30;
 
 mod behaviour;
@@ -55,84 +57,85 @@ mod process;
 
 pub use self::{behaviour::Behaviour, image::save};
 
-/// The machine that is simulated.
+/// The simulated machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// The name of the node.
     pub node: String,
-    /// Where pods get their addresses from; the first two are the network's and the gateway's.
+    /// The pod CIDR. Its first two addresses are the network and the gateway.
     pub pod_range: Ipv4Net,
-    /// Cores.
+    /// Number of cores.
     pub cpus: u32,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: u64,
 }
 
-/// A simulated runtime. Images are always present unless told otherwise.
+/// A simulated runtime. By default, every image is present.
 pub struct Simulated {
     config: Config,
     clock: Arc<dyn Clock>,
-    state: Mutex<Rows>,
+    state: Mutex<SimState>,
     changes: Arc<watch::Sender<u64>>,
 }
 
 #[derive(Default)]
-struct Rows {
-    containers: BTreeMap<String, Row>,
+struct SimState {
+    containers: BTreeMap<String, SimContainer>,
     mounts: BTreeMap<String, Vec<String>>,
     behaviours: BTreeMap<String, Behaviour>,
-    images: Images,
-    /// As [`Info`] has them.
+    images: SimImages,
+    /// Devices, named as in [`RuntimeInfo`].
     devices: Vec<String>,
-    /// What it was told to have to spare.
-    spare: Option<Spare>,
-    /// How long it takes to remove a persistent volume.
-    removals: Duration,
-    absent: bool,
-    made: u64,
+    /// Overrides the available resources.
+    available: Option<AvailableResources>,
+    /// Time needed to remove a persistent volume.
+    removal_time: Duration,
+    unavailable: bool,
+    created: u64,
     last_address: Option<Ipv4Addr>,
-    settled: u64,
-    /// How many more times it fails at that.
-    unsettled: u64,
+    housekeeping_runs: u64,
+    /// Number of upcoming housekeeping runs that fail.
+    housekeeping_failures: u64,
 }
 
-impl Rows {
-    fn container(&mut self, id: &str) -> Result<&mut Row, RuntimeError> {
-        self.containers.get_mut(id).ok_or_else(|| RuntimeError::NotFound(format!("no container {id}")))
+impl SimState {
+    fn container(&mut self, id: &str) -> Result<&mut SimContainer, RuntimeError> {
+        self.containers.get_mut(id).ok_or_else(|| RuntimeError::NotFound(format!("no such container: {id}")))
     }
 }
 
 impl Simulated {
-    /// A machine on which nothing runs yet.
+    /// Creates a machine without containers.
     #[must_use]
     pub fn new(config: Config, clock: Arc<dyn Clock>) -> Self {
         Self { config, clock, state: Mutex::default(), changes: Arc::new(watch::Sender::new(0)) }
     }
 
-    /// The machine after its power failed: nothing is left of what ran, and addresses are given on from the last one, as on a real engine.
+    /// Returns the machine after a power loss. All containers are gone, and address allocation
+    /// continues from the last one, as on a real engine.
     #[must_use]
     pub fn after_power_loss(&self) -> Self {
         let rows = self.rows();
         let (behaviours, devices, last_address) = (rows.behaviours.clone(), rows.devices.clone(), rows.last_address);
         drop(rows);
-        let state = Mutex::new(Rows { behaviours, devices, last_address, ..Rows::default() });
+        let state = Mutex::new(SimState { behaviours, devices, last_address, ..SimState::default() });
         Self { state, ..Self::new(self.config.clone(), Arc::clone(&self.clock)) }
     }
 
-    /// How often it did what no pod needs.
+    /// Returns the number of successful housekeeping runs.
     #[must_use]
-    pub fn settled(&self) -> u64 {
-        self.rows().settled
+    pub fn housekeeping_runs(&self) -> u64 {
+        self.rows().housekeeping_runs
     }
 
-    /// The containers as they are, whether the runtime answers or not.
+    /// Returns all containers, even while the runtime is unavailable.
     #[must_use]
-    pub fn everything(&self) -> Vec<Container> {
+    pub fn all_containers(&self) -> Vec<Container> {
         let now = self.clock.now();
         self.rows().containers.values().map(|row| row.at(now)).collect()
     }
 
-    /// Ends a running container, as a crash would.
+    /// Makes a running container exit with `code`.
     pub fn crash(&self, id: &str, code: i32) {
         let now = self.clock.now();
         if let Some(row) = self.rows().containers.get_mut(id).filter(|row| row.runs(now)) {
@@ -141,18 +144,18 @@ impl Simulated {
         self.changed();
     }
 
-    fn rows(&self) -> MutexGuard<'_, Rows> {
-        // No row is left half written by a panic.
+    fn rows(&self) -> MutexGuard<'_, SimState> {
+        // Poisoning is harmless because no row is left partially updated.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn answering(&self) -> Result<MutexGuard<'_, Rows>, RuntimeError> {
+    fn rows_if_available(&self) -> Result<MutexGuard<'_, SimState>, RuntimeError> {
         let rows = self.rows();
-        if rows.absent {
-            return Err(RuntimeError::Absent {
+        if rows.unavailable {
+            return Err(RuntimeError::Unavailable {
                 runtime: "the simulated runtime".to_owned(),
-                because: "it was told not to answer".to_owned(),
-                hint: "tell it to answer again".to_owned(),
+                because: "an outage is being simulated".to_owned(),
+                hint: "end the simulated outage".to_owned(),
             });
         }
         Ok(rows)
@@ -162,71 +165,81 @@ impl Simulated {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    fn free_address(&self, rows: &mut Rows, now: Instant) -> Result<Ipv4Addr, RuntimeError> {
+    fn free_address(&self, rows: &mut SimState, now: Instant) -> Result<Ipv4Addr, RuntimeError> {
         let taken: BTreeSet<Ipv4Addr> = rows.containers.values().filter_map(|row| row.at(now).address).collect();
-        let free = ipam::next(self.config.pod_range, rows.last_address, &taken)?;
+        let free = ipam::next_free(self.config.pod_range, rows.last_address, &taken)?;
         rows.last_address = Some(free);
         Ok(free)
     }
 
-    /// Adds a row; one of the same name that does not run is replaced.
-    fn add(&self, rows: &mut Rows, name: String, mut shown: Container) -> Result<String, RuntimeError> {
+    /// Adds a container, replacing a non-running one of the same name.
+    fn add(&self, rows: &mut SimState, name: String, mut observed: Container) -> Result<String, RuntimeError> {
         let now = self.clock.now();
         let same =
             rows.containers.iter().find(|(_, row)| row.name == name).map(|(id, row)| (id.clone(), row.runs(now)));
         match same {
-            Some((_, true)) => return Err(RuntimeError::Refused(format!("{name} is running already"))),
+            Some((_, true)) => return Err(RuntimeError::Rejected(format!("container {name} is already running"))),
             Some((id, false)) => _ = rows.containers.remove(&id),
             None => {}
         }
-        rows.made += 1;
-        let id = format!("{:064x}", rows.made);
-        shown.id.clone_from(&id);
-        let behaviour = rows.behaviours.get(&shown.image).cloned().unwrap_or_default();
-        let (begun, ends, used, files) = (None, None, (now, Duration::ZERO), Files::default());
-        let row = Row { name, shown, behaviour, begun, ends, out_of_memory: false, used, noted: false, files };
+        rows.created += 1;
+        let id = format!("{:064x}", rows.created);
+        observed.id.clone_from(&id);
+        let behaviour = rows.behaviours.get(&observed.image).cloned().unwrap_or_default();
+        let (started, ends, cpu_baseline, files) = (None, None, (now, Duration::ZERO), SimFiles::default());
+        let row = SimContainer {
+            name,
+            observed,
+            behaviour,
+            started,
+            ends,
+            out_of_memory: false,
+            cpu_baseline,
+            post_start_done: false,
+            files,
+        };
         rows.containers.insert(id.clone(), row);
         Ok(id)
     }
 
     fn run(&self, id: &str, address: Option<Ipv4Addr>) -> Result<(), RuntimeError> {
         let (now, wall) = (self.clock.now(), self.clock.wall());
-        let mut rows = self.answering()?;
+        let mut rows = self.rows_if_available()?;
         let row = rows.container(id)?;
-        row.begun = Some((now, wall));
-        row.used = (now, Duration::ZERO);
+        row.started = Some((now, wall));
+        row.cpu_baseline = (now, Duration::ZERO);
         row.ends = row.behaviour.exits.map(|(after, code)| (now + after, code));
         row.out_of_memory = false;
-        row.shown.state = State::Running { started: wall };
-        row.shown.address = address;
+        row.observed.state = RunState::Running { started: wall };
+        row.observed.address = address;
         row.kill_if_too_large(now);
         drop(rows);
         self.changed();
         Ok(())
     }
 
-    /// Refuses a container whose holder has ended, as an engine does when it starts it.
-    fn may_join(&self, id: &str) -> Result<(), RuntimeError> {
-        let mut rows = self.answering()?;
-        let Role::Container { holder, .. } = rows.container(id)?.shown.role.clone() else { return Ok(()) };
-        if rows.containers.get(&holder).is_some_and(|row| row.runs(self.clock.now())) {
+    /// Rejects a container whose sandbox has exited, as an engine does at start.
+    fn check_sandbox_running(&self, id: &str) -> Result<(), RuntimeError> {
+        let mut rows = self.rows_if_available()?;
+        let Role::Container { sandbox, .. } = rows.container(id)?.observed.role.clone() else { return Ok(()) };
+        if rows.containers.get(&sandbox).is_some_and(|row| row.runs(self.clock.now())) {
             return Ok(());
         }
-        Err(RuntimeError::Refused(format!("cannot join network of a non running container: {holder}")))
+        Err(RuntimeError::Rejected(format!("cannot join network of a non running container: {sandbox}")))
     }
 
-    /// What commands end with in a container that runs.
-    fn running(&self, id: &str) -> Result<i32, RuntimeError> {
-        let mut rows = self.answering()?;
+    /// Returns the exit code of exec commands, or an error if the container is not running.
+    fn exec_exit_code(&self, id: &str) -> Result<i32, RuntimeError> {
+        let mut rows = self.rows_if_available()?;
         let row = rows.container(id)?;
         match row.runs(self.clock.now()) {
-            true => Ok(row.behaviour.commands),
-            false => Err(RuntimeError::Refused(format!("container {id} is not running"))),
+            true => Ok(row.behaviour.exec_exit_code),
+            false => Err(RuntimeError::Rejected(format!("container {id} is not running"))),
         }
     }
 
-    /// Waits until a container does not run any more.
-    fn ended(self: Arc<Self>, id: String) -> BoxFuture<'static, ()> {
+    /// Waits until a container is no longer running.
+    fn wait_for_exit(self: Arc<Self>, id: String) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut changes = self.changes.subscribe();
             loop {
@@ -249,7 +262,7 @@ impl Simulated {
         })
     }
 
-    /// The next time a container ends by itself.
+    /// Returns the next time at which a container exits by itself.
     fn next_end(&self, now: Instant) -> Option<Instant> {
         self.rows().containers.values().filter_map(|row| row.ends).map(|(at, _)| at).filter(|at| *at > now).min()
     }
@@ -261,12 +274,12 @@ impl std::fmt::Debug for Simulated {
     }
 }
 
-/// Shared, so that whoever drives a test can hold it beside the agent.
+/// Implemented for `Arc`, so that a test can share the runtime with the agent.
 #[async_trait]
 impl Runtime for Arc<Simulated> {
-    async fn info(&self) -> Result<Info, RuntimeError> {
-        let devices = self.answering()?.devices.clone();
-        Ok(Info {
+    async fn info(&self) -> Result<RuntimeInfo, RuntimeError> {
+        let devices = self.rows_if_available()?.devices.clone();
+        Ok(RuntimeInfo {
             version: format!("simulated://{}", env!("CARGO_PKG_VERSION")),
             kernel: "simulated".to_owned(),
             os_image: "simulated".to_owned(),
@@ -280,16 +293,16 @@ impl Runtime for Arc<Simulated> {
     }
 
     async fn prepare(&self) -> Result<(), RuntimeError> {
-        self.answering().map(drop)
+        self.rows_if_available().map(drop)
     }
 
     async fn list(&self) -> Result<Vec<Container>, RuntimeError> {
         let now = self.clock.now();
-        Ok(self.answering()?.containers.values().map(|row| row.at(now)).collect())
+        Ok(self.rows_if_available()?.containers.values().map(|row| row.at(now)).collect())
     }
 
     async fn events(&self) -> Result<BoxStream<'static, Result<(), RuntimeError>>, RuntimeError> {
-        drop(self.answering()?);
+        drop(self.rows_if_available()?);
         let changes = self.changes.subscribe();
         let runtime = Self::clone(self);
         Ok(stream::unfold((runtime, changes), |(runtime, mut changes)| async {
@@ -301,73 +314,73 @@ impl Runtime for Arc<Simulated> {
                 },
                 None => changes.changed().await.ok()?,
             }
-            let answering = runtime.answering().map(drop);
-            Some((answering, (runtime, changes)))
+            let availability = runtime.rows_if_available().map(drop);
+            Some((availability, (runtime, changes)))
         })
         .boxed())
     }
 
     async fn image(&self, reference: &str) -> Result<Option<Image>, RuntimeError> {
-        Ok(self.answering()?.images.find(reference))
+        Ok(self.rows_if_available()?.images.find(reference))
     }
 
     async fn pull(
         &self,
         reference: &str,
         _credentials: &[Credentials],
-        fetched: &watch::Sender<Fetched>,
+        fetched: &watch::Sender<PullProgress>,
     ) -> Result<Image, RuntimeError> {
-        let takes = self.answering()?.images.takes;
+        let takes = self.rows_if_available()?.images.pull_time;
         if !takes.is_zero() {
             for quarter in 1..=4 {
                 tokio::time::sleep(takes / 4).await;
-                fetched.send_replace(Fetched { bytes: SIZE / 4 * quarter, ..Fetched::default() });
+                fetched.send_replace(PullProgress { bytes: SIZE / 4 * quarter, ..PullProgress::default() });
             }
         }
-        self.answering()?.images.pull(reference)
+        self.rows_if_available()?.images.pull(reference)
     }
 
     async fn export(&self, id: &str) -> Result<Archive, RuntimeError> {
-        let archive = self.answering()?.images.export(id)?;
+        let archive = self.rows_if_available()?.images.export(id)?;
         Ok(stream::iter([Ok(Bytes::from(archive))]).boxed())
     }
 
-    async fn import(&self, archive: Archive) -> Result<Vec<Packed>, RuntimeError> {
-        let archive = whole(archive).await?;
-        self.answering()?.images.import(&archive)
+    async fn import(&self, archive: Archive) -> Result<Vec<ArchivedImage>, RuntimeError> {
+        let archive = collect_archive(archive).await?;
+        self.rows_if_available()?.images.import(&archive)
     }
 
-    async fn images(&self) -> Result<Vec<Held>, RuntimeError> {
-        let rows = self.answering()?;
-        let used = rows.containers.values().map(|row| row.shown.image_id.clone()).collect();
-        Ok(rows.images.held(&used))
+    async fn images(&self) -> Result<Vec<LocalImage>, RuntimeError> {
+        let rows = self.rows_if_available()?;
+        let used = rows.containers.values().map(|row| row.observed.image_id.clone()).collect();
+        Ok(rows.images.list(&used))
     }
 
-    async fn discard(&self, image: &Held) -> Result<(), RuntimeError> {
-        let mut rows = self.answering()?;
-        if rows.containers.values().any(|row| row.shown.image_id == image.id) {
-            return Err(RuntimeError::Refused(format!("a container was made from image {}", image.id)));
+    async fn delete_image(&self, image: &LocalImage) -> Result<(), RuntimeError> {
+        let mut rows = self.rows_if_available()?;
+        if rows.containers.values().any(|row| row.observed.image_id == image.id) {
+            return Err(RuntimeError::Rejected(format!("image {} is in use by a container", image.id)));
         }
-        rows.images.discard(image);
+        rows.images.remove(image);
         Ok(())
     }
 
-    async fn disk(&self) -> Result<Disk, RuntimeError> {
-        Ok(self.answering()?.images.disk())
+    async fn image_disk_space(&self) -> Result<DiskSpace, RuntimeError> {
+        Ok(self.rows_if_available()?.images.disk())
     }
 
-    async fn spare(&self) -> Result<Spare, RuntimeError> {
+    async fn available_resources(&self) -> Result<AvailableResources, RuntimeError> {
         let (now, rows) = (self.clock.now(), self.rows());
         let left = || {
             let running = rows.containers.values().filter(|row| row.runs(now));
             let memory = self.config.memory.saturating_sub(running.map(|row| row.behaviour.memory).sum());
-            Spare { memory: Some(memory), disks: [("/simulated".to_owned(), rows.images.disk())].into() }
+            AvailableResources { memory: Some(memory), disks: [("/simulated".to_owned(), rows.images.disk())].into() }
         };
-        Ok(rows.spare.clone().unwrap_or_else(left))
+        Ok(rows.available.clone().unwrap_or_else(left))
     }
 
-    async fn user(&self, image: &str) -> Result<String, RuntimeError> {
-        let mut rows = self.answering()?;
+    async fn image_user(&self, image: &str) -> Result<String, RuntimeError> {
+        let mut rows = self.rows_if_available()?;
         if rows.images.find(image).is_none() {
             return Err(RuntimeError::NotFound(format!("no such image: {image}")));
         }
@@ -376,7 +389,7 @@ impl Runtime for Arc<Simulated> {
     }
 
     async fn mount(&self, pod: &PodRef, volumes: &[Volume]) -> Result<BTreeMap<String, String>, RuntimeError> {
-        let mut rows = self.answering()?;
+        let mut rows = self.rows_if_available()?;
         let names: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
         let path = |volume: &Volume| match &volume.source {
             VolumeSource::Persistent { volume } => format!("/simulated/volumes/{volume}"),
@@ -390,41 +403,48 @@ impl Runtime for Arc<Simulated> {
     }
 
     async fn unmount(&self, uid: &str) -> Result<(), RuntimeError> {
-        self.answering()?.mounts.remove(uid);
+        self.rows_if_available()?.mounts.remove(uid);
         Ok(())
     }
 
-    async fn usage(&self, pod: &PodRef) -> Result<Usage, RuntimeError> {
-        let rows = self.answering()?;
+    async fn usage(&self, pod: &PodRef) -> Result<StorageUsage, RuntimeError> {
+        let rows = self.rows_if_available()?;
         let now = self.clock.now();
-        let mut usage = Usage::default();
-        for row in rows.containers.values().filter(|row| row.shown.pod == *pod && row.runs(now)) {
-            if let Role::Container { name, .. } = &row.shown.role {
-                usage.containers.insert(name.clone(), row.behaviour.fills);
+        let mut usage = StorageUsage::default();
+        for row in rows.containers.values().filter(|row| row.observed.pod == *pod && row.runs(now)) {
+            if let Role::Container { name, .. } = &row.observed.role {
+                usage.containers.insert(name.clone(), row.behaviour.disk_usage);
             }
         }
         Ok(usage)
     }
 
     async fn remove_volume(&self, _name: &str) -> Result<(), RuntimeError> {
-        // Nothing is in a volume whose pods do nothing.
-        let takes = self.answering()?.removals;
+        // Simulated volumes have no contents.
+        let takes = self.rows_if_available()?.removal_time;
         tokio::time::sleep(takes).await;
-        self.answering().map(drop)
+        self.rows_if_available().map(drop)
     }
 
-    async fn mounted(&self) -> Result<Vec<String>, RuntimeError> {
-        Ok(self.answering()?.mounts.keys().cloned().collect())
+    async fn pods_with_volumes(&self) -> Result<Vec<String>, RuntimeError> {
+        Ok(self.rows_if_available()?.mounts.keys().cloned().collect())
     }
 
-    async fn start_holder(&self, holder: &HolderSpec) -> Result<(), RuntimeError> {
-        let name = super::name("POD", &holder.pod, holder.attempt);
+    async fn start_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
+        let name = super::name("POD", &sandbox.pod, sandbox.attempt);
         let (id, address) = {
-            let mut rows = self.answering()?;
+            let mut rows = self.rows_if_available()?;
             let address =
-                if holder.host_network { None } else { Some(self.free_address(&mut rows, self.clock.now())?) };
-            let shown = shown(&self.config.node, holder.pod.clone(), Role::Holder, holder.attempt, holder.grace, "");
-            (self.add(&mut rows, name, shown)?, address)
+                if sandbox.host_network { None } else { Some(self.free_address(&mut rows, self.clock.now())?) };
+            let observed = new_container(
+                &self.config.node,
+                sandbox.pod.clone(),
+                Role::Sandbox,
+                sandbox.attempt,
+                sandbox.grace,
+                "",
+            );
+            (self.add(&mut rows, name, observed)?, address)
         };
         self.run(&id, address)
     }
@@ -433,51 +453,52 @@ impl Runtime for Arc<Simulated> {
         let role = Role::Container {
             name: container.name.clone(),
             hash: container.hash.clone(),
-            holder: container.holder.clone(),
+            sandbox: container.sandbox.clone(),
         };
         let (attempt, grace) = (container.attempt, container.grace);
-        let mut shown = shown(&self.config.node, container.pod_ref(), role, attempt, grace, &container.image);
-        shown.limits = container.limits;
-        shown.devices.clone_from(&container.devices);
-        let mut rows = self.answering()?;
-        let wanted = if container.image_id.is_empty() { &container.image } else { &container.image_id };
+        let mut observed =
+            new_container(&self.config.node, container.pod_ref(), role, attempt, grace, &container.image);
+        observed.limits = container.limits;
+        observed.devices.clone_from(&container.devices);
+        let mut rows = self.rows_if_available()?;
+        let reference = if container.image_id.is_empty() { &container.image } else { &container.image_id };
         let image =
-            rows.images.find(wanted).ok_or_else(|| RuntimeError::NotFound(format!("no such image: {wanted}")))?;
-        shown.image_id = image.id;
-        rows.container(&container.holder)?;
-        self.add(&mut rows, super::name(&container.name, &container.pod_ref(), attempt), shown)
+            rows.images.find(reference).ok_or_else(|| RuntimeError::NotFound(format!("no such image: {reference}")))?;
+        observed.image_id = image.id;
+        rows.container(&container.sandbox)?;
+        self.add(&mut rows, super::name(&container.name, &container.pod_ref(), attempt), observed)
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
-        let takes = self.answering()?.containers.get(id).map(|row| row.behaviour.start).unwrap_or_default();
+        let takes = self.rows_if_available()?.containers.get(id).map(|row| row.behaviour.start).unwrap_or_default();
         tokio::time::sleep(takes).await;
-        self.may_join(id)?;
+        self.check_sandbox_running(id)?;
         self.run(id, None)
     }
 
-    async fn note_begun(&self, _pod: &PodRef, _name: &str, id: &str) -> Result<(), RuntimeError> {
+    async fn mark_post_start_done(&self, _pod: &PodRef, _name: &str, id: &str) -> Result<(), RuntimeError> {
         if let Some(row) = self.rows().containers.get_mut(id) {
-            row.noted = true;
+            row.post_start_done = true;
         }
         Ok(())
     }
 
-    async fn has_begun(&self, _pod: &PodRef, _name: &str, id: &str) -> Result<bool, RuntimeError> {
-        Ok(self.rows().containers.get(id).is_some_and(|row| row.noted))
+    async fn is_post_start_done(&self, _pod: &PodRef, _name: &str, id: &str) -> Result<bool, RuntimeError> {
+        Ok(self.rows().containers.get(id).is_some_and(|row| row.post_start_done))
     }
 
-    async fn settle(&self) -> bool {
+    async fn run_housekeeping(&self) -> bool {
         let mut rows = self.rows();
-        let fails = rows.unsettled > 0;
-        rows.unsettled -= u64::from(fails);
-        rows.settled += u64::from(!fails);
+        let fails = rows.housekeeping_failures > 0;
+        rows.housekeeping_failures -= u64::from(fails);
+        rows.housekeeping_runs += u64::from(!fails);
         !fails
     }
 
-    async fn limit(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError> {
-        let mut rows = self.answering()?;
+    async fn update_limits(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError> {
+        let mut rows = self.rows_if_available()?;
         let row = rows.container(id)?;
-        row.shown.limits = Limits { oom_score: row.shown.limits.oom_score, ..*limits };
+        row.observed.limits = Limits { oom_score: row.observed.limits.oom_score, ..*limits };
         if row.kill_if_too_large(self.clock.now()) {
             self.changed();
         }
@@ -486,13 +507,13 @@ impl Runtime for Arc<Simulated> {
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
         let takes = {
-            let rows = self.answering()?;
+            let rows = self.rows_if_available()?;
             let Some(row) = rows.containers.get(id).filter(|row| row.runs(self.clock.now())) else { return Ok(()) };
             row.behaviour.stop
         };
         tokio::time::sleep(takes.min(grace)).await;
         let now = self.clock.now();
-        if let Some(row) = self.answering()?.containers.get_mut(id).filter(|row| row.runs(now)) {
+        if let Some(row) = self.rows_if_available()?.containers.get_mut(id).filter(|row| row.runs(now)) {
             row.ends = Some((now, if takes > grace { KILLED } else { 143 }));
         }
         self.changed();
@@ -500,7 +521,7 @@ impl Runtime for Arc<Simulated> {
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
-        self.answering()?.containers.remove(id);
+        self.rows_if_available()?.containers.remove(id);
         self.changed();
         Ok(())
     }
@@ -509,63 +530,68 @@ impl Runtime for Arc<Simulated> {
         &self,
         id: &str,
         _address: Ipv4Addr,
-        check: &Check,
+        check: &ProbeHandler,
         _timeout: Duration,
-    ) -> Result<Answer, RuntimeError> {
-        if matches!(check, Check::Exec { .. }) {
-            self.running(id)?;
+    ) -> Result<ProbeResult, RuntimeError> {
+        if matches!(check, ProbeHandler::Exec { .. }) {
+            self.exec_exit_code(id)?;
         }
-        let rows = self.answering()?;
+        let rows = self.rows_if_available()?;
         let row = rows.containers.get(id).filter(|row| row.runs(self.clock.now()));
-        Ok(row.map_or_else(|| Err("the container does not run".to_owned()), |row| row.behaviour.answer(check)))
+        Ok(row.map_or_else(|| Err("the container is not running".to_owned()), |row| row.behaviour.probe_result(check)))
     }
 
-    async fn any_lives(&self, ids: &[String]) -> Result<bool, RuntimeError> {
-        Ok(self.everything().iter().any(|seen| ids.contains(&seen.id) && seen.is_running()))
+    async fn is_any_alive(&self, ids: &[String]) -> Result<bool, RuntimeError> {
+        Ok(self.all_containers().iter().any(|container| ids.contains(&container.id) && container.is_running()))
     }
 
-    async fn consumed(&self, id: &str) -> Result<Consumed, RuntimeError> {
+    async fn container_stats(&self, id: &str) -> Result<ContainerStats, RuntimeError> {
         let now = self.clock.now();
-        let rows = self.answering()?;
+        let rows = self.rows_if_available()?;
         let row = rows.containers.get(id).filter(|row| row.runs(now));
-        let row = row.ok_or_else(|| RuntimeError::NotFound(format!("no container {id} runs")))?;
-        Ok(Consumed { cpu: row.cpu(now), memory: row.behaviour.memory })
+        let row = row.ok_or_else(|| RuntimeError::NotFound(format!("container {id} is not running")))?;
+        Ok(ContainerStats { cpu: row.cpu(now), memory: row.behaviour.memory })
     }
 
     async fn logs(
         &self,
         id: &str,
-        lines: &LogLines,
+        lines: &LogOptions,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        let written = self.answering()?.container(id)?.log(lines);
+        let written = self.rows_if_available()?.container(id)?.log(lines);
         let written = stream::iter(written.into_iter().map(Ok));
         if !lines.follow {
             return Ok(written.boxed());
         }
-        let silence = stream::pending().take_until(Self::clone(self).ended(id.to_owned()));
+        let silence = stream::pending().take_until(Self::clone(self).wait_for_exit(id.to_owned()));
         Ok(written.chain(silence).boxed())
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Process, RuntimeError> {
-        let code = self.running(id)?;
-        let then = if command.stdin { Then::Echo } else { Then::End };
+        let code = self.exec_exit_code(id)?;
+        let mode = if command.stdin { ProcessMode::Echo } else { ProcessMode::Exit };
         Ok(process::process(
             ProcessId::Command(id.to_owned()),
-            &then,
+            &mode,
             Some(code),
-            Self::clone(self).ended(id.to_owned()),
+            Self::clone(self).wait_for_exit(id.to_owned()),
         ))
     }
 
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, RuntimeError> {
-        self.running(id)?;
-        let then = if stdin { Then::Echo } else { Then::Wait };
-        Ok(process::process(ProcessId::Main(id.to_owned()), &then, None, Self::clone(self).ended(id.to_owned())))
+        self.exec_exit_code(id)?;
+        let mode = if stdin { ProcessMode::Echo } else { ProcessMode::Wait };
+        Ok(process::process(
+            ProcessId::Main(id.to_owned()),
+            &mode,
+            None,
+            Self::clone(self).wait_for_exit(id.to_owned()),
+        ))
     }
 
     async fn resize(&self, process: &ProcessId, _size: TerminalSize) -> Result<(), RuntimeError> {
         let (ProcessId::Command(id) | ProcessId::Main(id)) = process;
-        self.running(id).map(drop)
+        self.exec_exit_code(id).map(drop)
     }
 
     async fn read_files(
@@ -573,7 +599,7 @@ impl Runtime for Arc<Simulated> {
         id: &str,
         path: &str,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        let archive = self.answering()?.container(id)?.files.pack(path)?;
+        let archive = self.rows_if_available()?.container(id)?.files.pack(path)?;
         Ok(stream::iter([Ok(Bytes::from(archive))]).boxed())
     }
 
@@ -583,38 +609,37 @@ impl Runtime for Arc<Simulated> {
         path: &str,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
-        let refused = |error: io::Error| RuntimeError::Refused(format!("the archive: {error}"));
-        let archive = whole(archive.map(move |piece| piece.map_err(refused)).boxed()).await?;
-        self.answering()?.container(id)?.files.unpack(path, &archive)
+        let refused = |error: io::Error| RuntimeError::Rejected(format!("invalid archive: {error}"));
+        let archive = collect_archive(archive.map(move |piece| piece.map_err(refused)).boxed()).await?;
+        self.rows_if_available()?.container(id)?.files.unpack(path, &archive)
     }
 
-    async fn dial(&self, holder: &str, _address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError> {
-        self.running(holder)?;
-        let (now, rows) = (self.clock.now(), self.answering()?);
-        let has_joined =
-            |row: &Row| matches!(&row.shown.role, Role::Container { holder: joined, .. } if joined == holder);
-        let listens = |row: &Row| row.behaviour.listens == Some(port) && has_joined(row) && row.runs(now);
+    async fn dial(&self, sandbox: &str, _address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError> {
+        self.exec_exit_code(sandbox)?;
+        let (now, rows) = (self.clock.now(), self.rows_if_available()?);
+        let has_joined = |row: &SimContainer| matches!(&row.observed.role, Role::Container { sandbox: joined, .. } if joined == sandbox);
+        let listens = |row: &SimContainer| row.behaviour.listens == Some(port) && has_joined(row) && row.runs(now);
         if !rows.containers.values().any(listens) {
-            return Err(RuntimeError::Refused("the pod is simulated, and does not listen there".to_owned()));
+            return Err(RuntimeError::Rejected("the simulated pod is not listening on this port".to_owned()));
         }
         Ok(process::port())
     }
 }
 
-/// All of an archive.
-async fn whole(mut archive: Archive) -> Result<Vec<u8>, RuntimeError> {
-    let mut whole = Vec::new();
+/// Buffers a complete archive.
+async fn collect_archive(mut archive: Archive) -> Result<Vec<u8>, RuntimeError> {
+    let mut buffer = Vec::new();
     while let Some(piece) = archive.next().await {
-        whole.extend_from_slice(&piece?);
-        if whole.len() > MAX_ARCHIVE {
-            let because = format!("the archive: a simulated machine takes at most {MAX_ARCHIVE} bytes");
-            return Err(RuntimeError::Refused(because));
+        buffer.extend_from_slice(&piece?);
+        if buffer.len() > MAX_ARCHIVE {
+            let because = format!("archive exceeds the simulated runtime's limit of {MAX_ARCHIVE} bytes");
+            return Err(RuntimeError::Rejected(because));
         }
     }
-    Ok(whole)
+    Ok(buffer)
 }
 
-fn shown(node: &str, pod: PodRef, role: Role, attempt: u32, grace: Duration, image: &str) -> Container {
+fn new_container(node: &str, pod: PodRef, role: Role, attempt: u32, grace: Duration, image: &str) -> Container {
     Container {
         id: String::new(),
         node: node.to_owned(),
@@ -627,6 +652,6 @@ fn shown(node: &str, pod: PodRef, role: Role, attempt: u32, grace: Duration, ima
         limits: Limits::default(),
         devices: Vec::new(),
         address: None,
-        state: State::Created,
+        state: RunState::Created,
     }
 }

@@ -1,29 +1,30 @@
-//! Events of a pod: what happened, in Kubernetes' reasons, and not too often (pure).
+//! Pod events and their rate limit (pure).
 //!
-//! Invariant: a pod that fails all the time tells so a few times, and then once in a while.
+//! Events use the Kubernetes reasons. A pod that fails continuously emits an initial burst and then
+//! one event per minute.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use quorate_proto::{clock::Instant, kv::txn::Document, rpc::Fact};
+use quorate_proto::{clock::Instant, kv::txn::Document, rpc::StatusUpdate};
 use serde_json::{Value, json};
 
 use crate::runtime::PodRef;
 
-/// The most events of one pod in a row, as the kubelet allows.
+/// Maximum burst of events per pod, as in the kubelet.
 const BURST: u32 = 25;
-/// After that, one in so long.
-const REFILL: Duration = Duration::from_secs(60);
-/// The same event is not told again for so long.
-const REPEAT: Duration = Duration::from_secs(300);
+/// Interval at which the token bucket gains one event.
+const REFILL_INTERVAL: Duration = Duration::from_secs(60);
+/// An identical event is suppressed for this long.
+const DEDUP_WINDOW: Duration = Duration::from_secs(300);
 
-/// Something that happened to a pod.
+/// A Kubernetes event about a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Event {
     pub(crate) warning: bool,
     pub(crate) reason: &'static str,
     pub(crate) message: String,
-    /// Which part of the pod: `spec.containers{web}`; empty for the whole.
+    /// The `fieldPath`, such as `spec.containers{web}`. Empty for the pod as a whole.
     pub(crate) field: String,
 }
 
@@ -36,13 +37,13 @@ impl Event {
         Self { warning: true, reason, message: message.into(), field: String::new() }
     }
 
-    pub(crate) fn of(mut self, field: &str) -> Self {
+    pub(crate) fn with_field_path(mut self, field: &str) -> Self {
         field.clone_into(&mut self.field);
         self
     }
 
-    /// As a fact about a pod of this node.
-    pub(crate) fn fact(&self, pod: &PodRef, node: &str) -> Fact {
+    /// Converts the event to a `StatusUpdate` for a pod on `node`.
+    pub(crate) fn to_update(&self, pod: &PodRef, node: &str) -> StatusUpdate {
         let PodRef { namespace, name, uid } = pod;
         let mut object = json!({"apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid});
         if !self.field.is_empty() {
@@ -60,37 +61,37 @@ impl Event {
             "reportingComponent": "quorate-agent",
             "reportingInstance": node,
         });
-        Fact::Event { event: Document(Bytes::from(event.to_string())) }
+        StatusUpdate::Event { event: Document(Bytes::from(event.to_string())) }
     }
 }
 
-/// How much of a pod's events is still to be told.
+/// Per-pod token bucket that also suppresses duplicate events.
 #[derive(Debug, Clone)]
-pub(crate) struct Budget {
-    left: u32,
+pub(crate) struct EventRateLimiter {
+    tokens: u32,
     refilled: Instant,
-    told: BTreeMap<(&'static str, String), Instant>,
+    last_emitted: BTreeMap<(&'static str, String), Instant>,
 }
 
-impl Budget {
+impl EventRateLimiter {
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { left: BURST, refilled: now, told: BTreeMap::new() }
+        Self { tokens: BURST, refilled: now, last_emitted: BTreeMap::new() }
     }
 
-    /// Whether an event is to be told.
+    /// Returns whether the event may be emitted, and consumes a token if so.
     pub(crate) fn allows(&mut self, event: &Event, now: Instant) -> bool {
-        let refills = u32::try_from(now.since(self.refilled).as_secs() / REFILL.as_secs()).unwrap_or(BURST);
+        let refills = u32::try_from(now.since(self.refilled).as_secs() / REFILL_INTERVAL.as_secs()).unwrap_or(BURST);
         if refills > 0 {
-            self.left = self.left.saturating_add(refills).min(BURST);
+            self.tokens = self.tokens.saturating_add(refills).min(BURST);
             self.refilled = now;
         }
-        self.told.retain(|_, at| now.since(*at) < REPEAT);
+        self.last_emitted.retain(|_, at| now.since(*at) < DEDUP_WINDOW);
         let key = (event.reason, format!("{}{}", event.field, event.message));
-        if self.left == 0 || self.told.contains_key(&key) {
+        if self.tokens == 0 || self.last_emitted.contains_key(&key) {
             return false;
         }
-        self.left -= 1;
-        self.told.insert(key, now);
+        self.tokens -= 1;
+        self.last_emitted.insert(key, now);
         true
     }
 }
@@ -104,22 +105,22 @@ mod tests {
     }
 
     #[test]
-    fn the_same_event_is_told_once_in_five_minutes() {
-        let mut budget = Budget::new(at(0));
+    fn duplicate_event_is_suppressed_for_five_minutes() {
+        let mut limiter = EventRateLimiter::new(at(0));
         let event = Event::warning("BackOff", "Back-off restarting failed container");
-        assert!(budget.allows(&event, at(0)));
-        assert!(!budget.allows(&event, at(299)));
-        assert!(budget.allows(&event, at(300)));
+        assert!(limiter.allows(&event, at(0)));
+        assert!(!limiter.allows(&event, at(299)));
+        assert!(limiter.allows(&event, at(300)));
     }
 
     #[test]
-    fn a_pod_that_never_stops_complaining_is_heard_once_a_minute() {
-        let mut budget = Budget::new(at(0));
-        let told = |budget: &mut Budget, now| {
-            (0..100).filter(|n| budget.allows(&Event::warning("Unhealthy", format!("{n} at {now:?}")), now)).count()
+    fn events_are_limited_to_one_per_minute_after_burst() {
+        let mut limiter = EventRateLimiter::new(at(0));
+        let count_allowed = |limiter: &mut EventRateLimiter, now| {
+            (0..100).filter(|n| limiter.allows(&Event::warning("Unhealthy", format!("{n} at {now:?}")), now)).count()
         };
-        assert_eq!(told(&mut budget, at(0)), 25);
-        assert_eq!(told(&mut budget, at(59)), 0);
-        assert_eq!(told(&mut budget, at(60)), 1);
+        assert_eq!(count_allowed(&mut limiter, at(0)), 25);
+        assert_eq!(count_allowed(&mut limiter, at(59)), 0);
+        assert_eq!(count_allowed(&mut limiter, at(60)), 1);
     }
 }

@@ -1,7 +1,9 @@
-//! Where the pods of this node are, and whether they are ready, as its agent sees it: before the store has it, and also while nobody can
-//! write it there.
+//! Addresses and readiness of local pods as observed by the agent.
 //!
-//! Invariant: what is told changes only when an address or a pod's readiness does.
+//! The local node sees these before they reach the store, and also while the store cannot be
+//! written.
+//!
+//! Invariant: an update is published only when an address or a pod's readiness changes.
 
 use std::net::Ipv4Addr;
 
@@ -9,26 +11,26 @@ use serde_json::Value;
 
 use crate::runtime::PodRef;
 
-/// A pod of this node, as its agent sees it.
+/// A local pod's address and readiness, as observed by the agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Presence {
+pub struct LocalEndpoint {
     /// The pod.
     pub pod: PodRef,
-    /// Its address; `None` while it has none.
+    /// The pod IP, if one is assigned.
     pub address: Option<Ipv4Addr>,
-    /// Whether its `Ready` condition holds.
+    /// Whether the pod's `Ready` condition is true.
     pub ready: bool,
 }
 
-impl Presence {
-    /// By the status that was last made of the pod.
-    pub(crate) fn of(pod: &PodRef, status: &Value) -> Self {
+impl LocalEndpoint {
+    /// Builds the endpoint from the pod's most recently computed status.
+    pub(crate) fn from_status(pod: &PodRef, status: &Value) -> Self {
         let address = status["podIP"].as_str().and_then(|address| address.parse().ok());
         Self { pod: pod.clone(), address, ready: is_ready(status) }
     }
 }
 
-/// Whether a pod is ready by this status.
+/// Returns whether the status has `Ready=True`.
 pub(crate) fn is_ready(status: &Value) -> bool {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")

@@ -1,7 +1,10 @@
-//! Tells the cluster what the agent saw: only what the store does not know yet, the newest of it, in batches.
+//! Batched reporting of pod status and events to the cluster.
 //!
-//! Invariant: telling never holds up running; what could not be told is told later as it is then. What the store acknowledged is not
-//! told again until someone else wrote the pod and it still differs.
+//! Only the latest status of each pod is sent, and only if it differs from the stored one.
+//!
+//! Invariant: reporting never blocks the sync loop. After a failure, the then-current status is
+//! sent. An acknowledged status is resent only if another writer changed the pod and the status
+//! still differs.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,7 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_proto::{
     kv::txn::{Document, Revision},
-    rpc::Fact,
+    rpc::StatusUpdate,
 };
 use serde_json::Value;
 use thiserror::Error;
@@ -22,34 +25,35 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{pod::BoundPod, runtime::PodRef};
 
-/// The most facts in one report.
-pub const MAX_FACTS: usize = 64;
-/// The most bytes of documents in one report; one fact alone is far below it.
-pub const MAX_REPORT: usize = 512 << 10;
-/// Events that wait to be told; the oldest are forgotten beyond that.
+/// Maximum number of updates in one report.
+pub const MAX_UPDATES: usize = 64;
+/// Maximum total size in bytes of the documents in one report. A single update is far smaller.
+pub const MAX_REPORT_BYTES: usize = 512 << 10;
+/// Maximum number of queued events. The oldest are dropped first.
 const MAX_EVENTS: usize = 1024;
-/// How long to wait after a failure, doubling to [`SLOWEST`].
-const RETRY: Duration = Duration::from_millis(500);
-const SLOWEST: Duration = Duration::from_secs(10);
-/// How long a report may take.
-const DEADLINE: Duration = Duration::from_secs(10);
+/// Initial retry delay, which doubles up to [`MAX_RETRY_DELAY`].
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Timeout for one report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Carries what a node saw to the cluster. Implemented by whoever owns the agent.
+/// Sends the node's status updates to the cluster. Implemented by the agent's owner.
 #[async_trait]
 pub trait Reporter: Send + Sync + 'static {
-    /// Reports facts; returns once they are stored.
+    /// Sends the updates and returns once they are stored.
     ///
     /// # Errors
-    /// If they were not, or if that is not known. The agent tries again with what is then true.
-    async fn report(&self, facts: Vec<Fact>) -> Result<(), ReportError>;
+    /// Fails if they were not stored or the outcome is unknown. The agent retries with the current
+    /// state.
+    async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError>;
 }
 
-/// Facts were not reported.
+/// A failure to report status updates.
 #[derive(Debug, Error)]
-#[error("the cluster was not told what this node runs")]
+#[error("failed to report pod status to the cluster")]
 pub struct ReportError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
 
-/// What is to be told.
+/// Queue of pending status updates and events.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     state: Mutex<State>,
@@ -58,50 +62,52 @@ pub(crate) struct Outbox {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By uid.
+    /// Keyed by pod UID.
     pods: BTreeMap<String, Entry>,
-    events: VecDeque<Fact>,
+    events: VecDeque<StatusUpdate>,
 }
 
 #[derive(Debug)]
 struct Entry {
     pod: PodRef,
-    /// What the store has, as the newest snapshot shows it.
+    /// The pod's revision and status in the latest snapshot.
     stored: (Revision, Value),
-    wanted: Option<Telling>,
-    /// What was acknowledged, and the pod's revision when it was sent.
-    told: Option<(Telling, Revision)>,
-    /// Whether something is to be told. To find that out takes longer than all else here: it is done when something above has changed.
-    is_open: bool,
+    latest: Option<PodReport>,
+    /// The last acknowledged report, with the pod's revision when it was sent.
+    last_acked: Option<(PodReport, Revision)>,
+    /// Whether `latest` must be sent. Cached because the comparison is expensive, and recomputed
+    /// when a field above changes.
+    is_pending: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Telling {
+enum PodReport {
     Status(Arc<Value>),
     Gone,
 }
 
 impl Entry {
-    fn open(&self) -> Option<&Telling> {
-        self.wanted.as_ref().filter(|_| self.is_open)
+    fn pending(&self) -> Option<&PodReport> {
+        self.latest.as_ref().filter(|_| self.is_pending)
     }
 
-    fn look(&mut self) {
-        let known = |wanted: &Telling| match wanted {
-            Telling::Status(patch) => merges_to_itself(&self.stored.1, patch),
-            Telling::Gone => false,
+    fn update_pending(&mut self) {
+        let known = |latest: &PodReport| match latest {
+            PodReport::Status(patch) => is_noop_patch(&self.stored.1, patch),
+            PodReport::Gone => false,
         };
-        let told =
-            |wanted: &Telling| self.told.as_ref().is_some_and(|(told, at)| *at == self.stored.0 && told == wanted);
-        self.is_open = self.wanted.as_ref().is_some_and(|wanted| !told(wanted) && !known(wanted));
+        let acked = |latest: &PodReport| {
+            self.last_acked.as_ref().is_some_and(|(acked, at)| *at == self.stored.0 && acked == latest)
+        };
+        self.is_pending = self.latest.as_ref().is_some_and(|latest| !acked(latest) && !known(latest));
     }
 }
 
-/// Whether a merge patch would change nothing.
-fn merges_to_itself(status: &Value, patch: &Value) -> bool {
+/// Returns whether applying a merge patch would change nothing.
+fn is_noop_patch(status: &Value, patch: &Value) -> bool {
     match (status, patch) {
         (Value::Object(status), Value::Object(patch)) => patch.iter().all(|(field, value)| match status.get(field) {
-            Some(known) => merges_to_itself(known, value),
+            Some(known) => is_noop_patch(known, value),
             None => value.is_null(),
         }),
         (status, patch) => status == patch,
@@ -110,45 +116,45 @@ fn merges_to_itself(status: &Value, patch: &Value) -> bool {
 
 impl Outbox {
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        // Nothing here is left half done by a panic.
+        // Poisoning is harmless because the state is never left partially updated.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This is the pod's status now.
-    pub(crate) fn status(&self, bound: &BoundPod, status: Arc<Value>) {
-        self.want(bound, Telling::Status(status));
+    /// Sets the pod's current status.
+    pub(crate) fn set_status(&self, bound: &BoundPod, status: Arc<Value>) {
+        self.set_latest(bound, PodReport::Status(status));
     }
 
-    /// Nothing is left of the pod here.
-    pub(crate) fn gone(&self, bound: &BoundPod) {
-        self.want(bound, Telling::Gone);
+    /// Records that nothing of the pod remains on this node.
+    pub(crate) fn set_gone(&self, bound: &BoundPod) {
+        self.set_latest(bound, PodReport::Gone);
     }
 
-    fn want(&self, bound: &BoundPod, wanted: Telling) {
+    fn set_latest(&self, bound: &BoundPod, latest: PodReport) {
         let mut state = self.state();
         let entry = state.pods.entry(bound.reference.uid.clone()).or_insert_with(|| Entry {
             pod: bound.reference.clone(),
             stored: (bound.modified, bound.status.clone()),
-            wanted: None,
-            told: None,
-            is_open: false,
+            latest: None,
+            last_acked: None,
+            is_pending: false,
         });
         let is_newer = entry.stored.0 != bound.modified;
-        if !is_newer && entry.wanted.as_ref() == Some(&wanted) {
+        if !is_newer && entry.latest.as_ref() == Some(&latest) {
             return;
         }
         if is_newer {
             entry.stored = (bound.modified, bound.status.clone());
         }
-        entry.wanted = Some(wanted);
-        entry.look();
-        if entry.is_open {
+        entry.latest = Some(latest);
+        entry.update_pending();
+        if entry.is_pending {
             self.changed.notify_one();
         }
     }
 
-    /// Something happened.
-    pub(crate) fn event(&self, event: Fact) {
+    /// Queues an event.
+    pub(crate) fn push_event(&self, event: StatusUpdate) {
         let mut state = self.state();
         if state.events.len() == MAX_EVENTS {
             state.events.pop_front();
@@ -157,50 +163,51 @@ impl Outbox {
         self.changed.notify_one();
     }
 
-    /// Forgets pods that the cluster does not know any more.
-    pub(crate) fn keep(&self, known: impl Fn(&str) -> bool) {
+    /// Drops the entries of pods that are no longer bound to this node.
+    pub(crate) fn retain(&self, known: impl Fn(&str) -> bool) {
         self.state().pods.retain(|uid, _| known(uid));
     }
 
-    /// The next report: open facts, oldest events first, within the limits.
-    fn batch(&self) -> Batch {
+    /// Builds the next report within the size limits: pending pod updates, then events from oldest
+    /// to newest.
+    fn next_batch(&self) -> Batch {
         let mut state = self.state();
         let mut batch = Batch::default();
         let mut bytes = 0;
         for (uid, entry) in &state.pods {
-            let Some(telling) = entry.open() else { continue };
-            let fact = entry.fact(telling);
-            bytes += size(&fact);
-            if !batch.facts.is_empty() && bytes > MAX_REPORT || batch.facts.len() == MAX_FACTS {
+            let Some(report) = entry.pending() else { continue };
+            let update = entry.to_update(report);
+            bytes += size(&update);
+            if !batch.updates.is_empty() && bytes > MAX_REPORT_BYTES || batch.updates.len() == MAX_UPDATES {
                 return batch;
             }
-            batch.facts.push(fact);
-            batch.tellings.push((uid.clone(), telling.clone(), entry.stored.0));
+            batch.updates.push(update);
+            batch.pod_reports.push((uid.clone(), report.clone(), entry.stored.0));
         }
         while let Some(event) = state.events.front() {
             bytes += size(event);
-            if !batch.facts.is_empty() && bytes > MAX_REPORT || batch.facts.len() == MAX_FACTS {
+            if !batch.updates.is_empty() && bytes > MAX_REPORT_BYTES || batch.updates.len() == MAX_UPDATES {
                 break;
             }
             if let Some(event) = state.events.pop_front() {
-                batch.facts.push(event.clone());
+                batch.updates.push(event.clone());
                 batch.events.push(event);
             }
         }
         batch
     }
 
-    fn acknowledged(&self, batch: Batch) {
+    fn mark_acknowledged(&self, batch: Batch) {
         let mut state = self.state();
-        for (uid, telling, revision) in batch.tellings {
+        for (uid, report, revision) in batch.pod_reports {
             if let Some(entry) = state.pods.get_mut(&uid) {
-                entry.told = Some((telling, revision));
-                entry.look();
+                entry.last_acked = Some((report, revision));
+                entry.update_pending();
             }
         }
     }
 
-    fn failed(&self, batch: Batch) {
+    fn requeue_events(&self, batch: Batch) {
         let mut state = self.state();
         for event in batch.events.into_iter().rev() {
             if state.events.len() < MAX_EVENTS {
@@ -209,66 +216,66 @@ impl Outbox {
         }
     }
 
-    /// Tells what is to be told, until shutdown.
+    /// Sends pending updates until shutdown.
     pub(crate) async fn run(self: Arc<Self>, reporter: Arc<dyn Reporter>, shutdown: CancellationToken) {
-        let mut wait = RETRY;
+        let mut wait = INITIAL_RETRY_DELAY;
         loop {
-            let batch = self.batch();
-            if batch.facts.is_empty() {
+            let batch = self.next_batch();
+            if batch.updates.is_empty() {
                 tokio::select! {
                     () = shutdown.cancelled() => return,
                     () = self.changed.notified() => continue,
                 }
             }
-            let answer = tokio::select! {
+            let result = tokio::select! {
                 () = shutdown.cancelled() => return,
-                answer = tokio::time::timeout(DEADLINE, reporter.report(batch.facts.clone())) => answer,
+                result = tokio::time::timeout(REPORT_TIMEOUT, reporter.report(batch.updates.clone())) => result,
             };
-            let because: Box<dyn std::error::Error + Send + Sync> = match answer {
+            let because: Box<dyn std::error::Error + Send + Sync> = match result {
                 Ok(Ok(())) => {
-                    self.acknowledged(batch);
-                    wait = RETRY;
+                    self.mark_acknowledged(batch);
+                    wait = INITIAL_RETRY_DELAY;
                     continue;
                 }
                 Ok(Err(ReportError(because))) => because,
                 Err(elapsed) => elapsed.into(),
             };
-            tracing::debug!(%because, facts = batch.facts.len(), "not reported; trying again");
-            self.failed(batch);
+            tracing::debug!(%because, facts = batch.updates.len(), "failed to report status updates; retrying");
+            self.requeue_events(batch);
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(wait) => {}
             }
-            wait = (wait * 2).min(SLOWEST);
+            wait = (wait * 2).min(MAX_RETRY_DELAY);
         }
     }
 }
 
 #[derive(Debug, Default)]
 struct Batch {
-    facts: Vec<Fact>,
-    tellings: Vec<(String, Telling, Revision)>,
-    events: Vec<Fact>,
+    updates: Vec<StatusUpdate>,
+    pod_reports: Vec<(String, PodReport, Revision)>,
+    events: Vec<StatusUpdate>,
 }
 
 impl Entry {
-    fn fact(&self, telling: &Telling) -> Fact {
+    fn to_update(&self, report: &PodReport) -> StatusUpdate {
         let PodRef { namespace, name, uid } = self.pod.clone();
-        match telling {
-            Telling::Gone => Fact::Gone { namespace, name, uid },
-            Telling::Status(patch) => {
+        match report {
+            PodReport::Gone => StatusUpdate::PodTerminated { namespace, name, uid },
+            PodReport::Status(patch) => {
                 let status = Document(Bytes::from(patch.to_string()));
-                Fact::Pod { namespace, name, uid, status }
+                StatusUpdate::Pod { namespace, name, uid, status }
             }
         }
     }
 }
 
-fn size(fact: &Fact) -> usize {
-    match fact {
-        Fact::Pod { status: document, .. } | Fact::Event { event: document } | Fact::Node { status: document } => {
-            document.0.len()
-        }
-        Fact::Gone { .. } | Fact::Removed { .. } | Fact::Image { .. } => 0,
+fn size(update: &StatusUpdate) -> usize {
+    match update {
+        StatusUpdate::Pod { status: document, .. }
+        | StatusUpdate::Event { event: document }
+        | StatusUpdate::Node { status: document } => document.0.len(),
+        StatusUpdate::PodTerminated { .. } | StatusUpdate::VolumeRemoved { .. } | StatusUpdate::Image { .. } => 0,
     }
 }

@@ -1,32 +1,36 @@
-//! What is wrong with the runtime, and what became of the containers.
+//! Health of an unresponsive runtime and of its containers.
 //!
-//! Containers outlive an engine that hangs or is upgraded: then there is nothing to do but to wait for it. One that took its containers with it cannot
-//! say so, but the kernel can.
+//! Containers survive an engine that hangs or is upgraded, so the agent only waits. An engine that
+//! died together with its containers cannot report that, but the kernel can.
 //!
-//! Invariant: containers of which nothing is known are not said to have ended.
+//! Invariant: containers in an unknown state are never reported as exited.
 
 use crate::runtime::{Container, Runtime, RuntimeError};
 
-/// What is wrong with the runtime.
+/// Describes an unhealthy runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trouble {
-    /// In a sentence.
-    pub why: String,
-    /// Nothing runs any more of what did when the runtime last answered.
-    pub ended: bool,
+pub struct RuntimeHealth {
+    /// The error message.
+    pub message: String,
+    /// Whether all containers that were running at the last successful listing have exited.
+    pub containers_exited: bool,
 }
 
-impl Trouble {
-    /// `seen`: the containers that the runtime showed last; `None` if it never did.
-    pub(crate) async fn of(error: &RuntimeError, runtime: &dyn Runtime, seen: Option<&[Container]>) -> Self {
-        let ended = match seen {
-            Some(seen) => {
-                let ran = seen.iter().filter(|seen| seen.is_at_work());
-                let ran: Vec<String> = ran.map(|seen| seen.id.clone()).collect();
-                runtime.any_lives(&ran).await == Ok(false)
+impl RuntimeHealth {
+    /// `observed` is the last successful listing, or `None` if there was none.
+    pub(crate) async fn from_error(
+        error: &RuntimeError,
+        runtime: &dyn Runtime,
+        observed: Option<&[Container]>,
+    ) -> Self {
+        let containers_exited = match observed {
+            Some(observed) => {
+                let ran = observed.iter().filter(|observed| observed.is_running_workload());
+                let ran: Vec<String> = ran.map(|observed| observed.id.clone()).collect();
+                runtime.is_any_alive(&ran).await == Ok(false)
             }
             None => false,
         };
-        Self { why: error.to_string(), ended }
+        Self { message: error.to_string(), containers_exited }
     }
 }

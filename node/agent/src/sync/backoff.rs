@@ -1,19 +1,21 @@
-//! When to try again what failed: 10 s, doubling to 5 min, as the kubelet does (pure).
+//! Exponential backoff for container restarts and image pulls (pure).
 //!
-//! Invariant: the first failure is tried again at once when it was a container that ran, and after 10 s when it was not (a pull).
+//! As in the kubelet, the delay starts at 10 s and doubles up to 5 min. A container that ran is
+//! restarted immediately after its first exit. Any other failure, such as a pull, is first retried
+//! after 10 s.
 
 use std::time::Duration;
 
 use quorate_proto::clock::Instant;
 
-/// The first wait.
-pub(crate) const FIRST: Duration = Duration::from_secs(10);
-/// The longest wait.
-pub(crate) const LONGEST: Duration = Duration::from_secs(300);
-/// What went well for so long is forgiven its past.
-pub(crate) const RESET: Duration = Duration::from_secs(600);
+/// The initial delay.
+pub(crate) const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+/// The maximum delay.
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(300);
+/// The backoff is reset after this long without a failure.
+pub(crate) const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(600);
 
-/// How often something failed lately.
+/// Backoff state derived from recent failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Backoff {
     wait: Duration,
@@ -21,33 +23,36 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Notes a failure, or a restart after one: the next wait is twice as long.
-    pub(crate) fn failed(&mut self, now: Instant) {
-        self.wait = if self.wait.is_zero() { FIRST } else { (self.wait * 2).min(LONGEST) };
+    /// Records a failure, or a restart after one, and doubles the next delay.
+    pub(crate) fn record_failure(&mut self, now: Instant) {
+        self.wait = if self.wait.is_zero() { INITIAL_BACKOFF } else { (self.wait * 2).min(MAX_BACKOFF) };
         self.last = now;
     }
 
-    /// Forgets everything if nothing was noted for long enough. For a container that is when it ends: what it then waits is no good time.
-    pub(crate) fn forgive(&mut self, now: Instant) {
-        if now.since(self.last) >= RESET {
+    /// Resets the delay if no failure was recorded for `BACKOFF_RESET_AFTER`.
+    ///
+    /// For a container, call this when it exits, so that time spent in backoff does not count as
+    /// healthy.
+    pub(crate) fn reset_if_stable(&mut self, now: Instant) {
+        if now.since(self.last) >= BACKOFF_RESET_AFTER {
             self.wait = Duration::ZERO;
         }
     }
 
-    /// The earliest time to try again, after a failure at `since`.
+    /// Returns the earliest retry time after a failure at `since`.
     #[must_use]
-    pub(crate) fn until(&self, since: Instant) -> Instant {
+    pub(crate) fn retry_at(&self, since: Instant) -> Instant {
         since + self.wait
     }
 
-    /// The present wait; zero if nothing failed lately.
+    /// Returns the current delay, which is zero if nothing failed recently.
     #[must_use]
     pub(crate) const fn wait(&self) -> Duration {
         self.wait
     }
 }
 
-/// How a duration is written in messages: `350ms`, `1.25s`, `10s`, `1m20s`, `5m0s`, as Go writes it, to the millisecond.
+/// Formats a duration like Go does, to the millisecond: `350ms`, `1.25s`, `10s`, `1m20s`, `5m0s`.
 #[must_use]
 pub(crate) fn go_duration(duration: Duration) -> String {
     let (seconds, thousandths) = (duration.as_secs(), duration.subsec_millis());
@@ -73,11 +78,11 @@ mod tests {
     }
 
     #[test]
-    fn waits_double_up_to_five_minutes() {
+    fn delay_doubles_up_to_five_minutes() {
         let mut backoff = Backoff::default();
         let waits: Vec<u64> = (0..7)
             .map(|second| {
-                backoff.failed(at(second));
+                backoff.record_failure(at(second));
                 backoff.wait().as_secs()
             })
             .collect();
@@ -85,36 +90,36 @@ mod tests {
     }
 
     #[test]
-    fn what_has_not_failed_yet_is_tried_at_once() {
-        assert_eq!(Backoff::default().until(at(5)), at(5));
+    fn no_delay_before_first_failure() {
+        assert_eq!(Backoff::default().retry_at(at(5)), at(5));
     }
 
     #[test]
-    fn ten_good_minutes_are_forgiveness() {
+    fn delay_resets_after_ten_minutes_without_failure() {
         let mut backoff = Backoff::default();
-        backoff.failed(at(0));
-        backoff.failed(at(10));
-        backoff.forgive(at(609));
+        backoff.record_failure(at(0));
+        backoff.record_failure(at(10));
+        backoff.reset_if_stable(at(609));
         assert_eq!(backoff.wait().as_secs(), 20);
-        backoff.forgive(at(610));
-        backoff.failed(at(610));
+        backoff.reset_if_stable(at(610));
+        backoff.record_failure(at(610));
         assert_eq!(backoff.wait().as_secs(), 10);
     }
 
     #[test]
-    fn what_runs_for_six_minutes_each_time_is_not_forgiven_for_the_five_that_it_waits() {
+    fn time_in_backoff_does_not_count_towards_reset() {
         let (mut backoff, mut now) = (Backoff::default(), at(0));
         for _ in 0..10 {
             let ended = now + Duration::from_secs(360);
-            backoff.forgive(ended);
-            now = backoff.until(ended);
-            backoff.failed(now);
+            backoff.reset_if_stable(ended);
+            now = backoff.retry_at(ended);
+            backoff.record_failure(now);
         }
-        assert_eq!(backoff.wait(), LONGEST);
+        assert_eq!(backoff.wait(), MAX_BACKOFF);
     }
 
     #[test]
-    fn a_wait_is_written_as_go_does() {
+    fn go_duration_matches_go_formatting() {
         let texts =
             [0, 350, 1_250, 10_000, 80_000, 300_000, 3_700_005].map(|time| go_duration(Duration::from_millis(time)));
         assert_eq!(texts, ["0s", "350ms", "1.25s", "10s", "1m20s", "5m0s", "1h1m40.005s"]);

@@ -1,9 +1,9 @@
-//! Which changes of the agreed state matter to the pods of a node (pure).
+//! Filter for the store changes that affect this node's pods (pure).
 //!
-//! In a cluster that starts many pods, most changes are events, pods of other nodes, and how many replicas are ready. To look at all pods of
-//! this node after each of them would be most of what an agent does.
+//! While a cluster starts many pods, most changes are events, pods on other nodes and ready replica
+//! counts. Syncing every local pod after each of them would dominate the agent's work.
 //!
-//! Invariant: nothing that a pod is made from, or told by, is left out.
+//! Invariant: no change to an object that a local pod is built from or reads is filtered out.
 
 use std::sync::Arc;
 
@@ -14,29 +14,29 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-/// What makes pods. Its status tells how these are, not what they are to be.
+/// Kinds that own pods. Their status is only an observation and does not affect the pods.
 const OWNERS: [&Kind; 5] = [&DAEMONSETS, &DEPLOYMENTS, &JOBS, &REPLICASETS, &STATEFULSETS];
 
-/// Whether anything differs from an older state that matters here.
-pub(crate) fn differs(snapshot: &Snapshot, older: &Snapshot, node: &str) -> bool {
-    snapshot.changes_since(older).any(|change| matters(change, node))
+/// Returns whether any change since `older` affects the pods of `node`.
+pub(crate) fn has_relevant_changes(snapshot: &Snapshot, older: &Snapshot, node: &str) -> bool {
+    snapshot.changes_since(older).any(|change| is_relevant(change, node))
 }
 
-fn matters(Difference { before, after }: Difference<'_>, node: &str) -> bool {
+fn is_relevant(Difference { before, after }: Difference<'_>, node: &str) -> bool {
     let Some(Stored { key, .. }) = after.or(before).map(AsRef::as_ref) else { return false };
-    let is = |kind: &Kind| kind.is_at(key);
+    let is = |kind: &Kind| kind.matches_key(key);
     if is(&PODS) {
         let is_here = |pod: &Arc<Stored>| node_name(&pod.object) == Some(node);
         return before.is_some_and(is_here) || after.is_some_and(is_here);
     }
     if OWNERS.into_iter().any(is) {
-        return before.map(wanted) != after.map(wanted);
+        return before.map(metadata_and_spec) != after.map(metadata_and_spec);
     }
     !is(&EVENTS)
 }
 
-/// What an object says beside its status.
-fn wanted(stored: &Arc<Stored>) -> [Option<&Value>; 2] {
+/// Returns an object's `metadata` and `spec`.
+fn metadata_and_spec(stored: &Arc<Stored>) -> [Option<&Value>; 2] {
     ["metadata", "spec"].map(|part| stored.object.at(&[part]))
 }
 
@@ -48,11 +48,12 @@ mod tests {
 
     use super::*;
 
-    /// Whether it matters on node `n1` that a second object takes the place of the first, or of none.
-    fn matters_here(before: Option<Value>, after: Value) -> bool {
+    /// Returns whether replacing `before` with `after`, or creating `after`, is relevant to node
+    /// `n1`.
+    fn is_relevant_to_n1(before: Option<Value>, after: Value) -> bool {
         let put = |snapshot: &Snapshot, object: Value| {
             let object = Object::from_value(object).unwrap();
-            let kind = Kind::of(object.api_version(), object.kind()).unwrap();
+            let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
             let key = kind.key(object.namespace(), object.name()).unwrap();
             let mut next = snapshot.clone();
             next.commit(&Txn::new().put(key, object.to_document())).unwrap();
@@ -60,8 +61,8 @@ mod tests {
         };
         let older = before.map_or_else(Snapshot::default, |before| put(&Snapshot::default(), before));
         let newer = put(&older, after);
-        assert!(!differs(&newer, &newer, "n1"));
-        differs(&newer, &older, "n1")
+        assert!(!has_relevant_changes(&newer, &newer, "n1"));
+        has_relevant_changes(&newer, &older, "n1")
     }
 
     fn pod(node: &Value, phase: &str) -> Value {
@@ -75,26 +76,26 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_are_bound_here_matter_and_no_others() {
+    fn only_pods_bound_to_this_node_are_relevant() {
         let [here, there, nowhere] = &[json!("n1"), json!("n2"), json!(null)];
-        assert!(matters_here(Some(pod(nowhere, "Pending")), pod(here, "Pending")));
-        assert!(matters_here(Some(pod(here, "Pending")), pod(here, "Running")));
-        assert!(!matters_here(Some(pod(nowhere, "Pending")), pod(there, "Pending")));
-        assert!(!matters_here(Some(pod(there, "Pending")), pod(there, "Running")));
+        assert!(is_relevant_to_n1(Some(pod(nowhere, "Pending")), pod(here, "Pending")));
+        assert!(is_relevant_to_n1(Some(pod(here, "Pending")), pod(here, "Running")));
+        assert!(!is_relevant_to_n1(Some(pod(nowhere, "Pending")), pod(there, "Pending")));
+        assert!(!is_relevant_to_n1(Some(pod(there, "Pending")), pod(there, "Running")));
     }
 
     #[test]
-    fn which_image_the_pods_of_a_template_take_matters_and_how_many_are_ready_does_not() {
-        assert!(matters_here(Some(set(1, "web:1 sha256:1")), set(1, "web:1 sha256:2")));
-        assert!(!matters_here(Some(set(1, "web:1 sha256:1")), set(2, "web:1 sha256:1")));
+    fn pinned_image_is_relevant_but_ready_count_is_not() {
+        assert!(is_relevant_to_n1(Some(set(1, "web:1 sha256:1")), set(1, "web:1 sha256:2")));
+        assert!(!is_relevant_to_n1(Some(set(1, "web:1 sha256:1")), set(2, "web:1 sha256:1")));
     }
 
     #[test]
-    fn what_pods_are_made_from_matters_and_events_do_not() {
+    fn referenced_objects_are_relevant_but_events_are_not() {
         let object =
             |kind: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "a", "namespace": "shop"}});
         for (kind, expected) in [("ConfigMap", true), ("Secret", true), ("Service", true), ("Event", false)] {
-            assert_eq!(matters_here(None, object(kind)), expected, "{kind}");
+            assert_eq!(is_relevant_to_n1(None, object(kind)), expected, "{kind}");
         }
     }
 }

@@ -1,15 +1,15 @@
-//! The agent's question before it stops a pod: does anybody still send it connections?
+//! Endpoint drain: waiting until no node sends new connections to a terminating pod.
 //!
-//! Invariant: the agent asks once for every pod that was ready when it was to be deleted, and stops it when that is answered, or after
-//! [`Config::drain`](crate::Config::drain).
+//! Invariant: the agent waits once for each pod that was ready when its deletion began. It stops
+//! the pod when the drain completes, or after [`Config::drain`](crate::Config::drain).
 
 use async_trait::async_trait;
 use quorate_proto::kv::txn::Revision;
 
-/// Knows what the routes of all nodes hold. Implemented by whoever owns the agent.
+/// Tracks the routing state of all nodes. Implemented by the agent's owner.
 #[async_trait]
-pub trait Withdrawal: Send + Sync + 'static {
-    /// Returns when no node that can be reached begins new connections to what was taken away by `revision`, and those that had begun
-    /// have arrived. Dropped when the agent stops.
-    async fn withdrawn(&self, revision: Revision);
+pub trait EndpointDrain: Send + Sync + 'static {
+    /// Returns once no reachable node opens connections to endpoints removed by `revision`, and
+    /// connections in flight have arrived. The future is dropped when the agent stops.
+    async fn wait_until_drained(&self, revision: Revision);
 }

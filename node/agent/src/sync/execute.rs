@@ -1,6 +1,9 @@
-//! Does what was planned: one action, start to end, and what became of it.
+//! Execution of planned pod actions.
 //!
-//! Invariant: every action can be done again after it was cut off anywhere; what it finds half done it replaces or finishes.
+//! Runs each action to completion and reports the outcome to the sync loop.
+//!
+//! Invariant: every action is idempotent. It can be repeated after an interruption at any point,
+//! and replaces or finishes partial work.
 
 use std::{
     collections::BTreeMap,
@@ -21,108 +24,111 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    image::Images,
+    image::ImageManager,
     pod::{
-        LEAST_GRACE,
+        MIN_GRACE,
         cgroup_limits::Limits,
-        lifecycle_hook::{Call, Hook},
+        lifecycle_hook::{Hook, HookCall},
         run_as,
-        runtime_spec::Wanted,
+        runtime_spec::ImageSource,
     },
-    probe::Answer,
-    runtime::{ContainerSpec, Info, PodRef, Runtime, RuntimeError, Usage},
+    probe::ProbeResult,
+    runtime::{ContainerSpec, PodRef, Runtime, RuntimeError, RuntimeInfo, StorageUsage},
     status::event::Event,
     sync::{
-        endpoint_drain::Withdrawal,
+        endpoint_drain::EndpointDrain,
         plan::Action,
-        pod_state::{Mounted, Waiting},
+        pod_state::{MountedVolumes, Waiting},
     },
 };
 
 mod error_hints;
 mod image_pull;
 
-use crate::sync::execute::image_pull::Order;
+use crate::sync::execute::image_pull::ImageRequest;
 
-/// Images that are fetched at the same time: more only share the same line.
+/// Maximum number of concurrent image pulls. More would only share the same bandwidth.
 const PARALLEL_PULLS: usize = 3;
 
-/// No hook is waited for any longer when a container was started: Kubernetes knows no limit, but an hour is a mistake.
-const POST_START: Duration = Duration::from_secs(3600);
+/// Timeout of a `postStart` hook. Kubernetes has no limit, but a hook that takes an hour is a
+/// mistake.
+const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// What became of an action.
+/// The outcome of an action.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// The pod's volumes are there.
-    Mounted(Mounted),
-    /// The pod's holder runs.
-    HolderStarted,
-    /// A container of this name runs, for the so-manieth time.
+    /// The pod's volumes are mounted.
+    Mounted(MountedVolumes),
+    /// The pod sandbox is running.
+    SandboxStarted,
+    /// The container with this name and attempt number is running.
     Started { name: String, attempt: u32 },
-    /// The hook of a container that was started is done; why it failed, if it did.
-    Begun { name: String, id: String, failed: Option<String> },
-    /// A container may use so much from now on.
-    Limited { name: String, id: String, limits: Limits },
-    /// Nothing is left of the pod's volumes.
+    /// A container's `postStart` hook has finished. `failed` holds its error, if any.
+    PostStartFinished { name: String, id: String, failed: Option<String> },
+    /// A container's resource limits have been updated.
+    Resized { name: String, id: String, limits: Limits },
+    /// The pod's volumes have been removed.
     Unmounted,
-    /// Done, or not wanted any more; the next listing shows it.
+    /// The action finished or was cancelled. The next container listing shows the result.
     Done,
-    /// Not done; it is the pod's own matter, and tried again later.
+    /// The action failed for a reason specific to the pod, and is retried later.
     Failed(Waiting),
-    /// Not done, because the runtime does not answer.
+    /// The action failed because the runtime is not responding.
     Unavailable(RuntimeError),
 }
 
-/// What the agent's loop is told.
+/// A message to the sync loop.
 #[derive(Debug)]
-pub(crate) enum Message {
-    /// An action came to its end.
-    Acted { uid: String, slot: String, outcome: Outcome },
-    /// Something happened on the way.
-    Happened { pod: PodRef, event: Event },
-    /// A probe was answered.
-    Checked {
+pub(crate) enum SyncMessage {
+    /// An action has finished.
+    ActionFinished { uid: String, slot: String, outcome: Outcome },
+    /// An event to record for a pod.
+    PodEvent { pod: PodRef, event: Event },
+    /// A probe has returned a result.
+    ProbeFinished {
         uid: String,
         name: String,
         id: String,
-        purpose: crate::probe::Purpose,
-        answer: Result<Answer, RuntimeError>,
+        purpose: crate::probe::ProbeKind,
+        result: Result<ProbeResult, RuntimeError>,
     },
-    /// It was looked how much of the disk a pod takes.
-    Measured { uid: String, usage: Result<Usage, RuntimeError> },
-    /// Nobody sends new connections to a pod that is to be deleted.
-    Withdrawn { uid: String },
-    /// The runtime did not do what no pod needs to run.
-    Unsettled,
-    /// What the runtime is and what the machine has, now.
-    Looked(Info),
+    /// A pod's ephemeral storage usage has been measured.
+    StorageMeasured { uid: String, usage: Result<StorageUsage, RuntimeError> },
+    /// No node routes new connections to a terminating pod any more.
+    EndpointDrained { uid: String },
+    /// The runtime's deferred housekeeping has failed.
+    HousekeepingFailed,
+    /// Current information about the runtime and the machine.
+    RuntimeInfo(RuntimeInfo),
 }
 
-/// What comes of a hook: why it failed, if it did; an error if it could not be called.
-type Called = Result<Result<(), String>, RuntimeError>;
+/// The result of a hook. The outer error means that it could not be run, and the inner one that it
+/// failed.
+type HookResult = Result<Result<(), String>, RuntimeError>;
 
-/// By the id of a container.
-type Hooks = BTreeMap<String, Shared<BoxFuture<'static, Called>>>;
+/// Running and finished hooks by container ID.
+type PreStopHooks = BTreeMap<String, Shared<BoxFuture<'static, HookResult>>>;
 
-/// What all actions share.
+/// Runs actions and holds the state that they share.
 #[derive(Clone)]
-pub(crate) struct Hands {
+pub(crate) struct ActionExecutor {
     pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) messages: mpsc::Sender<Message>,
-    images: Images,
-    withdrawal: Arc<dyn Withdrawal>,
+    pub(crate) messages: mpsc::Sender<SyncMessage>,
+    images: ImageManager,
+    withdrawal: Arc<dyn EndpointDrain>,
     starts: Arc<Semaphore>,
     pulls: Arc<Semaphore>,
-    /// The hooks of containers that are to stop: each is called once, however often its container is told to, and forgotten with that.
-    hooks: Arc<Mutex<Hooks>>,
+    /// The `preStop` hooks of stopping containers. Each runs once, even if the stop is repeated. An
+    /// entry is removed with its container.
+    hooks: Arc<Mutex<PreStopHooks>>,
 }
 
-impl Hands {
+impl ActionExecutor {
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
-        images: Images,
-        withdrawal: Arc<dyn Withdrawal>,
-        messages: mpsc::Sender<Message>,
+        images: ImageManager,
+        withdrawal: Arc<dyn EndpointDrain>,
+        messages: mpsc::Sender<SyncMessage>,
         parallel_starts: usize,
     ) -> Self {
         Self {
@@ -136,268 +142,283 @@ impl Hands {
         }
     }
 
-    /// Waits until nobody sends new connections to what a revision took away, and tells the loop.
-    pub(crate) async fn withdraw(self, uid: String, revision: Revision) {
-        self.withdrawal.withdrawn(revision).await;
-        // A closed channel is the shutdown: whoever starts next asks again.
-        let _ = self.messages.send(Message::Withdrawn { uid }).await;
+    /// Waits until no node routes new connections to endpoints that `revision` removed, then
+    /// notifies the sync loop.
+    pub(crate) async fn drain_endpoint(self, uid: String, revision: Revision) {
+        self.withdrawal.wait_until_drained(revision).await;
+        // The channel closes on shutdown. The next agent repeats the wait.
+        let _ = self.messages.send(SyncMessage::EndpointDrained { uid }).await;
     }
 
-    /// Looks how much of the disk a pod takes, and tells the loop.
-    pub(crate) async fn measure(self, pod: PodRef) {
+    /// Measures a pod's ephemeral storage usage and reports it to the sync loop.
+    pub(crate) async fn measure_storage(self, pod: PodRef) {
         let usage = self.runtime.usage(&pod).await;
-        let _ = self.messages.send(Message::Measured { uid: pod.uid, usage }).await;
+        let _ = self.messages.send(SyncMessage::StorageMeasured { uid: pod.uid, usage }).await;
     }
 
-    /// Has the runtime do what no pod needs to run, and tells the loop if it did not.
-    pub(crate) async fn settle(self) {
-        if !self.runtime.settle().await {
-            let _ = self.messages.send(Message::Unsettled).await;
+    /// Runs the runtime's deferred housekeeping and notifies the sync loop if it fails.
+    pub(crate) async fn run_housekeeping(self) {
+        if !self.runtime.run_housekeeping().await {
+            let _ = self.messages.send(SyncMessage::HousekeepingFailed).await;
         }
     }
 
-    /// Looks at what the runtime is and what the machine has, and tells the loop.
-    pub(crate) async fn look(self) {
-        // One that does not answer is noticed by whoever lists.
+    /// Queries runtime and machine information and reports it to the sync loop.
+    pub(crate) async fn refresh_info(self) {
+        // Errors are ignored here, because the container listing detects an unresponsive runtime.
         if let Ok(info) = self.runtime.info().await {
-            let _ = self.messages.send(Message::Looked(info)).await;
+            let _ = self.messages.send(SyncMessage::RuntimeInfo(info)).await;
         }
     }
 
-    /// Does one action and tells the loop. Once its `end` is cancelled, it waits for no image, no hook of a start, and no container to stop.
-    pub(crate) async fn act(self, pod: PodRef, action: Action, end: CancellationToken) {
+    /// Executes one action and reports the outcome to the sync loop. Cancelling `cancel` aborts
+    /// waiting for an image, a `postStart` hook or a container stop.
+    pub(crate) async fn execute(self, pod: PodRef, action: Action, cancel: CancellationToken) {
         let slot = action.slot().to_owned();
-        let outcome = match self.perform(&pod, action, &end).await {
+        let outcome = match self.perform(&pod, action, &cancel).await {
             Ok(outcome) => outcome,
-            Err(error) => self.failure(&pod, error).await,
+            Err(error) => self.report_error(&pod, error).await,
         };
-        // A closed channel is the shutdown: whoever starts next finds the containers as they are.
-        let _ = self.messages.send(Message::Acted { uid: pod.uid, slot, outcome }).await;
+        // The channel closes on shutdown. The next agent recovers the state from the containers.
+        let _ = self.messages.send(SyncMessage::ActionFinished { uid: pod.uid, slot, outcome }).await;
     }
 
-    async fn perform(&self, pod: &PodRef, action: Action, end: &CancellationToken) -> Result<Outcome, Failure> {
+    async fn perform(&self, pod: &PodRef, action: Action, cancel: &CancellationToken) -> Result<Outcome, ActionError> {
         match action {
             Action::Mount { volumes, version } => {
                 let paths = self.runtime.mount(pod, &volumes).await.map_err(|error| {
                     let event = Event::warning("FailedMount", error.to_string());
-                    Failure::new("CreateContainerConfigError", error, event)
+                    ActionError::new("CreateContainerConfigError", error, event)
                 })?;
-                Ok(Outcome::Mounted(Mounted { version, paths }))
+                Ok(Outcome::Mounted(MountedVolumes { version, paths }))
             }
-            Action::StartHolder(holder) => {
+            Action::StartSandbox(sandbox) => {
                 let _permit = self.starts.acquire().await;
-                let mut started = self.runtime.start_holder(&holder).await;
+                let mut started = self.runtime.start_sandbox(&sandbox).await;
                 if matches!(started, Err(RuntimeError::NotFound(_))) {
-                    // Someone removed the network or the holder's image: make them again.
-                    self.runtime.prepare().await.map_err(Failure::sandbox)?;
-                    started = self.runtime.start_holder(&holder).await;
+                    // The network or the sandbox image was removed externally. Recreate them.
+                    self.runtime.prepare().await.map_err(ActionError::sandbox)?;
+                    started = self.runtime.start_sandbox(&sandbox).await;
                 }
-                started.map_err(Failure::sandbox)?;
-                Ok(Outcome::HolderStarted)
+                started.map_err(ActionError::sandbox)?;
+                Ok(Outcome::SandboxStarted)
             }
-            Action::Start { container, image, field } => self.start(pod, *container, &image, &field, end).await,
-            Action::Begin { name, id, call, .. } => {
-                // It may have been called by an agent that ran here before, and could not tell the cluster.
-                if self.runtime.has_begun(pod, &name, &id).await.map_err(Failure::quiet)? {
-                    return Ok(Outcome::Begun { name, id, failed: None });
+            Action::Start { container, image, field } => self.start(pod, *container, &image, &field, cancel).await,
+            Action::PostStart { name, id, call, .. } => {
+                // A previous agent may have run the hook without being able to report it.
+                if self.runtime.is_post_start_done(pod, &name, &id).await.map_err(ActionError::without_event)? {
+                    return Ok(Outcome::PostStartFinished { name, id, failed: None });
                 }
-                let called = tokio::select! {
-                    called = self.call(&id, call, POST_START) => called,
-                    // It may go on for an hour, and the pod would not end before.
-                    () = end.cancelled() => return Ok(Outcome::Done),
+                let hook_result = tokio::select! {
+                    hook_result = self.run_hook(&id, call, POST_START_TIMEOUT) => hook_result,
+                    // The hook may run for an hour, which must not delay the pod's termination.
+                    () = cancel.cancelled() => return Ok(Outcome::Done),
                 };
-                let failed = called.map_err(Failure::quiet)?.err();
+                let failed = hook_result.map_err(ActionError::without_event)?.err();
                 if let Some(why) = &failed {
                     let event = Event::warning("FailedPostStartHook", format!("PostStartHook failed: {why}"));
-                    self.tell(pod, event.of(&format!("spec.containers{{{name}}}"))).await;
-                } else if let Err(error) = self.runtime.note_begun(pod, &name, &id).await {
-                    tracing::warn!(pod = %pod.name, %error, "its hook may be called again");
+                    self.record_event(pod, event.with_field_path(&format!("spec.containers{{{name}}}"))).await;
+                } else if let Err(error) = self.runtime.mark_post_start_done(pod, &name, &id).await {
+                    tracing::warn!(pod = %pod.name, %error, "failed to record postStart hook completion, the hook may run again");
                 }
-                Ok(Outcome::Begun { name, id, failed })
+                Ok(Outcome::PostStartFinished { name, id, failed })
             }
-            Action::Limit { name, id, limits, takes_memory, .. } => {
+            Action::UpdateLimits { name, id, limits, lowers_memory, .. } => {
                 let field = format!("spec.containers{{{name}}}");
-                self.limit(&id, limits, takes_memory).await.map_err(|error| {
+                self.resize(&id, limits, lowers_memory).await.map_err(|error| {
                     let event = Event::warning("ResizeError", format!("Error resizing container {name}: {error}"));
-                    Failure::new("ResizeError", error, event.of(&field))
+                    ActionError::new("ResizeError", error, event.with_field_path(&field))
                 })?;
-                self.tell(pod, Event::normal("ResizeCompleted", format!("Resized container {name}")).of(&field)).await;
-                Ok(Outcome::Limited { name, id, limits })
+                self.record_event(
+                    pod,
+                    Event::normal("ResizeCompleted", format!("Resized container {name}")).with_field_path(&field),
+                )
+                .await;
+                Ok(Outcome::Resized { name, id, limits })
             }
             Action::Stop { name, id, grace, why, call } => {
                 let field = format!("spec.containers{{{name}}}");
                 let why = if why == "Stopping container" { format!("{why} {name}") } else { why };
-                self.tell(pod, Event::normal("Killing", why).of(&field)).await;
+                self.record_event(pod, Event::normal("Killing", why).with_field_path(&field)).await;
                 let stopped = async {
-                    let left = self.prepare_stop(pod, &id, call, grace, &field).await?;
-                    self.runtime.stop(&id, left).await.map_err(Failure::quiet)
+                    let left = self.run_pre_stop(pod, &id, call, grace, &field).await?;
+                    self.runtime.stop(&id, left).await.map_err(ActionError::without_event)
                 };
                 tokio::select! {
                     stopped = stopped => stopped?,
-                    () = end.cancelled() => {}
+                    () = cancel.cancelled() => {}
                 }
                 Ok(Outcome::Done)
             }
             Action::Remove { id } => {
-                self.runtime.remove(&id).await.map_err(Failure::quiet)?;
+                self.runtime.remove(&id).await.map_err(ActionError::without_event)?;
                 self.hooks().remove(&id);
                 Ok(Outcome::Done)
             }
             Action::Unmount => {
-                self.runtime.unmount(&pod.uid).await.map_err(Failure::quiet)?;
+                self.runtime.unmount(&pod.uid).await.map_err(ActionError::without_event)?;
                 Ok(Outcome::Unmounted)
             }
         }
     }
 
-    /// Changes what a container may use, unless it uses more memory than it is to have: the kernel would kill it.
-    async fn limit(&self, id: &str, limits: Limits, takes_memory: bool) -> Result<(), RuntimeError> {
-        if let Some(most) = limits.memory.filter(|_| takes_memory) {
-            let used = self.runtime.consumed(id).await?.memory;
-            if u64::try_from(most).is_ok_and(|most| used > most) {
-                let most = Quantity::from_bytes(most);
-                let why = format!("it uses more than {most} of memory, and keeps its limits until it uses less");
-                return Err(RuntimeError::Refused(why));
+    /// Updates a container's limits. Fails if it uses more memory than the new limit, because the
+    /// kernel would OOM-kill it.
+    async fn resize(&self, id: &str, limits: Limits, takes_memory: bool) -> Result<(), RuntimeError> {
+        if let Some(memory_limit) = limits.memory.filter(|_| takes_memory) {
+            let used = self.runtime.container_stats(id).await?.memory;
+            if u64::try_from(memory_limit).is_ok_and(|memory_limit| used > memory_limit) {
+                let memory_limit = Quantity::from_bytes(memory_limit);
+                let why = format!(
+                    "memory usage exceeds the new limit of {memory_limit}, so the current limits stay until usage \
+                     drops"
+                );
+                return Err(RuntimeError::Rejected(why));
             }
         }
-        self.runtime.limit(id, &limits).await
+        self.runtime.update_limits(id, &limits).await
     }
 
-    /// Has the hook of a container called that is to stop; what is left of its grace then.
-    async fn prepare_stop(
+    /// Runs a container's `preStop` hook and returns the remaining grace period.
+    async fn run_pre_stop(
         &self,
         pod: &PodRef,
         id: &str,
-        call: Option<Call>,
+        call: Option<HookCall>,
         grace: Duration,
         field: &str,
-    ) -> Result<Duration, Failure> {
+    ) -> Result<Duration, ActionError> {
         let Some(call) = call.filter(|_| !grace.is_zero()) else { return Ok(grace) };
-        // Not until when: a pod may ask for a grace that ends after all moments there are.
-        let begun = Instant::now();
+        // Measure elapsed time instead of computing a deadline, because a huge grace period would
+        // overflow `Instant`.
+        let started_at = Instant::now();
         let known = self.hooks().get(id).cloned();
-        let called = if let Some(called) = known {
-            // By whoever was to stop the container before there was less time.
-            let late = |_| Ok(Err(format!("it was not done within the {} s that were left", grace.as_secs())));
-            timeout(grace, called).await.unwrap_or_else(late)
+        let hook_result = if let Some(hook_result) = known {
+            // An earlier stop with a longer grace period has already started the hook.
+            let late =
+                |_| Ok(Err(format!("did not finish within the remaining grace period of {} s", grace.as_secs())));
+            timeout(grace, hook_result).await.unwrap_or_else(late)
         } else {
-            let called = self.call(id, call, grace).shared();
-            self.hooks().insert(id.to_owned(), called.clone());
-            called.await
+            let hook_result = self.run_hook(id, call, grace).shared();
+            self.hooks().insert(id.to_owned(), hook_result.clone());
+            hook_result.await
         };
-        let failed = match called {
-            Ok(called) => called.err(),
+        let failed = match hook_result {
+            Ok(hook_result) => hook_result.err(),
             Err(error) => {
                 self.hooks().remove(id);
-                return Err(Failure::quiet(error));
+                return Err(ActionError::without_event(error));
             }
         };
-        // Whoever comes next has nothing to wait for, and nothing to tell.
-        let done: Called = Ok(Ok(()));
+        // Later stops neither wait for the hook nor report its failure again.
+        let done: HookResult = Ok(Ok(()));
         self.hooks().insert(id.to_owned(), future::ready(done).boxed().shared());
         if let Some(why) = failed {
             let event = Event::warning("FailedPreStopHook", format!("PreStopHook failed: {why}"));
-            self.tell(pod, event.of(field)).await;
+            self.record_event(pod, event.with_field_path(field)).await;
         }
-        Ok(grace.saturating_sub(begun.elapsed()).max(LEAST_GRACE))
+        Ok(grace.saturating_sub(started_at.elapsed()).max(MIN_GRACE))
     }
 
-    fn hooks(&self) -> MutexGuard<'_, Hooks> {
-        // Nothing in it is half done.
+    fn hooks(&self) -> MutexGuard<'_, PreStopHooks> {
+        // Poisoning is harmless, because no update leaves the map inconsistent.
         self.hooks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does what a hook says, no longer than a while.
-    fn call(&self, id: &str, call: Call, within: Duration) -> BoxFuture<'static, Called> {
+    /// Runs a hook with a timeout.
+    fn run_hook(&self, id: &str, call: HookCall, within: Duration) -> BoxFuture<'static, HookResult> {
         let (runtime, id) = (Arc::clone(&self.runtime), id.to_owned());
-        let called = async move {
+        let hook_result = async move {
             match call.hook {
-                Hook::Ask(check) => {
-                    let answer = runtime.check(&id, call.address, &check, within).await;
-                    answer.map(|answer| answer.map(drop))
+                Hook::Request(check) => {
+                    let result = runtime.check(&id, call.address, &check, within).await;
+                    result.map(|result| result.map(drop))
                 }
                 Hook::Sleep(time) => {
                     sleep(time.min(within)).await;
-                    let late = || format!("it was to sleep longer than the {} s there were", within.as_secs());
+                    let late = || format!("sleep duration exceeds the time limit of {} s", within.as_secs());
                     Ok(if time > within { Err(late()) } else { Ok(()) })
                 }
             }
         };
-        called.boxed()
+        hook_result.boxed()
     }
 
     async fn start(
         &self,
         pod: &PodRef,
         mut container: ContainerSpec,
-        wanted: &Wanted,
+        source: &ImageSource,
         field: &str,
-        end: &CancellationToken,
-    ) -> Result<Outcome, Failure> {
+        cancel: &CancellationToken,
+    ) -> Result<Outcome, ActionError> {
         container.image_id = tokio::select! {
-            image = self.fetch(Order { pod, container: &container, wanted, field }) => image?,
-            () = end.cancelled() => return Ok(Outcome::Done),
+            image = self.ensure_image(ImageRequest { pod, container: &container, source, field }) => image?,
+            () = cancel.cancelled() => return Ok(Outcome::Done),
         };
-        if container.not_root || run_as::is_incomplete(container.user.as_deref()) {
-            // Its name may mean another image by now.
-            let user = self.runtime.user(&container.image_id).await.map_err(Failure::quiet)?;
-            if container.not_root {
-                run_as::check_not_root(&user).map_err(Failure::config)?;
+        if container.run_as_non_root || run_as::needs_image_user(container.user.as_deref()) {
+            // Look up the image by ID, because its name may now refer to another image.
+            let user = self.runtime.image_user(&container.image_id).await.map_err(ActionError::without_event)?;
+            if container.run_as_non_root {
+                run_as::check_not_root(&user).map_err(ActionError::config)?;
             }
-            container.user = run_as::completed(container.user.take(), &user);
+            container.user = run_as::with_image_user(container.user.take(), &user);
         }
         let _permit = self.starts.acquire().await;
         let name = &container.name;
         let failed = |reason, error: RuntimeError| {
-            let error = error_hints::advised(error);
-            let event = Event::warning("Failed", format!("Error: {error}")).of(field);
-            Failure::new(reason, error, event)
+            let error = error_hints::with_hint(error);
+            let event = Event::warning("Failed", format!("Error: {error}")).with_field_path(field);
+            ActionError::new(reason, error, event)
         };
         let id = self.runtime.create(&container).await.map_err(|error| failed("CreateContainerError", error))?;
-        self.tell(pod, Event::normal("Created", format!("Created container: {name}")).of(field)).await;
+        self.record_event(pod, Event::normal("Created", format!("Created container: {name}")).with_field_path(field))
+            .await;
         self.runtime.start(&id).await.map_err(|error| failed("RunContainerError", error))?;
-        self.tell(pod, Event::normal("Started", format!("Started container {name}")).of(field)).await;
+        self.record_event(pod, Event::normal("Started", format!("Started container {name}")).with_field_path(field))
+            .await;
         Ok(Outcome::Started { name: name.clone(), attempt: container.attempt })
     }
 
-    async fn failure(&self, pod: &PodRef, failure: Failure) -> Outcome {
-        let Failure { reason, error, event } = failure;
-        if matches!(error, RuntimeError::Absent { .. } | RuntimeError::Timeout { .. }) && reason != "ErrImagePull" {
+    async fn report_error(&self, pod: &PodRef, failure: ActionError) -> Outcome {
+        let ActionError { reason, error, event } = failure;
+        if matches!(error, RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. }) && reason != "ErrImagePull"
+        {
             return Outcome::Unavailable(error);
         }
         if let Some(event) = event {
-            self.tell(pod, event).await;
+            self.record_event(pod, event).await;
         }
         Outcome::Failed(Waiting::new(reason, error.to_string()))
     }
 
-    async fn tell(&self, pod: &PodRef, event: Event) {
-        let _ = self.messages.send(Message::Happened { pod: pod.clone(), event }).await;
+    async fn record_event(&self, pod: &PodRef, event: Event) {
+        let _ = self.messages.send(SyncMessage::PodEvent { pod: pod.clone(), event }).await;
     }
 
-    /// Asks a container once how it is, and tells the loop.
-    pub(crate) async fn check(
+    /// Runs one probe and reports the result to the sync loop.
+    pub(crate) async fn run_probe(
         self,
         uid: String,
         container: (String, String),
         address: std::net::Ipv4Addr,
-        purpose: crate::probe::Purpose,
-        (check, timeout): (crate::probe::Check, Duration),
+        purpose: crate::probe::ProbeKind,
+        (check, timeout): (crate::probe::ProbeHandler, Duration),
     ) {
         let (name, id) = container;
-        let answer = self.runtime.check(&id, address, &check, timeout).await;
-        let _ = self.messages.send(Message::Checked { uid, name, id, purpose, answer }).await;
+        let result = self.runtime.check(&id, address, &check, timeout).await;
+        let _ = self.messages.send(SyncMessage::ProbeFinished { uid, name, id, purpose, result }).await;
     }
 }
 
-/// Why an action was not done.
-struct Failure {
+/// The error of a failed action.
+struct ActionError {
     reason: &'static str,
     error: RuntimeError,
     event: Option<Event>,
 }
 
-impl Failure {
+impl ActionError {
     const fn new(reason: &'static str, error: RuntimeError, event: Event) -> Self {
         Self { reason, error, event: Some(event) }
     }
@@ -407,13 +428,14 @@ impl Failure {
         Self::new("CreatePodSandboxError", error, event)
     }
 
-    /// The pod asks for what cannot be. Whoever tells that it waits tells why.
+    /// Creates an error for an invalid pod configuration. It has no event, because the sync loop
+    /// emits one for the waiting state.
     const fn config(why: String) -> Self {
-        Self { reason: "CreateContainerConfigError", error: RuntimeError::Refused(why), event: None }
+        Self { reason: "CreateContainerConfigError", error: RuntimeError::Rejected(why), event: None }
     }
 
-    /// Nobody needs to be told: it is tried again.
-    const fn quiet(error: RuntimeError) -> Self {
+    /// Creates an error without an event. The action is retried.
+    const fn without_event(error: RuntimeError) -> Self {
         Self { reason: "CreateContainerError", error, event: None }
     }
 }

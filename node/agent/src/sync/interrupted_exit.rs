@@ -1,65 +1,72 @@
-//! Which containers were interrupted, though they say that they have ended well (pure).
+//! Detection of containers that exited with code 0 because the engine stopped (pure).
 //!
-//! An engine that stops, for an upgrade or with its machine, asks all containers to end at once, and a program that then ends as it should
-//! cannot be told from one that has done its work. What tells is the holder of its pod: that never ends by itself, ends as soon as it is
-//! asked to, and is the last to go whenever it is we who end a pod.
+//! An engine that shuts down, for an upgrade or a reboot, signals all containers at once. A
+//! graceful exit then looks like successful completion. The pod sandbox distinguishes the two: it
+//! never exits by itself, exits as soon as it is signalled, and is removed last when the agent
+//! terminates a pod.
 //!
-//! Invariant: a holder that ended is kept for as long as it is the only one to tell that a container was interrupted, so that a restarted
-//! agent comes to the same.
+//! Invariant: an exited sandbox is retained while it is the only evidence of an interruption, so
+//! that a restarted agent reaches the same conclusion.
 
 use std::time::Duration;
 
 use crate::{
     pod::{BoundPod, Stage},
-    runtime::{Container, Role, State},
+    runtime::{Container, Role, RunState},
 };
 
-/// What is told of a container that was interrupted.
-pub(crate) const WHY: &str = "it ended together with its pod's network, as when the engine or the node is stopped: \
-                              its exit code 0 does not say that its work was done";
+/// Status message for an interrupted container.
+pub(crate) const INTERRUPTED_MESSAGE: &str = "container exited together with its pod sandbox, as happens when the \
+    engine or node shuts down: exit code 0 does not indicate completion";
 
-/// The exit code of whoever is ended by the signal with which an engine asks.
-const TERMINATED: i32 = 143;
+/// Exit code of a process killed by `SIGTERM`.
+const SIGTERM_EXIT_CODE: i32 = 143;
 
-/// How long an engine may take until it has asked all its containers: a holder may be among the last. Hardly any work that was done is
-/// taken for interrupted because of it: once it is stored that a pod has ended, nobody looks any more.
-const ASKING: Duration = Duration::from_secs(5);
+/// Time that an engine may take to signal all containers. The sandbox may be among the last.
+///
+/// This rarely misclassifies completed work, because a pod is no longer evaluated once its terminal
+/// phase is stored.
+const SHUTDOWN_SIGNAL_WINDOW: Duration = Duration::from_secs(5);
 
-/// How a container ended, as far as it matters to its pod: one that was interrupted has not ended well.
-pub(crate) fn exit_code(bound: &BoundPod, container: &Container, seen: &[&Container]) -> Option<i32> {
-    let State::Exited { code, .. } = container.state else { return None };
-    let interrupted = matters(bound) && code == 0 && seen.iter().any(|holder| ended_with(container, holder));
-    Some(if interrupted { TERMINATED } else { code })
+/// Returns a container's effective exit code, which is non-zero if it was interrupted.
+pub(crate) fn exit_code(bound: &BoundPod, container: &Container, observed: &[&Container]) -> Option<i32> {
+    let RunState::Exited { code, .. } = container.state else { return None };
+    let interrupted =
+        applies_to(bound) && code == 0 && observed.iter().any(|sandbox| exited_with_sandbox(container, sandbox));
+    Some(if interrupted { SIGTERM_EXIT_CODE } else { code })
 }
 
-/// Whether a holder that ended tells that a container was interrupted, or is going to.
-pub(crate) fn is_told_by(bound: &BoundPod, holder: &Container, seen: &[&Container]) -> bool {
-    let tells = |container: &&Container| match container.state {
-        State::Exited { code, .. } => code == 0 && ended_with(container, holder),
-        _ => container.is_running() && has_joined(container, holder),
+/// Returns whether an exited sandbox is evidence that a container was, or is about to be,
+/// interrupted.
+pub(crate) fn is_evidence(bound: &BoundPod, sandbox: &Container, observed: &[&Container]) -> bool {
+    let is_affected = |container: &&Container| match container.state {
+        RunState::Exited { code, .. } => code == 0 && exited_with_sandbox(container, sandbox),
+        _ => container.is_running() && has_joined(container, sandbox),
     };
-    matters(bound) && seen.iter().any(tells)
+    applies_to(bound) && observed.iter().any(is_affected)
 }
 
-/// Whether anything depends on it: where all are started again, nobody asks how they ended. Of a pod that is to be deleted we remove the holder
-/// while its containers may still be seen.
-fn matters(bound: &BoundPod) -> bool {
-    !bound.deleting() && !bound.restarts(Stage::Main, 0)
+/// Returns whether interruptions affect this pod.
+///
+/// Exit codes are irrelevant if every container is restarted. For a terminating pod, the agent
+/// removes the sandbox while the containers may still be listed.
+fn applies_to(bound: &BoundPod) -> bool {
+    !bound.is_deleting() && !bound.restarts(Stage::Main, 0)
 }
 
-fn has_joined(container: &Container, holder: &Container) -> bool {
-    matches!(&container.role, Role::Container { holder: joined, .. } if *joined == holder.id)
+fn has_joined(container: &Container, sandbox: &Container) -> bool {
+    matches!(&container.role, Role::Container { sandbox: joined, .. } if *joined == sandbox.id)
 }
 
-/// Whether a container ended when the holder did whose network it had joined, or later.
-fn ended_with(container: &Container, holder: &Container) -> bool {
-    let (State::Exited { finished, .. }, State::Exited { finished: gone, message, .. }) =
-        (&container.state, &holder.state)
+/// Returns whether a container exited at about the same time as its sandbox, or later.
+fn exited_with_sandbox(container: &Container, sandbox: &Container) -> bool {
+    let (RunState::Exited { finished, .. }, RunState::Exited { finished: sandbox_finished, message, .. }) =
+        (&container.state, &sandbox.state)
     else {
         return false;
     };
-    // If it ended after the holder, there is no such time.
-    let before = Duration::try_from(gone.duration_since(*finished)).unwrap_or_default();
-    // Of a holder about which its engine says something else than how it ended, it is not known when that was.
-    has_joined(container, holder) && message.is_empty() && before <= ASKING
+    // The difference is negative, and treated as zero, if the container exited after the sandbox.
+    let before = Duration::try_from(sandbox_finished.duration_since(*finished)).unwrap_or_default();
+    // If the engine reports an error for the sandbox, its exit time is unreliable.
+    has_joined(container, sandbox) && message.is_empty() && before <= SHUTDOWN_SIGNAL_WINDOW
 }

@@ -1,8 +1,10 @@
-//! What the agent remembers of a pod between two passes: attempts, back-off, health, volumes (pure).
+//! In-memory pod state between sync passes: attempts, backoff, probe state and volumes (pure).
 //!
-//! All of it may be lost: a restarted agent finds its containers by their labels and forgets only how long to wait.
+//! Losing this state is safe. A restarted agent finds its containers by their labels and forgets
+//! only the backoff.
 //!
-//! Invariant: what is remembered of a container belongs to one id; another container of the same name starts without it.
+//! Invariant: per-container state is tied to one container ID. A new container with the same name
+//! does not inherit it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,13 +14,13 @@ use serde_json::Value;
 
 use crate::{
     pod::{BoundPod, cgroup_limits::Limits, lifecycle_hook},
-    probe::Health,
-    runtime::{Container, Role, State},
-    status::{self, Told, local_endpoints::is_ready},
+    probe::ContainerHealth,
+    runtime::{Container, Role, RunState},
+    status::{self, ReportedStatus, local_endpoints::is_ready},
     sync::backoff::Backoff,
 };
 
-/// Why something waits, in Kubernetes' words.
+/// The Kubernetes reason and message of a waiting container.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Waiting {
     pub(crate) reason: &'static str,
@@ -31,164 +33,168 @@ impl Waiting {
     }
 }
 
-/// Why a pod is over although its containers have not ended: they are stopped, and never started again.
+/// The reason for terminating a pod whose containers have not exited. They are stopped and never
+/// restarted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Ending {
-    /// In Kubernetes' words: `Evicted`, `DeadlineExceeded`.
+pub(crate) struct Termination {
+    /// The Kubernetes reason: `Evicted` or `DeadlineExceeded`.
     pub(crate) reason: &'static str,
     pub(crate) message: String,
-    /// What its containers get to stop; `None`: what the pod says.
+    /// Grace period for the containers. `None` means the pod's own.
     pub(crate) grace: Option<Duration>,
 }
 
-/// A container that is to be killed.
+/// A pending kill of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Condemned {
+pub(crate) struct PendingKill {
     pub(crate) id: String,
-    pub(crate) why: String,
-    /// What it gets to stop; `None`: what its pod gets.
+    pub(crate) message: String,
+    /// Grace period for the container. `None` means the pod's.
     pub(crate) grace: Option<Duration>,
 }
 
-/// Of one container of a pod.
+/// The agent's in-memory state for one container of a pod.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ContainerMemory {
-    /// The container that ended last, and when that was noticed.
+pub(crate) struct ContainerTracker {
+    /// ID of the instance that exited last, and when the exit was observed.
     pub(crate) exited: Option<(String, Instant)>,
-    /// Restarts after it ended.
+    /// Backoff for restarts after an exit.
     pub(crate) restarts: Backoff,
-    /// Failures to start it: its image, its settings.
+    /// Backoff for failed starts, caused by the image or the configuration.
     pub(crate) failures: Backoff,
-    /// Why it could not be started; it is tried again.
-    pub(crate) trouble: Option<Waiting>,
-    /// The container of this id has begun: the hook for its start is done.
-    pub(crate) begun: Option<String>,
-    /// What the container of this id was last told that it may use.
-    pub(crate) limited: Option<(String, Limits)>,
-    /// How the container of this id is.
-    pub(crate) health: Option<(String, Health)>,
-    /// The container that is to be killed.
-    pub(crate) condemned: Option<Condemned>,
-    /// The container of this id was to be stopped so that another one comes after it.
+    /// The cause of the last failed start, which will be retried.
+    pub(crate) start_error: Option<Waiting>,
+    /// ID of the instance whose `postStart` hook has completed.
+    pub(crate) post_start_done: Option<String>,
+    /// The limits last applied, with the ID of the instance.
+    pub(crate) applied_limits: Option<(String, Limits)>,
+    /// Probe state, with the ID of the instance.
+    pub(crate) health: Option<(String, ContainerHealth)>,
+    /// The instance that must be killed, if any.
+    pub(crate) pending_kill: Option<PendingKill>,
+    /// ID of the instance that is being stopped in order to be replaced.
     pub(crate) replaced: Option<String>,
 }
 
-/// How a container is, as far as its status tells that and the runtime does not.
+/// The parts of a container's status that the runtime does not provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct Vitals {
-    /// It runs, and the hook for its start is not done.
+pub(crate) struct ContainerReadiness {
+    /// The container is running but its `postStart` hook has not completed.
     pub(crate) starting: bool,
-    /// It runs, and its probes say that it has begun.
+    /// The container is running and has passed its startup probe.
     pub(crate) started: bool,
-    /// It runs, and may get traffic.
+    /// The container is running and may receive traffic.
     pub(crate) ready: bool,
 }
 
-/// A pod's volumes as they were last made.
+/// A pod's volumes as last mounted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mounted {
-    /// What they were made from.
+pub(crate) struct MountedVolumes {
+    /// Fingerprint of the volumes' inputs.
     pub(crate) version: u64,
-    /// Where each one is.
+    /// Host path of each volume, by name.
     pub(crate) paths: BTreeMap<String, String>,
 }
 
-/// Of one pod.
+/// The agent's in-memory state for one pod.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct PodMemory {
-    pub(crate) containers: BTreeMap<String, ContainerMemory>,
-    pub(crate) mounted: Option<Mounted>,
+pub(crate) struct PodState {
+    pub(crate) containers: BTreeMap<String, ContainerTracker>,
+    pub(crate) mounted: Option<MountedVolumes>,
     pub(crate) unmounted: bool,
-    /// Why its volumes or its holder could not be made; it is tried again.
-    pub(crate) trouble: Option<Waiting>,
+    /// The cause of the last failure to set up volumes or the sandbox, which will be retried.
+    pub(crate) setup_error: Option<Waiting>,
     pub(crate) failures: Backoff,
-    /// Since when it is known that it is to be deleted.
+    /// When the deletion was first observed.
     pub(crate) deleting: Option<Instant>,
-    /// It was ready then, as seen here.
-    pub(crate) open: bool,
-    /// Nobody sends new connections to it since then.
-    pub(crate) withdrawn: bool,
-    /// The status that was last made of it.
-    pub(crate) status: Option<Told>,
-    /// For how many seconds it may be active.
-    pub(crate) most_active: Option<u64>,
-    /// When it will have been active for so long.
+    /// Whether the pod was locally ready at that time.
+    pub(crate) ready_at_deletion: bool,
+    /// Whether all nodes have since stopped sending new connections to the pod.
+    pub(crate) drained: bool,
+    /// The most recently computed status.
+    pub(crate) status: Option<ReportedStatus>,
+    /// The pod's `activeDeadlineSeconds`.
+    pub(crate) active_deadline_seconds: Option<u64>,
+    /// When the active deadline expires.
     pub(crate) deadline: Option<Instant>,
-    pub(crate) ending: Option<Ending>,
-    /// Since when all its containers are being stopped: see [`crate::plan::PodPlan::stopping`].
+    pub(crate) termination: Option<Termination>,
+    /// When the agent began stopping all containers. See [`crate::plan::PodPlan::stopping`].
     pub(crate) stopping: Option<Instant>,
-    /// Since when it gets less to stop than it did before.
-    pub(crate) hurried: Option<Instant>,
+    /// When the grace period was last shortened.
+    pub(crate) grace_shortened_at: Option<Instant>,
 }
 
-impl PodMemory {
-    /// Takes in what the runtime shows of a pod now.
-    pub(crate) fn observe(&mut self, bound: &BoundPod, seen: &[&Container], now: Instant, wall: Timestamp) {
-        if bound.deleting() && self.deleting.is_none() {
+impl PodState {
+    /// Updates the state from the pod's observed containers.
+    pub(crate) fn observe(&mut self, bound: &BoundPod, observed: &[&Container], now: Instant, wall: Timestamp) {
+        if bound.is_deleting() && self.deleting.is_none() {
             self.deleting = Some(now);
-            self.open = self.told().is_some_and(is_ready);
+            self.ready_at_deletion = self.last_status().is_some_and(is_ready);
         }
-        self.keep_deadline(bound, now, wall);
+        self.enforce_active_deadline(bound, now, wall);
         for (container, _) in bound.containers() {
             let memory = self.containers.entry(container.name.clone()).or_default();
-            let Some(current) = current(seen, &container.name) else { continue };
+            let Some(current) = current(observed, &container.name) else { continue };
             match &current.state {
-                State::Created => {}
-                State::Running { started } => {
-                    memory.trouble = None;
-                    if lifecycle_hook::post_start(container).is_none() || shown_running(&bound.status, &current.id) {
-                        memory.begun = Some(current.id.clone());
+                RunState::Created => {}
+                RunState::Running { started } => {
+                    memory.start_error = None;
+                    if lifecycle_hook::post_start(container).is_none()
+                        || is_stored_as_running(&bound.status, &current.id)
+                    {
+                        memory.post_start_done = Some(current.id.clone());
                     }
-                    if memory.begun.as_ref() != Some(&current.id) {
+                    if memory.post_start_done.as_ref() != Some(&current.id) {
                         continue;
                     }
                     if memory.health.as_ref().is_none_or(|(id, _)| *id != current.id) {
                         let age = u64::try_from(wall.as_millisecond() - started.as_millisecond()).unwrap_or(0);
-                        let mut health = Health::new(container, now - Duration::from_millis(age));
-                        if let Some((started, ready)) = known(&bound.status, &current.id) {
-                            health.adopt(started, ready);
+                        let mut health = ContainerHealth::new(container, now - Duration::from_millis(age));
+                        if let Some((started, ready)) = stored_readiness(&bound.status, &current.id) {
+                            health.restore(started, ready);
                         }
                         memory.health = Some((current.id.clone(), health));
                     }
                 }
-                State::Exited { .. } => {
+                RunState::Exited { .. } => {
                     if memory.exited.as_ref().is_none_or(|(id, _)| *id != current.id) {
                         memory.exited = Some((current.id.clone(), now));
-                        memory.restarts.forgive(now);
+                        memory.restarts.reset_if_stable(now);
                         memory.health = None;
-                        memory.condemned = None;
+                        memory.pending_kill = None;
                     }
                 }
             }
         }
     }
 
-    /// Whether a pod that is to be deleted got connections: of all nodes if the store knew it as ready, of its own if that was seen here.
-    pub(crate) fn got_connections(&self, bound: &BoundPod) -> bool {
-        self.open || is_ready(&bound.status)
+    /// Returns whether a terminating pod was receiving traffic: from any node if its stored status
+    /// is ready, or from this node if it was locally ready.
+    pub(crate) fn was_receiving_traffic(&self, bound: &BoundPod) -> bool {
+        self.ready_at_deletion || is_ready(&bound.status)
     }
 
-    /// What the status says that was last made of the pod.
-    pub(crate) fn told(&self) -> Option<&Value> {
-        self.status.as_ref().map(|told| &*told.patch)
+    /// Returns the most recently computed status.
+    pub(crate) fn last_status(&self) -> Option<&Value> {
+        self.status.as_ref().map(|reported| &*reported.patch)
     }
 
-    /// Ends the pod when it was active for as long as it may be.
-    fn keep_deadline(&mut self, bound: &BoundPod, now: Instant, wall: Timestamp) {
-        let most = bound.spec.active_deadline_seconds.and_then(|seconds| u64::try_from(seconds).ok());
-        // The time of day is asked once: it may be put right by years while the pod runs.
-        if self.most_active != most {
-            self.most_active = most;
-            self.deadline = most.map(|most| {
-                let start = status::start_time(bound, self.told())
+    /// Terminates the pod once it exceeds `activeDeadlineSeconds`.
+    fn enforce_active_deadline(&mut self, bound: &BoundPod, now: Instant, wall: Timestamp) {
+        let limit = bound.spec.active_deadline_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+        // Read the wall clock only once, because it may be corrected by years while the pod runs.
+        if self.active_deadline_seconds != limit {
+            self.active_deadline_seconds = limit;
+            self.deadline = limit.map(|limit| {
+                let start = status::start_time(bound, self.last_status())
                     .and_then(|text| text.parse::<Timestamp>().ok())
                     .unwrap_or(wall);
                 let active = Duration::try_from(wall.duration_since(start)).unwrap_or_default();
-                now + Duration::from_secs(most).saturating_sub(active)
+                now + Duration::from_secs(limit).saturating_sub(active)
             });
         }
         if self.deadline.is_some_and(|deadline| deadline <= now) {
-            self.ending.get_or_insert_with(|| Ending {
+            self.termination.get_or_insert_with(|| Termination {
                 reason: "DeadlineExceeded",
                 message: "Pod was active on the node longer than the specified deadline".to_owned(),
                 grace: None,
@@ -196,56 +202,56 @@ impl PodMemory {
         }
     }
 
-    /// The pod's volumes and its network could be made.
-    pub(crate) fn well(&mut self) {
-        self.trouble = None;
+    /// Clears the error and backoff after volumes or the sandbox were set up.
+    pub(crate) fn clear_setup_error(&mut self) {
+        self.setup_error = None;
         self.failures = Backoff::default();
     }
 
-    /// Whether a container runs whose hook for its start is not done.
-    pub(crate) fn starting(&self, container: &core::Container, current: &Container) -> bool {
-        let begun = self.containers.get(&container.name).and_then(|memory| memory.begun.as_ref());
+    /// Returns whether a container is running with its `postStart` hook still pending.
+    pub(crate) fn is_post_start_pending(&self, container: &core::Container, current: &Container) -> bool {
+        let begun = self.containers.get(&container.name).and_then(|memory| memory.post_start_done.as_ref());
         current.is_running() && lifecycle_hook::post_start(container).is_some() && begun != Some(&current.id)
     }
 
-    /// How the pod's containers are, in the order in which they start.
-    pub(crate) fn vitals(&self, bound: &BoundPod, seen: &[&Container]) -> Vec<Vitals> {
-        let vitals = bound.containers().map(|(container, _)| {
-            let current = current(seen, &container.name)?;
+    /// Returns the readiness of the pod's containers, in start order.
+    pub(crate) fn container_readiness(&self, bound: &BoundPod, observed: &[&Container]) -> Vec<ContainerReadiness> {
+        let readiness = bound.containers().map(|(container, _)| {
+            let current = current(observed, &container.name)?;
             let health = self.health(current).filter(|_| current.is_running());
-            Some(Vitals {
-                starting: self.starting(container, current),
-                started: health.is_some_and(Health::started),
-                ready: health.is_some_and(Health::ready),
+            Some(ContainerReadiness {
+                starting: self.is_post_start_pending(container, current),
+                started: health.is_some_and(ContainerHealth::started),
+                ready: health.is_some_and(ContainerHealth::ready),
             })
         });
-        vitals.map(Option::unwrap_or_default).collect()
+        readiness.map(Option::unwrap_or_default).collect()
     }
 
-    /// How a running container is.
-    pub(crate) fn health(&self, container: &Container) -> Option<&Health> {
+    /// Returns the probe state of a running container.
+    pub(crate) fn health(&self, container: &Container) -> Option<&ContainerHealth> {
         let Role::Container { name, .. } = &container.role else { return None };
         let (id, health) = self.containers.get(name)?.health.as_ref()?;
         (*id == container.id).then_some(health)
     }
 }
 
-/// The latest container of a name.
-pub(crate) fn current<'a>(seen: &[&'a Container], name: &str) -> Option<&'a Container> {
+/// Returns the latest instance of the named container.
+pub(crate) fn current<'a>(observed: &[&'a Container], name: &str) -> Option<&'a Container> {
     let of_name =
-        seen.iter().filter(|container| matches!(&container.role, Role::Container { name: of, .. } if of == name));
+        observed.iter().filter(|container| matches!(&container.role, Role::Container { name: of, .. } if of == name));
     of_name.max_by_key(|container| container.attempt).copied()
 }
 
-/// The container of a name before the latest one.
-pub(crate) fn previous<'a>(seen: &[&'a Container], name: &str) -> Option<&'a Container> {
-    let latest = current(seen, name)?;
-    let older: Vec<&Container> = seen.iter().filter(|container| container.id != latest.id).copied().collect();
+/// Returns the instance before the latest one.
+pub(crate) fn previous<'a>(observed: &[&'a Container], name: &str) -> Option<&'a Container> {
+    let latest = current(observed, name)?;
+    let older: Vec<&Container> = observed.iter().filter(|container| container.id != latest.id).copied().collect();
     current(&older, name)
 }
 
-/// What the store says of the container of this id.
-fn stored<'a>(status: &'a Value, id: &str) -> Option<&'a Value> {
+/// Returns the stored status of the container with this ID.
+fn stored_status<'a>(status: &'a Value, id: &str) -> Option<&'a Value> {
     let lists = ["containerStatuses", "initContainerStatuses"];
     let mut statuses = lists.iter().filter_map(|list| status.get(list)?.as_array()).flatten();
     statuses.find(|status| {
@@ -253,14 +259,14 @@ fn stored<'a>(status: &'a Value, id: &str) -> Option<&'a Value> {
     })
 }
 
-/// Whether the store knows the container of this id as one that runs.
-fn shown_running(status: &Value, id: &str) -> bool {
-    stored(status, id).is_some_and(|status| status.pointer("/state/running").is_some())
+/// Returns whether the stored status shows this container as running.
+fn is_stored_as_running(status: &Value, id: &str) -> bool {
+    stored_status(status, id).is_some_and(|status| status.pointer("/state/running").is_some())
 }
 
-/// Whether the store knows the container of this id as started and as ready.
-fn known(status: &Value, id: &str) -> Option<(bool, bool)> {
-    let found = stored(status, id)?;
+/// Returns the stored `started` and `ready` flags of this container.
+fn stored_readiness(status: &Value, id: &str) -> Option<(bool, bool)> {
+    let found = stored_status(status, id)?;
     let flag = |field: &str| found.get(field).and_then(Value::as_bool).unwrap_or_default();
     Some((flag("started"), flag("ready")))
 }

@@ -1,7 +1,8 @@
-//! One pod as the agent's loop keeps it: what is remembered, what is under way, and what actions and probes come to (pure).
+//! Per-pod state of the sync loop: in-flight actions, backoff, and handling of action and probe
+//! results (pure).
 //!
-//! Invariant: a slot is either busy, resting after a failure, or free; never two of these. Only the same is worth a pause: what failed
-//! rests no longer than what the pod is made from stays as it was.
+//! Invariant: a slot is in exactly one state: busy, in backoff or free. Backoff ends as soon as the
+//! pod's inputs change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,192 +16,198 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::Config,
-    device::Given,
+    device::DeviceAllocations,
     eviction::ephemeral_storage,
-    pod::{BoundPod, cgroup_limits::Machine, runtime_spec},
-    probe::{Answer, Purpose, Verdict},
-    runtime::{Container, PodRef, RuntimeError, Usage},
-    status::event::{Budget, Event},
+    pod::{BoundPod, cgroup_limits::MachineCapacity, runtime_spec},
+    probe::{ProbeKind, ProbeResult, ProbeTransition},
+    runtime::{Container, PodRef, RuntimeError, StorageUsage},
+    status::event::{Event, EventRateLimiter},
     sync::{
         backoff::Backoff,
         execute::Outcome,
-        plan::{self, Action, POD},
-        pod_state::{Condemned, Ending, PodMemory, Waiting},
+        plan::{self, Action, POD_SLOT},
+        pod_state::{PendingKill, PodState, Termination, Waiting},
     },
-    volume::persistent::Predecessor,
+    volume::persistent::TerminatingPod,
 };
 
-/// How long what failed because the runtime was away is left alone.
-pub(crate) const RETRY: Duration = Duration::from_secs(2);
+/// Retry delay after a failure caused by an unavailable runtime.
+pub(crate) const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The pause after it was looked how much a pod takes, in times of what that took.
-const MEASURING: u32 = 20;
+/// Minimum delay after a disk usage measurement, as a multiple of its duration.
+const MEASURE_DELAY_FACTOR: u32 = 20;
 
-/// What the containers of an evicted pod get to stop, as in the kubelet.
-const EVICTION: Duration = Duration::from_secs(1);
+/// Grace period for the containers of an evicted pod, as in the kubelet.
+const EVICTION_GRACE: Duration = Duration::from_secs(1);
 
-/// One pod as the loop keeps it.
-pub(crate) struct Kept {
+/// The sync loop's state for one pod.
+pub(crate) struct PodWorker {
     pub(crate) reference: PodRef,
-    /// `None`: its containers are here, and it is not bound here or cannot be read.
+    /// `None` if the pod has local containers but is not bound to this node or cannot be decoded.
     pub(crate) bound: Option<Arc<BoundPod>>,
-    pub(crate) memory: PodMemory,
-    /// Slots in which something is under way.
+    pub(crate) state: PodState,
+    /// Slots with an action in flight.
     pub(crate) busy: BTreeSet<String>,
-    /// Slots in which something failed, and until when they are left alone.
-    pub(crate) resting: BTreeMap<String, Instant>,
-    /// Cancelled when the pod is over: whoever fetches an image for it, or waits until a container of it has begun, then leaves off.
-    pub(crate) life: CancellationToken,
-    /// What the pod gets to stop, as it was last known.
+    /// Slots whose last action failed, with the earliest retry time.
+    pub(crate) backoff_until: BTreeMap<String, Instant>,
+    /// Cancelled when the pod terminates, which aborts its image pulls and `postStart` hooks.
+    pub(crate) pod_token: CancellationToken,
+    /// The last known termination grace period.
     grace: Option<Duration>,
-    /// Cancelled when that has become less: whoever waits for a container to stop then leaves off, and it is stopped anew.
-    patience: CancellationToken,
-    pub(crate) budget: Budget,
-    /// What the pod was made from when it was last decided on: see [`workload::sources`].
-    sources: u64,
-    /// Slots in which something is under way that was begun from other sources.
+    /// Cancelled when the grace period is shortened, so that in-flight stops are aborted and
+    /// reissued.
+    stop_token: CancellationToken,
+    pub(crate) event_limiter: EventRateLimiter,
+    /// Fingerprint of the pod's inputs at the last sync. See [`workload::inputs_fingerprint`].
+    inputs_fingerprint: u64,
+    /// Slots whose in-flight action was started from older inputs.
     outdated: BTreeSet<String>,
-    /// When it is looked how much of the disk the pod takes.
+    /// Time of the next disk usage measurement.
     pub(crate) measure_at: Option<Instant>,
-    /// Since when that is being looked at.
+    /// Start time of the measurement in progress.
     pub(crate) measuring: Option<Instant>,
-    /// It was asked whether anybody still sends connections to the pod, which is to be deleted.
-    asked: bool,
+    /// Whether the endpoint drain of this terminating pod has been started.
+    drain_started: bool,
 }
 
-impl Kept {
+impl PodWorker {
     pub(crate) fn new(reference: PodRef, now: Instant) -> Self {
         Self {
             reference,
             bound: None,
-            memory: PodMemory::default(),
+            state: PodState::default(),
             busy: BTreeSet::new(),
-            resting: BTreeMap::new(),
-            life: CancellationToken::new(),
+            backoff_until: BTreeMap::new(),
+            pod_token: CancellationToken::new(),
             grace: None,
-            patience: CancellationToken::new(),
-            budget: Budget::new(now),
-            sources: 0,
+            stop_token: CancellationToken::new(),
+            event_limiter: EventRateLimiter::new(now),
+            inputs_fingerprint: 0,
             outdated: BTreeSet::new(),
             measure_at: None,
             measuring: None,
-            asked: false,
+            drain_started: false,
         }
     }
 
-    /// Whether the pod is to be deleted and got connections: true once, for whoever is to make sure that it gets no more.
-    pub(crate) fn leaves(&mut self) -> bool {
-        let memory = &self.memory;
-        let leaves = self.bound.as_ref().is_some_and(|bound| bound.deleting() && memory.got_connections(bound));
-        leaves && !std::mem::replace(&mut self.asked, true)
+    /// Returns `true` once for a terminating pod that was receiving traffic. The caller then starts
+    /// the endpoint drain.
+    pub(crate) fn should_start_drain(&mut self) -> bool {
+        let memory = &self.state;
+        let needs_drain =
+            self.bound.as_ref().is_some_and(|bound| bound.is_deleting() && memory.was_receiving_traffic(bound));
+        needs_drain && !std::mem::replace(&mut self.drain_started, true)
     }
 
-    /// Compares what the pod is made from with what it was. If a config map came, a key was added or an image was corrected, what failed
-    /// without it is tried again at once.
-    pub(crate) fn renew(&mut self, snapshot: &Snapshot) {
+    /// Clears the backoff if the pod's inputs changed, so that a new ConfigMap, an added key or a
+    /// corrected image is retried immediately.
+    pub(crate) fn reset_backoff_on_input_change(&mut self, snapshot: &Snapshot) {
         let Some(bound) = &self.bound else { return };
-        let sources = runtime_spec::sources(bound, snapshot);
-        if self.sources == sources {
+        let sources = runtime_spec::inputs_fingerprint(bound, snapshot);
+        if self.inputs_fingerprint == sources {
             return;
         }
-        self.sources = sources;
-        self.resting.clear();
+        self.inputs_fingerprint = sources;
+        self.backoff_until.clear();
         self.outdated.clone_from(&self.busy);
-        self.memory.failures = Backoff::default();
-        for container in self.memory.containers.values_mut() {
+        self.state.failures = Backoff::default();
+        for container in self.state.containers.values_mut() {
             container.failures = Backoff::default();
         }
     }
 
-    /// Notices that the pod gets less to stop than it had: its deletion was asked for again. From now on it gets all of that, and no more.
-    pub(crate) fn hurry(&mut self, now: Instant) {
+    /// Detects that a repeated delete shortened the grace period. The new period starts now.
+    pub(crate) fn apply_shortened_grace(&mut self, now: Instant) {
         let Some(grace) = self.bound.as_ref().map(|bound| bound.grace()) else { return };
         if self.grace.replace(grace).is_some_and(|before| grace < before) {
-            std::mem::take(&mut self.patience).cancel();
-            (self.memory.stopping, self.memory.hurried) = (None, Some(now));
+            std::mem::take(&mut self.stop_token).cancel();
+            (self.state.stopping, self.state.grace_shortened_at) = (None, Some(now));
         }
     }
 
-    /// What ends the waiting for an action.
-    pub(crate) fn end_of(&self, action: &Action) -> CancellationToken {
-        if matches!(action, Action::Stop { .. }) { self.patience.clone() } else { self.life.clone() }
+    /// Returns the token that cancels an action.
+    pub(crate) fn cancellation_for(&self, action: &Action) -> CancellationToken {
+        if matches!(action, Action::Stop { .. }) { self.stop_token.clone() } else { self.pod_token.clone() }
     }
 
-    /// Whether the pod is to end here. `bound_here`: the pods that are bound to this node.
-    pub(crate) fn is_to_end(&self, bound_here: &BTreeSet<String>) -> bool {
-        self.bound.as_ref().map_or_else(|| !bound_here.contains(&self.reference.uid), |bound| bound.deleting())
+    /// Returns whether the pod must terminate on this node. `bound_here` holds the UIDs of the pods
+    /// bound to it.
+    pub(crate) fn is_terminating(&self, bound_here: &BTreeSet<String>) -> bool {
+        self.bound.as_ref().map_or_else(|| !bound_here.contains(&self.reference.uid), |bound| bound.is_deleting())
     }
 
-    /// Whether something of the pod still runs, or may be about to.
-    pub(crate) fn may_run(&self, seen: &[&Container]) -> bool {
-        !self.busy.is_empty() || seen.iter().any(|container| container.is_at_work())
+    /// Returns whether the pod has a running container or an action in flight.
+    pub(crate) fn may_run(&self, observed: &[&Container]) -> bool {
+        !self.busy.is_empty() || observed.iter().any(|container| container.is_running_workload())
     }
 
-    /// Why the pod is over, once nothing of it may run any more.
-    pub(crate) fn over(&self, seen: &[&Container]) -> Option<&Ending> {
-        self.memory.ending.as_ref().filter(|_| !self.may_run(seen))
+    /// Returns the reason for which the pod was terminated, once nothing of it can still be
+    /// running.
+    pub(crate) fn completed_termination(&self, observed: &[&Container]) -> Option<&Termination> {
+        self.state.termination.as_ref().filter(|_| !self.may_run(observed))
     }
 
-    /// What a plan for this pod is made from.
+    /// Returns the inputs for planning this pod.
     pub(crate) const fn context<'a>(
         &'a self,
         config: &'a Config,
         snapshot: &'a Snapshot,
         now: Instant,
-        machine: Machine,
-        devices: &'a Given,
-        predecessors: &'a [Predecessor],
+        machine: MachineCapacity,
+        devices: &'a DeviceAllocations,
+        terminating_pods: &'a [TerminatingPod],
     ) -> plan::Context<'a> {
-        let (busy, resting) = (&self.busy, &self.resting);
-        plan::Context { config, snapshot, now, machine, devices, predecessors, busy, resting }
+        let (busy, backoff_until) = (&self.busy, &self.backoff_until);
+        plan::Context { config, snapshot, now, machine, devices, terminating_pods, busy, backoff_until }
     }
 
-    /// Remembers what became of an action. `jitter` is any number.
-    pub(crate) fn acted(&mut self, slot: &str, outcome: Outcome, now: Instant, jitter: u64) {
+    /// Records the outcome of an action. `jitter` is a random number.
+    pub(crate) fn record_outcome(&mut self, slot: &str, outcome: Outcome, now: Instant, jitter: u64) {
         self.busy.remove(slot);
-        self.resting.remove(slot);
+        self.backoff_until.remove(slot);
         let outdated = self.outdated.remove(slot);
-        let memory = &mut self.memory;
+        let memory = &mut self.state;
         match outcome {
             Outcome::Done => {}
-            Outcome::HolderStarted => memory.well(),
+            Outcome::SandboxStarted => memory.clear_setup_error(),
             Outcome::Mounted(mounted) => {
                 memory.mounted = Some(mounted);
                 memory.unmounted = false;
-                memory.well();
+                memory.clear_setup_error();
             }
             Outcome::Unmounted => {
                 memory.mounted = None;
                 memory.unmounted = true;
             }
             Outcome::Started { name, attempt } => {
-                // What the one before it had to rest after is none of its own: that may have ended too soon for its hook.
-                self.resting.retain(|slot, _| slot.split_once('/').is_none_or(|(of, _)| of != name));
+                // Clear the backoff of the previous instance, which may have exited before its hook
+                // could run.
+                self.backoff_until.retain(|slot, _| slot.split_once('/').is_none_or(|(of, _)| of != name));
                 let container = memory.containers.entry(name).or_default();
-                container.trouble = None;
+                container.start_error = None;
                 container.failures = Backoff::default();
                 if attempt > 0 {
-                    container.restarts.failed(now);
+                    container.restarts.record_failure(now);
                 }
             }
-            Outcome::Begun { name, id, failed } => {
+            Outcome::PostStartFinished { name, id, failed } => {
                 let container = memory.containers.entry(name).or_default();
                 if failed.is_some() {
-                    let why = "FailedPostStartHook".to_owned();
-                    container.condemned = Some(Condemned { id: id.clone(), why, grace: None });
+                    let message = "FailedPostStartHook".to_owned();
+                    container.pending_kill = Some(PendingKill { id: id.clone(), message, grace: None });
                 }
-                container.begun = Some(id);
+                container.post_start_done = Some(id);
             }
-            Outcome::Limited { name, id, limits } => {
-                memory.containers.entry(name).or_default().limited = Some((id, limits));
+            Outcome::Resized { name, id, limits } => {
+                memory.containers.entry(name).or_default().applied_limits = Some((id, limits));
             }
             Outcome::Unavailable(error) => {
-                tracing::warn!(pod = %self.reference.name, %error, "not done; trying again");
-                self.resting.insert(slot.to_owned(), now + RETRY);
-                self.trouble(slot, Waiting::new("ContainerCreating", error.to_string()));
+                tracing::warn!(pod = %self.reference.name, %error, "action failed because the runtime is unavailable; retrying");
+                self.backoff_until.insert(slot.to_owned(), now + RUNTIME_RETRY_DELAY);
+                self.set_waiting(slot, Waiting::new("ContainerCreating", error.to_string()));
             }
-            // It failed with what is no longer so.
-            Outcome::Failed(waiting) if outdated => self.trouble(slot, waiting),
+            // The inputs have changed since the action started, so retry without backoff.
+            Outcome::Failed(waiting) if outdated => self.set_waiting(slot, waiting),
             Outcome::Failed(mut waiting) => {
                 let failures = match memory.containers.get_mut(slot) {
                     Some(container) => &mut container.failures,
@@ -214,90 +221,92 @@ impl Kept {
                     waiting.reason = "ImagePullBackOff";
                     waiting.message = format!("Back-off pulling image {image:?}: ErrImagePull: {}", waiting.message);
                 }
-                // Some of a pod's failures are months apart.
-                failures.forgive(now);
-                failures.failed(now);
-                // Up to a tenth more, so that a whole rack does not ask a registry in one breath.
+                // A pod's failures may be months apart.
+                failures.reset_if_stable(now);
+                failures.record_failure(now);
+                // Add up to 10% jitter, so that many nodes do not retry a registry simultaneously.
                 let tenth = u64::try_from(failures.wait().as_millis() / 10).unwrap_or(0).max(1);
-                let until = failures.until(now) + Duration::from_millis(jitter % tenth);
-                self.resting.insert(slot.to_owned(), until);
-                self.trouble(slot, waiting);
+                let until = failures.retry_at(now) + Duration::from_millis(jitter % tenth);
+                self.backoff_until.insert(slot.to_owned(), until);
+                self.set_waiting(slot, waiting);
             }
         }
     }
 
-    fn trouble(&mut self, slot: &str, waiting: Waiting) {
-        if slot == POD {
-            self.memory.trouble = Some(waiting);
-        } else if let Some(container) = self.memory.containers.get_mut(slot) {
-            container.trouble = Some(waiting);
+    fn set_waiting(&mut self, slot: &str, waiting: Waiting) {
+        if slot == POD_SLOT {
+            self.state.setup_error = Some(waiting);
+        } else if let Some(container) = self.state.containers.get_mut(slot) {
+            container.start_error = Some(waiting);
         }
     }
 
-    /// Whether to look now how much of the disk the pod takes: only if there is a limit to that, and now and then.
-    pub(crate) fn measures(&mut self, now: Instant) -> bool {
-        let limited = |bound: &BoundPod| !bound.deleting() && !bound.ended() && ephemeral_storage::is_limited(bound);
+    /// Returns whether a disk usage measurement is due, and marks it as started. Only pods with a
+    /// storage limit are measured.
+    pub(crate) fn start_measurement_if_due(&mut self, now: Instant) -> bool {
+        let limited =
+            |bound: &BoundPod| !bound.is_deleting() && !bound.is_finished() && ephemeral_storage::is_limited(bound);
         if self.measuring.is_some() || !self.bound.as_deref().is_some_and(limited) {
             self.measure_at = None;
             return false;
         }
-        let due = *self.measure_at.get_or_insert(now + ephemeral_storage::EVERY) <= now;
+        let due = *self.measure_at.get_or_insert(now + ephemeral_storage::MEASURE_INTERVAL) <= now;
         if due {
             (self.measure_at, self.measuring) = (None, Some(now));
         }
         due
     }
 
-    /// Takes how much of the disk the pod was found to take. If that is too much, it is evicted.
-    pub(crate) fn measured(&mut self, usage: Result<Usage, RuntimeError>, now: Instant) {
-        // A large volume takes long to look through: that is not to keep the node busy.
+    /// Records the pod's disk usage, and evicts the pod if it exceeds a limit.
+    pub(crate) fn record_disk_usage(&mut self, usage: Result<StorageUsage, RuntimeError>, now: Instant) {
+        // Walking a large volume is slow, so scale the interval to bound the load on the node.
         let took = self.measuring.take().map(|began| now.since(began)).unwrap_or_default();
-        self.measure_at = Some(now + ephemeral_storage::EVERY.max(took * MEASURING));
+        self.measure_at = Some(now + ephemeral_storage::MEASURE_INTERVAL.max(took * MEASURE_DELAY_FACTOR));
         let usage = match usage {
             Ok(usage) => usage,
             Err(error) => {
-                tracing::debug!(pod = %self.reference.name, %error, "what it takes of the disk is not known");
+                tracing::debug!(pod = %self.reference.name, %error, "failed to measure pod disk usage");
                 return;
             }
         };
         let excess = self.bound.as_ref().and_then(|bound| ephemeral_storage::excess(bound, &usage));
         if let Some(message) = excess {
-            let ending = Ending { reason: "Evicted", message, grace: Some(EVICTION) };
-            self.memory.ending.get_or_insert(ending);
+            let ending = Termination { reason: "Evicted", message, grace: Some(EVICTION_GRACE) };
+            self.state.termination.get_or_insert(ending);
         }
     }
 
-    /// Takes a probe's answer; returns what is to be told about it.
-    pub(crate) fn checked(
+    /// Records a probe result and returns the event to emit, if any.
+    pub(crate) fn record_probe_result(
         &mut self,
         name: &str,
         id: &str,
-        purpose: Purpose,
-        answer: Result<Answer, RuntimeError>,
+        kind: ProbeKind,
+        result: Result<ProbeResult, RuntimeError>,
         now: Instant,
     ) -> Option<Event> {
-        let memory = self.memory.containers.get_mut(name)?;
+        let memory = self.state.containers.get_mut(name)?;
         let (_, health) = memory.health.as_mut().filter(|(of, _)| of == id)?;
-        let probe = health.probe(purpose)?;
-        let answer = match answer {
-            Ok(answer) => answer,
+        let probe = health.probe(kind)?;
+        let result = match result {
+            Ok(result) => result,
             Err(error) => {
-                tracing::debug!(container = name, %error, "a probe could not be made");
-                probe.undecided(now);
+                tracing::debug!(container = name, %error, "failed to run probe");
+                probe.record_inconclusive(now);
                 return None;
             }
         };
-        let (verdict, grace) = (probe.answer(answer.is_ok(), now), probe.grace());
-        if verdict == Verdict::Fails && purpose != Purpose::Readiness {
-            let probe = purpose.name().to_ascii_lowercase();
-            let why = format!("Container {name} failed {probe} probe, will be restarted");
-            memory.condemned = Some(Condemned { id: id.to_owned(), why, grace });
+        let (verdict, grace) = (probe.record_result(result.is_ok(), now), probe.grace());
+        if verdict == ProbeTransition::Fails && kind != ProbeKind::Readiness {
+            let probe = kind.name().to_ascii_lowercase();
+            let message = format!("Container {name} failed {probe} probe, will be restarted");
+            memory.pending_kill = Some(PendingKill { id: id.to_owned(), message, grace });
         }
-        let event = match answer {
-            Ok(warning) => Event::warning("ProbeWarning", format!("{} probe warning: {}", purpose.name(), warning?)),
-            Err(why) => Event::warning("Unhealthy", format!("{} probe failed: {why}", purpose.name())),
+        let event = match result {
+            Ok(warning) => Event::warning("ProbeWarning", format!("{} probe warning: {}", kind.name(), warning?)),
+            Err(message) => Event::warning("Unhealthy", format!("{} probe failed: {message}", kind.name())),
         };
-        Some(event.of(&format!("spec.containers{{{name}}}")))
+        Some(event.with_field_path(&format!("spec.containers{{{name}}}")))
     }
 }
 
@@ -306,34 +315,36 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::probe::Health;
+    use crate::probe::ContainerHealth;
 
     fn pod() -> PodRef {
         PodRef { namespace: "shop".into(), name: "web".into(), uid: "1".into() }
     }
 
     #[test]
-    fn the_hook_of_a_container_does_not_wait_because_the_one_before_it_ended_too_soon_for_its_own() {
+    fn restart_clears_hook_backoff_of_previous_instance() {
         let now = Instant(Duration::from_secs(100));
-        let mut kept = Kept::new(pod(), now);
+        let mut worker = PodWorker::new(pod(), now);
         for slot in ["web/postStart", "proxy/postStart"] {
             let refused = Waiting::new("CreateContainerError", "the container is not running");
-            kept.acted(slot, Outcome::Failed(refused), now, 0);
+            worker.record_outcome(slot, Outcome::Failed(refused), now, 0);
         }
-        kept.acted("web", Outcome::Started { name: "web".into(), attempt: 1 }, now, 0);
-        assert_eq!(kept.resting.into_keys().collect::<Vec<_>>(), ["proxy/postStart"]);
+        worker.record_outcome("web", Outcome::Started { name: "web".into(), attempt: 1 }, now, 0);
+        assert_eq!(worker.backoff_until.into_keys().collect::<Vec<_>>(), ["proxy/postStart"]);
     }
 
     #[test]
-    fn a_probe_that_passes_with_a_warning_passes_and_is_told() {
+    fn probe_warning_passes_and_emits_event() {
         let now = Instant(Duration::from_secs(100));
         let container = json!({"name": "web", "readinessProbe": {"httpGet": {"port": 80}}});
-        let mut health = Health::new(&serde_json::from_value(container).unwrap(), now);
-        health.probe(Purpose::Readiness).unwrap().begin(now);
-        let mut kept = Kept::new(pod(), now);
-        kept.memory.containers.entry("web".into()).or_default().health = Some(("id".into(), health));
-        let event = kept.checked("web", "id", Purpose::Readiness, Ok(Ok(Some("it leads away".into()))), now).unwrap();
+        let mut health = ContainerHealth::new(&serde_json::from_value(container).unwrap(), now);
+        health.probe(ProbeKind::Readiness).unwrap().begin(now);
+        let mut worker = PodWorker::new(pod(), now);
+        worker.state.containers.entry("web".into()).or_default().health = Some(("id".into(), health));
+        let event = worker
+            .record_probe_result("web", "id", ProbeKind::Readiness, Ok(Ok(Some("it leads away".into()))), now)
+            .unwrap();
         assert_eq!((event.reason, event.message.as_str()), ("ProbeWarning", "Readiness probe warning: it leads away"));
-        assert!(kept.memory.containers["web"].health.as_ref().unwrap().1.ready());
+        assert!(worker.state.containers["web"].health.as_ref().unwrap().1.ready());
     }
 }

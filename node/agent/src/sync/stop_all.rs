@@ -1,6 +1,8 @@
-//! Stops what runs on a node whose cluster went on without it, when there is no agreed state any more that could say so.
+//! Stopping all containers on a node that its cluster has left behind.
 //!
-//! Invariant: nothing is removed: what containers wrote stays with them, and volumes stay where they are.
+//! Such a node receives no committed state that would tell the sync loop to stop its pods.
+//!
+//! Invariant: nothing is removed. Writable layers and volumes are preserved.
 
 use std::time::Duration;
 
@@ -8,26 +10,28 @@ use futures_util::future::join_all;
 
 use crate::runtime::{Runtime, RuntimeError};
 
-/// How long until it is looked again whether something runs.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Interval between checks for running containers.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Asks all containers of a node to stop, each within the grace period that it was made with, until none of them runs. A pod's holder is none of
-/// them: it does nothing by itself.
-pub async fn halt(runtime: &dyn Runtime, node: &str) {
+/// Stops all containers of `node` and returns once none is running.
+///
+/// Each container gets the grace period that it was created with. Pod sandboxes are left running
+/// because they do no work.
+pub async fn stop_all_containers(runtime: &dyn Runtime, node: &str) {
     loop {
         match stop(runtime, node).await {
             Ok(0) => return,
-            Ok(stopped) => tracing::info!(stopped, "containers were stopped"),
-            Err(error) => tracing::warn!(%error, "containers that are to stop may still run"),
+            Ok(stopped) => tracing::info!(stopped, "stopped containers"),
+            Err(error) => tracing::warn!(%error, "failed to stop containers; some may still be running"),
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Stops what runs; how many containers that were.
+/// Stops the running containers and returns their number.
 async fn stop(runtime: &dyn Runtime, node: &str) -> Result<usize, RuntimeError> {
     let mut running = runtime.list().await?;
-    running.retain(|seen| seen.node == node && seen.is_at_work());
+    running.retain(|seen| seen.node == node && seen.is_running_workload());
     let stopped = join_all(running.iter().map(|container| runtime.stop(&container.id, container.grace))).await;
     stopped.into_iter().collect::<Result<(), _>>()?;
     Ok(running.len())
@@ -43,37 +47,37 @@ mod tests {
     use super::*;
     use crate::{
         runtime::simulated::{Config, Simulated},
-        testing::{Running, Store, TestClock},
+        testing::{FakeStore, RunningAgent, TestClock},
     };
 
     #[tokio::test(start_paused = true)]
-    async fn all_containers_of_a_node_stop_once_its_engine_answers_and_keep_their_data() {
+    async fn stop_all_waits_for_engine_and_keeps_data() {
         let clock: Arc<dyn Clock> = Arc::new(TestClock::new());
         let pod_range = "10.214.1.0/24".parse().unwrap();
         let config = Config { node: "n1".to_owned(), pod_range, cpus: 4, memory: 8 << 30 };
         let runtime = Arc::new(Simulated::new(config, Arc::clone(&clock)));
-        let store = Store::new();
-        let running = Running::start(Arc::new(Arc::clone(&runtime)), &store, clock);
+        let store = FakeStore::new();
+        let running = RunningAgent::start(Arc::new(Arc::clone(&runtime)), &store, clock);
         for name in ["db", "web"] {
             store.pod(name, json!({"volumes": [{"name": "data", "emptyDir": {}}], "containers": [{"name": name, "image": "web:1"}]}));
             store.until_ready(name).await;
         }
         running.stop().await;
-        let mounted = runtime.mounted().await.unwrap();
+        let mounted = runtime.pods_with_volumes().await.unwrap();
         let run = async || {
             let listed = runtime.list().await.unwrap();
-            listed.iter().filter(|seen| seen.is_at_work()).count()
+            listed.iter().filter(|seen| seen.is_running_workload()).count()
         };
 
-        halt(&runtime, "n2").await;
-        assert_eq!(run().await, 2, "they are another node's");
-        runtime.set_absent(true);
+        stop_all_containers(&runtime, "n2").await;
+        assert_eq!(run().await, 2, "containers of another node should keep running");
+        runtime.set_unavailable(true);
         let back = async {
             tokio::time::sleep(Duration::from_secs(30)).await;
-            runtime.set_absent(false);
+            runtime.set_unavailable(false);
         };
-        tokio::join!(halt(&runtime, "n1"), back);
+        tokio::join!(stop_all_containers(&runtime, "n1"), back);
         assert_eq!(run().await, 0);
-        assert_eq!((runtime.list().await.unwrap().len(), runtime.mounted().await.unwrap()), (4, mounted));
+        assert_eq!((runtime.list().await.unwrap().len(), runtime.pods_with_volumes().await.unwrap()), (4, mounted));
     }
 }

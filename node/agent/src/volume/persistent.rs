@@ -1,10 +1,10 @@
-//! Which persistent volumes pods use here, and which are to be removed (pure).
+//! Resolution and removal of node-local persistent volumes (pure).
 //!
-//! Several pods may use the same one. But a pod that is to end is mostly followed by one that is to do the same, and two databases on the same
-//! data would ruin it.
+//! Several pods may share a volume. However, a terminating pod is usually followed by its
+//! replacement, and two databases on the same data would corrupt it.
 //!
-//! Invariant: a volume is used or removed only on the node whose uid it names; this node's own is known from the snapshot alone. No pod begins
-//! with the data of one that is to end and has not.
+//! Invariant: a volume is used or removed only on the node whose UID it records, and this node's
+//! UID comes only from the snapshot. No pod starts on a volume that a terminating pod still uses.
 
 use std::collections::BTreeSet;
 
@@ -16,50 +16,50 @@ use quorate_objects::{
 
 use crate::{pod::BoundPod, runtime::PodRef};
 
-/// The volume that a claim holds.
+/// Returns the name of the volume bound to a claim.
 ///
 /// # Errors
-/// With what keeps a pod on this node from using it.
-pub(crate) fn of_claim(snapshot: &Snapshot, node: &str, namespace: &str, name: &str) -> Result<String, String> {
+/// Returns the reason why a pod on this node cannot use the claim.
+pub(crate) fn resolve_claim(snapshot: &Snapshot, node: &str, namespace: &str, name: &str) -> Result<String, String> {
     let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name);
     let claim = &claim.ok_or_else(|| format!("persistentvolumeclaim {name:?} not found"))?.object;
-    let Some(held) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
-        // The scheduler makes the volume when it chooses the node.
+    let Some(volume_name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
+        // The scheduler creates the volume when it selects the node.
         return Err(format!(
-            "persistentvolumeclaim {name:?} has no volume yet: a pod that is the first to use it must not name its node by nodeName"
+            "persistentvolumeclaim {name:?} is not bound: the first pod that uses it must not set nodeName"
         ));
     };
-    let volume = snapshot.find(&PERSISTENTVOLUMES, None, held).map(|stored| &stored.object);
-    let Some(volume) = volume.filter(|volume| persistent_volume::is_held_by(volume, claim)) else {
-        return Err(format!("persistentvolumeclaim {name:?} does not hold volume {held}"));
+    let volume = snapshot.find(&PERSISTENTVOLUMES, None, volume_name).map(|stored| &stored.object);
+    let Some(volume) = volume.filter(|volume| persistent_volume::is_bound_to(volume, claim)) else {
+        return Err(format!("persistentvolumeclaim {name:?} is not bound to volume {volume_name}"));
     };
     let own = snapshot.find(&NODES, None, node);
     if !own.is_some_and(|own| persistent_volume::is_on(volume, &own.object)) {
-        let there = persistent_volume::node_name(volume).unwrap_or_default();
-        return Err(format!("the data of persistentvolumeclaim {name:?} is on node {there}"));
+        let volume_node = persistent_volume::node_name(volume).unwrap_or_default();
+        return Err(format!("the data of persistentvolumeclaim {name:?} is on node {volume_node}"));
     }
-    Ok(held.to_owned())
+    Ok(volume_name.to_owned())
 }
 
-/// A pod that is to end here, and has not.
+/// A pod that is still terminating on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Predecessor {
+pub(crate) struct TerminatingPod {
     namespace: String,
-    /// By name; `None`: the cluster has forgotten the pod, and nobody knows them.
+    /// Names of the pod's claims. `None` if the pod object is deleted and they are unknown.
     claims: Option<BTreeSet<String>>,
 }
 
-impl Predecessor {
-    /// `bound`: nothing, if the cluster has forgotten it.
+impl TerminatingPod {
+    /// `bound` is `None` if the pod object has been deleted.
     pub(crate) fn new(pod: &PodRef, bound: Option<&BoundPod>) -> Self {
         Self { namespace: pod.namespace.clone(), claims: bound.map(claims) }
     }
 
-    /// Whether a pod is to have data that this one uses, or may use.
-    pub(crate) fn has_data_of(&self, bound: &BoundPod) -> bool {
-        let wanted = claims(bound);
+    /// Returns whether `bound` references a claim that this pod uses or may use.
+    pub(crate) fn may_share_claim_with(&self, bound: &BoundPod) -> bool {
+        let requested = claims(bound);
         self.namespace == bound.reference.namespace
-            && self.claims.as_ref().map_or(!wanted.is_empty(), |claims| !claims.is_disjoint(&wanted))
+            && self.claims.as_ref().map_or(!requested.is_empty(), |claims| !claims.is_disjoint(&requested))
     }
 }
 
@@ -68,9 +68,9 @@ fn claims(bound: &BoundPod) -> BTreeSet<String> {
     claims.map(|claim| claim.claim_name.clone()).collect()
 }
 
-/// The volumes that this node is to remove.
-pub(crate) fn leaving<'a>(snapshot: &'a Snapshot, node: &str) -> impl Iterator<Item = &'a Stored> {
+/// Returns the volumes that this node must remove.
+pub(crate) fn volumes_to_remove<'a>(snapshot: &'a Snapshot, node: &str) -> impl Iterator<Item = &'a Stored> {
     let own = snapshot.find(&NODES, None, node);
-    let volumes = own.into_iter().flat_map(|own| persistent_volume::on(snapshot, &own.object));
-    volumes.filter(|stored| persistent_volume::is_to_be_removed(&stored.object))
+    let volumes = own.into_iter().flat_map(|own| persistent_volume::on_node(snapshot, &own.object));
+    volumes.filter(|stored| persistent_volume::should_remove_data(&stored.object))
 }

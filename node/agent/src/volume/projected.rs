@@ -1,6 +1,6 @@
-//! The files of volumes that hold what the cluster knows: config maps, secrets, fields of the pod, and several of these in one (pure).
+//! Contents of ConfigMap, Secret, downward API and projected volumes (pure).
 //!
-//! Invariant: no file leads out of its volume, nor into what the volume keeps for itself.
+//! Invariant: no file path escapes its volume or enters the volume's reserved `..` entries.
 
 use std::collections::BTreeMap;
 
@@ -13,40 +13,41 @@ use quorate_objects::{
 use crate::{
     pod::{
         BoundPod,
-        env::{self, Place},
+        env::{self, PodLocation},
     },
     runtime::File,
 };
 
-/// Permission bits of files for which none are given, as in Kubernetes.
+/// Default file mode, as in Kubernetes.
 const FILE_MODE: u32 = 0o644;
 
-/// Files by their path below a volume.
-pub(crate) type Files = BTreeMap<String, File>;
+/// Files keyed by their path relative to the volume.
+pub(crate) type VolumeFiles = BTreeMap<String, File>;
 
-/// Which permission bits are meant.
+/// Returns the permission bits of `given`, or the default mode.
 pub(crate) fn mode(given: Option<i32>) -> u32 {
     given.and_then(|mode| u32::try_from(mode).ok()).map_or(FILE_MODE, |mode| mode & 0o777)
 }
 
-/// The entries of a config map or secret as files: all of them, or those that are named.
-pub(crate) fn of_entries(
+/// Converts the entries of a ConfigMap or Secret to files: those in `items`, or all if `items` is
+/// empty.
+pub(crate) fn from_entries(
     entries: BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,
     default: u32,
     optional: Option<bool>,
-) -> Result<Files, String> {
+) -> Result<VolumeFiles, String> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         let file = |content: Vec<u8>| File { content: content.into(), mode: default };
-        return entries.into_iter().map(|(name, content)| Ok((inside(&name)?, file(content)))).collect();
+        return entries.into_iter().map(|(name, content)| Ok((validate_path(&name)?, file(content)))).collect();
     };
-    let mut files = Files::new();
+    let mut files = VolumeFiles::new();
     for item in items {
         match entries.get(&item.key) {
-            // It may be wanted under several paths.
+            // The entry is copied because it may be projected to several paths.
             Some(content) => {
                 let mode = item.mode.map_or(default, |given| mode(Some(given)));
-                files.insert(inside(&item.path)?, File { content: Bytes::copy_from_slice(content), mode });
+                files.insert(validate_path(&item.path)?, File { content: Bytes::copy_from_slice(content), mode });
             }
             None if optional == Some(true) => {}
             None => {
@@ -58,55 +59,56 @@ pub(crate) fn of_entries(
     Ok(files)
 }
 
-/// Fields of a pod, and resources of its containers, as files.
-pub(crate) fn of_pod(
+/// Returns the files of a downward API volume: pod fields and container resources.
+pub(crate) fn from_downward_api(
     bound: &BoundPod,
-    place: Place<'_>,
+    location: PodLocation<'_>,
     items: Option<&[DownwardAPIVolumeFile]>,
     default: u32,
-) -> Result<Files, String> {
-    let mut files = Files::new();
+) -> Result<VolumeFiles, String> {
+    let mut files = VolumeFiles::new();
     for item in items.into_iter().flatten() {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(field), _) => env::field(bound, place, &field.field_path)?,
-            (None, Some(resource)) => env::resource(bound, place, None, resource)?,
-            (None, None) => return Err(format!("`{}` names neither a field nor a resource", item.path)),
+            (Some(field), _) => env::field(bound, location, &field.field_path)?,
+            (None, Some(resource)) => env::resource(bound, location, None, resource)?,
+            (None, None) => return Err(format!("`{}` specifies neither fieldRef nor resourceFieldRef", item.path)),
         };
         let mode = item.mode.map_or(default, |given| mode(Some(given)));
-        files.insert(inside(&item.path)?, File { content: Bytes::from(text), mode });
+        files.insert(validate_path(&item.path)?, File { content: Bytes::from(text), mode });
     }
     Ok(files)
 }
 
-/// Everything that a projected volume gathers; where two sources have a file of the same path, the later one's.
+/// Returns the files of a projected volume. If two sources define the same path, the later one
+/// wins.
 pub(crate) fn projected(
     bound: &BoundPod,
     snapshot: &Snapshot,
-    place: Place<'_>,
+    location: PodLocation<'_>,
     volume: &ProjectedVolumeSource,
-) -> Result<Files, String> {
+) -> Result<VolumeFiles, String> {
     let (namespace, default) = (&bound.reference.namespace, mode(volume.default_mode));
-    let mut files = Files::new();
+    let mut files = VolumeFiles::new();
     for source in volume.sources.iter().flatten() {
         files.extend(if let Some(map) = &source.config_map {
             let entries = env::config_map(snapshot, namespace, &map.name, map.optional)?.unwrap_or_default();
-            of_entries(entries, map.items.as_deref(), default, map.optional)?
+            from_entries(entries, map.items.as_deref(), default, map.optional)?
         } else if let Some(secret) = &source.secret {
             let entries = env::secret(snapshot, namespace, &secret.name, secret.optional)?.unwrap_or_default();
-            of_entries(entries, secret.items.as_deref(), default, secret.optional)?
+            from_entries(entries, secret.items.as_deref(), default, secret.optional)?
         } else if let Some(fields) = &source.downward_api {
-            of_pod(bound, place, fields.items.as_deref(), default)?
+            from_downward_api(bound, location, fields.items.as_deref(), default)?
         } else {
-            return Err("this kind of projection is not supported".to_owned());
+            return Err("unsupported projected volume source".to_owned());
         });
     }
     Ok(files)
 }
 
-/// A path below the volume: it does not lead out of it, nor into what the volume keeps for itself (`..data`).
-fn inside(path: &str) -> Result<String, String> {
+/// Checks that a path stays inside the volume and avoids its reserved entries, such as `..data`.
+fn validate_path(path: &str) -> Result<String, String> {
     let good = !path.is_empty()
         && !path.starts_with('/')
         && path.split('/').all(|part| !part.starts_with("..") && !part.is_empty());
-    if good { Ok(path.to_owned()) } else { Err(format!("`{path}` is no path below a volume")) }
+    if good { Ok(path.to_owned()) } else { Err(format!("`{path}` is not a valid relative path inside a volume")) }
 }

@@ -2,26 +2,26 @@ use bytes::Bytes;
 use quorate_proto::{
     ids::{NodeId, RequestId},
     kv::{
-        conditional_txn::{Branch, Operation},
+        conditional_txn::{ConditionalTxn, Operation},
         key::Key,
         lease::LeaseId,
-        query::{Query, Read},
+        query::{Query, ReadConsistency},
         range::KeyRange,
         txn::{Command, Document, Revision, Txn},
         watch::{WatchFrom, WatchSpec},
     },
     rpc::{
-        Logs, Propagation, Reference, Selection, Shape,
-        kv::{MAX_LEASE, StoreRequest},
-        streaming::{Connect, Purpose},
+        Logs, OutputFormat, Propagation, Reference, Selection,
+        kv::{KvRequest, MAX_LEASE},
+        streaming::{Connect, StreamKind},
     },
 };
 use serde_json::json;
 
 use super::*;
-use crate::testing::{CLUSTER, World, caller, document, node, pod, user};
+use crate::testing::{CLUSTER, TestCluster, caller, document, node, pod, user};
 
-/// One of every request. A new variant does not compile here before it has a place in the table below.
+/// Returns one request of each variant. A new variant fails to compile until it is added here.
 fn requests() -> Vec<Request> {
     let named = |request: &Request| match request {
         Request::Get { .. }
@@ -62,8 +62,8 @@ fn requests() -> Vec<Request> {
         namespace: None,
         labels: String::new(),
         fields: String::new(),
-        shape: Shape::Table,
-        read: Read::Stale,
+        format: OutputFormat::Table,
+        read: ReadConsistency::Stale,
     };
     let logs = Logs {
         namespace: "default".into(),
@@ -77,7 +77,7 @@ fn requests() -> Vec<Request> {
         forwarded: false,
     };
     let all = vec![
-        Request::Get { object: reference.clone(), read: Read::Stale },
+        Request::Get { object: reference.clone(), read: ReadConsistency::Stale },
         Request::List(selection.clone()),
         Request::Watch(selection.clone()),
         Request::WatchFrom { selection, after: None },
@@ -101,11 +101,11 @@ fn requests() -> Vec<Request> {
         Request::ListTokens,
         Request::RevokeToken { request, id: "t".into() },
         Request::Heartbeat { incarnation: 1 },
-        Request::Report { request, facts: Vec::new() },
+        Request::Report { request, updates: Vec::new() },
         Request::Overview { forwarded: false },
         Request::Leave { request, node: "n1".into() },
-        Request::Backup { read: Read::Linearizable },
-        Request::Store(StoreRequest::Watch(WatchSpec::new(users_keys(), WatchFrom::Now))),
+        Request::Backup { read: ReadConsistency::Linearizable },
+        Request::Store(KvRequest::Watch(WatchSpec::new(user_key_range(), WatchFrom::Now))),
         connect(None),
         Request::Usage { forwarded: false },
         Request::Reasons { object: Key::new("", "pods", Some("default"), "p").unwrap(), forwarded: false },
@@ -121,8 +121,8 @@ fn connect(asked_by: Option<&str>) -> Request {
         namespace: "default".into(),
         pod: "p".into(),
         container: None,
-        purpose: Purpose::Port(80),
-        asked_by: asked_by.map(str::to_owned),
+        purpose: StreamKind::Port(80),
+        requested_by: asked_by.map(str::to_owned),
     })
 }
 
@@ -132,41 +132,42 @@ fn name(request: &Request) -> String {
 }
 
 #[test]
-fn every_request_is_decided_for_users_and_for_nodes() {
-    let world = World::new();
+fn every_request_is_authorized_for_users_and_nodes() {
+    let world = TestCluster::new();
     let allowed = |caller: &Caller| {
         let requests = requests();
-        let allowed = requests.iter().filter(|request| check(caller, request, &world.snapshot, CLUSTER).is_ok());
+        let allowed = requests.iter().filter(|request| authorize(caller, request, &world.snapshot, CLUSTER).is_ok());
         allowed.map(name).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
         allowed(&user()),
-        "Get List Watch WatchFrom Endpoints Apply Create Replace Patch Delete Evict Scale Logs LogsSince Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify"
+        "Get List Watch WatchFrom Endpoints Apply Create Replace Patch Delete Evict Scale Logs LogsSince Status \
+         CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify"
     );
     assert_eq!(
         allowed(&caller(1)),
         "Get List Watch WatchFrom Endpoints Logs LogsSince Status Heartbeat Report Overview Usage Reasons Image"
     );
-    let passed_on = check(&caller(1), &connect(Some("anna")), &world.snapshot, CLUSTER);
-    assert_eq!(passed_on, Ok(()), "a node may reach a pod for a user who asked it");
+    let forwarded = authorize(&caller(1), &connect(Some("anna")), &world.snapshot, CLUSTER);
+    assert_eq!(forwarded, Ok(()), "a node may forward a user's connection");
 }
 
 #[test]
-fn only_a_user_says_what_the_name_of_an_image_means() {
-    let (world, request) = (World::new(), RequestId(1));
-    for asked in [
+fn only_users_can_modify_the_image_catalog() {
+    let (world, request) = (TestCluster::new(), RequestId(1));
+    for image_request in [
         ImageRequest::Upload { upload: request, offset: 0, part: Bytes::new() },
         ImageRequest::Load { request, upload: request, size: 0 },
         ImageRequest::Remove { request, name: "web:1".into() },
     ] {
-        let asked = Request::Image(asked);
-        assert!(check(&user(), &asked, &world.snapshot, CLUSTER).is_ok());
-        assert!(check(&caller(1), &asked, &world.snapshot, CLUSTER).is_err(), "{asked:?}");
+        let image_request = Request::Image(image_request);
+        assert!(authorize(&user(), &image_request, &world.snapshot, CLUSTER).is_ok());
+        assert!(authorize(&caller(1), &image_request, &world.snapshot, CLUSTER).is_err(), "{image_request:?}");
     }
 }
 
 #[test]
-fn every_kind_is_decided_for_every_verb() {
+fn verbs_are_authorized_by_kind_access() {
     let verbs = [
         Verb::Read,
         Verb::Apply,
@@ -179,130 +180,135 @@ fn every_kind_is_decided_for_every_verb() {
         Verb::Leave,
     ];
     for kind in quorate_objects::kinds::KINDS {
-        let subject = Subject::new(Verb::Read, kind, "x");
-        let allowed: Vec<_> = verbs.into_iter().filter(|verb| kind_allows(*verb, kind, &subject).is_ok()).collect();
+        let subject = ErrorSubject::new(Verb::Read, kind, "x");
+        let allowed: Vec<_> = verbs.into_iter().filter(|verb| authorize_verb(*verb, kind, &subject).is_ok()).collect();
         let expected = match kind.access {
             Access::Full => verbs.to_vec(),
-            Access::Adopted => verbs.into_iter().filter(|verb| !matches!(verb, Verb::Create)).collect(),
-            Access::Observed | Access::Internal => vec![Verb::Read],
+            Access::NoCreate => verbs.into_iter().filter(|verb| !matches!(verb, Verb::Create)).collect(),
+            Access::ReadOnly | Access::Internal => vec![Verb::Read],
         };
         assert_eq!(allowed, expected, "{}", kind.plural);
     }
 }
 
-fn users_keys() -> KeyRange {
+fn user_key_range() -> KeyRange {
     KeyRange::prefix("/kv/bench/_/").unwrap()
 }
 
-/// One of each verb of the store and of each command, about a key, a range and a lease.
-fn store_requests(key: &Key, range: &KeyRange, lease: LeaseId) -> Vec<(&'static str, StoreRequest)> {
+/// Returns one of each key-value request and command for the given key, range and lease.
+fn store_requests(key: &Key, range: &KeyRange, lease: LeaseId) -> Vec<(&'static str, KvRequest)> {
     let request = RequestId(1);
     let document = || Document(Bytes::from_static(b"v"));
     let branch = |operation| {
-        let branch = Branch::new().then(Operation::Branch(Branch::new().otherwise(operation)));
-        StoreRequest::Execute(Command::Branch { request, branch })
+        let branch = ConditionalTxn::new().then(Operation::Nested(ConditionalTxn::new().otherwise(operation)));
+        KvRequest::Execute(Command::Conditional { request, branch })
     };
     let txn = Txn::new().create(key.clone(), document());
     let put = Operation::Put { key: key.clone(), document: document(), lease: Some(lease), previous: true };
     vec![
-        ("query", StoreRequest::Query { read: Read::Stale, query: Query::new(range.clone()) }),
-        ("watch", StoreRequest::Watch(WatchSpec::new(range.clone(), WatchFrom::After(Revision(1))))),
-        ("apply", StoreRequest::Execute(Command::Apply { request, txn })),
+        ("query", KvRequest::Query { read: ReadConsistency::Stale, query: Query::new(range.clone()) }),
+        ("watch", KvRequest::Watch(WatchSpec::new(range.clone(), WatchFrom::After(Revision(1))))),
+        ("apply", KvRequest::Execute(Command::Apply { request, txn })),
         ("branch, put", branch(put)),
         ("branch, delete", branch(Operation::delete(range.clone()))),
         ("branch, query", branch(Operation::Query(Query::new(range.clone())))),
-        ("grant", StoreRequest::Execute(Command::Grant { request, lease, ttl_seconds: 9 })),
-        ("revoke", StoreRequest::Execute(Command::Revoke { request, lease, granted: None })),
-        ("keep alive", StoreRequest::KeepAlive(lease)),
-        ("time to live", StoreRequest::TimeToLive(lease)),
-        ("compact", StoreRequest::Execute(Command::Compact { request, revision: Revision(1) })),
-        ("leases", StoreRequest::Leases),
+        ("grant", KvRequest::Execute(Command::Grant { request, lease, ttl_seconds: 9 })),
+        ("revoke", KvRequest::Execute(Command::Revoke { request, lease, granted: None })),
+        ("keep alive", KvRequest::KeepAlive(lease)),
+        ("time to live", KvRequest::TimeToLive(lease)),
+        ("compact", KvRequest::Execute(Command::Compact { request, revision: Revision(1) })),
+        ("leases", KvRequest::Leases),
     ]
 }
 
 #[test]
-fn the_stores_verbs_reach_what_users_keep_and_nothing_of_the_clusters() {
-    let world = World::new();
+fn kv_requests_are_limited_to_user_keys() {
+    let world = TestCluster::new();
     let allowed = |caller: &Caller, key: &Key, range: &KeyRange, lease: u64| {
         let requests = store_requests(key, range, LeaseId::new(lease).unwrap());
-        let allowed = requests
-            .into_iter()
-            .filter(|(_, request)| check(caller, &Request::Store(request.clone()), &world.snapshot, CLUSTER).is_ok());
+        let allowed = requests.into_iter().filter(|(_, request)| {
+            authorize(caller, &Request::Store(request.clone()), &world.snapshot, CLUSTER).is_ok()
+        });
         allowed.map(|(name, _)| name).collect::<Vec<_>>().join("; ")
     };
     let (own, others) = (Key::parse("/kv/bench/_/a").unwrap(), Key::parse("/core/pods/default/p").unwrap());
-    let all = "query; watch; apply; branch, put; branch, delete; branch, query; grant; revoke; keep alive; time to live; compact; leases";
-    assert_eq!(allowed(&user(), &own, &users_keys(), MAX_LEASE), all);
+    let all = "query; watch; apply; branch, put; branch, delete; branch, query; grant; revoke; keep alive; time to \
+        live; compact; leases";
+    assert_eq!(allowed(&user(), &own, &user_key_range(), MAX_LEASE), all);
     assert_eq!(allowed(&user(), &others, &KeyRange::all(), MAX_LEASE + 1), "compact; leases");
     assert_eq!(
         allowed(&user(), &own, &KeyRange::key(&others), MAX_LEASE),
         "apply; branch, put; grant; revoke; keep alive; time to live; compact; leases"
     );
-    assert_eq!(allowed(&caller(1), &own, &users_keys(), MAX_LEASE), "", "nodes have no keys of their own");
-    let put = StoreRequest::Execute(Command::Apply { request: RequestId(1), txn: Txn::new().delete(others) });
-    let refusal = check(&user(), &Request::Store(put), &world.snapshot, CLUSTER).unwrap_err();
+    assert_eq!(allowed(&caller(1), &own, &user_key_range(), MAX_LEASE), "", "nodes have no access to user keys");
+    let put = KvRequest::Execute(Command::Apply { request: RequestId(1), txn: Txn::new().delete(others) });
+    let error = authorize(&user(), &Request::Store(put), &world.snapshot, CLUSTER).unwrap_err();
     assert_eq!(
-        refusal.to_string(),
-        "error: the request of user `anna` was not done\n  because: the key `/core/pods/default/p` is not one of \
-         `/kv/<bucket>/<namespace or _>/<name>`\n  hint: objects of the cluster are read and changed by kind and name"
+        error.to_string(),
+        "error: request from user `anna` is forbidden\n  because: the key `/core/pods/default/p` is not one of `/kv/<bucket>/<namespace or _>/<name>`\n  hint: read and modify cluster objects by kind and name"
     );
 }
 
-fn report(fact: Fact) -> Request {
-    Request::Report { request: RequestId(1), facts: vec![fact] }
+fn report(fact: StatusUpdate) -> Request {
+    Request::Report { request: RequestId(1), updates: vec![fact] }
 }
 
 #[test]
-fn a_node_speaks_for_the_pods_bound_to_it_and_for_no_others() {
-    let mut world = World::new();
+fn node_can_report_only_on_its_own_pods() {
+    let mut world = TestCluster::new();
     world.put(node("n2", NodeId(2), "True"));
     let mut bound = pod("p");
     bound["metadata"]["namespace"] = json!("default");
     bound["metadata"]["uid"] = json!("u");
     bound["spec"]["nodeName"] = json!("n1");
     world.put(bound.clone());
-    let may = |id: u128, fact: Fact| check(&caller(id), &report(fact), &world.snapshot, CLUSTER).is_ok();
-    let gone = |uid: &str| Fact::Gone { namespace: "default".into(), name: "p".into(), uid: uid.into() };
-    let status =
-        Fact::Pod { namespace: "default".into(), name: "p".into(), uid: "u".into(), status: document(&json!({})) };
+    let may = |id: u128, fact: StatusUpdate| authorize(&caller(id), &report(fact), &world.snapshot, CLUSTER).is_ok();
+    let gone =
+        |uid: &str| StatusUpdate::PodTerminated { namespace: "default".into(), name: "p".into(), uid: uid.into() };
+    let status = StatusUpdate::Pod {
+        namespace: "default".into(),
+        name: "p".into(),
+        uid: "u".into(),
+        status: document(&json!({})),
+    };
     assert!(may(1, gone("u")) && may(1, status.clone()));
-    assert!(!may(2, gone("u")) && !may(2, status.clone()), "it is bound to n1");
-    assert!(!may(3, gone("u")), "this node has no object");
-    assert!(may(2, gone("other")), "that pod is gone: nobody's, and skipped");
+    assert!(!may(2, gone("u")) && !may(2, status.clone()), "the pod is bound to n1");
+    assert!(!may(3, gone("u")), "node 3 is not registered");
+    assert!(may(2, gone("other")), "updates for a deleted pod are allowed and skipped");
 
-    let event = |kind: &str, name: &str| Fact::Event {
+    let event = |kind: &str, name: &str| StatusUpdate::Event {
         event: document(&json!({"involvedObject": {"kind": kind, "namespace": "default", "name": name, "uid": "u"}})),
     };
     assert!(may(1, event("Pod", "p")) && !may(2, event("Pod", "p")));
     assert!(may(1, event("Node", "n1")) && !may(2, event("Node", "n1")));
     assert!(!may(1, event("Deployment", "web")));
-    let refusal = check(&caller(2), &report(status), &world.snapshot, CLUSTER).unwrap_err();
+    let error = authorize(&caller(2), &report(status), &world.snapshot, CLUSTER).unwrap_err();
     assert_eq!(
-        refusal.to_string(),
-        "error: the request of node `n2` was not done\n  because: pod default/p is not bound to it"
+        error.to_string(),
+        "error: request from node `n2` is forbidden\n  because: pod default/p is not bound to this node"
     );
 }
 
 #[test]
-fn a_node_says_that_data_is_gone_only_of_its_own_volumes() {
-    let mut world = World::new();
+fn node_can_report_removal_only_of_its_own_volumes() {
+    let mut world = TestCluster::new();
     world.put(node("n2", NodeId(2), "True"));
     let annotations = json!({"quorate.dev/node-uid": "node-n1"});
     world.put(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v", "uid": "u", "annotations": annotations}}));
     let may = |id: u128, uid: &str| {
-        let fact = Fact::Removed { volume: "v".into(), uid: uid.into() };
-        check(&caller(id), &report(fact), &world.snapshot, CLUSTER).is_ok()
+        let fact = StatusUpdate::VolumeRemoved { volume: "v".into(), uid: uid.into() };
+        authorize(&caller(id), &report(fact), &world.snapshot, CLUSTER).is_ok()
     };
     assert!(may(1, "u") && !may(2, "u") && !may(3, "u"));
-    assert!(may(2, "other"), "that volume is gone: nobody's, and skipped");
+    assert!(may(2, "other"), "updates for a deleted volume are allowed and skipped");
 }
 
 #[test]
-fn a_node_is_known_by_its_id_in_this_cluster_and_not_by_its_name() {
-    let mut world = World::new();
-    assert_eq!(own_node(&caller(1), &world.snapshot, CLUSTER).map(Object::name), Some("n1"));
-    assert_eq!(own_node(&caller(1), &world.snapshot, ClusterId(8)).map(Object::name), None);
+fn caller_node_is_matched_by_cluster_and_id() {
+    let mut world = TestCluster::new();
+    assert_eq!(caller_node(&caller(1), &world.snapshot, CLUSTER).map(Object::name), Some("n1"));
+    assert_eq!(caller_node(&caller(1), &world.snapshot, ClusterId(8)).map(Object::name), None);
     world.put(node("n1", NodeId(9), "True"));
-    assert_eq!(own_node(&caller(1), &world.snapshot, CLUSTER).map(Object::name), None);
-    assert_eq!(own_node(&user(), &world.snapshot, CLUSTER).map(Object::name), None);
+    assert_eq!(caller_node(&caller(1), &world.snapshot, CLUSTER).map(Object::name), None);
+    assert_eq!(caller_node(&user(), &world.snapshot, CLUSTER).map(Object::name), None);
 }

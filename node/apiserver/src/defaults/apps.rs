@@ -1,46 +1,46 @@
-//! Defaults of the group `apps`.
+//! Defaults for the `apps` group.
 
 use serde_json::{Map, Value, json};
 
-use super::{entry, inner, items, missing, pod, storage, unsay};
+use super::{entry, inner, items, pod, remove_empty, set_if_missing, storage};
 
-/// Fills in the spec of a deployment.
+/// Sets the defaults of a Deployment spec.
 pub(super) fn deployment(spec: &mut Map<String, Value>) {
-    missing(spec, "replicas", 1);
-    missing(spec, "revisionHistoryLimit", 10);
-    missing(spec, "progressDeadlineSeconds", 600);
-    step_by_step(spec, "strategy", [("maxUnavailable", "25%"), ("maxSurge", "25%")]);
+    set_if_missing(spec, "replicas", 1);
+    set_if_missing(spec, "revisionHistoryLimit", 10);
+    set_if_missing(spec, "progressDeadlineSeconds", 600);
+    rolling_update(spec, "strategy", [("maxUnavailable", "25%"), ("maxSurge", "25%")]);
     template(spec);
 }
 
-/// Fills in the spec of a replica set.
+/// Sets the defaults of a ReplicaSet spec.
 pub(super) fn replicaset(spec: &mut Map<String, Value>) {
-    missing(spec, "replicas", 1);
+    set_if_missing(spec, "replicas", 1);
     template(spec);
 }
 
-/// Fills in the spec of a daemon set.
+/// Sets the defaults of a DaemonSet spec.
 pub(super) fn daemonset(spec: &mut Map<String, Value>) {
-    missing(spec, "revisionHistoryLimit", 10);
-    step_by_step(spec, "updateStrategy", [("maxUnavailable", 1), ("maxSurge", 0)]);
+    set_if_missing(spec, "revisionHistoryLimit", 10);
+    rolling_update(spec, "updateStrategy", [("maxUnavailable", 1), ("maxSurge", 0)]);
     template(spec);
 }
 
-/// Fills in the spec of a stateful set.
+/// Sets the defaults of a StatefulSet spec.
 pub(super) fn statefulset(spec: &mut Map<String, Value>) {
-    missing(spec, "replicas", 1);
-    unsay(spec, &["podManagementPolicy"]);
-    missing(spec, "podManagementPolicy", "OrderedReady");
-    missing(spec, "revisionHistoryLimit", 10);
-    missing(spec, "persistentVolumeClaimRetentionPolicy", json!({}));
+    set_if_missing(spec, "replicas", 1);
+    remove_empty(spec, &["podManagementPolicy"]);
+    set_if_missing(spec, "podManagementPolicy", "OrderedReady");
+    set_if_missing(spec, "revisionHistoryLimit", 10);
+    set_if_missing(spec, "persistentVolumeClaimRetentionPolicy", json!({}));
     if let Some(retention) = inner(spec, "persistentVolumeClaimRetentionPolicy") {
-        missing(retention, "whenDeleted", "Retain");
-        missing(retention, "whenScaled", "Retain");
+        set_if_missing(retention, "whenDeleted", "Retain");
+        set_if_missing(retention, "whenScaled", "Retain");
     }
-    step_by_step(spec, "updateStrategy", [("partition", 0)]);
+    rolling_update(spec, "updateStrategy", [("partition", 0)]);
     for claim in items(spec, "volumeClaimTemplates") {
-        missing(claim, "apiVersion", "v1");
-        missing(claim, "kind", "PersistentVolumeClaim");
+        set_if_missing(claim, "apiVersion", "v1");
+        set_if_missing(claim, "kind", "PersistentVolumeClaim");
         if let Some(spec) = inner(claim, "spec") {
             storage::claim(spec);
         }
@@ -48,17 +48,18 @@ pub(super) fn statefulset(spec: &mut Map<String, Value>) {
     template(spec);
 }
 
-/// Has pods replaced step by step, unless the strategy in a field is another one; the steps are these where nothing else is said.
-fn step_by_step<const N: usize>(spec: &mut Map<String, Value>, field: &str, steps: [(&str, impl Into<Value>); N]) {
+/// Defaults the strategy in `field` to `RollingUpdate`. For that strategy, `steps` supplies the
+/// default parameters.
+fn rolling_update<const N: usize>(spec: &mut Map<String, Value>, field: &str, steps: [(&str, impl Into<Value>); N]) {
     let Value::Object(strategy) = entry(spec, field, || json!({})) else { return };
-    unsay(strategy, &["type"]);
-    missing(strategy, "type", "RollingUpdate");
+    remove_empty(strategy, &["type"]);
+    set_if_missing(strategy, "type", "RollingUpdate");
     if strategy.get("type").and_then(Value::as_str) != Some("RollingUpdate") {
         return;
     }
-    missing(strategy, "rollingUpdate", json!({}));
+    set_if_missing(strategy, "rollingUpdate", json!({}));
     if let Some(rolling) = inner(strategy, "rollingUpdate") {
-        steps.into_iter().for_each(|(field, value)| missing(rolling, field, value));
+        steps.into_iter().for_each(|(field, value)| set_if_missing(rolling, field, value));
     }
 }
 

@@ -1,13 +1,14 @@
-//! Defaults of the group `autoscaling`. Those of its behaviour are known to the controller.
+//! Defaults for the `autoscaling` group. The controller applies the defaults of `behavior`.
+//!
 //! Source: kubernetes `pkg/apis/autoscaling/v2/defaults.go`.
 
 use serde_json::{Map, Value, json};
 
-use super::missing;
+use super::set_if_missing;
 
-/// Fills in the spec of an autoscaler.
+/// Sets the defaults of a HorizontalPodAutoscaler spec.
 pub(super) fn autoscaler(spec: &mut Map<String, Value>) {
-    missing(spec, "minReplicas", 1);
+    set_if_missing(spec, "minReplicas", 1);
     let target = json!({"type": "Utilization", "averageUtilization": 80});
-    missing(spec, "metrics", json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]));
+    set_if_missing(spec, "metrics", json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]));
 }

@@ -1,8 +1,8 @@
-//! Defaults of the group `scheduling.k8s.io`.
+//! Defaults for the `scheduling.k8s.io` group.
 
 use quorate_objects::object::Object;
 
-/// Fills in a priority class.
+/// Sets the defaults of a PriorityClass.
 pub(super) fn priority_class(class: &mut Object) {
     if class.at(&["preemptionPolicy"]).is_none() {
         class.set(&["preemptionPolicy"], "PreemptLowerPriority");

@@ -1,16 +1,17 @@
-//! Defaults of persistent volume claims and storage classes.
+//! Defaults for persistent volume claims and storage classes.
 
 use quorate_objects::object::Object;
 use serde_json::{Map, Value};
 
-use super::missing;
+use super::set_if_missing;
 
-/// Fills in the spec of a claim. Its class is chosen by a controller, which knows the default.
+/// Sets the defaults of a claim spec. A controller assigns the default storage class.
 pub(super) fn claim(spec: &mut Map<String, Value>) {
-    missing(spec, "volumeMode", "Filesystem");
+    set_if_missing(spec, "volumeMode", "Filesystem");
 }
 
-/// Fills in a storage class. Kubernetes would bind at once; here a volume is always made where it is first used.
+/// Sets the defaults of a StorageClass. Kubernetes binds immediately by default, but here a volume
+/// is always provisioned on the node of its first consumer.
 pub(super) fn class(class: &mut Object) {
     for (field, value) in [("reclaimPolicy", "Delete"), ("volumeBindingMode", "WaitForFirstConsumer")] {
         if class.at(&[field]).is_none() {

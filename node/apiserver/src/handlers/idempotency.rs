@@ -1,96 +1,99 @@
-//! A change that comes again is not refused for what its first try did.
+//! Idempotent retries.
 //!
-//! Whoever has something deleted and hears no answer asks again, and by then it is gone. The state does not tell who did that. The store
-//! does, which keeps what became of a request.
+//! A client that loses the response to a delete retries it and would get `NotFound`, because the
+//! first attempt succeeded. The object state does not show who deleted it. Before returning that
+//! error, the handler looks up the request ID in the store's deduplication table.
 //!
-//! Invariant: nothing is changed here. Of a request that was never proposed, the store notes that it did nothing.
+//! Invariant: the lookup changes no object. For a request that was never proposed, the store
+//! records a no-op.
 
 use quorate_objects::{
     kinds::{Kind, NODES},
     object::Object,
 };
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     ids::RequestId,
     kv::{
         key::Key,
-        query::Read,
+        query::ReadConsistency,
         txn::{Outcome, Revision, Txn},
     },
     rpc::{
-        Answer, ChangeKind, Reference, Request,
-        image::{ImageAnswer, ImageRequest},
+        ChangeKind, Reference, Request, Response,
+        image::{ImageRequest, ImageResponse},
     },
 };
 
 use crate::{
-    backend::Desired,
-    handlers::{TRIES, changed},
+    backend::ObjectStore,
+    handlers::{MAX_CONFLICT_RETRIES, changed_response},
 };
 
-/// A change of something that must be there, and may be gone when it is done.
-pub(crate) struct Change {
+/// A request whose target must exist and may no longer exist afterwards.
+pub(crate) struct RetriedRequest {
     request: RequestId,
-    what: What,
+    target: RetryTarget,
 }
 
-enum What {
+enum RetryTarget {
     Object(ChangeKind, Reference),
     Token,
     Image,
 }
 
-impl Change {
-    /// The change that a request asks for, if it is one of these.
-    pub(crate) fn of(request: &Request) -> Option<Self> {
-        let (request, what) = match request {
+impl RetriedRequest {
+    /// Returns `Some` if `request` is of a type that needs this lookup.
+    pub(crate) fn from_request(request: &Request) -> Option<Self> {
+        let (request, target) = match request {
             Request::Delete { request, object, .. } | Request::Evict { request, object, dry_run: false, .. } => {
-                (request, What::Object(ChangeKind::Deleted, object.clone()))
+                (request, RetryTarget::Object(ChangeKind::Deleted, object.clone()))
             }
             Request::Patch { request, object, dry_run: false, .. } | Request::Scale { request, object, .. } => {
-                (request, What::Object(ChangeKind::Configured, object.clone()))
+                (request, RetryTarget::Object(ChangeKind::Configured, object.clone()))
             }
             Request::Leave { request, node } => {
                 let node = Reference { kind: NODES.qualified(), namespace: None, name: node.clone() };
-                (request, What::Object(ChangeKind::Configured, node))
+                (request, RetryTarget::Object(ChangeKind::Configured, node))
             }
-            Request::RevokeToken { request, .. } => (request, What::Token),
-            Request::Image(ImageRequest::Remove { request, .. }) => (request, What::Image),
+            Request::RevokeToken { request, .. } => (request, RetryTarget::Token),
+            Request::Image(ImageRequest::Remove { request, .. }) => (request, RetryTarget::Image),
             _ => return None,
         };
-        Some(Self { request: *request, what })
+        Some(Self { request: *request, target })
     }
 
-    /// What an earlier try was answered, if one was done and what it was about can still be read.
+    /// Reconstructs the response to an earlier attempt, if one succeeded and its object can still
+    /// be read.
     ///
     /// # Errors
-    /// As [`Desired::propose`].
-    pub(crate) async fn answer(&self, desired: &dyn Desired) -> Result<Option<Answer>, Refusal> {
-        let Some(revision) = self.done(desired).await? else { return Ok(None) };
-        let (change, Reference { kind, namespace, name }) = match &self.what {
-            What::Object(change, reference) => (*change, reference),
-            What::Token => return Ok(Some(Answer::Done)),
-            What::Image => return Ok(Some(Answer::Image(ImageAnswer::Done))),
+    /// Fails like [`ObjectStore::propose`].
+    pub(crate) async fn earlier_response(&self, store: &dyn ObjectStore) -> Result<Option<Response>, ApiError> {
+        let Some(revision) = self.applied_revision(store).await? else { return Ok(None) };
+        let (change, Reference { kind, namespace, name }) = match &self.target {
+            RetryTarget::Object(change, reference) => (*change, reference),
+            RetryTarget::Token => return Ok(Some(Response::Done)),
+            RetryTarget::Image => return Ok(Some(Response::Image(ImageResponse::Done))),
         };
-        desired.snapshot(Read::AtLeast(revision)).await?;
-        let key = Kind::named(kind).and_then(|kind| kind.key(namespace.as_deref(), name).ok());
-        let held = |at: u64| key.as_ref().and_then(|key| desired.at(key, Revision(at)).ok().flatten());
-        // What was deleted is answered as it last was.
-        let left = held(revision.0).or_else(|| held(revision.0.saturating_sub(1)));
-        let object = left.and_then(|left| Object::from_document(&left.document).ok());
-        Ok(object.map(|object| changed(change, object, Some(revision), Vec::new())))
+        store.snapshot(ReadConsistency::AtLeast(revision)).await?;
+        let key = Kind::from_name(kind).and_then(|kind| kind.key(namespace.as_deref(), name).ok());
+        let object_at = |at: u64| key.as_ref().and_then(|key| store.get_at(key, Revision(at)).ok().flatten());
+        // For a deleted object, return its last state.
+        let last_state = object_at(revision.0).or_else(|| object_at(revision.0.saturating_sub(1)));
+        let object = last_state.and_then(|last_state| Object::from_document(&last_state.document).ok());
+        Ok(object.map(|object| changed_response(change, object, Some(revision), Vec::new())))
     }
 
-    /// The revision at which an earlier try was done.
-    async fn done(&self, desired: &dyn Desired) -> Result<Option<Revision>, Refusal> {
-        // There is never anything under this key: a transaction that expects something there does nothing.
-        let Ok(nothing) = Key::new("", "requests", None, "none") else { return Ok(None) };
-        for attempt in 0..=TRIES {
+    /// Returns the revision at which an earlier attempt was applied.
+    async fn applied_revision(&self, store: &dyn ObjectStore) -> Result<Option<Revision>, ApiError> {
+        // This key never exists, so a transaction that expects it is a no-op.
+        let Ok(absent_key) = Key::new("", "requests", None, "none") else { return Ok(None) };
+        for attempt in 0..=MAX_CONFLICT_RETRIES {
             let id = RequestId(self.request.0.wrapping_add(attempt));
-            match desired.propose(id, Txn::new().expect(nothing.clone(), Some(Revision(0)))).await? {
+            match store.propose(id, Txn::new().expect(absent_key.clone(), Some(Revision(0)))).await? {
                 Outcome::Applied(revision) => return Ok(Some(revision)),
-                Outcome::Stale(key) if key == nothing => return Ok(None),
-                // It was decided anew then, under the next id.
+                Outcome::Stale(key) if key == absent_key => return Ok(None),
+                // That attempt conflicted and was retried under the next ID.
                 Outcome::Stale(_) => {}
             }
         }

@@ -1,6 +1,8 @@
-//! Carries the store's own verbs out. What they may reach was checked before (`access.rs`).
+//! Handlers for key-value requests, which `node/apiserver/src/authorization.rs` has already
+//! authorized.
 //!
-//! Invariant: nothing of the cluster's own is in an answer, and every answer fits into a frame: a delivery that does not comes in pieces.
+//! Invariant: responses expose no internal cluster keys or leases, and each fits in one frame. A
+//! larger watch delivery is split into chunks.
 
 use bytes::Bytes;
 use futures_util::{
@@ -9,127 +11,128 @@ use futures_util::{
 };
 use quorate_proto::{
     codec::cap,
-    error::Refusal,
+    error::ApiError,
     kv::{
-        conditional_txn::{Branched, OperationResult},
+        conditional_txn::{ConditionalTxnResult, OperationResult},
         lease::{Lease, LeaseId},
         query::Row,
         txn::CommandOutcome,
     },
     rpc::{
-        Answer,
-        kv::{PIECE, StoreAnswer, StoreRequest, is_users, is_users_lease},
+        Response,
+        kv::{CHUNK_SIZE, KvRequest, KvResponse, is_user_key, is_user_lease},
     },
 };
 
 use crate::{
-    backend::{Ended, KeyValue, Unread},
-    handlers::{Answers, one},
+    backend::{KeyValue, QueryError, WatchEnd},
+    handlers::{ResponseStream, single_response},
 };
 
-/// The most leases of one answer: each takes up to nine bytes on the wire.
-const MAX_LISTED: usize = PIECE / 9;
+/// Maximum number of leases per response. Each takes up to nine bytes on the wire.
+const MAX_LISTED_LEASES: usize = CHUNK_SIZE / 9;
 
-/// The most bytes of what a transaction has found: the rest of a frame is for what surrounds that.
-const MAX_FOUND: usize = cap::API - 1024;
+/// Maximum size of a transaction's results in bytes. The rest of the frame is reserved for the
+/// envelope.
+const MAX_RESULTS_SIZE: usize = cap::API - 1024;
 
-/// The answers to a verb.
-pub(crate) async fn answers(store: &dyn KeyValue, request: StoreRequest) -> Result<Answers, Refusal> {
-    let answer = match request {
-        StoreRequest::Query { read, query } => match store.query(read, &query).await {
-            Ok(page) => StoreAnswer::Page(page),
-            Err(Unread::Compacted { oldest }) => StoreAnswer::Compacted { oldest },
-            Err(Unread::FutureRevision { asked, at }) => StoreAnswer::FutureRevision { asked, at },
-            Err(Unread::Refused(refusal)) => return Err(refusal),
+/// Handles a key-value request.
+pub(crate) async fn handle(store: &dyn KeyValue, request: KvRequest) -> Result<ResponseStream, ApiError> {
+    let response = match request {
+        KvRequest::Query { read, query } => match store.query(read, &query).await {
+            Ok(page) => KvResponse::Page(page),
+            Err(QueryError::Compacted { oldest }) => KvResponse::Compacted { oldest },
+            Err(QueryError::FutureRevision { requested, current }) => KvResponse::FutureRevision { requested, current },
+            Err(QueryError::Other(error)) => return Err(error),
         },
-        StoreRequest::Execute(command) => StoreAnswer::Outcome(fitting(store.execute(command).await?)),
-        StoreRequest::Watch(spec) => match store.watch(spec).await {
+        KvRequest::Execute(command) => KvResponse::Outcome(drop_oversized_results(store.execute(command).await?)),
+        KvRequest::Watch(spec) => match store.watch(spec).await {
             Ok((after, deliveries)) => {
-                let begun = stream::iter([Answer::Store(StoreAnswer::Watching(after))]);
-                return Ok(begun.chain(deliveries.flat_map(told)).boxed());
+                let started = stream::iter([Response::Store(KvResponse::WatchCreated(after))]);
+                return Ok(started.chain(deliveries.flat_map(delivery_responses)).boxed());
             }
-            Err(end) => return Ok(one(ended(end))),
+            Err(end) => return Ok(single_response(end_response(end))),
         },
-        StoreRequest::KeepAlive(lease) => {
-            let kept = store.keep_alive(lease).await?;
-            StoreAnswer::Kept(kept.map(|time| time.as_secs()))
+        KvRequest::KeepAlive(lease) => {
+            let ttl = store.keep_alive(lease).await?;
+            KvResponse::Renewed(ttl.map(|time| time.as_secs()))
         }
-        StoreRequest::TimeToLive(lease) => shown(store.lease(lease).await?),
-        StoreRequest::Leases => listed(store.leases().await?),
+        KvRequest::TimeToLive(lease) => lease_response(store.lease(lease).await?),
+        KvRequest::Leases => lease_list_response(store.leases().await?),
     };
-    Ok(one(Answer::Store(answer)))
+    Ok(single_response(Response::Store(response)))
 }
 
-/// An outcome without what the transaction has found, if that is too much for one answer.
-fn fitting(outcome: CommandOutcome) -> CommandOutcome {
+/// Drops a transaction's results if they do not fit in one response.
+fn drop_oversized_results(outcome: CommandOutcome) -> CommandOutcome {
     match outcome {
-        CommandOutcome::Branched(Branched { revision, succeeded, results: Some(results) })
-            if weight(&results) > MAX_FOUND =>
+        CommandOutcome::Conditional(ConditionalTxnResult { revision, succeeded, results: Some(results) })
+            if results_size(&results) > MAX_RESULTS_SIZE =>
         {
-            CommandOutcome::Branched(Branched { revision, succeeded, results: None })
+            CommandOutcome::Conditional(ConditionalTxnResult { revision, succeeded, results: None })
         }
         outcome => outcome,
     }
 }
 
-/// What results weigh, in bytes: somewhat more than they take on the wire.
-fn weight(results: &[OperationResult]) -> usize {
+/// Estimates the size of results in bytes, slightly above their wire size.
+fn results_size(results: &[OperationResult]) -> usize {
     let rows = |rows: &[Row]| rows.iter().map(Row::weight).sum::<usize>();
     let found = results.iter().map(|result| match result {
         OperationResult::Put(before) => before.as_ref().map_or(0, Row::weight),
         OperationResult::Deleted { previous, .. } => rows(previous),
         OperationResult::Found(page) => rows(&page.rows),
-        OperationResult::Branch { results, .. } => weight(results),
+        OperationResult::Nested { results, .. } => results_size(results),
     });
     found.map(|bytes| bytes + 32).sum()
 }
 
-/// The answers that tell a delivery: one, unless it is very large.
-fn told(delivery: Result<Bytes, Ended>) -> impl Stream<Item = Answer> + Send {
+/// Converts a delivery to one response, or to several if it is very large.
+fn delivery_responses(delivery: Result<Bytes, WatchEnd>) -> impl Stream<Item = Response> + Send {
     let (mut rest, end) = match delivery {
         Ok(bytes) => (Some(bytes), None),
-        Err(end) => (None, Some(ended(end))),
+        Err(end) => (None, Some(end_response(end))),
     };
-    let pieces = std::iter::from_fn(move || {
+    let chunks = std::iter::from_fn(move || {
         let mut bytes = rest.take()?;
-        if bytes.len() > PIECE {
-            rest = Some(bytes.split_off(PIECE));
+        if bytes.len() > CHUNK_SIZE {
+            rest = Some(bytes.split_off(CHUNK_SIZE));
         }
-        Some(Answer::Store(StoreAnswer::Watched { bytes, more: rest.is_some() }))
+        Some(Response::Store(KvResponse::WatchChunk { bytes, more: rest.is_some() }))
     });
-    stream::iter(pieces.chain(end))
+    stream::iter(chunks.chain(end))
 }
 
-fn ended(end: Ended) -> Answer {
+fn end_response(end: WatchEnd) -> Response {
     match end {
-        Ended::Compacted { oldest } => Answer::Store(StoreAnswer::Compacted { oldest }),
-        Ended::Cancelled { after, because } => Answer::Store(StoreAnswer::Cancelled { after, because }),
-        Ended::Refused(refusal) => Answer::Refused(refusal),
+        WatchEnd::Compacted { oldest } => Response::Store(KvResponse::Compacted { oldest }),
+        WatchEnd::Cancelled { after, because } => Response::Store(KvResponse::Cancelled { after, because }),
+        WatchEnd::Other(error) => Response::Error(error),
     }
 }
 
-/// A lease with as many of its users' keys as fit.
-fn shown(lease: Option<Lease>) -> StoreAnswer {
-    let Some(mut lease) = lease else { return StoreAnswer::Lease { lease: None, more: false } };
-    let mut room = PIECE;
-    lease.keys.retain(is_users);
+/// Builds the response for a lease, with as many of its user keys as fit.
+fn lease_response(lease: Option<Lease>) -> KvResponse {
+    let Some(mut lease) = lease else { return KvResponse::Lease { lease: None, more: false } };
+    let mut budget = CHUNK_SIZE;
+    lease.keys.retain(is_user_key);
     let fitting = lease.keys.iter().take_while(|key| {
-        let fits = room.checked_sub(key.as_str().len() + 9);
-        room = fits.unwrap_or(0);
+        let fits = budget.checked_sub(key.as_str().len() + 9);
+        budget = fits.unwrap_or(0);
         fits.is_some()
     });
     let fitting = fitting.count();
     let more = fitting < lease.keys.len();
     lease.keys.truncate(fitting);
-    StoreAnswer::Lease { lease: Some(lease), more }
+    KvResponse::Lease { lease: Some(lease), more }
 }
 
-/// As many leases of users' as fit.
-fn listed(mut leases: Vec<LeaseId>) -> StoreAnswer {
-    leases.retain(|lease| is_users_lease(*lease));
-    let more = leases.len() > MAX_LISTED;
-    leases.truncate(MAX_LISTED);
-    StoreAnswer::Leases { leases, more }
+/// Builds the response with as many user leases as fit.
+fn lease_list_response(mut leases: Vec<LeaseId>) -> KvResponse {
+    leases.retain(|lease| is_user_lease(*lease));
+    let more = leases.len() > MAX_LISTED_LEASES;
+    leases.truncate(MAX_LISTED_LEASES);
+    KvResponse::Leases { leases, more }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! Answers lists: in frames that fit, all of one state.
+//! List handler: streams the objects of one snapshot in size-limited frames.
 //!
-//! Invariant: a frame holds at least one object and stays below the cap of a frame; memory is needed for one frame at a time.
+//! Invariant: a frame of a non-empty list holds at least one object and stays below the frame
+//! limit. Only one frame is encoded at a time.
 
 use std::sync::Arc;
 
@@ -11,78 +12,82 @@ use futures_util::{
 use quorate_objects::snapshot::{Snapshot, Stored};
 use quorate_proto::{
     clock::Timestamp,
-    error::Refusal,
+    error::ApiError,
     kv::txn::Document,
-    rpc::{Answer, Selection, Shape, Table, TableRow},
+    rpc::{OutputFormat, Response, Selection, Table, TableRow},
 };
 
-use crate::{handlers::selection::Selected, printers};
+use crate::{handlers::selection::ParsedSelection, printers};
 
-/// How much of a list goes into one frame, in bytes; an object may be larger and then has a frame of its own.
-const FRAME: usize = 512 << 10;
+/// Target size of one frame in bytes. A larger object gets its own frame.
+const FRAME_SIZE: usize = 512 << 10;
 
-/// The most objects or rows in one frame.
+/// Maximum number of objects or rows per frame.
 const MAX_ITEMS: usize = 500;
 
-/// All objects that are selected, then `End`.
-pub(crate) fn answers(
+/// Streams all selected objects, followed by `End`.
+pub(crate) fn responses(
     selection: &Selection,
     snapshot: &Snapshot,
     now: Timestamp,
-) -> Result<impl Stream<Item = Answer> + Send + use<>, Refusal> {
-    let selected = Selected::parse(selection)?;
-    let objects: Vec<Arc<Stored>> = selected.of(snapshot).cloned().collect();
+) -> Result<impl Stream<Item = Response> + Send + use<>, ApiError> {
+    let selected = ParsedSelection::parse(selection)?;
+    let objects: Vec<Arc<Stored>> = selected.matching(snapshot).cloned().collect();
     let revision = snapshot.revision();
     let frames = stream::unfold(Some(0), move |next| {
         let frame = next.map(|start| {
-            let row = |stored: &Stored| sized(printers::row(selected.kind, &stored.object, now));
+            let row = |stored: &Stored| sized_row(printers::row(selected.kind, &stored.object, now));
             let titled = |rows| {
                 let columns = if start == 0 { printers::columns(selected.kind) } else { Vec::new() };
-                Answer::Table(Table { columns, rows })
+                Response::Table(Table { columns, rows })
             };
             match selected.shape {
-                Shape::Objects => {
-                    let (objects, end) = fill(&objects, start, whole);
-                    (vec![Answer::Objects { revision, objects }], end)
+                OutputFormat::Objects => {
+                    let (objects, end) = fill_frame(&objects, start, sized_document);
+                    (vec![Response::Objects { revision, objects }], end)
                 }
-                Shape::Table => {
-                    let (rows, end) = fill(&objects, start, row);
+                OutputFormat::Table => {
+                    let (rows, end) = fill_frame(&objects, start, row);
                     (vec![titled(rows)], end)
                 }
-                Shape::Both => {
-                    let (both, end) = fill(&objects, start, |stored| {
-                        let ((length, row), (more, object)) = (row(stored), whole(stored));
+                OutputFormat::Both => {
+                    let (both, end) = fill_frame(&objects, start, |stored| {
+                        let ((length, row), (more, object)) = (row(stored), sized_document(stored));
                         (length + more, (row, object))
                     });
                     let (rows, objects) = both.into_iter().unzip();
-                    (vec![titled(rows), Answer::Objects { revision, objects }], end)
+                    (vec![titled(rows), Response::Objects { revision, objects }], end)
                 }
             }
         });
         std::future::ready(frame)
     });
-    Ok(frames.flat_map(stream::iter).chain(stream::once(std::future::ready(Answer::End))))
+    Ok(frames.flat_map(stream::iter).chain(stream::once(std::future::ready(Response::End))))
 }
 
-fn whole(stored: &Stored) -> (usize, Document) {
-    let document = stored.shown().to_document();
+fn sized_document(stored: &Stored) -> (usize, Document) {
+    let document = stored.to_served_object().to_document();
     (document.0.len(), document)
 }
 
-fn sized(row: TableRow) -> (usize, TableRow) {
+fn sized_row(row: TableRow) -> (usize, TableRow) {
     (row.name.len() + row.namespace.len() + row.cells.iter().map(|cell| cell.len() + 4).sum::<usize>(), row)
 }
 
-/// One frame's worth from `start` on, and where the next frame starts.
-fn fill<T>(objects: &[Arc<Stored>], start: usize, show: impl Fn(&Stored) -> (usize, T)) -> (Vec<T>, Option<usize>) {
-    let (mut shown, mut size) = (Vec::new(), 0);
+/// Collects one frame's items from `start`. Also returns the start of the next frame, if any.
+fn fill_frame<T>(
+    objects: &[Arc<Stored>],
+    start: usize,
+    render: impl Fn(&Stored) -> (usize, T),
+) -> (Vec<T>, Option<usize>) {
+    let (mut items, mut size) = (Vec::new(), 0);
     for (index, stored) in objects.iter().enumerate().skip(start) {
-        let (length, item) = show(stored);
-        if !shown.is_empty() && (shown.len() == MAX_ITEMS || size + length > FRAME) {
-            return (shown, Some(index));
+        let (length, item) = render(stored);
+        if !items.is_empty() && (items.len() == MAX_ITEMS || size + length > FRAME_SIZE) {
+            return (items, Some(index));
         }
         size += length;
-        shown.push(item);
+        items.push(item);
     }
-    (shown, None)
+    (items, None)
 }

@@ -1,39 +1,39 @@
-//! Passes a log, or a backup, on in frames.
+//! Splits a log or backup byte stream into response frames.
 //!
-//! Invariant: a frame is at most [`FRAME`] bytes, whatever they come in.
+//! Invariant: a frame holds at most [`FRAME_SIZE`] bytes, regardless of the input chunk size.
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
-use quorate_proto::{error::Refusal, rpc::Answer};
+use quorate_proto::{error::ApiError, rpc::Response};
 
-/// The most bytes in one frame.
-const FRAME: usize = 64 << 10;
+/// Maximum number of bytes per frame.
+const FRAME_SIZE: usize = 64 << 10;
 
-/// What the node sends, as answers: `Data`, then `End`, or a refusal and nothing after it.
-pub(crate) fn answers(pieces: BoxStream<'static, Result<Bytes, Refusal>>) -> impl Stream<Item = Answer> + Send {
+/// Converts chunks to `Data` responses followed by `End`. An error is the last response.
+pub(crate) fn responses(chunks: BoxStream<'static, Result<Bytes, ApiError>>) -> impl Stream<Item = Response> + Send {
     let ended = stream::once(std::future::ready(None));
-    pieces
+    chunks
         .map(Some)
         .chain(ended)
-        .scan(false, |over, piece| {
-            let answers = match piece {
-                _ if *over => return std::future::ready(None),
+        .scan(false, |failed, chunk| {
+            let batch = match chunk {
+                _ if *failed => return std::future::ready(None),
                 Some(Ok(bytes)) => frames(bytes),
-                Some(Err(refusal)) => {
-                    *over = true;
-                    vec![Answer::Refused(refusal)]
+                Some(Err(error)) => {
+                    *failed = true;
+                    vec![Response::Error(error)]
                 }
-                None => vec![Answer::End],
+                None => vec![Response::End],
             };
-            std::future::ready(Some(stream::iter(answers)))
+            std::future::ready(Some(stream::iter(batch)))
         })
         .flatten()
 }
 
-fn frames(mut bytes: Bytes) -> Vec<Answer> {
-    let mut frames = Vec::with_capacity(bytes.len().div_ceil(FRAME));
+fn frames(mut bytes: Bytes) -> Vec<Response> {
+    let mut frames = Vec::with_capacity(bytes.len().div_ceil(FRAME_SIZE));
     while !bytes.is_empty() {
-        frames.push(Answer::Data(bytes.split_to(bytes.len().min(FRAME))));
+        frames.push(Response::Data(bytes.split_to(bytes.len().min(FRAME_SIZE))));
     }
     frames
 }

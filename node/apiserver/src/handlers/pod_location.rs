@@ -1,6 +1,6 @@
-//! Finds out where a pod runs, and which of its containers is meant.
+//! Resolves the node and container that a log or connect request targets.
 //!
-//! Invariant: a container that is answered is one of the pod's, and the pod is bound to the node that is answered.
+//! Invariant: the returned container belongs to the pod, and the pod is bound to the returned node.
 
 use quorate_objects::{
     kinds::PODS,
@@ -9,68 +9,69 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::{
         Logs,
-        streaming::{Connect, Purpose},
+        streaming::{Connect, StreamKind},
     },
 };
 
-use crate::errors::{Subject, Verb, cut, not_found};
+use crate::errors::{ErrorSubject, Verb, not_found, truncate};
 
-/// Where a container is.
+/// The location of a container.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct PodLocation {
     /// The name of the node that runs the pod.
     pub(crate) node: String,
-    /// The container that is meant.
+    /// The container's name.
     pub(crate) container: String,
 }
 
-/// Where a log is.
-pub(crate) fn of_log(logs: &Logs, snapshot: &Snapshot) -> Result<Place, Refusal> {
+/// Locates the container whose log is requested.
+pub(crate) fn locate_log(logs: &Logs, snapshot: &Snapshot) -> Result<PodLocation, ApiError> {
     let (subject, pod) = pod(&logs.namespace, &logs.pod, snapshot)?;
-    let container = meant(&subject, pod, logs.container.as_deref())?;
-    Ok(Place { node: node(&subject, pod)?, container })
+    let container = resolve_container(&subject, pod, logs.container.as_deref())?;
+    Ok(PodLocation { node: node(&subject, pod)?, container })
 }
 
-/// Where a connection with a pod leads: the node, and the container if one is needed.
-pub(crate) fn of_connection(connect: &Connect, snapshot: &Snapshot) -> Result<(String, Option<String>), Refusal> {
-    let place = || {
+/// Locates the target of a pod connection: the node, and the container if the stream needs one.
+pub(crate) fn locate_connection(connect: &Connect, snapshot: &Snapshot) -> Result<(String, Option<String>), ApiError> {
+    let locate = || {
         let (subject, pod) = pod(&connect.namespace, &connect.pod, snapshot)?;
         let container = match connect.purpose {
-            Purpose::Port(_) => None,
-            _ => Some(meant(&subject, pod, connect.container.as_deref())?),
+            StreamKind::Port(_) => None,
+            _ => Some(resolve_container(&subject, pod, connect.container.as_deref())?),
         };
         Ok((node(&subject, pod)?, container))
     };
-    place().map_err(|refusal: Refusal| Refusal { what: connect.undone(), ..refusal })
+    locate().map_err(|error: ApiError| ApiError { what: connect.failure_summary(), ..error })
 }
 
-fn pod<'a>(namespace: &str, name: &str, snapshot: &'a Snapshot) -> Result<(Subject, &'a Object), Refusal> {
-    let subject = Subject::new(Verb::Read, &PODS, name);
+fn pod<'a>(namespace: &str, name: &str, snapshot: &'a Snapshot) -> Result<(ErrorSubject, &'a Object), ApiError> {
+    let subject = ErrorSubject::new(Verb::Read, &PODS, name);
     match snapshot.find(&PODS, Some(namespace), name) {
         Some(stored) => Ok((subject, &stored.object)),
         None => Err(not_found(&subject, &PODS, Some(namespace), name)),
     }
 }
 
-/// The container that is named, if the pod has it; where none is named, the one that is meant then.
-fn meant(subject: &Subject, pod: &Object, named: Option<&str>) -> Result<String, Refusal> {
-    let name = named.or_else(|| default_container::defaulted(pod).map(|defaulted| defaulted.name)).unwrap_or_default();
+/// Returns the named container if the pod has it, or the default container if none is named.
+fn resolve_container(subject: &ErrorSubject, pod: &Object, named: Option<&str>) -> Result<String, ApiError> {
+    let name =
+        named.or_else(|| default_container::default_container(pod).map(|defaulted| defaulted.name)).unwrap_or_default();
     if default_container::names(pod).any(|known| known == name) {
         return Ok(name.to_owned());
     }
-    let because = format!("the pod has no container `{}`", cut(name));
+    let because = format!("the pod has no container `{}`", truncate(name));
     let known: Vec<_> = default_container::names(pod).collect();
-    Err(subject.refuse(Reason::BadRequest, because).hint(format!("it has {}", known.join(", "))))
+    Err(subject.error(Reason::BadRequest, because).hint(format!("choose one of: {}", known.join(", "))))
 }
 
-fn node(subject: &Subject, pod: &Object) -> Result<String, Refusal> {
+fn node(subject: &ErrorSubject, pod: &Object) -> Result<String, ApiError> {
     node_name(pod).map(str::to_owned).ok_or_else(|| {
         subject
-            .refuse(Reason::Conflict, "the pod is not bound to a node yet, so nothing has run")
-            .hint(format!("`quorate describe pod {}` says what it waits for", pod.name()))
+            .error(Reason::Conflict, "the pod is not scheduled to a node yet")
+            .hint(format!("`quorate describe pod {}` shows why it is pending", pod.name()))
     })
 }
 
@@ -79,11 +80,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::World;
+    use crate::testing::TestCluster;
 
     #[test]
-    fn a_container_may_be_left_out_and_one_that_the_pod_does_not_have_is_refused_with_those_it_has() {
-        let mut world = World::new();
+    fn container_is_defaulted_or_rejected_with_choices() {
+        let mut world = TestCluster::new();
         for (name, annotations) in
             [("first", json!({})), ("says", json!({"kubectl.kubernetes.io/default-container": "app"}))]
         {
@@ -98,16 +99,16 @@ mod tests {
                 namespace: "default".to_owned(),
                 pod: pod.to_owned(),
                 container: container.map(str::to_owned),
-                purpose: Purpose::Attach { stdin: false },
-                asked_by: None,
+                purpose: StreamKind::Attach { stdin: false },
+                requested_by: None,
             };
-            of_connection(&connect, &world.snapshot).map(|(_, container)| container.unwrap_or_default())
+            locate_connection(&connect, &world.snapshot).map(|(_, container)| container.unwrap_or_default())
         };
         assert_eq!(found("first", None).unwrap(), "proxy");
         assert_eq!(found("says", None).unwrap(), "app");
         assert_eq!(found("says", Some("setup")).unwrap(), "setup");
-        let refusal = found("says", Some("db")).unwrap_err();
-        assert_eq!(refusal.because, "the pod has no container `db`");
-        assert_eq!(refusal.hint.as_deref(), Some("it has proxy, app, setup"));
+        let error = found("says", Some("db")).unwrap_err();
+        assert_eq!(error.because, "the pod has no container `db`");
+        assert_eq!(error.hint.as_deref(), Some("choose one of: proxy, app, setup"));
     }
 }

@@ -1,6 +1,6 @@
-//! Which objects a list or a watch is about.
+//! Object selection for lists and watches.
 //!
-//! Invariant: selectors are parsed once, before anything is read.
+//! Invariant: selectors are parsed once, before any read.
 
 use std::sync::Arc;
 
@@ -10,46 +10,46 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
-    rpc::{Selection, Shape},
+    error::{ApiError, Reason},
+    rpc::{OutputFormat, Selection},
 };
 
 use crate::{
-    errors::{Subject, Verb},
+    errors::{ErrorSubject, Verb},
     pipeline::decode,
 };
 
-/// A selection, understood.
+/// A parsed selection.
 #[derive(Debug, Clone)]
-pub(crate) struct Selected {
+pub(crate) struct ParsedSelection {
     pub(crate) kind: &'static Kind,
-    pub(crate) shape: Shape,
+    pub(crate) shape: OutputFormat,
     namespace: Option<String>,
     labels: Selector,
     fields: FieldSelector,
 }
 
-impl Selected {
-    pub(crate) fn parse(selection: &Selection) -> Result<Self, Refusal> {
-        let kind = decode::served(Verb::Read, &selection.kind)?;
-        let subject = Subject::new(Verb::Read, kind, "");
-        let refuse = |error: SelectorError| subject.refuse(Reason::BadRequest, error.to_string());
+impl ParsedSelection {
+    pub(crate) fn parse(selection: &Selection) -> Result<Self, ApiError> {
+        let kind = decode::resolve_kind(Verb::Read, &selection.kind)?;
+        let subject = ErrorSubject::new(Verb::Read, kind, "");
+        let refuse = |error: SelectorError| subject.error(Reason::BadRequest, error.to_string());
         let labels = Selector::parse(&selection.labels).map_err(refuse)?;
         let fields = FieldSelector::parse(&selection.fields).map_err(refuse)?;
         fields.check(kind).map_err(refuse)?;
         let namespace = selection.namespace.clone().filter(|_| kind.namespaced);
-        Ok(Self { kind, shape: selection.shape, namespace, labels, fields })
+        Ok(Self { kind, shape: selection.format, namespace, labels, fields })
     }
 
-    /// Whether an object of this kind is meant.
+    /// Returns whether an object of the selected kind matches.
     pub(crate) fn selects(&self, stored: &Stored) -> bool {
         self.namespace.as_deref().is_none_or(|namespace| stored.key.namespace() == Some(namespace))
             && self.labels.selects(&stored.object)
             && self.fields.selects(&stored.object)
     }
 
-    /// All that is meant, by namespace and name.
-    pub(crate) fn of<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = &'a Arc<Stored>> + use<'a> {
+    /// Iterates over all matching objects, ordered by namespace and name.
+    pub(crate) fn matching<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = &'a Arc<Stored>> + use<'a> {
         let (some, all) = match &self.namespace {
             Some(namespace) => (Some(snapshot.list_in(self.kind, namespace)), None),
             None => (None, Some(snapshot.list(self.kind))),

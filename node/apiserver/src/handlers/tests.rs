@@ -6,31 +6,32 @@ use quorate_proto::{
     codec,
     ids::NodeId,
     kv::txn::Txn,
-    rpc::{Propagation, Selection, Shape, streaming::Purpose},
+    rpc::{OutputFormat, Propagation, Selection, streaming::StreamKind},
 };
 use serde_json::{Value, json};
 
 use super::*;
 use crate::testing::{
-    Alone, Counter, Memory, Still, World, caller, config_map, document, pod, reference, service, settings, user,
+    CounterRandom, FixedClock, MemoryStore, StubBackend, TestCluster, caller, config_map, document, pod, reference,
+    service, settings, user,
 };
 
-fn api(memory: &Arc<Memory>) -> Api {
+fn api(memory: &Arc<MemoryStore>) -> Api {
     Api::new(
         Arc::clone(memory) as _,
-        Arc::new(Alone),
-        Arc::new(Alone),
-        Arc::new(Still),
-        Arc::new(Counter::default()),
+        Arc::new(StubBackend),
+        Arc::new(StubBackend),
+        Arc::new(FixedClock),
+        Arc::new(CounterRandom::default()),
         settings(),
     )
 }
 
-fn memory() -> Arc<Memory> {
-    Memory::new(World::new().snapshot)
+fn memory() -> Arc<MemoryStore> {
+    MemoryStore::new(TestCluster::new().snapshot)
 }
 
-async fn ask(api: &Api, caller: Caller, request: Request) -> Vec<Answer> {
+async fn call(api: &Api, caller: Caller, request: Request) -> Vec<Response> {
     api.handle(caller, request).collect().await
 }
 
@@ -38,175 +39,177 @@ fn apply(request: u128, object: &Value) -> Request {
     Request::Apply { request: RequestId(request), object: document(object), dry_run: false }
 }
 
-fn selection(kind: &str, shape: Shape) -> Selection {
+fn selection(kind: &str, format: OutputFormat) -> Selection {
     let (labels, fields) = (String::new(), String::new());
-    Selection { kind: kind.to_owned(), namespace: None, labels, fields, shape, read: Read::Linearizable }
+    Selection { kind: kind.to_owned(), namespace: None, labels, fields, format, read: ReadConsistency::Linearizable }
 }
 
-fn change(answers: &[Answer]) -> (ChangeKind, Object) {
-    match answers {
-        [Answer::Changed { change, object, .. }] => (*change, Object::from_document(object).unwrap()),
+fn change(responses: &[Response]) -> (ChangeKind, Object) {
+    match responses {
+        [Response::Changed { change, object, .. }] => (*change, Object::from_document(object).unwrap()),
         other => panic!("{other:?}"),
     }
 }
 
-fn refusal(answers: &[Answer]) -> &Refusal {
-    match answers {
-        [.., Answer::Refused(refusal)] => refusal,
+fn last_error(responses: &[Response]) -> &ApiError {
+    match responses {
+        [.., Response::Error(error)] => error,
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
-async fn what_is_applied_can_be_read_at_the_revision_that_was_answered() {
+async fn applied_object_is_readable_at_returned_revision() {
     let memory = memory();
     let api = api(&memory);
-    let (kind, object) = change(&ask(&api, user(), apply(1, &config_map("c", &json!({"a": "1"})))).await);
+    let (kind, object) = change(&call(&api, user(), apply(1, &config_map("c", &json!({"a": "1"})))).await);
     assert_eq!(kind, ChangeKind::Created);
-    let get = Request::Get { object: reference("cm", "c"), read: Read::Linearizable };
-    let answers = ask(&api, user(), get).await;
-    let [Answer::Objects { revision, objects }] = &answers[..] else { panic!("{answers:?}") };
+    let get = Request::Get { object: reference("cm", "c"), read: ReadConsistency::Linearizable };
+    let responses = call(&api, user(), get).await;
+    let [Response::Objects { revision, objects }] = &responses[..] else { panic!("{responses:?}") };
     assert_eq!(object.text(&["metadata", "resourceVersion"]), Some(revision.to_string().as_str()));
     assert_eq!(objects, &[object.to_document()]);
 }
 
 #[tokio::test]
-async fn a_decision_that_came_back_stale_is_made_anew() {
+async fn conflicting_write_is_replanned() {
     let memory = memory();
     let api = api(&memory);
-    ask(&api, user(), apply(10, &config_map("c", &json!({"mine": "1"})))).await;
-    let now = memory.now();
+    call(&api, user(), apply(10, &config_map("c", &json!({"mine": "1"})))).await;
+    let now = memory.current();
     let stored = now.find(&CONFIGMAPS, None, "c").unwrap();
     let mut theirs = stored.object.clone();
     theirs.set(&["data", "theirs"], "2");
-    memory.meanwhile(Txn::new().update(stored.key.clone(), stored.modified, theirs.to_document()));
-    let (kind, object) = change(&ask(&api, user(), apply(20, &config_map("c", &json!({"mine": "3"})))).await);
+    memory.inject_race(Txn::new().update(stored.key.clone(), stored.modified, theirs.to_document()));
+    let (kind, object) = change(&call(&api, user(), apply(20, &config_map("c", &json!({"mine": "3"})))).await);
     assert_eq!(kind, ChangeKind::Configured);
     assert_eq!(object.at(&["data"]), Some(&json!({"mine": "3", "theirs": "2"})));
 }
 
 #[tokio::test]
-async fn a_retry_with_the_same_id_gets_the_answer_of_the_first_try() {
+async fn retry_with_same_id_gets_first_response() {
     let memory = memory();
     let api = api(&memory);
     let create = Request::Create { request: RequestId(1 << 64), object: document(&service("web")), dry_run: false };
-    let first = change(&ask(&api, user(), create.clone()).await);
-    let revision = memory.now().revision();
-    assert_eq!(change(&ask(&api, user(), create).await), first);
-    assert_eq!(memory.now().revision(), revision);
+    let first = change(&call(&api, user(), create.clone()).await);
+    let revision = memory.current().revision();
+    assert_eq!(change(&call(&api, user(), create).await), first);
+    assert_eq!(memory.current().revision(), revision);
     let other = Request::Create { request: RequestId(2 << 64), object: document(&service("web")), dry_run: false };
-    assert_eq!(refusal(&ask(&api, user(), other).await).reason, Reason::AlreadyExists);
+    assert_eq!(last_error(&call(&api, user(), other).await).reason, Reason::AlreadyExists);
 }
 
 #[tokio::test]
-async fn a_deletion_that_comes_again_is_answered_as_before_although_nothing_is_there_any_more() {
+async fn retried_delete_gets_first_response() {
     let memory = memory();
     let api = api(&memory);
-    ask(&api, user(), apply(1, &config_map("c", &json!({"a": "1"})))).await;
-    let now = memory.now();
+    call(&api, user(), apply(1, &config_map("c", &json!({"a": "1"})))).await;
+    let now = memory.current();
     let stored = now.find(&CONFIGMAPS, None, "c").unwrap();
     let mut theirs = stored.object.clone();
     theirs.set(&["data", "a"], "2");
-    memory.meanwhile(Txn::new().update(stored.key.clone(), stored.modified, theirs.to_document()));
+    memory.inject_race(Txn::new().update(stored.key.clone(), stored.modified, theirs.to_document()));
     let delete = |request| {
         let (object, propagation) = (reference("cm", "c"), Propagation::Background);
         Request::Delete { request: RequestId(request), object, grace_seconds: None, propagation }
     };
-    let first = ask(&api, user(), delete(1 << 64)).await;
+    let first = call(&api, user(), delete(1 << 64)).await;
     let (kind, last) = change(&first);
     assert_eq!((kind, last.text(&["data", "a"])), (ChangeKind::Deleted, Some("2")));
-    let revision = memory.now().revision();
-    assert_eq!(ask(&api, user(), delete(1 << 64)).await, first);
-    let others = ask(&api, user(), delete(2 << 64)).await;
-    assert_eq!((refusal(&others).reason, memory.now().revision()), (Reason::NotFound, revision));
+    let revision = memory.current().revision();
+    assert_eq!(call(&api, user(), delete(1 << 64)).await, first);
+    let others = call(&api, user(), delete(2 << 64)).await;
+    assert_eq!((last_error(&others).reason, memory.current().revision()), (Reason::NotFound, revision));
 }
 
 #[tokio::test]
-async fn a_dry_run_answers_as_the_change_would_and_writes_nothing() {
+async fn dry_run_returns_result_without_writing() {
     let memory = memory();
     let api = api(&memory);
-    let before = memory.now().revision();
+    let before = memory.current().revision();
     let request = Request::Apply { request: RequestId(1), object: document(&service("web")), dry_run: true };
-    let (kind, object) = change(&ask(&api, user(), request).await);
-    assert_eq!((kind, memory.now().revision()), (ChangeKind::Created, before));
+    let (kind, object) = change(&call(&api, user(), request).await);
+    assert_eq!((kind, memory.current().revision()), (ChangeKind::Created, before));
     assert!(object.text(&["spec", "clusterIP"]).is_some());
 }
 
 #[tokio::test]
-async fn services_made_at_once_never_share_an_address() {
+async fn concurrent_services_get_distinct_addresses() {
     let memory = memory();
     let api = api(&memory);
     let requests = (0..10_u128).map(|number| {
-        // All draw the same address first: ids that differ only in bits that choose nothing.
-        ask(&api, user(), apply((number + 1) << 8, &service(&format!("s{number}"))))
+        // The IDs differ only in bits that do not affect allocation, so all requests try the same
+        // address first.
+        call(&api, user(), apply((number + 1) << 8, &service(&format!("s{number}"))))
     });
-    for answers in join_all(requests).await {
-        assert_eq!(change(&answers).0, ChangeKind::Created);
+    for responses in join_all(requests).await {
+        assert_eq!(change(&responses).0, ChangeKind::Created);
     }
-    let now = memory.now();
+    let now = memory.current();
     let addresses: BTreeSet<_> =
         now.list(&SERVICES).filter_map(|stored| stored.object.text(&["spec", "clusterIP"])).collect();
     assert_eq!((addresses.len(), now.list(&ADDRESSES).count()), (10, 10));
 }
 
 #[tokio::test]
-async fn a_long_list_comes_in_frames_that_fit() {
+async fn long_list_is_split_into_frames() {
     let memory = memory();
     let api = api(&memory);
     let large = json!({"a": "x".repeat(400 << 10)});
     for number in 0..5_u128 {
         let object = document(&config_map(&format!("c{number}"), &large));
         let create = Request::Create { request: RequestId((number + 1) << 64), object, dry_run: false };
-        change(&ask(&api, user(), create).await);
+        change(&call(&api, user(), create).await);
     }
-    let answers = ask(&api, user(), Request::List(selection("cm", Shape::Objects))).await;
+    let responses = call(&api, user(), Request::List(selection("cm", OutputFormat::Objects))).await;
     let mut names = Vec::new();
-    for answer in &answers {
-        codec::frame(answer, codec::cap::API).unwrap();
-        if let Answer::Objects { objects, .. } = answer {
+    for response in &responses {
+        codec::frame(response, codec::cap::API).unwrap();
+        if let Response::Objects { objects, .. } = response {
             names.extend(objects.iter().map(|object| Object::from_document(object).unwrap().name().to_owned()));
         }
     }
     assert_eq!(names, ["c0", "c1", "c2", "c3", "c4"]);
-    assert!(answers.len() > 3 && answers.last() == Some(&Answer::End));
+    assert!(responses.len() > 3 && responses.last() == Some(&Response::End));
 
-    let both = ask(&api, user(), Request::List(selection("cm", Shape::Both))).await;
+    let both = call(&api, user(), Request::List(selection("cm", OutputFormat::Both))).await;
     let pairs = both.chunks_exact(2).map(|pair| match pair {
-        [Answer::Table(table), Answer::Objects { objects, .. }] => {
-            assert_eq!(table.rows.len(), objects.len(), "a frame of objects comes after their rows");
+        [Response::Table(table), Response::Objects { objects, .. }] => {
+            assert_eq!(table.rows.len(), objects.len(), "each frame of objects follows its rows");
             objects.len()
         }
         other => panic!("{other:?}"),
     });
     assert_eq!(pairs.sum::<usize>(), 5);
 
-    let empty = ask(&api, user(), Request::List(selection("svc", Shape::Table))).await;
+    let empty = call(&api, user(), Request::List(selection("svc", OutputFormat::Table))).await;
     assert!(
-        matches!(&empty[..], [Answer::Table(table), Answer::End] if !table.columns.is_empty() && table.rows.is_empty())
+        matches!(&empty[..], [Response::Table(table), Response::End] if !table.columns.is_empty() && table.rows.is_empty())
     );
 }
 
 #[tokio::test]
-async fn selectors_that_are_none_are_refused_before_anything_is_read() {
+async fn invalid_selectors_are_rejected_before_reading() {
     let api = api(&memory());
     for (labels, fields) in [("a in (", ""), ("", "spec.replicas=1")] {
-        let selection = Selection { labels: labels.into(), fields: fields.into(), ..selection("cm", Shape::Objects) };
+        let selection =
+            Selection { labels: labels.into(), fields: fields.into(), ..selection("cm", OutputFormat::Objects) };
         for request in [Request::List(selection.clone()), Request::Watch(selection)] {
-            let answers = ask(&api, user(), request).await;
-            assert_eq!((refusal(&answers).reason, answers.len()), (Reason::BadRequest, 1));
+            let responses = call(&api, user(), request).await;
+            assert_eq!((last_error(&responses).reason, responses.len()), (Reason::BadRequest, 1));
         }
     }
 }
 
 #[tokio::test]
-async fn logs_come_from_the_pods_node_and_a_user_cannot_keep_them_from_being_passed_on() {
+async fn logs_use_pod_node_and_ignore_user_forwarded_flag() {
     let memory = memory();
     let api = api(&memory);
     let mut bound = pod("p");
     bound["spec"]["nodeName"] = json!("n1");
-    ask(&api, user(), apply(1, &bound)).await;
-    ask(&api, user(), apply(1 << 64, &pod("waiting"))).await;
-    let wanted = |pod: &str, container: Option<&str>, follow| Logs {
+    call(&api, user(), apply(1, &bound)).await;
+    call(&api, user(), apply(1 << 64, &pod("waiting"))).await;
+    let log_request = |pod: &str, container: Option<&str>, follow| Logs {
         namespace: "default".into(),
         pod: pod.into(),
         container: container.map(str::to_owned),
@@ -217,97 +220,105 @@ async fn logs_come_from_the_pods_node_and_a_user_cannot_keep_them_from_being_pas
         timestamps: false,
         forwarded: true,
     };
-    let logs = |pod: &str, container: Option<&str>, follow| Request::Logs(wanted(pod, container, follow));
-    let since = |since| Request::LogsSince { logs: wanted("p", None, false), since };
-    let answers = ask(&api, user(), since(1_800_000_000)).await;
-    assert_eq!(answers[0], Answer::Data("n1 web false since 2027-01-15T08:00:00Z\n".into()));
-    assert_eq!(refusal(&ask(&api, user(), since(i64::MAX)).await).reason, Reason::BadRequest);
-    let answers = ask(&api, user(), logs("p", None, false)).await;
-    assert_eq!(answers[0], Answer::Data("n1 web false\n".into()));
+    let logs = |pod: &str, container: Option<&str>, follow| Request::Logs(log_request(pod, container, follow));
+    let since = |since| Request::LogsSince { logs: log_request("p", None, false), since };
+    let responses = call(&api, user(), since(1_800_000_000)).await;
+    assert_eq!(responses[0], Response::Data("n1 web false since 2027-01-15T08:00:00Z\n".into()));
+    assert_eq!(last_error(&call(&api, user(), since(i64::MAX)).await).reason, Reason::BadRequest);
+    let responses = call(&api, user(), logs("p", None, false)).await;
+    assert_eq!(responses[0], Response::Data("n1 web false\n".into()));
     assert!(
-        matches!(&answers[1..], [Answer::Data(one), Answer::Data(two), Answer::End] if one.len() + two.len() == 100_000)
+        matches!(&responses[1..], [Response::Data(one), Response::Data(two), Response::End] if one.len() + two.len() == 100_000)
     );
-    let answers = ask(&api, caller(2), logs("p", None, true)).await;
-    assert_eq!(answers[0], Answer::Data("n1 web true\n".into()));
-    assert_eq!(refusal(&answers).because, "the node went away", "nothing follows a refusal");
-    assert_eq!(refusal(&ask(&api, user(), logs("p", Some("db"), false)).await).hint.as_deref(), Some("it has web"));
-    assert_eq!(refusal(&ask(&api, user(), logs("waiting", None, false)).await).reason, Reason::Conflict);
-    assert_eq!(refusal(&ask(&api, user(), logs("nope", None, false)).await).reason, Reason::NotFound);
+    let responses = call(&api, caller(2), logs("p", None, true)).await;
+    assert_eq!(responses[0], Response::Data("n1 web true\n".into()));
+    assert_eq!(last_error(&responses).because, "the node went away", "the error is the last response");
+    assert_eq!(
+        last_error(&call(&api, user(), logs("p", Some("db"), false)).await).hint.as_deref(),
+        Some("choose one of: web")
+    );
+    assert_eq!(last_error(&call(&api, user(), logs("waiting", None, false)).await).reason, Reason::Conflict);
+    assert_eq!(last_error(&call(&api, user(), logs("nope", None, false)).await).reason, Reason::NotFound);
 }
 
 #[tokio::test]
-async fn only_a_node_can_have_passed_a_question_on() {
+async fn forwarded_flag_is_honoured_only_for_nodes() {
     let api = api(&memory());
     let usage = Request::Usage { forwarded: true };
-    let told = [ask(&api, user(), usage.clone()).await.len(), ask(&api, caller(1), usage).await.len()];
-    assert_eq!(told, [2, 1], "a user is told of every node, a node of the one it asks");
+    let counts = [call(&api, user(), usage.clone()).await.len(), call(&api, caller(1), usage).await.len()];
+    assert_eq!(counts, [2, 1], "a user gets all nodes, a forwarding node gets only one");
     let object = PODS.key(None, "p").unwrap();
     let reasons = Request::Reasons { object, forwarded: true };
-    assert_eq!(ask(&api, user(), reasons.clone()).await, [Answer::Reasons(vec!["/core/pods/default/p false".into()])]);
-    assert_eq!(ask(&api, caller(1), reasons).await, [Answer::Reasons(vec!["/core/pods/default/p true".into()])]);
+    assert_eq!(
+        call(&api, user(), reasons.clone()).await,
+        [Response::Reasons(vec!["/core/pods/default/p false".into()])]
+    );
+    assert_eq!(call(&api, caller(1), reasons).await, [Response::Reasons(vec!["/core/pods/default/p true".into()])]);
 }
 
 #[tokio::test]
-async fn a_connection_leads_to_the_pods_node_and_tells_there_who_asked() {
+async fn connect_resolves_node_and_records_user() {
     let memory = memory();
     let api = api(&memory);
     let mut bound = pod("p");
     bound["spec"]["nodeName"] = json!("n1");
-    ask(&api, user(), apply(1, &bound)).await;
+    call(&api, user(), apply(1, &bound)).await;
     let connect = |pod: &str, purpose| Connect {
         namespace: "default".into(),
         pod: pod.into(),
         container: None,
         purpose,
-        asked_by: Some("somebody".into()),
+        requested_by: Some("somebody".into()),
     };
-    let (node, found) = api.connect(&user(), connect("p", Purpose::Attach { stdin: false })).await.unwrap();
+    let (node, found) = api.connect(&user(), connect("p", StreamKind::Attach { stdin: false })).await.unwrap();
     assert_eq!((node.as_str(), found.container.as_deref()), ("n1", Some("web")));
-    assert_eq!(found.asked_by.as_deref(), Some("anna"), "a user cannot speak for another");
-    let (_, found) = api.connect(&caller(2), connect("p", Purpose::Port(80))).await.unwrap();
-    assert_eq!((found.container, found.asked_by.as_deref()), (None, Some("somebody")));
+    assert_eq!(found.requested_by.as_deref(), Some("anna"), "a user cannot impersonate another");
+    let (_, found) = api.connect(&caller(2), connect("p", StreamKind::Port(80))).await.unwrap();
+    assert_eq!((found.container, found.requested_by.as_deref()), (None, Some("somebody")));
 
-    let missing = api.connect(&user(), connect("nope", Purpose::Port(80))).await.unwrap_err();
+    let missing = api.connect(&user(), connect("nope", StreamKind::Port(80))).await.unwrap_err();
     assert_eq!((missing.reason, missing.what.as_str()), (Reason::NotFound, "port 80 of pod/nope was not connected"));
-    let one_way = ask(&api, user(), Request::Connect(connect("p", Purpose::Port(80)))).await;
-    assert_eq!(refusal(&one_way).reason, Reason::BadRequest);
+    let one_way = call(&api, user(), Request::Connect(connect("p", StreamKind::Port(80)))).await;
+    assert_eq!(last_error(&one_way).reason, Reason::BadRequest);
 }
 
 #[tokio::test]
-async fn a_report_gets_through_although_others_write_the_same_pods() {
+async fn report_succeeds_despite_concurrent_pod_write() {
     let memory = memory();
     let api = api(&memory);
     let mut bound = pod("p");
     bound["spec"]["nodeName"] = json!("n1");
-    let (_, object) = change(&ask(&api, user(), apply(1, &bound)).await);
-    let now = memory.now();
+    let (_, object) = change(&call(&api, user(), apply(1, &bound)).await);
+    let now = memory.current();
     let stored = now.find(&PODS, None, "p").unwrap();
     let mut theirs = stored.object.clone();
     theirs.set(&["metadata", "labels", "theirs"], "1");
-    memory.meanwhile(Txn::new().update(stored.key.clone(), stored.modified, theirs.to_document()));
+    memory.inject_race(Txn::new().update(stored.key.clone(), stored.modified, theirs.to_document()));
     let status = document(&json!({"phase": "Running"}));
-    let fact = Fact::Pod { namespace: "default".into(), name: "p".into(), uid: object.uid().to_owned(), status };
-    let report = Request::Report { request: RequestId(5), facts: vec![fact] };
-    assert_eq!(ask(&api, caller(1), report.clone()).await, [Answer::Done]);
-    let after = memory.now();
+    let fact =
+        StatusUpdate::Pod { namespace: "default".into(), name: "p".into(), uid: object.uid().to_owned(), status };
+    let report = Request::Report { request: RequestId(5), updates: vec![fact] };
+    assert_eq!(call(&api, caller(1), report.clone()).await, [Response::Done]);
+    let after = memory.current();
     let after = &after.find(&PODS, None, "p").unwrap().object;
     assert_eq!((after.label("theirs"), after.text(&["status", "phase"])), (Some("1"), Some("Running")));
-    assert_eq!(refusal(&ask(&api, user(), report).await).reason, Reason::Forbidden);
+    assert_eq!(last_error(&call(&api, user(), report).await).reason, Reason::Forbidden);
 }
 
 #[tokio::test]
-async fn a_node_changes_nothing_by_request_and_may_say_that_it_lives() {
+async fn nodes_can_heartbeat_but_not_write_objects() {
     let memory = memory();
     let api = api(&memory);
-    let answers = ask(&api, caller(1), apply(1, &service("web"))).await;
-    assert_eq!(refusal(&answers).reason, Reason::Forbidden);
-    assert_eq!(ask(&api, caller(1), Request::Heartbeat { incarnation: 1 }).await, [Answer::Done]);
-    assert_eq!(refusal(&ask(&api, user(), Request::Heartbeat { incarnation: 1 }).await).reason, Reason::Forbidden);
+    let responses = call(&api, caller(1), apply(1, &service("web"))).await;
+    assert_eq!(last_error(&responses).reason, Reason::Forbidden);
+    assert_eq!(call(&api, caller(1), Request::Heartbeat { incarnation: 1 }).await, [Response::Done]);
+    assert_eq!(last_error(&call(&api, user(), Request::Heartbeat { incarnation: 1 }).await).reason, Reason::Forbidden);
     let unnamed = Caller::Node { id: NodeId(77), name: None };
-    let report = Request::Report { request: RequestId(1), facts: vec![Fact::Node { status: document(&json!({})) }] };
+    let report =
+        Request::Report { request: RequestId(1), updates: vec![StatusUpdate::Node { status: document(&json!({})) }] };
     assert_eq!(
-        ask(&api, unnamed, report).await,
-        [Answer::Done],
-        "a node without an object is heard and changes nothing"
+        call(&api, unnamed, report).await,
+        [Response::Done],
+        "a report from an unregistered node is accepted as a no-op"
     );
 }

@@ -1,10 +1,12 @@
-//! Answers watches: the objects that exist, then every change, complete and in the store's order.
+//! Watch handler: sends the existing objects, then every change in store order.
 //!
-//! A watch that can be resumed tells bookmarks too: at the revision of one, all it has told adds up to what is selected, so that another
-//! node can go on from there. What was selected at that revision and has changed since is looked up in the store's history.
+//! A resumable watch also sends bookmarks. At a bookmark's revision, the events so far add up to
+//! the selected set, so another node can resume from there. Objects that have changed since that
+//! revision are looked up in the store's MVCC history.
 //!
-//! Invariant: what a watch has told adds up to what is selected at each revision: an object that begins to be selected is added, one that
-//! no longer is is deleted, whatever happened to it. It ends with a refusal, never in silence.
+//! Invariant: at every revision, the events add up to the selected set. An object that enters the
+//! selection is reported as added, and one that leaves it as deleted, whatever the cause. A watch
+//! always ends with an error, never silently.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,133 +23,145 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::{
         key::Key,
         txn::{Change, Revision, Versioned},
     },
-    rpc::{Answer, EventKind, Selection, Shape, Table},
+    rpc::{EventKind, OutputFormat, Response, Selection, Table},
 };
 
 use crate::{
-    backend::{Changes, Desired},
-    handlers::selection::Selected,
+    backend::{ChangeStream, ObjectStore},
+    handlers::selection::ParsedSelection,
     printers,
 };
 
 mod encode_cache;
 
-use self::encode_cache::Version;
-pub(crate) use encode_cache::Versions;
+use self::encode_cache::ObjectVersion;
+pub(crate) use encode_cache::VersionCache;
 
-/// After so many revisions that are none of a watch's business it is told a bookmark, so that it can be resumed without reading them again.
-const BOOKMARK_EVERY: u64 = 100;
+/// Number of irrelevant revisions after which a watch gets a bookmark, so that resuming does not
+/// read them again.
+const BOOKMARK_INTERVAL: u64 = 100;
 
-/// A selection that is to be followed, and what its answers are made with.
+/// A watch on a selection of objects.
 #[derive(Clone)]
-pub(crate) struct Watch {
-    selected: Arc<Selected>,
+pub(crate) struct ObjectWatch {
+    selected: Arc<ParsedSelection>,
     clock: Arc<dyn Clock>,
-    versions: Versions,
+    versions: VersionCache,
 }
 
-impl Watch {
-    /// Of a selection, unless that makes no sense.
-    pub(crate) fn new(selection: &Selection, clock: Arc<dyn Clock>, versions: Versions) -> Result<Self, Refusal> {
-        Ok(Self { selected: Arc::new(Selected::parse(selection)?), clock, versions })
+impl ObjectWatch {
+    /// Creates a watch. Fails if the selection is invalid.
+    pub(crate) fn new(selection: &Selection, clock: Arc<dyn Clock>, versions: VersionCache) -> Result<Self, ApiError> {
+        Ok(Self { selected: Arc::new(ParsedSelection::parse(selection)?), clock, versions })
     }
 
-    /// Follows it, without bookmarks. `changes` must begin right after the snapshot.
-    pub(crate) fn answers(self, snapshot: &Snapshot, changes: Changes) -> impl Stream<Item = Answer> + Send + use<> {
-        self.resumable(snapshot, changes).filter(|answer| std::future::ready(!matches!(answer, Answer::Bookmark(_))))
+    /// Streams the watch without bookmarks. `changes` must start directly after `snapshot`.
+    pub(crate) fn without_bookmarks(
+        self,
+        snapshot: &Snapshot,
+        changes: ChangeStream,
+    ) -> impl Stream<Item = Response> + Send + use<> {
+        self.resumable(snapshot, changes)
+            .filter(|response| std::future::ready(!matches!(response, Response::Bookmark(_))))
     }
 
-    /// Follows it. `changes` must begin right after the snapshot.
-    pub(crate) fn resumable(self, snapshot: &Snapshot, changes: Changes) -> impl Stream<Item = Answer> + Send + use<> {
+    /// Streams the watch with bookmarks. `changes` must start directly after `snapshot`.
+    pub(crate) fn resumable(
+        self,
+        snapshot: &Snapshot,
+        changes: ChangeStream,
+    ) -> impl Stream<Item = Response> + Send + use<> {
         let present: BTreeMap<Key, Arc<Stored>> = self.present(snapshot, |_| true);
         let first: Vec<Arc<Stored>> = present.values().cloned().collect();
         let existing = {
             let watch = self.clone();
-            stream::iter(first).flat_map(move |stored| stream::iter(watch.show(EventKind::Added, &Version::of(stored))))
+            stream::iter(first)
+                .flat_map(move |stored| stream::iter(watch.render(EventKind::Added, &ObjectVersion::new(stored))))
         };
-        let here = stream::iter([Answer::Bookmark(snapshot.revision())]);
-        let state = State { present, told: snapshot.revision(), since: None };
-        stream::iter(self.headings()).chain(existing).chain(here).chain(later(self, state, changes))
+        let bookmark = stream::iter([Response::Bookmark(snapshot.revision())]);
+        let state = WatchState { present, last_bookmark: snapshot.revision(), resume: None };
+        stream::iter(self.table_header()).chain(existing).chain(bookmark).chain(stream_changes(self, state, changes))
     }
 
-    /// Goes on where it was followed up to `after`, here or on another node. `changes` must begin right after that, and the
-    /// snapshot must not be older.
-    pub(crate) fn resumed(
+    /// Resumes a watch that this or another node delivered up to `after`. `changes` must start
+    /// directly after that revision, and `snapshot` must not be older.
+    pub(crate) fn resume(
         self,
         snapshot: &Snapshot,
         after: Revision,
-        changes: Changes,
-        desired: Arc<dyn Desired>,
-    ) -> impl Stream<Item = Answer> + Send + use<> {
-        let since = Since { after, known: snapshot.revision(), seen: BTreeSet::new(), desired };
+        changes: ChangeStream,
+        store: Arc<dyn ObjectStore>,
+    ) -> impl Stream<Item = Response> + Send + use<> {
+        let since = ResumeState { after, snapshot_revision: snapshot.revision(), seen: BTreeSet::new(), store };
         let present = self.present(snapshot, |stored| stored.modified <= after);
-        let state = State { present, told: after, since: Some(since) };
-        // Said at once: whoever asks learns that it is heard, also if nothing happens for long.
-        let here = stream::iter([Answer::Bookmark(after)]);
-        stream::iter(self.headings()).chain(here).chain(later(self, state, changes))
+        let state = WatchState { present, last_bookmark: after, resume: Some(since) };
+        // Send a bookmark immediately, so that the client knows the watch is established even if
+        // nothing changes.
+        let bookmark = stream::iter([Response::Bookmark(after)]);
+        stream::iter(self.table_header()).chain(bookmark).chain(stream_changes(self, state, changes))
     }
 
     fn present(&self, snapshot: &Snapshot, known: impl Fn(&Stored) -> bool) -> BTreeMap<Key, Arc<Stored>> {
-        let selected = self.selected.of(snapshot).filter(|stored| known(stored));
+        let selected = self.selected.matching(snapshot).filter(|stored| known(stored));
         selected.map(|stored| (stored.key.clone(), Arc::clone(stored))).collect()
     }
 
-    fn headings(&self) -> Option<Answer> {
+    fn table_header(&self) -> Option<Response> {
         match self.selected.shape {
-            Shape::Table | Shape::Both => {
-                Some(Answer::Table(Table { columns: printers::columns(self.selected.kind), rows: Vec::new() }))
+            OutputFormat::Table | OutputFormat::Both => {
+                Some(Response::Table(Table { columns: printers::columns(self.selected.kind), rows: Vec::new() }))
             }
-            Shape::Objects => None,
+            OutputFormat::Objects => None,
         }
     }
 
-    fn show(&self, kind: EventKind, version: &Version) -> Vec<Answer> {
-        let event = || Answer::Event { kind, object: version.shown() };
+    fn render(&self, kind: EventKind, version: &ObjectVersion) -> Vec<Response> {
+        let event = || Response::Event { kind, object: version.document() };
         let row = || {
             let rows = vec![printers::row(self.selected.kind, &version.stored.object, self.clock.wall())];
-            Answer::Table(Table { columns: Vec::new(), rows })
+            Response::Table(Table { columns: Vec::new(), rows })
         };
         match self.selected.shape {
-            Shape::Objects => vec![event()],
-            Shape::Table => vec![row()],
-            Shape::Both => vec![row(), event()],
+            OutputFormat::Objects => vec![event()],
+            OutputFormat::Table => vec![row()],
+            OutputFormat::Both => vec![row(), event()],
         }
     }
 
-    /// What the changes of one revision mean.
-    fn revision(&self, state: &mut State, changes: &[Change]) -> Result<Vec<Answer>, Refusal> {
-        let mut answers = Vec::new();
+    /// Returns the responses for the changes of one revision.
+    fn on_revision(&self, state: &mut WatchState, changes: &[Change]) -> Result<Vec<Response>, ApiError> {
+        let mut responses = Vec::new();
         for change in changes {
-            answers.extend(self.change(state, change)?);
+            responses.extend(self.on_change(state, change)?);
         }
-        let revision = changes.last().map_or(state.told, |change| change.revision);
-        if !answers.is_empty() || revision.0 >= state.told.0 + BOOKMARK_EVERY {
-            state.told = revision;
-            answers.push(Answer::Bookmark(revision));
+        let revision = changes.last().map_or(state.last_bookmark, |change| change.revision);
+        if !responses.is_empty() || revision.0 >= state.last_bookmark.0 + BOOKMARK_INTERVAL {
+            state.last_bookmark = revision;
+            responses.push(Response::Bookmark(revision));
         }
-        Ok(answers)
+        Ok(responses)
     }
 
-    /// What a change means; nothing if it is none of the watch's business.
-    fn change(&self, state: &mut State, change: &Change) -> Result<Vec<Answer>, Refusal> {
-        if Kind::at(&change.key) != Some(self.selected.kind) {
+    /// Returns the responses for one change, which are empty if it does not affect the selection.
+    fn on_change(&self, state: &mut WatchState, change: &Change) -> Result<Vec<Response>, ApiError> {
+        if Kind::from_key(&change.key) != Some(self.selected.kind) {
             return Ok(Vec::new());
         }
         let selected = |versioned: Option<&Versioned>| {
             let version = versioned.map(|versioned| self.versions.read(&change.key, versioned)).transpose();
             let version = version.map_err(|error| {
                 let because = format!("{error}: {}", error.source);
-                Refusal::new(Reason::Internal, "the watch ended", because)
+                ApiError::new(Reason::Internal, "watch terminated", because)
             })?;
-            Ok::<_, Refusal>(version.filter(|version| self.selected.selects(&version.stored)))
+            Ok::<_, ApiError>(version.filter(|version| self.selected.selects(&version.stored)))
         };
-        let past = match &mut state.since {
-            Some(since) => since.before(change)?,
+        let past = match &mut state.resume {
+            Some(since) => since.version_at_resume(change)?,
             None => None,
         };
         let before = match past {
@@ -159,59 +173,63 @@ impl Watch {
             (None, Some(version)) => (EventKind::Added, version),
             (Some(_), Some(version)) => (EventKind::Modified, version),
             (Some(stored), None) => {
-                // The revision is that of the deletion, so that who resumes from it does not see it twice.
-                return Ok(self.show(EventKind::Deleted, &self.versions.gone(&stored, change.revision)));
+                // Use the revision of the deletion, so that a client that resumes from it does not
+                // see the event twice.
+                return Ok(self.render(EventKind::Deleted, &self.versions.deleted(&stored, change.revision)));
             }
         };
         state.present.insert(change.key.clone(), Arc::clone(&shown.stored));
-        Ok(self.show(kind, &shown))
+        Ok(self.render(kind, &shown))
     }
 }
 
-/// What is selected as far as it was told.
-struct State {
+/// The selected objects according to the events sent so far.
+struct WatchState {
     present: BTreeMap<Key, Arc<Stored>>,
     /// The last bookmark.
-    told: Revision,
-    since: Option<Since>,
+    last_bookmark: Revision,
+    resume: Option<ResumeState>,
 }
 
-/// What is not known of a watch that is resumed: how those objects were that have changed since.
-struct Since {
+/// State for a resumed watch, which must look up the earlier versions of objects that changed since
+/// the resume revision.
+struct ResumeState {
     after: Revision,
-    /// Up to here they have changed; whatever changes later was known when the watch was resumed.
-    known: Revision,
+    /// Revision of the snapshot at resume time. Objects that first change after it are already in
+    /// `present`.
+    snapshot_revision: Revision,
     seen: BTreeSet<Key>,
-    desired: Arc<dyn Desired>,
+    store: Arc<dyn ObjectStore>,
 }
 
-impl Since {
-    /// How an object was when the watch broke off, when its first change since then is told.
-    fn before(&mut self, change: &Change) -> Result<Option<Versioned>, Refusal> {
-        if change.revision > self.known || !self.seen.insert(change.key.clone()) {
+impl ResumeState {
+    /// Returns an object's version at the resume revision, if `change` is its first change since
+    /// then.
+    fn version_at_resume(&mut self, change: &Change) -> Result<Option<Versioned>, ApiError> {
+        if change.revision > self.snapshot_revision || !self.seen.insert(change.key.clone()) {
             return Ok(None);
         }
-        self.desired.at(&change.key, self.after)
+        self.store.get_at(&change.key, self.after)
     }
 }
 
-/// The answers to all that changes, up to the refusal that ends them.
-fn later(watch: Watch, state: State, changes: Changes) -> impl Stream<Item = Answer> + Send {
+/// Streams the responses for all later changes, ending with an error.
+fn stream_changes(watch: ObjectWatch, state: WatchState, changes: ChangeStream) -> impl Stream<Item = Response> + Send {
     let ended =
-        Refusal::new(Reason::Unavailable, "the watch ended", "the node that answered it is stopping, or cut off")
-            .hint("watch again, from any node");
+        ApiError::new(Reason::Unavailable, "watch terminated", "the serving node is shutting down or partitioned")
+            .hint("restart the watch on any node");
     let changes = changes.chain(stream::once(std::future::ready(Err(ended))));
     let later = changes.scan(Some(state), move |state, changes| {
-        let answers = match (state.as_mut(), changes) {
+        let responses = match (state.as_mut(), changes) {
             (None, _) => return std::future::ready(None),
-            (Some(state), Ok(changes)) => watch.revision(state, &changes),
-            (Some(_), Err(refusal)) => Err(refusal),
+            (Some(state), Ok(changes)) => watch.on_revision(state, &changes),
+            (Some(_), Err(error)) => Err(error),
         };
-        let answers = answers.unwrap_or_else(|refusal| {
+        let responses = responses.unwrap_or_else(|error| {
             *state = None;
-            vec![Answer::Refused(refusal)]
+            vec![Response::Error(error)]
         });
-        std::future::ready(Some(stream::iter(answers)))
+        std::future::ready(Some(stream::iter(responses)))
     });
     later.flatten()
 }

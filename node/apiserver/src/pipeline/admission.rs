@@ -1,13 +1,17 @@
-//! Whether the cluster can take an object: its namespace must be there, must not be ending, must have room for it and allow what it asks of
-//! its node; so must the priority class of a pod be there. What is taken but would not do is warned about.
+//! Built-in admission control.
 //!
-//! Invariant: a creation compares the namespace it was admitted to, so that nothing appears in one that ended meanwhile.
+//! An object's namespace must exist, must not be terminating, must have quota for it, and must
+//! allow it under pod security. A pod's priority class must exist. An object that is admitted but
+//! would not work produces a warning.
+//!
+//! Invariant: a create compares the revision of its namespace, so nothing is created in a namespace
+//! that was deleted concurrently.
 
 pub(crate) mod node_capacity;
 
 use quorate_objects::{
     admission::{
-        Admission, Denied,
+        Admission, AdmissionError,
         pod_security::{self, ENFORCE},
     },
     kinds::{Kind, NAMESPACES, PODS, PRIORITYCLASSES},
@@ -16,103 +20,117 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::Txn,
 };
 use serde_json::Value;
 
 use crate::{
-    errors::{Subject, cut},
+    errors::{ErrorSubject, truncate},
     validation,
 };
 
-/// What a pod is given when it is made, by its priority class and its service account.
-const GIVEN: [&str; 4] = ["priority", "priorityClassName", "preemptionPolicy", "imagePullSecrets"];
+/// Pod spec fields that admission sets at creation, from the priority class and the service
+/// account.
+const ADMISSION_FIELDS: [&str; 4] = ["priority", "priorityClassName", "preemptionPolicy", "imagePullSecrets"];
 
-/// Admits a new object, filling in what its namespace has for those that do not say; the transaction to go on with holds what the admission
-/// was decided on.
-pub(crate) fn create(kind: &Kind, subject: &Subject, object: &mut Object, snapshot: &Snapshot) -> Result<Txn, Refusal> {
+/// Admits a new object and applies its namespace's defaults. The returned transaction compares the
+/// state that admission relied on.
+pub(crate) fn create(
+    kind: &Kind,
+    subject: &ErrorSubject,
+    object: &mut Object,
+    snapshot: &Snapshot,
+) -> Result<Txn, ApiError> {
     let Some(name) = object.namespace().filter(|_| kind.namespaced).map(str::to_owned) else { return Ok(Txn::new()) };
     let Some(namespace) = snapshot.find(&NAMESPACES, None, &name) else {
         return Err(subject
-            .refuse(Reason::NotFound, format!("there is no namespace `{}`", cut(&name)))
+            .error(Reason::NotFound, format!("namespace `{}` not found", truncate(&name)))
             .hint("create the namespace first"));
     };
     if namespace.object.is_terminating() {
         return Err(subject
-            .refuse(Reason::Forbidden, format!("namespace `{}` is being deleted", cut(&name)))
-            .hint("wait until it is gone, and create it again"));
+            .error(Reason::Forbidden, format!("namespace `{}` is being terminated", truncate(&name)))
+            .hint("wait until the namespace is deleted, then create it again"));
     }
-    let mut admission = Admission::to(&name, snapshot);
-    admission.create(kind, object).map_err(|because| denied(subject, &name, &because))?;
-    Ok(admission.count(Txn::new().expect(namespace.key.clone(), Some(namespace.modified))))
+    let mut admission = Admission::for_namespace(&name, snapshot);
+    admission.admit_create(kind, object).map_err(|because| denied(subject, &name, &because))?;
+    Ok(admission.add_quota_updates(Txn::new().expect(namespace.key.clone(), Some(namespace.modified))))
 }
 
-/// Admits what an object becomes.
-pub(crate) fn change(
+/// Admits an update.
+pub(crate) fn update(
     kind: &Kind,
-    subject: &Subject,
+    subject: &ErrorSubject,
     (before, after): (&Object, &Object),
     snapshot: &Snapshot,
-) -> Result<Txn, Refusal> {
+) -> Result<Txn, ApiError> {
     let Some(name) = after.namespace().filter(|_| kind.namespaced) else { return Ok(Txn::new()) };
-    let mut admission = Admission::to(name, snapshot);
-    admission.change(kind, before, after).map_err(|because| denied(subject, name, &because))?;
-    Ok(admission.count(Txn::new()))
+    let mut admission = Admission::for_namespace(name, snapshot);
+    admission.admit_update(kind, before, after).map_err(|because| denied(subject, name, &because))?;
+    Ok(admission.add_quota_updates(Txn::new()))
 }
 
-fn denied(subject: &Subject, namespace: &str, because: &Denied) -> Refusal {
-    let namespace = cut(namespace);
+fn denied(subject: &ErrorSubject, namespace: &str, because: &AdmissionError) -> ApiError {
+    let namespace = truncate(namespace);
     let hint = match because {
-        Denied::NoRoom(_) => format!("see `quorate get quota,limits -n {namespace}`"),
-        Denied::Insecure(_) => format!("the label `{ENFORCE}` of namespace `{namespace}` says what its pods may have"),
-        Denied::NoAccount(_) => "create the service account first".to_owned(),
+        AdmissionError::LimitExceeded(_) => format!("see `quorate get quota,limits -n {namespace}`"),
+        AdmissionError::PodSecurity(_) => {
+            format!("the `{ENFORCE}` label of namespace `{namespace}` sets its pod security level")
+        }
+        AdmissionError::ServiceAccountNotFound(_) => "create the service account first".to_owned(),
     };
-    subject.refuse(Reason::Forbidden, because.to_string()).hint(hint)
+    subject.error(Reason::Forbidden, because.to_string()).hint(hint)
 }
 
-/// What whoever writes an object should know that its fields alone do not tell. `before` is the object as it was, if it was there.
+/// Returns the admission warnings for a write, beyond those from the schema check. `before` is the
+/// existing object, if any.
 pub(crate) fn warnings(kind: &Kind, before: Option<&Object>, after: &Object, snapshot: &Snapshot) -> Vec<String> {
     if kind == &NAMESPACES {
         let pods = snapshot.list_in(&PODS, after.name()).map(|stored| &stored.object);
-        return before.map_or_else(Vec::new, |before| pod_security::tightened(before, after, pods));
+        return before.map_or_else(Vec::new, |before| pod_security::existing_pod_warnings(before, after, pods));
     }
     if before.is_some_and(|before| before.at(&["spec"]) == after.at(&["spec"])) {
         return Vec::new();
     }
     let namespace = after.namespace().and_then(|name| snapshot.find(&NAMESPACES, None, name));
     let insecure = namespace.and_then(|namespace| pod_security::warning(&namespace.object, after));
-    insecure.into_iter().chain(validation::shortcoming(kind, after)).collect()
+    insecure.into_iter().chain(validation::limitation_warning(kind, after)).collect()
 }
 
-/// Gives a new pod the priority of its class.
-pub(crate) fn rank(kind: &Kind, subject: &Subject, object: &mut Object, snapshot: &Snapshot) -> Result<(), Refusal> {
+/// Sets a new pod's priority from its priority class.
+pub(crate) fn resolve_priority(
+    kind: &Kind,
+    subject: &ErrorSubject,
+    object: &mut Object,
+    snapshot: &Snapshot,
+) -> Result<(), ApiError> {
     if kind != &PODS {
         return Ok(());
     }
-    priority::settle(object, snapshot).map_err(|error| {
+    priority::admit(object, snapshot).map_err(|error| {
         subject
-            .refuse(Reason::Forbidden, error.to_string())
-            .hint("`quorate get priorityclasses` shows them; leave out what follows from the class")
+            .error(Reason::Forbidden, error.to_string())
+            .hint("`quorate get priorityclasses` lists the classes; omit fields that are derived from the class")
     })
 }
 
-/// A pod keeps what it was given, whoever does not mention it.
-pub(crate) fn keep_given(kind: &Kind, stored: &Object, next: &mut Object) {
-    for field in GIVEN.iter().filter(|_| kind == &PODS) {
+/// Preserves the pod fields set by admission when an update omits them.
+pub(crate) fn preserve_admission_fields(kind: &Kind, stored: &Object, next: &mut Object) {
+    for field in ADMISSION_FIELDS.iter().filter(|_| kind == &PODS) {
         if let Some(value) = stored.at(&["spec", field]).filter(|_| next.at(&["spec", field]).is_none()) {
             next.set(&["spec", field], value.clone());
         }
     }
 }
 
-/// There is one default among priority classes.
-pub(crate) fn only_default(
+/// Checks that at most one priority class is the global default.
+pub(crate) fn check_single_default_class(
     kind: &Kind,
-    subject: &Subject,
+    subject: &ErrorSubject,
     object: &Object,
     snapshot: &Snapshot,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let is_default = |class: &Object| class.at(&["globalDefault"]) == Some(&Value::Bool(true));
     if kind != &PRIORITYCLASSES || !is_default(object) {
         return Ok(());
@@ -121,7 +139,10 @@ pub(crate) fn only_default(
     match others.find(|class| is_default(&class.object)) {
         None => Ok(()),
         Some(class) => Err(subject
-            .refuse(Reason::Forbidden, format!("`{}` is the default already", cut(class.object.name())))
-            .hint("set `globalDefault: false` there first")),
+            .error(
+                Reason::Forbidden,
+                format!("priority class `{}` is already the global default", truncate(class.object.name())),
+            )
+            .hint("set `globalDefault: false` on that class first")),
     }
 }

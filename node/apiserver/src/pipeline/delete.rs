@@ -1,11 +1,17 @@
-//! What deleting an object means: pods get their grace, namespaces end contents first, finalizers are waited for, the rest goes at once.
+//! Object deletion: graceful pod termination, namespace termination and finalizers.
 //!
-//! What a deleted object owns is collected by a controller: later, or before it if that was asked for. A pod that is bound to a node is removed when that node reports that
-//! its containers are gone, because an object that is gone while its containers run would let a second copy start. Whoever gives it no grace at all
-//! takes that upon himself: the pod is removed at once if its node is not heard, or has let its time pass, and otherwise when its node fails. So is
-//! a pod that has ended, whatever grace it is given: nothing of it runs.
+//! A namespace's contents are deleted first, and an object with finalizers waits for them. Other
+//! objects are removed immediately. The garbage collector deletes dependents afterwards, or first
+//! with foreground propagation.
 //!
-//! Invariant: a pod with `deletionGracePeriodSeconds: 0` has no containers any more; users ask for at least one second.
+//! A bound pod is removed when its node reports that its containers have stopped. Removing it
+//! earlier would let a second copy start. A client that requests a grace period of zero accepts
+//! that risk: the pod is removed immediately if its node is not ready or has missed the deadline,
+//! and otherwise when its node fails. The same applies to a finished pod with any grace period,
+//! because none of its containers are running.
+//!
+//! Invariant: a pod with `deletionGracePeriodSeconds: 0` has no containers. The grace period of a
+//! user request is at least one second.
 
 use std::time::Duration;
 
@@ -18,19 +24,19 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::Txn,
     rpc::{ChangeKind, Propagation, Reference},
 };
 use serde_json::Value;
 
 use crate::{
-    errors::{Subject, Verb},
-    pipeline::{self, Moment, Plan, node_leave, service_allocator},
+    errors::{ErrorSubject, Verb},
+    pipeline::{self, RequestContext, WritePlan, node_leave, service_allocator},
 };
 
-/// The grace of a pod that names none, in seconds.
-const GRACE: i64 = 30;
+/// Default termination grace period in seconds.
+const DEFAULT_GRACE_SECONDS: i64 = 30;
 
 /// Plans a deletion.
 pub(crate) fn plan(
@@ -38,29 +44,29 @@ pub(crate) fn plan(
     grace_seconds: Option<u32>,
     propagation: Propagation,
     snapshot: &Snapshot,
-    moment: &Moment<'_>,
-) -> Result<Plan, Refusal> {
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, ApiError> {
     let (kind, subject, stored) = pipeline::existing(Verb::Delete, reference, snapshot)?;
-    may_go(kind, &subject, &stored.object)?;
+    check_deletable(kind, &subject, &stored.object)?;
     let object = &stored.object;
     if kind == &PODS
-        && let Some(node) = node(object, snapshot)
+        && let Some(node) = bound_node(object, snapshot)
     {
         let has_ended = pod::is_finished(object);
-        let is_given_up = has_ended || grace_seconds == Some(0);
-        if !is_given_up || !object.finalizers().is_empty() || !is_overdue(object, node, moment.wall) {
-            return Ok(with_grace(stored, grace_seconds, moment.wall));
+        let is_forced = has_ended || grace_seconds == Some(0);
+        if !is_forced || !object.finalizers().is_empty() || !is_overdue(object, node, context.wall) {
+            return Ok(terminate_gracefully(stored, grace_seconds, context.wall));
         }
         if has_ended {
-            return Ok(removed(stored, snapshot));
+            return Ok(remove_now(stored, snapshot));
         }
         let (node, pod) = (node.name(), object.name());
         let warning =
-            format!("{node} has not said that pod {pod} stopped: it may run on there until {node} is heard again");
-        return Ok(Plan { warnings: vec![warning], ..removed(stored, snapshot) });
+            format!("{node} has not confirmed that pod {pod} stopped: it may keep running until {node} reconnects");
+        return Ok(WritePlan { warnings: vec![warning], ..remove_now(stored, snapshot) });
     }
     if kind == &NAMESPACES {
-        return Ok(ending(stored, moment.wall, true));
+        return Ok(mark_terminating(stored, context.wall, true));
     }
     let first = match propagation {
         Propagation::Background => None,
@@ -68,18 +74,19 @@ pub(crate) fn plan(
         Propagation::Orphan => Some(finalizers::ORPHAN),
     };
     if let Some(finalizer) = first.filter(|finalizer| !object.finalizers().contains(finalizer)) {
-        return Ok(waiting(stored, finalizer, moment.wall));
+        return Ok(wait_for_dependents(stored, finalizer, context.wall));
     }
-    // A node that was asked to leave and died meanwhile ends nothing in order any more.
-    if !object.finalizers().is_empty() && !node_leave::is_asked(kind, object) {
-        return Ok(ending(stored, moment.wall, false));
+    // A leaving node that has died cannot finish an orderly leave, so ignore its finalizer.
+    if !object.finalizers().is_empty() && !node_leave::is_leaving_node(kind, object) {
+        return Ok(mark_terminating(stored, context.wall, false));
     }
-    Ok(removed(stored, snapshot))
+    Ok(remove_now(stored, snapshot))
 }
 
-/// Whether a change lets go of an object whose deletion waited only for its finalizers.
-pub(crate) fn is_finished(kind: &Kind, stored: &Object, next: &Object) -> bool {
-    let waits_for_its_node = kind == &PODS && grace(next) != Some(0);
+/// Returns whether an update removes the last finalizer of a terminating object, which completes
+/// its deletion.
+pub(crate) fn completes_deletion(kind: &Kind, stored: &Object, next: &Object) -> bool {
+    let waits_for_its_node = kind == &PODS && deletion_grace(next) != Some(0);
     next.is_terminating()
         && !stored.finalizers().is_empty()
         && next.finalizers().is_empty()
@@ -87,47 +94,53 @@ pub(crate) fn is_finished(kind: &Kind, stored: &Object, next: &Object) -> bool {
         && !waits_for_its_node
 }
 
-/// Marks an object as one whose deletion now waits for its finalizers only.
+/// Marks an object's deletion as waiting only for finalizers.
 pub(crate) fn wait_for_finalizers(object: &mut Object) {
     object.set(&["metadata", "deletionGracePeriodSeconds"], 0);
 }
 
-fn may_go(kind: &Kind, subject: &Subject, object: &Object) -> Result<(), Refusal> {
+fn check_deletable(kind: &Kind, subject: &ErrorSubject, object: &Object) -> Result<(), ApiError> {
     if kind == &NAMESPACES && object.name() == "default" {
-        let because = "namespace `default` is where objects without a namespace are";
-        return Err(subject.refuse(Reason::Forbidden, because).hint("delete the objects in it"));
+        let because = "namespace `default` cannot be deleted: it holds the objects that specify no namespace";
+        return Err(subject.error(Reason::Forbidden, because).hint("delete the objects in it instead"));
     }
     if kind == &NODES && object.is_true("Ready") {
-        let because = "the node is Ready: it would run on without being known";
-        return Err(subject.refuse(Reason::Conflict, because).hint(format!(
-            "to have it leave: `quorate leave {}`; if it is gone for good, stop its daemon first",
+        let because = "the node is Ready and would keep running outside the cluster";
+        return Err(subject.error(Reason::Conflict, because).hint(format!(
+            "run `quorate leave {}` to remove it gracefully; if it is permanently lost, stop its daemon first",
             object.name()
         )));
     }
     Ok(())
 }
 
-/// The node that a pod is bound to, if it is there.
-fn node<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a Object> {
+/// Returns the node that a pod is bound to, if it exists.
+fn bound_node<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a Object> {
     snapshot.find(&NODES, None, node_name(pod)?).map(|stored| &stored.object)
 }
 
-/// Whether a pod's node cannot be expected to say that the pod has stopped: it is not well, or should have said so before.
+/// Returns whether the node is unlikely to confirm that the pod stopped, because it is not ready or
+/// has missed the deadline.
 fn is_overdue(pod: &Object, node: &Object, wall: Timestamp) -> bool {
     !node.is_true("Ready") || pod.deletion_timestamp().is_some_and(|end| end < rfc3339(wall).as_str())
 }
 
-fn grace(object: &Object) -> Option<i64> {
+fn deletion_grace(object: &Object) -> Option<i64> {
     object.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64)
 }
 
-/// Asks the pod's node to stop it. Asked again, it gets no more time than it has, and less only if that is said.
-fn with_grace(stored: &Stored, asked: Option<u32>, wall: Timestamp) -> Plan {
-    let own = stored.object.at(&["spec", "terminationGracePeriodSeconds"]).and_then(Value::as_i64).unwrap_or(GRACE);
-    let present = grace(&stored.object).filter(|_| stored.object.is_terminating());
-    let seconds = asked.map(i64::from).or(present).unwrap_or(own).max(1);
+/// Marks a pod for graceful termination. A repeated request never extends the grace period, and
+/// shortens it only if it specifies a shorter one.
+fn terminate_gracefully(stored: &Stored, requested: Option<u32>, wall: Timestamp) -> WritePlan {
+    let own = stored
+        .object
+        .at(&["spec", "terminationGracePeriodSeconds"])
+        .and_then(Value::as_i64)
+        .unwrap_or(DEFAULT_GRACE_SECONDS);
+    let present = deletion_grace(&stored.object).filter(|_| stored.object.is_terminating());
+    let seconds = requested.map(i64::from).or(present).unwrap_or(own).max(1);
     let mut object = stored.object.clone();
-    if asked == Some(0) {
+    if requested == Some(0) {
         object.set(&["metadata", "annotations", FORCED], "true");
     }
     if present.is_none_or(|present| present > seconds) {
@@ -136,34 +149,35 @@ fn with_grace(stored: &Stored, asked: Option<u32>, wall: Timestamp) -> Plan {
         object.set(&["metadata", "deletionGracePeriodSeconds"], seconds);
     }
     if object == stored.object {
-        return Plan::unchanged(stored, ChangeKind::Deleted, Vec::new());
+        return WritePlan::unchanged(stored, ChangeKind::Deleted, Vec::new());
     }
-    rewritten(stored, object)
+    update_plan(stored, object)
 }
 
-/// Removes an object at once.
-fn removed(stored: &Stored, snapshot: &Snapshot) -> Plan {
+/// Plans the immediate removal of an object.
+fn remove_now(stored: &Stored, snapshot: &Snapshot) -> WritePlan {
     let txn =
         service_allocator::release(&stored.object, snapshot, Txn::new()).remove(stored.key.clone(), stored.modified);
-    let (object, seen) = (stored.object.clone(), Some(stored.modified));
-    Plan { txn, object, change: ChangeKind::Deleted, warnings: Vec::new(), seen }
+    let (object, previous_revision) = (stored.object.clone(), Some(stored.modified));
+    WritePlan { txn, object, change: ChangeKind::Deleted, warnings: Vec::new(), previous_revision }
 }
 
-/// Marks an object as one that goes when a controller has dealt with what it owns.
-fn waiting(stored: &Stored, finalizer: &str, wall: Timestamp) -> Plan {
+/// Marks an object as terminating until the garbage collector has handled its dependents.
+fn wait_for_dependents(stored: &Stored, finalizer: &str, wall: Timestamp) -> WritePlan {
     let mut object = stored.object.clone();
     object.add_finalizer(finalizer);
     if !object.is_terminating() {
         object.set(&["metadata", "deletionTimestamp"], rfc3339(wall));
         wait_for_finalizers(&mut object);
     }
-    rewritten(stored, object)
+    update_plan(stored, object)
 }
 
-/// Marks an object as ending; a controller, or whoever set its finalizers, does the rest.
-fn ending(stored: &Stored, wall: Timestamp, phase: bool) -> Plan {
+/// Marks an object as terminating. A controller, or the owner of each finalizer, completes the
+/// deletion.
+fn mark_terminating(stored: &Stored, wall: Timestamp, phase: bool) -> WritePlan {
     if stored.object.is_terminating() {
-        return Plan::unchanged(stored, ChangeKind::Deleted, Vec::new());
+        return WritePlan::unchanged(stored, ChangeKind::Deleted, Vec::new());
     }
     let mut object = stored.object.clone();
     object.set(&["metadata", "deletionTimestamp"], rfc3339(wall));
@@ -172,12 +186,18 @@ fn ending(stored: &Stored, wall: Timestamp, phase: bool) -> Plan {
     } else {
         wait_for_finalizers(&mut object);
     }
-    rewritten(stored, object)
+    update_plan(stored, object)
 }
 
-fn rewritten(stored: &Stored, object: Object) -> Plan {
+fn update_plan(stored: &Stored, object: Object) -> WritePlan {
     let txn = Txn::new().update(stored.key.clone(), stored.modified, object.to_document());
-    Plan { txn, object, change: ChangeKind::Deleted, warnings: Vec::new(), seen: Some(stored.modified) }
+    WritePlan {
+        txn,
+        object,
+        change: ChangeKind::Deleted,
+        warnings: Vec::new(),
+        previous_revision: Some(stored.modified),
+    }
 }
 
 #[cfg(test)]

@@ -1,22 +1,22 @@
-//! What evicting a pod means: it is deleted, unless a disruption budget forbids that now.
+//! Pod eviction: a delete that must be allowed by the pod's disruption budgets.
 //!
-//! Invariant: a pod that is evicted is taken from its budgets in the same transaction.
+//! Invariant: the eviction and the update of its budgets are one transaction.
 
 use quorate_objects::{
     kinds::PODS,
     pod::is_finished,
     snapshot::Snapshot,
-    workload::disruption_budget::{self, Forbidden},
+    workload::disruption_budget::{self, EvictionError},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::Txn,
     rpc::{Propagation, Reference},
 };
 
 use crate::{
     errors::Verb,
-    pipeline::{self, Moment, Plan, delete},
+    pipeline::{self, RequestContext, WritePlan, delete},
 };
 
 /// Plans an eviction.
@@ -24,35 +24,35 @@ pub(crate) fn plan(
     reference: &Reference,
     grace_seconds: Option<u32>,
     snapshot: &Snapshot,
-    moment: &Moment<'_>,
-) -> Result<Plan, Refusal> {
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, ApiError> {
     let (kind, subject, stored) = pipeline::existing(Verb::Evict, reference, snapshot)?;
     if kind != &PODS {
         let because = format!("a {} does not run on a node", kind.singular);
-        return Err(subject.refuse(Reason::BadRequest, because).hint("only pods are evicted"));
+        return Err(subject.error(Reason::BadRequest, because).hint("only pods can be evicted"));
     }
-    // However urgent it is, its node is waited for.
+    // An eviction always waits for the node, even with a grace period of zero.
     let grace_seconds = grace_seconds.map(|seconds| seconds.max(1));
-    let mut plan = delete::plan(reference, grace_seconds, Propagation::Background, snapshot, moment)?;
+    let mut plan = delete::plan(reference, grace_seconds, Propagation::Background, snapshot, context)?;
     if plan.object.is_terminating() && !stored.object.is_terminating() && !is_finished(&stored.object) {
-        disruption_budget::mark(
+        disruption_budget::mark_disrupted(
             &mut plan.object,
-            disruption_budget::Reason::Eviction,
-            "its eviction was asked for",
-            moment.wall,
+            disruption_budget::DisruptionReason::Eviction,
+            "Eviction API: evicting",
+            context.wall,
         );
         plan.txn = Txn::new().update(stored.key.clone(), stored.modified, plan.object.to_document());
     }
-    match disruption_budget::take(plan.txn.clone(), &stored.object, snapshot) {
-        Ok(txn) => Ok(Plan { txn, ..plan }),
+    match disruption_budget::charge_eviction(plan.txn.clone(), &stored.object, snapshot) {
+        Ok(txn) => Ok(WritePlan { txn, ..plan }),
         Err(forbidden) => {
             let hint = match &forbidden {
-                Forbidden::TooFew { budget, .. } => {
-                    format!("try again when others are ready; `quorate get pdb {budget}` shows how many may go")
+                EvictionError::TooFewHealthy { budget, .. } => {
+                    format!("retry when more pods are ready; `quorate get pdb {budget}` shows the allowed disruptions")
                 }
-                Forbidden::Unreadable(_) => "`quorate get pdb` shows them".to_owned(),
+                EvictionError::InvalidBudget(_) => "`quorate get pdb` lists the disruption budgets".to_owned(),
             };
-            Err(subject.refuse(Reason::TooManyRequests, forbidden.to_string()).hint(hint))
+            Err(subject.error(Reason::TooManyRequests, forbidden.to_string()).hint(hint))
         }
     }
 }

@@ -1,53 +1,56 @@
-//! The rules of `metadata` that hold for every kind: what only the cluster sets, and when a generation rises.
+//! Metadata rules for all kinds: server-managed fields and `generation`.
 //!
-//! Invariant: what users send never reaches `status`, `uid`, times or the generation; those of the stored object stay.
+//! Invariant: user input never changes `status`, `uid`, timestamps or `generation`. The stored
+//! values are preserved.
 
 use quorate_objects::{
     kinds::{CONFIGMAPS, SECRETS},
     object::Object,
-    patch::MANAGED,
+    patch::MANAGED_FIELDS,
 };
 use quorate_proto::{clock::rfc3339, random::Random};
 use serde_json::Value;
 
-use crate::pipeline::Moment;
+use crate::pipeline::RequestContext;
 
-/// The annotation that keeps the manifest an object was last applied from.
+/// Annotation that holds the last applied manifest.
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// What only the cluster sets, and keeps when an object is changed.
-const KEPT: &[&str] = &["uid", "creationTimestamp", "generation", "deletionTimestamp", "deletionGracePeriodSeconds"];
+/// Server-managed fields that are preserved across updates.
+const SERVER_MANAGED: &[&str] =
+    &["uid", "creationTimestamp", "generation", "deletionTimestamp", "deletionGracePeriodSeconds"];
 
-/// What is never stored.
-const DROPPED: &[&str] = &["resourceVersion", "selfLink"];
+/// Fields that are never stored.
+const NOT_STORED: &[&str] = &["resourceVersion", "selfLink"];
 
-/// Leaves out what only the cluster sets.
+/// Removes the server-managed fields and `status`.
 pub(crate) fn strip(object: &mut Object) {
-    for field in KEPT.iter().chain(DROPPED) {
+    for field in SERVER_MANAGED.iter().chain(NOT_STORED) {
         object.unset(&["metadata", field]);
     }
     object.unset(&["status"]);
 }
 
-/// Gives a new object what every object has.
-pub(crate) fn create(object: &mut Object, moment: &Moment<'_>) {
-    object.set(&["metadata", "uid"], moment.chance().uid());
-    object.set(&["metadata", "creationTimestamp"], rfc3339(moment.wall));
-    managed(object, moment);
-    // What configures pods is counted too: so it is known to have changed without anything of its contents being kept.
+/// Sets the server-managed metadata of a new object.
+pub(crate) fn create(object: &mut Object, context: &RequestContext<'_>) {
+    object.set(&["metadata", "uid"], context.rng().uid());
+    object.set(&["metadata", "creationTimestamp"], rfc3339(context.wall));
+    normalize_managed_fields(object, context);
+    // Config maps and secrets also get a generation, so a change can be detected without retaining
+    // their contents.
     if object.at(&["spec"]).is_some() || [CONFIGMAPS.kind, SECRETS.kind].contains(&object.kind()) {
         object.set(&["metadata", "generation"], 1);
     }
 }
 
-/// Takes over from the stored object what a change by a user does not touch.
-pub(crate) fn carry(stored: &Object, next: &mut Object, moment: &Moment<'_>) {
+/// Copies the server-managed metadata and `status` from the stored object to an update.
+pub(crate) fn preserve(stored: &Object, next: &mut Object, context: &RequestContext<'_>) {
     strip(next);
-    if let Some(entries) = stored.at(&MANAGED).filter(|_| next.items(&MANAGED).is_empty()) {
-        next.set(&MANAGED, entries.clone());
+    if let Some(entries) = stored.at(&MANAGED_FIELDS).filter(|_| next.items(&MANAGED_FIELDS).is_empty()) {
+        next.set(&MANAGED_FIELDS, entries.clone());
     }
-    managed(next, moment);
-    for field in KEPT {
+    normalize_managed_fields(next, context);
+    for field in SERVER_MANAGED {
         if let Some(value) = stored.at(&["metadata", field]) {
             next.set(&["metadata", field], value.clone());
         }
@@ -57,35 +60,36 @@ pub(crate) fn carry(stored: &Object, next: &mut Object, moment: &Moment<'_>) {
     }
 }
 
-/// Keeps of `managedFields` who applied what, and gives an entry that is new its time. What other clusters note there is of no use here.
-fn managed(object: &mut Object, moment: &Moment<'_>) {
-    let mut entries = object.items(&MANAGED).to_vec();
+/// Retains only the `Apply` entries of `managedFields` and timestamps new ones. Other entries, such
+/// as those from other clusters, are not used here.
+fn normalize_managed_fields(object: &mut Object, context: &RequestContext<'_>) {
+    let mut entries = object.items(&MANAGED_FIELDS).to_vec();
     entries.retain(|entry| {
         entry.get("manager").is_some_and(Value::is_string)
             && entry.get("operation").is_some_and(|operation| operation == "Apply")
             && entry.get("fieldsV1").is_some_and(Value::is_object)
     });
     for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
-        entry.entry("time").or_insert_with(|| rfc3339(moment.wall).into());
+        entry.entry("time").or_insert_with(|| rfc3339(context.wall).into());
     }
     if entries.is_empty() {
-        object.unset(&MANAGED);
+        object.unset(&MANAGED_FIELDS);
     } else {
-        object.set(&MANAGED, entries);
+        object.set(&MANAGED_FIELDS, entries);
     }
 }
 
-/// Raises the generation if anything but `metadata` and `status` changed: what a controller has to deal with.
-pub(crate) fn generation(stored: &Object, next: &mut Object) {
-    let wanted = |object: &Object| {
+/// Increments the generation if anything other than `metadata` and `status` changed.
+pub(crate) fn bump_generation(stored: &Object, next: &mut Object) {
+    let desired_state = |object: &Object| {
         let mut map = object.as_map().clone();
         map.retain(|field, _| field != "metadata" && field != "status");
         map
     };
-    // Config maps and secrets of earlier versions have none yet.
+    // Config maps and secrets from earlier versions have no generation yet.
     let counted = stored.at(&["metadata", "generation"]).and_then(Value::as_i64).is_some()
         || [CONFIGMAPS.kind, SECRETS.kind].contains(&stored.kind());
-    if counted && wanted(stored) != wanted(next) {
+    if counted && desired_state(stored) != desired_state(next) {
         next.set(&["metadata", "generation"], stored.generation() + 1);
     }
 }

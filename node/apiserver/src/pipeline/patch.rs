@@ -1,8 +1,9 @@
-//! The patches that clients of Kubernetes send, by their content type.
+//! Kubernetes patch types, selected by content type.
 //!
-//! A patch is applied to the object as it was read, and what it changes is sent on, to be done only if the object is still as it was.
+//! A patch is applied to the current object. The difference is then submitted as a merge patch, on
+//! condition that the object is unchanged.
 //!
-//! Invariant: a patch that is not understood in full changes nothing.
+//! Invariant: a patch that cannot be applied in full changes nothing.
 
 use json_patch::PatchOperation;
 use quorate_objects::{
@@ -10,46 +11,47 @@ use quorate_objects::{
     object::Object,
     patch::{difference, strategic},
 };
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Map, Value};
 
-use crate::rest::status::{Failure, Why};
+use crate::rest::status::{HttpError, HttpErrorKind};
 
-/// The most operations of a JSON patch.
+/// Maximum number of operations in a JSON patch.
 const MAX_OPERATIONS: usize = 1_000;
 
-/// How many levels JSON has at most when it was read.
+/// Maximum nesting depth of parsed JSON.
 const READ_DEPTH: usize = 128;
-/// How many an object may get while it is patched. What handles it calls itself for each, and a stack that overflows ends the node.
+/// Maximum nesting depth during patching. Objects are processed recursively, and a stack overflow
+/// would abort the node.
 const MAX_DEPTH: usize = 2 * READ_DEPTH;
 
-/// How a patch says what it changes.
+/// The format of a patch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PatchType {
     /// RFC 7386.
     Merge,
-    /// Kubernetes' own: what `kubectl apply`, `edit`, `set` and `patch` send.
+    /// Strategic merge patch, as sent by `kubectl apply`, `edit`, `set` and `patch`.
     Strategic,
-    /// RFC 6902: what `kubectl rollout undo` sends.
+    /// RFC 6902, as sent by `kubectl rollout undo`.
     Json,
 }
 
 impl PatchType {
-    pub(crate) fn of(content_type: &str) -> Result<Self, Failure> {
+    pub(crate) fn from_content_type(content_type: &str) -> Result<Self, HttpError> {
         match content_type {
             "application/merge-patch+json" => Ok(Self::Merge),
             "application/strategic-merge-patch+json" => Ok(Self::Strategic),
             "application/json-patch+json" => Ok(Self::Json),
             other => {
-                let because = format!("a patch of the type `{other}` is not known");
+                let because = format!("unsupported patch type `{other}`");
                 let hint = "send a merge patch: application/merge-patch+json";
-                Err(Failure::new(Why::Format, because, hint))
+                Err(HttpError::new(HttpErrorKind::UnsupportedMediaType, because, hint))
             }
         }
     }
 
-    /// What a value becomes by a patch.
-    pub(crate) fn applied(self, kind: &Kind, patch: &Value, live: &Value) -> Result<Value, Failure> {
+    /// Applies a patch to `live` and returns the result.
+    pub(crate) fn apply(self, kind: &Kind, patch: &Value, live: &Value) -> Result<Value, HttpError> {
         match self {
             Self::Merge => {
                 let mut object = Object::from_value(live.clone()).map_err(|error| invalid(&error))?;
@@ -57,60 +59,66 @@ impl PatchType {
                 Ok(object.into_value())
             }
             Self::Strategic if patch.is_object() => Ok(strategic(kind, patch, live)),
-            Self::Strategic => Err(Failure::bad("a strategic merge patch is a map")),
-            Self::Json => operations(patch, live),
+            Self::Strategic => Err(HttpError::bad_request("a strategic merge patch must be a JSON object")),
+            Self::Json => apply_json_patch(patch, live),
         }
     }
 }
 
-/// The merge patch that makes `wanted` of `live`, if that is still as it was read, and whether the patch insists on another revision than that:
-/// then reading again is of no use.
-pub(crate) fn change(live: &Value, wanted: Value) -> Result<(Value, bool), Failure> {
+/// Computes the merge patch from `live` to `desired`, conditional on a `resourceVersion`. Also
+/// returns whether the client specified a version other than that of `live`, in which case a retry
+/// cannot succeed.
+pub(crate) fn conditional_diff(live: &Value, desired: Value) -> Result<(Value, bool), HttpError> {
     const REVISION: &str = "/metadata/resourceVersion";
-    let wanted = Object::from_value(wanted).map_err(|error| invalid(&error))?.into_value();
-    let seen = live.pointer(REVISION);
-    let expected = wanted.pointer(REVISION).or(seen).cloned().unwrap_or_default();
-    let insists = Some(&expected) != seen;
-    let mut change = difference(live, &wanted);
+    let desired = Object::from_value(desired).map_err(|error| invalid(&error))?.into_value();
+    let live_version = live.pointer(REVISION);
+    let expected = desired.pointer(REVISION).or(live_version).cloned().unwrap_or_default();
+    let has_precondition = Some(&expected) != live_version;
+    let mut change = difference(live, &desired);
     if let Value::Object(fields) = &mut change
         && let Value::Object(metadata) = fields.entry("metadata").or_insert_with(|| Value::Object(Map::new()))
     {
         metadata.insert("resourceVersion".to_owned(), expected);
     }
-    Ok((change, insists))
+    Ok((change, has_precondition))
 }
 
-fn invalid(error: &dyn std::error::Error) -> Failure {
-    let because = format!("the patch makes no object of it: {error}");
-    Refusal::new(Reason::Invalid, "the object was not patched", because).into()
+fn invalid(error: &dyn std::error::Error) -> HttpError {
+    let because = format!("the result of the patch is not a valid object: {error}");
+    ApiError::new(Reason::Invalid, "failed to patch the object", because).into()
 }
 
-fn operations(patch: &Value, live: &Value) -> Result<Value, Failure> {
+fn apply_json_patch(patch: &Value, live: &Value) -> Result<Value, HttpError> {
     let operations: Vec<PatchOperation> = serde_json::from_value(patch.clone())
-        .map_err(|error| Failure::bad(format!("this is no JSON patch (RFC 6902): {error}")))?;
+        .map_err(|error| HttpError::bad_request(format!("invalid JSON patch (RFC 6902): {error}")))?;
     if operations.len() > MAX_OPERATIONS {
         let because = format!("the patch has {} operations, the limit is {MAX_OPERATIONS}", operations.len());
-        return Err(Refusal::new(Reason::TooLarge, "the object was not patched", because).into());
+        return Err(ApiError::new(Reason::TooLarge, "failed to patch the object", because).into());
     }
     let levels = |path: &str| path.matches('/').count();
     let (mut patched, mut depth) = (live.clone(), READ_DEPTH);
     for operation in &operations {
-        // A few copies of copies unfold into gigabytes.
+        // Nested copies can expand to gigabytes.
         if matches!(operation, PatchOperation::Copy(_)) {
-            return Err(Failure::bad("`copy` is not done in a JSON patch").hint("`add` the value itself"));
+            return Err(HttpError::bad_request("the `copy` operation is not supported in a JSON patch")
+                .hint("use `add` with the value instead"));
         }
-        // Each may go on where the last one ended.
+        // Each operation can nest below the result of the previous one.
         let path = levels(operation.path().as_str());
         depth = match operation {
             PatchOperation::Move(moved) => depth + path.saturating_sub(levels(moved.from.as_str())),
             _ => depth.max(path + READ_DEPTH),
         };
         if depth > MAX_DEPTH {
-            let because = format!("the patch may make it deeper than {MAX_DEPTH} levels, which is the limit");
-            return Err(Refusal::new(Reason::TooLarge, "the object was not patched", because).into());
+            let because = format!("the patch could nest the object deeper than the limit of {MAX_DEPTH} levels");
+            return Err(ApiError::new(Reason::TooLarge, "failed to patch the object", because).into());
         }
         json_patch::patch(&mut patched, std::slice::from_ref(operation)).map_err(|error| {
-            Refusal::new(Reason::Invalid, "the object was not patched", format!("the JSON patch does not fit: {error}"))
+            ApiError::new(
+                Reason::Invalid,
+                "failed to patch the object",
+                format!("the JSON patch does not apply: {error}"),
+            )
         })?;
     }
     Ok(patched)
@@ -131,34 +139,35 @@ mod tests {
         })
     }
 
-    /// What is sent on for a patch, and whether it is of no use to read again.
-    fn sent(patch_type: PatchType, patch: &Value) -> Result<(Value, bool), Failure> {
-        change(&live(), patch_type.applied(&DEPLOYMENTS, patch, &live())?)
+    /// Returns the merge patch that is submitted for a patch, and whether it has a client
+    /// precondition.
+    fn submitted(patch_type: PatchType, patch: &Value) -> Result<(Value, bool), HttpError> {
+        conditional_diff(&live(), patch_type.apply(&DEPLOYMENTS, patch, &live())?)
     }
 
     #[test]
-    fn only_what_a_patch_changes_is_sent_on_and_only_for_the_object_that_was_read() {
+    fn patch_is_reduced_to_a_conditional_diff() {
         let expected = json!({"metadata": {"resourceVersion": "7"}, "spec": {"paused": null, "replicas": 4}});
         let strategic = json!({"spec": {"replicas": 4, "paused": null}});
-        assert_eq!(sent(PatchType::Strategic, &strategic), Ok((expected.clone(), false)));
-        assert_eq!(sent(PatchType::Merge, &strategic), Ok((expected.clone(), false)));
+        assert_eq!(submitted(PatchType::Strategic, &strategic), Ok((expected.clone(), false)));
+        assert_eq!(submitted(PatchType::Merge, &strategic), Ok((expected.clone(), false)));
         let operations = json!([
             {"op": "test", "path": "/spec/replicas", "value": 3},
             {"op": "replace", "path": "/spec/replicas", "value": 4},
             {"op": "remove", "path": "/spec/paused"},
         ]);
-        assert_eq!(sent(PatchType::Json, &operations), Ok((expected, false)));
+        assert_eq!(submitted(PatchType::Json, &operations), Ok((expected, false)));
     }
 
     #[test]
-    fn a_patch_that_names_a_revision_is_done_for_that_one_or_not_at_all() {
+    fn patch_with_resource_version_keeps_its_precondition() {
         let patch = json!({"metadata": {"resourceVersion": "5"}, "spec": {"replicas": 4}});
         let expected = json!({"metadata": {"resourceVersion": "5"}, "spec": {"replicas": 4}});
-        assert_eq!(sent(PatchType::Strategic, &patch), Ok((expected, true)));
+        assert_eq!(submitted(PatchType::Strategic, &patch), Ok((expected, true)));
     }
 
     #[test]
-    fn a_json_patch_cannot_make_an_object_deeper_than_the_stack() {
+    fn json_patch_depth_is_limited() {
         let add = |levels: usize| json!({"op": "add", "path": format!("/spec{}", "/a".repeat(levels)), "value": {}});
         let added = (1..MAX_DEPTH).map(add).collect();
         let wrap = |_| {
@@ -170,19 +179,19 @@ mod tests {
         };
         let moved = [add(1)].into_iter().chain((0..MAX_DEPTH).flat_map(wrap)).collect();
         for patch in [Value::Array(added), Value::Array(moved)] {
-            assert_eq!(sent(PatchType::Json, &patch).unwrap_err().code().1, "RequestEntityTooLarge");
+            assert_eq!(submitted(PatchType::Json, &patch).unwrap_err().code().1, "RequestEntityTooLarge");
         }
     }
 
     #[test]
-    fn a_json_patch_that_does_not_fit_or_unfolds_changes_nothing() {
+    fn failing_or_copying_json_patch_is_rejected() {
         for (operation, reason) in [
             (json!({"op": "test", "path": "/spec/replicas", "value": 1}), "Invalid"),
             (json!({"op": "replace", "path": "", "value": 1}), "Invalid"),
             (json!({"op": "copy", "from": "", "path": "/spec/x"}), "BadRequest"),
             (json!({"op": "move"}), "BadRequest"),
         ] {
-            let failure = sent(PatchType::Json, &json!([operation])).unwrap_err();
+            let failure = submitted(PatchType::Json, &json!([operation])).unwrap_err();
             assert_eq!(failure.code().1, reason, "{operation}");
         }
     }

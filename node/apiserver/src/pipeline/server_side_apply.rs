@@ -1,74 +1,79 @@
-//! Server-side apply: what `kubectl apply --server-side`, Helm and controllers send.
+//! Server-side apply, as used by `kubectl apply --server-side`, Helm and controllers.
 //!
-//! The manifest is merged into the object as it was read, as a patch is, and written only if that is still so. Who applied which fields is kept in
-//! the object itself; what it means is in `proto/src/patch/apply.rs`.
+//! Like a patch, the manifest is merged into the current object, and the result is written only if
+//! the object is unchanged. Field ownership is stored in the object's `managedFields`.
+//! `proto/objects/src/patch/server_side_apply.rs` implements the merge.
 //!
-//! Invariant: nobody's field is taken over unless the request says `force`.
+//! Invariant: a field owned by another manager is taken over only if the request sets `force`.
 
 use hyper::StatusCode;
-use quorate_objects::{manifest, meta::version_conversion, patch::server_side};
-use quorate_proto::{error::Reason, kv::query::Read, rpc::Request};
+use quorate_objects::{manifest, meta::version_conversion, patch::server_side_apply};
+use quorate_proto::{error::Reason, kv::query::ReadConsistency, rpc::Request};
 use serde_json::Value;
 
 use crate::{
     pipeline::patch,
     rest::{
-        handler::Gateway,
+        handler::RestHandler,
         query::Query,
         response::Reply,
         route::Target,
-        status::Failure,
-        verbs::mutate::{TRIES, document, parsed, placed},
+        status::HttpError,
+        verbs::mutate::{MAX_PATCH_RETRIES, document, parse_body, with_path_identity},
     },
 };
 
-/// The content type. What comes with it is YAML or JSON.
-pub(crate) const TYPE: &str = "application/apply-patch+yaml";
+/// Content type of an apply request. The body is YAML or JSON.
+pub(crate) const APPLY_CONTENT_TYPE: &str = "application/apply-patch+yaml";
 
-/// The most characters of a manager's name, as in Kubernetes.
+/// Maximum length of a field manager's name in characters, as in Kubernetes.
 const MAX_MANAGER: usize = 128;
 
-impl Gateway {
-    /// Applies a manifest to the object as it is, or creates it.
+impl RestHandler {
+    /// Applies a manifest to the current object, or creates the object.
     pub(crate) async fn apply(
         &self,
         target: &Target,
         query: &Query,
         body: &[u8],
         dry_run: bool,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, HttpError> {
         let manager = manager(query)?;
-        let kind = version_conversion::newest(target.kind);
-        let manifest = version_conversion::kept(target.kind, placed(target, read(body)?)?, None);
+        let kind = version_conversion::storage_version(target.kind);
+        let manifest = version_conversion::to_storage_version(
+            target.kind,
+            with_path_identity(target, parse_manifest(body)?)?,
+            None,
+        );
         if manifest.pointer("/metadata/managedFields").is_some_and(|entries| !entries.is_null()) {
-            return Err(Failure::bad("`metadata.managedFields` is written by applying, and not applied itself"));
+            return Err(HttpError::bad_request("`metadata.managedFields` must not be set in an apply request"));
         }
         let mut tries = 0;
         loop {
-            let live = match self.object(target.reference(), Read::Linearizable).await {
-                Ok(live) => Some(parsed(&live.0)?),
-                Err(failure) if failure.refusal.reason == Reason::NotFound => None,
+            let live = match self.get_object(target.reference(), ReadConsistency::Linearizable).await {
+                Ok(live) => Some(parse_body(&live.0)?),
+                Err(failure) if failure.error.reason == Reason::NotFound => None,
                 Err(failure) => return Err(failure),
             };
-            let applied = server_side(kind, &manifest, live.as_ref(), manager, query.flag("force"));
-            let applied = applied.map_err(|fields| Failure::contested(&fields))?;
+            let applied = server_side_apply(kind, &manifest, live.as_ref(), manager, query.flag("force"));
+            let applied = applied.map_err(|fields| HttpError::apply_conflict(&fields))?;
             let request = self.random.request_id();
-            let (write, code, insists) = match &live {
+            let (write, code, has_precondition) = match &live {
                 Some(live) => {
-                    let (change, insists) = patch::change(live, applied)?;
+                    let (change, has_precondition) = patch::conditional_diff(live, applied)?;
                     let (object, patch) = (target.reference(), document(&change));
-                    (Request::Patch { request, object, patch, dry_run }, StatusCode::OK, insists)
+                    (Request::Patch { request, object, patch, dry_run }, StatusCode::OK, has_precondition)
                 }
                 None => {
                     let object = document(&applied);
                     (Request::Create { request, object, dry_run }, StatusCode::CREATED, false)
                 }
             };
-            match self.written(&write).await {
+            match self.submit_write(&write).await {
                 Err(failure)
-                    if matches!(failure.refusal.reason, Reason::Conflict | Reason::AlreadyExists)
-                        && !insists
-                        && tries < TRIES =>
+                    if matches!(failure.error.reason, Reason::Conflict | Reason::AlreadyExists)
+                        && !has_precondition
+                        && tries < MAX_PATCH_RETRIES =>
                 {
                     tries += 1;
                 }
@@ -78,24 +83,27 @@ impl Gateway {
     }
 }
 
-/// Who applies.
-fn manager(query: &Query) -> Result<&str, Failure> {
+/// Returns the validated `fieldManager` parameter.
+fn manager(query: &Query) -> Result<&str, HttpError> {
     match query.text("fieldManager") {
-        "" => Err(Failure::bad("`fieldManager` is missing: it says who applies").hint("add `?fieldManager=NAME`")),
+        "" => {
+            Err(HttpError::bad_request("`fieldManager` is required for apply requests")
+                .hint("add `?fieldManager=NAME`"))
+        }
         name if name.chars().count() > MAX_MANAGER || name.chars().any(char::is_control) => {
-            Err(Failure::bad(format!("`fieldManager` has at most {MAX_MANAGER} characters, all of them printable")))
+            Err(HttpError::bad_request(format!("`fieldManager` must be at most {MAX_MANAGER} printable characters")))
         }
         name => Ok(name),
     }
 }
 
-/// Reads a manifest. Most clients send JSON, which YAML would read too, but not as quickly.
-fn read(body: &[u8]) -> Result<Value, Failure> {
+/// Parses a manifest. Most clients send JSON, so that is tried before the slower YAML parser.
+fn parse_manifest(body: &[u8]) -> Result<Value, HttpError> {
     if let Ok(value) = serde_json::from_slice(body) {
         return Ok(value);
     }
-    let text = str::from_utf8(body).map_err(|_| Failure::bad("its body is no text in UTF-8"))?;
-    manifest::value(text, "its body").map_err(|error| Failure::bad(error.to_string()))
+    let text = str::from_utf8(body).map_err(|_| HttpError::bad_request("the request body is not valid UTF-8"))?;
+    manifest::parse_value(text, "the request body").map_err(|error| HttpError::bad_request(error.to_string()))
 }
 
 #[cfg(test)]
@@ -105,15 +113,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_is_json_or_yaml() {
+    fn manifest_can_be_json_or_yaml() {
         let expected = json!({"kind": "Pod", "metadata": {"name": "web"}});
-        assert_eq!(read(br#"{"kind": "Pod", "metadata": {"name": "web"}}"#), Ok(expected.clone()));
-        assert_eq!(read(b"kind: Pod\nmetadata:\n  name: web\n"), Ok(expected));
-        assert!(read(b"kind: [").is_err());
+        assert_eq!(parse_manifest(br#"{"kind": "Pod", "metadata": {"name": "web"}}"#), Ok(expected.clone()));
+        assert_eq!(parse_manifest(b"kind: Pod\nmetadata:\n  name: web\n"), Ok(expected));
+        assert!(parse_manifest(b"kind: [").is_err());
     }
 
     #[test]
-    fn whoever_applies_has_a_name() {
+    fn field_manager_is_required() {
         assert_eq!(manager(&Query::parse(Some("fieldManager=helm&force=true"))), Ok("helm"));
         assert_eq!(manager(&Query::parse(None)).unwrap_err().code().1, "BadRequest");
     }

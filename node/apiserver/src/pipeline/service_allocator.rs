@@ -1,10 +1,12 @@
-//! Gives out service addresses and node ports: each is a record in the store, so that none is given out twice.
+//! Allocator for service cluster IPs and node ports.
 //!
-//! The record `/quorate.dev/addresses/_/<name>` is written in the transaction of its service, guarded by a compare; `<name>` is the
-//! address itself, or `nodeport-<port>`. Its `spec.owner` names the service. A record whose owner is gone counts as free: whoever deletes
-//! a service without freeing its addresses wastes nothing for good.
+//! Each allocation is a record in the store, so nothing is allocated twice. The record
+//! `/quorate.dev/addresses/_/<name>` is written in the service's transaction, guarded by a compare.
+//! `<name>` is the address or `nodeport-<port>`, and `spec.owner` identifies the service. A record
+//! whose owner no longer exists counts as free, so deleting a service without releasing its records
+//! leaks nothing.
 //!
-//! Invariant: an address of a stored service has a record that names this service, by uid.
+//! Invariant: every address of a stored service has a record that refers to that service by UID.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -16,25 +18,26 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::rfc3339,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::Txn,
     random::Random,
 };
 use serde_json::{Value, json};
 
 use crate::{
-    errors::{Problem, Subject, cut},
-    pipeline::Moment,
+    errors::{ErrorSubject, FieldError, truncate},
+    pipeline::RequestContext,
 };
 
-/// Node ports, as in Kubernetes.
+/// The node port range, as in Kubernetes.
 pub(crate) const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
-/// Offsets into the service range that are not given out: the API's own service and the cluster's name server.
-const RESERVED: [u32; 2] = [1, 10];
+/// Reserved offsets in the service range: the API server's service and cluster DNS.
+const RESERVED_OFFSETS: [u32; 2] = [1, 10];
 
-/// Takes over the addresses of the stored service that the new one leaves open, and drops those its type does not have any more.
-pub(crate) fn carry(kind: &Kind, stored: &Object, next: &mut Object) {
+/// Copies allocations that the update leaves unset from the stored service, and drops those that
+/// the new service type does not support.
+pub(crate) fn preserve_allocations(kind: &Kind, stored: &Object, next: &mut Object) {
     if kind != &SERVICES {
         return;
     }
@@ -54,7 +57,7 @@ pub(crate) fn carry(kind: &Kind, stored: &Object, next: &mut Object) {
     }
     let changed = |field| next.at(&["spec", field]) != stored.at(&["spec", field]);
     if changed("clusterIP") && !changed("clusterIPs") {
-        next.unset(&["spec", "clusterIPs"]); // it follows `clusterIP`
+        next.unset(&["spec", "clusterIPs"]); // Derived from `clusterIP`.
     }
     for (field, types) in [
         ("externalTrafficPolicy", &["NodePort", "LoadBalancer"][..]),
@@ -66,12 +69,13 @@ pub(crate) fn carry(kind: &Kind, stored: &Object, next: &mut Object) {
     }
     let nodes = has_node_ports(next);
     let number = |port: &Value| port.get("nodePort").cloned();
-    let (before, asked) = (ports(stored), ports(next).iter().filter_map(number).collect::<Vec<_>>());
-    // As in Kubernetes, a port is the one of the same name, also under another number; without a name it is the only one.
+    let (before, requested) = (ports(stored), ports(next).iter().filter_map(number).collect::<Vec<_>>());
+    // As in Kubernetes, ports are matched by name, even if the number changes. An unnamed port is
+    // the only port.
     let known = |port: &Value| before.iter().find(|other| other.get("name") == port.get("name")).and_then(number);
     change_ports(next, |port| match number(port) {
         None if nodes => {
-            if let Some(known) = known(port).filter(|known| !asked.contains(known)) {
+            if let Some(known) = known(port).filter(|known| !requested.contains(known)) {
                 port["nodePort"] = known;
             }
         }
@@ -84,51 +88,51 @@ pub(crate) fn carry(kind: &Kind, stored: &Object, next: &mut Object) {
     });
 }
 
-/// Gives a service the addresses it lacks, records them, and frees those it has no more.
-pub(crate) fn assign(
-    subject: &Subject,
+/// Allocates and records a service's missing addresses, and releases those that it no longer uses.
+pub(crate) fn allocate(
+    subject: &ErrorSubject,
     kind: &Kind,
     stored: Option<&Object>,
     next: &mut Object,
     snapshot: &Snapshot,
-    moment: &Moment<'_>,
+    context: &RequestContext<'_>,
     mut txn: Txn,
-) -> Result<Txn, Refusal> {
+) -> Result<Txn, ApiError> {
     if kind != &SERVICES {
         return Ok(txn);
     }
-    let desk = Desk { subject, snapshot, moment, uid: next.uid().to_owned() };
+    let allocator = ServiceAllocator { subject, snapshot, context, uid: next.uid().to_owned() };
     if service_type(next) != "ExternalName" {
-        desk.cluster_address(next)?;
+        allocator.allocate_cluster_ip(next)?;
         if has_node_ports(next) {
-            desk.node_ports(next)?;
+            allocator.allocate_node_ports(next)?;
         }
     }
-    let (before, after) = (stored.map(held).unwrap_or_default(), held(next));
+    let (before, after) = (stored.map(record_names).unwrap_or_default(), record_names(next));
     for name in after.difference(&before) {
-        txn = desk.record(name, next, txn)?;
+        txn = allocator.record(name, next, txn)?;
     }
-    Ok(free(before.difference(&after), next.uid(), snapshot, txn))
+    Ok(delete_records(before.difference(&after), next.uid(), snapshot, txn))
 }
 
-/// Frees all addresses of a service that goes.
+/// Releases all addresses of a deleted service.
 pub(crate) fn release(object: &Object, snapshot: &Snapshot, txn: Txn) -> Txn {
     if (object.api_version(), object.kind()) != ("v1", SERVICES.kind) {
         return txn;
     }
-    free(held(object).iter(), object.uid(), snapshot, txn)
+    delete_records(record_names(object).iter(), object.uid(), snapshot, txn)
 }
 
-/// What a service needs to be given its addresses.
-struct Desk<'a> {
-    subject: &'a Subject,
+/// Allocates addresses for one service.
+struct ServiceAllocator<'a> {
+    subject: &'a ErrorSubject,
     snapshot: &'a Snapshot,
-    moment: &'a Moment<'a>,
+    context: &'a RequestContext<'a>,
     uid: String,
 }
 
-impl Desk<'_> {
-    fn cluster_address(&self, service: &mut Object) -> Result<(), Refusal> {
+impl ServiceAllocator<'_> {
+    fn allocate_cluster_ip(&self, service: &mut Object) -> Result<(), ApiError> {
         let given = service.text(&["spec", "clusterIP"]).unwrap_or_default().to_owned();
         let address = match given.as_str() {
             "" => self.free_address()?.to_string(),
@@ -136,13 +140,14 @@ impl Desk<'_> {
             text => {
                 let address = text.parse::<Ipv4Addr>().ok().filter(|address| self.offset(*address).is_some());
                 let Some(address) = address else {
-                    let (first, prefix) = self.moment.settings.service_range;
+                    let (first, prefix) = self.context.settings.service_range;
                     let sentence = format!(
-                        "must be an address of the service range {first}/{prefix} that is not reserved, or `None`, not `{}`",
-                        cut(text)
+                        "must be `None` or an unreserved address in the service range {first}/{prefix}, not `{}`",
+                        truncate(text)
                     );
-                    let problem = Problem::new("spec.clusterIP", sentence);
-                    let hint = "leave it out, and `clusterIPs`, if it is another cluster's: a free one is chosen";
+                    let problem = FieldError::new("spec.clusterIP", sentence);
+                    let hint =
+                        "if the address is from another cluster, omit it and `clusterIPs` to have a free one allocated";
                     return Err(self.subject.invalid(&[problem.hint(hint)]));
                 };
                 address.to_string()
@@ -153,7 +158,7 @@ impl Desk<'_> {
         Ok(())
     }
 
-    fn node_ports(&self, service: &mut Object) -> Result<(), Refusal> {
+    fn allocate_node_ports(&self, service: &mut Object) -> Result<(), ApiError> {
         let mut used: BTreeSet<u64> =
             ports(service).iter().filter_map(|port| port.get("nodePort").and_then(Value::as_u64)).collect();
         let mut failed = false;
@@ -170,76 +175,81 @@ impl Desk<'_> {
             }
         });
         if failed {
-            let because = format!("all node ports from {} to {} are taken", NODE_PORTS.start(), NODE_PORTS.end());
-            return Err(self.subject.refuse(Reason::TooManyRequests, because).hint("delete services of type NodePort"));
+            let because = format!("all node ports from {} to {} are allocated", NODE_PORTS.start(), NODE_PORTS.end());
+            return Err(self.subject.error(Reason::TooManyRequests, because).hint("delete services of type NodePort"));
         }
         Ok(())
     }
 
-    /// The offset of an address that may be given out.
+    /// Returns the offset of `address` in the service range, if it is allocatable.
     fn offset(&self, address: Ipv4Addr) -> Option<u32> {
-        let (first, _) = self.moment.settings.service_range;
+        let (first, _) = self.context.settings.service_range;
         let offset = address.to_bits().checked_sub(first.to_bits())?;
-        let usable = offset > 0 && offset + 1 < self.size() && !RESERVED.contains(&offset);
+        let usable = offset > 0 && offset + 1 < self.size() && !RESERVED_OFFSETS.contains(&offset);
         usable.then_some(offset)
     }
 
     fn size(&self) -> u32 {
-        let (_, prefix) = self.moment.settings.service_range;
+        let (_, prefix) = self.context.settings.service_range;
         1_u32.checked_shl(32 - u32::from(prefix.clamp(1, 32))).unwrap_or(1)
     }
 
-    /// A free address: the first from a random place on, so that services deleted and made again rarely get the same.
-    fn free_address(&self) -> Result<Ipv4Addr, Refusal> {
-        let (first, prefix) = self.moment.settings.service_range;
-        let start = self.start();
+    /// Finds a free address, scanning from a random offset so that a recreated service rarely gets
+    /// its old address.
+    fn free_address(&self) -> Result<Ipv4Addr, ApiError> {
+        let (first, prefix) = self.context.settings.service_range;
+        let start = self.random_offset();
         (0..self.size())
             .map(|step| Ipv4Addr::from_bits(first.to_bits().wrapping_add(start.wrapping_add(step) % self.size())))
             .find(|address| self.offset(*address).is_some() && self.is_free(&address.to_string()))
             .ok_or_else(|| {
-                let because = format!("all addresses of the service range {first}/{prefix} are taken");
-                self.subject.refuse(Reason::TooManyRequests, because).hint("delete services, or make them headless")
+                let because = format!("all addresses in the service range {first}/{prefix} are allocated");
+                self.subject.error(Reason::TooManyRequests, because).hint("delete services, or make them headless")
             })
     }
 
     fn free_port(&self, used: &BTreeSet<u64>) -> Option<u16> {
         let count = u32::from(NODE_PORTS.end() - NODE_PORTS.start()) + 1;
-        let start = self.start();
+        let start = self.random_offset();
         (0..count)
             .filter_map(|step| u16::try_from(u32::from(*NODE_PORTS.start()) + start.wrapping_add(step) % count).ok())
-            .find(|port| !used.contains(&u64::from(*port)) && self.is_free(&node_port(u64::from(*port))))
+            .find(|port| !used.contains(&u64::from(*port)) && self.is_free(&node_port_record(u64::from(*port))))
     }
 
-    fn start(&self) -> u32 {
-        let number = self.moment.chance().number();
-        u32::try_from(number >> 32).unwrap_or_default() // 32 bits are left
+    fn random_offset(&self) -> u32 {
+        let number = self.context.rng().number();
+        u32::try_from(number >> 32).unwrap_or_default() // The shifted value fits in 32 bits.
     }
 
     fn is_free(&self, name: &str) -> bool {
         self.snapshot.find(&ADDRESSES, None, name).is_none_or(|record| owner(record, self.snapshot).is_none())
     }
 
-    /// Writes down that an address is the service's, unless it is another's.
-    fn record(&self, name: &str, service: &Object, txn: Txn) -> Result<Txn, Refusal> {
-        let internal = |error: &dyn std::fmt::Display| self.subject.refuse(Reason::Internal, error.to_string());
+    /// Records that the address belongs to `service`. Fails if another service owns it.
+    fn record(&self, name: &str, service: &Object, txn: Txn) -> Result<Txn, ApiError> {
+        let internal = |error: &dyn std::fmt::Display| self.subject.error(Reason::Internal, error.to_string());
         let key = ADDRESSES.key(None, name).map_err(|error| internal(&error))?;
         let present = self.snapshot.get(&key);
         if let Some(owner) =
             present.and_then(|record| owner(record, self.snapshot)).filter(|owner| owner.uid() != self.uid)
         {
-            let place = format!("{}/{}", owner.namespace().unwrap_or_default(), owner.name());
+            let owner_name = format!("{}/{}", owner.namespace().unwrap_or_default(), owner.name());
             let problem = match name.strip_prefix("nodeport-") {
-                Some(port) => {
-                    Problem::new("spec.ports", format!("asks for node port {port}, which is service {place}'s"))
-                }
-                None => Problem::new("spec.clusterIP", format!("asks for {name}, which is service {place}'s")),
+                Some(port) => FieldError::new(
+                    "spec.ports",
+                    format!("requests node port {port}, which is already allocated to service {owner_name}"),
+                ),
+                None => FieldError::new(
+                    "spec.clusterIP",
+                    format!("requests {name}, which is already allocated to service {owner_name}"),
+                ),
             };
-            return Err(self.subject.invalid(&[problem.hint("leave it out, and a free one is chosen")]));
+            return Err(self.subject.invalid(&[problem.hint("omit it to have a free one allocated")]));
         }
         let record = Object::from_value(json!({
             "apiVersion": ADDRESSES.api_version(),
             "kind": ADDRESSES.kind,
-            "metadata": {"name": name, "creationTimestamp": rfc3339(self.moment.wall)},
+            "metadata": {"name": name, "creationTimestamp": rfc3339(self.context.wall)},
             "spec": {"owner": {
                 "kind": SERVICES.kind,
                 "namespace": service.namespace(),
@@ -252,8 +262,8 @@ impl Desk<'_> {
     }
 }
 
-/// Deletes the records that are the service's own.
-fn free<'a>(names: impl Iterator<Item = &'a String>, uid: &str, snapshot: &Snapshot, mut txn: Txn) -> Txn {
+/// Deletes those of the named records that the service owns.
+fn delete_records<'a>(names: impl Iterator<Item = &'a String>, uid: &str, snapshot: &Snapshot, mut txn: Txn) -> Txn {
     for name in names {
         if let Some(record) = snapshot.find(&ADDRESSES, None, name)
             && record.object.text(&["spec", "owner", "uid"]) == Some(uid)
@@ -264,21 +274,22 @@ fn free<'a>(names: impl Iterator<Item = &'a String>, uid: &str, snapshot: &Snaps
     txn
 }
 
-/// The object that has an address, if it still exists.
+/// Returns the owner of an address record, if it still exists.
 fn owner<'a>(record: &Stored, snapshot: &'a Snapshot) -> Option<&'a Object> {
     let text = |field| record.object.text(&["spec", "owner", field]);
-    let owner = snapshot.find(Kind::named(text("kind")?)?, text("namespace"), text("name")?)?;
+    let owner = snapshot.find(Kind::from_name(text("kind")?)?, text("namespace"), text("name")?)?;
     (text("uid") == Some(owner.object.uid())).then_some(&owner.object)
 }
 
-/// The names of the records a service has.
-fn held(service: &Object) -> BTreeSet<String> {
+/// Returns the names of a service's address records.
+fn record_names(service: &Object) -> BTreeSet<String> {
     let address = service.text(&["spec", "clusterIP"]).filter(|text| !matches!(*text, "" | "None"));
-    let ports = ports(service).iter().filter_map(|port| port.get("nodePort").and_then(Value::as_u64)).map(node_port);
+    let ports =
+        ports(service).iter().filter_map(|port| port.get("nodePort").and_then(Value::as_u64)).map(node_port_record);
     address.map(str::to_owned).into_iter().chain(ports).collect()
 }
 
-fn node_port(number: u64) -> String {
+fn node_port_record(number: u64) -> String {
     format!("nodeport-{number}")
 }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::*;
 use crate::testing::{
-    World, autoscaler, budget, config_map, cronjob, daemonset, deployment, document, job, node, pod, service,
+    TestCluster, autoscaler, budget, config_map, cronjob, daemonset, deployment, document, job, node, pod, service,
 };
 
 mod defaults;
@@ -20,13 +20,13 @@ mod service_account;
 mod size;
 mod stateful;
 
-fn changes(plans: &[Plan]) -> Vec<ChangeKind> {
+fn changes(plans: &[WritePlan]) -> Vec<ChangeKind> {
     plans.iter().map(|plan| plan.change).collect()
 }
 
 #[test]
-fn a_new_object_gets_identity_time_generation_and_defaults() {
-    let mut world = World::new();
+fn new_object_gets_uid_timestamp_generation_and_defaults() {
+    let mut world = TestCluster::new();
     let plan = world.apply(&deployment("web")).unwrap();
     assert_eq!(plan.change, ChangeKind::Created);
     let stored = world.get("deploy", "web").unwrap();
@@ -39,8 +39,8 @@ fn a_new_object_gets_identity_time_generation_and_defaults() {
 }
 
 #[test]
-fn applying_the_same_manifest_again_writes_nothing() {
-    let mut world = World::new();
+fn reapplying_a_manifest_writes_nothing() {
+    let mut world = TestCluster::new();
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "stringData": {"a": "b"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
     for manifest in [
@@ -61,8 +61,8 @@ fn applying_the_same_manifest_again_writes_nothing() {
 }
 
 #[test]
-fn what_a_manifest_drops_goes_and_what_others_set_stays() {
-    let mut world = World::new();
+fn apply_removes_dropped_fields_and_keeps_foreign_ones() {
+    let mut world = TestCluster::new();
     let mut manifest = config_map("c", &json!({"a": "1", "b": "2"}));
     world.apply(&manifest).unwrap();
     world.patch("cm", "c", &json!({"data": {"theirs": "3"}})).unwrap();
@@ -72,8 +72,8 @@ fn what_a_manifest_drops_goes_and_what_others_set_stays() {
 }
 
 #[test]
-fn applying_over_an_object_that_was_created_otherwise_says_what_it_keeps() {
-    let mut world = World::new();
+fn apply_over_created_object_warns_and_keeps_fields() {
+    let mut world = TestCluster::new();
     world.create(&config_map("c", &json!({"old": "1"}))).unwrap();
     let plan = world.apply(&config_map("c", &json!({"new": "2"}))).unwrap();
     assert_eq!(plan.warnings.len(), 1);
@@ -82,8 +82,8 @@ fn applying_over_an_object_that_was_created_otherwise_says_what_it_keeps() {
 }
 
 #[test]
-fn a_generation_rises_with_the_spec_and_not_with_labels() {
-    let mut world = World::new();
+fn generation_increments_on_spec_but_not_label_change() {
+    let mut world = TestCluster::new();
     let mut manifest = deployment("web");
     world.apply(&manifest).unwrap();
     manifest["metadata"]["labels"] = json!({"team": "shop"});
@@ -95,8 +95,8 @@ fn a_generation_rises_with_the_spec_and_not_with_labels() {
 }
 
 #[test]
-fn what_only_the_cluster_sets_is_dropped_from_what_users_send() {
-    let mut world = World::new();
+fn server_managed_fields_are_stripped_from_input() {
+    let mut world = TestCluster::new();
     let mut manifest = pod("p");
     manifest["metadata"]["uid"] = json!("mine");
     manifest["metadata"]["generation"] = json!(9);
@@ -108,12 +108,12 @@ fn what_only_the_cluster_sets_is_dropped_from_what_users_send() {
 
     let plan = world.patch("pod", "p", &json!({"status": {"phase": "Failed"}, "metadata": {"uid": "mine"}})).unwrap();
     assert_eq!(plan.change, ChangeKind::Unchanged);
-    assert_eq!(plan.warnings, ["`status` is set by the cluster: it was left as it is"]);
+    assert_eq!(plan.warnings, ["`status` is managed by the cluster and was ignored"]);
 }
 
 #[test]
-fn a_shown_object_can_be_sent_back_as_it_is() {
-    let mut world = World::new();
+fn fetched_object_can_be_resubmitted_unchanged() {
+    let mut world = TestCluster::new();
     let mut node_port = service("np");
     node_port["spec"]["type"] = json!("NodePort");
     for (kind, name, manifest) in [
@@ -127,19 +127,23 @@ fn a_shown_object_can_be_sent_back_as_it_is() {
         ("svc", "np", node_port),
     ] {
         world.apply(&manifest).unwrap();
-        let stored = world.snapshot.find(Kind::named(kind).unwrap(), None, name).unwrap();
-        let shown = stored.shown();
-        assert_eq!(schema::check(&shown), Ok(Vec::new()), "the defaults of {name} are accepted in silence");
+        let stored = world.snapshot.find(Kind::from_name(kind).unwrap(), None, name).unwrap();
+        let shown = stored.to_served_object();
+        assert_eq!(schema::check(&shown), Ok(Vec::new()), "the defaults of {name} cause no warnings");
         let shown = shown.into_value();
         assert_eq!(world.replace(&shown).unwrap().change, ChangeKind::Unchanged);
-        assert_eq!(world.apply(&shown).unwrap().change, ChangeKind::Configured, "its last manifest is another now");
+        assert_eq!(
+            world.apply(&shown).unwrap().change,
+            ChangeKind::Configured,
+            "the last-applied annotation has changed"
+        );
         assert_eq!(world.apply(&shown).unwrap().change, ChangeKind::Unchanged);
     }
 }
 
 #[test]
-fn a_replacement_keeps_the_addresses_it_does_not_name() {
-    let mut world = World::new();
+fn replace_preserves_omitted_service_addresses() {
+    let mut world = TestCluster::new();
     let mut manifest = service("web");
     manifest["spec"]["type"] = json!("NodePort");
     let before = world.create(&manifest).unwrap().object;
@@ -150,8 +154,8 @@ fn a_replacement_keeps_the_addresses_it_does_not_name() {
 }
 
 #[test]
-fn a_generated_name_is_made_once_for_a_request() {
-    let mut world = World::new();
+fn generate_name_is_unique_and_truncated() {
+    let mut world = TestCluster::new();
     let mut manifest = config_map("", &json!({"a": "1"}));
     manifest["metadata"] = json!({"name": "", "generateName": "job-"});
     let first = world.create(&manifest).unwrap().object;
@@ -159,30 +163,30 @@ fn a_generated_name_is_made_once_for_a_request() {
     assert_eq!((first.name().len(), first.name() == second.name()), (9, false));
     manifest["metadata"] = json!({"generateName": format!("{}é", "x".repeat(57))});
     let third = world.create(&manifest).unwrap().object;
-    assert_eq!(third.name().len(), 57 + 5, "not cut inside a character");
+    assert_eq!(third.name().len(), 57 + 5, "truncation respects character boundaries");
 }
 
 #[test]
-fn a_request_planned_again_finds_what_it_made() {
-    let world = World::new();
+fn replanning_a_request_is_idempotent() {
+    let world = TestCluster::new();
     let settings = crate::testing::settings();
-    let moment = Moment { wall: world.wall, request: RequestId(99), settings: &settings };
+    let context = RequestContext { wall: world.wall, request: RequestId(99), settings: &settings };
     let manifest = document(&service("web"));
     for decide in [create, apply] {
         let mut snapshot = world.snapshot.clone();
-        let first = decide(&manifest, &snapshot, &moment).unwrap();
+        let first = decide(&manifest, &snapshot, &context).unwrap();
         snapshot.commit(&first.txn).unwrap();
-        let again = decide(&manifest, &snapshot, &moment).unwrap();
+        let again = decide(&manifest, &snapshot, &context).unwrap();
         assert_eq!(changes(&[first, again]), [ChangeKind::Created; 2]);
-        let other = Moment { request: RequestId(100), ..moment };
+        let other = RequestContext { request: RequestId(100), ..context };
         let by_another = decide(&manifest, &snapshot, &other).map(|plan| plan.change);
-        assert!(matches!(by_another, Ok(ChangeKind::Unchanged) | Err(Refusal { reason: Reason::AlreadyExists, .. })));
+        assert!(matches!(by_another, Ok(ChangeKind::Unchanged) | Err(ApiError { reason: Reason::AlreadyExists, .. })));
     }
 }
 
 #[test]
-fn service_addresses_are_given_once_and_freed() {
-    let mut world = World::new();
+fn service_addresses_are_unique_and_released() {
+    let mut world = TestCluster::new();
     let first = world.apply(&service("a")).unwrap().object;
     let address = first.text(&["spec", "clusterIP"]).unwrap().to_owned();
     let record = world.snapshot.find(&ADDRESSES, None, &address).unwrap().object.clone();
@@ -190,8 +194,8 @@ fn service_addresses_are_given_once_and_freed() {
 
     let mut second = service("b");
     second["spec"]["clusterIP"] = json!(address);
-    let refusal = world.apply(&second).unwrap_err();
-    assert!(refusal.because.contains("which is service default/a's"), "{refusal}");
+    let error = world.apply(&second).unwrap_err();
+    assert!(error.because.contains("which is already allocated to service default/a"), "{error}");
 
     world.delete("svc", "a", None).unwrap();
     assert!(world.snapshot.find(&ADDRESSES, None, &address).is_none());
@@ -199,8 +203,8 @@ fn service_addresses_are_given_once_and_freed() {
 }
 
 #[test]
-fn an_address_whose_service_is_gone_without_freeing_it_is_free() {
-    let mut world = World::new();
+fn address_of_deleted_owner_is_reusable() {
+    let mut world = TestCluster::new();
     let first = world.apply(&service("a")).unwrap().object;
     let key = SERVICES.key(None, "a").unwrap();
     world.snapshot.commit(&Txn::new().delete(key)).unwrap();
@@ -210,9 +214,9 @@ fn an_address_whose_service_is_gone_without_freeing_it_is_free() {
 }
 
 #[test]
-fn a_service_changes_its_type_and_its_addresses_follow() {
-    let mut world = World::new();
-    let records = |world: &World| world.snapshot.list(&ADDRESSES).count();
+fn service_type_change_updates_allocations() {
+    let mut world = TestCluster::new();
+    let records = |world: &TestCluster| world.snapshot.list(&ADDRESSES).count();
     let mut manifest = service("web");
     manifest["spec"]["type"] = json!("NodePort");
     let stored = world.apply(&manifest).unwrap().object;
@@ -240,28 +244,28 @@ fn a_service_changes_its_type_and_its_addresses_follow() {
     assert_eq!((stored.text(&["spec", "clusterIP"]), records(&world)), (Some("None"), 0));
     manifest["spec"]["ports"] = json!([{"port": 53, "protocol": "UDP"}]);
     let warnings = world.apply(&manifest).unwrap().warnings;
-    assert!(matches!(&warnings[..], [only] if only.ends_with("UDP reaches only those on the same node")));
+    assert!(matches!(&warnings[..], [only] if only.ends_with("UDP reaches only pods on the same node")));
 }
 
 #[test]
-fn a_service_may_keep_clients_on_their_pod_and_connections_on_their_node() {
-    let mut world = World::new();
+fn session_affinity_and_local_traffic_policy_are_accepted() {
+    let mut world = TestCluster::new();
     let mut manifest = service("web");
     manifest["spec"]["sessionAffinity"] = json!("ClientIP");
     manifest["spec"]["internalTrafficPolicy"] = json!("Local");
     assert_eq!(world.apply(&manifest).unwrap().warnings, [""; 0]);
     manifest["spec"]["externalTrafficPolicy"] = json!("Local");
-    let because = "`spec.externalTrafficPolicy` is `Local`, which needs the type `NodePort` or `LoadBalancer`";
+    let because = "`spec.externalTrafficPolicy` is `Local`, which requires the type `NodePort` or `LoadBalancer`";
     assert_eq!(world.apply(&manifest).unwrap_err().because, because);
     manifest["spec"]["type"] = json!("NodePort");
     let warnings = world.apply(&manifest).unwrap().warnings;
-    assert!(matches!(&warnings[..], [only] if only.ends_with("pods see the address of that, not the client's")));
+    assert!(matches!(&warnings[..], [only] if only.ends_with("pods see the node's address instead of the client's")));
     assert_eq!(world.patch("svc", "web", &json!({"metadata": {"labels": {"a": "b"}}})).unwrap().warnings, [""; 0]);
 }
 
 #[test]
-fn a_range_that_is_used_up_says_so() {
-    let mut world = World::new();
+fn exhausted_service_range_is_reported() {
+    let mut world = TestCluster::new();
     world.settings_mut().service_range = (std::net::Ipv4Addr::new(10, 0, 0, 0), 29);
     let mut seen = std::collections::BTreeSet::new();
     for name in ["a", "b", "c", "d", "e"] {
@@ -270,13 +274,13 @@ fn a_range_that_is_used_up_says_so() {
     }
     let expected = ["10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6"];
     assert_eq!(seen.into_iter().collect::<Vec<_>>(), expected);
-    let refusal = world.apply(&service("f")).unwrap_err();
-    assert_eq!(refusal.because, "all addresses of the service range 10.0.0.0/29 are taken");
+    let error = world.apply(&service("f")).unwrap_err();
+    assert_eq!(error.because, "all addresses in the service range 10.0.0.0/29 are allocated");
 }
 
 #[test]
-fn a_bound_pod_gets_its_grace_and_a_waiting_one_goes_at_once() {
-    let mut world = World::new();
+fn only_bound_pods_are_deleted_gracefully() {
+    let mut world = TestCluster::new();
     world.create(&pod("waiting")).unwrap();
     world.delete("pod", "waiting", None).unwrap();
     assert_eq!(world.get("pod", "waiting"), None);
@@ -284,7 +288,7 @@ fn a_bound_pod_gets_its_grace_and_a_waiting_one_goes_at_once() {
     let mut manifest = pod("bound");
     manifest["spec"]["nodeName"] = json!("n1");
     world.create(&manifest).unwrap();
-    let grace = |world: &World| {
+    let grace = |world: &TestCluster| {
         let pod = world.get("pod", "bound").unwrap();
         let seconds = pod.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64);
         (pod.deletion_timestamp().unwrap_or_default().to_owned(), seconds)
@@ -294,19 +298,19 @@ fn a_bound_pod_gets_its_grace_and_a_waiting_one_goes_at_once() {
     world.delete("pod", "bound", Some(5)).unwrap();
     assert_eq!(grace(&world), ("2027-01-15T08:00:05Z".to_owned(), Some(5)));
     world.delete("pod", "bound", Some(60)).unwrap();
-    assert_eq!(grace(&world).1, Some(5), "the grace only shrinks");
+    assert_eq!(grace(&world).1, Some(5), "the grace period only shrinks");
     world.delete("pod", "bound", Some(0)).unwrap();
-    assert_eq!(grace(&world).1, Some(1), "its node still has to stop it");
+    assert_eq!(grace(&world).1, Some(1), "the node still has to stop the pod");
 
     world.put(node("n1", quorate_proto::ids::NodeId(1), "Unknown"));
     world.delete("node", "n1", None).unwrap();
     world.delete("pod", "bound", None).unwrap();
-    assert_eq!(world.get("pod", "bound"), None, "nobody is left to stop it");
+    assert_eq!(world.get("pod", "bound"), None, "the node no longer exists");
 }
 
 #[test]
-fn finalizers_are_waited_for() {
-    let mut world = World::new();
+fn deletion_waits_for_finalizers() {
+    let mut world = TestCluster::new();
     let mut manifest = config_map("c", &json!({"a": "1"}));
     manifest["metadata"]["finalizers"] = json!(["example.com/a"]);
     world.create(&manifest).unwrap();
@@ -319,21 +323,21 @@ fn finalizers_are_waited_for() {
 }
 
 #[test]
-fn nothing_appears_in_a_namespace_that_ends() {
-    let mut world = World::new();
+fn create_fails_in_terminating_namespace() {
+    let mut world = TestCluster::new();
     world.create(&json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})).unwrap();
     let mut manifest = config_map("c", &json!({"a": "1"}));
     manifest["metadata"]["namespace"] = json!("shop");
-    let early = world.try_out(|snapshot, moment| create(&document(&manifest), snapshot, moment)).unwrap();
+    let early = world.dry_run(|snapshot, context| create(&document(&manifest), snapshot, context)).unwrap();
     world.delete("ns", "shop", None).unwrap();
     assert_eq!(world.get("ns", "shop").unwrap().text(&["status", "phase"]), Some("Terminating"));
-    assert!(world.snapshot.commit(&early.txn).is_err(), "what was admitted before comes too late");
+    assert!(world.snapshot.commit(&early.txn).is_err(), "a create admitted before the deletion must conflict");
     assert_eq!(world.create(&manifest).unwrap_err().reason, Reason::Forbidden);
 }
 
 #[test]
-fn a_node_is_cordoned_by_a_patch_and_stays_who_it_is() {
-    let mut world = World::new();
+fn node_patch_cordons_but_preserves_identity() {
+    let mut world = TestCluster::new();
     let plan = world.patch("node", "n1", &json!({"spec": {"unschedulable": true, "providerID": "other"}})).unwrap();
     assert_eq!(plan.object.at(&["spec", "unschedulable"]), Some(&json!(true)));
     assert_eq!(
@@ -345,8 +349,8 @@ fn a_node_is_cordoned_by_a_patch_and_stays_who_it_is() {
 }
 
 #[test]
-fn a_job_selects_its_pods_by_its_uid_and_can_still_be_paused_and_given_more_time() {
-    let mut world = World::new();
+fn job_selects_by_uid_and_allows_mutable_field_updates() {
+    let mut world = TestCluster::new();
     let stored = world.apply(&job("once")).unwrap().object;
     let uid = stored.uid().to_owned();
     assert_eq!(stored.text(&["spec", "selector", "matchLabels", "batch.kubernetes.io/controller-uid"]), Some(&*uid));
@@ -357,24 +361,28 @@ fn a_job_selects_its_pods_by_its_uid_and_can_still_be_paused_and_given_more_time
     let queue = json!({"spec": {"parallelism": 2}});
     let mut manifest = job("queue");
     manifest["spec"]["parallelism"] = queue["spec"]["parallelism"].clone();
-    assert_eq!(world.apply(&manifest).unwrap().object.at(&["spec", "completions"]), None, "a queue of work");
+    assert_eq!(
+        world.apply(&manifest).unwrap().object.at(&["spec", "completions"]),
+        None,
+        "work queue jobs have no default completions"
+    );
 }
 
 #[test]
-fn a_secret_keeps_its_texts_as_data() {
-    let mut world = World::new();
+fn secret_string_data_is_stored_as_data() {
+    let mut world = TestCluster::new();
     let mut manifest = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "stringData": {"user": "anna", "pass": "x"}});
     let stored = world.apply(&manifest).unwrap().object;
     assert_eq!(stored.at(&["data"]), Some(&json!({"user": "YW5uYQ==", "pass": "eA=="})));
     assert_eq!((stored.at(&["stringData"]), stored.text(&["type"])), (None, Some("Opaque")));
     manifest["stringData"] = json!({"user": "anna"});
     let stored = world.apply(&manifest).unwrap().object;
-    assert_eq!(stored.at(&["data"]), Some(&json!({"user": "YW5uYQ=="})), "what the manifest drops goes");
+    assert_eq!(stored.at(&["data"]), Some(&json!({"user": "YW5uYQ=="})), "keys dropped from the manifest are removed");
 }
 
 #[test]
-fn base64_that_was_written_in_lines_is_kept_in_one() {
-    let mut world = World::new();
+fn multiline_base64_is_joined() {
+    let mut world = TestCluster::new();
     let lines = json!({"a": "YW5u\nYQ==\n"});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "data": lines});
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "binaryData": lines});
@@ -385,8 +393,8 @@ fn base64_that_was_written_in_lines_is_kept_in_one() {
 }
 
 #[test]
-fn what_is_immutable_keeps_its_contents_and_stays_so() {
-    let mut world = World::new();
+fn immutable_object_rejects_content_changes() {
+    let mut world = TestCluster::new();
     let mut manifest = config_map("c", &json!({"a": "1"}));
     world.apply(&manifest).unwrap();
     manifest["immutable"] = json!(true);
@@ -394,15 +402,15 @@ fn what_is_immutable_keeps_its_contents_and_stays_so() {
     for (field, value) in
         [("data", json!({"a": "2"})), ("binaryData", json!({"b": "eA=="})), ("immutable", json!(false))]
     {
-        let refusal = world.patch("cm", "c", &json!({(field): value})).unwrap_err();
-        assert_eq!(refusal.because, format!("`{field}` cannot be changed: the object is immutable"));
+        let error = world.patch("cm", "c", &json!({(field): value})).unwrap_err();
+        assert_eq!(error.because, format!("`{field}` cannot be changed: the object is immutable"));
     }
     world.patch("cm", "c", &json!({"metadata": {"labels": {"team": "shop"}}})).unwrap();
 }
 
-/// A change to a good object, and how it is refused.
-fn refused(kind: &str, path: &str, value: Value) -> String {
-    let mut world = World::new();
+/// Sets `path` to `value` in a valid manifest, applies it, and returns the error text.
+fn apply_error(kind: &str, path: &str, value: Value) -> String {
+    let mut world = TestCluster::new();
     let mut manifest = match kind {
         "Deployment" => deployment("web"),
         "DaemonSet" => daemonset("web"),
@@ -420,12 +428,12 @@ fn refused(kind: &str, path: &str, value: Value) -> String {
     parent[field] = value;
     match world.apply(&manifest) {
         Ok(plan) => format!("accepted: {}", plan.object),
-        Err(refusal) => refusal.to_string(),
+        Err(error) => error.to_string(),
     }
 }
 
 #[test]
-fn refusals_say_what_because_and_what_next() {
+fn validation_errors_have_cause_and_hint() {
     let container = "/spec/containers/0";
     let bad = |path: &str| format!("{container}/{path}");
     let cases = [
@@ -543,13 +551,13 @@ fn refusals_say_what_because_and_what_next() {
     ];
     let texts = cases.map(|(kind, path, value)| {
         let shown: String = value.to_string().chars().take(60).collect();
-        format!("{kind} {path}: {shown}\n{}\n", refused(kind, &path, value))
+        format!("{kind} {path}: {shown}\n{}\n", apply_error(kind, &path, value))
     });
     assert_snapshot!(texts.join("\n"));
 }
 
 #[test]
-fn what_an_autoscaler_cannot_go_by_is_refused() {
+fn unsupported_autoscaler_specs_are_rejected() {
     let target = |target: Value| json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
     let policy = |kind: &str, value: i32, period: i32| json!({"type": kind, "value": value, "periodSeconds": period});
     let node = json!({"apiVersion": "v1", "kind": "Node", "name": "n1"});
@@ -567,14 +575,14 @@ fn what_an_autoscaler_cannot_go_by_is_refused() {
     ];
     let texts = cases.map(|(field, value)| {
         let text = format!("{field}: {value}");
-        format!("{text}\n{}\n", refused("HorizontalPodAutoscaler", &format!("/spec/{field}"), value))
+        format!("{text}\n{}\n", apply_error("HorizontalPodAutoscaler", &format!("/spec/{field}"), value))
     });
     assert_snapshot!(texts.join("\n"));
 }
 
 #[test]
-fn changes_that_cannot_be_made_say_why() {
-    let mut world = World::new();
+fn invalid_changes_report_the_cause() {
+    let mut world = TestCluster::new();
     world.apply(&deployment("web")).unwrap();
     world.apply(&daemonset("agent")).unwrap();
     world.apply(&job("once")).unwrap();
@@ -606,17 +614,17 @@ fn changes_that_cannot_be_made_say_why() {
         world.delete("event", "e", None).unwrap_err(),
         world.delete("jointoken", "t", None).unwrap_err(),
     ];
-    assert_snapshot!(texts.map(|refusal| refusal.to_string()).join("\n\n"));
+    assert_snapshot!(texts.map(|error| error.to_string()).join("\n\n"));
 }
 
 #[test]
-fn what_is_too_large_is_refused_with_the_limit() {
-    let mut world = World::new();
+fn oversized_object_is_rejected_with_the_limit() {
+    let mut world = TestCluster::new();
     let huge = config_map("c", &json!({"a": "x".repeat(MAX_TXN)}));
     let large = config_map("c", &json!({"a": "x".repeat(300 << 10)}));
     let many = config_map("c", &json!({"a": "x".repeat((1 << 20) + 1)}));
     let texts = [world.apply(&huge).unwrap_err(), world.apply(&large).unwrap_err(), world.create(&many).unwrap_err()];
-    assert_snapshot!(texts.map(|refusal| refusal.to_string()).join("\n\n"));
+    assert_snapshot!(texts.map(|error| error.to_string()).join("\n\n"));
     assert_eq!(world.create(&large).unwrap().change, ChangeKind::Created);
 }
 
@@ -657,17 +665,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_manifest_applied_over_another_leads_where_it_leads_alone(first in manifests(), second in manifests()) {
-        let mut both = World::new();
+    fn apply_result_is_independent_of_previous_manifest(first in manifests(), second in manifests()) {
+        let mut both = TestCluster::new();
         both.apply(&first).unwrap();
         both.apply(&second).unwrap();
         let revision = both.snapshot.revision();
         both.apply(&second).unwrap();
-        prop_assert_eq!(both.snapshot.revision(), revision, "twice is as once");
-        let mut alone = World::new();
+        prop_assert_eq!(both.snapshot.revision(), revision, "apply is idempotent");
+        let mut alone = TestCluster::new();
         alone.apply(&second).unwrap();
-        let spec = |world: &World| world.get("deploy", "web").unwrap().at(&["spec"]).cloned();
-        // What only defaults filled in may stay as it was: only that can differ, and only in its own field.
+        let spec = |world: &TestCluster| world.get("deploy", "web").unwrap().at(&["spec"]).cloned();
+        // Previously defaulted values may remain, so only the defaulted fields can differ.
         let (mut both, mut alone) = (spec(&both).unwrap(), spec(&alone).unwrap());
         for spec in [&mut both, &mut alone] {
             for defaulted in ["strategy", "replicas"] {
@@ -684,8 +692,8 @@ proptest! {
 }
 
 #[test]
-fn a_quota_refuses_what_there_is_no_room_for() {
-    let mut world = World::new();
+fn quota_rejects_objects_over_the_limit() {
+    let mut world = TestCluster::new();
     let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "shop"}, "spec": {"hard": {"pods": "1"}}});
     world.apply(&quota).unwrap();
     world.apply(&pod("a")).unwrap();

@@ -1,6 +1,7 @@
-//! What every change to an object that exists has in common, whatever it came from.
+//! The update path shared by apply, replace, patch and scale.
 //!
-//! Invariant: what only the cluster sets stays, what must not change does not, and an object that is as asked for already is not written.
+//! Invariant: server-managed and immutable fields are preserved, and an unchanged object is not
+//! written.
 
 use quorate_objects::{
     kinds::{Kind, NODES, PERSISTENTVOLUMES},
@@ -8,83 +9,95 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::{Revision, Txn},
     rpc::ChangeKind,
 };
 
 use crate::{
     defaults,
-    errors::Subject,
+    errors::ErrorSubject,
     pipeline::{
-        Moment, Plan,
+        RequestContext, WritePlan,
         admission::{self, node_capacity},
-        delete, metadata, service_allocator, within_limits,
+        check_limits, delete, metadata, service_allocator,
     },
     validation,
 };
 
-/// Plans that `stored` becomes `next`. With `seen`, only if it was last written then.
+/// Plans the update of `stored` to `next`. If `expected_version` is set, it must match the object's
+/// revision.
 pub(crate) fn plan(
-    subject: &Subject,
+    subject: &ErrorSubject,
     kind: &'static Kind,
     stored: &Stored,
     mut next: Object,
-    seen: Option<Revision>,
+    expected_version: Option<Revision>,
     snapshot: &Snapshot,
-    moment: &Moment<'_>,
-) -> Result<Plan, Refusal> {
-    metadata::carry(&stored.object, &mut next, moment);
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, ApiError> {
+    metadata::preserve(&stored.object, &mut next, context);
     if kind == &NODES {
-        keep_identity(&stored.object, &mut next, &["unschedulable", "taints"]);
+        restrict_spec_update(&stored.object, &mut next, &["unschedulable", "taints"]);
     } else if kind == &PERSISTENTVOLUMES {
-        keep_identity(&stored.object, &mut next, &["claimRef", "persistentVolumeReclaimPolicy"]);
+        restrict_spec_update(&stored.object, &mut next, &["claimRef", "persistentVolumeReclaimPolicy"]);
     }
-    defaults::outdated(&stored.object, &mut next);
-    defaults::fill(kind, &mut next);
-    defaults::identify(kind, &mut next);
-    admission::keep_given(kind, &stored.object, &mut next);
-    service_allocator::carry(kind, &stored.object, &mut next);
-    // What was written before there was a default, or past this pipeline, is compared as if it had it.
+    defaults::clear_stale_defaults(&stored.object, &mut next);
+    defaults::set_defaults(kind, &mut next);
+    defaults::set_identity_defaults(kind, &mut next);
+    admission::preserve_admission_fields(kind, &stored.object, &mut next);
+    service_allocator::preserve_allocations(kind, &stored.object, &mut next);
+    // Default the stored object before comparing. It may predate a default or have bypassed this
+    // pipeline.
     let mut known = stored.object.clone();
-    defaults::fill(kind, &mut known);
+    defaults::set_defaults(kind, &mut known);
     if next == known {
-        return Ok(Plan::unchanged(stored, ChangeKind::Unchanged, Vec::new()));
+        return Ok(WritePlan::unchanged(stored, ChangeKind::Unchanged, Vec::new()));
     }
-    if let Some(seen) = seen.filter(|seen| *seen != stored.modified) {
-        let because = format!("it was changed since revision {seen}: it is now at {}", stored.modified);
+    if let Some(expected_version) = expected_version.filter(|expected_version| *expected_version != stored.modified) {
+        let because = format!(
+            "the object has been modified since revision {expected_version}: it is now at revision {}",
+            stored.modified
+        );
         return Err(subject
-            .refuse(Reason::Conflict, because)
-            .hint("read it again and make the change to what it is now, or leave out `metadata.resourceVersion`"));
+            .error(Reason::Conflict, because)
+            .hint("apply your changes to the latest version and try again, or omit `metadata.resourceVersion`"));
     }
-    let mut problems = validation::change(kind, &known, &next);
+    let mut problems = validation::update(kind, &known, &next);
     problems.extend(validation::object(kind, &next));
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
     }
-    admission::only_default(kind, subject, &next, snapshot)?;
-    metadata::generation(&known, &mut next);
-    let txn = if delete::is_finished(kind, &stored.object, &next) {
+    admission::check_single_default_class(kind, subject, &next, snapshot)?;
+    metadata::bump_generation(&known, &mut next);
+    let txn = if delete::completes_deletion(kind, &stored.object, &next) {
         service_allocator::release(&stored.object, snapshot, Txn::new()).remove(stored.key.clone(), stored.modified)
     } else {
-        let txn = admission::change(kind, subject, (&known, &next), snapshot)?;
-        let txn = node_capacity::take(kind, subject, (Some(&known), &next), snapshot, txn)?;
-        let txn = service_allocator::assign(subject, kind, Some(&stored.object), &mut next, snapshot, moment, txn)?;
+        let txn = admission::update(kind, subject, (&known, &next), snapshot)?;
+        let txn = node_capacity::reserve(kind, subject, (Some(&known), &next), snapshot, txn)?;
+        let txn = service_allocator::allocate(subject, kind, Some(&stored.object), &mut next, snapshot, context, txn)?;
         txn.update(stored.key.clone(), stored.modified, next.to_document())
     };
-    let txn = within_limits(subject, txn, Some(&stored.object), &next)?;
+    let txn = check_limits(subject, txn, Some(&stored.object), &next)?;
     let warnings = admission::warnings(kind, Some(&known), &next, snapshot);
-    Ok(Plan { txn, object: next, change: ChangeKind::Configured, warnings, seen: Some(stored.modified) })
+    Ok(WritePlan {
+        txn,
+        object: next,
+        change: ChangeKind::Configured,
+        warnings,
+        previous_revision: Some(stored.modified),
+    })
 }
 
-/// Of the spec of what the cluster makes, users change only these fields: what a node or a volume is stays.
-fn keep_identity(stored: &Object, next: &mut Object, fields: &[&str]) {
-    let wanted: Vec<_> = fields.iter().map(|field| (*field, next.at(&["spec", field]).cloned())).collect();
+/// Restricts a spec update of a cluster-created object to `fields`, which preserves the identity of
+/// a node or volume.
+fn restrict_spec_update(stored: &Object, next: &mut Object, fields: &[&str]) {
+    let requested: Vec<_> = fields.iter().map(|field| (*field, next.at(&["spec", field]).cloned())).collect();
     match stored.at(&["spec"]) {
         Some(spec) => next.set(&["spec"], spec.clone()),
         None => next.unset(&["spec"]),
     }
-    for (field, value) in wanted {
+    for (field, value) in requested {
         match value {
             Some(value) => next.set(&["spec", field], value),
             None => next.unset(&["spec", field]),

@@ -1,4 +1,5 @@
-//! The cells that are computed from a whole object, as `kubectl` prints them.
+//! Computed table columns, as `kubectl` prints them.
+//!
 //! Source: kubernetes `pkg/printers/internalversion/printers.go`.
 
 use quorate_objects::{
@@ -18,8 +19,8 @@ mod storage;
 
 const NONE: &str = "<none>";
 
-/// The text of a computed cell; `None` if there is no function of this name.
-pub(crate) fn computed(name: &str, object: &Object, now: Timestamp) -> Option<String> {
+/// Computes the cell of the named column. Returns `None` if the name is unknown.
+pub(crate) fn compute_cell(name: &str, object: &Object, now: Timestamp) -> Option<String> {
     Some(match name {
         "deployment_ready" => {
             let number = |path: &[&str], missing| object.at(path).and_then(Value::as_i64).unwrap_or(missing);
@@ -29,7 +30,7 @@ pub(crate) fn computed(name: &str, object: &Object, now: Timestamp) -> Option<St
         "template_images" => template(object, &["spec", "template"], "image"),
         "template_node_selector" => {
             let labels = object.strings(&["spec", "template", "spec", "nodeSelector"]);
-            or_none(Selector::of_labels(labels).to_string())
+            or_none(Selector::from_labels(labels).to_string())
         }
         "label_selector" => label_selector(object),
         "node_status" => node_status(object),
@@ -52,10 +53,10 @@ pub(crate) fn computed(name: &str, object: &Object, now: Timestamp) -> Option<St
             _ => NONE.to_owned(),
         },
         "service_ports" => service_ports(object),
-        "service_selector" => or_none(Selector::of_labels(object.strings(&["spec", "selector"])).to_string()),
-        "pod_ready" => pod::Seen::of(object).ready(),
-        "pod_status" => pod::Seen::of(object).status(),
-        "pod_restarts" => pod::Seen::of(object).restarts(now),
+        "service_selector" => or_none(Selector::from_labels(object.strings(&["spec", "selector"])).to_string()),
+        "pod_ready" => pod::PodColumns::new(object).ready(),
+        "pod_status" => pod::PodColumns::new(object).status(),
+        "pod_restarts" => pod::PodColumns::new(object).restarts(now),
         "quota_request" => quota::bounds(object, false),
         "quota_limit" => quota::bounds(object, true),
         "job_status" => batch::job_status(object).to_owned(),
@@ -68,7 +69,7 @@ pub(crate) fn computed(name: &str, object: &Object, now: Timestamp) -> Option<St
         "cronjob_images" => template(object, &["spec", "jobTemplate", "spec", "template"], "image"),
         "controller" => object.controller().map_or_else(
             || NONE.to_owned(),
-            |owner| match Kind::of(&owner.api_version, &owner.kind) {
+            |owner| match Kind::from_type_meta(&owner.api_version, &owner.kind) {
                 Some(kind) => format!("{}/{}", kind.qualified(), owner.name),
                 None => owner.name,
             },
@@ -107,7 +108,7 @@ fn template(object: &Object, path: &[&str], field: &str) -> String {
 fn label_selector(object: &Object) -> String {
     let selector = object.at(&["spec", "selector"]).and_then(|selector| {
         let selector: LabelSelector = serde::Deserialize::deserialize(selector).ok()?;
-        Selector::of_label_selector(&selector).ok()
+        Selector::from_label_selector(&selector).ok()
     });
     selector.map_or_else(|| NONE.to_owned(), |selector| or_none(selector.to_string()))
 }

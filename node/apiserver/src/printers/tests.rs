@@ -3,19 +3,19 @@ use quorate_objects::kinds::{Access, HORIZONTALPODAUTOSCALERS, KINDS};
 use serde_json::json;
 
 use super::*;
-use crate::testing::{World, autoscaler, budget, cronjob, daemonset, deployment, job, pod, service, wall};
+use crate::testing::{TestCluster, autoscaler, budget, cronjob, daemonset, deployment, job, pod, service, wall};
 
 fn object(value: Value) -> Object {
     Object::from_value(value).unwrap()
 }
 
 #[test]
-fn every_computed_cell_of_the_registry_has_its_function_even_for_an_empty_object() {
+fn every_computed_column_handles_an_empty_object() {
     for kind in KINDS {
         let empty = object(json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": "x"}}));
         for column in kind.columns {
             if let Cell::Computed(name) = column.cell {
-                assert!(columns::computed(name, &empty, wall()).is_some(), "{} of {}", column.name, kind.plural);
+                assert!(columns::compute_cell(name, &empty, wall()).is_some(), "{} of {}", column.name, kind.plural);
             }
         }
         assert_eq!(row(kind, &empty, wall()).cells.len(), kind.columns.len());
@@ -23,8 +23,8 @@ fn every_computed_cell_of_the_registry_has_its_function_even_for_an_empty_object
 }
 
 #[test]
-fn tables_read_as_in_kubectl() {
-    let mut world = World::new();
+fn tables_match_kubectl() {
+    let mut world = TestCluster::new();
     world.wall = Timestamp::from_second(wall().as_second() - 192).unwrap();
     world.apply(&deployment("web")).unwrap();
     world.apply(&pod("p")).unwrap();
@@ -74,7 +74,7 @@ fn tables_read_as_in_kubectl() {
 }
 
 #[test]
-fn a_jobs_status_completions_and_duration_read_as_in_kubectl() {
+fn job_columns_match_kubectl() {
     let yes = |condition: &str| json!({"type": condition, "status": "True"});
     for (patch, expected) in [
         (json!({}), ["Running", "0/1", ""]),
@@ -100,7 +100,7 @@ fn a_jobs_status_completions_and_duration_read_as_in_kubectl() {
 }
 
 #[test]
-fn a_cron_job_shows_its_runs_and_when_it_was_last_run() {
+fn cron_job_shows_active_jobs_and_last_schedule() {
     let mut cron = object(cronjob("nightly"));
     cron.merge(&json!({"spec": {"timeZone": "Europe/Berlin", "suspend": true},
         "status": {"active": [{"name": "a"}, {"name": "b"}], "lastScheduleTime": "2027-01-15T07:30:00Z"}}));
@@ -117,7 +117,7 @@ fn pod_with(status: &Value, more: &Value) -> Vec<String> {
 }
 
 #[test]
-fn a_pods_status_is_the_one_word_that_says_how_it_is() {
+fn pod_status_column_summarizes_container_state() {
     let container = |state: Value, ready: bool, restarts: u32| {
         json!({"phase": "Running", "containerStatuses": [{"name": "web", "ready": ready, "restartCount": restarts, "state": state,
             "image": "", "imageID": "", "lastState": {"terminated": {"exitCode": 1, "finishedAt": "2027-01-15T07:55:00Z"}}}]})
@@ -156,7 +156,7 @@ fn a_pods_status_is_the_one_word_that_says_how_it_is() {
 }
 
 #[test]
-fn a_pod_of_several_containers_reads_as_kubernetes_own_api_server_tells_kubectl() {
+fn multi_container_pod_columns_match_kubernetes() {
     let container = |name: &str, state: &Value| {
         let runs = state.get("running").is_some();
         json!({"name": name, "ready": runs, "restartCount": 1, "state": state, "image": "", "imageID": ""})
@@ -180,7 +180,7 @@ fn a_pod_of_several_containers_reads_as_kubernetes_own_api_server_tells_kubectl(
         ),
         (json!({"status": {"containerStatuses": both(&done, &failed)}}), ["0/2", "Error", "2"]),
         (json!({"status": {"phase": "Pending", "conditions": gated}}), ["0/2", "SchedulingGated", "0"]),
-        // What ran before it is prepared again is not told of.
+        // While the pod initializes again, its earlier containers are not reported.
         (
             json!({"spec": {"initContainers": [{"name": "prepare"}]},
                 "status": {"initContainerStatuses": prepares, "containerStatuses": both(&failed, &runs)}}),
@@ -203,7 +203,7 @@ fn a_pod_of_several_containers_reads_as_kubernetes_own_api_server_tells_kubectl(
 }
 
 #[test]
-fn a_sidecar_counts_as_one_of_the_containers_and_not_as_what_comes_before_them() {
+fn sidecar_counts_as_container_not_as_init_step() {
     let state = |name: &str, runs: bool, code: u32| {
         let ended = json!({"terminated": {"exitCode": code, "reason": if code == 0 { "Completed" } else { "Error" }}});
         let state = if runs { json!({"running": {}}) } else { ended };

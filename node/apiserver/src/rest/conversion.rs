@@ -1,37 +1,44 @@
-//! Objects as clients of Kubernetes expect them, where that differs from how they are kept.
+//! Conversion of stored objects to the form that Kubernetes clients expect.
 //!
-//! Invariant: what is added here is never stored: nodes of other versions compare what is.
+//! Invariant: fields added here are never stored, because nodes of other versions compare the
+//! stored form.
 
 use quorate_objects::{
     kinds::{CONTROLLERREVISIONS, Kind},
     meta::version_conversion,
     object::Object,
 };
-use quorate_proto::{kv::txn::Document, rpc::Answer};
+use quorate_proto::{kv::txn::Document, rpc::Response};
 
-/// An answer about objects, for whoever asks for this version of their kind.
-pub(crate) fn answer(kind: &Kind, answer: Answer) -> Answer {
-    let told = |object| document(kind, object);
-    match answer {
-        Answer::Objects { revision, objects } => {
-            Answer::Objects { revision, objects: objects.into_iter().map(told).collect() }
+/// Converts the objects in a response to the requested version of their kind.
+pub(crate) fn convert_response(kind: &Kind, response: Response) -> Response {
+    let converted = |object| convert_document(kind, object);
+    match response {
+        Response::Objects { revision, objects } => {
+            Response::Objects { revision, objects: objects.into_iter().map(converted).collect() }
         }
-        Answer::Event { kind, object } => Answer::Event { kind, object: told(object) },
-        answer => answer,
+        Response::Event { kind, object } => Response::Event { kind, object: converted(object) },
+        response => response,
     }
 }
 
-/// An object, for whoever asks for this version of its kind.
-pub(crate) fn document(kind: &Kind, object: Document) -> Document {
-    if kind.kind == CONTROLLERREVISIONS.kind { replacing(object) } else { version_conversion::document(kind, object) }
+/// Converts an object to the requested version of its kind.
+pub(crate) fn convert_document(kind: &Kind, object: Document) -> Document {
+    if kind.kind == CONTROLLERREVISIONS.kind {
+        with_replace_directive(object)
+    } else {
+        version_conversion::convert_document(kind, object)
+    }
 }
 
-/// Says in a controller revision that its template replaces that of its owner. `kubectl rollout undo` sends the data as a strategic merge
-/// patch: without this, what only the present template has would stay.
-fn replacing(kept: Document) -> Document {
-    let Ok(mut told) = Object::from_document(&kept) else { return kept };
-    told.set(&["data", "spec", "template", "$patch"], "replace");
-    told.to_document()
+/// Adds `$patch: replace` to the template in a ControllerRevision.
+///
+/// `kubectl rollout undo` sends the revision's data as a strategic merge patch. Without the
+/// directive, fields that exist only in the current template would survive the undo.
+fn with_replace_directive(stored: Document) -> Document {
+    let Ok(mut converted) = Object::from_document(&stored) else { return stored };
+    converted.set(&["data", "spec", "template", "$patch"], "replace");
+    converted.to_document()
 }
 
 #[cfg(test)]
@@ -43,9 +50,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_undo_by_kubectl_leaves_nothing_that_only_the_present_template_has() {
+    fn rollout_undo_replaces_the_whole_template() {
         let first = json!({"spec": {"containers": [{"name": "web", "image": "web:1"}]}});
-        let kept = Document(
+        let stored = Document(
             json!({
                 "apiVersion": "apps/v1", "kind": "ControllerRevision", "metadata": {"name": "web-1"}, "revision": 1,
                 "data": {"spec": {"template": first}},
@@ -54,16 +61,20 @@ mod tests {
             .into(),
         );
         let containers = json!([{"name": "web", "image": "web:2"}, {"name": "proxy", "image": "proxy:1"}]);
-        let present = json!({"spec": {"template": {"spec": {"containers": containers, "hostNetwork": true}}}});
+        let current = json!({"spec": {"template": {"spec": {"containers": containers, "hostNetwork": true}}}});
 
-        let listed = Answer::Objects { revision: Revision(1), objects: vec![kept.clone()] };
-        let Answer::Objects { objects, .. } = answer(&CONTROLLERREVISIONS, listed) else { panic!("no objects") };
-        let watched = Answer::Event { kind: EventKind::Added, object: kept.clone() };
-        let Answer::Event { object, .. } = answer(&CONTROLLERREVISIONS, watched) else { panic!("no event") };
-        for told in [document(&CONTROLLERREVISIONS, kept), objects[0].clone(), object] {
-            let told: Value = serde_json::from_slice(&told.0).unwrap();
-            // It sends the data as it is.
-            assert_eq!(strategic(&STATEFULSETS, &told["data"], &present)["spec"]["template"], first);
+        let listed = Response::Objects { revision: Revision(1), objects: vec![stored.clone()] };
+        let Response::Objects { objects, .. } = convert_response(&CONTROLLERREVISIONS, listed) else {
+            panic!("no objects")
+        };
+        let watched = Response::Event { kind: EventKind::Added, object: stored.clone() };
+        let Response::Event { object, .. } = convert_response(&CONTROLLERREVISIONS, watched) else {
+            panic!("no event")
+        };
+        for converted in [convert_document(&CONTROLLERREVISIONS, stored), objects[0].clone(), object] {
+            let converted: Value = serde_json::from_slice(&converted.0).unwrap();
+            // kubectl sends the data unchanged.
+            assert_eq!(strategic(&STATEFULSETS, &converted["data"], &current)["spec"]["template"], first);
         }
     }
 }

@@ -1,90 +1,95 @@
-//! What there is: the pages by which clients find out which objects are served, under which names, and what can be done with them.
+//! API discovery: the served resources, their names and their verbs.
 //!
-//! Each client asks in one of two forms: a page for every group and version, or all of them at once (aggregated discovery).
+//! Clients use either one document per group and version, or aggregated discovery.
 //!
-//! Invariant: what is listed works; the registry of kinds and the table of what is derived are the only sources.
+//! Invariant: everything listed is served. The kind registry and the table of virtual resources are
+//! the only sources.
 
 mod openapi;
 
 use hyper::StatusCode;
 use quorate_objects::{
-    kinds::{ALL, Access, Kind, NAMESPACES, PODS, SCALED},
+    kinds::{ALL, Access, Kind, NAMESPACES, PODS, SCALABLE},
     meta::version_conversion,
-    schema::{self, Merge},
+    schema::{self, MergeStrategy},
 };
 use serde_json::{Value, json};
 
 use crate::rest::{
     negotiation::parameter,
-    resources::{DERIVED, Derived},
+    resources::{VIRTUAL_RESOURCES, VirtualResource},
     response::{self, Reply},
-    route::{Page, Version, groups},
+    route::{GroupVersion, NonResourcePath, groups},
 };
 
-/// The version of Kubernetes whose objects these are.
+/// The Kubernetes minor version whose API is served.
 const MINOR: &str = "33";
 
-/// A subresource, and the type that is sent and answered there.
-struct Subresource {
+/// A subresource and its request and response type.
+struct SubresourceInfo {
     name: &'static str,
     /// Group, version and kind.
-    of: [&'static str; 3],
+    gvk: [&'static str; 3],
     verbs: &'static [&'static str],
 }
 
-/// What can be done with a resource or a subresource.
-pub(crate) struct Rule {
+/// The verbs that a resource or subresource supports.
+pub(crate) struct ResourceRule {
     pub(crate) group: &'static str,
     /// `pods`, `pods/log`
     pub(crate) resource: String,
     pub(crate) verbs: &'static [&'static str],
 }
 
-/// A page, in the form that is accepted.
-pub(crate) fn page(page: Page, accept: &str) -> Reply {
-    let at_once = match page {
-        Page::Core | Page::Groups => accept.split(',').find_map(aggregated),
+/// Serves a discovery document in the format that the client accepts.
+pub(crate) fn page(page: NonResourcePath, accept: &str) -> Reply {
+    let aggregated_format = match page {
+        NonResourcePath::Core | NonResourcePath::Groups => accept.split(',').find_map(aggregated),
         _ => None,
     };
-    if let Some((version, content_type)) = at_once {
-        return response::whole(StatusCode::OK, content_type, all(page == Page::Core, version).to_string());
+    if let Some((version, content_type)) = aggregated_format {
+        return response::buffered(
+            StatusCode::OK,
+            content_type,
+            aggregated_document(page == NonResourcePath::Core, version).to_string(),
+        );
     }
     let value = match page {
-        Page::Health => return response::whole(StatusCode::OK, "text/plain", "ok"),
-        Page::OpenApiV2 => return response::whole(StatusCode::OK, openapi::V2, openapi::v2()),
-        Page::OpenApiV3 => openapi::v3(version_conversion::kinds().map(Version::of).collect()),
-        Page::OpenApiV3Of(version) => openapi::v3_of(version),
-        Page::Version => version(),
-        Page::Core => {
+        NonResourcePath::Health => return response::buffered(StatusCode::OK, "text/plain", "ok"),
+        NonResourcePath::OpenApiV2 => return response::buffered(StatusCode::OK, openapi::V2, openapi::v2()),
+        NonResourcePath::OpenApiV3 => openapi::v3(version_conversion::kinds().map(GroupVersion::from_kind).collect()),
+        NonResourcePath::OpenApiV3Group(version) => openapi::v3_document(version),
+        NonResourcePath::Version => version(),
+        NonResourcePath::Core => {
             let anywhere = json!([{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]);
             json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": anywhere})
         }
-        Page::Groups => {
+        NonResourcePath::Groups => {
             let groups = groups().into_iter().filter(|(name, _)| !name.is_empty());
             let groups: Vec<_> = groups.map(|(name, versions)| group(name, &versions)).collect();
             json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
         }
-        Page::Group(name) => group(name, &groups().remove(name).unwrap_or_default()),
-        Page::Resources(version) => json!({
+        NonResourcePath::Group(name) => group(name, &groups().remove(name).unwrap_or_default()),
+        NonResourcePath::Resources(version) => json!({
             "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": path(version),
-            "resources": kinds(version).flat_map(resources).chain(derived(version).map(listed)).collect::<Vec<_>>(),
+            "resources": kinds(version).flat_map(resources).chain(virtual_resources(version).map(virtual_api_resource)).collect::<Vec<_>>(),
         }),
     };
     response::json(StatusCode::OK, &value)
 }
 
-/// The kinds of a group.
-pub(crate) fn kinds(version: Version) -> impl Iterator<Item = &'static Kind> {
-    version_conversion::kinds().filter(move |kind| Version::of(kind) == version)
+/// Returns the kinds of a group version.
+pub(crate) fn kinds(version: GroupVersion) -> impl Iterator<Item = &'static Kind> {
+    version_conversion::kinds().filter(move |kind| GroupVersion::from_kind(kind) == version)
 }
 
-/// What else there is in a group.
-fn derived(version: Version) -> impl Iterator<Item = &'static Derived> {
-    DERIVED.iter().filter(move |derived| derived.version == version)
+/// Returns the virtual resources of a group version.
+fn virtual_resources(version: GroupVersion) -> impl Iterator<Item = &'static VirtualResource> {
+    VIRTUAL_RESOURCES.iter().filter(move |virtual_resource| virtual_resource.version == version)
 }
 
-/// `v1`, `apps/v1`
-pub(crate) fn path(Version { group, version }: Version) -> String {
+/// Formats a group version, such as `v1` or `apps/v1`.
+pub(crate) fn path(GroupVersion { group, version }: GroupVersion) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
@@ -99,7 +104,7 @@ fn version() -> Value {
 
 fn group(name: &'static str, versions: &[&'static str]) -> Value {
     let version = |&version: &&'static str| {
-        let path = path(Version { group: name, version });
+        let path = path(GroupVersion { group: name, version });
         json!({"groupVersion": path, "version": version})
     };
     let versions: Vec<_> = versions.iter().map(version).collect();
@@ -109,82 +114,85 @@ fn group(name: &'static str, versions: &[&'static str]) -> Value {
     })
 }
 
-/// What can be done with the objects of a kind.
+/// Returns the verbs that a kind supports.
 fn verbs(kind: &Kind) -> &'static [&'static str] {
     match kind.access {
         _ if kind == &NAMESPACES => &["create", "delete", "get", "list", "patch", "update", "watch"],
         Access::Full => &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"],
-        Access::Adopted => &["delete", "deletecollection", "get", "list", "patch", "update", "watch"],
-        Access::Observed | Access::Internal => &["get", "list", "watch"],
+        Access::NoCreate => &["delete", "deletecollection", "get", "list", "patch", "update", "watch"],
+        Access::ReadOnly | Access::Internal => &["get", "list", "watch"],
     }
 }
 
-/// Everything that can be done.
-pub(crate) fn rules() -> Vec<Rule> {
+/// Returns the verbs of all resources and subresources.
+pub(crate) fn rules() -> Vec<ResourceRule> {
     let kinds = schema::kinds().flat_map(|kind| {
         let (group, name) = (kind.group, kind.plural);
         let parts = subresources(kind).into_iter();
-        let parts = parts.map(move |part| Rule { group, resource: format!("{name}/{}", part.name), verbs: part.verbs });
-        [Rule { group, resource: name.to_owned(), verbs: verbs(kind) }].into_iter().chain(parts)
+        let parts =
+            parts.map(move |part| ResourceRule { group, resource: format!("{name}/{}", part.name), verbs: part.verbs });
+        [ResourceRule { group, resource: name.to_owned(), verbs: verbs(kind) }].into_iter().chain(parts)
     });
-    let derived = DERIVED.iter().map(|derived| Rule {
-        group: derived.version.group,
-        resource: derived.name.to_owned(),
-        verbs: derived.verbs,
+    let virtual_resource = VIRTUAL_RESOURCES.iter().map(|virtual_resource| ResourceRule {
+        group: virtual_resource.version.group,
+        resource: virtual_resource.name.to_owned(),
+        verbs: virtual_resource.verbs,
     });
-    kinds.chain(derived).collect()
+    kinds.chain(virtual_resource).collect()
 }
 
 fn categories(kind: &'static Kind) -> &'static [&'static str] {
     if ALL.contains(&kind) { &["all"] } else { &[] }
 }
 
-fn subresources(kind: &'static Kind) -> Vec<Subresource> {
+fn subresources(kind: &'static Kind) -> Vec<SubresourceInfo> {
     let own = [kind.group, kind.version, kind.kind];
     let mut found = Vec::new();
-    if schema::merge_key(kind, &["status"]) != Merge::Replace {
-        found.push(Subresource { name: "status", of: own, verbs: &["get"] });
+    if schema::merge_key(kind, &["status"]) != MergeStrategy::Replace {
+        found.push(SubresourceInfo { name: "status", gvk: own, verbs: &["get"] });
     }
-    if SCALED.contains(&kind) {
-        let of = ["autoscaling", "v1", "Scale"];
-        found.push(Subresource { name: "scale", of, verbs: &["get", "patch", "update"] });
+    if SCALABLE.contains(&kind) {
+        let scale_gvk = ["autoscaling", "v1", "Scale"];
+        found.push(SubresourceInfo { name: "scale", gvk: scale_gvk, verbs: &["get", "patch", "update"] });
     }
     if kind == &PODS {
-        found.push(Subresource { name: "log", of: own, verbs: &["get"] });
-        found.push(Subresource { name: "eviction", of: ["policy", "v1", "Eviction"], verbs: &["create"] });
+        found.push(SubresourceInfo { name: "log", gvk: own, verbs: &["get"] });
+        found.push(SubresourceInfo { name: "eviction", gvk: ["policy", "v1", "Eviction"], verbs: &["create"] });
         for (name, options) in
             [("exec", "PodExecOptions"), ("attach", "PodAttachOptions"), ("portforward", "PodPortForwardOptions")]
         {
-            found.push(Subresource { name, of: ["", "v1", options], verbs: &["create", "get"] });
+            found.push(SubresourceInfo { name, gvk: ["", "v1", options], verbs: &["create", "get"] });
         }
     }
     found
 }
 
-/// A kind and its subresources, as a page of their version lists them.
+/// Returns the `APIResource` entries of a kind and its subresources.
 fn resources(kind: &'static Kind) -> Vec<Value> {
     let own = json!({
         "name": kind.plural, "singularName": kind.singular, "namespaced": kind.namespaced, "kind": kind.kind,
         "verbs": verbs(kind), "shortNames": kind.short, "categories": categories(kind),
     });
-    let parts = subresources(kind).into_iter().map(|Subresource { name, of: [group, version, called], verbs }| {
-        let name = format!("{}/{name}", kind.plural);
-        json!({
-            "name": name, "singularName": "", "namespaced": kind.namespaced,
-            "group": group, "version": version, "kind": called, "verbs": verbs,
-        })
-    });
+    let parts =
+        subresources(kind).into_iter().map(|SubresourceInfo { name, gvk: [group, version, kind_name], verbs }| {
+            let name = format!("{}/{name}", kind.plural);
+            json!({
+                "name": name, "singularName": "", "namespaced": kind.namespaced,
+                "group": group, "version": version, "kind": kind_name, "verbs": verbs,
+            })
+        });
     [own].into_iter().chain(parts).collect()
 }
 
-fn listed(derived: &Derived) -> Value {
+fn virtual_api_resource(virtual_resource: &VirtualResource) -> Value {
     json!({
-        "name": derived.name, "singularName": "", "namespaced": derived.namespaced, "kind": derived.kind,
-        "verbs": derived.verbs, "shortNames": derived.short,
+        "name": virtual_resource.name, "singularName": "", "namespaced": virtual_resource.namespaced, "kind": virtual_resource.kind,
+        "verbs": virtual_resource.verbs, "shortNames": virtual_resource.short,
     })
 }
 
-/// The version in which a client wants everything at once, and the content type by which it knows that it got it so.
+/// Returns the aggregated discovery version that a media range requests, and the content type of
+/// the response.
 fn aggregated(range: &str) -> Option<(&'static str, &'static str)> {
     match (parameter(range, "as"), parameter(range, "v")) {
         (Some("APIGroupDiscoveryList"), Some("v2")) => {
@@ -197,11 +205,14 @@ fn aggregated(range: &str) -> Option<(&'static str, &'static str)> {
     }
 }
 
-/// Everything at once: of the core group, or of all others.
-fn all(core: bool, discovery: &str) -> Value {
+/// Builds the aggregated discovery document for the core group or for all other groups.
+fn aggregated_document(core: bool, discovery: &str) -> Value {
     let version = |group, version| {
-        let served = Version { group, version };
-        let resources: Vec<_> = kinds(served).map(resource).chain(derived(served).map(listed_at_once)).collect();
+        let served = GroupVersion { group, version };
+        let resources: Vec<_> = kinds(served)
+            .map(aggregated_resource)
+            .chain(virtual_resources(served).map(aggregated_virtual_resource))
+            .collect();
         json!({"version": version, "freshness": "Current", "resources": resources})
     };
     let groups = groups().into_iter().filter(|(group, _)| group.is_empty() == core).map(|(group, versions)| {
@@ -214,7 +225,7 @@ fn all(core: bool, discovery: &str) -> Value {
     })
 }
 
-fn called([group, version, kind]: [&str; 3]) -> Value {
+fn gvk_json([group, version, kind]: [&str; 3]) -> Value {
     json!({"group": group, "version": version, "kind": kind})
 }
 
@@ -222,22 +233,22 @@ const fn scope(namespaced: bool) -> &'static str {
     if namespaced { "Namespaced" } else { "Cluster" }
 }
 
-fn listed_at_once(derived: &Derived) -> Value {
-    let Version { group, version } = derived.version;
+fn aggregated_virtual_resource(virtual_resource: &VirtualResource) -> Value {
+    let GroupVersion { group, version } = virtual_resource.version;
     json!({
-        "resource": derived.name, "singularResource": "", "responseKind": called([group, version, derived.kind]),
-        "scope": scope(derived.namespaced), "verbs": derived.verbs, "shortNames": derived.short,
+        "resource": virtual_resource.name, "singularResource": "", "responseKind": gvk_json([group, version, virtual_resource.kind]),
+        "scope": scope(virtual_resource.namespaced), "verbs": virtual_resource.verbs, "shortNames": virtual_resource.short,
     })
 }
 
-fn resource(kind: &'static Kind) -> Value {
+fn aggregated_resource(kind: &'static Kind) -> Value {
     let parts = subresources(kind);
     let parts = parts
         .iter()
-        .map(|part| json!({"subresource": part.name, "responseKind": called(part.of), "verbs": part.verbs}));
+        .map(|part| json!({"subresource": part.name, "responseKind": gvk_json(part.gvk), "verbs": part.verbs}));
     json!({
         "resource": kind.plural, "singularResource": kind.singular, "shortNames": kind.short,
-        "responseKind": called([kind.group, kind.version, kind.kind]),
+        "responseKind": gvk_json([kind.group, kind.version, kind.kind]),
         "scope": scope(kind.namespaced), "verbs": verbs(kind), "categories": categories(kind), "subresources": parts.collect::<Vec<_>>(),
     })
 }
@@ -251,17 +262,17 @@ mod tests {
     use super::*;
     use crate::rest::route;
 
-    /// A page, and its content type.
-    fn read(asked: Page, accept: &str) -> (Value, String) {
-        let reply = page(asked, accept);
+    /// Returns a discovery document and its content type.
+    fn read(requested: NonResourcePath, accept: &str) -> (Value, String) {
+        let reply = page(requested, accept);
         let content_type = reply.headers()[CONTENT_TYPE].to_str().unwrap().to_owned();
         let text = reply.into_body().collect().now_or_never().unwrap().unwrap().to_bytes();
         (serde_json::from_slice(&text).unwrap_or_default(), content_type)
     }
 
     #[test]
-    fn kubectl_finds_kinds_by_short_names_and_drain_finds_evictions() {
-        let (core, _) = read(Page::Resources(Version { group: "", version: "v1" }), "application/json");
+    fn core_discovery_lists_short_names_and_eviction() {
+        let (core, _) = read(NonResourcePath::Resources(GroupVersion { group: "", version: "v1" }), "application/json");
         let resources = core["resources"].as_array().unwrap();
         let named = |name: &str| resources.iter().find(|resource| resource["name"] == name).unwrap();
         assert_eq!((&named("pods")["shortNames"], &named("pods")["categories"]), (&json!(["po"]), &json!(["all"])));
@@ -272,12 +283,12 @@ mod tests {
         assert_eq!(named("endpoints")["shortNames"], json!(["ep"]));
         assert_eq!(named("events")["verbs"], json!(["get", "list", "watch"]));
         assert!(!named("namespaces")["verbs"].as_array().unwrap().contains(&json!("deletecollection")));
-        assert!(resources.iter().all(|resource| resource["name"] != "configmaps/status"), "it has no status");
+        assert!(resources.iter().all(|resource| resource["name"] != "configmaps/status"), "config maps have no status");
     }
 
     #[test]
     fn every_group_is_listed_with_its_version() {
-        let (groups, _) = read(Page::Groups, "*/*");
+        let (groups, _) = read(NonResourcePath::Groups, "*/*");
         let names: Vec<_> = groups["groups"].as_array().unwrap().iter().map(|group| &group["name"]).collect();
         let expected = [
             "apps",
@@ -292,17 +303,17 @@ mod tests {
             "storage.k8s.io",
         ];
         assert_eq!(names, expected);
-        let (apps, _) = read(Page::Group("apps"), "*/*");
+        let (apps, _) = read(NonResourcePath::Group("apps"), "*/*");
         assert_eq!(apps["preferredVersion"]["groupVersion"], "apps/v1");
-        let (autoscaling, _) = read(Page::Group("autoscaling"), "*/*");
+        let (autoscaling, _) = read(NonResourcePath::Group("autoscaling"), "*/*");
         assert_eq!(autoscaling["preferredVersion"]["version"], "v2");
-        assert_eq!(autoscaling["versions"][1]["groupVersion"], "autoscaling/v1", "kubectl autoscale asks for it");
+        assert_eq!(autoscaling["versions"][1]["groupVersion"], "autoscaling/v1", "kubectl autoscale requires v1");
     }
 
     #[test]
-    fn newer_clients_learn_everything_at_once_and_know_it_by_the_content_type() {
+    fn aggregated_discovery_is_selected_by_content_type() {
         let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
-        let (groups, content_type) = read(Page::Groups, accept);
+        let (groups, content_type) = read(NonResourcePath::Groups, accept);
         assert_eq!(content_type, "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
         assert_eq!(groups["apiVersion"], "apidiscovery.k8s.io/v2");
         let deployments = &groups["items"][0]["versions"][0]["resources"];
@@ -310,25 +321,29 @@ mod tests {
             deployments.as_array().unwrap().iter().find(|kind| kind["resource"] == "deployments").unwrap();
         assert_eq!(deployments["responseKind"], json!({"group": "apps", "version": "v1", "kind": "Deployment"}));
         assert!(deployments["subresources"].as_array().unwrap().iter().any(|part| part["subresource"] == "scale"));
-        let (core, _) = read(Page::Core, accept);
+        let (core, _) = read(NonResourcePath::Core, accept);
         assert_eq!(core["items"][0]["metadata"]["name"], "");
     }
 
     #[test]
-    fn kubectl_top_and_auth_find_what_they_ask_for_and_each_of_it_is_where_it_is_said_to_be() {
-        for derived in &DERIVED {
-            let (resources, _) = read(Page::Resources(derived.version), "*/*");
+    fn virtual_resources_are_listed_and_routable() {
+        for virtual_resource in &VIRTUAL_RESOURCES {
+            let (resources, _) = read(NonResourcePath::Resources(virtual_resource.version), "*/*");
             let resources = resources["resources"].as_array().unwrap();
-            assert!(resources.iter().any(|resource| resource["name"] == derived.name), "{}", derived.name);
-            let root = if derived.version.group.is_empty() { "api" } else { "apis" };
-            let path = format!("/{root}/{}/{}", path(derived.version), derived.name);
+            assert!(
+                resources.iter().any(|resource| resource["name"] == virtual_resource.name),
+                "{}",
+                virtual_resource.name
+            );
+            let root = if virtual_resource.version.group.is_empty() { "api" } else { "apis" };
+            let path = format!("/{root}/{}/{}", path(virtual_resource.version), virtual_resource.name);
             assert!(route::find(&path).is_some(), "{path}");
         }
     }
 
     #[test]
-    fn clients_read_the_version_of_kubernetes_whose_objects_these_are() {
-        let (version, _) = read(Page::Version, "");
+    fn version_reports_kubernetes_api_version() {
+        let (version, _) = read(NonResourcePath::Version, "");
         assert!(version["gitVersion"].as_str().unwrap().starts_with("v1.33.0+quorate"));
     }
 }

@@ -1,6 +1,6 @@
-//! Answers one request: finds out what it is about, asks the node, and tells what that says.
+//! REST request handler: routes an HTTP request, calls the backend and encodes the response.
 //!
-//! Invariant: a question that is asked again has the same id, so that nothing is done twice.
+//! Invariant: a retried request keeps its ID, so retries are idempotent.
 
 use std::{
     future, io,
@@ -22,10 +22,10 @@ use hyper::{
 use quorate_objects::kinds::Kind;
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal},
-    kv::{query::Read, txn::Document},
+    error::{ApiError, Reason},
+    kv::{query::ReadConsistency, txn::Document},
     random::Random,
-    rpc::{Answer, Reference, Request, Selection},
+    rpc::{Reference, Request, Response, Selection},
 };
 use serde_json::Value;
 use tokio::time::Instant;
@@ -33,233 +33,253 @@ use tokio_util::sync::CancellationToken;
 
 use crate::rest::{
     conversion, discovery,
-    negotiation::{self, Form},
+    negotiation::{self, ResponseFormat},
     query::Query,
-    resources::{access_review, endpoints::Listed, scale},
+    resources::{access_review, endpoints::LastEndpointsList, scale},
     response::{self, JSON, Reply},
-    route::{self, Part, Place, Target},
+    route::{self, Route, Subresource, Target},
     server::{Backend, limits},
-    status::{Failure, Why, cut},
-    streaming::{self, Connections, Protocol},
+    status::{HttpError, HttpErrorKind, truncate},
+    streaming::{self, PodConnections, StreamProtocol},
     verbs::{
-        get::{Reading, reading},
-        list::Listing,
-        mutate::{Change, readable},
-        watch::Watching,
+        get::{GetRequest, parse_get},
+        list::ListEncoder,
+        mutate::{Mutation, parse_object},
+        watch::WatchEncoder,
     },
 };
 
-/// How long a request is asked again that could not be done because nobody leads: `quorate` does that by itself, other clients do not.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Total time for retrying a request while there is no leader. The `quorate` CLI retries by itself,
+/// but other clients do not.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long is waited before it is asked again.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay between retries.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// What is kept of many objects at once.
-const KNOWN: [&str; 4] = ["labels", "name", "namespace", "uid"];
+/// The metadata fields that are retained when listing many objects.
+const IDENTITY_FIELDS: [&str; 4] = ["labels", "name", "namespace", "uid"];
 
-/// What is answered to a request, the first answer aside.
-type Answers = BoxStream<'static, Answer>;
+/// The responses to a request after the first.
+type RemainingResponses = BoxStream<'static, Response>;
 
-/// A log, as it comes.
-type Pieces = BoxStream<'static, io::Result<Bytes>>;
+/// A streamed log.
+type LogChunks = BoxStream<'static, io::Result<Bytes>>;
 
-/// What a connection's requests need.
-pub(crate) struct Gateway {
+/// Handles the requests of one HTTP connection.
+pub(crate) struct RestHandler {
     pub(crate) user: Arc<str>,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
-    /// Ends what goes on by itself.
+    /// Ends watches and log streams.
     pub(crate) shutdown: CancellationToken,
-    /// What is to be spoken instead of HTTP, once that was agreed on.
-    pub(crate) agreed: Mutex<Option<Agreed>>,
-    /// The endpoints that were listed last, from which a watch may go on.
-    pub(crate) listed: Mutex<Option<Listed>>,
+    /// The negotiated protocol upgrade, if any.
+    pub(crate) pending_upgrade: Mutex<Option<Upgrade>>,
+    /// The most recent endpoints list, from which a watch can resume.
+    pub(crate) last_endpoints_list: Mutex<Option<LastEndpointsList>>,
 }
 
-/// What a connection goes on with, and for what.
-pub(crate) struct Agreed {
+/// A negotiated upgrade: the protocol and the pod connections that take over the connection.
+pub(crate) struct Upgrade {
     pub(crate) upgrade: OnUpgrade,
-    pub(crate) protocol: Box<dyn Protocol>,
-    pub(crate) pods: Connections,
+    pub(crate) protocol: Box<dyn StreamProtocol>,
+    pub(crate) pods: PodConnections,
 }
 
-impl Gateway {
-    /// Answers a request, whatever it is.
-    pub(crate) async fn answer(&self, mut request: HttpRequest<Incoming>) -> Reply {
+impl RestHandler {
+    /// Handles any request. Errors become `Status` responses.
+    pub(crate) async fn handle(&self, mut request: HttpRequest<Incoming>) -> Reply {
         let upgrade = upgrade::on(&mut request);
         let (head, body) = request.into_parts();
-        let reply = match self.reply(&head.method, &head.uri, &head.headers, body, upgrade).await {
+        let reply = match self.dispatch(&head.method, &head.uri, &head.headers, body, upgrade).await {
             Ok(reply) => reply,
-            Err(failure) => response::refused(&failure),
+            Err(failure) => response::error_status(&failure),
         };
         let code = reply.status().as_u16();
-        tracing::debug!(user = %self.user, method = %head.method, path = head.uri.path(), code, "answered");
+        tracing::debug!(user = %self.user, method = %head.method, path = head.uri.path(), code, "served request");
         reply
     }
 
-    async fn reply(
+    async fn dispatch(
         &self,
         method: &Method,
         uri: &Uri,
         headers: &HeaderMap,
         body: Incoming,
         upgrade: OnUpgrade,
-    ) -> Result<Reply, Failure> {
-        limits::head(uri, headers)?;
+    ) -> Result<Reply, HttpError> {
+        limits::check_head(uri, headers)?;
         if headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
-            // Done as whoever asks, it would be more than they mean.
-            let because = "nobody can act as somebody else";
-            let refusal = Refusal::new(Reason::Forbidden, "the request was not done", because);
-            return Err(refusal.hint("ask as yourself: all users may do the same").into());
+            // Ignoring the header would run the request with more rights than the client intended.
+            let because = "impersonation is not supported";
+            let error = ApiError::new(Reason::Forbidden, "request rejected", because);
+            return Err(error.hint("send the request as yourself: all users have the same permissions").into());
         }
         let query = Query::parse(uri.query());
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
         let target = match route::find(uri.path()) {
-            Some(Place::Objects(target)) => target,
-            Some(Place::Page(page)) if method == Method::GET => return Ok(discovery::page(page, header(ACCEPT))),
-            Some(Place::Usage(target)) if method == Method::GET => {
+            Some(Route::Objects(target)) => target,
+            Some(Route::NonResource(page)) if method == Method::GET => {
+                return Ok(discovery::page(page, header(ACCEPT)));
+            }
+            Some(Route::Metrics(target)) if method == Method::GET => {
                 let usage = self.usage(&target, &query).await;
-                return usage.map_err(|failure| failure.about(target.kind, target.name.as_deref().unwrap_or_default()));
+                return usage
+                    .map_err(|failure| failure.with_object(target.kind, target.name.as_deref().unwrap_or_default()));
             }
-            Some(Place::Endpoints(kind, target)) if method == Method::GET => {
-                return self.endpoints(kind, &target, &query, Form::accepted(header(ACCEPT), &query)).await;
+            Some(Route::Endpoints(kind, target)) if method == Method::GET => {
+                return self
+                    .endpoints(kind, &target, &query, ResponseFormat::from_accept(header(ACCEPT), &query))
+                    .await;
             }
-            Some(Place::Review(asked)) if method == Method::POST => {
-                return access_review::answer(asked, &self.user, &limits::body(body).await?);
+            Some(Route::Review(review_kind)) if method == Method::POST => {
+                return access_review::handle(review_kind, &self.user, &limits::read_body(body).await?);
             }
-            Some(Place::Review(_)) => {
-                return Err(Failure::new(Why::Method, "this answers what is sent", "send it with POST"));
+            Some(Route::Review(_)) => {
+                return Err(HttpError::new(
+                    HttpErrorKind::MethodNotAllowed,
+                    "review resources can only be created",
+                    "use POST",
+                ));
             }
-            Some(Place::Endpoints(..)) => {
-                let hint = "for something outside the cluster write a Service of type `ExternalName`";
-                return Err(Failure::new(Why::Method, "endpoints follow from services and pods", hint));
+            Some(Route::Endpoints(..)) => {
+                let hint = "for a target outside the cluster, create a Service of type `ExternalName`";
+                return Err(HttpError::new(
+                    HttpErrorKind::MethodNotAllowed,
+                    "endpoints are derived from services and pods, and are read-only",
+                    hint,
+                ));
             }
-            Some(Place::Page(_) | Place::Usage(_)) => {
-                return Err(Failure::new(Why::Method, "this can only be read", "ask for it with GET"));
+            Some(Route::NonResource(_) | Route::Metrics(_)) => {
+                return Err(HttpError::new(HttpErrorKind::MethodNotAllowed, "this resource is read-only", "use GET"));
             }
-            None => return Err(Failure::nowhere(uri.path())),
+            None => return Err(HttpError::no_route(uri.path())),
         };
-        let done = match target.part {
-            Part::Exec | Part::Attach | Part::PortForward => {
-                streaming::agree(&target, uri.query(), headers).map(|(reply, protocol, pod)| {
-                    let pods = Connections::new(Arc::clone(&self.user), Arc::clone(&self.backend), pod);
-                    let agreed = Agreed { upgrade, protocol, pods };
-                    *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) = Some(agreed);
+        let done = match target.subresource {
+            Subresource::Exec | Subresource::Attach | Subresource::PortForward => {
+                streaming::negotiate(&target, uri.query(), headers).map(|(reply, protocol, pod)| {
+                    let pods = PodConnections::new(Arc::clone(&self.user), Arc::clone(&self.backend), pod);
+                    let negotiated = Upgrade { upgrade, protocol, pods };
+                    *self.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some(negotiated);
                     reply
                 })
             }
-            _ if method == Method::GET => self.read(&target, &query, Form::accepted(header(ACCEPT), &query)).await,
+            _ if method == Method::GET => {
+                self.read(&target, &query, ResponseFormat::from_accept(header(ACCEPT), &query)).await
+            }
             _ => {
                 let content_type = header(CONTENT_TYPE).split(';').next().unwrap_or_default().trim();
-                let change = Change::of(method, &target, content_type)?;
-                let body = limits::body(body).await?;
-                let _turn = limits::turn(&body).await;
-                self.change(change, &target, &query, &body).await
+                let mutation = Mutation::from_request(method, &target, content_type)?;
+                let body = limits::read_body(body).await?;
+                let _permit = limits::acquire_slot(&body).await;
+                self.mutate(mutation, &target, &query, &body).await
             }
         };
-        done.map_err(|failure| failure.about(target.kind, target.name.as_deref().unwrap_or_default()))
+        done.map_err(|failure| failure.with_object(target.kind, target.name.as_deref().unwrap_or_default()))
     }
 
-    async fn read(&self, target: &Target, query: &Query, form: Form) -> Result<Reply, Failure> {
+    async fn read(&self, target: &Target, query: &Query, form: ResponseFormat) -> Result<Reply, HttpError> {
         let kind = target.kind;
-        match reading(target, query, form)? {
-            Reading::One(object, read) => {
+        match parse_get(target, query, form)? {
+            GetRequest::One(object, read) => {
                 let mut text = Vec::new();
-                form.write(&conversion::document(kind, self.object(object, read).await?), None, &mut text);
-                Ok(response::whole(StatusCode::OK, JSON, text))
+                form.write(&conversion::convert_document(kind, self.get_object(object, read).await?), None, &mut text);
+                Ok(response::buffered(StatusCode::OK, JSON, text))
             }
-            Reading::Scale(object, read) => {
-                let object = readable(&self.object(object, read).await?)?;
-                Ok(response::json(StatusCode::OK, &scale::of(&object)))
+            GetRequest::Scale(object, read) => {
+                let object = parse_object(&self.get_object(object, read).await?)?;
+                Ok(response::json(StatusCode::OK, &scale::from_object(&object)))
             }
-            Reading::Row(selection) => {
-                let (first, rest) = self.ask(&Request::List(selection)).await?;
-                if matches!(&first, Answer::Table(table) if table.rows.is_empty()) {
+            GetRequest::Row(selection) => {
+                let (first, rest) = self.call(&Request::List(selection)).await?;
+                if matches!(&first, Response::Table(table) if table.rows.is_empty()) {
                     return Err(not_found(target));
                 }
                 Ok(list(kind, form, first, rest))
             }
-            Reading::List(selection) => {
-                let (first, rest) = self.ask(&Request::List(selection)).await?;
+            GetRequest::List(selection) => {
+                let (first, rest) = self.call(&Request::List(selection)).await?;
                 Ok(list(kind, form, first, rest))
             }
-            Reading::Watch(watch) => {
-                let (first, rest) = self.ask(&watch.request()).await?;
-                let mut watching = Watching::new(kind, form, watch.bookmarks, watch.marks_beginning);
-                let lines = stream::iter([first])
-                    .chain(rest)
-                    .filter_map(move |answer| future::ready(watching.next(conversion::answer(kind, answer)).map(Ok)));
-                Ok(response::streamed(JSON, lines.take_until(self.end(watch.seconds))))
+            GetRequest::Watch(watch) => {
+                let (first, rest) = self.call(&watch.request()).await?;
+                let mut watching = WatchEncoder::new(kind, form, watch.bookmarks, watch.send_initial_events);
+                let lines = stream::iter([first]).chain(rest).filter_map(move |response| {
+                    future::ready(watching.encode(conversion::convert_response(kind, response)).map(Ok))
+                });
+                Ok(response::streamed(JSON, lines.take_until(self.stream_deadline(watch.timeout_seconds))))
             }
-            Reading::Log(log) => {
-                let (first, rest) = self.ask(&log.request).await?;
-                let bytes = stream::iter([first]).chain(rest).filter_map(|answer| {
-                    future::ready(match answer {
-                        Answer::Data(bytes) => Some(Ok(bytes)),
-                        Answer::Refused(refusal) => Some(Err(io::Error::other(refusal.to_string()))),
+            GetRequest::Log(log) => {
+                let (first, rest) = self.call(&log.request).await?;
+                let bytes = stream::iter([first]).chain(rest).filter_map(|response| {
+                    future::ready(match response {
+                        Response::Data(bytes) => Some(Ok(bytes)),
+                        Response::Error(error) => Some(Err(io::Error::other(error.to_string()))),
                         _ => None,
                     })
                 });
-                Ok(response::streamed("text/plain", beginning(bytes.boxed(), log.limit).take_until(self.end(None))))
+                Ok(response::streamed(
+                    "text/plain",
+                    limit_bytes(bytes.boxed(), log.limit).take_until(self.stream_deadline(None)),
+                ))
             }
         }
     }
 
-    /// One object.
-    pub(crate) async fn object(&self, object: Reference, read: Read) -> Result<Document, Failure> {
-        match self.ask(&Request::Get { object, read }).await?.0 {
-            Answer::Objects { objects, .. } => objects.into_iter().next().ok_or_else(Failure::unexpected),
-            _ => Err(Failure::unexpected()),
+    /// Gets one object.
+    pub(crate) async fn get_object(&self, object: Reference, read: ReadConsistency) -> Result<Document, HttpError> {
+        match self.call(&Request::Get { object, read }).await?.0 {
+            Response::Objects { objects, .. } => objects.into_iter().next().ok_or_else(HttpError::unexpected),
+            _ => Err(HttpError::unexpected()),
         }
     }
 
-    /// By what all objects are known that are selected: the [`KNOWN`] fields of their metadata.
-    pub(crate) async fn known(&self, selection: Selection) -> Result<Vec<Value>, Failure> {
-        let (first, rest) = self.ask(&Request::List(selection)).await?;
-        let mut answers = stream::iter([first]).chain(rest);
-        let mut known = Vec::new();
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Answer::Objects { objects, .. } => known.extend(objects.iter().map(|object| {
+    /// Lists the [`IDENTITY_FIELDS`] of the metadata of all selected objects.
+    pub(crate) async fn list_metadata(&self, selection: Selection) -> Result<Vec<Value>, HttpError> {
+        let (first, rest) = self.call(&Request::List(selection)).await?;
+        let mut responses = stream::iter([first]).chain(rest);
+        let mut identities = Vec::new();
+        while let Some(response) = responses.next().await {
+            match response {
+                Response::Objects { objects, .. } => identities.extend(objects.iter().map(|object| {
                     let mut metadata = negotiation::metadata(object);
                     if let Value::Object(fields) = &mut metadata {
-                        fields.retain(|field, _| KNOWN.contains(&field.as_str()));
+                        fields.retain(|field, _| IDENTITY_FIELDS.contains(&field.as_str()));
                     }
                     metadata
                 })),
-                Answer::Refused(refusal) => return Err(refusal.into()),
+                Response::Error(error) => return Err(error.into()),
                 _ => {}
             }
         }
-        Ok(known)
+        Ok(identities)
     }
 
-    /// The first answer to a request, and those that follow.
-    pub(crate) async fn ask(&self, request: &Request) -> Result<(Answer, Answers), Failure> {
-        let deadline = Instant::now() + PATIENCE;
+    /// Sends a request, retrying while there is no leader. Returns the first response and the
+    /// remaining ones.
+    pub(crate) async fn call(&self, request: &Request) -> Result<(Response, RemainingResponses), HttpError> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
-            let mut answers = self.backend.handle(&self.user, request.clone());
-            let refusal = match answers.next().await {
-                Some(Answer::Refused(refusal)) => refusal,
-                Some(answer) => return Ok((answer, answers)),
-                None => return Err(Failure::unexpected()),
+            let mut responses = self.backend.handle(&self.user, request.clone());
+            let error = match responses.next().await {
+                Some(Response::Error(error)) => error,
+                Some(response) => return Ok((response, responses)),
+                None => return Err(HttpError::unexpected()),
             };
-            // This node has waited for the revision already.
+            // Do not retry: the node has already waited for the revision.
             if awaits_revision(request) {
-                return Err(Failure::from(refusal).behind());
+                return Err(HttpError::from(error).into_revision_too_large());
             }
-            let nobody_leads = matches!(refusal.reason, Reason::Unavailable | Reason::Timeout);
-            if !nobody_leads || Instant::now() >= deadline {
-                return Err(refusal.into());
+            let no_leader = matches!(error.reason, Reason::Unavailable | Reason::Timeout);
+            if !no_leader || Instant::now() >= deadline {
+                return Err(error.into());
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// When something is to end that goes on by itself.
-    pub(crate) fn end(&self, seconds: Option<u32>) -> impl Future<Output = ()> + Send + use<> {
+    /// Completes when a streamed response must end: after `seconds`, or on shutdown.
+    pub(crate) fn stream_deadline(&self, seconds: Option<u32>) -> impl Future<Output = ()> + Send + use<> {
         let shutdown = self.shutdown.clone();
         async move {
             match seconds {
@@ -273,39 +293,41 @@ impl Gateway {
     }
 }
 
-/// Tells of a list.
-pub(crate) fn list(kind: &'static Kind, form: Form, first: Answer, rest: Answers) -> Reply {
-    let mut listing = Listing::new(kind, form);
-    let answers = stream::iter([first]).chain(rest);
+/// Streams a list response.
+pub(crate) fn list(kind: &'static Kind, form: ResponseFormat, first: Response, rest: RemainingResponses) -> Reply {
+    let mut listing = ListEncoder::new(kind, form);
+    let responses = stream::iter([first]).chain(rest);
     response::streamed(
         JSON,
-        answers.filter_map(move |answer| future::ready(listing.next(conversion::answer(kind, answer)))),
+        responses
+            .filter_map(move |response| future::ready(listing.encode(conversion::convert_response(kind, response)))),
     )
 }
 
-/// As much of a log as is asked for. It ends with the last of these bytes, although the container may go on.
-fn beginning(log: Pieces, limit: usize) -> impl Stream<Item = io::Result<Bytes>> + Send {
+/// Truncates a log to `limit` bytes. The stream ends there even if the container keeps writing.
+fn limit_bytes(log: LogChunks, limit: usize) -> impl Stream<Item = io::Result<Bytes>> + Send {
     stream::unfold((log, limit), |(mut log, left)| async move {
-        let piece = if left == 0 { None } else { log.next().await };
-        let piece = piece?.map(|bytes| bytes.slice(..bytes.len().min(left)));
-        let told = piece.as_ref().map_or(0, Bytes::len);
-        Some((piece, (log, left - told)))
+        let chunk = if left == 0 { None } else { log.next().await };
+        let chunk = chunk?.map(|bytes| bytes.slice(..bytes.len().min(left)));
+        let sent = chunk.as_ref().map_or(0, Bytes::len);
+        Some((chunk, (log, left - sent)))
     })
 }
 
-/// Whether the answer has to be of a revision that the client has seen, perhaps on another node.
+/// Returns whether a request requires a revision that the client has seen, possibly on another
+/// node.
 const fn awaits_revision(request: &Request) -> bool {
     matches!(
         request,
-        Request::Get { read: Read::AtLeast(_), .. }
-            | Request::List(Selection { read: Read::AtLeast(_), .. })
-            | Request::WatchFrom { selection: Selection { read: Read::AtLeast(_), .. }, .. }
+        Request::Get { read: ReadConsistency::AtLeast(_), .. }
+            | Request::List(Selection { read: ReadConsistency::AtLeast(_), .. })
+            | Request::WatchFrom { selection: Selection { read: ReadConsistency::AtLeast(_), .. }, .. }
     )
 }
 
-pub(crate) fn not_found(target: &Target) -> Failure {
-    let (kind, name) = (target.kind, cut(target.name.as_deref().unwrap_or_default()));
-    let place = target.namespace.as_ref().map_or_else(String::new, |name| format!(" in namespace `{name}`"));
-    let because = cut(&format!("there is no {} `{name}`{place}", kind.singular));
-    Refusal::new(Reason::NotFound, format!("{}/{name} was not read", kind.qualified()), because).into()
+pub(crate) fn not_found(target: &Target) -> HttpError {
+    let (kind, name) = (target.kind, truncate(target.name.as_deref().unwrap_or_default()));
+    let scope = target.namespace.as_ref().map_or_else(String::new, |name| format!(" in namespace `{name}`"));
+    let because = truncate(&format!("{} `{name}` not found{scope}", kind.singular));
+    ApiError::new(Reason::NotFound, format!("{}/{name} was not read", kind.qualified()), because).into()
 }

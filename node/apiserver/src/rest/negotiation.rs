@@ -1,68 +1,70 @@
-//! How objects are told: whole, or as rows of the tables that `kubectl get` prints.
+//! Content negotiation: full objects, or the table rows that `kubectl get` prints.
 //!
-//! Invariant: a client gets a form that it accepts; whoever accepts none that is known gets objects.
+//! The client gets the first supported format that it accepts, or full objects if there is none.
 
 use quorate_objects::kinds::Kind;
 use quorate_proto::{
     kv::txn::Document,
-    rpc::{Shape, TableColumn, TableRow},
+    rpc::{OutputFormat, TableColumn, TableRow},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::rest::query::Query;
 
-/// The form of an answer.
+/// The format of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
-    /// Objects.
-    Whole,
-    /// A `Table`, in this version of `meta.k8s.io`, and what of each object stands beside its row.
-    Table(&'static str, Beside),
+pub(crate) enum ResponseFormat {
+    /// Full objects.
+    Objects,
+    /// A `Table` in this version of `meta.k8s.io`, and the part of each object included with its
+    /// row.
+    Table(&'static str, IncludeObject),
 }
 
-/// What of an object stands beside its row (`includeObject`).
+/// The part of an object included with its row (`includeObject`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Beside {
-    /// By which `kubectl` shows namespaces and labels.
+pub(crate) enum IncludeObject {
+    /// Metadata only, which `kubectl` uses to show namespaces and labels.
     Metadata,
-    /// By which it sorts.
-    Whole,
+    /// The full object, which `kubectl` uses for sorting.
+    Full,
 }
 
-/// Of an object, only this; the rest is skipped.
+/// Deserializes only the metadata of an object.
 #[derive(Deserialize)]
-struct Partial {
+struct MetadataOnly {
     #[serde(default)]
     metadata: Value,
 }
 
-impl Form {
-    /// The first form that an `Accept` header names and that is known.
-    pub(crate) fn accepted(accept: &str, query: &Query) -> Self {
-        let beside = if query.text("includeObject") == "Object" { Beside::Whole } else { Beside::Metadata };
+impl ResponseFormat {
+    /// Selects the first supported format in an `Accept` header.
+    pub(crate) fn from_accept(accept: &str, query: &Query) -> Self {
+        let include =
+            if query.text("includeObject") == "Object" { IncludeObject::Full } else { IncludeObject::Metadata };
         let known = |range: &str| match (parameter(range, "as"), parameter(range, "v")) {
-            (None, _) => Some(Self::Whole),
-            (Some("Table"), Some("v1")) => Some(Self::Table("meta.k8s.io/v1", beside)),
-            (Some("Table"), Some("v1beta1")) => Some(Self::Table("meta.k8s.io/v1beta1", beside)),
+            (None, _) => Some(Self::Objects),
+            (Some("Table"), Some("v1")) => Some(Self::Table("meta.k8s.io/v1", include)),
+            (Some("Table"), Some("v1beta1")) => Some(Self::Table("meta.k8s.io/v1beta1", include)),
             _ => None,
         };
-        accept.split(',').find_map(known).unwrap_or(Self::Whole)
+        accept.split(',').find_map(known).unwrap_or(Self::Objects)
     }
 
-    /// In which shape the node is asked for objects that are told so.
-    pub(crate) const fn shape(self) -> Shape {
+    /// Returns the output format to request from the handlers.
+    pub(crate) const fn output_format(self) -> OutputFormat {
         match self {
-            Self::Whole => Shape::Objects,
-            Self::Table(..) => Shape::Both,
+            Self::Objects => OutputFormat::Objects,
+            Self::Table(..) => OutputFormat::Both,
         }
     }
 
-    /// How the text of a list begins; its items and `]}` follow.
-    pub(crate) fn opening(self, kind: &Kind, revision: &str, columns: &[TableColumn]) -> String {
+    /// Returns the start of a list's JSON. The items and `]}` follow.
+    pub(crate) fn list_prefix(self, kind: &Kind, revision: &str, columns: &[TableColumn]) -> String {
         let metadata = json!({"resourceVersion": revision});
         match self {
-            Self::Whole => {
+            Self::Objects => {
                 let (kind, version) = (kind.kind, kind.api_version());
                 format!(r#"{{"kind":"{kind}List","apiVersion":"{version}","metadata":{metadata},"items":["#)
             }
@@ -74,29 +76,30 @@ impl Form {
         }
     }
 
-    /// Adds an object to the text of a list. A table needs its row.
+    /// Appends an object to a list's JSON. A table needs the object's `row`.
     pub(crate) fn write(self, object: &Document, row: Option<TableRow>, text: &mut Vec<u8>) {
-        let Self::Table(version, beside) = self else {
+        let Self::Table(version, include) = self else {
             text.extend_from_slice(&object.0);
             return;
         };
-        let object = match beside {
-            Beside::Metadata => {
+        let object = match include {
+            IncludeObject::Metadata => {
                 json!({"kind": "PartialObjectMetadata", "apiVersion": version, "metadata": metadata(object)})
             }
-            Beside::Whole => serde_json::from_slice(&object.0).unwrap_or_default(),
+            IncludeObject::Full => serde_json::from_slice(&object.0).unwrap_or_default(),
         };
         let row = json!({"cells": row.map(|row| row.cells).unwrap_or_default(), "object": object});
         text.extend_from_slice(row.to_string().as_bytes());
     }
 }
 
-/// The `metadata` of an object.
+/// Returns an object's `metadata`.
 pub(crate) fn metadata(object: &Document) -> Value {
-    serde_json::from_slice::<Partial>(&object.0).map(|partial| partial.metadata).unwrap_or_default()
+    serde_json::from_slice::<MetadataOnly>(&object.0).map(|partial| partial.metadata).unwrap_or_default()
 }
 
-/// The value of a parameter of a media range: `v1` of `application/json;as=Table;v=v1;g=meta.k8s.io`.
+/// Returns a parameter of a media range, such as `v1` for `v` in
+/// `application/json;as=Table;v=v1;g=meta.k8s.io`.
 pub(crate) fn parameter<'a>(range: &'a str, name: &str) -> Option<&'a str> {
     range.split(';').skip(1).find_map(|parameter| parameter.trim().strip_prefix(name)?.strip_prefix('='))
 }
@@ -104,7 +107,7 @@ pub(crate) fn parameter<'a>(range: &'a str, name: &str) -> Option<&'a str> {
 fn definitions(columns: &[TableColumn]) -> Value {
     let definition = |(index, column): (usize, &TableColumn)| {
         let format = if index == 0 { "name" } else { "" };
-        // `kubectl` shows what has a priority above 0 only if asked for wide tables.
+        // `kubectl` shows columns with a priority above 0 only in wide output.
         let priority = u8::from(column.wide);
         json!({"name": column.name, "type": "string", "format": format, "description": "", "priority": priority})
     };
@@ -119,23 +122,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubectl_get_asks_for_a_table_and_kubectl_get_o_json_for_objects() {
+    fn accept_header_selects_table_or_objects() {
         let get = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
-        let accepted = |accept, query| Form::accepted(accept, &Query::parse(Some(query)));
-        assert_eq!(accepted(get, ""), Form::Table("meta.k8s.io/v1", Beside::Metadata));
-        assert_eq!(accepted(get, "includeObject=Object"), Form::Table("meta.k8s.io/v1", Beside::Whole));
-        assert_eq!(accepted("application/json", ""), Form::Whole);
-        assert_eq!(accepted("application/json;as=Chart;v=v1;g=meta.k8s.io, */*", ""), Form::Whole);
+        let accepted = |accept, query| ResponseFormat::from_accept(accept, &Query::parse(Some(query)));
+        assert_eq!(accepted(get, ""), ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Metadata));
+        assert_eq!(accepted(get, "includeObject=Object"), ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Full));
+        assert_eq!(accepted("application/json", ""), ResponseFormat::Objects);
+        assert_eq!(accepted("application/json;as=Chart;v=v1;g=meta.k8s.io, */*", ""), ResponseFormat::Objects);
     }
 
     #[test]
-    fn a_row_has_the_metadata_by_which_kubectl_shows_namespaces_and_labels() {
+    fn table_row_includes_object_metadata() {
         let pod = br#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"web","namespace":"shop"},"spec":{}}"#;
         let row = TableRow { namespace: "shop".to_owned(), name: "web".to_owned(), cells: vec!["web".to_owned()] };
-        let form = Form::Table("meta.k8s.io/v1", Beside::Metadata);
+        let form = ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Metadata);
         let columns = [("NAME", false), ("IP", true)];
         let columns = columns.map(|(name, wide)| TableColumn { name: name.to_owned(), wide });
-        let mut text = form.opening(&PODS, "7", &columns).into_bytes();
+        let mut text = form.list_prefix(&PODS, "7", &columns).into_bytes();
         form.write(&Document(Bytes::from_static(pod)), Some(row), &mut text);
         text.extend_from_slice(b"]}");
         let table: Value = serde_json::from_slice(&text).unwrap();

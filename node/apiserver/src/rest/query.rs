@@ -1,18 +1,19 @@
-//! What stands behind the `?` of a request.
+//! Query string parsing.
 //!
-//! Invariant: a value that makes no sense is refused with its name, never taken for another.
+//! An invalid value is rejected with an error that names the parameter. It never falls back to a
+//! default.
 
 use std::{collections::BTreeMap, str::FromStr};
 
 use quorate_proto::{
-    error::{Reason, Refusal},
-    kv::{query::Read, txn::Revision},
+    error::{ApiError, Reason},
+    kv::{query::ReadConsistency, txn::Revision},
 };
 use url::form_urlencoded;
 
-use crate::rest::status::Failure;
+use crate::rest::status::HttpError;
 
-/// The parameters of a request, by name.
+/// The query parameters of a request, by name.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Query(BTreeMap<String, String>);
 
@@ -21,53 +22,59 @@ impl Query {
         Self(form_urlencoded::parse(text.unwrap_or_default().as_bytes()).into_owned().collect())
     }
 
-    /// The text of a parameter; empty if it is not there.
+    /// Returns the value of a parameter, or an empty string if it is absent.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// Whether a parameter is there and not `false`.
+    /// Returns whether a parameter is present and is neither `false` nor `0`.
     pub(crate) fn flag(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|text| !matches!(text.as_str(), "0" | "false"))
     }
 
-    /// The number that a parameter is; `None` if it is not there.
-    pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, Failure> {
+    /// Parses a parameter as a number. Returns `None` if it is absent.
+    pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, HttpError> {
         match self.text(name) {
             "" => Ok(None),
-            text => text.parse().map(Some).map_err(|_| Failure::bad(format!("`{name}` is a number, not `{text}`"))),
+            text => text
+                .parse()
+                .map(Some)
+                .map_err(|_| HttpError::bad_request(format!("`{name}` must be a number, got `{text}`"))),
         }
     }
 
-    /// Whether nothing is to be written.
-    pub(crate) fn dry_run(&self) -> Result<bool, Failure> {
+    /// Returns whether the request is a dry run.
+    pub(crate) fn dry_run(&self) -> Result<bool, HttpError> {
         match self.text("dryRun") {
             "" => Ok(false),
             "All" => Ok(true),
-            other => Err(Failure::bad(format!("`dryRun` is `All` or nothing, not `{other}`"))),
+            other => Err(HttpError::bad_request(format!("`dryRun` must be `All` or empty, got `{other}`"))),
         }
     }
 
-    /// How fresh an answer must be, by `resourceVersion`.
-    pub(crate) fn read(&self) -> Result<Read, Failure> {
+    /// Returns the read consistency that `resourceVersion` selects.
+    pub(crate) fn read_consistency(&self) -> Result<ReadConsistency, HttpError> {
         let read = match self.text("resourceVersion") {
-            "" => Read::Linearizable,
-            "0" => Read::Stale,
+            "" => ReadConsistency::Linearizable,
+            "0" => ReadConsistency::Stale,
             text => match text.parse() {
-                Ok(revision) => Read::AtLeast(Revision(revision)),
-                Err(_) => return Err(Failure::bad(format!("`resourceVersion` is a number, not `{text}`"))),
+                Ok(revision) => ReadConsistency::AtLeast(Revision(revision)),
+                Err(_) => {
+                    return Err(HttpError::bad_request(format!("`resourceVersion` must be a number, got `{text}`")));
+                }
             },
         };
         if self.text("resourceVersionMatch") == "Exact" {
-            let because = "objects are listed as they are now, not as they were at a revision";
-            return Err(Refusal::new(Reason::Expired, "nothing was read", because).into());
+            let because = "`resourceVersionMatch=Exact` is not supported: objects can only be listed in their \
+                current state";
+            return Err(ApiError::new(Reason::Expired, "failed to read objects", because).into());
         }
         Ok(read)
     }
 }
 
-/// All values of a parameter that may be there several times.
-pub(crate) fn all(text: Option<&str>, name: &str) -> Vec<String> {
+/// Returns all values of a repeatable parameter.
+pub(crate) fn all_values(text: Option<&str>, name: &str) -> Vec<String> {
     let parameters = form_urlencoded::parse(text.unwrap_or_default().as_bytes());
     parameters.filter(|(found, _)| found == name).map(|(_, value)| value.into_owned()).collect()
 }
@@ -77,17 +84,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_says_how_fresh_an_answer_must_be() {
-        let read = |text| Query::parse(Some(text)).read();
-        assert_eq!(read("&limit=500"), Ok(Read::Linearizable));
-        assert_eq!(read("resourceVersion=0"), Ok(Read::Stale));
-        assert_eq!(read("resourceVersion=42"), Ok(Read::AtLeast(Revision(42))));
+    fn resource_version_selects_read_consistency() {
+        let read = |text| Query::parse(Some(text)).read_consistency();
+        assert_eq!(read("&limit=500"), Ok(ReadConsistency::Linearizable));
+        assert_eq!(read("resourceVersion=0"), Ok(ReadConsistency::Stale));
+        assert_eq!(read("resourceVersion=42"), Ok(ReadConsistency::AtLeast(Revision(42))));
         assert_eq!(read("resourceVersion=x").unwrap_err().code().1, "BadRequest");
         assert_eq!(read("resourceVersion=42&resourceVersionMatch=Exact").unwrap_err().code().1, "Expired");
     }
 
     #[test]
-    fn a_dry_run_that_is_misspelt_is_no_real_one() {
+    fn misspelt_dry_run_is_rejected() {
         assert_eq!(Query::parse(Some("dryRun=All")).dry_run(), Ok(true));
         assert_eq!(Query::parse(None).dry_run(), Ok(false));
         assert_eq!(Query::parse(Some("dryRun=all")).dry_run().unwrap_err().code().1, "BadRequest");

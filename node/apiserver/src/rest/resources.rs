@@ -1,6 +1,6 @@
-//! What is served besides objects: resources that are kept nowhere, and worked out when somebody asks.
+//! Virtual resources, which are computed on request and never stored.
 //!
-//! Invariant: each of them is where `route` has it.
+//! Invariant: `route` serves every resource listed here.
 
 pub(crate) mod access_review;
 pub(crate) mod endpoints;
@@ -10,29 +10,30 @@ pub(crate) mod scale;
 use quorate_objects::kinds::Kind;
 
 use self::endpoints::{ENDPOINTS, ENDPOINTSLICES};
-use crate::rest::route::Version;
+use crate::rest::route::GroupVersion;
 
-/// A resource of which there are no objects.
+/// A resource without stored objects.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Derived {
-    pub(crate) version: Version,
-    /// As paths have it.
+pub(crate) struct VirtualResource {
+    pub(crate) version: GroupVersion,
+    /// The resource name in paths.
     pub(crate) name: &'static str,
     pub(crate) kind: &'static str,
-    /// What else `kubectl` users call it.
+    /// Short names for `kubectl`.
     pub(crate) short: &'static [&'static str],
     pub(crate) namespaced: bool,
     pub(crate) verbs: &'static [&'static str],
 }
 
-const METRICS: Version = Version { group: "metrics.k8s.io", version: "v1beta1" };
+const METRICS: GroupVersion = GroupVersion { group: "metrics.k8s.io", version: "v1beta1" };
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// All of them; of each group the version first that clients should take.
-pub(crate) static DERIVED: [Derived; 8] = [
+/// All virtual resources. Within a group, the preferred version comes first.
+pub(crate) static VIRTUAL_RESOURCES: [VirtualResource; 8] = [
     review(AUTHENTICATION, "v1", "selfsubjectreviews", "SelfSubjectReview"),
-    review(AUTHENTICATION, "v1beta1", "selfsubjectreviews", "SelfSubjectReview"), // kubectl 1.27 knows no other
+    // kubectl 1.27 supports only this version.
+    review(AUTHENTICATION, "v1beta1", "selfsubjectreviews", "SelfSubjectReview"),
     review("authorization.k8s.io", "v1", "selfsubjectaccessreviews", "SelfSubjectAccessReview"),
     review("authorization.k8s.io", "v1", "selfsubjectrulesreviews", "SelfSubjectRulesReview"),
     metrics("nodes", "NodeMetrics", false),
@@ -41,18 +42,32 @@ pub(crate) static DERIVED: [Derived; 8] = [
     endpoints(&ENDPOINTSLICES),
 ];
 
-/// What nodes or pods use.
-const fn metrics(name: &'static str, kind: &'static str, namespaced: bool) -> Derived {
-    Derived { version: METRICS, name, kind, short: &[], namespaced, verbs: &["get", "list"] }
+/// Describes a node or pod metrics resource.
+const fn metrics(name: &'static str, kind: &'static str, namespaced: bool) -> VirtualResource {
+    VirtualResource { version: METRICS, name, kind, short: &[], namespaced, verbs: &["get", "list"] }
 }
 
-/// Who is behind services.
-const fn endpoints(kind: &Kind) -> Derived {
-    let Kind { plural: name, kind: called, short, namespaced, .. } = *kind;
-    Derived { version: Version::of(kind), name, kind: called, short, namespaced, verbs: &["get", "list", "watch"] }
+/// Describes an endpoints resource.
+const fn endpoints(kind: &Kind) -> VirtualResource {
+    let Kind { plural: name, kind: kind_name, short, namespaced, .. } = *kind;
+    VirtualResource {
+        version: GroupVersion::from_kind(kind),
+        name,
+        kind: kind_name,
+        short,
+        namespaced,
+        verbs: &["get", "list", "watch"],
+    }
 }
 
-/// What users ask about themselves.
-const fn review(group: &'static str, version: &'static str, name: &'static str, kind: &'static str) -> Derived {
-    Derived { version: Version { group, version }, name, kind, short: &[], namespaced: false, verbs: &["create"] }
+/// Describes a self-subject review resource.
+const fn review(group: &'static str, version: &'static str, name: &'static str, kind: &'static str) -> VirtualResource {
+    VirtualResource {
+        version: GroupVersion { group, version },
+        name,
+        kind,
+        short: &[],
+        namespaced: false,
+        verbs: &["create"],
+    }
 }

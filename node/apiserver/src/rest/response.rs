@@ -1,6 +1,7 @@
-//! Answers as HTTP has them: whole, or as they come.
+//! HTTP response builders, buffered and streaming.
 //!
-//! Invariant: an answer that breaks off in the middle ends its connection, so that nobody takes it for a whole one.
+//! A response that fails partway closes its connection, so that the client cannot mistake it for a
+//! complete one.
 
 use std::io;
 
@@ -14,29 +15,29 @@ use hyper::{
 };
 use serde_json::Value;
 
-use crate::rest::status::Failure;
+use crate::rest::status::HttpError;
 
-/// An answer to a request.
+/// An HTTP response.
 pub(crate) type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// The content type of all that is about objects.
+/// The content type of API objects.
 pub(crate) const JSON: &str = "application/json";
 
-/// The most warnings that are told: some clients read no more than 100 headers.
+/// Maximum number of `Warning` headers. Some clients read at most 100 headers.
 const MAX_WARNINGS: usize = 32;
 
-/// An answer that is there.
-pub(crate) fn whole(code: StatusCode, content_type: &'static str, bytes: impl Into<Bytes>) -> Reply {
+/// Builds a response from a complete body.
+pub(crate) fn buffered(code: StatusCode, content_type: &'static str, bytes: impl Into<Bytes>) -> Reply {
     let bytes: Bytes = bytes.into();
     reply(code, content_type, Full::new(bytes).map_err(|never| match never {}).boxed_unsync())
 }
 
-/// An answer in JSON.
+/// Builds a JSON response.
 pub(crate) fn json(code: StatusCode, value: &Value) -> Reply {
-    whole(code, JSON, value.to_string())
+    buffered(code, JSON, value.to_string())
 }
 
-/// An answer that comes by and by.
+/// Builds a streaming response.
 pub(crate) fn streamed(
     content_type: &'static str,
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
@@ -44,22 +45,24 @@ pub(crate) fn streamed(
     reply(StatusCode::OK, content_type, StreamBody::new(chunks.map_ok(Frame::data)).boxed_unsync())
 }
 
-/// Says what was not done.
-pub(crate) fn refused(failure: &Failure) -> Reply {
+/// Builds an error response with a `Status` body.
+pub(crate) fn error_status(failure: &HttpError) -> Reply {
     json(failure.code().0, &failure.status())
 }
 
-/// Agrees that another protocol than HTTP is spoken on this connection from now on.
-pub(crate) fn switched(protocol: &str, headers: &[(&str, &str)]) -> Result<Reply, Failure> {
+/// Builds a `101 Switching Protocols` response, which upgrades the connection.
+pub(crate) fn switching_protocols(protocol: &str, headers: &[(&str, &str)]) -> Result<Reply, HttpError> {
     let head = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
     let head = head.header(CONNECTION, "Upgrade").header(UPGRADE, protocol);
     let head = headers.iter().fold(head, |head, (name, value)| head.header(*name, *value));
     let body = Full::<Bytes>::default().map_err(|never| match never {}).boxed_unsync();
-    head.body(body).map_err(|error| Failure::bad(format!("its headers cannot be answered: {error}")))
+    head.body(body).map_err(|error| {
+        HttpError::bad_request(format!("failed to build the upgrade response from the request headers: {error}"))
+    })
 }
 
-/// Adds what `kubectl` prints as warnings.
-pub(crate) fn warned(mut reply: Reply, warnings: &[String]) -> Reply {
+/// Adds `Warning` headers, which `kubectl` prints.
+pub(crate) fn with_warnings(mut reply: Reply, warnings: &[String]) -> Reply {
     for warning in warnings.iter().take(MAX_WARNINGS) {
         let text = warning.replace('\\', "\\\\").replace('"', "\\\"").replace(char::is_control, " ");
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{text}\"").as_bytes()) {

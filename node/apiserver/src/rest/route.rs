@@ -1,140 +1,147 @@
-//! Paths of the Kubernetes API → what is there. The registry of kinds says which objects are.
+//! Routing of Kubernetes API paths.
 //!
-//! Invariant: a path behind which nothing works leads nowhere: clients look what there is before they ask for more.
+//! The kind registry defines which resources exist. Paths of unsupported features have no route,
+//! because clients probe for a feature before they use it.
 
 use std::collections::BTreeMap;
 
 use quorate_objects::{
-    kinds::{Kind, NODES, PODS, SCALED, SERVICES},
+    kinds::{Kind, NODES, PODS, SCALABLE, SERVICES},
     meta::version_conversion,
 };
 use quorate_proto::rpc::Reference;
 
 use crate::rest::resources::{
-    DERIVED, Derived,
+    VIRTUAL_RESOURCES, VirtualResource,
     endpoints::{ENDPOINTS, ENDPOINTSLICES},
 };
 
-/// What a path leads to.
+/// The destination of a request path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// What is the same whatever objects there are.
-    Page(Page),
-    /// Objects.
+pub(crate) enum Route {
+    /// A non-resource endpoint, such as discovery or health.
+    NonResource(NonResourcePath),
+    /// Stored objects.
     Objects(Target),
-    /// What pods or nodes use.
-    Usage(Target),
-    /// Who is behind services, in one of two forms. A slice has a name of its own.
+    /// Resource metrics of pods or nodes.
+    Metrics(Target),
+    /// The Endpoints or EndpointSlices of services. A slice's name differs from that of its
+    /// service.
     Endpoints(&'static Kind, Target),
-    /// What users ask about themselves.
-    Review(&'static Derived),
+    /// A self-subject review.
+    Review(&'static VirtualResource),
 }
 
-/// What is the same whatever objects there are.
+/// An endpoint whose response does not depend on the stored objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Page {
+pub(crate) enum NonResourcePath {
     /// `/version`
     Version,
     /// `/healthz`, `/livez`, `/readyz`
     Health,
     /// `/api`: the core group.
     Core,
-    /// `/apis`: all others.
+    /// `/apis`: all other groups.
     Groups,
     /// `/apis/apps`
     Group(&'static str),
     /// `/api/v1`, `/apis/apps/v1`
-    Resources(Version),
+    Resources(GroupVersion),
     /// `/openapi/v2`
     OpenApiV2,
-    /// `/openapi/v3`: what there is of it.
+    /// `/openapi/v3`: the index of the available documents.
     OpenApiV3,
     /// `/openapi/v3/apis/apps/v1`
-    OpenApiV3Of(Version),
+    OpenApiV3Group(GroupVersion),
 }
 
-/// A group and its version.
+/// An API group and version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Version {
+pub(crate) struct GroupVersion {
     /// Empty for the core group.
     pub(crate) group: &'static str,
     pub(crate) version: &'static str,
 }
 
-/// Objects of a kind, one of them, or a part of it.
+/// The collection, object or subresource that a request addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) kind: &'static Kind,
-    /// `None`: all, or the kind is in none.
+    /// `None` for all namespaces, or if the kind is cluster-scoped.
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
-    pub(crate) part: Part,
+    pub(crate) subresource: Subresource,
 }
 
-/// What of an object is meant: Kubernetes' subresources.
+/// The addressed subresource, or the object itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
-    Whole,
+pub(crate) enum Subresource {
+    Main,
     Status,
     Scale,
     Log,
     Eviction,
-    /// A process that is run in a container.
+    /// A new process in a container.
     Exec,
     /// The main process of a container.
     Attach,
-    /// Connections with ports of a pod.
+    /// Port forwarding to a pod.
     PortForward,
 }
 
-impl Version {
-    pub(crate) const fn of(kind: &Kind) -> Self {
+impl GroupVersion {
+    pub(crate) const fn from_kind(kind: &Kind) -> Self {
         Self { group: kind.group, version: kind.version }
     }
 }
 
 impl Target {
-    /// The one object that is meant.
+    /// Returns a reference to the addressed object.
     pub(crate) fn reference(&self) -> Reference {
         let (kind, namespace) = (self.kind.qualified(), self.namespace.clone());
         Reference { kind, namespace, name: self.name.clone().unwrap_or_default() }
     }
 }
 
-/// What is at a path.
-pub(crate) fn find(path: &str) -> Option<Place> {
-    // A name that is missing in the middle must not give its place to what follows.
+/// Resolves a path to its route.
+pub(crate) fn find(path: &str) -> Option<Route> {
+    // Empty segments are kept, so that a missing name does not shift the segments after it.
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     let page = match parts.as_slice() {
-        ["version"] => Page::Version,
-        ["healthz" | "livez" | "readyz"] => Page::Health,
-        ["api"] => Page::Core,
-        ["apis"] => Page::Groups,
-        ["apis", group] => Page::Group(groups().remove_entry(*group)?.0),
-        ["openapi", "v2"] => Page::OpenApiV2,
-        ["openapi", "v3"] => Page::OpenApiV3,
-        ["openapi", "v3", "api", version] => Page::OpenApiV3Of(served("", version)?),
-        ["openapi", "v3", "apis", group, version] => Page::OpenApiV3Of(served(group, version)?),
-        ["api", version] => Page::Resources(served("", version)?),
-        ["apis", group, version] => Page::Resources(served(group, version)?),
-        ["apis", "metrics.k8s.io", "v1beta1", rest @ ..] => return measured(rest).map(Place::Usage),
+        ["version"] => NonResourcePath::Version,
+        ["healthz" | "livez" | "readyz"] => NonResourcePath::Health,
+        ["api"] => NonResourcePath::Core,
+        ["apis"] => NonResourcePath::Groups,
+        ["apis", group] => NonResourcePath::Group(groups().remove_entry(*group)?.0),
+        ["openapi", "v2"] => NonResourcePath::OpenApiV2,
+        ["openapi", "v3"] => NonResourcePath::OpenApiV3,
+        ["openapi", "v3", "api", version] => NonResourcePath::OpenApiV3Group(find_served_version("", version)?),
+        ["openapi", "v3", "apis", group, version] => {
+            NonResourcePath::OpenApiV3Group(find_served_version(group, version)?)
+        }
+        ["api", version] => NonResourcePath::Resources(find_served_version("", version)?),
+        ["apis", group, version] => NonResourcePath::Resources(find_served_version(group, version)?),
+        ["apis", "metrics.k8s.io", "v1beta1", rest @ ..] => return metrics_target(rest).map(Route::Metrics),
         ["api", version, rest @ ..] => {
-            return target("", version, rest).map(Place::Objects).or_else(|| endpoints("", version, rest));
+            return parse_target("", version, rest).map(Route::Objects).or_else(|| endpoints_route("", version, rest));
         }
         ["apis", group, version, rest @ ..] => {
-            let objects = target(group, version, rest).map(Place::Objects);
-            return objects.or_else(|| review(group, version, rest)).or_else(|| endpoints(group, version, rest));
+            let objects = parse_target(group, version, rest).map(Route::Objects);
+            return objects
+                .or_else(|| review_route(group, version, rest))
+                .or_else(|| endpoints_route(group, version, rest));
         }
         _ => return None,
     };
-    Some(Place::Page(page))
+    Some(Route::NonResource(page))
 }
 
-/// All groups with their versions, the core group first, and first of each group the version that clients should take.
+/// Returns all groups with their versions. The core group comes first, and each group lists its
+/// preferred version first.
 pub(crate) fn groups() -> BTreeMap<&'static str, Vec<&'static str>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    let derived = DERIVED.iter().map(|derived| derived.version);
-    for Version { group, version } in version_conversion::kinds().map(Version::of).chain(derived) {
+    let derived = VIRTUAL_RESOURCES.iter().map(|derived| derived.version);
+    for GroupVersion { group, version } in version_conversion::kinds().map(GroupVersion::from_kind).chain(derived) {
         let versions = groups.entry(group).or_default();
         if !versions.contains(&version) {
             versions.push(version);
@@ -143,22 +150,22 @@ pub(crate) fn groups() -> BTreeMap<&'static str, Vec<&'static str>> {
     groups
 }
 
-fn served(group: &str, version: &str) -> Option<Version> {
+fn find_served_version(group: &str, version: &str) -> Option<GroupVersion> {
     let (group, versions) = groups().remove_entry(group)?;
     let version = versions.into_iter().find(|served| *served == version)?;
-    Some(Version { group, version })
+    Some(GroupVersion { group, version })
 }
 
-fn review(group: &str, version: &str, path: &[&str]) -> Option<Place> {
-    let is_meant = |derived: &&Derived| {
-        let Version { group: its_group, version: its_version } = derived.version;
+fn review_route(group: &str, version: &str, path: &[&str]) -> Option<Route> {
+    let is_match = |derived: &&VirtualResource| {
+        let GroupVersion { group: its_group, version: its_version } = derived.version;
         (its_group, its_version, [derived.name].as_slice()) == (group, version, path) && derived.verbs == ["create"]
     };
-    DERIVED.iter().find(is_meant).map(Place::Review)
+    VIRTUAL_RESOURCES.iter().find(is_match).map(Route::Review)
 }
 
-/// The services whose endpoints are at a path.
-fn endpoints(group: &str, version: &str, path: &[&str]) -> Option<Place> {
+/// Resolves a path of Endpoints or EndpointSlices to the services that it addresses.
+fn endpoints_route(group: &str, version: &str, path: &[&str]) -> Option<Route> {
     let (namespace, plural, name) = match path {
         [plural] => (None, plural, None),
         ["namespaces", namespace, plural] => (Some(*namespace).filter(|name| !name.is_empty()), plural, None),
@@ -170,46 +177,48 @@ fn endpoints(group: &str, version: &str, path: &[&str]) -> Option<Place> {
     let mut kinds = [&ENDPOINTS, &ENDPOINTSLICES].into_iter();
     let kind = kinds.find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural))?;
     let (namespace, name) = (namespace.map(str::to_owned), name.map(str::to_owned));
-    Some(Place::Endpoints(kind, Target { kind: &SERVICES, namespace, name, part: Part::Whole }))
+    Some(Route::Endpoints(kind, Target { kind: &SERVICES, namespace, name, subresource: Subresource::Main }))
 }
 
-/// The pods or nodes whose usage is at a path.
-fn measured(path: &[&str]) -> Option<Target> {
-    target("", "v1", path).filter(|target| [&PODS, &NODES].contains(&target.kind) && target.part == Part::Whole)
+/// Resolves a metrics path to the pods or nodes that it addresses.
+fn metrics_target(path: &[&str]) -> Option<Target> {
+    parse_target("", "v1", path)
+        .filter(|target| [&PODS, &NODES].contains(&target.kind) && target.subresource == Subresource::Main)
 }
 
-fn target(group: &str, version: &str, path: &[&str]) -> Option<Target> {
+fn parse_target(group: &str, version: &str, path: &[&str]) -> Option<Target> {
     let known = |plural: &str| {
         version_conversion::kinds().find(|kind| kind.group == group && kind.version == version && kind.plural == plural)
     };
     let (namespace, kind, path) = match path {
-        // `/namespaces/shop/status` is a part of the namespace, `/namespaces/shop/pods` is what is in it.
+        // `/namespaces/shop/status` is a subresource of the namespace, while
+        // `/namespaces/shop/pods` is a collection in it.
         ["namespaces", namespace, plural, path @ ..] if known(plural).is_some_and(|kind| kind.namespaced) => {
-            // Programs mean all namespaces by an empty one.
+            // Clients use an empty namespace to mean all namespaces.
             (Some((*namespace).to_owned()).filter(|name| !name.is_empty()), known(plural)?, path)
         }
         [plural, path @ ..] => (None, known(plural)?, path),
         [] => return None,
     };
-    let (name, part) = match path {
-        [] => (None, Part::Whole),
+    let (name, subresource) = match path {
+        [] => (None, Subresource::Main),
         [name, ..] if name.is_empty() || kind.namespaced && namespace.is_none() => return None,
-        [name] => (Some((*name).to_owned()), Part::Whole),
-        [name, part] => (Some((*name).to_owned()), part_of(kind, part)?),
+        [name] => (Some((*name).to_owned()), Subresource::Main),
+        [name, subresource] => (Some((*name).to_owned()), parse_subresource(kind, subresource)?),
         _ => return None,
     };
-    Some(Target { kind, namespace, name, part })
+    Some(Target { kind, namespace, name, subresource })
 }
 
-fn part_of(kind: &'static Kind, name: &str) -> Option<Part> {
+fn parse_subresource(kind: &'static Kind, name: &str) -> Option<Subresource> {
     match name {
-        "status" => Some(Part::Status),
-        "scale" if SCALED.contains(&kind) => Some(Part::Scale),
-        "log" if kind == &PODS => Some(Part::Log),
-        "eviction" if kind == &PODS => Some(Part::Eviction),
-        "exec" if kind == &PODS => Some(Part::Exec),
-        "attach" if kind == &PODS => Some(Part::Attach),
-        "portforward" if kind == &PODS => Some(Part::PortForward),
+        "status" => Some(Subresource::Status),
+        "scale" if SCALABLE.contains(&kind) => Some(Subresource::Scale),
+        "log" if kind == &PODS => Some(Subresource::Log),
+        "eviction" if kind == &PODS => Some(Subresource::Eviction),
+        "exec" if kind == &PODS => Some(Subresource::Exec),
+        "attach" if kind == &PODS => Some(Subresource::Attach),
+        "portforward" if kind == &PODS => Some(Subresource::PortForward),
         _ => None,
     }
 }
@@ -221,38 +230,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_found_where_kubernetes_has_them() {
+    fn resolves_kubernetes_object_paths() {
         let found = |path| match find(path) {
-            Some(Place::Objects(target)) => (target.kind.plural, target.namespace, target.name, target.part),
+            Some(Route::Objects(target)) => (target.kind.plural, target.namespace, target.name, target.subresource),
             other => panic!("{path}: {other:?}"),
         };
         let text = |text: &str| Some(text.to_owned());
-        assert_eq!(found("/api/v1/pods"), (PODS.plural, None, None, Part::Whole));
-        assert_eq!(found("/api/v1/nodes/n1"), (NODES.plural, None, text("n1"), Part::Whole));
+        assert_eq!(found("/api/v1/pods"), (PODS.plural, None, None, Subresource::Main));
+        assert_eq!(found("/api/v1/nodes/n1"), (NODES.plural, None, text("n1"), Subresource::Main));
         let deployments = "/apis/apps/v1/namespaces/shop/deployments";
-        assert_eq!(found(deployments), (DEPLOYMENTS.plural, text("shop"), None, Part::Whole));
+        assert_eq!(found(deployments), (DEPLOYMENTS.plural, text("shop"), None, Subresource::Main));
         let scale = format!("{deployments}/web/scale");
-        assert_eq!(found(&scale), (DEPLOYMENTS.plural, text("shop"), text("web"), Part::Scale));
-        assert_eq!(found("/api/v1/namespaces/shop"), (NAMESPACES.plural, None, text("shop"), Part::Whole));
-        assert_eq!(found("/api/v1/namespaces/shop/status"), (NAMESPACES.plural, None, text("shop"), Part::Status));
-        assert_eq!(found("/api/v1/namespaces//pods"), (PODS.plural, None, None, Part::Whole), "not a namespace `pods`");
+        assert_eq!(found(&scale), (DEPLOYMENTS.plural, text("shop"), text("web"), Subresource::Scale));
+        assert_eq!(found("/api/v1/namespaces/shop"), (NAMESPACES.plural, None, text("shop"), Subresource::Main));
+        assert_eq!(
+            found("/api/v1/namespaces/shop/status"),
+            (NAMESPACES.plural, None, text("shop"), Subresource::Status)
+        );
+        assert_eq!(
+            found("/api/v1/namespaces//pods"),
+            (PODS.plural, None, None, Subresource::Main),
+            "not a namespace `pods`"
+        );
     }
 
     #[test]
-    fn pages_are_found_with_and_without_a_slash_at_the_end() {
+    fn resolves_non_resource_paths_with_trailing_slash() {
         for (path, page) in [
-            ("/version/", Page::Version),
-            ("/apis", Page::Groups),
-            ("/apis/apps/", Page::Group("apps")),
-            ("/api/v1", Page::Resources(Version { group: "", version: "v1" })),
-            ("/openapi/v3/apis/apps/v1", Page::OpenApiV3Of(Version { group: "apps", version: "v1" })),
+            ("/version/", NonResourcePath::Version),
+            ("/apis", NonResourcePath::Groups),
+            ("/apis/apps/", NonResourcePath::Group("apps")),
+            ("/api/v1", NonResourcePath::Resources(GroupVersion { group: "", version: "v1" })),
+            (
+                "/openapi/v3/apis/apps/v1",
+                NonResourcePath::OpenApiV3Group(GroupVersion { group: "apps", version: "v1" }),
+            ),
         ] {
-            assert_eq!(find(path), Some(Place::Page(page)), "{path}");
+            assert_eq!(find(path), Some(Route::NonResource(page)), "{path}");
         }
     }
 
     #[test]
-    fn what_is_not_served_is_nowhere() {
+    fn unsupported_paths_have_no_route() {
         for path in [
             "/",
             "/apis/metrics.k8s.io/v1beta1/services",

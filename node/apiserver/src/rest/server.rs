@@ -1,6 +1,10 @@
-//! Speaks HTTP/1.1 on one connection, until either side or the node ends it, or something else is agreed on to speak with a pod.
+//! HTTP/1.1 server for a single connection.
 //!
-//! Invariant: what a connection holds in memory is bounded: a head, a body, and what its client has not taken yet of one frame.
+//! Runs until either side closes the connection, the node shuts down, or the connection is upgraded
+//! to a pod streaming protocol.
+//!
+//! Invariant: the memory of a connection is bounded by one request head, one body and the unsent
+//! part of one frame.
 
 pub(crate) mod limits;
 mod write_timeout;
@@ -17,10 +21,10 @@ use hyper::{Request as HttpRequest, body::Incoming, server::conn::http1, service
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_proto::{
     clock::Clock,
-    error::{Refusal, chain},
+    error::{ApiError, chain},
     random::Random,
     rpc::{
-        Answer, Request,
+        Request, Response,
         streaming::{Connect, Input},
     },
 };
@@ -30,39 +34,46 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::write_timeout::Stalled;
+use self::write_timeout::WriteTimeout;
 use crate::rest::{
-    handler::{Agreed, Gateway},
-    streaming::carry,
+    handler::{RestHandler, Upgrade},
+    streaming::pump,
 };
 
-/// How long a client may take for the head of a request, or keep an idle connection: longer than clients written in Go do, 90 s, so that none
-/// is ended while it is used again.
-const HEAD: Duration = Duration::from_secs(100);
+/// Timeout for reading a request head, which also limits idle connections. It exceeds the 90 s idle
+/// timeout of Go clients, so that the server does not close a connection that a client is about to
+/// reuse.
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(100);
 
-/// How much is read ahead, and kept of what is to be written. A head beyond this is refused without a word; see [`crate::limits`] for others.
-const BUFFER: usize = 64 << 10;
+/// Size of the read and write buffers. A larger request head is rejected without an error message.
+/// See [`crate::limits`] for the other limits.
+const MAX_BUFFER_SIZE: usize = 64 << 10;
 
-/// How long answers may go on when the node stops.
-const GRACE: Duration = Duration::from_secs(5);
+/// Time that in-flight responses get to finish when the node shuts down.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
-/// Answers requests; whoever owns the API implements it.
+/// The request handlers behind the REST layer.
 pub trait Backend: Send + Sync + 'static {
-    /// The answers to a request of a user. Nothing happens before they are polled; a request whose answers are dropped is given up.
-    fn handle(&self, user: &str, request: Request) -> BoxStream<'static, Answer>;
+    /// Returns the responses to a user's request. The stream is lazy, and dropping it cancels the
+    /// request.
+    fn handle(&self, user: &str, request: Request) -> BoxStream<'static, Response>;
 
-    /// Connects a user with a pod until either has gone. What the user says comes by `input`, whose end means that they went away; what is answered
-    /// goes to `output`, and how it ended is the last of it. Nothing happens before this is polled; a connection that is dropped is given up.
+    /// Connects a user to a pod until either side disconnects.
+    ///
+    /// `input` carries the user's data and ends when the user disconnects. Responses go to
+    /// `output`, and the last one is the outcome. The future is lazy, and dropping it cancels the
+    /// connection.
     fn connect(
         &self,
         user: &str,
         connect: Connect,
-        input: BoxStream<'static, Result<Input, Refusal>>,
-        output: mpsc::Sender<Answer>,
+        input: BoxStream<'static, Result<Input, ApiError>>,
+        output: mpsc::Sender<Response>,
     ) -> BoxFuture<'static, ()>;
 }
 
-/// Serves one connection of a user who has proved who they are, until either side or `shutdown` ends it.
+/// Serves one connection of an authenticated user until either side closes it or `shutdown` is
+/// cancelled.
 pub async fn serve<C>(
     connection: C,
     user: Arc<str>,
@@ -73,55 +84,64 @@ pub async fn serve<C>(
 ) where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (agreed, listed) = (Mutex::default(), Mutex::default());
-    let gateway = Arc::new(Gateway { user, backend, clock, random, shutdown: shutdown.clone(), agreed, listed });
-    let answering = Arc::clone(&gateway);
+    let (pending_upgrade, last_endpoints_list) = (Mutex::default(), Mutex::default());
+    let gateway = Arc::new(RestHandler {
+        user,
+        backend,
+        clock,
+        random,
+        shutdown: shutdown.clone(),
+        pending_upgrade,
+        last_endpoints_list,
+    });
+    let shared = Arc::clone(&gateway);
     let service = service_fn(move |request: HttpRequest<Incoming>| {
-        let gateway = Arc::clone(&answering);
-        async move { Ok::<_, Infallible>(gateway.answer(request).await) }
+        let gateway = Arc::clone(&shared);
+        async move { Ok::<_, Infallible>(gateway.handle(request).await) }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(BUFFER);
-    let ended = {
-        let connection = TokioIo::new(Stalled::new(connection));
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(MAX_BUFFER_SIZE);
+    let result = {
+        let connection = TokioIo::new(WriteTimeout::new(connection));
         let mut served = pin!(http.serve_connection(connection, service).with_upgrades());
         tokio::select! {
-            ended = served.as_mut() => ended,
+            result = served.as_mut() => result,
             () = shutdown.cancelled() => {
                 served.as_mut().graceful_shutdown();
-                tokio::time::timeout(GRACE, served).await.unwrap_or(Ok(()))
+                tokio::time::timeout(SHUTDOWN_GRACE, served).await.unwrap_or(Ok(()))
             }
         }
     };
-    if let Err(error) = ended {
-        tracing::debug!(error = %chain(&error), "a connection of the Kubernetes API broke off");
+    if let Err(error) = result {
+        tracing::debug!(error = %chain(&error), "Kubernetes API connection failed");
     }
-    let agreed = gateway.agreed.lock().unwrap_or_else(PoisonError::into_inner).take();
-    if let Some(agreed) = agreed {
-        // Boxed: hardly any connection needs a future as large.
-        Box::pin(go_on::<C>(agreed, &shutdown)).await;
+    let pending_upgrade = gateway.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner).take();
+    if let Some(pending_upgrade) = pending_upgrade {
+        // Boxed because the future is large and few connections need it.
+        Box::pin(serve_upgraded::<C>(pending_upgrade, &shutdown)).await;
     }
 }
 
-/// Goes on with a connection on which something else than HTTP was agreed on.
-async fn go_on<C>(agreed: Agreed, shutdown: &CancellationToken)
+/// Serves a connection after its upgrade from HTTP.
+async fn serve_upgraded<C>(pending_upgrade: Upgrade, shutdown: &CancellationToken)
 where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Agreed { upgrade, mut protocol, pods } = agreed;
-    let carried = async {
-        let upgraded = upgrade.await.map(|upgraded| upgraded.downcast::<TokioIo<Stalled<C>>>());
+    let Upgrade { upgrade, mut protocol, pods } = pending_upgrade;
+    let relay = async {
+        let upgraded = upgrade.await.map(|upgraded| upgraded.downcast::<TokioIo<WriteTimeout<C>>>());
         let Ok(Ok(parts)) = upgraded else { return };
-        // Whoever reads page by page what a command writes takes nothing for long. Little waits for them.
+        // Drop the write timeout: a user who pages through a command's output may read nothing for
+        // a long time. Little data is buffered meanwhile.
         let connection = parts.io.into_inner().into_inner();
-        carry(connection, &parts.read_buf, &mut *protocol, pods, shutdown).await;
+        pump(connection, &parts.read_buf, &mut *protocol, pods, shutdown).await;
     };
     let stopped = async {
         shutdown.cancelled().await;
-        tokio::time::sleep(GRACE).await;
+        tokio::time::sleep(SHUTDOWN_GRACE).await;
     };
     tokio::select! {
-        () = carried => {}
+        () = relay => {}
         () = stopped => {}
     }
 }

@@ -1,119 +1,127 @@
-//! What was not done, in Kubernetes' words: a `Status` with a code, a reason, and the object it is about.
+//! Conversion of errors to Kubernetes `Status` objects.
 //!
-//! `kubectl` prints the message, but of what is `Invalid` it makes a message of its own, from the causes.
-//!
-//! Invariant: either way a person reads what did not happen, because of what, and the hint.
+//! `kubectl` prints the `message` of a `Status`, except for `Invalid`, where it builds its own
+//! message from the causes. Both forms include the cause and the hint.
 
 use hyper::StatusCode;
-use quorate_objects::{kinds::Kind, patch::Contested, schema};
-use quorate_proto::error::{Reason, Refusal};
+use quorate_objects::{kinds::Kind, patch::ApplyConflict, schema};
+use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
-/// A request that was not done.
+/// A failed HTTP request.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Failure {
-    pub(crate) refusal: Refusal,
-    why: Why,
-    about: Option<(&'static Kind, String)>,
+pub(crate) struct HttpError {
+    pub(crate) error: ApiError,
+    error_kind: HttpErrorKind,
+    object: Option<(&'static Kind, String)>,
 }
 
-/// What HTTP or Kubernetes have a word for, and refusals have not.
+/// Error classes of HTTP and Kubernetes that an `ApiError` cannot express.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Why {
-    /// See the refusal's reason.
-    Refused,
-    /// The path is right, the method is not.
-    Method,
-    /// The body is in a format that is not read.
-    Format,
-    /// The head of the request is too large.
-    Head,
-    /// Somebody else applied the same fields with other values.
-    Contested,
-    /// This node has not come to the revision that was asked for. Clients that are told so list anew.
-    Behind,
+pub(crate) enum HttpErrorKind {
+    /// Classified by the reason of the `ApiError`.
+    Api,
+    /// The path exists but does not support the method.
+    MethodNotAllowed,
+    /// The content type of the body is not supported.
+    UnsupportedMediaType,
+    /// The request head is too large.
+    HeadersTooLarge,
+    /// Server-side apply conflict: another field manager applied different values to the same
+    /// fields.
+    ApplyConflict,
+    /// This node has not reached the requested revision. Clients relist on this error.
+    ResourceVersionTooLarge,
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        Self { refusal, why: Why::Refused, about: None }
+impl From<ApiError> for HttpError {
+    fn from(error: ApiError) -> Self {
+        Self { error, error_kind: HttpErrorKind::Api, object: None }
     }
 }
 
-impl Failure {
-    /// A request that made no sense.
-    pub(crate) fn bad(because: impl Into<String>) -> Self {
-        Refusal::new(Reason::BadRequest, "the request was not done", cut(&because.into())).into()
+impl HttpError {
+    /// Creates a `BadRequest` error.
+    pub(crate) fn bad_request(because: impl Into<String>) -> Self {
+        ApiError::new(Reason::BadRequest, "request failed", truncate(&because.into())).into()
     }
 
-    /// Something that Kubernetes has another code for than a refusal has.
-    pub(crate) fn new(why: Why, because: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { why, ..Self::bad(because).hint(hint) }
+    /// Creates an error whose HTTP status has no `ApiError` equivalent.
+    pub(crate) fn new(error_kind: HttpErrorKind, because: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { error_kind, ..Self::bad_request(because).hint(hint) }
     }
 
-    /// Nothing was applied, since other managers applied other values.
-    pub(crate) fn contested(fields: &[Contested]) -> Self {
+    /// Creates the error for a server-side apply that conflicts with other field managers.
+    pub(crate) fn apply_conflict(fields: &[ApplyConflict]) -> Self {
         let s = if fields.len() == 1 { "" } else { "s" };
         let what = format!("Apply failed with {} conflict{s}", fields.len());
         let because: Vec<_> = fields
             .iter()
-            .map(|Contested { manager, api_version, path }| {
+            .map(|ApplyConflict { manager, api_version, path }| {
                 format!("conflict with {manager:?} using {api_version}: {path}")
             })
             .collect();
-        Self { why: Why::Contested, ..Self::from(Refusal::new(Reason::Conflict, what, because.join("; "))) }
+        Self {
+            error_kind: HttpErrorKind::ApplyConflict,
+            ..Self::from(ApiError::new(Reason::Conflict, what, because.join("; ")))
+        }
     }
 
-    /// There is nothing at this path.
-    pub(crate) fn nowhere(path: &str) -> Self {
-        let because = cut(&format!("this cluster serves nothing at `{path}`"));
-        // The last but one is a kind, where the last is a name.
+    /// Creates the `NotFound` error for a path without a route.
+    pub(crate) fn no_route(path: &str) -> Self {
+        let because = truncate(&format!("the server could not find the requested resource `{path}`"));
+        // Check the last two segments, because the resource is second to last if the path ends in a
+        // name.
         let hint = path.trim_end_matches('/').rsplit('/').take(2).find_map(|part| match part {
-            "ephemeralcontainers" => Some("have `kubectl debug` copy the pod, or debug its node"),
-            "proxy" => Some("`kubectl port-forward` reaches its ports"),
-            "token" => Some("programs ask with a certificate, as users do: `quorate kubeconfig` prints one"),
-            kind => schema::instead(kind),
+            "ephemeralcontainers" => Some("use `kubectl debug` to copy the pod or to debug its node"),
+            "proxy" => Some("use `kubectl port-forward` to reach its ports"),
+            "token" => Some("authenticate with a client certificate instead: `quorate kubeconfig` prints one"),
+            kind => schema::unsupported_kind_hint(kind),
         });
-        Failure::from(Refusal::new(Reason::NotFound, "the request was not done", because))
-            .hint(hint.unwrap_or("`kubectl api-resources` shows what it serves"))
+        HttpError::from(ApiError::new(Reason::NotFound, "request failed", because))
+            .hint(hint.unwrap_or("run `kubectl api-resources` to list the supported resources"))
     }
 
-    /// The node gave an answer that does not fit the question.
+    /// Creates the error for a backend response that does not match the request.
     pub(crate) fn unexpected() -> Self {
-        Refusal::new(Reason::Internal, "the request was not answered", "the node said something else than was asked")
-            .into()
+        ApiError::new(Reason::Internal, "request failed", "the node returned an unexpected response").into()
     }
 
-    /// Adds what to do next.
+    /// Adds a hint.
     pub(crate) fn hint(self, hint: impl Into<String>) -> Self {
-        Self { refusal: self.refusal.hint(hint), ..self }
+        Self { error: self.error.hint(hint), ..self }
     }
 
-    /// Says what it is about, unless that is known already.
-    pub(crate) fn about(mut self, kind: &'static Kind, name: &str) -> Self {
-        if self.about.is_none() {
-            self.about = Some((kind, name.to_owned()));
+    /// Sets the object that the error refers to, unless one is already set.
+    pub(crate) fn with_object(mut self, kind: &'static Kind, name: &str) -> Self {
+        if self.object.is_none() {
+            self.object = Some((kind, name.to_owned()));
         }
         self
     }
 
-    /// Says the refusal of a node that is behind as clients expect it who ask for a revision.
-    pub(crate) fn behind(self) -> Self {
-        match self.refusal.reason {
-            Reason::Unavailable | Reason::Timeout => Self { why: Why::Behind, ..self },
+    /// Converts an unavailable or timeout error to `ResourceVersionTooLarge`, which clients expect
+    /// when the node lags behind the requested revision.
+    pub(crate) fn into_revision_too_large(self) -> Self {
+        match self.error.reason {
+            Reason::Unavailable | Reason::Timeout => {
+                Self { error_kind: HttpErrorKind::ResourceVersionTooLarge, ..self }
+            }
             _ => self,
         }
     }
 
-    /// The HTTP code, and Kubernetes' reason.
+    /// Returns the HTTP status code and the Kubernetes reason.
     pub(crate) const fn code(&self) -> (StatusCode, &'static str) {
-        match self.why {
-            Why::Method => (StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
-            Why::Format => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType"),
-            Why::Head => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "RequestHeaderFieldsTooLarge"),
-            Why::Contested => (StatusCode::CONFLICT, "Conflict"),
-            Why::Behind => (StatusCode::GATEWAY_TIMEOUT, "Timeout"),
-            Why::Refused => match self.refusal.reason {
+        match self.error_kind {
+            HttpErrorKind::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
+            HttpErrorKind::UnsupportedMediaType => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType"),
+            HttpErrorKind::HeadersTooLarge => {
+                (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "RequestHeaderFieldsTooLarge")
+            }
+            HttpErrorKind::ApplyConflict => (StatusCode::CONFLICT, "Conflict"),
+            HttpErrorKind::ResourceVersionTooLarge => (StatusCode::GATEWAY_TIMEOUT, "Timeout"),
+            HttpErrorKind::Api => match self.error.reason {
                 Reason::BadRequest => (StatusCode::BAD_REQUEST, "BadRequest"),
                 Reason::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "Invalid"),
                 Reason::NotFound => (StatusCode::NOT_FOUND, "NotFound"),
@@ -132,16 +140,16 @@ impl Failure {
         }
     }
 
-    /// The `Status`.
+    /// Builds the `Status` object.
     pub(crate) fn status(&self) -> Value {
         let (code, reason) = self.code();
-        let Refusal { what, because, hint, .. } = &self.refusal;
+        let ApiError { what, because, hint, .. } = &self.error;
         let hint = hint.as_ref().map_or_else(String::new, |hint| format!(" (hint: {hint})"));
-        let details = match &self.about {
-            // `kubectl` says: The Deployment "web" is invalid.
+        let details = match &self.object {
+            // `kubectl` prints the kind here: `The Deployment "web" is invalid`.
             Some((kind, name)) => {
-                let called = if reason == "Invalid" { kind.kind } else { kind.plural };
-                json!({"name": name, "group": kind.group, "kind": called, "causes": self.causes()})
+                let kind_name = if reason == "Invalid" { kind.kind } else { kind.plural };
+                json!({"name": name, "group": kind.group, "kind": kind_name, "causes": self.causes()})
             }
             None => json!({"causes": self.causes()}),
         };
@@ -152,37 +160,41 @@ impl Failure {
     }
 
     fn causes(&self) -> Value {
-        match (self.why, self.refusal.reason) {
-            // Clients look for these words.
-            (Why::Behind, _) => json!([{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}]),
-            (Why::Contested, _) => contested(&self.refusal),
-            (Why::Refused, Reason::Invalid) => problems(&self.refusal),
+        match (self.error_kind, self.error.reason) {
+            // Clients match on this reason and message.
+            (HttpErrorKind::ResourceVersionTooLarge, _) => {
+                json!([{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}])
+            }
+            (HttpErrorKind::ApplyConflict, _) => conflict_causes(&self.error),
+            (HttpErrorKind::Api, Reason::Invalid) => field_causes(&self.error),
             _ => json!([]),
         }
     }
 }
 
-/// A text that repeats what was sent, short enough to be read.
-pub(crate) fn cut(text: &str) -> String {
+/// Truncates text that echoes client input to 500 characters.
+pub(crate) fn truncate(text: &str) -> String {
     text.chars().take(500).collect()
 }
 
-/// All that is wrong with an object, by field. A refusal joins them, and each begins with its field: `spec.replicas` must not be negative.
-fn problems(refusal: &Refusal) -> Value {
-    let because = refusal.because.as_str();
-    let apart = |problem| str::split_once(problem, "` ").unwrap_or(("object", problem));
+/// Splits a validation error into one cause per field. The error joins the field errors with `; `,
+/// and each starts with its field path in backticks.
+fn field_causes(error: &ApiError) -> Value {
+    let because = error.because.as_str();
+    let split_field = |problem| str::split_once(problem, "` ").unwrap_or(("object", problem));
     let problems: Vec<_> = match because.strip_prefix('`') {
-        Some(problems) => problems.split("; `").map(apart).collect(),
+        Some(problems) => problems.split("; `").map(split_field).collect(),
         None => vec![("object", because)],
     };
-    let hint = refusal.hint.as_deref().map(|hint| ("hint", hint));
+    let hint = error.hint.as_deref().map(|hint| ("hint", hint));
     let cause = |(field, message)| json!({"reason": "FieldValueInvalid", "field": field, "message": message});
     problems.into_iter().chain(hint).map(cause).collect()
 }
 
-/// The fields that other managers applied, and who. `kubectl` and programs know such a conflict by its causes.
-fn contested(refusal: &Refusal) -> Value {
-    let fields = refusal.because.split("; conflict").filter_map(|field| field.rsplit_once(": "));
+/// Splits an apply conflict into one cause per field, with its manager. Clients recognise the
+/// conflict by these causes.
+fn conflict_causes(error: &ApiError) -> Value {
+    let fields = error.because.split("; conflict").filter_map(|field| field.rsplit_once(": "));
     fields
         .map(|(with, path)| {
             let message = format!("conflict{}", with.strip_prefix("conflict").unwrap_or(with));
@@ -198,34 +210,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubectl_prints_what_because_and_hint() {
+    fn status_message_includes_cause_and_hint() {
         let because = "there is no pod `web` in namespace `default`";
-        let refusal = Refusal::new(Reason::NotFound, "pod/web was not read", because).hint("look elsewhere");
-        let status = Failure::from(refusal).about(&PODS, "web").status();
+        let error = ApiError::new(Reason::NotFound, "pod/web was not read", because).hint("look elsewhere");
+        let status = HttpError::from(error).with_object(&PODS, "web").status();
         assert_eq!(status["message"], format!("pod/web was not read: {because} (hint: look elsewhere)"));
         assert_eq!((&status["reason"], &status["code"]), (&json!("NotFound"), &json!(404)));
         assert_eq!(status["details"], json!({"name": "web", "group": "", "kind": "pods", "causes": []}));
     }
 
     #[test]
-    fn who_asks_for_what_only_others_serve_is_told_what_to_do_instead() {
+    fn unsupported_resource_suggests_alternative() {
         for (path, instead) in [
             ("/apis/networking.k8s.io/v1/namespaces/shop/ingresses", "type `LoadBalancer`"),
             ("/apis/rbac.authorization.k8s.io/v1/clusterroles/reader", "every user may do everything"),
             ("/api/v1/namespaces/shop/pods/web/ephemeralcontainers", "debug its node"),
             ("/apis/example.com/v1/gizmos", "`kubectl api-resources`"),
         ] {
-            let status = Failure::nowhere(path).status();
+            let status = HttpError::no_route(path).status();
             assert!(status["message"].as_str().unwrap().contains(instead), "{status}");
             assert_eq!(status["code"], 404);
         }
     }
 
     #[test]
-    fn of_an_invalid_object_every_field_is_a_cause_since_kubectl_leaves_out_the_message() {
+    fn invalid_status_has_one_cause_per_field() {
         let because = "`spec.replicas` must not be negative; `spec.selector` is missing";
-        let refusal = Refusal::new(Reason::Invalid, "deployment.apps/web was not created", because).hint("write 3");
-        let status = Failure::from(refusal).about(&DEPLOYMENTS, "web").status();
+        let error = ApiError::new(Reason::Invalid, "deployment.apps/web was not created", because).hint("write 3");
+        let status = HttpError::from(error).with_object(&DEPLOYMENTS, "web").status();
         assert_eq!((&status["details"]["kind"], &status["code"]), (&json!("Deployment"), &json!(422)));
         let causes = status["details"]["causes"].as_array().unwrap();
         let printed: Vec<_> = causes
@@ -234,19 +246,20 @@ mod tests {
             .collect();
         assert_eq!(printed, ["spec.replicas: must not be negative", "spec.selector: is missing", "hint: write 3"]);
 
-        let whole = Failure::from(Refusal::new(Reason::Invalid, "x", "a pod of `web` is too large")).status();
+        let whole = HttpError::from(ApiError::new(Reason::Invalid, "x", "a pod of `web` is too large")).status();
         assert_eq!(whole["details"]["causes"][0]["message"], "a pod of `web` is too large");
     }
 
     #[test]
-    fn a_conflict_names_each_field_and_who_applied_it() {
-        let contested = |manager: &str, path: &str| Contested {
+    fn apply_conflict_lists_each_field_and_manager() {
+        let contested = |manager: &str, path: &str| ApplyConflict {
             manager: manager.to_owned(),
             api_version: "apps/v1".to_owned(),
             path: path.to_owned(),
         };
         let status =
-            Failure::contested(&[contested("helm", ".spec.replicas"), contested("flux", ".spec.paused")]).status();
+            HttpError::apply_conflict(&[contested("helm", ".spec.replicas"), contested("flux", ".spec.paused")])
+                .status();
         assert_eq!((&status["code"], &status["reason"]), (&json!(409), &json!("Conflict")));
         let with = [r#"conflict with "helm" using apps/v1"#, r#"conflict with "flux" using apps/v1"#];
         let message = format!("Apply failed with 2 conflicts: {}: .spec.replicas; {}: .spec.paused", with[0], with[1]);
@@ -259,12 +272,12 @@ mod tests {
     }
 
     #[test]
-    fn informers_list_anew_when_a_node_has_not_come_to_their_revision() {
-        let refusal = Refusal::new(Reason::Unavailable, "nothing was read", "revision 99 is yet to come");
-        let status = Failure::from(refusal).behind().status();
+    fn lagging_node_returns_resource_version_too_large() {
+        let error = ApiError::new(Reason::Unavailable, "nothing was read", "revision 99 is yet to come");
+        let status = HttpError::from(error).into_revision_too_large().status();
         assert_eq!((&status["code"], &status["reason"]), (&json!(504), &json!("Timeout")));
         assert_eq!(status["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
-        let refusal = Refusal::new(Reason::TooManyRequests, "the watch did not begin", "there are 200");
-        assert_eq!(Failure::from(refusal).behind().code().0, 429, "to list anew would not help");
+        let error = ApiError::new(Reason::TooManyRequests, "the watch did not begin", "there are 200");
+        assert_eq!(HttpError::from(error).into_revision_too_large().code().0, 429, "a relist would not help");
     }
 }

@@ -1,4 +1,4 @@
-//! Where a pod wants to run: affinity to nodes and to pods, and how evenly its like are spread.
+//! Validation of node affinity, pod affinity and topology spread constraints.
 
 use std::collections::BTreeSet;
 
@@ -14,138 +14,154 @@ use super::{
     names,
     rules::{number, one_of},
 };
-use crate::errors::{Problem, cut};
+use crate::errors::{FieldError, truncate};
 
-/// Where terms stand that must hold, and those that should.
+/// Field names of the required and the preferred terms.
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-pub(super) fn affinity(path: &str, spec: &PodSpec, problems: &mut Vec<Problem>) {
+pub(super) fn affinity(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
     let Some(affinity) = &spec.affinity else { return };
     if let Some(node) = &affinity.node_affinity {
         let path = format!("{path}.affinity.nodeAffinity");
         if let Some(required) = &node.required_during_scheduling_ignored_during_execution {
             let path = format!("{path}.{REQUIRED}.nodeSelectorTerms");
             if required.node_selector_terms.is_empty() {
-                problems.push(Problem::new(&path, "must have at least one term"));
+                errors.push(FieldError::new(&path, "must have at least one term"));
             }
             for (index, term) in required.node_selector_terms.iter().enumerate() {
-                nodes(&format!("{path}[{index}]"), term, problems);
+                node_selector_term(&format!("{path}[{index}]"), term, errors);
             }
         }
         let preferred = node.preferred_during_scheduling_ignored_during_execution.iter().flatten();
         for (index, term) in preferred.enumerate() {
             let path = format!("{path}.{PREFERRED}[{index}]");
-            number(&format!("{path}.weight"), term.weight, 1..=100, problems);
-            nodes(&format!("{path}.preference"), &term.preference, problems);
+            number(&format!("{path}.weight"), term.weight, 1..=100, errors);
+            node_selector_term(&format!("{path}.preference"), &term.preference, errors);
         }
     }
-    if let Some(near) = &affinity.pod_affinity {
+    if let Some(pod_affinity) = &affinity.pod_affinity {
         let path = format!("{path}.affinity.podAffinity");
-        terms(&path, near.required_during_scheduling_ignored_during_execution.as_deref(), problems);
-        weighted(&path, near.preferred_during_scheduling_ignored_during_execution.as_deref(), problems);
+        terms(&path, pod_affinity.required_during_scheduling_ignored_during_execution.as_deref(), errors);
+        weighted(&path, pod_affinity.preferred_during_scheduling_ignored_during_execution.as_deref(), errors);
     }
-    if let Some(apart) = &affinity.pod_anti_affinity {
+    if let Some(anti_affinity) = &affinity.pod_anti_affinity {
         let path = format!("{path}.affinity.podAntiAffinity");
-        terms(&path, apart.required_during_scheduling_ignored_during_execution.as_deref(), problems);
-        weighted(&path, apart.preferred_during_scheduling_ignored_during_execution.as_deref(), problems);
+        terms(&path, anti_affinity.required_during_scheduling_ignored_during_execution.as_deref(), errors);
+        weighted(&path, anti_affinity.preferred_during_scheduling_ignored_during_execution.as_deref(), errors);
     }
 }
 
-pub(super) fn spread(path: &str, spec: &PodSpec, problems: &mut Vec<Problem>) {
+pub(super) fn spread(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, constraint) in spec.topology_spread_constraints.iter().flatten().enumerate() {
         let path = format!("{path}.topologySpreadConstraints[{index}]");
         let when = constraint.when_unsatisfiable.as_str();
-        topology(&path, &constraint.topology_key, problems);
-        number(&format!("{path}.maxSkew"), constraint.max_skew, 1..=i32::MAX, problems);
-        one_of(&format!("{path}.whenUnsatisfiable"), Some(when), &["DoNotSchedule", "ScheduleAnyway"], problems);
+        topology(&path, &constraint.topology_key, errors);
+        number(&format!("{path}.maxSkew"), constraint.max_skew, 1..=i32::MAX, errors);
+        one_of(&format!("{path}.whenUnsatisfiable"), Some(when), &["DoNotSchedule", "ScheduleAnyway"], errors);
         if let Some(domains) = constraint.min_domains {
-            number(&format!("{path}.minDomains"), domains, 1..=i32::MAX, problems);
+            number(&format!("{path}.minDomains"), domains, 1..=i32::MAX, errors);
             if when != "DoNotSchedule" {
-                problems.push(Problem::new(&format!("{path}.minDomains"), "needs `whenUnsatisfiable: DoNotSchedule`"));
+                errors.push(FieldError::new(
+                    &format!("{path}.minDomains"),
+                    "requires `whenUnsatisfiable: DoNotSchedule`",
+                ));
             }
         }
         for (field, policy) in [
             ("nodeAffinityPolicy", &constraint.node_affinity_policy),
             ("nodeTaintsPolicy", &constraint.node_taints_policy),
         ] {
-            one_of(&format!("{path}.{field}"), policy.as_deref(), &["Honor", "Ignore"], problems);
+            one_of(&format!("{path}.{field}"), policy.as_deref(), &["Honor", "Ignore"], errors);
         }
-        selector(&format!("{path}.labelSelector"), constraint.label_selector.as_ref(), problems);
+        selector(&format!("{path}.labelSelector"), constraint.label_selector.as_ref(), errors);
         let selects = constraint.label_selector.is_some();
-        keys(&path, "matchLabelKeys", constraint.match_label_keys.as_deref(), selects, problems);
+        keys(&path, "matchLabelKeys", constraint.match_label_keys.as_deref(), selects, errors);
         if !seen.insert((&constraint.topology_key, when)) {
-            let sentence = format!("is the second for `{}` with `{}`", cut(&constraint.topology_key), cut(when));
-            problems.push(Problem::new(&path, sentence));
+            let message = format!(
+                "duplicates the constraint for `{}` with `{}`",
+                truncate(&constraint.topology_key),
+                truncate(when)
+            );
+            errors.push(FieldError::new(&path, message));
         }
     }
 }
 
-/// Which nodes a term means.
-fn nodes(path: &str, term: &NodeSelectorTerm, problems: &mut Vec<Problem>) {
+/// Validates a node selector term.
+fn node_selector_term(path: &str, term: &NodeSelectorTerm, errors: &mut Vec<FieldError>) {
     for expression in term.match_expressions.iter().flatten() {
         let values = expression.values.as_deref().unwrap_or_default();
         if let Err(error) = Requirement::new(&expression.key, &expression.operator, values) {
-            problems.push(Problem::new(&format!("{path}.matchExpressions"), format!("is no selector: {error}")));
+            errors.push(FieldError::new(
+                &format!("{path}.matchExpressions"),
+                format!("is not a valid selector: {error}"),
+            ));
         }
     }
     for field in term.match_fields.iter().flatten().filter(|field| field.key != "metadata.name") {
-        let sentence = format!("has the key `{}`: nodes are selected by `metadata.name` only", cut(&field.key));
-        problems.push(Problem::new(&format!("{path}.matchFields"), sentence));
+        let message = format!("has the key `{}`: only `metadata.name` is supported", truncate(&field.key));
+        errors.push(FieldError::new(&format!("{path}.matchFields"), message));
     }
 }
 
-fn terms(path: &str, terms: Option<&[PodAffinityTerm]>, problems: &mut Vec<Problem>) {
+fn terms(path: &str, terms: Option<&[PodAffinityTerm]>, errors: &mut Vec<FieldError>) {
     for (index, term) in terms.into_iter().flatten().enumerate() {
-        pods(&format!("{path}.{REQUIRED}[{index}]"), term, problems);
+        pod_affinity_term(&format!("{path}.{REQUIRED}[{index}]"), term, errors);
     }
 }
 
-fn weighted(path: &str, terms: Option<&[WeightedPodAffinityTerm]>, problems: &mut Vec<Problem>) {
+fn weighted(path: &str, terms: Option<&[WeightedPodAffinityTerm]>, errors: &mut Vec<FieldError>) {
     for (index, term) in terms.into_iter().flatten().enumerate() {
         let path = format!("{path}.{PREFERRED}[{index}]");
-        number(&format!("{path}.weight"), term.weight, 1..=100, problems);
-        pods(&format!("{path}.podAffinityTerm"), &term.pod_affinity_term, problems);
+        number(&format!("{path}.weight"), term.weight, 1..=100, errors);
+        pod_affinity_term(&format!("{path}.podAffinityTerm"), &term.pod_affinity_term, errors);
     }
 }
 
-/// Which pods a term means, and what is near them.
-fn pods(path: &str, term: &PodAffinityTerm, problems: &mut Vec<Problem>) {
-    topology(path, &term.topology_key, problems);
-    selector(&format!("{path}.labelSelector"), term.label_selector.as_ref(), problems);
-    selector(&format!("{path}.namespaceSelector"), term.namespace_selector.as_ref(), problems);
+/// Validates a pod affinity term.
+fn pod_affinity_term(path: &str, term: &PodAffinityTerm, errors: &mut Vec<FieldError>) {
+    topology(path, &term.topology_key, errors);
+    selector(&format!("{path}.labelSelector"), term.label_selector.as_ref(), errors);
+    selector(&format!("{path}.namespaceSelector"), term.namespace_selector.as_ref(), errors);
     for namespace in term.namespaces.iter().flatten() {
-        if let Err(sentence) = names::label(namespace) {
-            problems.push(Problem::new(&format!("{path}.namespaces"), sentence));
+        if let Err(message) = names::label(namespace) {
+            errors.push(FieldError::new(&format!("{path}.namespaces"), message));
         }
     }
     let selects = term.label_selector.is_some();
-    keys(path, "matchLabelKeys", term.match_label_keys.as_deref(), selects, problems);
-    keys(path, "mismatchLabelKeys", term.mismatch_label_keys.as_deref(), selects, problems);
+    keys(path, "matchLabelKeys", term.match_label_keys.as_deref(), selects, errors);
+    keys(path, "mismatchLabelKeys", term.mismatch_label_keys.as_deref(), selects, errors);
 }
 
-fn topology(path: &str, label: &str, problems: &mut Vec<Problem>) {
+fn topology(path: &str, label: &str, errors: &mut Vec<FieldError>) {
     if !is_label_name(label) {
-        let sentence = format!("is `{}`, which is no label of nodes", cut(label));
-        let hint = "`kubernetes.io/hostname` tells nodes apart, `topology.kubernetes.io/zone` zones";
-        problems.push(Problem::new(&format!("{path}.topologyKey"), sentence).hint(hint));
+        let message = format!("is `{}`, which is not a valid label key", truncate(label));
+        let hint = "use `kubernetes.io/hostname` for nodes or `topology.kubernetes.io/zone` for zones";
+        errors.push(FieldError::new(&format!("{path}.topologyKey"), message).hint(hint));
     }
 }
 
-fn selector(path: &str, selector: Option<&LabelSelector>, problems: &mut Vec<Problem>) {
-    if let Some(Err(error)) = selector.map(Selector::of_label_selector) {
-        problems.push(Problem::new(path, format!("is no selector: {error}")));
+fn selector(path: &str, selector: Option<&LabelSelector>, errors: &mut Vec<FieldError>) {
+    if let Some(Err(error)) = selector.map(Selector::from_label_selector) {
+        errors.push(FieldError::new(path, format!("is not a valid selector: {error}")));
     }
 }
 
-/// Labels by which pods are told apart among those that are selected.
-fn keys(path: &str, field: &str, keys: Option<&[String]>, selects: bool, problems: &mut Vec<Problem>) {
+/// Validates `matchLabelKeys` or `mismatchLabelKeys`, which narrow a label selector.
+fn keys(path: &str, field: &str, keys: Option<&[String]>, selects: bool, errors: &mut Vec<FieldError>) {
     let keys = keys.unwrap_or_default();
     if let Some(key) = keys.iter().find(|key| !is_label_name(key)) {
-        problems.push(Problem::new(&format!("{path}.{field}"), format!("has `{}`, which is no label name", cut(key))));
+        errors.push(FieldError::new(
+            &format!("{path}.{field}"),
+            format!("has `{}`, which is not a valid label key", truncate(key)),
+        ));
     }
     if !keys.is_empty() && !selects {
-        problems.push(Problem::new(&format!("{path}.{field}"), "needs a `labelSelector`: without one no pod is meant"));
+        errors.push(FieldError::new(
+            &format!("{path}.{field}"),
+            "requires a `labelSelector`: without one, no pod matches",
+        ));
     }
 }

@@ -1,4 +1,4 @@
-//! The group `apps`.
+//! Validation for the `apps` group.
 
 use quorate_objects::{
     k8s::{
@@ -13,198 +13,209 @@ use quorate_objects::{
 };
 
 use super::{labels, names, pod, rules, storage};
-use crate::errors::{Problem, cut};
+use crate::errors::{FieldError, truncate};
 
-/// The most replicas of one deployment or replica set: beyond what a cluster of this size can run.
+/// Maximum replicas per deployment or replica set. This exceeds what a cluster of the supported
+/// size can run.
 pub(super) const MAX_REPLICAS: i32 = 100_000;
 
-/// How long the name of a stateful set may be: with a hash it becomes a label of its pods.
+/// Maximum length of a stateful set's name. With a hash appended, the name becomes a pod label
+/// value.
 const MAX_STATEFUL_NAME: usize = 52;
 
-pub(super) fn deployment(deployment: &Deployment, problems: &mut Vec<Problem>) {
+pub(super) fn deployment(deployment: &Deployment, errors: &mut Vec<FieldError>) {
     let Some(spec) = &deployment.spec else {
-        problems.push(Problem::new("spec", "is missing"));
+        errors.push(FieldError::new("spec", "is missing"));
         return;
     };
-    replicas(spec.replicas, problems);
-    selected(&spec.selector, &spec.template, problems);
-    rules::not_negative("spec.minReadySeconds", spec.min_ready_seconds.map(i64::from), problems);
-    rules::not_negative("spec.revisionHistoryLimit", spec.revision_history_limit.map(i64::from), problems);
+    replicas(spec.replicas, errors);
+    selector_and_template(&spec.selector, &spec.template, errors);
+    rules::not_negative("spec.minReadySeconds", spec.min_ready_seconds.map(i64::from), errors);
+    rules::not_negative("spec.revisionHistoryLimit", spec.revision_history_limit.map(i64::from), errors);
     if let (Some(deadline), ready) = (spec.progress_deadline_seconds, spec.min_ready_seconds.unwrap_or_default())
         && deadline <= ready
     {
-        problems.push(Problem::new("spec.progressDeadlineSeconds", "must be more than `minReadySeconds`"));
+        errors.push(FieldError::new("spec.progressDeadlineSeconds", "must be greater than `minReadySeconds`"));
     }
     let Some(strategy) = &spec.strategy else { return };
-    rules::one_of("spec.strategy.type", strategy.type_.as_deref(), &["RollingUpdate", "Recreate"], problems);
+    rules::one_of("spec.strategy.type", strategy.type_.as_deref(), &["RollingUpdate", "Recreate"], errors);
     let Some(rolling) = &strategy.rolling_update else { return };
     if strategy.type_.as_deref() == Some("Recreate") {
-        problems.push(Problem::new("spec.strategy.rollingUpdate", "must not be there where the type is `Recreate`"));
+        errors.push(FieldError::new("spec.strategy.rollingUpdate", "must not be set when the type is `Recreate`"));
     }
     let mut amount = |field: &str, amount: &Option<IntOrString>| {
         let path = format!("spec.strategy.rollingUpdate.{field}");
-        amount.as_ref().map_or(Some(0), |amount| share(&path, amount, field, problems))
+        amount.as_ref().map_or(Some(0), |amount| count_or_percent(&path, amount, field, errors))
     };
     let amounts = [amount("maxUnavailable", &rolling.max_unavailable), amount("maxSurge", &rolling.max_surge)];
     if amounts == [Some(0), Some(0)] {
-        let sentence = "must not be 0 together with `maxSurge`: nothing could ever be replaced";
-        problems.push(Problem::new("spec.strategy.rollingUpdate.maxUnavailable", sentence));
+        let message = "must not be 0 when `maxSurge` is 0: the rollout could never progress";
+        errors.push(FieldError::new("spec.strategy.rollingUpdate.maxUnavailable", message));
     }
 }
 
-pub(super) fn replicaset(set: &ReplicaSet, problems: &mut Vec<Problem>) {
+pub(super) fn replicaset(set: &ReplicaSet, errors: &mut Vec<FieldError>) {
     let Some(spec) = &set.spec else {
-        problems.push(Problem::new("spec", "is missing"));
+        errors.push(FieldError::new("spec", "is missing"));
         return;
     };
-    replicas(spec.replicas, problems);
-    rules::not_negative("spec.minReadySeconds", spec.min_ready_seconds.map(i64::from), problems);
+    replicas(spec.replicas, errors);
+    rules::not_negative("spec.minReadySeconds", spec.min_ready_seconds.map(i64::from), errors);
     match &spec.template {
-        Some(template) => selected(&spec.selector, template, problems),
-        None => problems.push(Problem::new("spec.template", "is missing")),
+        Some(template) => selector_and_template(&spec.selector, template, errors),
+        None => errors.push(FieldError::new("spec.template", "is missing")),
     }
 }
 
-pub(super) fn daemonset(set: &DaemonSet, problems: &mut Vec<Problem>) {
+pub(super) fn daemonset(set: &DaemonSet, errors: &mut Vec<FieldError>) {
     let Some(spec) = &set.spec else {
-        problems.push(Problem::new("spec", "is missing"));
+        errors.push(FieldError::new("spec", "is missing"));
         return;
     };
-    selected(&spec.selector, &spec.template, problems);
-    rules::not_negative("spec.minReadySeconds", spec.min_ready_seconds.map(i64::from), problems);
-    rules::not_negative("spec.revisionHistoryLimit", spec.revision_history_limit.map(i64::from), problems);
+    selector_and_template(&spec.selector, &spec.template, errors);
+    rules::not_negative("spec.minReadySeconds", spec.min_ready_seconds.map(i64::from), errors);
+    rules::not_negative("spec.revisionHistoryLimit", spec.revision_history_limit.map(i64::from), errors);
     let Some(strategy) = &spec.update_strategy else { return };
-    update_type(strategy.type_.as_deref(), strategy.rolling_update.is_some(), problems);
+    update_type(strategy.type_.as_deref(), strategy.rolling_update.is_some(), errors);
     let Some(rolling) = &strategy.rolling_update else { return };
-    max_unavailable(rolling.max_unavailable.as_ref(), problems);
+    max_unavailable(rolling.max_unavailable.as_ref(), errors);
 }
 
-pub(super) fn statefulset(set: &StatefulSet, problems: &mut Vec<Problem>) {
+pub(super) fn statefulset(set: &StatefulSet, errors: &mut Vec<FieldError>) {
     let Some(spec) = &set.spec else {
-        problems.push(Problem::new("spec", "is missing"));
+        errors.push(FieldError::new("spec", "is missing"));
         return;
     };
     let start = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or_default();
     let name = set.metadata.name.as_deref().unwrap_or_default();
     if name.len() > MAX_STATEFUL_NAME {
-        let sentence =
-            format!("has {} characters, at most {MAX_STATEFUL_NAME} are allowed: it becomes a label", name.len());
-        problems.push(Problem::new("metadata.name", sentence));
-    } else if let Err(sentence) = names::label(name) {
-        problems.push(Problem::new("metadata.name", format!("becomes a host name: it {sentence}")));
+        let message = format!(
+            "has {} characters, at most {MAX_STATEFUL_NAME} are allowed because it is used as a label value",
+            name.len()
+        );
+        errors.push(FieldError::new("metadata.name", message));
+    } else if let Err(message) = names::label(name) {
+        errors.push(FieldError::new("metadata.name", format!("is used as a hostname, so it {message}")));
     }
-    replicas(spec.replicas, problems);
-    rules::number("spec.ordinals.start", start, 0..=MAX_REPLICAS, problems);
-    rules::not_negative("spec.minReadySeconds", spec.min_ready_seconds.map(i64::from), problems);
-    rules::not_negative("spec.revisionHistoryLimit", spec.revision_history_limit.map(i64::from), problems);
+    replicas(spec.replicas, errors);
+    rules::number("spec.ordinals.start", start, 0..=MAX_REPLICAS, errors);
+    rules::not_negative("spec.minReadySeconds", spec.min_ready_seconds.map(i64::from), errors);
+    rules::not_negative("spec.revisionHistoryLimit", spec.revision_history_limit.map(i64::from), errors);
     let policies = ["OrderedReady", "Parallel"];
-    rules::one_of("spec.podManagementPolicy", spec.pod_management_policy.as_deref(), &policies, problems);
-    if let Some(Err(sentence)) = spec.service_name.as_deref().filter(|name| !name.is_empty()).map(names::label_1035) {
-        problems.push(Problem::new("spec.serviceName", sentence));
+    rules::one_of("spec.podManagementPolicy", spec.pod_management_policy.as_deref(), &policies, errors);
+    if let Some(Err(message)) = spec.service_name.as_deref().filter(|name| !name.is_empty()).map(names::label_1035) {
+        errors.push(FieldError::new("spec.serviceName", message));
     }
     if let Some(retention) = &spec.persistent_volume_claim_retention_policy {
         for (field, policy) in [("whenDeleted", &retention.when_deleted), ("whenScaled", &retention.when_scaled)] {
             let path = format!("spec.persistentVolumeClaimRetentionPolicy.{field}");
-            rules::one_of(&path, policy.as_deref(), &["Retain", "Delete"], problems);
+            rules::one_of(&path, policy.as_deref(), &["Retain", "Delete"], errors);
         }
     }
-    selected(&spec.selector, &with_claims(spec, problems), problems);
+    selector_and_template(&spec.selector, &with_claims(spec, errors), errors);
     let Some(strategy) = &spec.update_strategy else { return };
-    update_type(strategy.type_.as_deref(), strategy.rolling_update.is_some(), problems);
+    update_type(strategy.type_.as_deref(), strategy.rolling_update.is_some(), errors);
     let Some(rolling) = &strategy.rolling_update else { return };
-    rules::not_negative("spec.updateStrategy.rollingUpdate.partition", rolling.partition.map(i64::from), problems);
-    max_unavailable(rolling.max_unavailable.as_ref(), problems);
+    rules::not_negative("spec.updateStrategy.rollingUpdate.partition", rolling.partition.map(i64::from), errors);
+    max_unavailable(rolling.max_unavailable.as_ref(), errors);
 }
 
-/// Whether a set replaces its pods by itself when its template changes. Only then there may be a `rollingUpdate`.
-fn update_type(name: Option<&str>, has_rolling: bool, problems: &mut Vec<Problem>) {
-    rules::one_of("spec.updateStrategy.type", name, &["RollingUpdate", "OnDelete"], problems);
+/// Validates the update strategy type. `rollingUpdate` is not allowed with `OnDelete`.
+fn update_type(name: Option<&str>, has_rolling: bool, errors: &mut Vec<FieldError>) {
+    rules::one_of("spec.updateStrategy.type", name, &["RollingUpdate", "OnDelete"], errors);
     if has_rolling && name == Some("OnDelete") {
-        problems
-            .push(Problem::new("spec.updateStrategy.rollingUpdate", "must not be there where the type is `OnDelete`"));
+        errors
+            .push(FieldError::new("spec.updateStrategy.rollingUpdate", "must not be set when the type is `OnDelete`"));
     }
 }
 
-/// How many pods of a set may be missing while it replaces them.
-fn max_unavailable(amount: Option<&IntOrString>, problems: &mut Vec<Problem>) {
+/// Validates the number of pods that may be unavailable during a rolling update.
+fn max_unavailable(amount: Option<&IntOrString>, errors: &mut Vec<FieldError>) {
     let path = "spec.updateStrategy.rollingUpdate.maxUnavailable";
     if let Some(amount) = amount
-        && share(path, amount, "maxUnavailable", problems) == Some(0)
+        && count_or_percent(path, amount, "maxUnavailable", errors) == Some(0)
     {
-        problems.push(Problem::new(path, "must not be 0: nothing could ever be replaced"));
+        errors.push(FieldError::new(path, "must not be 0: the rollout could never progress"));
     }
 }
 
-/// The template of a stateful set with the volumes that its claims become, which its containers may mount.
-fn with_claims(spec: &StatefulSetSpec, problems: &mut Vec<Problem>) -> PodTemplateSpec {
+/// Validates a stateful set's claim templates, and returns its pod template with a mountable volume
+/// for each claim.
+fn with_claims(spec: &StatefulSetSpec, errors: &mut Vec<FieldError>) -> PodTemplateSpec {
     let mut template = spec.template.clone();
     let claims = spec.volume_claim_templates.as_deref().unwrap_or_default();
     if claims.len() > MAX_CLAIMS {
-        let sentence = format!("has {} claims, at most {MAX_CLAIMS} are allowed", claims.len());
-        problems.push(Problem::new("spec.volumeClaimTemplates", sentence));
+        let message = format!("has {} claims, at most {MAX_CLAIMS} are allowed", claims.len());
+        errors.push(FieldError::new("spec.volumeClaimTemplates", message));
     }
     let Some(pod) = &mut template.spec else { return template };
     let names: Vec<&str> = claims.iter().map(|claim| claim.metadata.name.as_deref().unwrap_or_default()).collect();
     let volumes = pod.volumes.get_or_insert_default();
-    // A claim takes the place of the template's own volume of the same name.
+    // A claim replaces the template's volume of the same name.
     volumes.retain(|volume| !names.contains(&volume.name.as_str()));
     for (index, (claim, name)) in claims.iter().zip(&names).enumerate() {
         let path = format!("spec.volumeClaimTemplates[{index}]");
-        if let Err(sentence) = names::label(name) {
-            problems.push(Problem::new(&format!("{path}.metadata.name"), sentence));
+        if let Err(message) = names::label(name) {
+            errors.push(FieldError::new(&format!("{path}.metadata.name"), message));
         }
         if names[..index].contains(name) {
-            problems.push(Problem::new(&format!("{path}.metadata.name"), format!("`{}` is used twice", cut(name))));
+            errors
+                .push(FieldError::new(&format!("{path}.metadata.name"), format!("`{}` is used twice", truncate(name))));
             continue;
         }
-        storage::claim_spec(&format!("{path}.spec"), claim.spec.as_ref(), problems);
+        storage::claim_spec(&format!("{path}.spec"), claim.spec.as_ref(), errors);
         let source = PersistentVolumeClaimVolumeSource { claim_name: (*name).to_owned(), read_only: None };
         volumes.push(Volume { name: (*name).to_owned(), persistent_volume_claim: Some(source), ..Volume::default() });
     }
     template
 }
 
-fn replicas(replicas: Option<i32>, problems: &mut Vec<Problem>) {
+fn replicas(replicas: Option<i32>, errors: &mut Vec<FieldError>) {
     if let Some(replicas) = replicas {
-        rules::number("spec.replicas", replicas, 0..=MAX_REPLICAS, problems);
+        rules::number("spec.replicas", replicas, 0..=MAX_REPLICAS, errors);
     }
 }
 
-/// A selector that selects exactly what the template makes: otherwise pods would be made without end.
-fn selected(selector: &LabelSelector, template: &PodTemplateSpec, problems: &mut Vec<Problem>) {
+/// Validates a selector and its pod template. The selector must match the template's labels, or the
+/// controller would create pods forever.
+fn selector_and_template(selector: &LabelSelector, template: &PodTemplateSpec, errors: &mut Vec<FieldError>) {
     let own = template.metadata.as_ref().and_then(|metadata| metadata.labels.clone()).unwrap_or_default();
-    labels("spec.template.metadata.labels", own.iter().map(|(key, value)| (key.as_str(), value.as_str())), problems);
-    match Selector::of_label_selector(selector) {
-        Err(error) => problems.push(Problem::new("spec.selector", format!("is no selector: {error}"))),
+    labels("spec.template.metadata.labels", own.iter().map(|(key, value)| (key.as_str(), value.as_str())), errors);
+    match Selector::from_label_selector(selector) {
+        Err(error) => errors.push(FieldError::new("spec.selector", format!("is not a valid selector: {error}"))),
         Ok(selector) if selector.is_empty() => {
-            let problem = Problem::new("spec.selector", "must select something");
-            problems.push(problem.hint("repeat the template's labels in `matchLabels`"));
+            let problem = FieldError::new("spec.selector", "must not be empty");
+            errors.push(problem.hint("repeat the template's labels in `matchLabels`"));
         }
         Ok(selector) if !selector.matches(|label| own.get(label).map(String::as_str)) => {
-            let sentence =
-                format!("does not have the labels that the selector asks for: `{}`", cut(&selector.to_string()));
-            problems.push(Problem::new("spec.template.metadata.labels", sentence));
+            let message = format!("does not match the selector `{}`", truncate(&selector.to_string()));
+            errors.push(FieldError::new("spec.template.metadata.labels", message));
         }
         Ok(_) => {}
     }
     match &template.spec {
         Some(spec) => {
-            pod::spec("spec.template.spec", spec, problems);
+            pod::spec("spec.template.spec", spec, errors);
             if spec.restart_policy.as_deref().is_some_and(|policy| policy != "Always") {
-                let sentence = "must be `Always`: these pods are to run until they are deleted";
-                problems.push(Problem::new("spec.template.spec.restartPolicy", sentence));
+                let message = "must be `Always`: these pods run until they are deleted";
+                errors.push(FieldError::new("spec.template.spec.restartPolicy", message));
             }
             if spec.active_deadline_seconds.is_some() {
-                let sentence = "is not possible here: these pods are to run until they are deleted";
-                problems.push(Problem::new("spec.template.spec.activeDeadlineSeconds", sentence));
+                let message = "is not supported here: these pods run until they are deleted";
+                errors.push(FieldError::new("spec.template.spec.activeDeadlineSeconds", message));
             }
         }
-        None => problems.push(Problem::new("spec.template.spec", "is missing")),
+        None => errors.push(FieldError::new("spec.template.spec", "is missing")),
     }
 }
 
-/// A number of pods, or a percentage of them.
-pub(super) fn share(path: &str, amount: &IntOrString, field: &str, problems: &mut Vec<Problem>) -> Option<i32> {
+/// Validates a pod count or percentage and returns its value.
+pub(super) fn count_or_percent(
+    path: &str,
+    amount: &IntOrString,
+    field: &str,
+    errors: &mut Vec<FieldError>,
+) -> Option<i32> {
     let (number, percent) = match amount {
         IntOrString::Int(number) => (Some(*number), false),
         IntOrString::String(text) => (text.strip_suffix('%').and_then(|number| number.parse().ok()), true),
@@ -213,7 +224,7 @@ pub(super) fn share(path: &str, amount: &IntOrString, field: &str, problems: &mu
         Some(number) => Some(number),
         None => {
             let most = if field == "maxSurge" { "" } else { " of at most 100%" };
-            problems.push(Problem::new(path, format!("must be a number of pods or a percentage{most}: `1` or `25%`")));
+            errors.push(FieldError::new(path, format!("must be a number of pods or a percentage{most}: `1` or `25%`")));
             None
         }
     }

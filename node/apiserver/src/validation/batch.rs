@@ -1,5 +1,6 @@
-//! The group `batch`.
-//! Source: kubernetes `pkg/apis/batch/validation/validation.go`, as far as fields are honoured.
+//! Validation for the `batch` group.
+//!
+//! Source: kubernetes `pkg/apis/batch/validation/validation.go`, for the supported fields.
 
 use quorate_objects::{
     k8s::api::{
@@ -14,116 +15,124 @@ use quorate_objects::{
 };
 
 use super::{labels, names, pod, pod_failure_policy, rules};
-use crate::errors::{Problem, cut};
+use crate::errors::{FieldError, truncate};
 
-/// The most pods of one job, at once and in all.
+/// Maximum `parallelism` and `completions` of a job.
 const MAX_PODS: i32 = 100_000;
 
-/// How long the name of a job may be: it becomes a label of its pods.
+/// Maximum length of a job's name, which becomes a pod label value.
 const MAX_JOB_NAME: usize = 63;
 
-/// How long the name of a cron job may be: its jobs add the minute they are for.
+/// Maximum length of a cron job's name. Its jobs append their scheduled minute.
 const MAX_CRONJOB_NAME: usize = 52;
 
-pub(super) fn job(job: &Job, problems: &mut Vec<Problem>) {
+pub(super) fn job(job: &Job, errors: &mut Vec<FieldError>) {
     let Some(spec) = &job.spec else {
-        problems.push(Problem::new("spec", "is missing: a job needs the template of its pods"));
+        errors.push(FieldError::new("spec", "is missing: a job requires a pod template"));
         return;
     };
     let name = job.metadata.name.as_deref().unwrap_or_default();
     if name.len() > MAX_JOB_NAME {
-        let sentence = format!("has {} characters, at most {MAX_JOB_NAME} are allowed: it becomes a label", name.len());
-        problems.push(Problem::new("metadata.name", sentence));
+        let message = format!(
+            "has {} characters, at most {MAX_JOB_NAME} are allowed because it is used as a label value",
+            name.len()
+        );
+        errors.push(FieldError::new("metadata.name", message));
     }
     if spec.completion_mode.as_deref() == Some("Indexed") {
         let last = spec.completions.unwrap_or(1).saturating_sub(1).max(0);
-        if let Err(sentence) = names::label(&format!("{name}-{last}")) {
-            problems.push(Problem::new("metadata.name", format!("with the index of a completion {sentence}")));
+        if let Err(message) = names::label(&format!("{name}-{last}")) {
+            errors.push(FieldError::new("metadata.name", format!("with the completion index appended {message}")));
         }
     }
-    self::spec("spec", spec, problems);
+    self::spec("spec", spec, errors);
 }
 
-pub(super) fn cronjob(cron: &CronJob, problems: &mut Vec<Problem>) {
+pub(super) fn cronjob(cron: &CronJob, errors: &mut Vec<FieldError>) {
     let Some(spec) = &cron.spec else {
-        problems.push(Problem::new("spec", "is missing: a cron job needs a schedule and the template of its jobs"));
+        errors.push(FieldError::new("spec", "is missing: a cron job requires a schedule and a job template"));
         return;
     };
     let name = cron.metadata.name.as_deref().unwrap_or_default();
     if name.len() > MAX_CRONJOB_NAME {
-        let sentence = format!(
-            "has {} characters, at most {MAX_CRONJOB_NAME} are allowed: the names of its jobs add the minute they are for",
+        let message = format!(
+            "has {} characters, at most {MAX_CRONJOB_NAME} are allowed because job names append the scheduled time",
             name.len()
         );
-        problems.push(Problem::new("metadata.name", sentence));
+        errors.push(FieldError::new("metadata.name", message));
     }
     match Schedule::parse(&spec.schedule, spec.time_zone.as_deref()) {
         Ok(_) => {}
         Err(ScheduleError::Zone) => {
-            let zone = cut(spec.time_zone.as_deref().unwrap_or_default());
-            let problem = Problem::new("spec.timeZone", format!("`{zone}` {}", ScheduleError::Zone));
-            problems.push(problem.hint("write a name such as `Europe/Berlin` or `Etc/UTC`"));
+            let zone = truncate(spec.time_zone.as_deref().unwrap_or_default());
+            let problem = FieldError::new("spec.timeZone", format!("`{zone}` {}", ScheduleError::Zone));
+            errors.push(problem.hint("use a name such as `Europe/Berlin` or `Etc/UTC`"));
         }
         Err(error) => {
-            let problem = Problem::new("spec.schedule", cut(&error.to_string()));
-            problems.push(problem.hint("`30 2 * * 1-5` is half past two from Monday to Friday"));
+            let problem = FieldError::new("spec.schedule", truncate(&error.to_string()));
+            errors.push(problem.hint("for example, `30 2 * * 1-5` runs at 02:30 from Monday to Friday"));
         }
     }
     let policies = ["Allow", "Forbid", "Replace"];
-    rules::one_of("spec.concurrencyPolicy", spec.concurrency_policy.as_deref(), &policies, problems);
+    rules::one_of("spec.concurrencyPolicy", spec.concurrency_policy.as_deref(), &policies, errors);
     for (field, value) in [
         ("startingDeadlineSeconds", spec.starting_deadline_seconds),
         ("successfulJobsHistoryLimit", spec.successful_jobs_history_limit.map(i64::from)),
         ("failedJobsHistoryLimit", spec.failed_jobs_history_limit.map(i64::from)),
     ] {
-        rules::not_negative(&format!("spec.{field}"), value, problems);
+        rules::not_negative(&format!("spec.{field}"), value, errors);
     }
     match &spec.job_template.spec {
-        Some(job) => self::spec("spec.jobTemplate.spec", job, problems),
-        None => problems.push(Problem::new("spec.jobTemplate.spec", "is missing")),
+        Some(job) => self::spec("spec.jobTemplate.spec", job, errors),
+        None => errors.push(FieldError::new("spec.jobTemplate.spec", "is missing")),
     }
 }
 
-/// What must not be in the template of jobs, because each job gets its own.
-pub(super) fn template_of_jobs(cron: &Object, problems: &mut Vec<Problem>) {
-    made_here(cron, "spec.jobTemplate.spec", problems);
+/// Rejects fields in a job template that are generated for each job.
+pub(super) fn job_template(cron: &Object, errors: &mut Vec<FieldError>) {
+    generated_fields(cron, "spec.jobTemplate.spec", errors);
 }
 
-/// What must not be in a job that is being made, because the cluster puts it there.
-pub(super) fn new_job(job: &Object, problems: &mut Vec<Problem>) {
-    made_here(job, "spec", problems);
+/// Rejects fields in a new job that the API server generates.
+pub(super) fn new_job(job: &Object, errors: &mut Vec<FieldError>) {
+    generated_fields(job, "spec", errors);
     let labels = job.strings(&["spec", "template", "metadata", "labels"]);
     let [old_name, _] = OLD_LABELS;
     for label in [JOB_NAME, old_name] {
         if labels.get(label).is_some_and(|given| *given != job.name()) {
-            let problem =
-                Problem::new("spec.template.metadata.labels", format!("has `{label}`, and not the job's name"));
-            problems.push(problem.hint("leave it out"));
+            let problem = FieldError::new(
+                "spec.template.metadata.labels",
+                format!("has `{label}` with a value other than the job's name"),
+            );
+            errors.push(problem.hint("remove it"));
         }
     }
 }
 
-/// The selector and the uid in the labels of the job's template, at `path`.
-fn made_here(object: &Object, path: &str, problems: &mut Vec<Problem>) {
+/// Rejects a selector or a controller UID label in the job spec at `path`.
+fn generated_fields(object: &Object, path: &str, errors: &mut Vec<FieldError>) {
     let parts: Vec<&str> = path.split('.').collect();
     let at = |rest: &[&str]| object.at(&parts.iter().copied().chain(rest.iter().copied()).collect::<Vec<_>>());
     if at(&["selector"]).is_some() {
-        let problem = Problem::new(&format!("{path}.selector"), "is made by the cluster: a job selects its own pods");
-        problems.push(problem.hint("leave it out"));
+        let problem = FieldError::new(
+            &format!("{path}.selector"),
+            "is generated by the cluster so that a job selects only its own pods",
+        );
+        errors.push(problem.hint("remove it"));
     }
     let [_, old_uid] = OLD_LABELS;
     for label in [CONTROLLER_UID, old_uid] {
         if at(&["template", "metadata", "labels", label]).is_some() {
-            let sentence = format!("has `{label}`, which the cluster sets to the job's uid");
-            problems.push(Problem::new(&format!("{path}.template.metadata.labels"), sentence).hint("leave it out"));
+            let message = format!("has `{label}`, which the cluster sets to the job's UID");
+            errors.push(FieldError::new(&format!("{path}.template.metadata.labels"), message).hint("remove it"));
         }
     }
 }
 
-fn spec(path: &str, spec: &JobSpec, problems: &mut Vec<Problem>) {
+fn spec(path: &str, spec: &JobSpec, errors: &mut Vec<FieldError>) {
     for (field, value) in [("parallelism", spec.parallelism), ("completions", spec.completions)] {
         if let Some(value) = value {
-            rules::number(&format!("{path}.{field}"), value, 0..=MAX_PODS, problems);
+            rules::number(&format!("{path}.{field}"), value, 0..=MAX_PODS, errors);
         }
     }
     for (field, value) in [
@@ -131,36 +140,37 @@ fn spec(path: &str, spec: &JobSpec, problems: &mut Vec<Problem>) {
         ("activeDeadlineSeconds", spec.active_deadline_seconds),
         ("ttlSecondsAfterFinished", spec.ttl_seconds_after_finished.map(i64::from)),
     ] {
-        rules::not_negative(&format!("{path}.{field}"), value, problems);
+        rules::not_negative(&format!("{path}.{field}"), value, errors);
     }
     let mode = spec.completion_mode.as_deref();
-    rules::one_of(&format!("{path}.completionMode"), mode, &["NonIndexed", "Indexed"], problems);
+    rules::one_of(&format!("{path}.completionMode"), mode, &["NonIndexed", "Indexed"], errors);
     if mode == Some("Indexed") && spec.completions.is_none() {
-        let sentence = "must be there where `completionMode` is `Indexed`: each completion has a number";
-        problems.push(Problem::new(&format!("{path}.completions"), sentence));
+        let message = "is required when `completionMode` is `Indexed`";
+        errors.push(FieldError::new(&format!("{path}.completions"), message));
     }
     let policies = ["TerminatingOrFailed", "Failed"];
     let policy = spec.pod_replacement_policy.as_deref();
-    rules::one_of(&format!("{path}.podReplacementPolicy"), policy, &policies, problems);
-    pod_failure_policy::policy(path, spec, problems);
-    template(&format!("{path}.template"), &spec.template, problems);
+    rules::one_of(&format!("{path}.podReplacementPolicy"), policy, &policies, errors);
+    pod_failure_policy::policy(path, spec, errors);
+    template(&format!("{path}.template"), &spec.template, errors);
 }
 
-fn template(path: &str, template: &PodTemplateSpec, problems: &mut Vec<Problem>) {
+fn template(path: &str, template: &PodTemplateSpec, errors: &mut Vec<FieldError>) {
     let own = template.metadata.as_ref().and_then(|metadata| metadata.labels.clone()).unwrap_or_default();
     let pairs = own.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    labels(&format!("{path}.metadata.labels"), pairs, problems);
+    labels(&format!("{path}.metadata.labels"), pairs, errors);
     let Some(spec) = &template.spec else {
-        problems.push(Problem::new(&format!("{path}.spec"), "is missing"));
+        errors.push(FieldError::new(&format!("{path}.spec"), "is missing"));
         return;
     };
-    pod::spec(&format!("{path}.spec"), spec, problems);
+    pod::spec(&format!("{path}.spec"), spec, errors);
     let policy = spec.restart_policy.as_deref().unwrap_or_default();
     if !["OnFailure", "Never"].contains(&policy) {
-        let sentence =
-            format!("must be `Never` or `OnFailure`, not `{}`: these pods are to come to an end", cut(policy));
-        problems.push(Problem::new(&format!("{path}.spec.restartPolicy"), sentence).hint(
-            "with `Never` a pod that fails is replaced by another, with `OnFailure` its container is started again",
-        ));
+        let message =
+            format!("must be `Never` or `OnFailure`, not `{}`: job pods must run to completion", truncate(policy));
+        errors.push(
+            FieldError::new(&format!("{path}.spec.restartPolicy"), message)
+                .hint("`Never` replaces a failed pod, and `OnFailure` restarts its container"),
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The core group, other than pods.
+//! Validation for the core group, except pods.
 
 use std::collections::BTreeSet;
 
@@ -13,187 +13,190 @@ use serde_json::Value;
 
 use super::{labels, names, rules};
 use crate::{
-    errors::{Problem, cut},
+    errors::{FieldError, truncate},
     pipeline::service_allocator::NODE_PORTS,
 };
 
-/// The most bytes of data in a config map or secret, as in Kubernetes.
+/// Maximum data size of a config map or secret in bytes, as in Kubernetes.
 const MAX_DATA: usize = 1 << 20;
 
-pub(super) fn service(service: &Service, problems: &mut Vec<Problem>) {
+pub(super) fn service(service: &Service, errors: &mut Vec<FieldError>) {
     let Some(spec) = &service.spec else {
-        problems.push(Problem::new("spec", "is missing"));
+        errors.push(FieldError::new("spec", "is missing"));
         return;
     };
     let service_type = spec.type_.as_deref().unwrap_or("ClusterIP");
-    rules::one_of(
-        "spec.type",
-        Some(service_type),
-        &["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"],
-        problems,
-    );
+    rules::one_of("spec.type", Some(service_type), &["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"], errors);
     let is_outside = ["NodePort", "LoadBalancer"].contains(&service_type);
     for (field, value, known) in [
         ("sessionAffinity", &spec.session_affinity, ["None", "ClientIP"]),
         ("internalTrafficPolicy", &spec.internal_traffic_policy, ["Cluster", "Local"]),
         ("externalTrafficPolicy", &spec.external_traffic_policy, ["Cluster", "Local"]),
     ] {
-        rules::one_of(&format!("spec.{field}"), value.as_deref(), &known, problems);
+        rules::one_of(&format!("spec.{field}"), value.as_deref(), &known, errors);
     }
     if spec.external_traffic_policy.as_deref() == Some("Local") && !is_outside {
-        let sentence = "is `Local`, which needs the type `NodePort` or `LoadBalancer`";
-        problems.push(Problem::new("spec.externalTrafficPolicy", sentence));
+        let message = "is `Local`, which requires the type `NodePort` or `LoadBalancer`";
+        errors.push(FieldError::new("spec.externalTrafficPolicy", message));
     }
     let headless = spec.cluster_ip.as_deref() == Some("None");
     let ports = spec.ports.as_deref().unwrap_or_default();
     if service_type == "ExternalName" {
         match spec.external_name.as_deref().map(|name| names::subdomain(name.trim_end_matches('.'))) {
-            None => problems.push(Problem::new("spec.externalName", "is missing: the name this service stands for")),
-            Some(Err(sentence)) => problems.push(Problem::new("spec.externalName", sentence)),
+            None => errors.push(FieldError::new("spec.externalName", "is required when the type is `ExternalName`")),
+            Some(Err(message)) => errors.push(FieldError::new("spec.externalName", message)),
             Some(Ok(())) => {}
         }
         if spec.cluster_ip.as_deref().is_some_and(|address| !address.is_empty()) {
-            problems.push(Problem::new("spec.clusterIP", "must not be there where the type is `ExternalName`"));
+            errors.push(FieldError::new("spec.clusterIP", "must not be set when the type is `ExternalName`"));
         }
     } else {
         if ports.is_empty() && !headless {
-            problems.push(Problem::new("spec.ports", "must have at least one port, unless the service is headless"));
+            errors.push(FieldError::new("spec.ports", "must have at least one port, unless the service is headless"));
         }
         if spec.external_name.as_deref().is_some_and(|name| !name.is_empty()) {
-            problems.push(Problem::new("spec.externalName", "needs the type `ExternalName`"));
+            errors.push(FieldError::new("spec.externalName", "requires the type `ExternalName`"));
         }
     }
     if is_outside && headless {
-        let sentence = format!("must not be `None` where the type is `{service_type}`");
-        problems.push(Problem::new("spec.clusterIP", sentence));
+        let message = format!("must not be `None` when the type is `{service_type}`");
+        errors.push(FieldError::new("spec.clusterIP", message));
     }
     if let Some([first, rest @ ..]) = spec.cluster_ips.as_deref()
         && (!rest.is_empty() || Some(first) != spec.cluster_ip.as_ref())
     {
-        problems.push(Problem::new("spec.clusterIPs", "must hold `clusterIP` and nothing else"));
+        errors.push(FieldError::new("spec.clusterIPs", "must contain only `clusterIP`"));
     }
     if let Some(selector) = &spec.selector {
-        labels("spec.selector", selector.iter().map(|(key, value)| (key.as_str(), value.as_str())), problems);
+        labels("spec.selector", selector.iter().map(|(key, value)| (key.as_str(), value.as_str())), errors);
     }
     let (mut names_seen, mut seen, mut nodes_seen) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for (index, port) in ports.iter().enumerate() {
         let path = format!("spec.ports[{index}]");
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
-        rules::number(&format!("{path}.port"), port.port, 1..=65_535, problems);
-        rules::one_of(&format!("{path}.protocol"), Some(protocol), &["TCP", "UDP"], problems);
+        rules::number(&format!("{path}.port"), port.port, 1..=65_535, errors);
+        rules::one_of(&format!("{path}.protocol"), Some(protocol), &["TCP", "UDP"], errors);
         if let Some(target) = &port.target_port {
-            rules::target(&format!("{path}.targetPort"), target, problems);
+            rules::port_number_or_name(&format!("{path}.targetPort"), target, errors);
         }
         match port.name.as_deref().filter(|name| !name.is_empty()) {
             None if ports.len() > 1 => {
-                problems.push(Problem::new(&format!("{path}.name"), "is missing: each of several ports needs one"));
+                errors
+                    .push(FieldError::new(&format!("{path}.name"), "is required when the service has multiple ports"));
             }
             None => {}
             Some(name) => {
-                if let Err(sentence) = names::label(name) {
-                    problems.push(Problem::new(&format!("{path}.name"), sentence));
+                if let Err(message) = names::label(name) {
+                    errors.push(FieldError::new(&format!("{path}.name"), message));
                 } else if !names_seen.insert(name) {
-                    problems.push(Problem::new(&format!("{path}.name"), format!("`{}` is used twice", cut(name))));
+                    errors
+                        .push(FieldError::new(&format!("{path}.name"), format!("`{}` is used twice", truncate(name))));
                 }
             }
         }
         if !seen.insert((port.port, protocol)) {
-            problems.push(Problem::new(&path, format!("has port {} over {protocol} a second time", port.port)));
+            errors.push(FieldError::new(&path, format!("duplicates port {} over {protocol}", port.port)));
         }
         let Some(number) = port.node_port.filter(|number| *number != 0) else { continue };
         let path = format!("{path}.nodePort");
         if !is_outside {
-            problems.push(Problem::new(&path, "needs the type `NodePort` or `LoadBalancer`"));
+            errors.push(FieldError::new(&path, "requires the type `NodePort` or `LoadBalancer`"));
         }
-        rules::number(&path, number, i32::from(*NODE_PORTS.start())..=i32::from(*NODE_PORTS.end()), problems);
+        rules::number(&path, number, i32::from(*NODE_PORTS.start())..=i32::from(*NODE_PORTS.end()), errors);
         if !nodes_seen.insert((number, protocol)) {
-            problems.push(Problem::new(&path, format!("{number} is used twice over {protocol}")));
+            errors.push(FieldError::new(&path, format!("{number} is used twice over {protocol}")));
         }
     }
 }
 
-/// What a service does less than in Kubernetes although each of its fields is honoured.
-pub(super) fn shortcoming(service: &Object) -> Option<String> {
+/// Returns a warning if a service behaves more restrictively than in Kubernetes, even though all of
+/// its fields are supported.
+pub(super) fn limitation_warning(service: &Object) -> Option<String> {
     let is_udp = |port: &Value| port["protocol"] == "UDP";
     let ports = service.at(&["spec", "ports"]).and_then(Value::as_array);
     if service.text(&["spec", "clusterIP"]) == Some("None") && ports.is_some_and(|ports| ports.iter().any(is_udp)) {
         return Some(
-            "`spec.clusterIP: None` leads to pods themselves, and UDP reaches only those on the same node".to_owned(),
+            "`spec.clusterIP: None` resolves to pod addresses, and UDP reaches only pods on the same node".to_owned(),
         );
     }
     let is_outside = service.text(&["spec", "type"]) == Some("ExternalName");
     if !is_outside && service.strings(&["spec", "selector"]).is_empty() {
-        let sentence = "the service leads nowhere without `spec.selector`: for something outside the cluster use the type `ExternalName`, with its \
-            name or IPv4 address as `spec.externalName`";
-        return Some(sentence.to_owned());
+        let message = "the service has no endpoints without `spec.selector`: for a target outside the cluster, use \
+            the type `ExternalName` with its name or IPv4 address as `spec.externalName`";
+        return Some(message.to_owned());
     }
-    let kept = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
-    kept.then(|| {
-        "`spec.externalTrafficPolicy: Local` keeps connections on their node, but pods see the address of that, not the client's".to_owned()
+    let is_local = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
+    is_local.then(|| {
+        "`spec.externalTrafficPolicy: Local` keeps connections on their node, but pods see the node's address \
+         instead of the client's"
+            .to_owned()
     })
 }
 
-/// The address of a service stays, unless the service begins or ceases to be another name.
-pub(super) fn service_change(stored: &Object, next: &Object, problems: &mut Vec<Problem>) {
+/// Checks that the cluster IP is unchanged, unless the type changes to or from `ExternalName`.
+pub(super) fn service_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     let external = |service: &Object| service.text(&["spec", "type"]) == Some("ExternalName");
     if !external(stored) && !external(next) {
-        super::fixed(stored, next, &["spec", "clusterIP"], problems);
+        super::immutable_field(stored, next, &["spec", "clusterIP"], errors);
     }
 }
 
-/// A config map or a secret that says that it is immutable keeps its contents, and goes on saying so.
-pub(super) fn immutable(stored: &Object, next: &Object, problems: &mut Vec<Problem>) {
+/// Checks that an immutable config map or secret keeps its contents and its `immutable` flag.
+pub(super) fn immutable(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     if stored.at(&["immutable"]) != Some(&Value::Bool(true)) {
         return;
     }
     for field in ["immutable", "data", "binaryData"] {
         if stored.at(&[field]) != next.at(&[field]) {
-            let problem = Problem::new(field, "cannot be changed: the object is immutable");
-            problems.push(problem.hint("make another of a new name, or delete this one and create it anew"));
+            let problem = FieldError::new(field, "cannot be changed: the object is immutable");
+            errors.push(problem.hint("create another object with a new name, or delete and recreate this one"));
         }
     }
 }
 
-pub(super) fn config_map(map: &ConfigMap, problems: &mut Vec<Problem>) {
+pub(super) fn config_map(map: &ConfigMap, errors: &mut Vec<FieldError>) {
     let (data, binary) = (map.data.iter().flatten(), map.binary_data.iter().flatten());
     let mut seen = BTreeSet::new();
     for (field, key) in
         data.clone().map(|(key, _)| ("data", key)).chain(binary.clone().map(|(key, _)| ("binaryData", key)))
     {
-        keyed(field, key, problems);
+        data_key(field, key, errors);
         if !seen.insert(key) {
-            problems.push(Problem::new("binaryData", format!("has the key `{}`, which `data` has too", cut(key))));
+            errors.push(FieldError::new(
+                "binaryData",
+                format!("has the key `{}`, which is also in `data`", truncate(key)),
+            ));
         }
     }
-    size(data.map(|(_, text)| text.len()).chain(binary.map(|(_, ByteString(bytes))| bytes.len())).sum(), problems);
+    size(data.map(|(_, text)| text.len()).chain(binary.map(|(_, ByteString(bytes))| bytes.len())).sum(), errors);
 }
 
-pub(super) fn secret(secret: &Secret, problems: &mut Vec<Problem>) {
+pub(super) fn secret(secret: &Secret, errors: &mut Vec<FieldError>) {
     for key in secret.data.iter().flat_map(|data| data.keys()) {
-        keyed("data", key, problems);
+        data_key("data", key, errors);
     }
-    size(secret.data.iter().flatten().map(|(_, ByteString(bytes))| bytes.len()).sum(), problems);
+    size(secret.data.iter().flatten().map(|(_, ByteString(bytes))| bytes.len()).sum(), errors);
 }
 
-pub(super) fn node(node: &Node, problems: &mut Vec<Problem>) {
+pub(super) fn node(node: &Node, errors: &mut Vec<FieldError>) {
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     for (index, taint) in taints.enumerate() {
         let path = format!("spec.taints[{index}]");
-        labels(&path, [(taint.key.as_str(), taint.value.as_deref().unwrap_or_default())], problems);
+        labels(&path, [(taint.key.as_str(), taint.value.as_deref().unwrap_or_default())], errors);
         let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
-        rules::one_of(&format!("{path}.effect"), Some(&taint.effect), &effects, problems);
+        rules::one_of(&format!("{path}.effect"), Some(&taint.effect), &effects, errors);
     }
 }
 
-fn keyed(field: &str, key: &str, problems: &mut Vec<Problem>) {
-    if let Err(sentence) = names::data_key(key) {
-        problems.push(Problem::new(field, sentence));
+fn data_key(field: &str, key: &str, errors: &mut Vec<FieldError>) {
+    if let Err(message) = names::data_key(key) {
+        errors.push(FieldError::new(field, message));
     }
 }
 
-fn size(size: usize, problems: &mut Vec<Problem>) {
+fn size(size: usize, errors: &mut Vec<FieldError>) {
     if size > MAX_DATA {
-        problems.push(Problem::new("data", format!("has {size} bytes, the limit is {MAX_DATA} (1 MiB)")));
+        errors.push(FieldError::new("data", format!("is {size} bytes, the limit is {MAX_DATA} (1 MiB)")));
     }
 }
 
@@ -204,13 +207,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_without_a_selector_is_told_how_to_lead_outside() {
-        let of = |spec: Value| {
+    fn service_without_selector_suggests_external_name() {
+        let warning_for = |spec: Value| {
             let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"}, "spec": spec});
-            shortcoming(&Object::from_value(service).unwrap())
+            limitation_warning(&Object::from_value(service).unwrap())
         };
-        assert!(of(json!({"ports": [{"port": 5432}]})).unwrap().contains("use the type `ExternalName`"));
-        assert_eq!(of(json!({"type": "ExternalName", "externalName": "192.168.1.20"})), None);
-        assert_eq!(of(json!({"selector": {"app": "db"}, "ports": [{"port": 5432}]})), None);
+        assert!(warning_for(json!({"ports": [{"port": 5432}]})).unwrap().contains("use the type `ExternalName`"));
+        assert_eq!(warning_for(json!({"type": "ExternalName", "externalName": "192.168.1.20"})), None);
+        assert_eq!(warning_for(json!({"selector": {"app": "db"}, "ports": [{"port": 5432}]})), None);
     }
 }

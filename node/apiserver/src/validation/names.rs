@@ -1,41 +1,48 @@
-//! The grammars of names (RFC 1123, RFC 1035, RFC 6335), as Kubernetes uses them. An `Err` is the rest of a sentence about the field.
+//! Name syntax validation (RFC 1123, RFC 1035, RFC 6335), as in Kubernetes.
+//!
+//! An `Err` holds the part of the message that follows the field path.
 
-use crate::errors::cut;
+use crate::errors::truncate;
 
-/// What a qualified name looks like.
-pub(super) const QUALIFIED: &str = "a name of at most 63 letters, digits, `-`, `_` and `.`, perhaps with a DNS name and `/` before it: `example.com/name`";
+/// Hint that describes the syntax of a qualified name.
+pub(super) const QUALIFIED_NAME_HINT: &str = "use at most 63 letters, digits, `-`, `_` and `.`, with an optional \
+    DNS prefix and `/`: `example.com/name`";
 
-/// What the value of a label looks like.
-pub(super) const VALUE: &str =
-    "at most 63 letters, digits, `-`, `_` and `.`, beginning and ending with a letter or digit, or nothing";
+/// Hint that describes the syntax of a label value.
+pub(super) const LABEL_VALUE_HINT: &str =
+    "use an empty value, or at most 63 letters, digits, `-`, `_` and `.` that start and end with a letter or digit";
 
-/// A DNS label (RFC 1123): the name of a namespace, a container, a volume.
+/// Validates a DNS label (RFC 1123), used for namespace, container and volume names.
 pub(super) fn label(text: &str) -> Result<(), String> {
     if text.len() > 63 {
         return Err(format!("has {} characters, at most 63 are allowed", text.len()));
     }
-    if is_label(text) { Ok(()) } else { Err(wrong(text, "lower-case letters, digits and `-`")) }
+    if is_label(text) { Ok(()) } else { Err(syntax_error(text, "lower-case letters, digits and `-`")) }
 }
 
-/// A DNS label that begins with a letter (RFC 1035): the name of a service.
+/// Validates a DNS label that starts with a letter (RFC 1035), used for service names.
 pub(super) fn label_1035(text: &str) -> Result<(), String> {
     label(text)?;
     if text.starts_with(|first: char| first.is_ascii_lowercase()) {
         Ok(())
     } else {
-        Err(format!("must begin with a letter, since it becomes a DNS name, and `{}` does not", cut(text)))
+        Err(format!("must start with a letter because it is used as a DNS name, but is `{}`", truncate(text)))
     }
 }
 
-/// A DNS name (RFC 1123): the name of most objects.
+/// Validates a DNS subdomain (RFC 1123), used for most object names.
 pub(super) fn subdomain(text: &str) -> Result<(), String> {
     if text.len() > 253 {
         return Err(format!("has {} characters, at most 253 are allowed", text.len()));
     }
-    if text.split('.').all(is_label) { Ok(()) } else { Err(wrong(text, "lower-case letters, digits, `-` and `.`")) }
+    if text.split('.').all(is_label) {
+        Ok(())
+    } else {
+        Err(syntax_error(text, "lower-case letters, digits, `-` and `.`"))
+    }
 }
 
-/// The name of a port (RFC 6335).
+/// Validates a port name (RFC 6335).
 pub(super) fn port(text: &str) -> Result<(), String> {
     let shape = is_label(text)
         && text.len() <= 15
@@ -45,27 +52,29 @@ pub(super) fn port(text: &str) -> Result<(), String> {
         Ok(())
     } else {
         Err(format!(
-            "must be at most 15 lower-case letters, digits and single `-`, with a letter among them, not `{}`",
-            cut(text)
+            "must be at most 15 lower-case letters, digits and non-consecutive `-`, including at least one letter, \
+             not `{}`",
+            truncate(text)
         ))
     }
 }
 
-/// A key of a config map or a secret, which may become the name of a file.
+/// Validates a config map or secret key, which may be used as a file name.
 pub(super) fn data_key(text: &str) -> Result<(), String> {
     let shape = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
     if shape && (1..=253).contains(&text.len()) && text != "." && !text.starts_with("..") {
         Ok(())
     } else {
         Err(format!(
-            "has the key `{}`: keys are at most 253 letters, digits, `-`, `_` and `.`, and not `..`",
-            cut(text)
+            "has the invalid key `{}`: keys must be at most 253 letters, digits, `-`, `_` and `.`, and must not be \
+             `.` or start with `..`",
+            truncate(text)
         ))
     }
 }
 
-/// Whether a text is a signal that containers can be stopped by, as Kubernetes names them.
-pub(super) fn signal(text: &str) -> bool {
+/// Returns whether `text` is a stop signal name that Kubernetes accepts.
+pub(super) fn is_signal(text: &str) -> bool {
     const SIGNALS: [&str; 36] = [
         "SIGABRT",
         "SIGALRM",
@@ -113,6 +122,6 @@ fn is_label(text: &str) -> bool {
     inside && !text.is_empty() && text.len() <= 253 && !text.starts_with('-') && !text.ends_with('-')
 }
 
-fn wrong(text: &str, of: &str) -> String {
-    format!("must be made of {of}, beginning and ending with a letter or digit, not `{}`", cut(text))
+fn syntax_error(text: &str, allowed: &str) -> String {
+    format!("must consist of {allowed}, and start and end with a letter or digit, not `{}`", truncate(text))
 }

@@ -1,22 +1,25 @@
-//! What may change in a pod that exists. It is replaced, not moved or rebuilt.
+//! Validation of pod updates. Most changes require a new pod.
 //!
-//! Source: `ValidatePodUpdate` and `ValidatePodResize` in kubernetes `pkg/apis/core/validation/validation.go`.
+//! Source: `ValidatePodUpdate` and `ValidatePodResize` in kubernetes
+//! `pkg/apis/core/validation/validation.go`.
 //!
-//! Invariant: whatever is let through, the agent of the pod's node can do while the pod goes on: less memory as soon as that is enough.
+//! Invariant: the agent can apply every accepted change to the running pod. A lower memory limit
+//! takes effect once usage is below it.
 
 use std::collections::BTreeSet;
 
 use quorate_objects::{
     k8s::api::core::v1::{Container, Pod, PodSpec},
     object::Object,
-    pod::resources::{Quality, limit, request},
+    pod::resources::{QosClass, limit, request},
 };
 use serde_json::Value;
 
-use crate::errors::{Problem, cut};
+use crate::errors::{FieldError, truncate};
 
-/// The images of containers, what these may use, a deadline that comes sooner, and more tolerations.
-pub(super) fn change(stored: &Object, next: &Object, problems: &mut Vec<Problem>) {
+/// Allows changes to container images and resources, a shorter deadline, and additional
+/// tolerations.
+pub(super) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     let mut allowed = stored.clone();
     for list in ["containers", "initContainers"] {
         let (Some(Value::Array(before)), Some(Value::Array(after))) =
@@ -26,8 +29,8 @@ pub(super) fn change(stored: &Object, next: &Object, problems: &mut Vec<Problem>
         };
         let mut containers = before.clone();
         for (container, after) in containers.iter_mut().zip(after) {
-            let goes_on = list == "containers" || container["restartPolicy"] == "Always";
-            for field in ["image", "resources"].into_iter().filter(|field| *field == "image" || goes_on) {
+            let is_long_running = list == "containers" || container["restartPolicy"] == "Always";
+            for field in ["image", "resources"].into_iter().filter(|field| *field == "image" || is_long_running) {
                 if let Some(value) = after.get(field) {
                     container[field] = value.clone();
                 }
@@ -46,24 +49,25 @@ pub(super) fn change(stored: &Object, next: &Object, problems: &mut Vec<Problem>
     if let Some(after) = deadline(next).filter(|after| deadline(stored).is_none_or(|before| *after < before)) {
         allowed.set(&["spec", "activeDeadlineSeconds"], after);
     }
-    let (Some(Value::Object(allowed)), Some(Value::Object(wanted))) = (allowed.at(&["spec"]), next.at(&["spec"]))
+    let (Some(Value::Object(allowed)), Some(Value::Object(requested))) = (allowed.at(&["spec"]), next.at(&["spec"]))
     else {
         return;
     };
-    let fields: BTreeSet<&String> = allowed.keys().chain(wanted.keys()).collect();
-    for field in fields.into_iter().filter(|field| allowed.get(*field) != wanted.get(*field)) {
-        let sentence = "of a pod cannot be changed: only images, resources, a sooner `activeDeadlineSeconds`, and more tolerations";
-        let problem = Problem::new(&format!("spec.{field}"), sentence);
-        problems.push(problem.hint("delete the pod and create it anew, or use a Deployment"));
+    let fields: BTreeSet<&String> = allowed.keys().chain(requested.keys()).collect();
+    for field in fields.into_iter().filter(|field| allowed.get(*field) != requested.get(*field)) {
+        let message = "of a pod is immutable: only images and resources can be changed, `activeDeadlineSeconds` \
+            shortened, and tolerations added";
+        let problem = FieldError::new(&format!("spec.{field}"), message);
+        errors.push(problem.hint("delete and recreate the pod, or use a Deployment"));
     }
     let spec = |pod: &Object| pod.view::<Pod>().ok().and_then(|pod| pod.spec);
     if let (Some(before), Some(after)) = (spec(stored), spec(next)) {
-        resize(&before, &after, problems);
+        resize(&before, &after, errors);
     }
 }
 
-/// What containers may use can change while they run, within limits.
-fn resize(before: &PodSpec, after: &PodSpec, problems: &mut Vec<Problem>) {
+/// Validates an in-place resize.
+fn resize(before: &PodSpec, after: &PodSpec, errors: &mut Vec<FieldError>) {
     let pairs = |before: &'_ [Container], after: &'_ [Container]| -> Vec<(Container, Container)> {
         before.iter().cloned().zip(after.iter().cloned()).collect()
     };
@@ -73,22 +77,22 @@ fn resize(before: &PodSpec, after: &PodSpec, problems: &mut Vec<Problem>) {
         return;
     }
     for (before, after) in all {
-        container(&before, &after, problems);
+        container(&before, &after, errors);
     }
-    let (was, is) = (Quality::of(before), Quality::of(after));
+    let (was, is) = (QosClass::from_pod_spec(before), QosClass::from_pod_spec(after));
     if was != is {
-        let sentence = format!("of a pod that is {} must not make it {}", was.name(), is.name());
-        let problem = Problem::new("resources", sentence);
-        problems.push(problem.hint("a pod is Guaranteed while the requests of all its containers are their limits"));
+        let message = format!("must not change the pod's QoS class from {} to {}", was.name(), is.name());
+        let problem = FieldError::new("resources", message);
+        errors.push(problem.hint("a pod is Guaranteed if the requests of all its containers equal their limits"));
     }
 }
 
-fn container(before: &Container, after: &Container, problems: &mut Vec<Problem>) {
+fn container(before: &Container, after: &Container, errors: &mut Vec<FieldError>) {
     let names = [before, after].into_iter().flat_map(|container| container.resources.iter()).flat_map(|resources| {
         [&resources.requests, &resources.limits].into_iter().flatten().flat_map(|amounts| amounts.keys())
     });
     for resource in names.collect::<BTreeSet<_>>() {
-        let path = |list: &str| format!("spec.containers.{}.resources.{list}[{}]", before.name, cut(resource));
+        let path = |list: &str| format!("spec.containers.{}.resources.{list}[{}]", before.name, truncate(resource));
         for (list, was, is) in [
             ("requests", request(before, resource), request(after, resource)),
             ("limits", limit(before, resource), limit(after, resource)),
@@ -97,10 +101,12 @@ fn container(before: &Container, after: &Container, problems: &mut Vec<Problem>)
                 continue;
             }
             if !["cpu", "memory"].contains(&resource.as_str()) {
-                problems
-                    .push(Problem::new(&path(list), "cannot be changed while the pod runs: only cpu and memory can"));
+                errors.push(FieldError::new(
+                    &path(list),
+                    "cannot be changed on a running pod: only cpu and memory can be resized",
+                ));
             } else if is.is_none() {
-                problems.push(Problem::new(&path(list), "cannot be removed while the pod runs, only changed"));
+                errors.push(FieldError::new(&path(list), "cannot be removed from a running pod, only changed"));
             }
         }
     }
@@ -118,14 +124,14 @@ mod tests {
         Object::from_value(pod).unwrap()
     }
 
-    fn problems(before: &Value, after: &Value) -> Vec<String> {
-        let mut problems = Vec::new();
-        change(&pod(before), &pod(after), &mut problems);
-        problems.into_iter().map(|problem| problem.text).collect()
+    fn update_errors(before: &Value, after: &Value) -> Vec<String> {
+        let mut errors = Vec::new();
+        update(&pod(before), &pod(after), &mut errors);
+        errors.into_iter().map(|problem| problem.text).collect()
     }
 
     #[test]
-    fn what_a_container_may_use_changes_while_it_runs_within_limits() {
+    fn only_cpu_and_memory_can_be_resized_within_qos_class() {
         let spec = |requests: Value, limits: Value| {
             let resources = json!({"requests": requests, "limits": limits});
             json!({"containers": [{"name": "a", "image": "i", "resources": resources}]})
@@ -133,33 +139,36 @@ mod tests {
         let before = spec(json!({"cpu": "1", "memory": "1Gi"}), json!({"memory": "2Gi"}));
         let more = spec(json!({"cpu": "500m", "memory": "1Gi"}), json!({"memory": "3Gi", "cpu": "2"}));
         let less = spec(json!({"cpu": "1", "memory": "512Mi"}), json!({"memory": "1Gi"}));
-        assert_eq!([problems(&before, &more), problems(&before, &less)].concat(), [""; 0]);
+        assert_eq!([update_errors(&before, &more), update_errors(&before, &less)].concat(), [""; 0]);
         let path = "`spec.containers.a.resources";
         for (after, expected) in [
             (
                 spec(json!({"cpu": "1", "memory": "1Gi"}), json!({})),
-                format!("{path}.limits[memory]` cannot be removed while the pod runs, only changed"),
+                format!("{path}.limits[memory]` cannot be removed from a running pod, only changed"),
             ),
             (
                 spec(json!({"cpu": "1", "memory": "1Gi"}), json!({"memory": "2Gi", "ephemeral-storage": "1Gi"})),
                 format!(
-                    "{path}.limits[ephemeral-storage]` cannot be changed while the pod runs: only cpu and memory can"
+                    "{path}.limits[ephemeral-storage]` cannot be changed on a running pod: only cpu and memory can \
+                     be resized"
                 ),
             ),
             (
                 spec(json!({"cpu": "1", "memory": "2Gi"}), json!({"cpu": "1", "memory": "2Gi"})),
-                "`resources` of a pod that is Burstable must not make it Guaranteed".to_owned(),
+                "`resources` must not change the pod's QoS class from Burstable to Guaranteed".to_owned(),
             ),
         ] {
-            assert_eq!(problems(&before, &after), [expected]);
+            assert_eq!(update_errors(&before, &after), [expected]);
         }
     }
 
     #[test]
-    fn a_deadline_only_comes_sooner() {
+    fn active_deadline_can_only_be_shortened() {
         let spec = |seconds: Value| json!({"containers": [], "activeDeadlineSeconds": seconds});
-        assert_eq!(problems(&spec(json!(null)), &spec(json!(60))), [""; 0]);
-        assert_eq!(problems(&spec(json!(60)), &spec(json!(30))), [""; 0]);
-        assert!(problems(&spec(json!(60)), &spec(json!(90)))[0].starts_with("`spec.activeDeadlineSeconds` of a pod"));
+        assert_eq!(update_errors(&spec(json!(null)), &spec(json!(60))), [""; 0]);
+        assert_eq!(update_errors(&spec(json!(60)), &spec(json!(30))), [""; 0]);
+        assert!(
+            update_errors(&spec(json!(60)), &spec(json!(90)))[0].starts_with("`spec.activeDeadlineSeconds` of a pod")
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Rules that many fields share. Each adds a problem that names the field.
+//! Validation rules shared by many fields. Each adds an error that names the field.
 
 use std::ops::RangeInclusive;
 
@@ -8,77 +8,79 @@ use quorate_objects::k8s::{
 };
 
 use super::names;
-use crate::errors::{Problem, cut};
+use crate::errors::{FieldError, truncate};
 
-/// A port, by number or by name.
-pub(super) fn target(path: &str, port: &IntOrString, problems: &mut Vec<Problem>) {
+/// Validates a port number or name.
+pub(super) fn port_number_or_name(path: &str, port: &IntOrString, errors: &mut Vec<FieldError>) {
     match port {
-        IntOrString::Int(port) => number(path, *port, 1..=65_535, problems),
+        IntOrString::Int(port) => number(path, *port, 1..=65_535, errors),
         IntOrString::String(name) => {
-            if let Err(sentence) = names::port(name) {
-                problems.push(Problem::new(path, sentence));
+            if let Err(message) = names::port(name) {
+                errors.push(FieldError::new(path, message));
             }
         }
     }
 }
 
-pub(super) fn one_of(path: &str, value: Option<&str>, known: &[&str], problems: &mut Vec<Problem>) {
+pub(super) fn one_of(path: &str, value: Option<&str>, known: &[&str], errors: &mut Vec<FieldError>) {
     if let Some(value) = value.filter(|value| !known.contains(value)) {
         let known = known.iter().map(|value| format!("`{value}`")).collect::<Vec<_>>().join(", ");
-        problems.push(Problem::new(path, format!("must be one of {known}, not `{}`", cut(value))));
+        errors.push(FieldError::new(path, format!("must be one of {known}, not `{}`", truncate(value))));
     }
 }
 
-pub(super) fn not_negative(path: &str, value: Option<i64>, problems: &mut Vec<Problem>) {
+pub(super) fn not_negative(path: &str, value: Option<i64>, errors: &mut Vec<FieldError>) {
     if let Some(value) = value.filter(|value| *value < 0) {
-        problems.push(Problem::new(path, format!("must not be negative, but is {value}")));
+        errors.push(FieldError::new(path, format!("must not be negative, but is {value}")));
     }
 }
 
-pub(super) fn number(path: &str, value: i32, range: RangeInclusive<i32>, problems: &mut Vec<Problem>) {
+pub(super) fn number(path: &str, value: i32, range: RangeInclusive<i32>, errors: &mut Vec<FieldError>) {
     if !range.contains(&value) {
-        problems.push(Problem::new(path, format!("must be from {} to {}, not {value}", range.start(), range.end())));
+        errors
+            .push(FieldError::new(path, format!("must be between {} and {}, not {value}", range.start(), range.end())));
     }
 }
 
-/// Exactly one of the fields must be there.
-pub(super) fn exactly_one(path: &str, fields: &[(&str, bool)], problems: &mut Vec<Problem>) {
+/// Checks that exactly one of the fields is set.
+pub(super) fn exactly_one(path: &str, fields: &[(&str, bool)], errors: &mut Vec<FieldError>) {
     if fields.iter().filter(|(_, given)| *given).count() != 1 {
         let names = fields.iter().map(|(name, _)| format!("`{name}`")).collect::<Vec<_>>().join(", ");
-        problems.push(Problem::new(path, format!("needs exactly one of {names}")));
+        errors.push(FieldError::new(path, format!("must specify exactly one of {names}")));
     }
 }
 
-/// A path below a directory that is not left again.
-pub(super) fn relative(path: &str, value: &str, problems: &mut Vec<Problem>) {
+/// Validates a relative path that cannot escape its directory.
+pub(super) fn relative_path(path: &str, value: &str, errors: &mut Vec<FieldError>) {
     if value.is_empty() || value.starts_with('/') || value.split('/').any(|part| part == "..") {
-        let sentence = format!("has the path `{}`: it must be relative and not contain `..`", cut(value));
-        problems.push(Problem::new(path, sentence));
+        let message = format!("has the path `{}`: it must be relative and not contain `..`", truncate(value));
+        errors.push(FieldError::new(path, message));
     }
 }
 
-/// By whose rules a pod or a container is confined, below the path of its security context: who means a profile of the node names it.
+/// Validates the seccomp and AppArmor profiles of the security context at `path`. A `Localhost`
+/// profile must be named.
 pub(super) fn profiles(
     path: &str,
     seccomp: Option<&SeccompProfile>,
     apparmor: Option<&AppArmorProfile>,
-    problems: &mut Vec<Problem>,
+    errors: &mut Vec<FieldError>,
 ) {
     let seccomp = seccomp.map(|profile| ("seccompProfile", &profile.type_, &profile.localhost_profile));
     let apparmor = apparmor.map(|profile| ("appArmorProfile", &profile.type_, &profile.localhost_profile));
     for (field, kind, name) in seccomp.into_iter().chain(apparmor) {
         let path = format!("{path}.{field}.localhostProfile");
         match (kind.as_str(), name.as_deref().unwrap_or_default()) {
-            ("Localhost", "") => problems.push(Problem::new(&path, "is missing: it names a profile of the node")),
-            ("Localhost", name) if field == "seccompProfile" => relative(&path, name, problems),
+            ("Localhost", "") => errors.push(FieldError::new(&path, "is required when the type is `Localhost`")),
+            ("Localhost", name) if field == "seccompProfile" => relative_path(&path, name, errors),
             ("Localhost", _) | (_, "") => {}
-            _ => problems.push(Problem::new(&path, "is only for the type `Localhost`")),
+            _ => errors.push(FieldError::new(&path, "can only be set when the type is `Localhost`")),
         }
     }
 }
 
-/// A field of a pod that can be passed to its containers.
-pub(super) fn pod_field(path: &str, field: &str, problems: &mut Vec<Problem>) {
+/// Validates a downward API field path.
+pub(super) fn pod_field(path: &str, field: &str, errors: &mut Vec<FieldError>) {
     const FIELDS: [&str; 9] = [
         "metadata.name",
         "metadata.namespace",
@@ -96,9 +98,9 @@ pub(super) fn pod_field(path: &str, field: &str, problems: &mut Vec<Problem>) {
         field == *map || key.is_some_and(|key| !key.is_empty())
     });
     if !keyed && !FIELDS.contains(&field) {
-        let problem = Problem::new(path, format!("is `{}`, which is no field that can be passed on", cut(field)));
-        problems.push(problem.hint(format!(
-            "the fields are {}, metadata.labels['KEY'], metadata.annotations['KEY']",
+        let problem = FieldError::new(path, format!("is `{}`, which is not a supported field path", truncate(field)));
+        errors.push(problem.hint(format!(
+            "supported fields: {}, metadata.labels['KEY'], metadata.annotations['KEY']",
             FIELDS.join(", ")
         )));
     }

@@ -1,11 +1,12 @@
-//! Sets how many replicas there are to be by what the pods use.
+//! HorizontalPodAutoscaler controller.
 //!
-//! While there are autoscalers, the leader measures every 15 seconds what containers use, and notes what each autoscaler would make of it
-//! ([`Recommendations`]). Deciding is apart from that: the newest recommendation is held against those before it, the pace that the
-//! autoscaler allows, and its bounds. Source: kubernetes `pkg/controller/podautoscaler`.
+//! While any autoscaler exists, the leader samples container usage every 15 seconds and records a
+//! recommendation for each ([`Recommendations`]). Reconciling is a separate step: it limits the
+//! newest recommendation by the stabilisation windows, the scaling policies and the replica bounds.
+//! Based on Kubernetes' `pkg/controller/podautoscaler`.
 //!
-//! Invariant: a recommendation counts only while the target has the number of replicas that it was made for, so that none is followed
-//! twice; and what a new leader does not know yet takes no pod away.
+//! A recommendation is valid only while the target has the replica count that it was computed for,
+//! so none is applied twice. A new leader does not scale down because of history that it lacks.
 
 use std::collections::BTreeSet;
 
@@ -19,11 +20,11 @@ use quorate_proto::kv::txn::Txn;
 pub use self::recommendation::Recommendations;
 use self::{
     recommendation::Recommendation,
-    spec::Wanted,
-    status::{Able, Active},
+    spec::Spec,
+    status::{AbleToScale, ScalingActive},
 };
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::{number, set_spec, update},
         event::{self, Event},
@@ -37,19 +38,20 @@ mod replica_calculator;
 mod spec;
 mod status;
 
-/// Scales what autoscalers are for.
-pub(crate) fn scale(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles HorizontalPodAutoscalers: scales their targets and updates their status.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let (mut decision, mut scaled) = (Decision::default(), BTreeSet::new());
     for autoscaler in snapshot.objects.list(&HORIZONTALPODAUTOSCALERS) {
         if is_terminating(&autoscaler.object) {
             continue;
         }
-        match Wanted::of(&autoscaler.object) {
-            Ok(wanted) => {
-                if scaled.insert((autoscaler.object.namespace(), wanted.kind.plural, wanted.name.clone())) {
-                    step(snapshot, moment, autoscaler, &wanted, &mut decision);
+        match Spec::parse(&autoscaler.object) {
+            Ok(spec) => {
+                if scaled.insert((autoscaler.object.namespace(), spec.kind.plural, spec.name.clone())) {
+                    reconcile_autoscaler(snapshot, context, autoscaler, &spec, &mut decision);
                 } else {
-                    decision.explain(&autoscaler.key, "another autoscaler scales the same: delete one of them");
+                    decision
+                        .explain(&autoscaler.key, "another autoscaler has the same scale target: delete one of them");
                 }
             }
             Err(reason) => decision.explain(&autoscaler.key, reason),
@@ -58,58 +60,69 @@ pub(crate) fn scale(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
     decision
 }
 
-/// What an autoscaler scales.
-fn target<'a>(objects: &'a snapshot::Snapshot, autoscaler: &Stored, wanted: &Wanted) -> Option<&'a Stored> {
-    let found = objects.find(wanted.kind, autoscaler.object.namespace(), &wanted.name)?;
-    // A deployment sizes its sets itself, and would undo it.
-    let is_sized = |target: &Object| target.controller().is_some_and(|owner| owner.kind == "Deployment");
-    Some(found.as_ref()).filter(|target| !is_terminating(&target.object) && !is_sized(&target.object))
+/// Returns the scale target of an autoscaler.
+fn scale_target<'a>(objects: &'a snapshot::Snapshot, autoscaler: &Stored, spec: &Spec) -> Option<&'a Stored> {
+    let found = objects.find(spec.kind, autoscaler.object.namespace(), &spec.name)?;
+    // A ReplicaSet owned by a Deployment is not a valid target, because the Deployment would revert
+    // the change.
+    let is_managed = |target: &Object| target.controller().is_some_and(|owner| owner.kind == "Deployment");
+    Some(found.as_ref()).filter(|target| !is_terminating(&target.object) && !is_managed(&target.object))
 }
 
-/// How many replicas an object is to have.
+/// Returns the desired replica count of a target.
 fn replicas(target: &Stored) -> i64 {
     number(&target.object, &["spec", "replicas"]).unwrap_or(1)
 }
 
-fn step(snapshot: &Snapshot<'_>, moment: &Moment<'_>, autoscaler: &Stored, wanted: &Wanted, decision: &mut Decision) {
+fn reconcile_autoscaler(
+    snapshot: &Snapshot<'_>,
+    context: &ReconcileContext<'_>,
+    autoscaler: &Stored,
+    spec: &Spec,
+    decision: &mut Decision,
+) {
     let mut changed = autoscaler.object.clone();
-    let Some(target) = target(snapshot.objects, autoscaler, wanted) else {
-        let missing = format!("there is no {} `{}` to scale", wanted.kind.singular, wanted.name);
-        status::able(&mut changed, &Able::NoTarget(&missing), moment.wall);
+    let Some(target) = scale_target(snapshot.objects, autoscaler, spec) else {
+        let missing = format!("scale target {} `{}` not found", spec.kind.singular, spec.name);
+        status::set_able_to_scale(&mut changed, &AbleToScale::NoTarget(&missing), context.wall);
         decision.explain(&autoscaler.key, missing);
         decision.propose(update(Txn::new(), autoscaler, &changed));
         return;
     };
-    let now = replicas(target);
-    let recommendations = snapshot.recommended.of(&autoscaler.key);
-    let newest = recommendations.last().filter(|newest| newest.replicas == now);
+    let current = replicas(target);
+    let recommendations = snapshot.recommendations.history(&autoscaler.key);
+    let newest = recommendations.last().filter(|newest| newest.replicas == current);
     let (desired, why) = match newest {
-        _ if now == 0 => {
-            status::able(&mut changed, &Able::Target, moment.wall);
-            status::active(&mut changed, &Active::Disabled, moment.wall);
-            (now, String::new())
+        _ if current == 0 => {
+            status::set_able_to_scale(&mut changed, &AbleToScale::TargetFound, context.wall);
+            status::set_scaling_active(&mut changed, &ScalingActive::Disabled, context.wall);
+            (current, String::new())
         }
-        _ if now > wanted.most => (wanted.most, "Current number of replicas above Spec.MaxReplicas".to_owned()),
-        _ if now < wanted.least => (wanted.least, "Current number of replicas below Spec.MinReplicas".to_owned()),
-        Some(newest) => follow(newest, recommendations, wanted, moment, &mut changed),
+        _ if current > spec.max_replicas => {
+            (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned())
+        }
+        _ if current < spec.min_replicas => {
+            (spec.min_replicas, "Current number of replicas below Spec.MinReplicas".to_owned())
+        }
+        Some(newest) => apply_recommendation(newest, recommendations, spec, context, &mut changed),
         None => {
-            // What was said last holds until the pods were measured again.
+            // Keep the previous conditions until the next sample.
             if changed.condition("AbleToScale").is_none() {
-                status::able(&mut changed, &Able::Target, moment.wall);
+                status::set_able_to_scale(&mut changed, &AbleToScale::TargetFound, context.wall);
             }
-            (now, String::new())
+            (current, String::new())
         }
     };
     if let Some(Err(reason)) = newest.map(|newest| &newest.outcome) {
         decision.explain(&autoscaler.key, reason.clone());
     }
     let mut txn = Txn::new();
-    if desired != now {
+    if desired != current {
         let mut scaled = target.object.clone();
         set_spec(&mut scaled, "replicas", desired);
         txn = update(txn, target, &scaled);
-        status::able(&mut changed, &Able::Scaled(desired), moment.wall);
-        status::scaled(&mut changed, moment.wall);
+        status::set_able_to_scale(&mut changed, &AbleToScale::Scaled(desired), context.wall);
+        status::set_last_scale_time(&mut changed, context.wall);
         let message = format!("New size: {desired}; reason: {why}");
         let event = Event {
             kind: "Normal",
@@ -117,39 +130,40 @@ fn step(snapshot: &Snapshot<'_>, moment: &Moment<'_>, autoscaler: &Stored, wante
             message: &message,
             component: "horizontal-pod-autoscaler",
         };
-        txn = event::tell(txn, &autoscaler.object, event, moment);
+        txn = event::record(txn, &autoscaler.object, event, context);
     }
-    status::count(&mut changed, desired);
+    status::set_replicas(&mut changed, desired);
     decision.propose(update(txn, autoscaler, &changed));
 }
 
-/// What a recommendation leads to, and why.
-fn follow(
+/// Applies the scaling behaviour to a recommendation. Returns the desired replica count and the
+/// reason.
+fn apply_recommendation(
     newest: &Recommendation,
     recommendations: &[Recommendation],
-    wanted: &Wanted,
-    moment: &Moment<'_>,
+    spec: &Spec,
+    context: &ReconcileContext<'_>,
     changed: &mut Object,
 ) -> (i64, String) {
-    status::measured(changed, &wanted.metrics, &newest.measured);
+    status::set_current_metrics(changed, &spec.metrics, &newest.measured);
     let proposal = match &newest.outcome {
         Ok(proposal) => proposal,
         Err(reason) => {
-            status::able(changed, &Able::Target, moment.wall);
-            status::active(changed, &Active::Unknown(reason), moment.wall);
+            status::set_able_to_scale(changed, &AbleToScale::TargetFound, context.wall);
+            status::set_scaling_active(changed, &ScalingActive::Unknown(reason), context.wall);
             return (newest.replicas, String::new());
         }
     };
-    status::active(changed, &Active::By(&proposal.metric), moment.wall);
-    let stable = behavior::stable(newest.replicas, proposal.replicas, recommendations, wanted, moment.now);
+    status::set_scaling_active(changed, &ScalingActive::ValidMetric(&proposal.metric), context.wall);
+    let stable = behavior::stabilize(newest.replicas, proposal.replicas, recommendations, spec, context.now);
     let able = match stable == proposal.replicas {
-        true => Able::Ready,
-        false if proposal.replicas >= newest.replicas => Able::HeldDown,
-        false => Able::HeldUp,
+        true => AbleToScale::Ready,
+        false if proposal.replicas >= newest.replicas => AbleToScale::ScaleUpStabilized,
+        false => AbleToScale::ScaleDownStabilized,
     };
-    status::able(changed, &able, moment.wall);
-    let (desired, limited) = behavior::limited(newest.replicas, stable, recommendations, wanted, moment.now);
-    status::limited(changed, limited, moment.wall);
+    status::set_able_to_scale(changed, &able, context.wall);
+    let (desired, limited) = behavior::apply_limits(newest.replicas, stable, recommendations, spec, context.now);
+    status::set_scaling_limited(changed, limited, context.wall);
     let why = if desired > newest.replicas {
         format!("{} above target", proposal.metric)
     } else {

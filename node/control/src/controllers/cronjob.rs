@@ -1,10 +1,13 @@
-//! Makes the jobs of cron jobs when they are due, and removes those that are done and no longer kept.
+//! CronJob controller.
 //!
-//! Of the times that were missed (nobody led, the cron job was suspended, another run was not to be joined) only the last is made up for,
-//! and only if it is not later than `startingDeadlineSeconds`. A run is named after its time, so that it has one job whoever makes it.
+//! Creates Jobs on schedule and deletes finished Jobs beyond the history limits. Schedule times can
+//! be missed while there is no leader, the CronJob is suspended or concurrency is forbidden. Only
+//! the latest missed time is run, and only within `startingDeadlineSeconds`. A Job is named after
+//! its schedule time, so creating it is idempotent across leaders.
 //!
-//! Invariant: a job is made by the transaction that notes its time in the cron job and compares it: no time is run twice, and none is
-//! noted that was not run. Between two times nothing is written and nobody wakes.
+//! Invariant: one transaction creates the Job, records `lastScheduleTime` and compares the CronJob.
+//! No time runs twice, and no time is recorded without a Job. Between two schedule times the
+//! controller neither writes nor wakes.
 
 use std::time::Duration;
 
@@ -21,62 +24,62 @@ use quorate_proto::{
 use serde_json::json;
 
 use self::{
-    history::History,
-    spec::{Policy, Wanted},
+    history::JobHistory,
+    spec::{ConcurrencyPolicy, Spec},
 };
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::{delete, time, update_as_lock},
         event::{self, Event},
         pod::is_terminating,
     },
     workload::{
-        owner_index::{by_controller, controlled_by, may_create_beside},
-        pod_template::Room,
+        owner_index::{by_controller, controlled_by, namespace_accepts_objects},
+        pod_template::TxnBudget,
     },
 };
 
 mod history;
 mod spec;
 
-/// More missed times than this are told of: something was wrong for long.
-const MANY: usize = 100;
+/// Number of missed schedule times above which a warning event is emitted.
+const MAX_MISSED_TIMES: usize = 100;
 
-/// How long ago a time may be that counts as having just come.
-const JUST: Duration = Duration::from_secs(60);
+/// Maximum age of a schedule time that is still run when no stored timestamp is plausible.
+const RECENT_WINDOW: Duration = Duration::from_secs(60);
 
-/// The most runs that one decision removes because another takes their place.
-const REPLACED: usize = 32;
+/// Maximum number of Jobs that one decision deletes under the `Replace` policy.
+const MAX_REPLACED_JOBS: usize = 32;
 
-/// Makes what is due.
-pub(crate) fn run_schedules(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles CronJobs: creates the Jobs that are due and prunes the history.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let owned = by_controller(snapshot.objects, &JOBS);
     for cron in snapshot.objects.list(&CRONJOBS).filter(|cron| !is_terminating(&cron.object)) {
         let jobs = owned.get(cron.object.uid()).map_or(&[][..], Vec::as_slice);
-        match Wanted::of(&cron.object, moment.wall) {
-            Ok(wanted) => step(snapshot, moment, cron, &wanted, jobs, &mut decision),
+        match Spec::parse(&cron.object, context.wall) {
+            Ok(spec) => reconcile_cronjob(snapshot, context, cron, &spec, jobs, &mut decision),
             Err(reason) => decision.explain(&cron.key, reason),
         }
     }
     decision
 }
 
-fn step(
+fn reconcile_cronjob(
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     cron: &Stored,
-    wanted: &Wanted,
+    spec: &Spec,
     jobs: &[&Stored],
     decision: &mut Decision,
 ) {
-    let mut history = History::of(jobs);
+    let mut history = JobHistory::new(jobs);
     let mut changed = cron.object.clone();
-    let mut txn = history.beyond(wanted).into_iter().fold(Txn::new(), |txn, job| delete(txn, job, moment.wall));
-    if let Some(due) = due(cron, wanted, moment, decision) {
-        match run(snapshot, moment, cron, wanted, &mut history, due, &txn) {
-            Ok(None) => txn = make_room(txn, &mut history, moment),
+    let mut txn = history.over_limit(spec).into_iter().fold(Txn::new(), |txn, job| delete(txn, job, context.wall));
+    if let Some(due) = due_time(cron, spec, context, decision) {
+        match start_job(snapshot, context, cron, spec, &mut history, due, &txn) {
+            Ok(None) => txn = delete_replaced(txn, &mut history, context),
             Ok(Some(next)) => {
                 txn = next;
                 changed.set(&["status", "lastScheduleTime"], rfc3339(due));
@@ -96,113 +99,127 @@ fn step(
     decision.propose(update_as_lock(txn, cron, &changed));
 }
 
-/// The time that should be run now, if there is one.
-fn due(cron: &Stored, wanted: &Wanted, moment: &Moment<'_>, decision: &mut Decision) -> Option<Timestamp> {
-    if wanted.suspended {
-        decision.explain(&cron.key, "it is suspended");
+/// Returns the schedule time that should run now, if any.
+fn due_time(cron: &Stored, spec: &Spec, context: &ReconcileContext<'_>, decision: &mut Decision) -> Option<Timestamp> {
+    if spec.suspended {
+        decision.explain(&cron.key, "suspended");
         return None;
     }
     let between = |from: Timestamp, to: Timestamp| Duration::try_from(to.duration_since(from)).unwrap_or_default();
-    let next = wanted.schedule.after(moment.wall);
+    let next = spec.schedule.next_after(context.wall);
     if let Some(next) = next {
-        decision.wake_at(moment.now + between(moment.wall, next));
+        decision.wake_at(context.now + between(context.wall, next));
     }
-    let due = wanted.schedule.until(moment.wall).filter(|due| *due > noted(&cron.object, next, moment.wall))?;
-    wanted.deadline.is_none_or(|deadline| between(due, moment.wall) <= deadline).then_some(due)
+    let due = spec
+        .schedule
+        .last_at_or_before(context.wall)
+        .filter(|due| *due > handled_until(&cron.object, next, context.wall))?;
+    spec.deadline.is_none_or(|deadline| between(due, context.wall) <= deadline).then_some(due)
 }
 
-/// Up to when every time was run, or is past: the last that was run, or when the cron job was made. What lies beyond the next time was written
-/// by a clock that was wrong: it would hold up all runs until then. If that is all there is, nothing was missed but what has just come.
-fn noted(cron: &Object, next: Option<Timestamp>, now: Timestamp) -> Timestamp {
-    let noted = [&["metadata", "creationTimestamp"], &["status", "lastScheduleTime"]].map(|path| time(cron, path));
-    let noted = noted.into_iter().flatten().filter(|noted| next.is_none_or(|next| *noted <= next));
-    noted.max().unwrap_or_else(|| now.checked_sub(JUST).unwrap_or_default())
+/// Returns the time up to which the schedule has been handled: `lastScheduleTime` or the creation
+/// time.
+///
+/// A timestamp beyond the next schedule time came from a wrong clock and is ignored, because it
+/// would block all runs until then. If no timestamp remains, only a time within [`RECENT_WINDOW`]
+/// is due.
+fn handled_until(cron: &Object, next: Option<Timestamp>, now: Timestamp) -> Timestamp {
+    let handled = [&["metadata", "creationTimestamp"], &["status", "lastScheduleTime"]].map(|path| time(cron, path));
+    let handled = handled.into_iter().flatten().filter(|handled| next.is_none_or(|next| *handled <= next));
+    handled.max().unwrap_or_else(|| now.checked_sub(RECENT_WINDOW).unwrap_or_default())
 }
 
-/// Whether so many times were missed before this one that it should be told of.
-fn missed_many(cron: &Object, schedule: &Schedule, due: Timestamp) -> bool {
-    let noted = noted(cron, schedule.after(due), due);
-    let mut missed = std::iter::successors(schedule.after(noted), |time| schedule.after(*time));
-    missed.nth(MANY).is_some_and(|time| time <= due)
+/// Returns whether more than [`MAX_MISSED_TIMES`] schedule times were missed up to `due`.
+fn missed_too_many(cron: &Object, schedule: &Schedule, due: Timestamp) -> bool {
+    let handled = handled_until(cron, schedule.next_after(due), due);
+    let mut missed = std::iter::successors(schedule.next_after(handled), |time| schedule.next_after(*time));
+    missed.nth(MAX_MISSED_TIMES).is_some_and(|time| time <= due)
 }
 
-/// Adds that many times were missed.
-fn tell_many_missed(txn: Txn, cron: &Object, moment: &Moment<'_>) -> Txn {
+/// Adds a `TooManyMissedTimes` event to the transaction.
+fn record_too_many_missed(txn: Txn, cron: &Object, context: &ReconcileContext<'_>) -> Txn {
     let message = format!(
-        "more than {MANY} times were missed, and only the last is made up for: set or lower `startingDeadlineSeconds`, or look at the clocks"
+        "too many missed start times (more than {MAX_MISSED_TIMES}), running only the latest: set or decrease \
+         `startingDeadlineSeconds`, or check clock skew"
     );
     let event =
         Event { kind: "Warning", reason: "TooManyMissedTimes", message: &message, component: "cronjob-controller" };
-    event::tell(txn, cron, event, moment)
+    event::record(txn, cron, event, context)
 }
 
-/// Makes the job of a time; `None` if runs that it is to take the place of must go first.
+/// Creates the Job for a schedule time. Returns `None` if the Jobs that it replaces must be deleted
+/// first.
 ///
 /// # Errors
-/// In words, if it cannot be made now.
-fn run(
+/// Returns a message if the Job cannot be created now.
+fn start_job(
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     cron: &Stored,
-    wanted: &Wanted,
-    history: &mut History<'_>,
+    spec: &Spec,
+    history: &mut JobHistory<'_>,
     due: Timestamp,
     txn: &Txn,
 ) -> Result<Option<Txn>, String> {
-    let when = wanted.schedule.written(due);
-    if !may_create_beside(snapshot.objects, &cron.object) {
-        return Err(format!("its run of {when} is not made: its namespace ends"));
+    let when = spec.schedule.format_time(due);
+    if !namespace_accepts_objects(snapshot.objects, &cron.object) {
+        return Err(format!("cannot create job for {when}: the namespace is terminating"));
     }
     let name = format!("{}-{}", cron.object.name(), due.as_second().div_euclid(60));
-    let key = JOBS.key(cron.object.namespace(), &name).map_err(|error| format!("its run of {when}: {error}"))?;
+    let key =
+        JOBS.key(cron.object.namespace(), &name).map_err(|error| format!("cannot create job for {when}: {error}"))?;
     let mut txn = txn.clone();
     match snapshot.objects.get(&key) {
         Some(found) if found.object.is_controlled_by(&cron.object) => return Ok(Some(txn)),
-        Some(_) => return Err(format!("its run of {when} is not made: there is a job `{name}` that is not its own")),
+        Some(_) => {
+            return Err(format!(
+                "cannot create job for {when}: job `{name}` already exists and is not owned by this cron job"
+            ));
+        }
         None => {}
     }
-    if let (Policy::Forbid, [running, ..]) = (wanted.policy, history.at_work.as_slice()) {
-        return Err(format!("its run of {when} waits for `{}` to end", running.object.name()));
+    if let (ConcurrencyPolicy::Forbid, [running, ..]) = (spec.policy, history.running.as_slice()) {
+        return Err(format!("job for {when} is waiting for `{}` to finish", running.object.name()));
     }
-    if wanted.policy == Policy::Replace && history.at_work.len() > REPLACED {
+    if spec.policy == ConcurrencyPolicy::Replace && history.running.len() > MAX_REPLACED_JOBS {
         return Ok(None);
     }
-    let job = new_job(&cron.object, &name, &when, moment).ok_or("its job cannot be made of its template")?;
-    let mut room = Room::beside(&cron.object, snapshot.objects);
-    match (room.add(&mut txn, &JOBS, job.clone()), wanted.policy, history.at_work.as_slice()) {
-        (Ok(()), ..) => txn = room.count(txn),
-        // What it is to take the place of may be all that a quota lets in.
-        (Err(_), Policy::Replace, [_, ..]) => return Ok(None),
-        (Err(reason), ..) => return Err(format!("its run of {when} is not made: {reason}")),
+    let job = new_job(&cron.object, &name, &when, context).ok_or("failed to build a job from the job template")?;
+    let mut budget = TxnBudget::for_owner(&cron.object, snapshot.objects);
+    match (budget.create_object(&mut txn, &JOBS, job.clone()), spec.policy, history.running.as_slice()) {
+        (Ok(()), ..) => txn = budget.charge_quotas(txn),
+        // The Jobs to be replaced may be using up the quota.
+        (Err(_), ConcurrencyPolicy::Replace, [_, ..]) => return Ok(None),
+        (Err(reason), ..) => return Err(format!("cannot create job for {when}: {reason}")),
     }
-    if wanted.policy == Policy::Replace {
-        txn = make_room(txn, history, moment);
+    if spec.policy == ConcurrencyPolicy::Replace {
+        txn = delete_replaced(txn, history, context);
     }
-    if missed_many(&cron.object, &wanted.schedule, due) {
-        txn = tell_many_missed(txn, &cron.object, moment);
+    if missed_too_many(&cron.object, &spec.schedule, due) {
+        txn = record_too_many_missed(txn, &cron.object, context);
     }
-    history.made = Some(job);
+    history.created = Some(job);
     Ok(Some(txn))
 }
 
-/// Removes the runs that another is to take the place of, as many as one transaction should.
-fn make_room(txn: Txn, history: &mut History<'_>, moment: &Moment<'_>) -> Txn {
-    let replaced = history.at_work.len().min(REPLACED);
-    history.at_work.drain(..replaced).fold(txn, |txn, job| delete(txn, job, moment.wall))
+/// Deletes up to [`MAX_REPLACED_JOBS`] running Jobs, so that a new Job can replace them.
+fn delete_replaced(txn: Txn, history: &mut JobHistory<'_>, context: &ReconcileContext<'_>) -> Txn {
+    let replaced = history.running.len().min(MAX_REPLACED_JOBS);
+    history.running.drain(..replaced).fold(txn, |txn, job| delete(txn, job, context.wall))
 }
 
-fn new_job(cron: &Object, name: &str, when: &str, moment: &Moment<'_>) -> Option<Object> {
-    let mut made = Object::from_value(job::run_of(cron, name)).ok()?;
-    made.merge(&json!({"metadata": {
+fn new_job(cron: &Object, name: &str, when: &str, context: &ReconcileContext<'_>) -> Option<Object> {
+    let mut created = Object::from_value(job::from_cron_job(cron, name)).ok()?;
+    created.merge(&json!({"metadata": {
         "namespace": cron.namespace(),
-        "uid": moment.random.uid(),
-        "creationTimestamp": rfc3339(moment.wall),
+        "uid": context.random.uid(),
+        "creationTimestamp": rfc3339(context.wall),
         "generation": 1,
         "ownerReferences": [controlled_by(cron)],
     }}));
-    made.set(&["metadata", "annotations", job::SCHEDULED_AT], when);
-    job::identify(&mut made);
-    Some(made)
+    created.set(&["metadata", "annotations", job::SCHEDULED_AT], when);
+    job::generate_selector(&mut created);
+    Some(created)
 }
 
 #[cfg(test)]

@@ -1,11 +1,14 @@
-//! Keeps one pod of each daemon set on every node it is meant for, also on nodes that join later.
+//! DaemonSet controller.
 //!
-//! A pod is made for its node and pinned to it by affinity; the scheduler binds it as it binds all pods, so that room is counted once. A
-//! node that is no longer meant loses its pod; one that is merely not ready, cordoned or lost keeps it. A pod that failed is replaced
-//! after a while that doubles each time. Earlier templates are kept as revisions, which no pod waits for.
+//! Runs one pod on every eligible node, including nodes that join later. Each pod is pinned to its
+//! node by affinity and bound by the scheduler, so capacity is accounted for in one place. A node
+//! that is no longer eligible loses its pod. A node that is only not ready, cordoned or unreachable
+//! keeps it. Failed pods are replaced with exponential backoff. Earlier templates are stored as
+//! ControllerRevisions, and pod creation does not wait for them.
 //!
-//! Invariant: one transaction per set and decision, which compares the set whenever it makes or ends a pod: two decisions on one snapshot
-//! never lead to two pods on a node. While a pod of the set is on a node and has not ended, no other is made for it.
+//! Invariant: each decision has one transaction per set, which compares the set whenever it creates
+//! or deletes a pod. Two decisions on the same snapshot therefore never put two pods on a node. No
+//! pod is created for a node until the set's previous pod there has terminated.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +19,19 @@ use quorate_objects::{
 };
 use quorate_proto::kv::txn::{MAX_OPERATIONS, Txn};
 
-use self::spec::Wanted;
+use self::spec::Spec;
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::update_as_lock,
         event,
-        pod::{end, is_terminating},
+        pod::{delete_pod, is_terminating},
     },
     workload::{
-        adoption::{Managed, selector},
-        controller_revision::{REVISION, Revisions},
-        owner_index::may_create_beside,
-        pod_template::Room,
+        adoption::{ControllerIndex, selector},
+        controller_revision::{REVISION, RevisionHistory},
+        owner_index::namespace_accepts_objects,
+        pod_template::TxnBudget,
     },
 };
 
@@ -40,41 +43,42 @@ mod should_run;
 mod spec;
 mod status;
 
-/// The most nodes on which one decision makes or ends pods of one set: a mistake shows before it is large, and the transaction stays
-/// small.
-const STEP: usize = 25;
+/// Maximum number of nodes on which one decision creates or deletes pods of a set. It exposes a
+/// mistake early and keeps the transaction small.
+const MAX_NODES_PER_STEP: usize = 25;
 
-/// The most operations before another node is dealt with: what is done on one, and the set itself, still fit.
-const ROOM: usize = MAX_OPERATIONS - 8;
+/// Operation count above which no further node is handled. The remainder is reserved for one node's
+/// actions and the update of the set.
+const OPERATION_LIMIT: usize = MAX_OPERATIONS - 8;
 
-/// What is done on one node.
+/// The changes to make on one node.
 #[derive(Debug, Clone, Copy, Default)]
-struct Act<'a> {
-    /// Pods to end.
-    end: [Option<&'a Stored>; 2],
-    /// A pod to make; how many failed before it, one after the other.
-    make: Option<u32>,
+struct NodeAction<'a> {
+    /// Pods to delete.
+    delete: [Option<&'a Stored>; 2],
+    /// If set, create a pod. The value is the number of consecutive failures before it.
+    create: Option<u32>,
 }
 
-/// Makes and ends pods, and says in each set's status how it stands.
-pub(crate) fn keep_daemons(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles DaemonSets: creates and deletes pods, and updates each set's status.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let mut sets = snapshot.objects.list(&DAEMONSETS).filter(|set| !is_terminating(&set.object)).peekable();
     if sets.peek().is_none() {
         return decision;
     }
-    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| Managed::of(snapshot, kind));
+    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| ControllerIndex::new(snapshot, kind));
     for set in sets {
-        let read = selector(&set.object).and_then(|selector| Ok((selector, Wanted::of(&set.object)?)));
-        match read {
-            Ok((selector, mut wanted)) => {
+        let parsed = selector(&set.object).and_then(|selector| Ok((selector, Spec::parse(&set.object)?)));
+        match parsed {
+            Ok((selector, mut spec)) => {
                 let pods = pods.claim(set, &selector, &mut decision);
                 let revisions = revisions.claim(set, &selector, &mut decision);
-                let revisions = Revisions::of(snapshot.objects, set, &revisions, Some(&wanted.revision), moment);
+                let revisions = RevisionHistory::new(snapshot.objects, set, &revisions, Some(&spec.revision), context);
                 if let Some(revision) = revisions.as_ref().ok().and_then(|revisions| revisions.latest.label(REVISION)) {
-                    wanted.revision = revision.to_owned();
+                    spec.revision = revision.to_owned();
                 }
-                keep(snapshot, moment, set, &wanted, &pods, revisions, &mut decision);
+                reconcile_set(snapshot, context, set, &spec, &pods, revisions, &mut decision);
             }
             Err(reason) => decision.explain(&set.key, reason),
         }
@@ -82,73 +86,75 @@ pub(crate) fn keep_daemons(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Deci
     decision
 }
 
-fn keep(
+fn reconcile_set(
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     set: &Stored,
-    wanted: &Wanted,
+    spec: &Spec,
     pods: &[&Stored],
-    revisions: Result<Revisions<'_>, String>,
+    revisions: Result<RevisionHistory<'_>, String>,
     decision: &mut Decision,
 ) {
     let nodes = snapshot.objects.list(&NODES).map(|node| &node.object);
-    let (mut sites, strays) = node_pods::all(nodes, wanted, pods);
-    let may_make = may_create_beside(snapshot.objects, &set.object);
-    let mut acts: BTreeMap<&str, Act<'_>> = BTreeMap::new();
-    for site in &sites {
-        let act = site.keep(wanted, may_make, moment, decision);
-        if act.make.is_some() || act.end.iter().any(Option::is_some) {
-            acts.insert(site.node, act);
+    let (mut node_pods, strays) = node_pods::group_by_node(nodes, spec, pods);
+    let may_create = namespace_accepts_objects(snapshot.objects, &set.object);
+    let mut actions: BTreeMap<&str, NodeAction<'_>> = BTreeMap::new();
+    for entry in &node_pods {
+        let action = entry.plan(spec, may_create, context, decision);
+        if action.create.is_some() || action.delete.iter().any(Option::is_some) {
+            actions.insert(entry.node, action);
         }
     }
-    for (node, old) in rollout::replaced(&sites, &acts, wanted, snapshot, moment, decision) {
-        acts.insert(node, Act { end: [Some(old), None], make: None });
+    for (node, old) in rollout::pods_to_replace(&node_pods, &actions, spec, snapshot, context, decision) {
+        actions.insert(node, NodeAction { delete: [Some(old), None], create: None });
     }
 
     let is_used = |revision: &Object| pods.iter().any(|pod| pod.object.label(REVISION) == revision.label(REVISION));
     let history = match revisions {
-        Ok(revisions) => revisions.keep(is_used),
+        Ok(revisions) => revisions.save_and_prune(is_used),
         Err(reason) => {
             decision.explain(&set.key, reason);
             Txn::new()
         }
     };
-    let mut txn = strays.into_iter().take(STEP).fold(history, |txn, pod| end(txn, pod, moment.wall));
-    let (mut room, mut refused) = (Room::beside(&set.object, snapshot.objects), None);
+    let mut txn =
+        strays.into_iter().take(MAX_NODES_PER_STEP).fold(history, |txn, pod| delete_pod(txn, pod, context.wall));
+    let (mut budget, mut rejection) = (TxnBudget::for_owner(&set.object, snapshot.objects), None);
     let mut acted = 0;
-    for site in &mut sites {
-        let Some(act) = acts.get(site.node) else { continue };
-        // What one node's pod is refused for, that of another is, too. Those that end may be what gives it room.
-        if act.make.is_some() && refused.is_some() {
+    for entry in &mut node_pods {
+        let Some(action) = actions.get(entry.node) else { continue };
+        // If one pod is rejected, the others would be too. Deletions continue, because they may
+        // free quota.
+        if action.create.is_some() && rejection.is_some() {
             continue;
         }
-        if acted == STEP || txn.operations() > ROOM {
+        if acted == MAX_NODES_PER_STEP || txn.operations() > OPERATION_LIMIT {
             break;
         }
-        if let Some(failures) = act.make {
-            let made = new_pod::of(&set.object, wanted, site.node, failures, moment);
-            if let Err(reason) = room.make(&mut txn, made) {
-                refused = Some(reason);
+        if let Some(failures) = action.create {
+            let created = new_pod::build(&set.object, spec, entry.node, failures, context);
+            if let Err(reason) = budget.create_pod(&mut txn, created) {
+                rejection = Some(reason);
                 continue;
             }
-            site.made = true;
+            entry.created = true;
         }
-        for pod in act.end.into_iter().flatten() {
-            if room.write(&mut txn, end(Txn::new(), pod, moment.wall)) {
-                site.ended.push(pod.object.uid());
+        for pod in action.delete.into_iter().flatten() {
+            if budget.try_add_step(&mut txn, delete_pod(Txn::new(), pod, context.wall)) {
+                entry.deleted.push(pod.object.uid());
             }
         }
         acted += 1;
     }
-    let counts = status::Counts::of(&sites, wanted, snapshot, moment, decision);
-    let txn = room.count(txn);
-    if let Some(reason) = refused.filter(|_| txn.writes.is_empty()) {
-        event::tell_refused(decision, snapshot, set, &reason, moment);
+    let counts = status::Counts::new(&node_pods, spec, snapshot, context, decision);
+    let txn = budget.charge_quotas(txn);
+    if let Some(reason) = rejection.filter(|_| txn.writes.is_empty()) {
+        event::record_failed_create(decision, snapshot, set, &reason, context);
         decision.explain(&set.key, reason);
-    } else if let Some(reason) = counts.lacking() {
+    } else if let Some(reason) = counts.pending_reason() {
         decision.explain(&set.key, reason);
     }
-    let changed = status::with(&set.object, &counts);
+    let changed = status::updated(&set.object, &counts);
     decision.propose(update_as_lock(txn, set, &changed));
 }
 

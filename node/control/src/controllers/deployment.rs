@@ -1,11 +1,13 @@
-//! Rolls deployments out: from the pod template to replicasets, step by step.
+//! Deployment controller.
 //!
-//! Each template has its own replicaset; a rollout scales the new one up and the old ones down within the bounds of the strategy. Old
-//! sets are kept, empty, to go back to. Sets that match and belong to nobody are adopted, with their pods.
+//! Each pod template has its own ReplicaSet. A rollout scales the new set up and the old sets down
+//! within the bounds of the strategy. Empty old sets are retained for rollback. Matching orphaned
+//! sets are adopted with their pods.
 //!
-//! Invariant: one transaction per deployment and decision, which compares the deployment and every set it sizes: two decisions on the same
-//! snapshot take one step. Any part of a step keeps to the bounds, too: of sets that are too large to be written together, some wait. No set
-//! shrinks for one that cannot be made.
+//! Invariant: each decision has one transaction per Deployment, which compares the Deployment and
+//! every set that it resizes. Two decisions on the same snapshot therefore take one step. A partial
+//! step also stays within the bounds, so sets that are too large for one transaction can be
+//! deferred. No set is scaled down in favour of a set that cannot be created.
 
 use std::borrow::Cow;
 
@@ -13,27 +15,29 @@ use quorate_objects::{
     kinds::{DEPLOYMENTS, PODS, REPLICASETS},
     object::Object,
     snapshot::{self, Stored},
-    workload::rollout::{CONFIG_VERSIONS, DESIRED, MOST, REVISION, ROLLED_OUT, goes_with_revision, revision},
+    workload::rollout::{
+        CONFIG_VERSIONS, DESIRED_REPLICAS, MAX_REPLICAS, REVISION, ROLLED_OUT, is_revision_annotation, revision,
+    },
 };
 use quorate_proto::kv::txn::{MAX_TXN, Txn};
 
 use self::{
-    replica_set::{Set, annotate, asked, copy_wishes},
-    rollout::{Size, rescale, step},
-    spec::Wanted,
-    status::{Counts, Target},
+    replica_set::{SetState, annotate, copy_opt_in_annotations, spec_replicas},
+    rollout::{SetSize, rescale, step},
+    spec::Spec,
+    status::{Counts, RolloutTarget},
 };
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::{add_step, delete, number, set_spec, update},
         event,
         pod::is_terminating,
     },
     workload::{
-        adoption::{Managed, selector},
-        owner_index::{by_controller, may_create_beside},
-        pod_template::Room,
+        adoption::{ControllerIndex, selector},
+        owner_index::{by_controller, namespace_accepts_objects},
+        pod_template::TxnBudget,
     },
 };
 
@@ -44,22 +48,22 @@ mod spec;
 mod status;
 mod template;
 
-/// The most old sets that one decision removes.
-const CLEAN_UP: usize = 16;
+/// Maximum number of old sets that one decision deletes.
+const MAX_PRUNED_SETS: usize = 16;
 
-/// Takes the next step of every rollout.
-pub(crate) fn roll_out(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles Deployments: takes the next step of every rollout.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut sets = Managed::of(snapshot, &REPLICASETS);
+    let mut sets = ControllerIndex::new(snapshot, &REPLICASETS);
     let pods = by_controller(snapshot.objects, &PODS);
     for deployment in snapshot.objects.list(&DEPLOYMENTS) {
         if is_terminating(&deployment.object) {
             continue;
         }
-        let read = selector(&deployment.object)
-            .and_then(|selector| Ok((selector, Wanted::of(&deployment.object, snapshot.objects)?)));
-        let (selector, wanted) = match read {
-            Ok(read) => read,
+        let parsed = selector(&deployment.object)
+            .and_then(|selector| Ok((selector, Spec::parse(&deployment.object, snapshot.objects)?)));
+        let (selector, spec) = match parsed {
+            Ok(parsed) => parsed,
             Err(reason) => {
                 decision.explain(&deployment.key, reason);
                 continue;
@@ -67,105 +71,107 @@ pub(crate) fn roll_out(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision
         };
         let owned = sets.claim(deployment, &selector, &mut decision);
         let owned = owned.iter().filter(|set| !is_terminating(&set.object));
-        let mut owned: Vec<Set<'_>> = owned.map(|set| Set::of(set, &pods, snapshot, moment)).collect();
+        let mut owned: Vec<SetState<'_>> = owned.map(|set| SetState::new(set, &pods, snapshot, context)).collect();
         owned.sort_by_key(|set| (set.created(), set.before.object.name().to_owned()));
-        take_step(snapshot, moment, deployment, &wanted, owned, &mut decision);
+        reconcile_deployment(snapshot, context, deployment, &spec, owned, &mut decision);
     }
     decision
 }
 
-/// Whether a deployment asks no old pod to end before a new one is available.
+/// Returns whether a Deployment keeps each old pod until a new one is available (`maxUnavailable`
+/// is 0).
 pub(crate) fn keeps_old_pods(deployment: &Object, objects: &snapshot::Snapshot) -> bool {
-    Wanted::of(deployment, objects).is_ok_and(|wanted| !wanted.recreate && wanted.bounds.unavailable == 0)
+    Spec::parse(deployment, objects).is_ok_and(|spec| !spec.recreate && spec.bounds.unavailable == 0)
 }
 
-fn take_step(
+fn reconcile_deployment(
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     deployment: &Stored,
-    wanted: &Wanted,
-    mut old: Vec<Set<'_>>,
+    spec: &Spec,
+    mut old: Vec<SetState<'_>>,
     decision: &mut Decision,
 ) {
-    let present = wanted.find(&old);
-    let counts = count(&old, present);
-    let rescaled = resize_if_scaled(wanted, &mut old);
-    let mut new = present.map(|place| old.remove(place));
-    let begins = new.as_ref().is_none_or(|set| begins(&deployment.object, wanted, &set.before.object));
-    let instead = match &new {
-        Some(new) if !begins => rollback::instead(&deployment.object, wanted.paused, new, &old),
+    let current = spec.find_new_set(&old);
+    let counts = count(&old, current);
+    let rescaled = resize_if_scaled(spec, &mut old);
+    let mut new = current.map(|index| old.remove(index));
+    let is_new_rollout = new.as_ref().is_none_or(|set| starts_rollout(&deployment.object, spec, &set.before.object));
+    let fallback = match &new {
+        Some(new) if !is_new_rollout => rollback::fallback_set(&deployment.object, spec.paused, new, &old),
         _ => None,
     };
 
-    let mut room = Room::beside(&deployment.object, snapshot.objects);
-    let mut made: Option<Cow<'_, Object>> = None;
-    let mut refused = None;
+    let mut budget = TxnBudget::for_owner(&deployment.object, snapshot.objects);
+    let mut created: Option<Cow<'_, Object>> = None;
+    let mut rejection = None;
     if !rescaled {
-        // What is rolled back is a rollout of the good set, and the failed one is among those that go.
-        exchange(&mut new, &mut old, instead);
-        if wanted.paused {
-            resize_from_nothing(wanted, &mut new, &mut old);
+        // A rollback is a rollout of the good set, with the failed set treated as an old one.
+        swap_with_fallback(&mut new, &mut old, fallback);
+        if spec.paused {
+            scale_from_zero(spec, &mut new, &mut old);
         } else {
-            let next = if new.is_some() { Ok(None) } else { next_set(snapshot, moment, deployment, wanted, &mut room) };
+            let next =
+                if new.is_some() { Ok(None) } else { next_set(snapshot, context, deployment, spec, &mut budget) };
             match next {
-                Ok(next) => made = resize(deployment, wanted, next, &mut new, &mut old, decision),
-                Err(reason) => refused = Some(reason),
+                Ok(next) => created = resize(deployment, spec, next, &mut new, &mut old, decision),
+                Err(reason) => rejection = Some(reason),
             }
         }
-        exchange(&mut new, &mut old, instead);
+        swap_with_fallback(&mut new, &mut old, fallback);
     }
 
     let mut changed = Cow::Borrowed(&deployment.object);
     let last = old.iter().filter_map(|set| revision(&set.before.object)).max().unwrap_or_default();
-    if let Some(set) = new.as_mut().map(|set| &mut set.after).or(made.as_mut()) {
-        let rolled_out = counts.complete(wanted.bounds.desired) && counts.updated > 0 && !begins;
-        mark(set, &mut changed, wanted, last, rolled_out);
+    if let Some(set) = new.as_mut().map(|set| &mut set.after).or(created.as_mut()) {
+        let rolled_out = counts.complete(spec.bounds.desired) && counts.updated > 0 && !is_new_rollout;
+        annotate_new_set(set, &mut changed, spec, last, rolled_out);
     }
-    for set in old.iter_mut().filter(|set| asked(&set.after) > 0) {
-        note_bounds(&mut set.after, wanted);
+    for set in old.iter_mut().filter(|set| spec_replicas(&set.after) > 0) {
+        annotate_bounds(&mut set.after, spec);
     }
-    let sets = old.iter_mut().chain(&mut new).map(|set| &mut set.after).chain(&mut made);
-    sets.for_each(|set| copy_wishes(set, &deployment.object));
+    let sets = old.iter_mut().chain(&mut new).map(|set| &mut set.after).chain(&mut created);
+    sets.for_each(|set| copy_opt_in_annotations(set, &deployment.object));
 
-    let rolled_back = rollback::tell(&mut changed, instead.and_then(|place| old.get(place)), moment.wall);
-    if let Some(reason) = &refused {
-        event::tell_refused(decision, snapshot, deployment, reason, moment);
+    let rolled_back = rollback::update_condition(&mut changed, fallback.and_then(|index| old.get(index)), context.wall);
+    if let Some(reason) = &rejection {
+        event::record_failed_create(decision, snapshot, deployment, reason, context);
         decision.explain(&deployment.key, reason.as_str());
     }
-    let target = match (&made, &new) {
-        _ if instead.is_some() => Target::GivenUp,
-        (Some(set), _) => Target::Made(set.name()),
-        (None, Some(set)) if begins => Target::Returned(set.before.object.name()),
-        (None, Some(set)) => Target::Found(set.before.object.name()),
-        (None, None) => refused.as_deref().map_or(Target::Missing, Target::Refused),
+    let target = match (&created, &new) {
+        _ if fallback.is_some() => RolloutTarget::RolledBack,
+        (Some(set), _) => RolloutTarget::Created(set.name()),
+        (None, Some(set)) if is_new_rollout => RolloutTarget::Reused(set.before.object.name()),
+        (None, Some(set)) => RolloutTarget::Found(set.before.object.name()),
+        (None, None) => rejection.as_deref().map_or(RolloutTarget::Missing, RolloutTarget::CreateFailed),
     };
-    status::count_anew(changed.to_mut(), snapshot, moment);
-    status::write(changed.to_mut(), wanted, &counts, target, moment, decision);
-    status::copy_failure(changed.to_mut(), new.iter().chain(&old).map(|set| &set.before.object), moment);
+    status::reset_deadline_after_cold_start(changed.to_mut(), snapshot, context);
+    status::write(changed.to_mut(), spec, &counts, target, context, decision);
+    status::copy_failure(changed.to_mut(), new.iter().chain(&old).map(|set| &set.before.object), context);
     if let Some(reason) = rolled_back {
         decision.explain(&deployment.key, reason);
-    } else if !counts.complete(wanted.bounds.desired) && !decision.reasons.contains_key(&deployment.key) {
+    } else if !counts.complete(spec.bounds.desired) && !decision.reasons.contains_key(&deployment.key) {
         let Counts { updated, available, .. } = counts;
-        let desired = wanted.bounds.desired;
-        let paused = if wanted.paused { "paused: " } else { "" };
+        let desired = spec.bounds.desired;
+        let paused = if spec.paused { "paused: " } else { "" };
         decision.explain(
             &deployment.key,
             format!("{paused}{updated} of {desired} replicas are updated, {available} available"),
         );
     }
 
-    // The compare on the deployment is the lock, even if its own document stays as it is.
+    // The compare on the Deployment acts as the lock, even if the Deployment itself is not written.
     let mut txn = Txn::new().expect(deployment.key.clone(), Some(deployment.modified));
     let sized = old.iter().chain(&new).map(|set| update(Txn::new(), set.before, &set.after));
-    let made = made.and_then(|set| {
+    let created = created.and_then(|set| {
         let key = REPLICASETS.key(set.namespace(), set.name()).ok()?;
-        Some(room.count(Txn::new().create(key, set.to_document())))
+        Some(budget.charge_quotas(Txn::new().create(key, set.to_document())))
     });
-    for step in sized.chain(made) {
+    for step in sized.chain(created) {
         add_step(&mut txn, step, MAX_TXN);
     }
-    if counts.complete(wanted.bounds.desired) && txn.writes.is_empty() {
-        txn = clean_up(txn, &old, wanted.history, moment);
+    if counts.complete(spec.bounds.desired) && txn.writes.is_empty() {
+        txn = clean_up(txn, &old, spec.history, context);
     }
     if *changed != deployment.object {
         add_step(&mut txn, Txn::new().put(deployment.key.clone(), changed.to_document()), MAX_TXN);
@@ -173,91 +179,99 @@ fn take_step(
     decision.propose(txn);
 }
 
-fn count(sets: &[Set<'_>], wanted: Option<usize>) -> Counts {
+fn count(sets: &[SetState<'_>], spec: Option<usize>) -> Counts {
     Counts {
         replicas: sets.iter().map(|set| set.size.active).sum(),
-        updated: wanted.and_then(|place| sets.get(place)).map_or(0, |set| set.size.active),
+        updated: spec.and_then(|index| sets.get(index)).map_or(0, |set| set.size.active),
         ready: sets.iter().map(|set| set.ready).sum(),
         available: sets.iter().map(|set| set.size.available).sum(),
     }
 }
 
-/// Whether a rollout begins with this set: it is another one than before, or its pods are to be started with another configuration.
-fn begins(deployment: &Object, wanted: &Wanted, set: &Object) -> bool {
-    revision(set) != revision(deployment) || wanted.config.as_ref().is_some_and(|config| config.changed_since(set))
+/// Returns whether a new rollout starts with this set: its revision differs from the Deployment's,
+/// or its configuration has changed.
+fn starts_rollout(deployment: &Object, spec: &Spec, set: &Object) -> bool {
+    revision(set) != revision(deployment) || spec.config.as_ref().is_some_and(|config| config.changed_since(set))
 }
 
-/// Writes into the wanted set what it is known by: its revision, which the deployment shares, and what else goes with that.
-fn mark(set: &mut Cow<'_, Object>, deployment: &mut Cow<'_, Object>, wanted: &Wanted, last: i64, rolled_out: bool) {
+/// Annotates the new set with its revision, which the Deployment shares, and the metadata of that
+/// revision.
+fn annotate_new_set(
+    set: &mut Cow<'_, Object>,
+    deployment: &mut Cow<'_, Object>,
+    spec: &Spec,
+    last: i64,
+    rolled_out: bool,
+) {
     let revision = revision(set).filter(|revision| *revision > last).unwrap_or(last + 1).to_string();
     annotate(deployment, REVISION, &revision);
     annotate(set, REVISION, &revision);
     for (annotation, value) in deployment.strings(&["metadata", "annotations"]) {
-        if goes_with_revision(annotation, set) {
+        if is_revision_annotation(annotation, set) {
             annotate(set, annotation, value);
         }
     }
-    if let Some(config) = &wanted.config {
-        let note = config.note(set);
-        annotate(set, CONFIG_VERSIONS, &note);
+    if let Some(config) = &spec.config {
+        let versions = config.annotation_value(set);
+        annotate(set, CONFIG_VERSIONS, &versions);
     }
     if rolled_out {
         annotate(set, ROLLED_OUT, &revision);
     }
-    if number(set, &["spec", "minReadySeconds"]).unwrap_or_default() != wanted.min_ready_seconds {
-        set_spec(set.to_mut(), "minReadySeconds", wanted.min_ready_seconds);
+    if number(set, &["spec", "minReadySeconds"]).unwrap_or_default() != spec.min_ready_seconds {
+        set_spec(set.to_mut(), "minReadySeconds", spec.min_ready_seconds);
     }
-    note_bounds(set, wanted);
+    annotate_bounds(set, spec);
 }
 
-/// Exchanges the set that is wanted with the one that runs instead, if there is one.
-fn exchange<'a>(new: &mut Option<Set<'a>>, old: &mut [Set<'a>], instead: Option<usize>) {
-    if let (Some(new), Some(good)) = (new, instead.and_then(|place| old.get_mut(place))) {
+/// Swaps the new set with the rollback target, if there is one.
+fn swap_with_fallback<'a>(new: &mut Option<SetState<'a>>, old: &mut [SetState<'a>], fallback: Option<usize>) {
+    if let (Some(new), Some(good)) = (new, fallback.and_then(|index| old.get_mut(index))) {
         std::mem::swap(new, good);
     }
 }
 
-/// The set that the deployment lacks; `None` while its namespace ends.
+/// Builds the Deployment's new ReplicaSet. Returns `None` while the namespace is terminating.
 ///
 /// # Errors
-/// Why it cannot be made.
+/// Returns a message if the set cannot be created.
 fn next_set(
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     deployment: &Stored,
-    wanted: &Wanted,
-    room: &mut Room<'_>,
+    spec: &Spec,
+    budget: &mut TxnBudget<'_>,
 ) -> Result<Option<Object>, String> {
-    if !may_create_beside(snapshot.objects, &deployment.object) {
+    if !namespace_accepts_objects(snapshot.objects, &deployment.object) {
         return Ok(None);
     }
-    let next = template::new_set(snapshot.objects, deployment, wanted, moment);
-    let mut next = next.ok_or("every name its next replicaset could have is taken")?;
-    room.admit(&REPLICASETS, &mut next)?;
+    let next = template::new_set(snapshot.objects, deployment, spec, context);
+    let mut next = next.ok_or("cannot create a new replica set: all candidate names are taken")?;
+    budget.admit(&REPLICASETS, &mut next)?;
     Ok(Some(next))
 }
 
-/// Sizes the sets for the next step, and returns `next` if it is to be made now.
+/// Resizes the sets for the next step. Returns `next` if it should be created now.
 fn resize(
     deployment: &Stored,
-    wanted: &Wanted,
+    spec: &Spec,
     next: Option<Object>,
-    new: &mut Option<Set<'_>>,
-    old: &mut [Set<'_>],
+    new: &mut Option<SetState<'_>>,
+    old: &mut [SetState<'_>],
     decision: &mut Decision,
 ) -> Option<Cow<'static, Object>> {
     let old_alive: usize = old.iter().map(|set| set.alive).sum();
-    let sizes: Vec<Size> = old.iter().map(|set| set.size).collect();
+    let sizes: Vec<SetSize> = old.iter().map(|set| set.size).collect();
     let new_size = new.as_ref().map(|set| set.size).unwrap_or_default();
-    let (replicas, old_replicas) = if !wanted.recreate {
-        step(&wanted.bounds, &new_size, &sizes)
+    let (replicas, old_replicas) = if !spec.recreate {
+        step(&spec.bounds, &new_size, &sizes)
     } else if old_alive == 0 {
-        (wanted.bounds.desired, vec![0; old.len()])
+        (spec.bounds.desired, vec![0; old.len()])
     } else {
-        let (reason, stays) = waits_for_old(old, old_alive, new_size.asked);
+        let (reason, stays) = wait_for_old_pods(old, old_alive, new_size.replicas);
         decision.explain(&deployment.key, reason);
-        let old_size = |place| if stays == Some(place) { wanted.bounds.desired } else { 0 };
-        (new_size.asked, (0..old.len()).map(old_size).collect())
+        let old_size = |index| if stays == Some(index) { spec.bounds.desired } else { 0 };
+        (new_size.replicas, (0..old.len()).map(old_size).collect())
     };
     for (set, replicas) in old.iter_mut().zip(old_replicas) {
         set.resize(replicas);
@@ -266,73 +280,77 @@ fn resize(
         set.resize(replicas);
         return None;
     }
-    next.filter(|_| !wanted.recreate || old_alive == 0).map(|mut set| {
+    next.filter(|_| !spec.recreate || old_alive == 0).map(|mut set| {
         set.set(&["spec", "replicas"], replicas);
         Cow::Owned(set)
     })
 }
 
-/// Why no new pod may start while old ones are alive, and the place of the set that runs meanwhile. That is the last one if nobody knows when
-/// the old pods end, since their nodes are lost: otherwise nothing at all would run until these return or are deleted.
-fn waits_for_old(old: &[Set<'_>], alive: usize, started: i64) -> (String, Option<usize>) {
+/// Returns why a `Recreate` rollout is waiting for old pods, and the index of the set that runs
+/// meanwhile.
+///
+/// If old pods are on unreachable nodes, the latest old set keeps running. Otherwise no pod would
+/// run until those nodes return or are deleted.
+fn wait_for_old_pods(old: &[SetState<'_>], alive: usize, started: i64) -> (String, Option<usize>) {
     let lost: usize = old.iter().map(|set| set.lost).sum();
     if lost == 0 || started > 0 {
-        return (format!("waits for {alive} old pods to end before it starts new ones"), None);
+        return (format!("waiting for {alive} old pods to terminate before starting new ones"), None);
     }
     let last = old.iter().enumerate().max_by_key(|(_, set)| revision(&set.before.object));
-    let reason = "old pods on nodes that are not heard: the last version runs until these return or are deleted";
-    (format!("waits for {lost} {reason}"), last.map(|(place, _)| place))
+    let reason = "old pods on unreachable nodes: the previous revision runs until the nodes return or are deleted";
+    (format!("waiting for {lost} {reason}"), last.map(|(index, _)| index))
 }
 
-/// If the deployment was scaled since its sets were sized, gives each set its share, and says so: the rollout goes on afterwards.
-fn resize_if_scaled(wanted: &Wanted, sets: &mut [Set<'_>]) -> bool {
-    let desired = wanted.bounds.desired;
-    let mut active: Vec<&mut Set<'_>> = sets.iter_mut().filter(|set| set.size.asked > 0).collect();
-    let sized_for = |set: &Set<'_>| set.after.annotation(DESIRED)?.parse::<i64>().ok();
+/// Scales the sets proportionally if the Deployment's replica count changed since they were sized.
+/// Returns whether it did. The rollout continues in the next decision.
+fn resize_if_scaled(spec: &Spec, sets: &mut [SetState<'_>]) -> bool {
+    let desired = spec.bounds.desired;
+    let mut active: Vec<&mut SetState<'_>> = sets.iter_mut().filter(|set| set.size.replicas > 0).collect();
+    let sized_for = |set: &SetState<'_>| set.after.annotation(DESIRED_REPLICAS)?.parse::<i64>().ok();
     let scaled = active.iter().any(|set| sized_for(set).is_some_and(|then| then != desired));
     if !scaled {
         return false;
     }
     if let [only] = active.as_mut_slice() {
         only.resize(desired);
-    } else if !wanted.recreate {
-        let sizes: Vec<Size> = active.iter().map(|set| set.size).collect();
-        for (set, replicas) in active.iter_mut().zip(rescale(&wanted.bounds, &sizes)) {
+    } else if !spec.recreate {
+        let sizes: Vec<SetSize> = active.iter().map(|set| set.size).collect();
+        for (set, replicas) in active.iter_mut().zip(rescale(&spec.bounds, &sizes)) {
             set.resize(replicas);
         }
     }
     for set in active {
-        note_bounds(&mut set.after, wanted);
+        annotate_bounds(&mut set.after, spec);
     }
     true
 }
 
-/// If no set has pods to keep its share of, the one that is wanted gets them all, or the last one if there is none yet. So a deployment that
-/// is paused can be scaled from nothing, as in Kubernetes.
-fn resize_from_nothing<'a>(wanted: &Wanted, new: &mut Option<Set<'a>>, old: &mut [Set<'a>]) {
-    if old.iter().chain(&*new).any(|set| set.size.asked > 0) {
+/// If all sets are at zero, scales up the new set, or the latest one if no new set exists. As in
+/// Kubernetes, this lets a paused Deployment scale up from zero.
+fn scale_from_zero<'a>(spec: &Spec, new: &mut Option<SetState<'a>>, old: &mut [SetState<'a>]) {
+    if old.iter().chain(&*new).any(|set| set.size.replicas > 0) {
         return;
     }
     let alive: usize = old.iter().chain(&*new).map(|set| set.alive).sum();
     let last = new.as_mut().or_else(|| old.iter_mut().max_by_key(|set| revision(&set.before.object)));
-    // Two versions never run at once if pods are recreated.
-    if let Some(last) = last.filter(|last| !wanted.recreate || last.alive == alive) {
-        last.resize(wanted.bounds.desired);
+    // With `Recreate`, two revisions never run at the same time.
+    if let Some(last) = last.filter(|last| !spec.recreate || last.alive == alive) {
+        last.resize(spec.bounds.desired);
     }
 }
 
-/// Notes what the set was sized for.
-fn note_bounds(set: &mut Cow<'_, Object>, wanted: &Wanted) {
-    annotate(set, DESIRED, &wanted.bounds.desired.to_string());
-    annotate(set, MOST, &wanted.bounds.most().to_string());
+/// Records the desired and maximum replica counts that the set was sized for.
+fn annotate_bounds(set: &mut Cow<'_, Object>, spec: &Spec) {
+    annotate(set, DESIRED_REPLICAS, &spec.bounds.desired.to_string());
+    annotate(set, MAX_REPLICAS, &spec.bounds.max_total().to_string());
 }
 
-/// Removes the oldest of the sets that are empty, beyond those that are kept.
-fn clean_up(txn: Txn, old: &[Set<'_>], history: usize, moment: &Moment<'_>) -> Txn {
-    let mut empty: Vec<&Set<'_>> = old.iter().filter(|set| set.is_empty()).collect();
+/// Deletes the oldest empty sets beyond the revision history limit.
+fn clean_up(txn: Txn, old: &[SetState<'_>], history: usize, context: &ReconcileContext<'_>) -> Txn {
+    let mut empty: Vec<&SetState<'_>> = old.iter().filter(|set| set.is_empty()).collect();
     empty.sort_by_key(|set| revision(&set.before.object).unwrap_or_default());
-    let beyond = empty.len().saturating_sub(history).min(CLEAN_UP);
-    empty.into_iter().take(beyond).fold(txn, |txn, set| delete(txn, set.before, moment.wall))
+    let excess = empty.len().saturating_sub(history).min(MAX_PRUNED_SETS);
+    empty.into_iter().take(excess).fold(txn, |txn, set| delete(txn, set.before, context.wall))
 }
 
 #[cfg(test)]

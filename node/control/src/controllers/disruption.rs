@@ -1,41 +1,45 @@
-//! Says in the status of each disruption budget how its pods stand, and how many of them may go.
+//! PodDisruptionBudget status controller.
 //!
-//! Invariant: nothing is decided on what is written here; an eviction counts anew. A status is written when a number changes.
+//! The status is informational: each eviction recounts the pods. It is written only when a count
+//! changes.
 
 use quorate_objects::{
     kinds::DISRUPTIONBUDGETS,
-    workload::disruption_budget::{Pods, Standing},
+    workload::disruption_budget::{BudgetStatus, PodIndex},
 };
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::{Condition, set_condition, update},
         pod::is_terminating,
     },
 };
 
-/// Keeps the status of all budgets.
-pub(crate) fn count_disruptions(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
-    let (mut decision, mut pods) = (Decision::default(), Pods::of(snapshot.objects));
+/// Reconciles the status of all PodDisruptionBudgets.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+    let (mut decision, mut pods) = (Decision::default(), PodIndex::new(snapshot.objects));
     for budget in snapshot.objects.list(&DISRUPTIONBUDGETS) {
         if is_terminating(&budget.object) {
             continue;
         }
-        let standing = match Standing::of(&budget.object, &mut pods) {
-            Ok(standing) => standing,
+        let budget_status = match BudgetStatus::compute(&budget.object, &mut pods) {
+            Ok(budget_status) => budget_status,
             Err(reason) => {
                 decision.explain(&budget.key, reason);
                 continue;
             }
         };
         let mut changed = budget.object.clone();
-        standing.write(&mut changed);
-        let (status, reason) =
-            if standing.allowed() > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
+        budget_status.write(&mut changed);
+        let (status, reason) = if budget_status.disruptions_allowed() > 0 {
+            ("True", "SufficientPods")
+        } else {
+            ("False", "InsufficientPods")
+        };
         let condition = Condition { kind: "DisruptionAllowed", status, reason, message: "" };
-        set_condition(&mut changed, condition, moment.wall);
+        set_condition(&mut changed, condition, context.wall);
         decision.propose(update(Txn::new(), budget, &changed));
     }
     decision

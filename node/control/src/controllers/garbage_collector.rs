@@ -1,8 +1,12 @@
-//! Removes what nobody claims any more: objects whose every owner is gone, pods whose node is gone, addresses whose service or node is gone,
-//! and what was asked to end and has no finalizer left. What is to go before its owner, or to stay without it, is in `collect/dependents.rs`.
+//! Garbage collection of objects.
 //!
-//! Invariant: positive knowledge only. An owner is gone if the snapshot holds no object of that kind, name and uid; an owner of a kind
-//! this binary does not know is there. The transaction compares the owner's absence too.
+//! Deletes objects whose owners are all deleted, pods whose node is deleted, address allocations
+//! whose Service or node is deleted, and terminating objects without finalizers. Foreground and
+//! orphan deletion are in `dependents.rs`.
+//!
+//! Invariant: an owner counts as deleted only if the snapshot has no object with its kind, name and
+//! UID. An owner of an unknown kind counts as existing. The transaction also compares the owner's
+//! absence.
 
 use quorate_objects::{
     kinds::{ADDRESSES, Kind, NAMESPACES, NODES, PODS, range_name},
@@ -13,33 +17,33 @@ use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
 
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::delete,
-        pod::{end, give_up, is_terminating, node_name},
+        pod::{delete_pod, force_delete, is_terminating, node_name},
     },
 };
 
 mod dependents;
 
-/// Removes what nobody claims.
-pub(crate) fn collect(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Deletes objects whose owners or nodes no longer exist.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    dependents::settle(snapshot.objects, moment, &mut decision);
-    let mut owners = Owners { objects: snapshot.objects, there: None };
+    dependents::propagate_deletion(snapshot.objects, context, &mut decision);
+    let mut owners = OwnerLookup { objects: snapshot.objects, last_live: None };
     for stored in snapshot.objects.all() {
-        let is_pod = PODS.is_at(&stored.key);
-        let txn = if let Some(without_node) = is_pod.then(|| without_node(snapshot.objects, &stored.object)).flatten() {
-            give_up(without_node, stored, moment.wall)
-        } else if let Some(absences) = owners.absences(stored) {
-            if is_pod { end(absences, stored, moment.wall) } else { delete(absences, stored, moment.wall) }
+        let is_pod = PODS.matches_key(&stored.key);
+        let txn = if let Some(without_node) = is_pod.then(|| node_absent(snapshot.objects, &stored.object)).flatten() {
+            force_delete(without_node, stored, context.wall)
+        } else if let Some(absences) = owners.owners_absent(stored) {
+            if is_pod { delete_pod(absences, stored, context.wall) } else { delete(absences, stored, context.wall) }
         } else if is_pod {
             continue;
         } else if is_terminating(&stored.object)
-            && !NAMESPACES.is_at(&stored.key)
+            && !NAMESPACES.matches_key(&stored.key)
             && stored.object.finalizers().is_empty()
         {
-            delete(Txn::new(), stored, moment.wall)
+            delete(Txn::new(), stored, context.wall)
         } else {
             continue;
         };
@@ -48,43 +52,45 @@ pub(crate) fn collect(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision 
     decision
 }
 
-/// Looks for the owners of one object after the other.
-struct Owners<'a> {
+/// Checks whether the owners of successive objects exist.
+struct OwnerLookup<'a> {
     objects: &'a snapshot::Snapshot,
-    /// Those of which one was there last, and their namespace: the pods of a set stand side by side, and it is looked for once.
-    there: Option<(Option<&'a str>, &'a [Value])>,
+    /// The namespace and owner references of the last object with a live owner. The pods of a set
+    /// are adjacent in key order, so their owner is looked up once.
+    last_live: Option<(Option<&'a str>, &'a [Value])>,
 }
 
-impl<'a> Owners<'a> {
-    /// The compares by which all owners of an object are gone; `None` if it has no owner, or one that is there.
-    fn absences(&mut self, stored: &'a Stored) -> Option<Txn> {
+impl<'a> OwnerLookup<'a> {
+    /// Returns compares that assert the absence of all owners of an object. Returns `None` if it
+    /// has no owners or one of them exists.
+    fn owners_absent(&mut self, stored: &'a Stored) -> Option<Txn> {
         let object = &stored.object;
-        if ADDRESSES.is_at(&stored.key) {
-            return match claimant(object) {
-                Some((namespace, owner)) => absences(self.objects, namespace, &[owner]),
-                None => without_range(self.objects, object),
+        if ADDRESSES.matches_key(&stored.key) {
+            return match address_owner(object) {
+                Some((namespace, owner)) => all_absent(self.objects, namespace, &[owner]),
+                None => pod_cidr_unused(self.objects, object),
             };
         }
         if !object.is_owned() {
             return None;
         }
-        let named = Some((object.namespace(), object.items(&["metadata", "ownerReferences"])));
-        if self.there == named {
+        let references = Some((object.namespace(), object.items(&["metadata", "ownerReferences"])));
+        if self.last_live == references {
             return None;
         }
-        let gone = absences(self.objects, object.namespace(), &object.owners());
+        let gone = all_absent(self.objects, object.namespace(), &object.owners());
         if gone.is_none() {
-            self.there = named;
+            self.last_live = references;
         }
         gone
     }
 }
 
-/// The compares by which all of these owners are gone; `None` if one is there.
-fn absences(objects: &snapshot::Snapshot, namespace: Option<&str>, owners: &[Owner]) -> Option<Txn> {
+/// Returns compares that assert the absence of all `owners`, or `None` if one exists.
+fn all_absent(objects: &snapshot::Snapshot, namespace: Option<&str>, owners: &[Owner]) -> Option<Txn> {
     let mut absences = Txn::new();
     for owner in owners {
-        let kind = Kind::of(&owner.api_version, &owner.kind)?;
+        let kind = Kind::from_type_meta(&owner.api_version, &owner.kind)?;
         let key = kind.key(namespace, &owner.name).ok()?;
         let found = objects.get(&key);
         if found.is_some_and(|found| found.object.uid() == owner.uid) {
@@ -95,10 +101,10 @@ fn absences(objects: &snapshot::Snapshot, namespace: Option<&str>, owners: &[Own
     Some(absences)
 }
 
-/// Who an address was given to, from its `spec.owner`.
-fn claimant(address: &Object) -> Option<(Option<&str>, Owner)> {
+/// Returns the owner of an address allocation, from its `spec.owner`.
+fn address_owner(address: &Object) -> Option<(Option<&str>, Owner)> {
     let text = |field: &str| address.text(&["spec", "owner", field]);
-    let kind = Kind::named(text("kind")?)?;
+    let kind = Kind::from_name(text("kind")?)?;
     let owner = Owner {
         api_version: kind.api_version(),
         kind: kind.kind.to_owned(),
@@ -109,9 +115,11 @@ fn claimant(address: &Object) -> Option<(Option<&str>, Owner)> {
     Some((text("namespace"), owner))
 }
 
-/// The compares by which no node has this part of the pod range any more. Its record names a node without a uid, since that keeps the range when
-/// it begins anew; another machine of that name has a range of its own.
-fn without_range(objects: &snapshot::Snapshot, range: &Object) -> Option<Txn> {
+/// Returns compares which assert that no node uses this pod CIDR.
+///
+/// The allocation names its node without a UID, because a node keeps its CIDR when it rejoins. A
+/// different machine with the same name has its own CIDR.
+fn pod_cidr_unused(objects: &snapshot::Snapshot, range: &Object) -> Option<Txn> {
     let owner = |field: &str| range.text(&["spec", "owner", field]);
     let node = owner("name").filter(|_| owner("kind") == Some(NODES.kind))?;
     let key = NODES.key(None, node).ok()?;
@@ -121,8 +129,9 @@ fn without_range(objects: &snapshot::Snapshot, range: &Object) -> Option<Txn> {
     is_free.then(|| Txn::new().expect(key, found.map(|node| node.modified)))
 }
 
-/// The compares by which no agent will ever report on a pod: its node is gone, or it was asked to end before it had one.
-fn without_node(objects: &snapshot::Snapshot, pod: &Object) -> Option<Txn> {
+/// Returns compares which assert that no agent will ever report on a pod: its node is deleted, or
+/// it was deleted before being bound.
+fn node_absent(objects: &snapshot::Snapshot, pod: &Object) -> Option<Txn> {
     match node_name(pod) {
         Some(node) => {
             let key = NODES.key(None, node).ok()?;

@@ -1,11 +1,13 @@
-//! Runs jobs: as many pods as it takes until enough of them have succeeded, or too many have failed.
+//! Job controller.
 //!
-//! A pod carries a finalizer until its end is counted, and one transaction counts it and takes the finalizer away: however a pod goes
-//! (it is deleted, its node is deleted, its namespace ends), it is counted once. Kubernetes writes pods and job one after the other
-//! and so keeps a list of what is counted by half; here both are written together, and there is nothing to keep.
+//! Runs pods until enough have succeeded or too many have failed. Each pod has a finalizer until it
+//! is counted, and one transaction both counts the pod and removes the finalizer. A pod is
+//! therefore counted exactly once, even if it, its node or its namespace is deleted. Kubernetes
+//! writes pods and the Job separately and needs `uncountedTerminatedPods` for this. Here the write
+//! is atomic.
 //!
-//! Invariant: until a job is done, every transaction that writes a pod of it compares and writes the job: two decisions on one snapshot
-//! make and count pods once.
+//! Invariant: until a Job finishes, every transaction that writes one of its pods also compares and
+//! writes the Job. Two decisions on the same snapshot create and count pods once.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,19 +23,19 @@ use quorate_proto::{
 use self::{
     completion::Outcome,
     indexes::Indexes,
-    pod_counts::{Pods, Tally, index, is_tracked},
-    spec::Wanted,
+    pod_counts::{CompletionCounts, JobPods, index, is_tracked},
+    spec::Spec,
 };
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::{delete, update_as_lock},
         event,
-        pod::{has_ended, is_ready, is_terminating, node_name},
+        pod::{is_ready, is_terminated, is_terminating, node_name},
     },
     workload::{
-        owner_index::{by_controller, may_create_beside},
-        pod_template::Room,
+        owner_index::{by_controller, namespace_accepts_objects},
+        pod_template::TxnBudget,
     },
 };
 
@@ -46,23 +48,23 @@ mod pod_counts;
 mod spec;
 mod status;
 
-/// The most pods of one job that one decision makes, ends or counts: a mistake shows before it is large, and the transaction stays
-/// small.
-const STEP: usize = 40;
+/// Maximum number of pods of one Job that a decision creates, deletes or counts. It exposes a
+/// mistake early and keeps the transaction small.
+const MAX_PODS_PER_STEP: usize = 40;
 
-/// Takes every job a step further.
-pub(crate) fn run_jobs(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles Jobs: creates, deletes and counts their pods.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let owned = by_controller(snapshot.objects, &PODS);
     let mut counting: BTreeSet<&str> = BTreeSet::new();
     for job in snapshot.objects.list(&JOBS).filter(|job| !is_terminating(&job.object)) {
         if let Some(finished) = completion::finished_at(&job.object) {
-            forget(job, finished, moment, &mut decision);
+            delete_after_ttl(job, finished, context, &mut decision);
             continue;
         }
         counting.insert(job.object.uid());
         let pods = owned.get(job.object.uid()).map_or(&[][..], Vec::as_slice);
-        step(snapshot, moment, job, pods, &mut decision);
+        reconcile_job(snapshot, context, job, pods, &mut decision);
     }
     for pod in snapshot.objects.list(&PODS).filter(|pod| is_tracked(&pod.object)) {
         if pod.object.controller_uid().is_none_or(|job| !counting.contains(job)) {
@@ -72,156 +74,170 @@ pub(crate) fn run_jobs(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision
     decision
 }
 
-/// Deletes a job that is done and was kept for as long as it asked to be.
-fn forget(job: &Stored, finished: Timestamp, moment: &Moment<'_>, decision: &mut Decision) {
-    let Some(kept) = Wanted::of(&job.object).kept else { return };
-    let lasted = Duration::try_from(moment.wall.duration_since(finished)).unwrap_or_default();
-    match kept.checked_sub(lasted).filter(|left| !left.is_zero()) {
-        Some(left) => decision.wake_at(moment.now + left),
-        None => decision.propose(delete(Txn::new(), job, moment.wall)),
+/// Deletes a finished Job once `ttlSecondsAfterFinished` has elapsed.
+fn delete_after_ttl(job: &Stored, finished: Timestamp, context: &ReconcileContext<'_>, decision: &mut Decision) {
+    let Some(ttl) = Spec::parse(&job.object).ttl else { return };
+    let elapsed = Duration::try_from(context.wall.duration_since(finished)).unwrap_or_default();
+    match ttl.checked_sub(elapsed).filter(|left| !left.is_zero()) {
+        Some(left) => decision.wake_at(context.now + left),
+        None => decision.propose(delete(Txn::new(), job, context.wall)),
     }
 }
 
-/// What is to be done with the pods of one job.
+/// The planned changes to the pods of one Job.
 #[derive(Debug, Default)]
 struct Plan<'a> {
-    end: Vec<&'a Stored>,
-    /// Whether those that are ended count as failed: the job has failed with them.
-    end_fails: bool,
-    /// Pods to make, each for its completion if they are numbered.
-    make: Vec<Option<u32>>,
+    delete: Vec<&'a Stored>,
+    /// Whether the deleted pods count as failed, because the Job has failed.
+    count_as_failed: bool,
+    /// Pods to create, each with its completion index if the Job is indexed.
+    create: Vec<Option<u32>>,
 }
 
-fn step(snapshot: &Snapshot<'_>, moment: &Moment<'_>, job: &Stored, owned: &[&Stored], decision: &mut Decision) {
-    let wanted = Wanted::of(&job.object);
-    let pods = Pods::of(owned, &wanted);
-    let mut tally = Tally::of(&job.object, &wanted);
+fn reconcile_job(
+    snapshot: &Snapshot<'_>,
+    context: &ReconcileContext<'_>,
+    job: &Stored,
+    owned: &[&Stored],
+    decision: &mut Decision,
+) {
+    let spec = Spec::parse(&job.object);
+    let pods = JobPods::classify(owned, &spec);
+    let mut tally = CompletionCounts::from_status(&job.object, &spec);
     let mut written = tally.clone();
-    pods.uncounted.iter().for_each(|pod| tally.add(&pod.object, &wanted));
+    pods.uncounted.iter().for_each(|pod| tally.add(&pod.object, &spec));
 
-    let outcome = Outcome::known(&job.object).or_else(|| Outcome::of(&job.object, &wanted, &pods, &tally, moment.wall));
+    let outcome =
+        Outcome::recorded(&job.object).or_else(|| Outcome::evaluate(&job.object, &spec, &pods, &tally, context.wall));
     let plan = match &outcome {
-        Some(outcome) => Plan { end: pods.active.clone(), end_fails: *outcome != Outcome::Completed, make: Vec::new() },
-        None if wanted.suspended => Plan { end: pods.active.clone(), ..Plan::default() },
+        Some(outcome) => {
+            Plan { delete: pods.active.clone(), count_as_failed: *outcome != Outcome::Completed, create: Vec::new() }
+        }
+        None if spec.suspended => Plan { delete: pods.active.clone(), ..Plan::default() },
         None => {
-            if let Some(left) = completion::time_left(&job.object, &wanted, moment.wall) {
-                decision.wake_at(moment.now + left);
+            if let Some(left) = completion::time_left(&job.object, &spec, context.wall) {
+                decision.wake_at(context.now + left);
             }
-            let mut plan = fit(&wanted, &pods, &tally, owned);
-            if !plan.make.is_empty() && !may_make(snapshot, moment, job, owned, decision) {
-                plan.make.clear();
+            let mut plan = plan_pods(&spec, &pods, &tally, owned);
+            if !plan.create.is_empty() && !may_create_pods(snapshot, context, job, owned, decision) {
+                plan.create.clear();
             }
             plan
         }
     };
 
-    let (mut txn, mut room) = (Txn::new(), Room::beside(&job.object, snapshot.objects));
+    let (mut txn, mut budget) = (Txn::new(), TxnBudget::for_owner(&job.object, snapshot.objects));
     let mut counted = 0;
-    for pod in pods.uncounted.iter().take(STEP) {
-        if !room.write(&mut txn, new_pod::release(Txn::new(), pod)) {
+    for pod in pods.uncounted.iter().take(MAX_PODS_PER_STEP) {
+        if !budget.try_add_step(&mut txn, new_pod::release(Txn::new(), pod)) {
             break;
         }
-        written.add(&pod.object, &wanted);
+        written.add(&pod.object, &spec);
         counted += 1;
     }
     let all_counted = counted == pods.uncounted.len();
-    let mut left = if all_counted { STEP - counted } else { 0 };
-    let mut ended: Vec<&Stored> = Vec::new();
-    for pod in plan.end.into_iter().take(left) {
-        if !room.write(&mut txn, new_pod::end(Txn::new(), pod, moment.wall)) {
+    let mut left = if all_counted { MAX_PODS_PER_STEP - counted } else { 0 };
+    let mut deleted: Vec<&Stored> = Vec::new();
+    for pod in plan.delete.into_iter().take(left) {
+        if !budget.try_add_step(&mut txn, new_pod::release_and_delete(Txn::new(), pod, context.wall)) {
             break;
         }
-        if plan.end_fails {
-            written.add(&pod.object, &wanted);
+        if plan.count_as_failed {
+            written.add(&pod.object, &spec);
         }
-        ended.push(pod);
+        deleted.push(pod);
     }
-    left -= ended.len();
-    let mut made = 0;
-    for index in plan.make.iter().take(left) {
-        if let Err(reason) = room.make(&mut txn, new_pod::of(&job.object, *index, moment)) {
-            // Beside other pods it may have lacked room alone: the next decision knows.
+    left -= deleted.len();
+    let mut created = 0;
+    for index in plan.create.iter().take(left) {
+        if let Err(reason) = budget.create_pod(&mut txn, new_pod::build(&job.object, *index, context)) {
+            // With other writes, the transaction may only have been full. The next decision reports
+            // a real rejection.
             if txn.writes.is_empty() {
-                event::tell_refused(decision, snapshot, job, &reason, moment);
+                event::record_failed_create(decision, snapshot, job, &reason, context);
                 decision.explain(&job.key, reason);
             }
             break;
         }
-        made += 1;
+        created += 1;
     }
-    txn = room.count(txn);
+    txn = budget.charge_quotas(txn);
 
-    let is_ended = |pod: &Stored| ended.iter().any(|ended| ended.key == pod.key);
-    let remaining = || pods.active.iter().filter(|pod| !is_ended(pod));
+    let is_deleted = |pod: &Stored| deleted.iter().any(|deleted| deleted.key == pod.key);
+    let remaining = || pods.active.iter().filter(|pod| !is_deleted(pod));
     let counts = status::Counts {
-        active: remaining().count() + made,
+        active: remaining().count() + created,
         ready: remaining().filter(|pod| is_ready(&pod.object)).count(),
-        terminating: pods.terminating + ended.iter().filter(|pod| node_name(&pod.object).is_some()).count(),
+        terminating: pods.terminating + deleted.iter().filter(|pod| node_name(&pod.object).is_some()).count(),
         all_counted,
     };
-    let changed = status::with(job, &wanted, outcome.as_ref(), &counts, &written, moment.wall);
+    let changed = status::updated(job, &spec, outcome.as_ref(), &counts, &written, context.wall);
     if !decision.reasons.contains_key(&job.key)
-        && let Some(reason) = status::lacking(&changed, &wanted, outcome.as_ref(), &counts, &written)
+        && let Some(reason) = status::pending_reason(&changed, &spec, outcome.as_ref(), &counts, &written)
     {
         decision.explain(&job.key, reason);
     }
     decision.propose(update_as_lock(txn, job, &changed));
 }
 
-/// Which pods are too many, and which are missing.
-fn fit<'a>(wanted: &Wanted, pods: &Pods<'a>, tally: &Tally, owned: &[&'a Stored]) -> Plan<'a> {
+/// Plans the deletion of surplus pods and the creation of missing ones.
+fn plan_pods<'a>(spec: &Spec, pods: &JobPods<'a>, tally: &CompletionCounts, owned: &[&'a Stored]) -> Plan<'a> {
     let mut used = tally.completed.clone();
-    let (mut useful, mut end): (Vec<&Stored>, Vec<&Stored>) = pods.active.iter().partition(|pod| {
-        let Some(index) = index(&pod.object).filter(|_| wanted.indexed) else { return !wanted.indexed };
-        let wanted = index < wanted.indexes() && !used.contains(index);
+    let (mut useful, mut surplus): (Vec<&Stored>, Vec<&Stored>) = pods.active.iter().partition(|pod| {
+        let Some(index) = index(&pod.object).filter(|_| spec.indexed) else { return !spec.indexed };
+        let spec = index < spec.indexes() && !used.contains(index);
         used.insert(index);
-        wanted
+        spec
     });
     let count = |pods: usize| i64::try_from(pods).unwrap_or(i64::MAX);
-    let target = wanted.active(count(useful.len()), tally.succeeded);
-    // The last that is of use: on a node, ready, older.
+    let target = spec.desired_active(count(useful.len()), tally.succeeded);
+    // Sort the pods to keep first: bound, then ready, then older.
     useful.sort_by_key(|pod| (node_name(&pod.object).is_none(), !is_ready(&pod.object), pod.created, pod.key.clone()));
     let keep = usize::try_from(target).unwrap_or_default().min(useful.len());
-    end.extend(useful.split_off(keep));
+    surplus.extend(useful.split_off(keep));
 
-    let waits = if wanted.replaces_ended_only { pods.terminating } else { 0 };
-    let missing = usize::try_from(target - count(useful.len() + waits)).unwrap_or_default().min(STEP);
-    let make = if wanted.indexed {
-        pending(wanted, tally, &useful, owned).missing(wanted.indexes()).take(missing).map(Some).collect()
+    let awaited = if spec.replace_only_terminated { pods.terminating } else { 0 };
+    let missing = usize::try_from(target - count(useful.len() + awaited)).unwrap_or_default().min(MAX_PODS_PER_STEP);
+    let create = if spec.indexed {
+        covered_indexes(spec, tally, &useful, owned).missing(spec.indexes()).take(missing).map(Some).collect()
     } else {
         vec![None; missing]
     };
-    Plan { end, end_fails: false, make }
+    Plan { delete: surplus, count_as_failed: false, create }
 }
 
-/// The completions that need no pod now: they are done, or one is at work on them.
-fn pending(wanted: &Wanted, tally: &Tally, active: &[&Stored], owned: &[&Stored]) -> Indexes {
+/// Returns the indexes that need no new pod, because they are complete or have a running pod.
+fn covered_indexes(spec: &Spec, tally: &CompletionCounts, active: &[&Stored], owned: &[&Stored]) -> Indexes {
     let mut taken = tally.completed.clone();
     active.iter().filter_map(|pod| index(&pod.object)).for_each(|index| taken.insert(index));
-    if wanted.replaces_ended_only {
-        let ending = owned.iter().filter(|pod| is_terminating(&pod.object) && !has_ended(&pod.object));
+    if spec.replace_only_terminated {
+        let ending = owned.iter().filter(|pod| is_terminating(&pod.object) && !is_terminated(&pod.object));
         ending.filter_map(|pod| index(&pod.object)).for_each(|index| taken.insert(index));
     }
     taken
 }
 
-/// Whether new pods may be made now: not in a namespace that ends, nor too soon after others failed.
-fn may_make(
+/// Returns whether pods can be created now. They cannot during the failure backoff or in a
+/// terminating namespace.
+fn may_create_pods(
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     job: &Stored,
     owned: &[&Stored],
     decision: &mut Decision,
 ) -> bool {
-    let (failures, wait) = backoff::wait(owned, moment.wall);
+    let (failures, wait) = backoff::wait(owned, context.wall);
     if !wait.is_zero() {
-        let at = rfc3339(moment.wall.checked_add(wait).unwrap_or(moment.wall));
-        decision.wake_at(moment.now + wait);
+        let at = rfc3339(context.wall.checked_add(wait).unwrap_or(context.wall));
+        decision.wake_at(context.now + wait);
         let pods = if failures == 1 { "pod" } else { "pods" };
-        decision.explain(&job.key, format!("{failures} {pods} failed one after the other: the next is made at {at}"));
+        decision.explain(
+            &job.key,
+            format!("backing off after {failures} failed {pods}: the next pod will be created at {at}"),
+        );
         return false;
     }
-    may_create_beside(snapshot.objects, &job.object)
+    namespace_accepts_objects(snapshot.objects, &job.object)
 }
 
 #[cfg(test)]

@@ -1,14 +1,17 @@
-//! Says in the status of services of type `LoadBalancer` where they are reached from outside: on their own ports of every node that is
-//! ready, as with k3s. The nodes open these by themselves; here it is only told.
+//! Status controller for Services of type `LoadBalancer`.
 //!
-//! A port belongs to who had it first: pods that want one that a service has are not bound, and a pod that has it keeps it on its node.
+//! As in k3s, such a Service is exposed on its own ports on every ready node. The nodes open the
+//! ports themselves, and this controller only publishes the addresses.
 //!
-//! Invariant: addresses are told only while the service has all of its ports there.
+//! A port belongs to its first user. A pod that requests a Service's port is not scheduled, and a
+//! pod that already has the port keeps it on its node.
+//!
+//! Invariant: a node's address is published only while the Service has all its ports on that node.
 
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    endpoints::{Protocol, asked_of_nodes, ports_of_nodes},
+    endpoints::{Protocol, load_balancer_port_owners, load_balancer_ports},
     kinds::{NODES, PODS, SERVICES},
     object::Object,
     snapshot,
@@ -17,7 +20,7 @@ use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::update,
         pod::{is_active, is_ready, node_name},
@@ -25,88 +28,98 @@ use crate::{
     scheduler::{HostPort, host_ports},
 };
 
-/// The label of nodes, whatever its value, that are not for connections from outside.
+/// Label that excludes a node from load balancers, regardless of its value.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// Keeps the status of all services.
-pub(crate) fn tell_addresses(snapshot: &Snapshot<'_>, _: &Moment<'_>) -> Decision {
+/// Reconciles `status.loadBalancer` of all Services.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, _: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let owners = ports_of_nodes(snapshot.objects);
-    let held = if owners.is_empty() { Vec::new() } else { held_by_pods(snapshot.objects) };
+    let owners = load_balancer_port_owners(snapshot.objects);
+    let pod_ports = if owners.is_empty() { Vec::new() } else { pod_host_ports(snapshot.objects) };
     for service in snapshot.objects.list(&SERVICES) {
-        let asked = asked_of_nodes(&service.object);
-        let mut had = asked.iter().filter_map(|port| Some((port.1, owners.get(port)?)));
-        let taken = had.find(|(_, owner)| owner.key != service.key);
-        let mut reached = Vec::new();
+        let requested = load_balancer_ports(&service.object);
+        let mut owned = requested.iter().filter_map(|port| Some((port.1, owners.get(port)?)));
+        let taken = owned.find(|(_, owner)| owner.key != service.key);
+        let mut ingress = Vec::new();
         if let Some((port, owner)) = taken {
-            decision.explain(&service.key, of_service(port, &owner.object));
-        } else if !asked.is_empty() {
-            let in_the_way = |pod: &Object| !selects(&service.object, pod);
-            let held: Vec<_> = held.iter().filter(|(port, pod)| asked.contains(port) && in_the_way(pod)).collect();
-            if let Some(((_, port), pod)) = held.first() {
+            decision.explain(&service.key, conflict_message(port, &owner.object));
+        } else if !requested.is_empty() {
+            let conflicts = |pod: &Object| !selects(&service.object, pod);
+            let pod_ports: Vec<_> =
+                pod_ports.iter().filter(|(port, pod)| requested.contains(port) && conflicts(pod)).collect();
+            if let Some(((_, port), pod)) = pod_ports.first() {
                 let node = node_name(pod).unwrap_or_default();
-                decision.explain(&service.key, format!("port {port} of node {node} is pod {}'s", place(pod)));
+                decision.explain(
+                    &service.key,
+                    format!("port {port} on node {node} is used by pod {}", namespaced_name(pod)),
+                );
             }
-            let is_free = |node: &Object| held.iter().all(|(_, pod)| node_name(pod) != Some(node.name()));
-            reached = addresses(snapshot.objects, &service.object, is_free);
+            let is_free = |node: &Object| pod_ports.iter().all(|(_, pod)| node_name(pod) != Some(node.name()));
+            ingress = addresses(snapshot.objects, &service.object, is_free);
         }
-        let told = service.object.items(&["status", "loadBalancer", "ingress"]);
-        if told == reached {
+        let current = service.object.items(&["status", "loadBalancer", "ingress"]);
+        if current == ingress {
             continue;
         }
         let mut changed = service.object.clone();
-        if reached.is_empty() {
+        if ingress.is_empty() {
             changed.unset(&["status", "loadBalancer"]);
         } else {
-            changed.set(&["status", "loadBalancer", "ingress"], reached);
+            changed.set(&["status", "loadBalancer", "ingress"], ingress);
         }
         decision.propose(update(Txn::new(), service, &changed));
     }
     decision
 }
 
-/// Why no node has a port that a pod wants: a service has it on all of them. One that leads to the pod is not in its way, unless the pod
-/// would listen there itself.
-pub(crate) fn hindrance(pod: &Object, wanted: &BTreeSet<HostPort>, objects: &snapshot::Snapshot) -> Option<String> {
-    let owners = ports_of_nodes(objects);
+/// Returns a message if a Service uses one of a pod's host ports on all nodes. A Service that
+/// selects the pod is no conflict, unless the pod uses `hostNetwork` and would listen on the port
+/// itself.
+pub(crate) fn host_port_conflict(
+    pod: &Object,
+    requested_ports: &BTreeSet<HostPort>,
+    objects: &snapshot::Snapshot,
+) -> Option<String> {
+    let owners = load_balancer_port_owners(objects);
     let listens = pod.at(&["spec", "hostNetwork"]) == Some(&Value::Bool(true));
-    wanted.iter().filter_map(HostPort::outside).find_map(|port| {
+    requested_ports.iter().filter_map(HostPort::external_port).find_map(|port| {
         let owner = &owners.get(&port)?.object;
-        (listens || !selects(owner, pod)).then(|| of_service(port.1, owner))
+        (listens || !selects(owner, pod)).then(|| conflict_message(port.1, owner))
     })
 }
 
-fn of_service(port: u16, owner: &Object) -> String {
-    format!("port {port} of the nodes is service {}'s", place(owner))
+fn conflict_message(port: u16, owner: &Object) -> String {
+    format!("port {port} is used on all nodes by service {}", namespaced_name(owner))
 }
 
-fn place(object: &Object) -> String {
+fn namespaced_name(object: &Object) -> String {
     format!("{}/{}", object.namespace().unwrap_or_default(), object.name())
 }
 
-/// Whether a service leads to a pod.
+/// Returns whether a Service selects a pod.
 fn selects(service: &Object, pod: &Object) -> bool {
     let selector = service.strings(&["spec", "selector"]);
     let labelled = selector.iter().all(|(label, value)| pod.label(label) == Some(value));
     labelled && !selector.is_empty() && pod.namespace() == service.namespace()
 }
 
-/// The ports of nodes that pods have.
-fn held_by_pods(objects: &snapshot::Snapshot) -> Vec<((Protocol, u16), &Object)> {
+/// Returns the host ports of all active, bound pods.
+fn pod_host_ports(objects: &snapshot::Snapshot) -> Vec<((Protocol, u16), &Object)> {
     let pods = objects.list(&PODS).map(|pod| &pod.object);
     let bound = pods.filter(|pod| is_active(pod) && node_name(pod).is_some());
-    let ports = bound.flat_map(|pod| host_ports(pod).into_iter().filter_map(move |port| Some((port.outside()?, pod))));
+    let ports =
+        bound.flat_map(|pod| host_ports(pod).into_iter().filter_map(move |port| Some((port.external_port()?, pod))));
     ports.collect()
 }
 
-/// An address of every node that takes connections for a service, of those on which its ports are free.
+/// Returns one address for each node that accepts traffic for a Service and has its ports free.
 fn addresses(objects: &snapshot::Snapshot, service: &Object, is_free: impl Fn(&Object) -> bool) -> Vec<Value> {
-    let stays = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
-    let behind: Option<BTreeSet<&str>> = stays.then(|| {
+    let is_local = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
+    let endpoint_nodes: Option<BTreeSet<&str>> = is_local.then(|| {
         let pods = objects.list_in(&PODS, service.namespace().unwrap_or_default()).map(|pod| &pod.object);
         pods.filter(|pod| is_active(pod) && is_ready(pod) && selects(service, pod)).filter_map(node_name).collect()
     });
-    let has_pod = |node: &Object| behind.as_ref().is_none_or(|nodes| nodes.contains(node.name()));
+    let has_pod = |node: &Object| endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(node.name()));
     let nodes = objects.list(&NODES).map(|node| &node.object).filter(|node| node.label(EXCLUDED).is_none());
     let open = nodes.filter(|node| node.is_true("Ready") && is_free(node) && has_pod(node));
     let first = |node: &Object| {

@@ -1,20 +1,22 @@
-//! Ends namespaces: pods first, then what else is in them, then the namespace itself.
+//! Namespace controller.
 //!
-//! While a pod ends it may still say good-bye to others by the names of their services, and read what configures it: so all that stays until
-//! the last pod is gone (Kubernetes' ordered namespace deletion).
+//! Deletes a terminating namespace's pods, then its other objects, then the namespace. Services and
+//! configuration remain until the last pod has stopped, because pods may need them during shutdown
+//! (Kubernetes' ordered namespace deletion).
 //!
-//! Invariant: a namespace is removed only when nothing is left in it; nothing new is made in one that ends.
+//! Invariant: a namespace is removed only when it is empty, and nothing is created in a terminating
+//! namespace.
 
 use quorate_objects::kinds::{KINDS, NAMESPACES, PODS};
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
-    decision::{Decision, Moment, Snapshot},
-    object::{edit::delete, pod::end},
+    decision::{Decision, ReconcileContext, Snapshot},
+    object::{edit::delete, pod::delete_pod},
 };
 
-/// Ends what was asked to end.
-pub(crate) fn end_namespaces(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Deletes the contents of terminating namespaces, and then the namespaces.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     for namespace in snapshot.objects.list(&NAMESPACES) {
         if !namespace.object.is_terminating() {
@@ -24,8 +26,8 @@ pub(crate) fn end_namespaces(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> De
         let has_pods = snapshot.objects.list_in(&PODS, namespace.object.name()).next().is_some();
         for kind in KINDS.iter().filter(|kind| kind.namespaced && (!has_pods || **kind == &PODS)) {
             let contents: Vec<_> = snapshot.objects.list_in(kind, namespace.object.name()).collect();
-            let end = if **kind == PODS { end } else { delete };
-            decision.propose_each(contents.iter().map(|stored| end(Txn::new(), stored, moment.wall)));
+            let remove = if **kind == PODS { delete_pod } else { delete };
+            decision.propose_each(contents.iter().map(|stored| remove(Txn::new(), stored, context.wall)));
             if !contents.is_empty() {
                 left.push(format!(
                     "{} {}",
@@ -35,9 +37,9 @@ pub(crate) fn end_namespaces(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> De
             }
         }
         if left.is_empty() {
-            decision.propose(delete(Txn::new(), namespace, moment.wall));
+            decision.propose(delete(Txn::new(), namespace, context.wall));
         } else {
-            decision.explain(&namespace.key, format!("waits for {} to end", left.join(", ")));
+            decision.explain(&namespace.key, format!("waiting for {} to be deleted", left.join(", ")));
         }
     }
     decision

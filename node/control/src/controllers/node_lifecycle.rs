@@ -1,9 +1,11 @@
-//! Decides when a node's readiness becomes unknown, and which taints and labels follow from what it says of itself.
+//! Node lifecycle controller.
 //!
-//! The leader remembers when it last heard each node, in memory only: heartbeats are not state. `Ready` is the node's own to say; the
-//! leader only says `Unknown` when it stops hearing it, or when the node takes in nothing any more, and so cannot say what counts.
+//! Sets `Ready=Unknown` on a node whose heartbeats have stopped, or that no longer applies the log
+//! and so cannot report valid status. Otherwise only the node itself sets `Ready`. The controller
+//! also derives taints and labels from the node's status. Heartbeats are held in the leader's
+//! memory and are not stored.
 //!
-//! Invariant: while most nodes fail at once (see `silence`), nothing is written that would end a pod.
+//! Invariant: during a mass outage, no taint is added that would evict a pod.
 
 pub(crate) mod lost_pod_status;
 pub(crate) mod mass_outage;
@@ -17,59 +19,62 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use self::mass_outage::Silence;
+use self::mass_outage::NodeLiveness;
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
-        edit::{Condition, of_condition, set_condition, update},
+        edit::{Condition, condition_field, set_condition, update},
         taint::{self, DISK_PRESSURE, MEMORY_PRESSURE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE},
     },
 };
 
-/// What nodes say that keeps new pods away, and by which taint. Pods that are there stay.
+/// The pressure conditions and their `NoSchedule` taints. Existing pods are not evicted.
 const PRESSURES: [(&str, &str); 2] = [("DiskPressure", DISK_PRESSURE), ("MemoryPressure", MEMORY_PRESSURE)];
 
-/// The label by which pods ask for the architecture that their images are for.
+/// The label that pods use to select a CPU architecture.
 const ARCHITECTURE: &str = "kubernetes.io/arch";
 
-/// Marks nodes that are silent or not ready, and unmarks them when they are well again.
-pub(crate) fn watch_nodes(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles nodes: taints those that are unreachable or not ready, and removes the taints when
+/// they recover.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let unknown_after = snapshot.settings.unknown_after;
-    let silence = Silence::listen(snapshot, moment);
+    let outage = NodeLiveness::evaluate(snapshot, context);
     for stored in snapshot.objects.list(&NODES) {
         let (name, mut node) = (stored.object.name(), stored.object.clone());
-        taint::stamp(&mut node, moment.wall);
-        mark_pressures(&mut node, moment.wall);
+        taint::set_time_added(&mut node, context.wall);
+        mark_pressures(&mut node, context.wall);
         label_architecture(&mut node);
-        if silence.is_silent(name) {
-            let silent = silence.say(name);
-            let held = silence.cut_off.as_ref().filter(|_| !taint::ends_pods_of_failed_node(&node));
-            let message = held.map_or_else(|| silent.clone(), |reason| format!("{silent}; {reason}"));
+        if outage.has_timed_out(name) {
+            let description = outage.timeout_message(name);
+            let suspended = outage.mass_outage.as_ref().filter(|_| !taint::has_failure_eviction_taint(&node));
+            let message = suspended.map_or_else(|| description.clone(), |reason| format!("{description}; {reason}"));
             let unknown =
                 Condition { kind: "Ready", status: "Unknown", reason: "NodeStatusUnknown", message: &message };
-            set_condition(&mut node, unknown, moment.wall);
-            if held.is_none() {
-                mark_unreachable(&mut node, moment.wall);
+            set_condition(&mut node, unknown, context.wall);
+            if suspended.is_none() {
+                mark_unreachable(&mut node, context.wall);
             }
             decision.explain(&stored.key, message);
         } else {
-            decision.wake_at(moment.now + unknown_after.saturating_sub(silence.of(name)));
-            if let Some(left) = silence.returns_in(name) {
-                decision.wake_at(moment.now + left);
+            decision.wake_at(context.now + unknown_after.saturating_sub(outage.since_heartbeat(name)));
+            if let Some(left) = outage.healthy_in(name) {
+                decision.wake_at(context.now + left);
             }
             if snapshot.stuck.contains(name) {
-                decision.explain(&stored.key, mark_stuck(&mut node, moment.wall));
-            } else if of_condition(&node, "Ready", "status") == Some("False") {
-                let wait = mark_not_ready(&mut node, unknown_after, silence.cut_off.is_some(), moment.wall);
-                if let Some(reason) = silence.cut_off.as_ref().filter(|_| !taint::ends_pods_of_failed_node(&node)) {
+                decision.explain(&stored.key, mark_stuck(&mut node, context.wall));
+            } else if condition_field(&node, "Ready", "status") == Some("False") {
+                let wait = mark_not_ready(&mut node, unknown_after, outage.mass_outage.is_some(), context.wall);
+                if let Some(reason) = outage.mass_outage.as_ref().filter(|_| !taint::has_failure_eviction_taint(&node))
+                {
                     decision.explain(&stored.key, reason);
                 }
                 if let Some(wait) = wait {
-                    decision.wake_at(later(moment.now, wait));
+                    decision.wake_at(deadline_after(context.now, wait));
                 }
-            } else if of_condition(&node, "Ready", "status") == Some("True") {
-                // Not before it says so itself: a new leader has heard nobody yet, and knows only that it was lost before.
+            } else if condition_field(&node, "Ready", "status") == Some("True") {
+                // Remove the taints only when the node reports `Ready`. A new leader has no
+                // heartbeat history, so the absence of a timeout proves nothing.
                 for (key, effect) in [
                     (UNREACHABLE, NO_SCHEDULE),
                     (UNREACHABLE, NO_EXECUTE),
@@ -85,15 +90,17 @@ pub(crate) fn watch_nodes(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decis
     decision
 }
 
-/// A deadline that lies a moment ahead even if rounding says it is now: wall times are written in whole seconds.
-fn later(now: Instant, wait: Duration) -> Instant {
+/// Returns a deadline at least 100 ms ahead. Stored timestamps have whole seconds, so rounding
+/// could otherwise yield the current time.
+fn deadline_after(now: Instant, wait: Duration) -> Instant {
     now + wait.max(Duration::from_millis(100))
 }
 
-/// No new pods while a node says that it is short of something. One that says nothing of it keeps what others marked it with.
+/// Adds or removes the pressure taints. If a node does not report a condition, its existing taint
+/// is left unchanged.
 fn mark_pressures(node: &mut Object, wall: Timestamp) {
     for (condition, key) in PRESSURES {
-        match of_condition(node, condition, "status") {
+        match condition_field(node, condition, "status") {
             Some("True") => taint::add(node, key, NO_SCHEDULE, wall),
             Some("False") => taint::remove(node, key, NO_SCHEDULE),
             _ => {}
@@ -101,15 +108,17 @@ fn mark_pressures(node: &mut Object, wall: Timestamp) {
     }
 }
 
-/// As the kubelet does, whoever else wrote that label.
+/// Sets the architecture label from the node's status, overwriting any other value as the kubelet
+/// does.
 fn label_architecture(node: &mut Object) {
-    let told = node.text(&["status", "nodeInfo", "architecture"]).filter(|told| !told.is_empty()).map(str::to_owned);
-    if let Some(told) = told.filter(|told| node.label(ARCHITECTURE) != Some(told)) {
-        node.merge(&json!({"metadata": {"labels": {ARCHITECTURE: told}}}));
+    let reported =
+        node.text(&["status", "nodeInfo", "architecture"]).filter(|reported| !reported.is_empty()).map(str::to_owned);
+    if let Some(reported) = reported.filter(|reported| node.label(ARCHITECTURE) != Some(reported)) {
+        node.merge(&json!({"metadata": {"labels": {ARCHITECTURE: reported}}}));
     }
 }
 
-/// No new pods, and none that do not tolerate it.
+/// Replaces the `not-ready` taints with the `unreachable` taints.
 fn mark_unreachable(node: &mut Object, wall: Timestamp) {
     for effect in [NO_SCHEDULE, NO_EXECUTE] {
         taint::remove(node, NOT_READY, effect);
@@ -117,20 +126,23 @@ fn mark_unreachable(node: &mut Object, wall: Timestamp) {
     }
 }
 
-/// No new pods, since it would not learn of them. Those it has run on, as on a node that is cut off. Says why.
+/// Marks a node that no longer applies the log, and returns the message. The node gets no new pods,
+/// because it would not see them. Its existing pods keep running.
 fn mark_stuck(node: &mut Object, wall: Timestamp) -> String {
     let name = node.name();
-    let message =
-        format!("{name} takes in nothing of what is agreed on, and gets no new pods before it does: its log says why");
+    let message = format!(
+        "{name} is not applying committed log entries and gets no new pods until it does: check the node's log for \
+         the cause"
+    );
     let unknown = Condition { kind: "Ready", status: "Unknown", reason: "NodeStuck", message: &message };
     set_condition(node, unknown, wall);
     taint::add(node, NOT_READY, NO_SCHEDULE, wall);
     message
 }
 
-/// No new pods at once, and once it has lasted only those that tolerate it: a runtime that restarts is no reason to move everything. Says how long
-/// to wait.
-fn mark_not_ready(node: &mut Object, unknown_after: Duration, cut_off: bool, wall: Timestamp) -> Option<Duration> {
+/// Adds the `not-ready` taints: `NoSchedule` immediately and `NoExecute` after `unknown_after`, so
+/// that a runtime restart does not evict pods. Returns the time until `NoExecute` is due.
+fn mark_not_ready(node: &mut Object, unknown_after: Duration, mass_outage: bool, wall: Timestamp) -> Option<Duration> {
     for effect in [NO_SCHEDULE, NO_EXECUTE] {
         taint::remove(node, UNREACHABLE, effect);
     }
@@ -139,11 +151,11 @@ fn mark_not_ready(node: &mut Object, unknown_after: Duration, cut_off: bool, wal
         .and_then(|taint| taint.get("timeAdded"))
         .and_then(Value::as_str)
         .and_then(|text| text.parse::<Timestamp>().ok());
-    let lasted =
+    let elapsed =
         since.map_or(unknown_after, |since| Duration::try_from(wall.duration_since(since)).unwrap_or_default());
-    let ended = taint::find(node, NOT_READY, NO_EXECUTE).is_some();
-    match unknown_after.checked_sub(lasted) {
-        _ if ended || cut_off => None,
+    let evicting = taint::find(node, NOT_READY, NO_EXECUTE).is_some();
+    match unknown_after.checked_sub(elapsed) {
+        _ if evicting || mass_outage => None,
         Some(wait) if !wait.is_zero() => Some(wait),
         _ => {
             taint::add(node, NOT_READY, NO_EXECUTE, wall);

@@ -1,10 +1,12 @@
-//! Keeps persistent volume claims and the volumes they hold: says how each stands, and lets go of what nobody uses.
+//! PersistentVolume and PersistentVolumeClaim controller.
 //!
-//! A claim waits for its first pod; the scheduler makes its volume on the node it chooses (`schedule/volume.rs`). A claim that was deleted
-//! stays while a pod uses it, a volume while a claim holds it. After that the volume is deleted or kept, as its policy says; the data is
-//! removed by its node.
+//! A claim stays pending until its first pod is scheduled, and the scheduler provisions the volume
+//! on the chosen node. A deleted claim remains while a pod uses it, and a volume remains while it
+//! is bound to a claim. The volume is then deleted or retained according to its reclaim policy. Its
+//! node removes the data.
 //!
-//! Invariant: nothing is removed for want of knowledge: a volume is let go only if the snapshot has no claim of the uid that holds it.
+//! Invariant: a volume is released only if the snapshot has no claim with the UID that it is bound
+//! to.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +17,9 @@ use quorate_objects::{
     snapshot::{self, Stored},
 };
 
-pub(crate) use self::{claim::lost, provision::bind};
+pub(crate) use self::{claim::data_loss_reason, provision::provision};
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::pod::is_finished,
 };
 
@@ -25,29 +27,29 @@ mod claim;
 mod provision;
 mod reclaim;
 
-/// Keeps all claims and volumes.
-pub(crate) fn keep_volumes(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles all claims and volumes.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let mut claims = snapshot.objects.list(&PERSISTENTVOLUMECLAIMS).peekable();
     if claims.peek().is_some() {
-        let users = Users::of(snapshot.objects);
+        let users = ClaimUsers::new(snapshot.objects);
         for claim in claims {
-            claim::keep(snapshot.objects, claim, users.of_claim(&claim.object), moment, &mut decision);
+            claim::reconcile(snapshot.objects, claim, users.for_claim(&claim.object), context, &mut decision);
         }
     }
     for volume in snapshot.objects.list(&PERSISTENTVOLUMES) {
-        reclaim::keep(snapshot.objects, volume, moment, &mut decision);
+        reclaim::reconcile(snapshot.objects, volume, context, &mut decision);
     }
     decision
 }
 
-/// The pods that use claims and have not ended, by namespace and claim.
+/// The unfinished pods that use each claim, by namespace and claim name.
 #[derive(Debug)]
-pub(crate) struct Users<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a Object>>);
+pub(crate) struct ClaimUsers<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a Object>>);
 
-impl<'a> Users<'a> {
-    /// All there are.
-    pub(crate) fn of(objects: &'a snapshot::Snapshot) -> Self {
+impl<'a> ClaimUsers<'a> {
+    /// Indexes all pods.
+    pub(crate) fn new(objects: &'a snapshot::Snapshot) -> Self {
         let mut users: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for pod in objects.list(&PODS).map(|pod| &pod.object).filter(|pod| !is_finished(pod)) {
             for claim in persistent_volume::claims(pod) {
@@ -57,32 +59,30 @@ impl<'a> Users<'a> {
         Self(users)
     }
 
-    /// The pods that use a claim.
-    pub(crate) fn of_claim<'s>(&'s self, claim: &'s Object) -> &'s [&'s Object] {
+    /// Returns the pods that use a claim.
+    pub(crate) fn for_claim<'s>(&'s self, claim: &'s Object) -> &'s [&'s Object] {
         self.0.get(&(claim.namespace().unwrap_or_default(), claim.name())).map_or(&[], Vec::as_slice)
     }
 }
 
-/// The class of the volume that a claim is to get: the one it names, or the default.
+/// Returns the storage class that a claim names, or the default class.
 ///
 /// # Errors
-/// In words, if there is none.
-pub(crate) fn class_of<'a>(objects: &'a snapshot::Snapshot, claim: &Object) -> Result<&'a Stored, String> {
+/// Returns a message if there is no such class.
+pub(crate) fn storage_class<'a>(objects: &'a snapshot::Snapshot, claim: &Object) -> Result<&'a Stored, String> {
     match claim.text(&["spec", "storageClassName"]) {
-        Some("") => Err("it wants no storage class, and names no volume".to_owned()),
+        Some("") => Err("the claim has an empty `storageClassName` and no `volumeName`".to_owned()),
         Some(name) => {
             let class = objects.find(&STORAGECLASSES, None, name).map(AsRef::as_ref);
             class.ok_or_else(|| {
-                format!(
-                    "there is no storage class `{name}`: make one of that name, or the claim anew without `storageClassName`"
-                )
+                format!("storage class `{name}` not found: create it, or recreate the claim without `storageClassName`")
             })
         }
         None => {
             let defaults = objects.list(&STORAGECLASSES).map(AsRef::as_ref);
             let defaults = defaults.filter(|class: &&Stored| class.object.annotation(DEFAULT_CLASS) == Some("true"));
             let newest = defaults.max_by_key(|class| (class.created, class.key.clone()));
-            newest.ok_or_else(|| "it names no storage class, and none is the default".to_owned())
+            newest.ok_or_else(|| "the claim has no `storageClassName` and there is no default storage class".to_owned())
         }
     }
 }

@@ -1,23 +1,24 @@
-//! Removes pods that were evicted, once there are many: each stays to say why, and one that is evicted again and again leaves one each time.
+//! Garbage collection of evicted pods.
 //!
-//! Invariant: the newest [`KEPT`] stay; what else has ended is its owner's or its user's to remove.
+//! An evicted pod is retained to show the cause, so repeated evictions accumulate pods. The newest
+//! [`MAX_EVICTED_PODS`] are retained. Other finished pods are left to their owner or the user.
 
 use quorate_objects::kinds::PODS;
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::time,
-        pod::{end, is_finished, is_terminating},
+        pod::{delete_pod, is_finished, is_terminating},
     },
 };
 
-/// How many pods that were evicted stay.
-const KEPT: usize = 100;
+/// Number of evicted pods to retain.
+const MAX_EVICTED_PODS: usize = 100;
 
-/// Removes the oldest pods that were evicted, beyond those that stay.
-pub(crate) fn forget(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Deletes the oldest evicted pods beyond [`MAX_EVICTED_PODS`].
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let mut evicted: Vec<_> = snapshot
         .objects
@@ -25,10 +26,10 @@ pub(crate) fn forget(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
         .filter(|pod| is_finished(&pod.object) && !is_terminating(&pod.object))
         .filter(|pod| pod.object.text(&["status", "reason"]) == Some("Evicted"))
         .collect();
-    if evicted.len() > KEPT {
+    if evicted.len() > MAX_EVICTED_PODS {
         evicted.sort_by_cached_key(|pod| (time(&pod.object, &["metadata", "creationTimestamp"]), pod.modified));
-        evicted.truncate(evicted.len() - KEPT);
-        decision.propose_each(evicted.iter().map(|pod| end(Txn::new(), pod, moment.wall)));
+        evicted.truncate(evicted.len() - MAX_EVICTED_PODS);
+        decision.propose_each(evicted.iter().map(|pod| delete_pod(Txn::new(), pod, context.wall)));
     }
     decision
 }
@@ -41,16 +42,16 @@ mod tests {
     use crate::testing::Cluster;
 
     #[test]
-    fn the_newest_that_were_evicted_stay_and_say_why() {
-        let mut cluster = Cluster::of_nodes(1);
-        for number in 0..KEPT + 40 {
+    fn retains_only_newest_evicted_pods() {
+        let mut cluster = Cluster::with_nodes(1);
+        for number in 0..MAX_EVICTED_PODS + 40 {
             let metadata = json!({"name": format!("p{number}"), "namespace": "default"});
             let status = json!({"phase": "Failed", "reason": "Evicted"});
             cluster.apply(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"nodeName": "n1"}, "status": status}));
         }
         cluster.run();
         let stays = |name: &str| cluster.objects.find(&PODS, Some("default"), name).is_some();
-        assert_eq!(cluster.objects.list(&PODS).count(), KEPT);
+        assert_eq!(cluster.objects.list(&PODS).count(), MAX_EVICTED_PODS);
         assert!(!stays("p39") && stays("p40"));
     }
 }

@@ -1,10 +1,11 @@
-//! Keeps as many pods as each replicaset asks for.
+//! ReplicaSet controller.
 //!
-//! Pods that end, fail or finish do not count and are replaced. Pods that match the selector and belong to nobody are adopted; pods that
-//! no longer match are let go, as in Kubernetes.
+//! Terminating and finished pods do not count as replicas and are replaced. As in Kubernetes,
+//! matching orphans are adopted and pods that no longer match are released.
 //!
-//! Invariant: a replicaset never has more active pods than it asks for because of a decision: making pods writes the set too, so that the
-//! compare on the set keeps a second decision on the same snapshot from making them again.
+//! Invariant: a decision never raises the number of active pods above `spec.replicas`. The
+//! transaction that creates pods also compares and writes the set, so a second decision on the same
+//! snapshot fails.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,118 +18,120 @@ use quorate_objects::{
 use quorate_proto::kv::txn::Txn;
 use serde_json::json;
 
-use self::scale_down_order::{Usefulness, usefulness};
+use self::scale_down_order::{ScaleDownKey, scale_down_key};
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::{Condition, number, set_condition, unset_condition, update_as_lock},
         event,
-        pod::{available_in, end, is_active, is_ready, is_terminating},
+        pod::{available_in, delete_pod, is_active, is_ready, is_terminating},
     },
     workload::{
-        adoption::{Managed, selector},
-        owner_index::may_create_beside,
-        pod_template::{self, Room},
+        adoption::{ControllerIndex, selector},
+        owner_index::namespace_accepts_objects,
+        pod_template::{self, TxnBudget},
     },
 };
 
 mod scale_down_order;
 
-/// The most pods that one decision makes or ends for one set: a mistake shows before it is large, and the transaction stays small.
-pub(crate) const STEP: usize = 25;
+/// Maximum number of pods of one set that a decision creates or deletes. It exposes a mistake early
+/// and keeps the transaction small.
+pub(crate) const MAX_PODS_PER_STEP: usize = 25;
 
-/// The condition of a set that cannot make its pods.
-pub(crate) const FAILURE: &str = "ReplicaFailure";
+/// The condition type of a set that cannot create its pods.
+pub(crate) const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// Makes and ends pods, and says in each set's status how it stands.
-pub(crate) fn keep_replicas(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles ReplicaSets: creates and deletes pods, and updates each set's status.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut pods = Managed::of(snapshot, &PODS);
+    let mut pods = ControllerIndex::new(snapshot, &PODS);
     for set in snapshot.objects.list(&REPLICASETS) {
         match selector(&set.object) {
-            Ok(selector) => keep(snapshot, moment, set, &selector, &mut pods, &mut decision),
+            Ok(selector) => reconcile_set(snapshot, context, set, &selector, &mut pods, &mut decision),
             Err(reason) => decision.explain(&set.key, reason),
         }
     }
     decision
 }
 
-fn keep<'a>(
+fn reconcile_set<'a>(
     snapshot: &Snapshot<'a>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     set: &Stored,
     selector: &Selector,
-    pods: &mut Managed<'a>,
+    pods: &mut ControllerIndex<'a>,
     decision: &mut Decision,
 ) {
-    let ends = is_terminating(&set.object);
+    let terminating = is_terminating(&set.object);
     let mut active = pods.claim(set, selector, decision);
     active.retain(|pod| is_active(&pod.object));
 
     let desired = usize::try_from(number(&set.object, &["spec", "replicas"]).unwrap_or(1)).unwrap_or_default();
     let mut txn = Txn::new();
-    let mut ended: Vec<&str> = Vec::new();
-    let (mut made, mut refused) = (0, None);
-    if !ends && active.len() > desired {
-        least_useful_first(&mut active);
-        let mut room = Room::beside(&set.object, snapshot.objects);
-        for pod in active.iter().take((active.len() - desired).min(STEP)) {
-            if !room.write(&mut txn, end(Txn::new(), pod, moment.wall)) {
+    let mut deleted: Vec<&str> = Vec::new();
+    let (mut created, mut rejection) = (0, None);
+    if !terminating && active.len() > desired {
+        sort_for_scale_down(&mut active);
+        let mut budget = TxnBudget::for_owner(&set.object, snapshot.objects);
+        for pod in active.iter().take((active.len() - desired).min(MAX_PODS_PER_STEP)) {
+            if !budget.try_add_step(&mut txn, delete_pod(Txn::new(), pod, context.wall)) {
                 break;
             }
-            ended.push(pod.object.name());
+            deleted.push(pod.object.name());
         }
-    } else if !ends && active.len() < desired && may_create_beside(snapshot.objects, &set.object) {
-        let missing = (desired - active.len()).min(STEP);
-        (txn, made, refused) = make(set, missing, snapshot.objects, moment);
+    } else if !terminating && active.len() < desired && namespace_accepts_objects(snapshot.objects, &set.object) {
+        let missing = (desired - active.len()).min(MAX_PODS_PER_STEP);
+        (txn, created, rejection) = create_pods(set, missing, snapshot.objects, context);
     }
-    active.retain(|pod| !ended.contains(&pod.object.name()));
-    let mut changed = with_status(&set.object, &active, made, snapshot, moment, decision);
-    match refused.filter(|_| made == 0) {
+    active.retain(|pod| !deleted.contains(&pod.object.name()));
+    let mut changed = with_status(&set.object, &active, created, snapshot, context, decision);
+    match rejection.filter(|_| created == 0) {
         Some(message) => {
-            let failed = Condition { kind: FAILURE, status: "True", reason: "FailedCreate", message: &message };
-            set_condition(&mut changed, failed, moment.wall);
-            event::tell_refused(decision, snapshot, set, &message, moment);
+            let failed = Condition { kind: REPLICA_FAILURE, status: "True", reason: "FailedCreate", message: &message };
+            set_condition(&mut changed, failed, context.wall);
+            event::record_failed_create(decision, snapshot, set, &message, context);
             decision.explain(&set.key, message);
         }
-        None => unset_condition(&mut changed, FAILURE),
+        None => unset_condition(&mut changed, REPLICA_FAILURE),
     }
     decision.propose(update_as_lock(txn, set, &changed));
 }
 
-/// As many of the missing pods as there is room for, and why there are not more.
-fn make(
+/// Creates as many of the missing pods as the quota and the transaction size allow. Returns the
+/// transaction, the count, and the reason for any shortfall.
+fn create_pods(
     set: &Stored,
     missing: usize,
     objects: &snapshot::Snapshot,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
 ) -> (Txn, usize, Option<String>) {
-    let mut room = Room::beside(&set.object, objects);
-    let (mut txn, mut made) = (Txn::new(), 0);
-    while made < missing {
-        if let Err(reason) = room.make(&mut txn, pod_template::pod(&set.object, "", moment)) {
-            return (room.count(txn), made, Some(reason));
+    let mut budget = TxnBudget::for_owner(&set.object, objects);
+    let (mut txn, mut created) = (Txn::new(), 0);
+    while created < missing {
+        if let Err(reason) = budget.create_pod(&mut txn, pod_template::pod(&set.object, "", context)) {
+            return (budget.charge_quotas(txn), created, Some(reason));
         }
-        made += 1;
+        created += 1;
     }
-    (room.count(txn), made, None)
+    (budget.charge_quotas(txn), created, None)
 }
 
-fn least_useful_first(pods: &mut [&Stored]) {
+fn sort_for_scale_down(pods: &mut [&Stored]) {
     let mut per_node: BTreeMap<String, usize> = BTreeMap::new();
     for node in pods.iter().filter_map(|pod| crate::object::pod::node_name(&pod.object)) {
         *per_node.entry(node.to_owned()).or_default() += 1;
     }
-    pods.sort_by_cached_key(|pod| -> Usefulness { usefulness(pod, &per_node) });
+    pods.sort_by_cached_key(|pod| -> ScaleDownKey { scale_down_key(pod, &per_node) });
 }
 
-/// The set with the status that its active pods, and those being made, add up to.
+/// Returns the set with a status that counts its active pods and the pods being created.
 fn with_status(
     set: &Object,
     active: &[&Stored],
-    made: usize,
+    created: usize,
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) -> Object {
     let min_ready = number(set, &["spec", "minReadySeconds"]).unwrap_or_default().max(0);
@@ -138,16 +141,16 @@ fn with_status(
     let (mut ready, mut available) = (0, 0);
     for pod in active {
         ready += u32::from(is_ready(&pod.object));
-        match available_in(pod, min_ready, snapshot, moment) {
+        match available_in(pod, min_ready, snapshot, context) {
             Some(wait) if wait.is_zero() => available += 1,
-            Some(wait) => decision.wake_at(moment.now + wait),
+            Some(wait) => decision.wake_at(context.now + wait),
             None => {}
         }
     }
-    let fully_labelled = made + active.iter().filter(|pod| labelled(&pod.object)).count();
+    let fully_labelled = created + active.iter().filter(|pod| labelled(&pod.object)).count();
     let mut changed = set.clone();
     changed.merge(&json!({"status": {
-        "replicas": active.len() + made,
+        "replicas": active.len() + created,
         "fullyLabeledReplicas": fully_labelled,
         "readyReplicas": ready,
         "availableReplicas": available,

@@ -1,22 +1,21 @@
-//! Keeps each resource quota's status true: what it bounds, and how much of that is used.
+//! ResourceQuota status controller.
 //!
-//! Whoever makes an object counts it at once; here is seen what went away.
-//!
-//! Invariant: a status that is true is not written.
+//! Usage increases in the transaction that creates an object. This controller recounts it to
+//! account for deletions, and writes the status only if it differs.
 
-use quorate_objects::{admission::status, kinds::RESOURCEQUOTAS};
+use quorate_objects::{admission::with_quota_status, kinds::RESOURCEQUOTAS};
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::edit::update,
 };
 
-/// Writes what has changed.
-pub(crate) fn account(snapshot: &Snapshot<'_>, _: &Moment<'_>) -> Decision {
+/// Reconciles the status of all ResourceQuotas.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, _: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     for quota in snapshot.objects.list(&RESOURCEQUOTAS) {
-        decision.propose(update(Txn::new(), quota, &status(quota, snapshot.objects)));
+        decision.propose(update(Txn::new(), quota, &with_quota_status(quota, snapshot.objects)));
     }
     decision
 }
@@ -33,8 +32,8 @@ mod tests {
     }
 
     #[test]
-    fn a_set_gets_as_many_pods_as_its_quota_lets_in_and_says_what_it_lacks() {
-        let mut cluster = Cluster::of_nodes(2);
+    fn quota_limits_replicas_and_sets_failure_condition() {
+        let mut cluster = Cluster::with_nodes(2);
         let limits = cluster.apply(quota(3));
         let web = cluster.apply(replicaset("web", 5));
         cluster.run();
@@ -51,20 +50,20 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_is_lost_with_its_node_does_not_take_the_room_of_its_successor() {
-        let mut cluster = Cluster::of_nodes(3);
+    fn pod_on_lost_node_does_not_use_quota() {
+        let mut cluster = Cluster::with_nodes(3);
         let limits = cluster.apply(quota(3));
         cluster.apply(replicaset("web", 3));
         cluster.run();
-        cluster.cut = vec!["n3".into()];
-        cluster.pass(8);
+        cluster.partitioned = vec!["n3".into()];
+        cluster.advance(8);
         assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Terminating", "web n1 Ready"]);
         assert_eq!(cluster.get(&limits).object.at(&["status", "used", "pods"]), Some(&json!("3")));
     }
 
     #[test]
-    fn what_goes_away_is_no_longer_counted() {
-        let mut cluster = Cluster::of_nodes(1);
+    fn deleted_pods_release_quota() {
+        let mut cluster = Cluster::with_nodes(1);
         let limits = cluster.apply(quota(9));
         let web = cluster.apply(replicaset("web", 4));
         cluster.run();

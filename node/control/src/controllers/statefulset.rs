@@ -1,12 +1,17 @@
-//! Keeps the pods of each stateful set: `web-0`, `web-1` … each with its own name, host name and claims, which its successor has again.
+//! StatefulSet controller.
 //!
-//! In order, a pod is made when all before it are available, and ended when all after it are gone; `Parallel` waits for nobody. A rollout
-//! replaces the highest first (see `rollout`). A pod on a lost node is not replaced: nobody knows whether it still runs, and there may
-//! never be two of one name. It tolerates its node's failing, and goes on when the node is heard again; if that is gone for good, deleting
-//! the node frees the name.
+//! Maintains the pods `web-0`, `web-1`, …, each with a stable name, host name and claims. With
+//! `OrderedReady`, a pod is created when all lower ordinals are available and deleted when all
+//! higher ones are gone. `Parallel` does not wait. A rollout replaces the highest ordinal first
+//! (see `rollout`).
 //!
-//! Invariant: a pod is made only where no other of its name is there; one transaction per set and decision compares the set, so that two
-//! decisions on one snapshot take one step.
+//! A pod on an unreachable node is not replaced, because it may still be running and its identity
+//! must be unique. It tolerates the failure and continues when the node returns. Deleting the Node
+//! frees the name.
+//!
+//! Invariant: a pod is created only if no pod of that name exists. Each decision has one
+//! transaction per set, which compares the set, so two decisions on the same snapshot take one
+//! step.
 
 use quorate_objects::{
     kinds::{CONTROLLERREVISIONS, PODS, STATEFULSETS},
@@ -16,19 +21,19 @@ use quorate_objects::{
 };
 use quorate_proto::kv::txn::{MAX_OPERATIONS, Txn};
 
-use self::{ordinal::Ordinal, spec::Wanted};
+use self::{ordinal::Ordinal, spec::Spec};
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
         edit::update_as_lock,
         event,
         pod::{is_finished, is_terminating},
     },
     workload::{
-        adoption::{Managed, selector},
-        controller_revision::{REVISION, Revisions},
-        owner_index::may_create_beside,
-        pod_template::Room,
+        adoption::{ControllerIndex, selector},
+        controller_revision::{REVISION, RevisionHistory},
+        owner_index::namespace_accepts_objects,
+        pod_template::TxnBudget,
     },
 };
 
@@ -39,36 +44,38 @@ mod rollout;
 mod spec;
 mod status;
 
-/// The most pods that one decision makes or ends for one set: a mistake shows before it is large, and the transaction stays small.
-const STEP: usize = 25;
+/// Maximum number of pods of one set that a decision creates or deletes. It exposes a mistake early
+/// and keeps the transaction small.
+const MAX_PODS_PER_STEP: usize = 25;
 
-/// The most operations before another pod is made: one with its claims, and the set itself, still fit.
-const ROOM: usize = MAX_OPERATIONS - 2 * (MAX_CLAIMS + 2);
+/// Operation count above which no further pod is created. The remainder is reserved for one pod
+/// with its claims and the update of the set.
+const OPERATION_LIMIT: usize = MAX_OPERATIONS - 2 * (MAX_CLAIMS + 2);
 
-/// Makes and ends pods, and says in each set's status how it stands.
-pub(crate) fn keep_stateful(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Reconciles StatefulSets: creates and deletes pods, and updates each set's status.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let mut sets = snapshot.objects.list(&STATEFULSETS).filter(|set| !is_terminating(&set.object)).peekable();
     if sets.peek().is_none() {
         return decision;
     }
-    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| Managed::of(snapshot, kind));
+    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| ControllerIndex::new(snapshot, kind));
     for set in sets {
-        let read = selector(&set.object).and_then(|selector| Ok((selector, Wanted::of(&set.object)?)));
-        let (selector, wanted) = match read {
-            Ok(read) => read,
+        let parsed = selector(&set.object).and_then(|selector| Ok((selector, Spec::parse(&set.object)?)));
+        let (selector, spec) = match parsed {
+            Ok(parsed) => parsed,
             Err(reason) => {
                 decision.explain(&set.key, reason);
                 continue;
             }
         };
-        let is_its_name = |name: &str| ordinal::of(&set.object, name).is_some();
-        let pods = pods.claim_named(set, &selector, is_its_name, &mut decision);
+        let is_member_name = |name: &str| ordinal::parse(&set.object, name).is_some();
+        let pods = pods.claim_named(set, &selector, is_member_name, &mut decision);
         let revisions = revisions.claim(set, &selector, &mut decision);
-        match Revisions::of(snapshot.objects, set, &revisions, None, moment) {
+        match RevisionHistory::new(snapshot.objects, set, &revisions, None, context) {
             Ok(revisions) => {
-                let set = Set { set, wanted: &wanted, revisions: &revisions, snapshot, moment };
-                set.keep(&pods, &mut decision);
+                let set = SetReconciler { set, spec: &spec, revisions: &revisions, snapshot, context };
+                set.reconcile(&pods, &mut decision);
             }
             Err(reason) => decision.explain(&set.key, reason),
         }
@@ -76,113 +83,118 @@ pub(crate) fn keep_stateful(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Dec
     decision
 }
 
-/// A stateful set, and all that is decided on.
+/// A StatefulSet with the inputs of its reconcile.
 #[derive(Clone, Copy)]
-struct Set<'a> {
+struct SetReconciler<'a> {
     set: &'a Stored,
-    wanted: &'a Wanted,
-    revisions: &'a Revisions<'a>,
+    spec: &'a Spec,
+    revisions: &'a RevisionHistory<'a>,
     snapshot: &'a Snapshot<'a>,
-    moment: &'a Moment<'a>,
+    context: &'a ReconcileContext<'a>,
 }
 
-impl Set<'_> {
-    fn keep(self, pods: &[&Stored], decision: &mut Decision) {
-        let Self { set, wanted, revisions, moment, .. } = self;
-        let (mut ordinals, mut surplus) = ordinal::all(&set.object, wanted, pods, self.snapshot, moment);
+impl SetReconciler<'_> {
+    fn reconcile(self, pods: &[&Stored], decision: &mut Decision) {
+        let Self { set, spec, revisions, context, .. } = self;
+        let (mut ordinals, mut surplus) = ordinal::desired_and_surplus(&set.object, spec, pods, self.snapshot, context);
         let is_used = |revision: &Object| {
             set.object.text(&["status", "currentRevision"]) == Some(revision.name())
                 || pods.iter().any(|pod| pod.object.label(REVISION) == Some(revision.name()))
         };
-        let mut txn = revisions.keep(is_used);
-        let mut room = Room::beside(&set.object, self.snapshot.objects);
-        let waits = self.make(&mut ordinals, &mut txn, &mut room, decision);
-        if wanted.parallel || waits.is_none() {
-            self.end_surplus(&mut surplus, &mut txn, &mut room);
+        let mut txn = revisions.save_and_prune(is_used);
+        let mut budget = TxnBudget::for_owner(&set.object, self.snapshot.objects);
+        let blocked_on = self.create_pods(&mut ordinals, &mut txn, &mut budget, decision);
+        if spec.parallel || blocked_on.is_none() {
+            self.delete_surplus(&mut surplus, &mut txn, &mut budget);
         }
-        // What is surplus stays while another pod is waited for, and that may need the new template.
-        if wanted.parallel || surplus.is_empty() || waits.is_some() {
-            let replaced = rollout::replaced(&ordinals, wanted, revisions.latest.name(), moment, decision);
-            for index in replaced.into_iter().take(STEP) {
-                if txn.operations() > ROOM || !ordinals[index].end(&mut txn, &mut room, moment) {
+        // Surplus pods stay while another pod is awaited, and that pod may need the new template to
+        // become ready.
+        if spec.parallel || surplus.is_empty() || blocked_on.is_some() {
+            let replaced = rollout::pods_to_replace(&ordinals, spec, revisions.latest.name(), context, decision);
+            for index in replaced.into_iter().take(MAX_PODS_PER_STEP) {
+                if txn.operations() > OPERATION_LIMIT || !ordinals[index].delete(&mut txn, &mut budget, context) {
                     break;
                 }
             }
         }
-        txn = claims::settle(self, &ordinals, &surplus, txn, &mut room, decision);
-        txn = room.count(txn);
+        txn = claims::sync_claims(self, &ordinals, &surplus, txn, &mut budget, decision);
+        txn = budget.charge_quotas(txn);
 
-        let counts = status::Counts::of(&ordinals, &surplus, revisions.latest.name());
+        let counts = status::Counts::new(&ordinals, &surplus, revisions.latest.name());
         for wait in ordinals.iter().filter_map(Ordinal::available_in) {
-            decision.wake_at(moment.now + wait);
+            decision.wake_at(context.now + wait);
         }
-        if let Some(reason) = waits.or_else(|| counts.lacking()) {
+        if let Some(reason) = blocked_on.or_else(|| counts.pending_reason()) {
             decision.explain(&set.key, reason);
         }
-        let changed = status::with(&set.object, &counts, revisions.latest.name());
+        let changed = status::updated(&set.object, &counts, revisions.latest.name());
         decision.propose(update_as_lock(txn, set, &changed));
     }
 
-    /// Makes the pods that are missing, as far as it is their turn, and ends those that are over. Says what the next one waits for.
-    fn make(
+    /// Creates missing pods in order and deletes finished ones. Returns what the next pod is
+    /// waiting for.
+    fn create_pods(
         self,
         ordinals: &mut [Ordinal<'_>],
         txn: &mut Txn,
-        room: &mut Room<'_>,
+        budget: &mut TxnBudget<'_>,
         decision: &mut Decision,
     ) -> Option<String> {
-        let Self { set, wanted, revisions, snapshot, moment } = self;
-        let may_make = may_create_beside(snapshot.objects, &set.object);
+        let Self { set, spec, revisions, snapshot, context } = self;
+        let may_create = namespace_accepts_objects(snapshot.objects, &set.object);
         let mut acted = 0;
         for index in 0..ordinals.len() {
             let ordinal = &ordinals[index];
             let name = ordinal.name.clone();
-            if acted == STEP || txn.operations() > ROOM {
+            if acted == MAX_PODS_PER_STEP || txn.operations() > OPERATION_LIMIT {
                 return None;
             }
             match ordinal.pod {
-                None if !may_make => return None,
+                None if !may_create => return None,
                 None if snapshot.objects.find(&PODS, set.object.namespace(), &name).is_some() => {
-                    let reason = format!("pod {name} is there, and is none of its own");
+                    let reason = format!("pod {name} already exists and is not owned by this stateful set");
                     decision.explain(&set.key, reason.clone());
-                    if !wanted.parallel {
+                    if !spec.parallel {
                         return Some(reason);
                     }
                 }
                 None => {
                     let current = set.object.text(&["status", "currentRevision"]).unwrap_or_default();
-                    let reached = rollout::has_reached(ordinals, index, wanted, revisions.latest.name());
-                    let revision = if reached { &revisions.latest } else { revisions.named(current) };
-                    // Claims that were let in are made, also if their pod is not.
-                    let made = claims::make(self, ordinal, txn, room)
-                        .and_then(|()| room.make(txn, new_pod::of(&set.object, wanted, revision, ordinal, moment)));
-                    if let Err(reason) = made {
-                        // Beside a new revision it may have lacked room alone: the next decision knows.
+                    let reached = rollout::has_reached(ordinals, index, spec, revisions.latest.name());
+                    let revision = if reached { &revisions.latest } else { revisions.get_or_latest(current) };
+                    // Admitted claims are created even if their pod is rejected.
+                    let created = claims::create_missing(self, ordinal, txn, budget).and_then(|()| {
+                        budget.create_pod(txn, new_pod::build(&set.object, spec, revision, ordinal, context))
+                    });
+                    if let Err(reason) = created {
+                        // With other writes, the transaction may only have been full. The next
+                        // decision reports a real rejection.
                         if txn.writes.is_empty() {
-                            event::tell_refused(decision, snapshot, set, &reason, moment);
+                            event::record_failed_create(decision, snapshot, set, &reason, context);
                         }
                         return Some(reason);
                     }
-                    ordinals[index].make(revision.name().to_owned());
+                    ordinals[index].mark_created(revision.name().to_owned());
                     acted += 1;
                 }
                 Some(pod) if is_finished(&pod.object) && !is_terminating(&pod.object) => {
-                    acted += usize::from(ordinals[index].end(txn, room, moment));
+                    acted += usize::from(ordinals[index].delete(txn, budget, context));
                 }
                 Some(_) => {}
             }
-            if !wanted.parallel && !ordinals[index].is_available() {
-                return ordinals[index].waits();
+            if !spec.parallel && !ordinals[index].is_available() {
+                return ordinals[index].blocking_reason();
             }
         }
         None
     }
 
-    /// Ends pods beyond those that are wanted: the highest first, and in order one after the other.
-    fn end_surplus(self, surplus: &mut [Ordinal<'_>], txn: &mut Txn, room: &mut Room<'_>) {
-        let at_once = if self.wanted.parallel { STEP } else { 1 };
+    /// Deletes surplus pods, highest ordinal first, and one at a time unless the policy is
+    /// `Parallel`.
+    fn delete_surplus(self, surplus: &mut [Ordinal<'_>], txn: &mut Txn, budget: &mut TxnBudget<'_>) {
+        let at_once = if self.spec.parallel { MAX_PODS_PER_STEP } else { 1 };
         for ordinal in surplus.iter_mut().rev().take(at_once) {
-            if txn.operations() > ROOM || !ordinal.end(txn, room, self.moment) {
+            if txn.operations() > OPERATION_LIMIT || !ordinal.delete(txn, budget, self.context) {
                 break;
             }
         }

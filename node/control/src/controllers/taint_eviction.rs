@@ -1,20 +1,23 @@
-//! Ends pods on nodes whose `NoExecute` taints they do not tolerate; their controllers replace them elsewhere.
+//! Taint-based eviction.
 //!
-//! `tolerationSeconds` are honoured as written, counted from the taint's `timeAdded`; pods that do not mention a taint end at once. Who
-//! begins to lead counts anew, as in Kubernetes: the clock that wrote that time may have been behind, and pods would end too soon.
+//! Evicts pods from nodes with `NoExecute` taints that they do not tolerate. A pod without a
+//! matching toleration is evicted immediately. `tolerationSeconds` counts from the taint's
+//! `timeAdded`. As in Kubernetes, a new leader restarts that timer, because the clock that wrote
+//! `timeAdded` may have been behind.
 //!
-//! Where a runtime is away and its containers are not, such as an engine that is upgraded, pods are given the time that Kubernetes gives them. And
-//! where all machines were off, none starts as soon as the quickest: the slowest would lose its pods with each power cut.
+//! Two cases have a default toleration. If the container runtime is down but its containers still
+//! run, as during an engine upgrade, pods get Kubernetes' default of 300 s. After a cold start of
+//! the cluster, nodes get time to boot, because the slowest would otherwise lose its pods on every
+//! power failure.
 //!
-//! An evicted pod stays until its node's agent has ended it, or the node object is deleted: nobody else can know. What is to be known of
-//! pods on a node that is not heard is written into them (see `lost`).
+//! An evicted pod remains until its agent confirms termination or the Node is deleted. Pods on an
+//! unreachable node get a `NodeLost` status. They are removed without confirmation if the user
+//! taints the node as out of service, as in Kubernetes. A force-deleted pod is removed as soon as
+//! its node fails.
 //!
-//! A node that is not heard and that its user taints as out of service is down: its pods are gone, and their names are free, as in Kubernetes. So is
-//! a pod that its user deleted by force, as soon as its node fails.
+//! Eviction from a healthy node that is leaving the cluster respects PodDisruptionBudgets.
 //!
-//! Pods of a node that is well and was asked to leave go as their disruption budgets allow.
-//!
-//! Invariant: while most nodes fail at once (see `silence`), no pod is ended because its node failed.
+//! Invariant: during a mass outage, no pod is evicted because its node failed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,96 +36,104 @@ use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
 use crate::{
     controllers::node_lifecycle::{
-        lost_pod_status::{self, Fate},
-        mass_outage::Silence,
+        lost_pod_status::{self, LostPodOutcome},
+        mass_outage::NodeLiveness,
     },
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::{
-        edit::{of_condition, update},
-        pod::{ask_to_end, give_up, is_active, is_finished, is_terminating, node_name},
+        edit::{condition_field, update},
+        pod::{force_delete, is_active, is_finished, is_terminating, mark_terminating, node_name},
         taint::{self, NO_EXECUTE, NOT_READY, OUT_OF_SERVICE, UNREACHABLE, taints, tolerates, tolerations},
     },
 };
 
-/// For how many seconds pods that do not say so themselves stay on a node whose runtime is away.
-const RUNTIME_AWAY: i64 = 300;
+/// Default toleration, in seconds, for a node whose container runtime is down.
+const RUNTIME_DOWN_TOLERATION: i64 = 300;
 
-/// For how many seconds they stay on a machine that has yet to start, after all were off: its file systems may be checked first.
-const STARTING: i64 = 180;
+/// Default toleration, in seconds, for a node that has not returned after a cold start. It may be
+/// checking its file systems.
+const BOOT_TOLERATION: i64 = 180;
 
-/// A node that some pods may not stay on.
-struct Failing<'a> {
+/// A node from which pods may have to be evicted.
+struct TaintedNode<'a> {
     node: &'a Stored,
-    /// Those that end pods.
+    /// The taints that cause eviction.
     taints: Vec<Taint>,
-    /// What is to be said of its silence; `None` if it is heard.
-    silence: Option<String>,
-    /// All machines were off, and this one has not been heard since.
+    /// Description of the missing heartbeats, or `None` if the node is reachable.
+    unreachable: Option<String>,
+    /// Whether the node has sent no heartbeat since a cold start of the cluster.
     starting: bool,
 }
 
-/// Ends what may not stay where it is.
-pub(crate) fn evict(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Evicts the pods that do not tolerate the taints of their node.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let silence = Silence::listen(snapshot, moment);
-    let began = snapshot.began(moment);
-    let nodes = snapshot.objects.list(&NODES).map(|node| (node.object.name(), Failing::of(node, &silence, snapshot)));
-    let failing: BTreeMap<&str, Failing<'_>> = nodes.filter(|(_, node)| node.fails()).collect();
-    if failing.is_empty() {
+    let outage = NodeLiveness::evaluate(snapshot, context);
+    let began = snapshot.leader_start_time(context);
+    let nodes =
+        snapshot.objects.list(&NODES).map(|node| (node.object.name(), TaintedNode::new(node, &outage, snapshot)));
+    let tainted: BTreeMap<&str, TaintedNode<'_>> = nodes.filter(|(_, node)| node.is_affected()).collect();
+    if tainted.is_empty() {
         return decision;
     }
     let mut recounted = BTreeSet::new();
     for pod in snapshot.objects.list(&PODS) {
-        let Some(failing) = node_name(&pod.object).and_then(|node| failing.get(node)) else { continue };
-        let tolerations = failing.tolerated_by(&pod.object);
+        let Some(tainted) = node_name(&pod.object).and_then(|node| tainted.get(node)) else { continue };
+        let tolerations = tainted.effective_tolerations(&pod.object);
         if !is_terminating(&pod.object)
             && tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some())
-            && let Some(counted) = taint::counted_from(&failing.node.object, began)
+            && let Some(counted) = taint::restart_timers(&tainted.node.object, began)
         {
-            if recounted.insert(failing.node.object.name()) {
-                decision.propose(update(Txn::new(), failing.node, &counted));
+            if recounted.insert(tainted.node.object.name()) {
+                decision.propose(update(Txn::new(), tainted.node, &counted));
             }
             continue;
         }
-        let cut_off = silence.cut_off.as_ref().filter(|_| failing.is_failed());
-        let fate = match cut_off {
-            _ if is_terminating(&pod.object) => Fate::Ends,
+        let suspended = outage.mass_outage.as_ref().filter(|_| tainted.is_failed());
+        let outcome = match suspended {
+            _ if is_terminating(&pod.object) => LostPodOutcome::Evicted,
             Some(reason) => {
                 decision.explain(&pod.key, reason);
-                Fate::Held(reason)
+                LostPodOutcome::Suspended(reason)
             }
-            None => match time_left(&failing.taints, &tolerations, moment.wall) {
-                Some(left) if left.is_zero() => Fate::Ends,
+            None => match time_left(&tainted.taints, &tolerations, context.wall) {
+                Some(left) if left.is_zero() => LostPodOutcome::Evicted,
                 Some(left) => {
-                    decision.wake_at(moment.now + left);
-                    Fate::EndsAt(moment.wall.checked_add(left).unwrap_or(moment.wall))
+                    decision.wake_at(context.now + left);
+                    LostPodOutcome::EvictedAt(context.wall.checked_add(left).unwrap_or(context.wall))
                 }
-                None => Fate::Stays,
+                None => LostPodOutcome::Tolerated,
             },
         };
-        // Decided on what the node was: if it has been heard meanwhile, it is decided anew.
-        let unless_heard = Txn::new().expect(failing.node.key.clone(), Some(failing.node.modified));
+        // Compare the Node, so that the transaction fails if the node has reported since the
+        // snapshot.
+        let node_unchanged = Txn::new().expect(tainted.node.key.clone(), Some(tainted.node.modified));
         let is_forced = || pod.object.annotation(FORCED).is_some() && is_terminating(&pod.object);
-        if fate == Fate::Ends && (failing.is_down() || failing.is_failed() && is_forced()) {
-            decision.propose(give_up(unless_heard, pod, moment.wall));
+        if outcome == LostPodOutcome::Evicted && (tainted.is_out_of_service() || tainted.is_failed() && is_forced()) {
+            decision.propose(force_delete(node_unchanged, pod, context.wall));
             continue;
         }
         let mut changed = pod.object.clone();
-        if fate == Fate::Ends {
+        if outcome == LostPodOutcome::Evicted {
             if is_active(&pod.object) {
-                let why = "it does not tolerate a taint of its node";
-                disruption_budget::mark(&mut changed, disruption_budget::Reason::Taint, why, moment.wall);
+                let why = "Taint manager: deleting due to NoExecute taint";
+                disruption_budget::mark_disrupted(
+                    &mut changed,
+                    disruption_budget::DisruptionReason::Taint,
+                    why,
+                    context.wall,
+                );
             }
-            ask_to_end(&mut changed, moment.wall);
+            mark_terminating(&mut changed, context.wall);
         }
-        if let Some(silence) = failing.silence.as_ref().filter(|_| !is_finished(&pod.object)) {
-            let why = lost_pod_status::why(&pod.object, silence, fate);
-            lost_pod_status::tell(&mut changed, &why, fate, moment.wall);
+        if let Some(outage) = tainted.unreachable.as_ref().filter(|_| !is_finished(&pod.object)) {
+            let why = lost_pod_status::status_message(&pod.object, outage, outcome);
+            lost_pod_status::mark_lost(&mut changed, &why, outcome, context.wall);
             decision.explain(&pod.key, why);
         }
-        let txn = update(unless_heard, pod, &changed);
-        if fate == Fate::Ends && failing.only_leaves() {
-            match disruption_budget::take(txn, &pod.object, snapshot.objects) {
+        let txn = update(node_unchanged, pod, &changed);
+        if outcome == LostPodOutcome::Evicted && tainted.is_only_leaving() {
+            match disruption_budget::charge_eviction(txn, &pod.object, snapshot.objects) {
                 Ok(txn) => decision.propose(txn),
                 Err(forbidden) => decision.explain(&pod.key, forbidden.to_string()),
             }
@@ -133,30 +144,33 @@ pub(crate) fn evict(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
     decision
 }
 
-impl<'a> Failing<'a> {
-    fn of(node: &'a Stored, silence: &Silence<'_>, snapshot: &Snapshot<'_>) -> Self {
+impl<'a> TaintedNode<'a> {
+    fn new(node: &'a Stored, outage: &NodeLiveness<'_>, snapshot: &Snapshot<'_>) -> Self {
         let mut taints = taints(&node.object);
-        let unknown = of_condition(&node.object, "Ready", "status") == Some("Unknown");
+        let unknown = condition_field(&node.object, "Ready", "status") == Some("Unknown");
         let name = node.object.name();
-        let acted_on = silence.cut_off.is_some() || taint::find(&node.object, UNREACHABLE, NO_EXECUTE).is_some();
-        let silent = unknown && acted_on && silence.is_silent(name);
+        let acted_on = outage.mass_outage.is_some() || taint::find(&node.object, UNREACHABLE, NO_EXECUTE).is_some();
+        let silent = unknown && acted_on && outage.has_timed_out(name);
         taints.retain(|taint| taint.effect == NO_EXECUTE || silent && taint.key == OUT_OF_SERVICE);
-        let starting = silent && snapshot.led_before.is_none() && !snapshot.heard.contains_key(name);
-        Self { node, taints, silence: silent.then(|| silence.say(name)), starting }
+        let starting = silent && snapshot.previous_leader.is_none() && !snapshot.last_heartbeat.contains_key(name);
+        Self { node, taints, unreachable: silent.then(|| outage.timeout_message(name)), starting }
     }
 
-    const fn fails(&self) -> bool {
-        !self.taints.is_empty() || self.silence.is_some()
+    const fn is_affected(&self) -> bool {
+        !self.taints.is_empty() || self.unreachable.is_some()
     }
 
-    /// What a pod tolerates here.
-    fn tolerated_by(&self, pod: &Object) -> Vec<Toleration> {
+    /// Returns a pod's tolerations, plus the defaults that apply on this node.
+    fn effective_tolerations(&self, pod: &Object) -> Vec<Toleration> {
         let mut all = tolerations(pod);
-        // Older nodes never say whether containers have ended, nor anything of their memory.
-        let tells = self.node.object.condition("MemoryPressure").is_some();
-        let ended = !tells || of_condition(&self.node.object, "Ready", "reason") == Some(CONTAINERS_ENDED);
-        for (key, seconds, given) in [(NOT_READY, RUNTIME_AWAY, !ended), (UNREACHABLE, STARTING, self.starting)] {
-            let taint = self.taints.iter().find(|taint| taint.key == key && given);
+        // Older agents report neither `MemoryPressure` nor whether their containers have stopped.
+        let reports_containers = self.node.object.condition("MemoryPressure").is_some();
+        let ended =
+            !reports_containers || condition_field(&self.node.object, "Ready", "reason") == Some(CONTAINERS_ENDED);
+        for (key, seconds, applies) in
+            [(NOT_READY, RUNTIME_DOWN_TOLERATION, !ended), (UNREACHABLE, BOOT_TOLERATION, self.starting)]
+        {
+            let taint = self.taints.iter().find(|taint| taint.key == key && applies);
             if taint.is_some_and(|taint| !all.iter().any(|toleration| tolerates(toleration, taint))) {
                 all.push(Toleration {
                     key: Some(key.to_owned()),
@@ -169,23 +183,24 @@ impl<'a> Failing<'a> {
         all
     }
 
-    /// Whether nobody will ever say that its pods have ended, because its user knows that they have.
-    fn is_down(&self) -> bool {
-        self.silence.is_some() && self.taints.iter().any(|taint| taint.key == OUT_OF_SERVICE)
+    /// Returns whether the node is unreachable and tainted as out of service. The user has then
+    /// confirmed that its pods have stopped.
+    fn is_out_of_service(&self) -> bool {
+        self.unreachable.is_some() && self.taints.iter().any(|taint| taint.key == OUT_OF_SERVICE)
     }
 
-    /// Whether its pods go because somebody wants the node to leave, and for no other reason.
-    fn only_leaves(&self) -> bool {
-        self.silence.is_none() && self.taints.iter().all(|taint| taint.key == LEAVING)
+    /// Returns whether pods are evicted only because the node is leaving the cluster.
+    fn is_only_leaving(&self) -> bool {
+        self.unreachable.is_none() && self.taints.iter().all(|taint| taint.key == LEAVING)
     }
 
-    /// Whether the node itself failed; a user may have other reasons to want pods off it.
+    /// Returns whether the node has failed, as opposed to being tainted by a user.
     fn is_failed(&self) -> bool {
-        self.silence.is_some() || self.taints.iter().any(|taint| taint.key == UNREACHABLE || taint.key == NOT_READY)
+        self.unreachable.is_some() || self.taints.iter().any(|taint| taint.key == UNREACHABLE || taint.key == NOT_READY)
     }
 }
 
-/// How long a pod may stay under these taints; `None` for ever.
+/// Returns the time until a pod must be evicted, or `None` if it tolerates the taints indefinitely.
 fn time_left(taints: &[Taint], tolerations: &[Toleration], wall: Timestamp) -> Option<Duration> {
     let left = |taint: &Taint| {
         let Some(toleration) = tolerations.iter().find(|toleration| tolerates(toleration, taint)) else {

@@ -1,6 +1,7 @@
-//! Removes what has a limited life: join tokens past their time, events past theirs.
+//! TTL controller for join tokens and events.
 //!
-//! Invariant: at rest this wakes at most once in [`PAUSE`], and an idle cluster writes nothing else.
+//! Invariant: in an idle cluster the controller wakes at most once per [`MIN_INTERVAL`] and writes
+//! only deletions.
 
 use std::time::Duration;
 
@@ -11,30 +12,31 @@ use quorate_objects::{
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::edit::time,
 };
 
-/// Expiry is no hurry: what ends within this time ends together.
-const PAUSE: Duration = Duration::from_secs(60);
+/// Minimum time between wake-ups. Objects that expire within it are deleted together.
+const MIN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Removes what has expired.
-pub(crate) fn expire(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
+/// Deletes expired join tokens and events.
+pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let lifetime = snapshot.settings.event_lifetime;
     let tokens = snapshot
         .objects
         .list(&JOINTOKENS)
         .filter_map(|token| Some((token, time(&token.object, &["spec", "expires"])?)));
-    // Events of machines whose clocks were not set yet are not older than that.
-    let earliest = snapshot.all_began(moment).unwrap_or(Timestamp::MIN);
+    // After a cold start, events may come from clocks that were not set yet. Age them from the
+    // leader's start.
+    let earliest = snapshot.cold_start_time(context).unwrap_or(Timestamp::MIN);
     let events = snapshot.objects.list(&EVENTS).filter_map(|event| {
-        let seen = event.object.happened()?.max(earliest);
+        let seen = event.object.last_event_time()?.max(earliest);
         Some((event, seen.checked_add(lifetime).unwrap_or(Timestamp::MAX)))
     });
     let (mut expired, mut next): (Vec<&Stored>, Option<Timestamp>) = (Vec::new(), None);
     for (stored, expires) in tokens.chain(events) {
-        if expires <= moment.wall {
+        if expires <= context.wall {
             expired.push(stored);
         } else {
             next = Some(next.map_or(expires, |earlier| earlier.min(expires)));
@@ -42,8 +44,8 @@ pub(crate) fn expire(snapshot: &Snapshot<'_>, moment: &Moment<'_>) -> Decision {
     }
     decision.propose_each(expired.iter().map(|stored| Txn::new().remove(stored.key.clone(), stored.modified)));
     if let Some(next) = next {
-        let left = Duration::try_from(next.duration_since(moment.wall)).unwrap_or_default();
-        decision.wake_at(moment.now + left.max(PAUSE));
+        let left = Duration::try_from(next.duration_since(context.wall)).unwrap_or_default();
+        decision.wake_at(context.now + left.max(MIN_INTERVAL));
     }
     decision
 }

@@ -1,4 +1,4 @@
-//! What holds for all controllers together, whatever happens in between.
+//! Property test of all controllers together, under random events.
 
 use proptest::prelude::*;
 use quorate_objects::kinds::{NODES, REPLICASETS};
@@ -8,109 +8,109 @@ use super::*;
 use crate::testing::{Cluster, deployment};
 
 #[derive(Debug, Clone)]
-enum Act {
+enum Action {
     Scale(u64),
     Image(u8),
     Surge(u8, u8),
     Fail(usize),
     Cordon(usize, bool),
-    Cut(usize),
+    Partition(usize),
     Heal,
     Seconds(u64),
     Agents,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn any_action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        (0..9_u64).prop_map(Act::Scale),
-        (0..3_u8).prop_map(Act::Image),
-        (0..3_u8, 0..3_u8).prop_map(|(surge, unavailable)| Act::Surge(surge, unavailable)),
-        (0..9_usize).prop_map(Act::Fail),
-        (1..4_usize, any::<bool>()).prop_map(|(node, cordoned)| Act::Cordon(node, cordoned)),
-        (1..4_usize).prop_map(Act::Cut),
-        Just(Act::Heal),
-        (1..8_u64).prop_map(Act::Seconds),
-        Just(Act::Agents),
+        (0..9_u64).prop_map(Action::Scale),
+        (0..3_u8).prop_map(Action::Image),
+        (0..3_u8, 0..3_u8).prop_map(|(surge, unavailable)| Action::Surge(surge, unavailable)),
+        (0..9_usize).prop_map(Action::Fail),
+        (1..4_usize, any::<bool>()).prop_map(|(node, cordoned)| Action::Cordon(node, cordoned)),
+        (1..4_usize).prop_map(Action::Partition),
+        Just(Action::Heal),
+        (1..8_u64).prop_map(Action::Seconds),
+        Just(Action::Agents),
     ]
 }
 
-fn perform(cluster: &mut Cluster, web: &Key, act: &Act) {
-    match act {
-        Act::Scale(replicas) => cluster.patch(web, &json!({"spec": {"replicas": replicas}})),
-        Act::Image(image) => {
+fn perform(cluster: &mut Cluster, web: &Key, action: &Action) {
+    match action {
+        Action::Scale(replicas) => cluster.patch(web, &json!({"spec": {"replicas": replicas}})),
+        Action::Image(image) => {
             let image = format!("web:{image}");
             cluster.patch(
                 web,
                 &json!({"spec": {"template": {"spec": {"containers": [{"name": "web", "image": image}]}}}}),
             );
         }
-        Act::Surge(surge, unavailable) => {
+        Action::Surge(surge, unavailable) => {
             let rolling = json!({"maxSurge": surge, "maxUnavailable": unavailable});
             cluster.patch(web, &json!({"spec": {"strategy": {"rollingUpdate": rolling}}}));
         }
-        Act::Fail(index) => {
+        Action::Fail(index) => {
             let failing = cluster.active("web").get(*index).map(|pod| pod.key.clone());
             if let Some(pod) = failing {
                 cluster.patch(&pod, &json!({"status": {"phase": "Failed"}}));
             }
         }
-        Act::Cordon(node, cordoned) => {
+        Action::Cordon(node, cordoned) => {
             let node = NODES.key(None, &format!("n{node}")).unwrap();
             cluster.patch(&node, &json!({"spec": {"unschedulable": cordoned}}));
         }
-        Act::Cut(node) => cluster.cut.push(format!("n{node}")),
-        Act::Heal => cluster.cut.clear(),
-        Act::Seconds(seconds) => cluster.now = cluster.now + Duration::from_secs(*seconds),
-        Act::Agents => {
-            cluster.agents_act();
+        Action::Partition(node) => cluster.partitioned.push(format!("n{node}")),
+        Action::Heal => cluster.partitioned.clear(),
+        Action::Seconds(seconds) => cluster.now = cluster.now + Duration::from_secs(*seconds),
+        Action::Agents => {
+            cluster.step_agents();
         }
     }
 }
 
-/// How many pods there may be after a step: those the strategy allows, or as many as there already were or were asked for, if the strategy
-/// was made stricter meanwhile.
+/// Returns the maximum number of pods after a step. This is the strategy's limit, or the existing
+/// or requested count if that is higher because the strategy was tightened.
 fn allowed(cluster: &Cluster) -> usize {
     let spec = cluster.deployment("web").at(&["spec"]).unwrap();
     let replicas = spec["replicas"].as_u64().unwrap();
     let surge = spec["strategy"]["rollingUpdate"]["maxSurge"].as_u64().unwrap_or_else(|| (replicas * 25).div_ceil(100));
-    let asked_or_active = cluster.objects.list(&REPLICASETS).map(|set| {
-        let asked = set.object.at(&["spec", "replicas"]).unwrap().as_u64().unwrap();
-        asked.max(cluster.active(set.object.name()).len() as u64)
+    let desired_or_active = cluster.objects.list(&REPLICASETS).map(|set| {
+        let desired = set.object.at(&["spec", "replicas"]).unwrap().as_u64().unwrap();
+        desired.max(cluster.active(set.object.name()).len() as u64)
     });
-    usize::try_from(asked_or_active.sum::<u64>().max(replicas + surge)).unwrap()
+    usize::try_from(desired_or_active.sum::<u64>().max(replicas + surge)).unwrap()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_happens_the_bounds_hold_and_in_the_end_everything_runs_and_rests(
-        steps in prop::collection::vec((act(), any::<u16>(), any::<bool>()), 0..40),
+    fn rollout_stays_within_bounds_and_converges(
+        steps in prop::collection::vec((any_action(), any::<u16>(), any::<bool>()), 0..40),
     ) {
-        let mut cluster = Cluster::of_nodes(3);
+        let mut cluster = Cluster::with_nodes(3);
         let web = cluster.apply(deployment("web", 3, "web:0"));
-        for (act, lost, twice) in steps {
-            perform(&mut cluster, &web, &act);
+        for (action, lost, twice) in steps {
+            perform(&mut cluster, &web, &action);
             let mut decision = cluster.decide();
             let keys: Vec<_> = decision.operations.iter().flat_map(|txn| &txn.writes).map(|write| write.key().clone()).collect();
-            prop_assert_eq!(keys.iter().collect::<BTreeSet<_>>().len(), keys.len(), "a key is written once");
-            // Some transactions never arrive; another leader may decide the same.
+            prop_assert_eq!(keys.iter().collect::<BTreeSet<_>>().len(), keys.len(), "each key must be written at most once");
+            // Drop some transactions, and let a second leader make the same decision.
             let mut index = 0;
             decision.operations.retain(|_| { index += 1; index > 16 || lost & (1 << (index - 1)) == 0 });
             let theirs = twice.then(|| cluster.decide());
             let allowed = allowed(&cluster);
-            cluster.carry_out(&decision);
+            cluster.execute(&decision);
             if let Some(theirs) = theirs {
-                cluster.carry_out(&theirs);
+                cluster.execute(&theirs);
             }
             let after = cluster.active("web").len();
             prop_assert!(after <= allowed, "{after} of {allowed}: {:?}", cluster.show());
         }
-        cluster.cut.clear();
+        cluster.partitioned.clear();
         for node in 1..=3 {
-            perform(&mut cluster, &web, &Act::Cordon(node, false));
+            perform(&mut cluster, &web, &Action::Cordon(node, false));
         }
-        cluster.pass(20);
+        cluster.advance(20);
         let replicas = cluster.deployment("web").at(&["spec", "replicas"]).unwrap().as_u64().unwrap();
         let running = cluster.show().iter().filter(|line| line.ends_with("Ready")).count();
         prop_assert_eq!(running as u64, replicas, "{:?}", cluster.show());
@@ -120,6 +120,6 @@ proptest! {
         }
         let sized = cluster.objects.list(&REPLICASETS).filter(|set| set.object.at(&["spec", "replicas"]) != Some(&0.into())).count();
         prop_assert_eq!(sized, usize::from(replicas > 0));
-        prop_assert_eq!(cluster.decide().operations, vec![], "at rest nothing is written");
+        prop_assert_eq!(cluster.decide().operations, vec![], "a converged cluster writes nothing");
     }
 }

@@ -1,6 +1,7 @@
-//! How controllers change documents: by path, leaving alone what they do not know.
+//! Path-based object edits that preserve unknown fields.
 //!
-//! Invariant: an edit that changes nothing leaves equal bytes, so that "is anything different?" can be asked of the result.
+//! Invariant: an edit that changes nothing leaves the object equal, so callers can detect changes
+//! by comparison.
 
 use quorate_objects::{object::Object, snapshot::Stored};
 use quorate_proto::{
@@ -10,27 +11,28 @@ use quorate_proto::{
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-/// A typed view of a part of an object, without a copy of the rest; the default if the part is missing.
+/// Deserialises the part of an object at `path`, without copying the rest. Returns the default if
+/// the path is absent.
 pub(crate) fn view<T: DeserializeOwned + Default>(object: &Object, path: &[&str]) -> Result<T, serde_json::Error> {
     object.at(path).map_or_else(|| Ok(T::default()), T::deserialize)
 }
 
-/// A number at a path.
+/// Returns the integer at `path`.
 pub(crate) fn number(object: &Object, path: &[&str]) -> Option<i64> {
     object.at(path)?.as_i64()
 }
 
-/// A wall time at a path.
+/// Returns the timestamp at `path`.
 pub(crate) fn time(object: &Object, path: &[&str]) -> Option<Timestamp> {
     object.text(path)?.parse().ok()
 }
 
-/// A field of a condition.
-pub(crate) fn of_condition<'a>(object: &'a Object, condition: &str, field: &str) -> Option<&'a str> {
+/// Returns a field of a condition.
+pub(crate) fn condition_field<'a>(object: &'a Object, condition: &str, field: &str) -> Option<&'a str> {
     object.condition(condition)?.get(field)?.as_str()
 }
 
-/// A condition as a controller wants it to be.
+/// The desired state of a condition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Condition<'a> {
     pub(crate) kind: &'a str,
@@ -39,20 +41,21 @@ pub(crate) struct Condition<'a> {
     pub(crate) message: &'a str,
 }
 
-/// Sets a condition. Its `lastTransitionTime` moves only when its status does; says whether anything changed.
-pub(crate) fn set_condition(object: &mut Object, wanted: Condition<'_>, wall: Timestamp) -> bool {
+/// Sets a condition and returns whether it changed. `lastTransitionTime` changes only with the
+/// status.
+pub(crate) fn set_condition(object: &mut Object, desired: Condition<'_>, wall: Timestamp) -> bool {
     let mut conditions = object.items(&["status", "conditions"]).to_vec();
-    let place = conditions.iter().position(|found| found.get("type").and_then(Value::as_str) == Some(wanted.kind));
-    let mut condition = place.map_or_else(Map::new, |place| match &conditions[place] {
+    let index = conditions.iter().position(|found| found.get("type").and_then(Value::as_str) == Some(desired.kind));
+    let mut condition = index.map_or_else(Map::new, |index| match &conditions[index] {
         Value::Object(found) => found.clone(),
         _ => Map::new(),
     });
     let before = condition.clone();
-    if condition.get("status").and_then(Value::as_str) != Some(wanted.status) {
+    if condition.get("status").and_then(Value::as_str) != Some(desired.status) {
         condition.insert("lastTransitionTime".to_owned(), rfc3339(wall).into());
     }
     for (field, value) in
-        [("type", wanted.kind), ("status", wanted.status), ("reason", wanted.reason), ("message", wanted.message)]
+        [("type", desired.kind), ("status", desired.status), ("reason", desired.reason), ("message", desired.message)]
     {
         if value.is_empty() {
             condition.remove(field);
@@ -62,8 +65,8 @@ pub(crate) fn set_condition(object: &mut Object, wanted: Condition<'_>, wall: Ti
     }
     let changed = condition != before;
     if changed {
-        match place {
-            Some(place) => conditions[place] = condition.into(),
+        match index {
+            Some(index) => conditions[index] = condition.into(),
             None => conditions.push(condition.into()),
         }
         object.set(&["status", "conditions"], conditions);
@@ -71,7 +74,7 @@ pub(crate) fn set_condition(object: &mut Object, wanted: Condition<'_>, wall: Ti
     changed
 }
 
-/// Removes a condition that no longer says anything.
+/// Removes a condition.
 pub(crate) fn unset_condition(object: &mut Object, condition: &str) {
     if object.condition(condition).is_some() {
         let mut conditions = object.items(&["status", "conditions"]).to_vec();
@@ -80,13 +83,16 @@ pub(crate) fn unset_condition(object: &mut Object, condition: &str) {
     }
 }
 
-/// Writes `changed` over what was stored, if it differs.
+/// Adds a compare-and-swap of `stored` to `changed`, unless they are equal.
 pub(crate) fn update(txn: Txn, stored: &Stored, changed: &Object) -> Txn {
     if *changed == stored.object { txn } else { txn.update(stored.key.clone(), stored.modified, changed.to_document()) }
 }
 
-/// The same for the object that all of a transaction was decided for: if anything else is written, so is this, even if it stays as it is. The
-/// compare on it is the lock that keeps a second decision on the same snapshot from doing it all again.
+/// Like [`update`], for the object that a transaction reconciles. If the transaction has other
+/// writes, the object is written even when unchanged.
+///
+/// Its compare then acts as a lock: a second decision on the same snapshot fails instead of
+/// repeating the writes.
 pub(crate) fn update_as_lock(txn: Txn, stored: &Stored, changed: &Object) -> Txn {
     if txn.writes.is_empty() {
         update(txn, stored, changed)
@@ -95,8 +101,9 @@ pub(crate) fn update_as_lock(txn: Txn, stored: &Stored, changed: &Object) -> Txn
     }
 }
 
-/// Adds a step to a transaction if that has at most `bytes` then, or nothing else to write; says whether it did. What finds no room is for
-/// the next decision.
+/// Adds a step to a transaction if the result stays within `bytes` and the operation limit, or if
+/// the transaction has no writes yet. Returns whether it was added. A step that does not fit is
+/// left to the next decision.
 pub(crate) fn add_step(txn: &mut Txn, step: Txn, bytes: usize) -> bool {
     let operations = txn.operations() + step.operations();
     let fits = txn.writes.is_empty() || operations <= MAX_OPERATIONS && txn.size() + step.size() <= bytes;
@@ -107,7 +114,7 @@ pub(crate) fn add_step(txn: &mut Txn, step: Txn, bytes: usize) -> bool {
     fits
 }
 
-/// Changes the spec of an object that has a generation, which then rises.
+/// Sets a spec field, and increments the generation if the value changed.
 pub(crate) fn set_spec(object: &mut Object, field: &str, value: impl Into<Value>) {
     let value = value.into();
     if object.at(&["spec", field]) != Some(&value) {
@@ -116,27 +123,29 @@ pub(crate) fn set_spec(object: &mut Object, field: &str, value: impl Into<Value>
     }
 }
 
-/// Deletes an object that no agent has to take leave of: at once, or once its finalizers are done. Nothing if that is under way, unless its
-/// agent was given time: nobody takes that now.
+/// Deletes an object without waiting for an agent: immediately, or once its finalizers are removed.
+///
+/// Does nothing if the object is already terminating, except that a remaining grace period is set
+/// to zero.
 pub(crate) fn delete(txn: Txn, stored: &Stored, wall: Timestamp) -> Txn {
     if stored.object.finalizers().is_empty() {
         return txn.remove(stored.key.clone(), stored.modified);
     }
-    let given = number(&stored.object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or_default();
-    if stored.object.is_terminating() && given == 0 {
+    let grace_period = number(&stored.object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or_default();
+    if stored.object.is_terminating() && grace_period == 0 {
         return txn;
     }
-    let mut leaving = stored.object.clone();
-    mark_deleted(&mut leaving, wall);
-    update(txn, stored, &leaving)
+    let mut terminating = stored.object.clone();
+    mark_deleted(&mut terminating, wall);
+    update(txn, stored, &terminating)
 }
 
-/// Marks an object as one that goes when its finalizers are done.
+/// Marks an object for deletion once its finalizers are removed.
 pub(crate) fn mark_deleted(object: &mut Object, wall: Timestamp) {
     object.merge(&json!({"metadata": {"deletionTimestamp": rfc3339(wall), "deletionGracePeriodSeconds": 0}}));
 }
 
-/// Sets a time in a condition that is there.
+/// Sets a timestamp field of an existing condition.
 pub(crate) fn touch_condition(object: &mut Object, condition: &str, field: &str, wall: Timestamp) {
     let mut conditions = object.items(&["status", "conditions"]).to_vec();
     let found = conditions.iter_mut().find(|found| found.get("type").and_then(Value::as_str) == Some(condition));

@@ -1,6 +1,7 @@
-//! What is told of an object beside its status, as an event that `describe` and `events` show.
+//! Kubernetes events that controllers emit.
 //!
-//! Invariant: an event is made by the transaction that does what it tells of. What cannot be done is told by itself, and not for every try.
+//! An event is created in the same transaction as the change that it reports. A failure is reported
+//! in a separate transaction, with a rate limit.
 
 use std::time::Duration;
 
@@ -16,34 +17,35 @@ use quorate_proto::{
 use serde_json::json;
 
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::edit::{number, time, update},
 };
 
-/// How soon the same failure is counted again; then twice as long after each time, as Kubernetes' controllers try less and less often.
-const PAUSE: Duration = Duration::from_secs(60);
+/// Initial delay before a repeated failure is counted again. It then doubles each time, which
+/// mirrors the retry backoff of Kubernetes' controllers.
+const INITIAL_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What is told.
+/// The contents of an event.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Event<'a> {
     /// `Normal` or `Warning`.
     pub(crate) kind: &'a str,
-    /// In one word.
+    /// The reason, in UpperCamelCase.
     pub(crate) reason: &'a str,
-    /// In a sentence.
+    /// The human-readable message.
     pub(crate) message: &'a str,
-    /// The controller that tells it, as Kubernetes names it.
+    /// The reporting controller, named as in Kubernetes.
     pub(crate) component: &'a str,
 }
 
 impl Event<'_> {
-    /// The event as an object.
-    fn about(self, object: &Object, name: &str, moment: &Moment<'_>) -> Result<Object, ObjectError> {
-        let now = rfc3339(moment.wall);
+    /// Builds the Event object that refers to `object`.
+    fn to_object(self, object: &Object, name: &str, context: &ReconcileContext<'_>) -> Result<Object, ObjectError> {
+        let now = rfc3339(context.wall);
         Object::from_value(json!({
             "apiVersion": EVENTS.api_version(),
             "kind": EVENTS.kind,
-            "metadata": {"name": name, "namespace": object.namespace(), "uid": moment.random.uid(), "creationTimestamp": now},
+            "metadata": {"name": name, "namespace": object.namespace(), "uid": context.random.uid(), "creationTimestamp": now},
             "involvedObject": {
                 "apiVersion": object.api_version(),
                 "kind": object.kind(),
@@ -62,43 +64,44 @@ impl Event<'_> {
     }
 }
 
-/// Adds an event about an object.
-pub(crate) fn tell(txn: Txn, object: &Object, event: Event<'_>, moment: &Moment<'_>) -> Txn {
-    let name = format!("{}.{:016x}", object.name(), moment.random.number());
-    match (event.about(object, &name, moment), EVENTS.key(object.namespace(), &name)) {
+/// Adds the creation of an event about `object` to a transaction.
+pub(crate) fn record(txn: Txn, object: &Object, event: Event<'_>, context: &ReconcileContext<'_>) -> Txn {
+    let name = format!("{}.{:016x}", object.name(), context.random.number());
+    match (event.to_object(object, &name, context), EVENTS.key(object.namespace(), &name)) {
         (Ok(event), Ok(key)) => txn.create(key, event.to_document()),
         _ => txn,
     }
 }
 
-/// Tells that an object's pods cannot be made, and why. One event counts how often that was found, and says why it is so now.
-pub(crate) fn tell_refused(
+/// Records a `FailedCreate` event for an owner whose pods cannot be created. A single event per
+/// owner counts the repeats and holds the latest cause.
+pub(crate) fn record_failed_create(
     decision: &mut Decision,
     snapshot: &Snapshot<'_>,
     owner: &Stored,
     why: &str,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
 ) {
     let owner = &owner.object;
     let name = format!("{}.{}", owner.name(), owner.uid());
     let Ok(key) = EVENTS.key(owner.namespace(), &name) else { return };
     let message = format!("Error creating: {why}");
-    if let Some(told) = snapshot.objects.get(&key) {
+    if let Some(existing) = snapshot.objects.get(&key) {
         let [first, last] =
-            ["firstTimestamp", "lastTimestamp"].map(|field| time(&told.object, &[field]).unwrap_or_default());
-        let pause = Duration::try_from(last.duration_since(first)).unwrap_or_default().max(PAUSE);
-        let is_known = told.object.text(&["message"]) == Some(message.as_str());
-        if !is_known || last.checked_add(pause).unwrap_or(Timestamp::MAX) <= moment.wall {
-            let count = number(&told.object, &["count"]).unwrap_or(1).saturating_add(1);
-            let mut again = told.object.clone();
-            again.merge(&json!({"message": message, "lastTimestamp": rfc3339(moment.wall), "count": count}));
-            decision.propose(update(Txn::new(), told, &again));
+            ["firstTimestamp", "lastTimestamp"].map(|field| time(&existing.object, &[field]).unwrap_or_default());
+        let interval = Duration::try_from(last.duration_since(first)).unwrap_or_default().max(INITIAL_REPEAT_INTERVAL);
+        let is_known = existing.object.text(&["message"]) == Some(message.as_str());
+        if !is_known || last.checked_add(interval).unwrap_or(Timestamp::MAX) <= context.wall {
+            let count = number(&existing.object, &["count"]).unwrap_or(1).saturating_add(1);
+            let mut updated = existing.object.clone();
+            updated.merge(&json!({"message": message, "lastTimestamp": rfc3339(context.wall), "count": count}));
+            decision.propose(update(Txn::new(), existing, &updated));
         }
         return;
     }
     let component = format!("{}-controller", owner.kind().to_lowercase());
     let event = Event { kind: "Warning", reason: "FailedCreate", message: &message, component: &component };
-    if let Ok(event) = event.about(owner, &name, moment) {
+    if let Ok(event) = event.to_object(owner, &name, context) {
         decision.propose(Txn::new().create(key, event.to_document()));
     }
 }
@@ -115,19 +118,19 @@ mod tests {
         json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": name}, "spec": {"hard": {"pods": "0"}}})
     }
 
-    /// Who tells what of whom, and how often.
-    fn told(cluster: &Cluster) -> Vec<String> {
+    /// Returns the source, object, message and count of each event.
+    fn event_lines(cluster: &Cluster) -> Vec<String> {
         let line = |event: &Object| {
             let text = |path: &[&str]| event.text(path).unwrap_or_default().to_owned();
-            let (who, whom) = (text(&["source", "component"]), text(&["involvedObject", "name"]));
-            format!("{who}: {whom}: {} (x{})", text(&["message"]), event.at(&["count"]).unwrap())
+            let (source, involved) = (text(&["source", "component"]), text(&["involvedObject", "name"]));
+            format!("{source}: {involved}: {} (x{})", text(&["message"]), event.at(&["count"]).unwrap())
         };
         cluster.objects.list(&EVENTS).map(|event| line(&event.object)).collect()
     }
 
     #[test]
-    fn whatever_may_not_make_its_pods_says_so_in_one_event_that_is_counted_seldom() {
-        let mut cluster = Cluster::of_nodes(1);
+    fn failed_create_is_one_event_counted_with_backoff() {
+        let mut cluster = Cluster::with_nodes(1);
         cluster.apply(persistent_volume::class());
         let quota = cluster.apply(no_pods("shop"));
         for owner in [daemonset("a", "web:1"), job("b", &json!({})), replicaset("c", 3), statefulset("d", 1, "web:1")] {
@@ -140,17 +143,17 @@ mod tests {
             })
         };
         cluster.run();
-        assert_eq!(told(&cluster), all("shop", 1));
-        cluster.pass(59);
-        assert_eq!(told(&cluster), all("shop", 1));
-        cluster.pass(1);
-        assert_eq!(told(&cluster), all("shop", 2));
-        cluster.pass(600);
-        assert_eq!(told(&cluster), all("shop", 5), "after one, two, four and eight minutes");
+        assert_eq!(event_lines(&cluster), all("shop", 1));
+        cluster.advance(59);
+        assert_eq!(event_lines(&cluster), all("shop", 1));
+        cluster.advance(1);
+        assert_eq!(event_lines(&cluster), all("shop", 2));
+        cluster.advance(600);
+        assert_eq!(event_lines(&cluster), all("shop", 5), "after one, two, four and eight minutes");
 
         cluster.remove(&quota);
         cluster.apply(no_pods("rack"));
         cluster.run();
-        assert_eq!(told(&cluster), all("rack", 6), "what is new is told at once");
+        assert_eq!(event_lines(&cluster), all("rack", 6), "a new cause is reported immediately");
     }
 }

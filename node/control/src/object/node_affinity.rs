@@ -1,7 +1,8 @@
-//! Which nodes a pod may run on by its selector and its required affinity, which it prefers, and how a pod is pinned to one node.
-//! Scheduler and daemon sets judge by the same rules.
+//! Node selectors and node affinity.
 //!
-//! Invariant: what cannot be read is an error with its reason; it is never taken for "any node".
+//! Evaluates required and preferred terms, and pins a pod to one node. The scheduler and the
+//! DaemonSet controller share these rules. An affinity that cannot be parsed is an error and is
+//! never treated as "any node".
 
 use quorate_objects::{
     k8s::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PreferredSchedulingTerm},
@@ -12,115 +13,116 @@ use serde_json::{Value, json};
 
 use crate::object::edit::view;
 
-/// Where required node affinity stands in a pod.
+/// Path of the required node affinity in a pod.
 const REQUIRED: [&str; 4] = ["spec", "affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution"];
 
-/// Where preferred node affinity stands in a pod.
+/// Path of the preferred node affinity in a pod.
 const PREFERRED: [&str; 4] = ["spec", "affinity", "nodeAffinity", "preferredDuringSchedulingIgnoredDuringExecution"];
 
-/// The one field of nodes that affinity can name.
+/// The only node field that `matchFields` supports.
 const NAME: &str = "metadata.name";
 
-/// What a pod asks of the labels and the name of its node.
+/// A pod's constraints on the labels and name of its node.
 #[derive(Debug, Default)]
-pub(crate) struct Affinity {
+pub(crate) struct NodeAffinity {
     selector: Selector,
-    /// One of the terms must hold, if there are any.
+    /// Required terms. If present, at least one must match.
     terms: Option<Vec<Term>>,
-    /// Terms that should hold, with their weights.
+    /// Preferred terms with their weights.
     preferred: Vec<(i64, Term)>,
 }
 
-/// Requirements that hold together; one without any holds for no node, as in Kubernetes.
+/// Requirements that must all match. As in Kubernetes, an empty term matches no node.
 #[derive(Debug)]
 struct Term {
     labels: Vec<Requirement>,
     names: Vec<NameRequirement>,
 }
 
-/// Names that are meant, or all but these.
+/// An `In` or `NotIn` requirement on the node name.
 #[derive(Debug)]
 struct NameRequirement {
-    among: bool,
+    is_in: bool,
     names: Vec<String>,
 }
 
-impl Affinity {
-    /// Reads a pod.
+impl NodeAffinity {
+    /// Parses the node selector and node affinity of a pod.
     ///
     /// # Errors
-    /// In words, if its affinity cannot be read.
-    pub(crate) fn of(pod: &Object) -> Result<Self, String> {
-        let unreadable = |error| format!("its node affinity cannot be read: {error}");
-        let selector = Selector::of_labels(pod.strings(&["spec", "nodeSelector"]));
+    /// Returns a message if the affinity is malformed or invalid.
+    pub(crate) fn from_pod(pod: &Object) -> Result<Self, String> {
+        let unreadable = |error| format!("failed to parse node affinity: {error}");
+        let selector = Selector::from_labels(pod.strings(&["spec", "nodeSelector"]));
         let terms = if pod.at(&REQUIRED).is_none_or(Value::is_null) {
             None
         } else {
             let required: NodeSelector = view(pod, &REQUIRED).map_err(unreadable)?;
-            Some(required.node_selector_terms.into_iter().map(Term::read).collect::<Result<_, String>>()?)
+            Some(required.node_selector_terms.into_iter().map(Term::parse).collect::<Result<_, String>>()?)
         };
         let preferred: Option<Vec<PreferredSchedulingTerm>> = view(pod, &PREFERRED).map_err(unreadable)?;
         let preferred = preferred.into_iter().flatten();
-        let preferred = preferred.map(|wish| Ok((i64::from(wish.weight), Term::read(wish.preference)?)));
+        let preferred = preferred.map(|rule| Ok((i64::from(rule.weight), Term::parse(rule.preference)?)));
         Ok(Self { selector, terms, preferred: preferred.collect::<Result<_, String>>()? })
     }
 
-    /// Whether a node has the labels of `nodeSelector`.
+    /// Returns whether a node matches `nodeSelector`.
     pub(crate) fn selects(&self, node: &Object) -> bool {
         self.selector.selects(node)
     }
 
-    /// Whether required affinity allows a node.
+    /// Returns whether a node matches the required affinity.
     pub(crate) fn allows(&self, node: &Object) -> bool {
-        self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.holds(node)))
+        self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(node)))
     }
 
-    /// How much a node is preferred: the weights of the terms that hold for it.
+    /// Returns a node's score: the sum of the weights of the preferred terms that it matches.
     pub(crate) fn preference(&self, node: &Object) -> i64 {
-        self.preferred.iter().filter(|(_, term)| term.holds(node)).map(|(weight, _)| weight).sum()
+        self.preferred.iter().filter(|(_, term)| term.matches(node)).map(|(weight, _)| weight).sum()
     }
 }
 
-fn label_requirement(wish: NodeSelectorRequirement) -> Result<Requirement, String> {
-    Requirement::new(&wish.key, &wish.operator, &wish.values.unwrap_or_default())
-        .map_err(|error| format!("its node affinity is refused: {error}"))
+fn label_requirement(rule: NodeSelectorRequirement) -> Result<Requirement, String> {
+    Requirement::new(&rule.key, &rule.operator, &rule.values.unwrap_or_default())
+        .map_err(|error| format!("invalid node affinity: {error}"))
 }
 
-fn name_requirement(wish: NodeSelectorRequirement) -> Result<NameRequirement, String> {
-    let refuse = |why: String| Err(format!("its node affinity is refused: {why}"));
-    if wish.key != NAME {
-        return refuse(format!("a node has no field `{}` to be selected by", wish.key));
+fn name_requirement(rule: NodeSelectorRequirement) -> Result<NameRequirement, String> {
+    let invalid = |why: String| Err(format!("invalid node affinity: {why}"));
+    if rule.key != NAME {
+        return invalid(format!("unsupported node field selector `{}`", rule.key));
     }
-    let among = match wish.operator.as_str() {
+    let is_in = match rule.operator.as_str() {
         "In" => true,
         "NotIn" => false,
-        other => return refuse(format!("`{NAME}` takes In or NotIn, not `{other}`")),
+        other => return invalid(format!("`{NAME}` supports only In and NotIn, got `{other}`")),
     };
-    Ok(NameRequirement { among, names: wish.values.unwrap_or_default() })
+    Ok(NameRequirement { is_in, names: rule.values.unwrap_or_default() })
 }
 
 impl Term {
-    fn read(term: NodeSelectorTerm) -> Result<Self, String> {
+    fn parse(term: NodeSelectorTerm) -> Result<Self, String> {
         let labels = term.match_expressions.into_iter().flatten().map(label_requirement);
         let names = term.match_fields.into_iter().flatten().map(name_requirement);
         Ok(Self { labels: labels.collect::<Result<_, String>>()?, names: names.collect::<Result<_, String>>()? })
     }
 
-    fn holds(&self, node: &Object) -> bool {
-        let named = |wish: &NameRequirement| wish.names.iter().any(|name| name == node.name()) == wish.among;
+    fn matches(&self, node: &Object) -> bool {
+        let named = |rule: &NameRequirement| rule.names.iter().any(|name| name == node.name()) == rule.is_in;
         !(self.labels.is_empty() && self.names.is_empty())
-            && self.labels.iter().all(|wish| wish.holds(node.label(wish.label())))
+            && self.labels.iter().all(|rule| rule.holds(node.label(rule.label())))
             && self.names.iter().all(named)
     }
 }
 
-/// Pins a pod to a node, in the place of what affinity it required before (`ReplaceDaemonSetPodNodeNameNodeAffinity` in Kubernetes).
+/// Pins a pod to a node by replacing its required affinity
+/// (`ReplaceDaemonSetPodNodeNameNodeAffinity` in Kubernetes).
 pub(crate) fn pin(pod: &mut Object, node: &str) {
     let term = json!({"matchFields": [{"key": NAME, "operator": "In", "values": [node]}]});
     pod.set(&REQUIRED, json!({"nodeSelectorTerms": [term]}));
 }
 
-/// The node a pod is pinned to.
+/// Returns the node that a pod is pinned to.
 pub(crate) fn pinned_to(pod: &Object) -> Option<&str> {
     let path: Vec<&str> = REQUIRED.into_iter().chain(["nodeSelectorTerms"]).collect();
     let [term] = pod.items(&path) else { return None };
@@ -137,73 +139,73 @@ mod tests {
     use super::*;
     use crate::testing::{node, pod};
 
-    fn affine(terms: &Value) -> Result<Affinity, String> {
+    fn required_affinity(terms: &Value) -> Result<NodeAffinity, String> {
         let mut pod = Object::from_value(pod("a")).unwrap();
         pod.set(&REQUIRED, json!({ "nodeSelectorTerms": terms }));
-        Affinity::of(&pod)
+        NodeAffinity::from_pod(&pod)
     }
 
     #[test]
-    fn required_affinity_allows_what_it_allows_in_kubernetes() {
+    fn required_affinity_matches_like_kubernetes() {
         let mut labelled = node("n1");
         labelled["metadata"]["labels"] = json!({"zone": "a", "disks": "4"});
         let labelled = Object::from_value(labelled).unwrap();
-        let wish =
+        let rule =
             |key: &str, operator: &str, values: &[&str]| json!({"key": key, "operator": operator, "values": values});
-        let labels = |wishes: &[Value]| json!([{ "matchExpressions": wishes }]);
-        let names = |operator: &str, names: &[&str]| json!([{"matchFields": [wish(NAME, operator, names)]}]);
+        let labels = |rules: &[Value]| json!([{ "matchExpressions": rules }]);
+        let names = |operator: &str, names: &[&str]| json!([{"matchFields": [rule(NAME, operator, names)]}]);
         for (terms, allowed) in [
-            (labels(&[wish("zone", "In", &["a", "b"])]), true),
-            (labels(&[wish("zone", "NotIn", &["a"])]), false),
-            (labels(&[wish("rack", "NotIn", &["a"])]), true),
-            (labels(&[wish("zone", "Exists", &[])]), true),
-            (labels(&[wish("zone", "DoesNotExist", &[])]), false),
-            (labels(&[wish("disks", "Gt", &["3"])]), true),
-            (labels(&[wish("disks", "Lt", &["4"])]), false),
-            (labels(&[wish("zone", "Gt", &["3"])]), false),
-            (labels(&[wish("zone", "In", &["a"]), wish("disks", "Lt", &["4"])]), false),
+            (labels(&[rule("zone", "In", &["a", "b"])]), true),
+            (labels(&[rule("zone", "NotIn", &["a"])]), false),
+            (labels(&[rule("rack", "NotIn", &["a"])]), true),
+            (labels(&[rule("zone", "Exists", &[])]), true),
+            (labels(&[rule("zone", "DoesNotExist", &[])]), false),
+            (labels(&[rule("disks", "Gt", &["3"])]), true),
+            (labels(&[rule("disks", "Lt", &["4"])]), false),
+            (labels(&[rule("zone", "Gt", &["3"])]), false),
+            (labels(&[rule("zone", "In", &["a"]), rule("disks", "Lt", &["4"])]), false),
             (names("In", &["n1", "n2"]), true),
             (names("In", &["n2"]), false),
             (names("NotIn", &["n1"]), false),
             (names("In", &[&"n".repeat(200)]), false),
             (json!([{}]), false),
-            (json!([{}, {"matchFields": [wish(NAME, "In", &["n1"])]}]), true),
+            (json!([{}, {"matchFields": [rule(NAME, "In", &["n1"])]}]), true),
         ] {
-            assert_eq!(affine(&terms).unwrap().allows(&labelled), allowed, "{terms}");
+            assert_eq!(required_affinity(&terms).unwrap().allows(&labelled), allowed, "{terms}");
         }
     }
 
     #[test]
-    fn a_node_is_preferred_by_the_weights_of_what_holds_for_it() {
+    fn preference_sums_weights_of_matching_terms() {
         let mut pod = Object::from_value(pod("a")).unwrap();
-        let wish = |weight: i64, zone: &str| json!({"weight": weight, "preference": {"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]}});
-        pod.set(&PREFERRED, json!([wish(10, "a"), wish(5, "a"), wish(20, "b"), {"weight": 100, "preference": {}}]));
+        let rule = |weight: i64, zone: &str| json!({"weight": weight, "preference": {"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]}});
+        pod.set(&PREFERRED, json!([rule(10, "a"), rule(5, "a"), rule(20, "b"), {"weight": 100, "preference": {}}]));
         let mut labelled = node("n1");
         labelled["metadata"]["labels"] = json!({"zone": "a"});
-        assert_eq!(Affinity::of(&pod).unwrap().preference(&Object::from_value(labelled).unwrap()), 15);
+        assert_eq!(NodeAffinity::from_pod(&pod).unwrap().preference(&Object::from_value(labelled).unwrap()), 15);
     }
 
     #[test]
-    fn what_cannot_be_read_is_no_wish_for_any_node() {
-        let refused = |terms: Value| affine(&terms).unwrap_err();
+    fn invalid_affinity_is_an_error() {
+        let error_for = |terms: Value| required_affinity(&terms).unwrap_err();
         assert_eq!(
-            refused(json!([{"matchFields": [{"key": "spec.podCIDR", "operator": "In", "values": ["x"]}]}])),
-            "its node affinity is refused: a node has no field `spec.podCIDR` to be selected by"
+            error_for(json!([{"matchFields": [{"key": "spec.podCIDR", "operator": "In", "values": ["x"]}]}])),
+            "invalid node affinity: unsupported node field selector `spec.podCIDR`"
         );
         assert_eq!(
-            refused(json!([{"matchFields": [{"key": NAME, "operator": "Exists"}]}])),
-            "its node affinity is refused: `metadata.name` takes In or NotIn, not `Exists`"
+            error_for(json!([{"matchFields": [{"key": NAME, "operator": "Exists"}]}])),
+            "invalid node affinity: `metadata.name` supports only In and NotIn, got `Exists`"
         );
-        assert!(refused(json!("n1")).starts_with("its node affinity cannot be read: "));
+        assert!(error_for(json!("n1")).starts_with("failed to parse node affinity: "));
     }
 
     #[test]
-    fn a_pinned_pod_fits_its_node_alone() {
+    fn pinned_pod_matches_only_its_node() {
         let mut pinned = Object::from_value(pod("a")).unwrap();
         assert_eq!(pinned_to(&pinned), None);
         pin(&mut pinned, "n2");
         assert_eq!(pinned_to(&pinned), Some("n2"));
-        let affinity = Affinity::of(&pinned).unwrap();
+        let affinity = NodeAffinity::from_pod(&pinned).unwrap();
         let nodes = ["n1", "n2"].map(|name| Object::from_value(node(name)).unwrap());
         assert_eq!(nodes.map(|node| affinity.allows(&node)), [false, true]);
     }

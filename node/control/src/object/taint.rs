@@ -1,7 +1,8 @@
-//! Taints of nodes and tolerations of pods, as in `k8s.io/api/core/v1/toleration.go`.
+//! Taints and tolerations, as in `k8s.io/api/core/v1/toleration.go`.
 //!
-//! Invariant: taints that others put on a node are never changed, except that `NoExecute` gets the time it was first seen, and so does a taint
-//! whose time is yet to come, or was before the leader could have seen it and matters to a pod.
+//! Taints that other clients add are left unchanged except for `timeAdded`. It is set if a
+//! `NoExecute` taint lacks it, if it is in the future, or if it predates the current leader and
+//! affects a pod's toleration.
 
 use std::time::Duration;
 
@@ -14,44 +15,44 @@ use serde_json::{Value, json};
 
 use crate::object::edit::view;
 
-/// The node is not heard.
+/// The node's heartbeats have stopped.
 pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// The node says that it cannot run pods.
+/// The node reports that it cannot run pods.
 pub(crate) const NOT_READY: &str = "node.kubernetes.io/not-ready";
-/// Its user says that the node is down, and that nothing runs there any more.
+/// The user has declared that the node is down and its pods have stopped.
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// The node is cordoned.
 pub(crate) const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-/// The node is short of room on disk.
+/// The node is low on disk space.
 pub(crate) const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
-/// The node is short of memory.
+/// The node is low on memory.
 pub(crate) const MEMORY_PRESSURE: &str = "node.kubernetes.io/memory-pressure";
-/// The node is short of process ids.
+/// The node is low on process IDs.
 pub(crate) const PID_PRESSURE: &str = "node.kubernetes.io/pid-pressure";
-/// The node has no network for pods.
+/// The node's pod network is unavailable.
 pub(crate) const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
 
-/// No new pods.
+/// Effect that prevents new pods from being scheduled.
 pub(crate) const NO_SCHEDULE: &str = "NoSchedule";
-/// No new pods if others can take them.
+/// Effect that makes the scheduler prefer other nodes.
 pub(crate) const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
-/// No pods.
+/// Effect that also evicts running pods.
 pub(crate) const NO_EXECUTE: &str = "NoExecute";
 
-/// A node's taints; those that cannot be read count for nothing.
+/// Returns a node's taints, or none if they are malformed.
 pub(crate) fn taints(node: &Object) -> Vec<Taint> {
     view(node, &["spec", "taints"]).unwrap_or_default()
 }
 
-/// A pod's tolerations; those that cannot be read count for nothing.
+/// Returns a pod's tolerations, or none if they are malformed.
 pub(crate) fn tolerations(pod: &Object) -> Vec<Toleration> {
     view(pod, &["spec", "tolerations"]).unwrap_or_default()
 }
 
-/// Whether a toleration accepts a taint.
+/// Returns whether a toleration matches a taint.
 pub(crate) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let same = |wanted: &Option<String>, found: &str| {
-        wanted.as_deref().is_none_or(|wanted| wanted.is_empty() || wanted == found)
+    let same = |expected: &Option<String>, found: &str| {
+        expected.as_deref().is_none_or(|expected| expected.is_empty() || expected == found)
     };
     same(&toleration.effect, &taint.effect)
         && same(&toleration.key, &taint.key)
@@ -64,17 +65,17 @@ pub(crate) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         }
 }
 
-/// Whether a node's failing was already acted on: its pods are being evicted because of it.
-pub(crate) fn ends_pods_of_failed_node(node: &Object) -> bool {
+/// Returns whether a node already has a `NoExecute` taint for being unreachable or not ready.
+pub(crate) fn has_failure_eviction_taint(node: &Object) -> bool {
     [UNREACHABLE, NOT_READY].iter().any(|key| find(node, key, NO_EXECUTE).is_some())
 }
 
-/// The taint of a key and an effect.
+/// Returns the taint with this key and effect.
 pub(crate) fn find<'a>(node: &'a Object, key: &str, effect: &str) -> Option<&'a Value> {
-    node.items(&["spec", "taints"]).iter().find(|taint| is(taint, key, effect))
+    node.items(&["spec", "taints"]).iter().find(|taint| has_key_and_effect(taint, key, effect))
 }
 
-/// Adds a taint, if it is not there.
+/// Adds a taint unless it exists.
 pub(crate) fn add(node: &mut Object, key: &str, effect: &str, wall: Timestamp) {
     if find(node, key, effect).is_none() {
         let mut taints = node.items(&["spec", "taints"]).to_vec();
@@ -83,11 +84,11 @@ pub(crate) fn add(node: &mut Object, key: &str, effect: &str, wall: Timestamp) {
     }
 }
 
-/// Removes a taint, if it is there.
+/// Removes a taint if it exists.
 pub(crate) fn remove(node: &mut Object, key: &str, effect: &str) {
     if find(node, key, effect).is_some() {
         let mut taints = node.items(&["spec", "taints"]).to_vec();
-        taints.retain(|taint| !is(taint, key, effect));
+        taints.retain(|taint| !has_key_and_effect(taint, key, effect));
         if taints.is_empty() {
             node.unset(&["spec", "taints"]);
         } else {
@@ -96,9 +97,9 @@ pub(crate) fn remove(node: &mut Object, key: &str, effect: &str) {
     }
 }
 
-/// Gives every `NoExecute` taint the time from which `tolerationSeconds` are counted. One that lies ahead was written by a clock that was wrong:
-/// counted from then, pods would stay for that much longer.
-pub(crate) fn stamp(node: &mut Object, wall: Timestamp) {
+/// Sets `timeAdded`, from which `tolerationSeconds` counts, on every `NoExecute` taint that lacks
+/// it. Also resets a time in the future, which came from a wrong clock and would delay eviction.
+pub(crate) fn set_time_added(node: &mut Object, wall: Timestamp) {
     let mut taints = node.items(&["spec", "taints"]).to_vec();
     let mut stamped = false;
     for taint in &mut taints {
@@ -115,16 +116,18 @@ pub(crate) fn stamp(node: &mut Object, wall: Timestamp) {
     }
 }
 
-/// The node with `NoExecute` taints that were added when the leader `began` to lead, if they say that it was before; `None` if none does.
-pub(crate) fn counted_from(node: &Object, began: Timestamp) -> Option<Object> {
-    // Taints have whole seconds, and two clocks are not read at once.
-    let earliest = began.checked_sub(Duration::from_secs(2)).ok()?;
+/// Returns the node with `timeAdded` moved to `leader_start` on all `NoExecute` taints that predate
+/// it. Returns `None` if there are none.
+pub(crate) fn restart_timers(node: &Object, leader_start: Timestamp) -> Option<Object> {
+    // Allow slack, because the timestamp has whole seconds and the two clocks are not read at the
+    // same instant.
+    let earliest = leader_start.checked_sub(Duration::from_secs(2)).ok()?;
     let mut taints = node.items(&["spec", "taints"]).to_vec();
     for taint in &mut taints {
         let added = taint.get("timeAdded").and_then(Value::as_str).and_then(|added| added.parse::<Timestamp>().ok());
-        let ends_pods = taint.get("effect").and_then(Value::as_str) == Some(NO_EXECUTE);
-        if ends_pods && added.is_some_and(|added| added < earliest) {
-            taint["timeAdded"] = rfc3339(began).into();
+        let is_no_execute = taint.get("effect").and_then(Value::as_str) == Some(NO_EXECUTE);
+        if is_no_execute && added.is_some_and(|added| added < earliest) {
+            taint["timeAdded"] = rfc3339(leader_start).into();
         }
     }
     (taints != node.items(&["spec", "taints"])).then(|| {
@@ -134,7 +137,7 @@ pub(crate) fn counted_from(node: &Object, began: Timestamp) -> Option<Object> {
     })
 }
 
-fn is(taint: &Value, key: &str, effect: &str) -> bool {
+fn has_key_and_effect(taint: &Value, key: &str, effect: &str) -> bool {
     let text = |field: &str| taint.get(field).and_then(Value::as_str);
     text("key") == Some(key) && text("effect") == Some(effect)
 }
@@ -144,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_toleration_accepts_what_it_accepts_in_kubernetes() {
+    fn tolerations_match_like_kubernetes() {
         let taint: Taint =
             serde_json::from_value(json!({"key": "disk", "value": "slow", "effect": "NoExecute"})).unwrap();
         let accepts = |toleration: Value| tolerates(&serde_json::from_value(toleration).unwrap(), &taint);

@@ -1,6 +1,9 @@
-//! Who is where and who waits, derived from one state of the store and carried on to the next by what differs between them.
+//! Scheduler cache: the pods on each node and the pending pods.
 //!
-//! Invariant: the index of a state is the same however it came about, but for the numbers of places.
+//! Built from one snapshot and updated incrementally from the differences to the next.
+//!
+//! Invariant: apart from slot numbers, the cache depends only on the snapshot and not on the
+//! sequence of updates.
 
 pub(crate) mod interner;
 
@@ -19,193 +22,195 @@ use quorate_objects::{
 };
 use quorate_proto::kv::key::Key;
 
-use self::interner::Shared;
+use self::interner::Interner;
 use super::{
-    equivalence_class::{self, Cohort, Here, Presence},
+    equivalence_class::{self, EquivalenceClass, NodeCounts, Presence},
     filter::{
-        node_constraints::{self, Ground},
+        node_constraints::{self, NodeConstraints},
         topology::Topology,
     },
-    image_locality::{self, Images},
-    node_info::{Machine, Node, Spot},
-    pod_info::{Pod, Turn, matters},
+    image_locality::{self, ImageIndex},
+    node_info::{NodeInfo, NodeOrderKey, RegisteredNode},
+    pod_info::{PodInfo, QueueKey, is_relevant},
 };
 use crate::object::pod::node_name;
 
-/// All that is needed to place a pod.
+/// All state that scheduling a pod needs.
 #[derive(Debug, Default)]
-pub(super) struct Index {
-    /// The state this is the index of.
+pub(super) struct SchedulerCache {
+    /// The snapshot that the cache reflects.
     pub(super) objects: Snapshot,
-    /// By name.
-    pub(super) nodes: Shared<Node>,
-    pub(super) cohorts: Shared<Cohort>,
-    /// Rises when there are other cohorts than before, or other namespaces.
-    pub(super) cohorts_as_of: u64,
-    pub(super) grounds: Shared<Ground>,
-    /// Which nodes have which images.
-    pub(super) images: Images,
-    /// By label, as far as anybody asked; empty after nodes or their labels changed.
+    /// Nodes, interned by name.
+    pub(super) nodes: Interner<NodeInfo>,
+    pub(super) classes: Interner<EquivalenceClass>,
+    /// Incremented when the set of classes or a namespace changes.
+    pub(super) class_generation: u64,
+    pub(super) constraints: Interner<NodeConstraints>,
+    /// The images on each node.
+    pub(super) images: ImageIndex,
+    /// Topologies by label, computed on demand. Cleared when nodes or their labels change.
     pub(super) topologies: BTreeMap<String, Arc<Topology>>,
-    /// Those that wait for a node, in the order of their turns.
-    pub(super) waiting: BTreeMap<Turn, Arc<Pod>>,
-    /// All pods, with the places of their nodes.
-    pods: HashMap<Key, (Arc<Pod>, Option<usize>)>,
-    order: BTreeSet<Spot>,
+    /// Pending pods in scheduling order.
+    pub(super) pending: BTreeMap<QueueKey, Arc<PodInfo>>,
+    /// All pods, with the slots of their nodes.
+    pods: HashMap<Key, (Arc<PodInfo>, Option<usize>)>,
+    order: BTreeSet<NodeOrderKey>,
 }
 
-impl Index {
-    /// Takes in what a newer state has that the last one had not.
-    pub(super) fn follow(&mut self, objects: &Snapshot) {
+impl SchedulerCache {
+    /// Applies the changes between the last snapshot and `objects`.
+    pub(super) fn apply_changes(&mut self, objects: &Snapshot) {
         let last = mem::replace(&mut self.objects, objects.clone());
-        let mut ranked_anew = false;
+        let mut priorities_changed = false;
         for Difference { before, after } in objects.changes_since(&last) {
             let Some(stored) = after.or(before) else { continue };
             let key = &stored.key;
-            let is = |kind: &Kind| kind.is_at(key);
+            let is = |kind: &Kind| kind.matches_key(key);
             if is(&PODS) {
-                self.take_in_pod(key, after);
+                self.update_pod(key, after);
             } else if is(&NODES) {
-                self.take_in_node(key.name(), after);
+                self.update_node(key.name(), after);
             } else if is(&IMAGES) {
-                self.images.load(before.map(|image| &image.object), after.map(|image| &image.object));
+                self.images.update_imported(before.map(|image| &image.object), after.map(|image| &image.object));
             } else if is(&NAMESPACES) {
-                self.cohorts_as_of += 1;
+                self.class_generation += 1;
             }
-            ranked_anew |= is(&PRIORITYCLASSES);
+            priorities_changed |= is(&PRIORITYCLASSES);
         }
-        if ranked_anew {
-            for pod in self.waiting.values().cloned().collect::<Vec<_>>() {
-                self.take_in_pod(&pod.stored.key, Some(&pod.stored));
+        if priorities_changed {
+            for pod in self.pending.values().cloned().collect::<Vec<_>>() {
+                self.update_pod(&pod.stored.key, Some(&pod.stored));
             }
         }
     }
 
-    fn take_in_pod(&mut self, key: &Key, stored: Option<&Arc<Stored>>) {
-        // Read before the last state of it is let go: what the two have in common is kept.
-        let next = stored.filter(|stored| matters(&stored.object)).map(|stored| Arc::new(self.read(stored)));
-        if let Some((pod, place)) = self.pods.remove(key) {
-            match place {
-                Some(place) => {
-                    self.leave(&pod, place, pod.presence());
-                    self.nodes.release(place);
+    fn update_pod(&mut self, key: &Key, stored: Option<&Arc<Stored>>) {
+        // Intern the new version before releasing the old one, so that shared entries stay cached.
+        let next = stored.filter(|stored| is_relevant(&stored.object)).map(|stored| Arc::new(self.parse_pod(stored)));
+        if let Some((pod, slot)) = self.pods.remove(key) {
+            match slot {
+                Some(slot) => {
+                    self.remove_from_node(&pod, slot, pod.presence());
+                    self.nodes.release(slot);
                 }
-                None => drop(self.waiting.remove(&pod.turn())),
+                None => drop(self.pending.remove(&pod.queue_key())),
             }
-            self.grounds.release(pod.ground);
-            if self.cohorts.release(pod.cohort) {
-                self.cohorts_as_of += 1;
+            self.constraints.release(pod.constraints);
+            if self.classes.release(pod.class) {
+                self.class_generation += 1;
             }
         }
         let Some(pod) = next else { return };
-        let place = node_name(&pod.stored.object).map(|name| self.nodes.hold(name, Node::default).0);
-        match place {
-            Some(place) => self.enter(&pod, place, pod.presence()),
-            None => drop(self.waiting.insert(pod.turn(), Arc::clone(&pod))),
+        let slot = node_name(&pod.stored.object).map(|name| self.nodes.acquire(name, NodeInfo::default).0);
+        match slot {
+            Some(slot) => self.add_to_node(&pod, slot, pod.presence()),
+            None => drop(self.pending.insert(pod.queue_key(), Arc::clone(&pod))),
         }
-        self.pods.insert(key.clone(), (pod, place));
+        self.pods.insert(key.clone(), (pod, slot));
     }
 
-    fn read(&mut self, stored: &Arc<Stored>) -> Pod {
+    fn parse_pod(&mut self, stored: &Arc<Stored>) -> PodInfo {
         let pod = &stored.object;
-        let mut company = text(pod, &equivalence_class::DISTINCTIONS, pod.controller_uid().unwrap_or_default());
-        image_locality::named(pod).for_each(|image| company.extend(["\n", image]));
-        let (cohort, new) = self.cohorts.hold(&company, || Cohort::of(pod));
-        self.cohorts_as_of += u64::from(new);
-        let quality = if is_best_effort(pod) { "best effort" } else { "" };
-        let (ground, _) = self.grounds.hold(&text(pod, &node_constraints::DISTINCTIONS, quality), || Ground::of(pod));
-        Pod::of(stored, &self.objects, cohort, ground)
+        let mut class_key = intern_key(pod, &equivalence_class::KEY_FIELDS, pod.controller_uid().unwrap_or_default());
+        image_locality::image_names(pod).for_each(|image| class_key.extend(["\n", image]));
+        let (class, new) = self.classes.acquire(&class_key, || EquivalenceClass::from_pod(pod));
+        self.class_generation += u64::from(new);
+        let qos = if is_best_effort(pod) { "best effort" } else { "" };
+        let (constraints, _) = self
+            .constraints
+            .acquire(&intern_key(pod, &node_constraints::KEY_FIELDS, qos), || NodeConstraints::from_pod(pod));
+        PodInfo::new(stored, &self.objects, class, constraints)
     }
 
-    fn take_in_node(&mut self, name: &str, stored: Option<&Arc<Stored>>) {
-        let place = match stored {
-            Some(_) => Some(self.nodes.hold(name, Node::default).0),
+    fn update_node(&mut self, name: &str, stored: Option<&Arc<Stored>>) {
+        let slot = match stored {
+            Some(_) => Some(self.nodes.acquire(name, NodeInfo::default).0),
             None => self.nodes.find(name),
         };
-        let Some(place) = place else { return };
-        let last = mem::replace(&mut self.nodes[place].machine, stored.map(Machine::of));
-        let machines = last.as_ref().zip(self.nodes[place].machine.as_ref());
-        if !machines.is_some_and(|(last, next)| last.is_labelled_like(next)) {
+        let Some(slot) = slot else { return };
+        let last = mem::replace(&mut self.nodes[slot].registered, stored.map(RegisteredNode::new));
+        let versions = last.as_ref().zip(self.nodes[slot].registered.as_ref());
+        if !versions.is_some_and(|(last, next)| last.has_same_labels(next)) {
             self.topologies.clear();
         }
-        if !machines.is_some_and(|(last, next)| last.is_open_like(next)) {
-            self.grounds.values_mut().for_each(|ground| ground.forget(place));
+        if !versions.is_some_and(|(last, next)| last.filters_like(next)) {
+            self.constraints.values_mut().for_each(|constraints| constraints.invalidate(slot));
         }
-        let [before, after] = [last.as_ref(), self.nodes[place].machine.as_ref()];
-        self.images.follow(place, before.map(Machine::object), after.map(Machine::object));
-        self.stand(place);
+        let [before, after] = [last.as_ref(), self.nodes[slot].registered.as_ref()];
+        self.images.update_node(slot, before.map(RegisteredNode::object), after.map(RegisteredNode::object));
+        self.reorder(slot);
         if last.is_some() {
-            self.nodes.release(place);
+            self.nodes.release(slot);
         }
     }
 
-    /// Counts a pod on a node.
-    pub(super) fn enter(&mut self, pod: &Arc<Pod>, place: usize, presence: Presence) {
-        let node = &mut self.nodes[place];
-        node.taken.add(&pod.resources);
-        node.pods.insert(pod.turn(), Arc::clone(pod));
-        *self.cohorts[pod.cohort].on.entry(place).or_default().of(presence) += 1;
-        self.stand(place);
+    /// Adds a pod to a node's accounting.
+    pub(super) fn add_to_node(&mut self, pod: &Arc<PodInfo>, slot: usize, presence: Presence) {
+        let node = &mut self.nodes[slot];
+        node.requested.add(&pod.resources);
+        node.pods.insert(pod.queue_key(), Arc::clone(pod));
+        *self.classes[pod.class].per_node.entry(slot).or_default().count_mut(presence) += 1;
+        self.reorder(slot);
     }
 
-    /// Counts a pod on a node no longer.
-    pub(super) fn leave(&mut self, pod: &Pod, place: usize, presence: Presence) {
-        let node = &mut self.nodes[place];
-        node.taken.remove(&pod.resources);
-        node.pods.remove(&pod.turn());
-        let on = &mut self.cohorts[pod.cohort].on;
-        let here = on.entry(place).or_default();
-        *here.of(presence) -= 1;
-        if *here == Here::default() {
-            on.remove(&place);
+    /// Removes a pod from a node's accounting.
+    pub(super) fn remove_from_node(&mut self, pod: &PodInfo, slot: usize, presence: Presence) {
+        let node = &mut self.nodes[slot];
+        node.requested.remove(&pod.resources);
+        node.pods.remove(&pod.queue_key());
+        let on = &mut self.classes[pod.class].per_node;
+        let counts = on.entry(slot).or_default();
+        *counts.count_mut(presence) -= 1;
+        if *counts == NodeCounts::default() {
+            on.remove(&slot);
         }
-        self.stand(place);
+        self.reorder(slot);
     }
 
-    /// Puts a node where it belongs in the order.
-    fn stand(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
-        let spot = node.spot(place);
-        if spot == node.spot {
+    /// Updates a node's position in the utilisation order.
+    fn reorder(&mut self, slot: usize) {
+        let node = &mut self.nodes[slot];
+        let order_key = node.current_order_key(slot);
+        if order_key == node.order_key {
             return;
         }
-        if let Some(last) = mem::replace(&mut node.spot, spot.clone()) {
+        if let Some(last) = mem::replace(&mut node.order_key, order_key.clone()) {
             self.order.remove(&last);
         }
-        self.order.extend(spot);
+        self.order.extend(order_key);
     }
 
-    /// The places of all nodes, the emptiest first, or the fullest; those that are equally full by name.
+    /// Returns all node slots by ascending or descending utilisation. Ties are ordered by name.
     pub(super) fn in_order(&self, fullest_first: bool) -> Box<dyn Iterator<Item = usize> + '_> {
         if !fullest_first {
-            return Box::new(self.order.iter().map(|spot| spot.place));
+            return Box::new(self.order.iter().map(|order_key| order_key.slot));
         }
-        let first = |fullness| Spot { fullness, name: "".into(), place: 0 };
-        let fuller = successors(self.order.last().map(|spot| spot.fullness), move |fullness| {
-            self.order.range(..first(*fullness)).next_back().map(|spot| spot.fullness)
+        let first = |utilization| NodeOrderKey { utilization, name: "".into(), slot: 0 };
+        let fuller = successors(self.order.last().map(|order_key| order_key.utilization), move |utilization| {
+            self.order.range(..first(*utilization)).next_back().map(|order_key| order_key.utilization)
         });
-        let equally = move |fullness: u32| self.order.range(first(fullness)..first(fullness + 1));
-        Box::new(fuller.flat_map(equally).map(|spot| spot.place))
+        let equally = move |utilization: u32| self.order.range(first(utilization)..first(utilization + 1));
+        Box::new(fuller.flat_map(equally).map(|order_key| order_key.slot))
     }
 
-    /// How many nodes there are.
-    pub(super) fn machines(&self) -> usize {
+    /// Returns the number of nodes.
+    pub(super) fn node_count(&self) -> usize {
         self.order.len()
     }
 
-    /// The domains of a label.
+    /// Returns the topology of a label.
     pub(super) fn topology(&mut self, label: &str) -> Arc<Topology> {
         if let Some(topology) = self.topologies.get(label) {
             return Arc::clone(topology);
         }
-        let topology = Arc::new(Topology::of_label(label, &self.nodes));
+        let topology = Arc::new(Topology::from_label(label, &self.nodes));
         self.topologies.insert(label.to_owned(), Arc::clone(&topology));
         topology
     }
 }
 
-/// What a pod says at these paths, as one text: equal if it says the same.
-fn text(pod: &Object, paths: &[&[&str]], more: &str) -> String {
+/// Builds an interning key from `more` and the pod's values at `paths`.
+fn intern_key(pod: &Object, paths: &[&[&str]], more: &str) -> String {
     let mut text = more.to_owned();
     for path in paths {
         text.push('\n');

@@ -1,7 +1,8 @@
-//! Pods that cannot be told apart by other pods' affinity: the same namespace, labels, controller, images and wishes about company. What
-//! they wish is read once for all of them.
+//! Pod equivalence classes.
 //!
-//! Invariant: what cannot be read keeps the pods waiting with a reason; it is never taken for "wishes nothing".
+//! Pods with the same namespace, labels, controller, images and inter-pod rules are
+//! indistinguishable for pod affinity, so their rules are parsed once. Rules that cannot be parsed
+//! keep the pods pending with a reason and are never ignored.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,96 +19,97 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 
-use super::{filter::pod_affinity::Ties, image_locality};
+use super::{filter::pod_affinity::ClassRelations, image_locality};
 use crate::object::edit::view;
 
-/// Pods that are alike, and where they are.
+/// A class of equivalent pods and their locations.
 #[derive(Debug, Default)]
-pub(super) struct Cohort {
+pub(super) struct EquivalenceClass {
     pub(super) namespace: String,
     labels: BTreeMap<String, String>,
     pub(super) controller: Option<String>,
-    pub(super) wishes: Arc<Wishes>,
-    /// The full names of the images they are made from.
+    pub(super) rules: Arc<InterPodRules>,
+    /// The fully qualified names of the pods' images.
     pub(super) images: Vec<String>,
-    /// Why the wishes cannot be read.
+    /// The error from parsing the rules, if any.
     pub(super) problem: Option<String>,
-    /// How many are on each node, by its place.
-    pub(super) on: BTreeMap<usize, Here>,
-    /// Which other cohorts matter to this one, and as of when.
-    pub(super) ties: Option<(u64, Arc<Ties>)>,
+    /// Pod counts by node slot.
+    pub(super) per_node: BTreeMap<usize, NodeCounts>,
+    /// The cached relations to other classes, with the cache generation that they were computed
+    /// for.
+    pub(super) relations: Option<(u64, Arc<ClassRelations>)>,
 }
 
-/// How many pods of a cohort are on a node.
+/// The number of pods of one class on one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Here {
+pub(super) struct NodeCounts {
     pub(super) active: u32,
-    pub(super) ending: u32,
-    pub(super) coming: u32,
+    pub(super) terminating: u32,
+    pub(super) nominated: u32,
 }
 
-/// In which way a pod is on a node.
+/// The state in which a pod occupies a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     Active,
-    /// It was asked to end.
-    Ending,
-    /// Room is being made for it.
-    Coming,
+    /// The pod is being deleted.
+    Terminating,
+    /// The pod is waiting for preemption on this node.
+    Nominated,
 }
 
-impl Here {
-    /// The number of those that are here in one way.
-    pub(super) const fn of(&mut self, presence: Presence) -> &mut u32 {
+impl NodeCounts {
+    /// Returns the counter for a state.
+    pub(super) const fn count_mut(&mut self, presence: Presence) -> &mut u32 {
         match presence {
             Presence::Active => &mut self.active,
-            Presence::Ending => &mut self.ending,
-            Presence::Coming => &mut self.coming,
+            Presence::Terminating => &mut self.terminating,
+            Presence::Nominated => &mut self.nominated,
         }
     }
 }
 
-/// What pods wish of the company they get.
+/// A pod's affinity, anti-affinity and topology spread rules.
 #[derive(Debug, Default)]
-pub(super) struct Wishes {
+pub(super) struct InterPodRules {
     /// Required affinity.
-    pub(super) near: Vec<Term>,
+    pub(super) affinity: Vec<Term>,
     /// Required anti-affinity.
-    pub(super) apart: Vec<Term>,
-    /// Preferred affinity; preferred anti-affinity has negative weights.
-    pub(super) liked: Vec<(i64, Term)>,
+    pub(super) anti_affinity: Vec<Term>,
+    /// Preferred affinity. Preferred anti-affinity has negative weights.
+    pub(super) preferred: Vec<(i64, Term)>,
     /// Topology spread constraints.
-    pub(super) spread: Vec<Spread>,
+    pub(super) spread: Vec<SpreadConstraint>,
 }
 
-/// Which pods are meant, and what counts as near them.
+/// A pod affinity term: a pod selector and a topology key.
 #[derive(Debug)]
 pub(super) struct Term {
-    /// The label of nodes by which they are near each other.
+    /// The node label that defines the topology domains.
     pub(super) topology: String,
     namespaces: Vec<String>,
-    by_labels: Option<Selector>,
-    /// `None` means no pod, as in Kubernetes.
+    namespace_selector: Option<Selector>,
+    /// `None` selects no pod, as in Kubernetes.
     selector: Option<Selector>,
 }
 
 /// A topology spread constraint.
 #[derive(Debug)]
-pub(super) struct Spread {
-    /// The pods that are counted; only those of the same namespace.
+pub(super) struct SpreadConstraint {
+    /// Selects the pods to count, in the same namespace only.
     pub(super) counted: Term,
     pub(super) max_skew: u32,
     pub(super) min_domains: usize,
-    /// `DoNotSchedule`.
+    /// Whether `whenUnsatisfiable` is `DoNotSchedule`.
     pub(super) required: bool,
-    /// Whether only nodes count that the pod's selector and affinity allow.
+    /// Whether only nodes that match the pod's node selector and affinity are counted.
     pub(super) honours_affinity: bool,
-    /// Whether only nodes count whose taints the pod tolerates.
+    /// Whether only nodes whose taints the pod tolerates are counted.
     pub(super) honours_taints: bool,
 }
 
-/// Where a pod says what distinguishes its cohort, beside its controller and its images.
-pub(super) const DISTINCTIONS: [&[&str]; 5] = [
+/// The pod fields that define its class, in addition to its controller and images.
+pub(super) const KEY_FIELDS: [&[&str]; 5] = [
     &["metadata", "namespace"],
     &["metadata", "labels"],
     &["spec", "affinity", "podAffinity"],
@@ -115,69 +117,69 @@ pub(super) const DISTINCTIONS: [&[&str]; 5] = [
     &["spec", "topologySpreadConstraints"],
 ];
 
-impl Cohort {
-    /// Reads what a pod has in common with its like.
-    pub(super) fn of(pod: &Object) -> Self {
-        let (wishes, problem) = match Wishes::of(pod) {
-            Ok(wishes) => (wishes, None),
-            Err(problem) => (Wishes::default(), Some(problem)),
+impl EquivalenceClass {
+    /// Creates the class of a pod.
+    pub(super) fn from_pod(pod: &Object) -> Self {
+        let (rules, problem) = match InterPodRules::from_pod(pod) {
+            Ok(rules) => (rules, None),
+            Err(problem) => (InterPodRules::default(), Some(problem)),
         };
         Self {
             namespace: pod.namespace().unwrap_or_default().to_owned(),
             labels: pod.labels().into_iter().map(|(label, value)| (label.to_owned(), value.to_owned())).collect(),
             controller: pod.controller_uid().map(str::to_owned),
-            wishes: Arc::new(wishes),
-            images: image_locality::wanted(pod),
+            rules: Arc::new(rules),
+            images: image_locality::qualified_names(pod),
             problem,
-            on: BTreeMap::new(),
-            ties: None,
+            per_node: BTreeMap::new(),
+            relations: None,
         }
     }
 }
 
-impl Wishes {
-    fn of(pod: &Object) -> Result<Self, String> {
-        let unreadable = |error| format!("its affinity to pods cannot be read: {error}");
+impl InterPodRules {
+    fn from_pod(pod: &Object) -> Result<Self, String> {
+        let unreadable = |error| format!("failed to parse pod affinity: {error}");
         let affinity: Affinity = view(pod, &["spec", "affinity"]).map_err(unreadable)?;
         let near = affinity.pod_affinity.unwrap_or_default();
         let PodAntiAffinity {
             required_during_scheduling_ignored_during_execution: apart,
-            preferred_during_scheduling_ignored_during_execution: disliked,
+            preferred_during_scheduling_ignored_during_execution: preferred_anti,
         } = affinity.pod_anti_affinity.unwrap_or_default();
         let terms = |terms: Option<Vec<PodAffinityTerm>>| {
-            terms.into_iter().flatten().map(|term| Term::of(term, pod)).collect::<Result<Vec<_>, String>>()
+            terms.into_iter().flatten().map(|term| Term::parse(term, pod)).collect::<Result<Vec<_>, String>>()
         };
         let weighted = |terms: Option<Vec<WeightedPodAffinityTerm>>, sign: i64| {
             let weighted = move |term: WeightedPodAffinityTerm| {
-                Ok((sign * i64::from(term.weight), Term::of(term.pod_affinity_term, pod)?))
+                Ok((sign * i64::from(term.weight), Term::parse(term.pod_affinity_term, pod)?))
             };
             terms.into_iter().flatten().map(weighted).collect::<Result<Vec<_>, String>>()
         };
-        let mut liked = weighted(near.preferred_during_scheduling_ignored_during_execution, 1)?;
-        liked.extend(weighted(disliked, -1)?);
+        let mut preferred = weighted(near.preferred_during_scheduling_ignored_during_execution, 1)?;
+        preferred.extend(weighted(preferred_anti, -1)?);
         let constraints: Option<Vec<TopologySpreadConstraint>> = view(pod, &["spec", "topologySpreadConstraints"])
-            .map_err(|error| format!("its topology spread constraints cannot be read: {error}"))?;
+            .map_err(|error| format!("failed to parse topology spread constraints: {error}"))?;
         Ok(Self {
-            near: terms(near.required_during_scheduling_ignored_during_execution)?,
-            apart: terms(apart)?,
-            liked,
+            affinity: terms(near.required_during_scheduling_ignored_during_execution)?,
+            anti_affinity: terms(apart)?,
+            preferred,
             spread: constraints
                 .into_iter()
                 .flatten()
-                .map(|constraint| Spread::of(constraint, pod))
+                .map(|constraint| SpreadConstraint::parse(constraint, pod))
                 .collect::<Result<_, String>>()?,
         })
     }
 }
 
 impl Term {
-    fn of(term: PodAffinityTerm, pod: &Object) -> Result<Self, String> {
+    fn parse(term: PodAffinityTerm, pod: &Object) -> Result<Self, String> {
         let read = |selector: &LabelSelector| {
-            Selector::of_label_selector(selector).map_err(|error| format!("its affinity to pods is refused: {error}"))
+            Selector::from_label_selector(selector).map_err(|error| format!("invalid pod affinity: {error}"))
         };
         let mut namespaces = term.namespaces.unwrap_or_default();
-        let by_labels = term.namespace_selector.as_ref().map(read).transpose()?;
-        if namespaces.is_empty() && by_labels.is_none() {
+        let namespace_selector = term.namespace_selector.as_ref().map(read).transpose()?;
+        if namespaces.is_empty() && namespace_selector.is_none() {
             namespaces.extend(pod.namespace().map(str::to_owned));
         }
         let selector = term.label_selector.map(|mut selector| {
@@ -185,23 +187,23 @@ impl Term {
             narrow(&mut selector, "NotIn", term.mismatch_label_keys, pod);
             read(&selector)
         });
-        Ok(Self { topology: term.topology_key, namespaces, by_labels, selector: selector.transpose()? })
+        Ok(Self { topology: term.topology_key, namespaces, namespace_selector, selector: selector.transpose()? })
     }
 
-    /// Whether pods of a cohort are meant.
-    pub(super) fn selects(&self, cohort: &Cohort, objects: &Snapshot) -> bool {
-        let by_labels = |by: &Selector| {
-            let namespace = objects.find(&NAMESPACES, None, &cohort.namespace);
+    /// Returns whether the term selects the pods of a class.
+    pub(super) fn selects(&self, class: &EquivalenceClass, objects: &Snapshot) -> bool {
+        let namespace_selector = |by: &Selector| {
+            let namespace = objects.find(&NAMESPACES, None, &class.namespace);
             namespace.is_some_and(|namespace| by.selects(&namespace.object))
         };
-        let selects = |selector: &Selector| selector.matches(|label| cohort.labels.get(label).map(String::as_str));
-        (self.namespaces.contains(&cohort.namespace) || self.by_labels.as_ref().is_some_and(by_labels))
+        let selects = |selector: &Selector| selector.matches(|label| class.labels.get(label).map(String::as_str));
+        (self.namespaces.contains(&class.namespace) || self.namespace_selector.as_ref().is_some_and(namespace_selector))
             && self.selector.as_ref().is_some_and(selects)
     }
 }
 
-impl Spread {
-    fn of(constraint: TopologySpreadConstraint, pod: &Object) -> Result<Self, String> {
+impl SpreadConstraint {
+    fn parse(constraint: TopologySpreadConstraint, pod: &Object) -> Result<Self, String> {
         let honours = |policy: Option<String>, missing: &str| policy.as_deref().unwrap_or(missing) == "Honor";
         let counted = PodAffinityTerm {
             topology_key: constraint.topology_key,
@@ -210,7 +212,7 @@ impl Spread {
             ..PodAffinityTerm::default()
         };
         Ok(Self {
-            counted: Term::of(counted, pod)?,
+            counted: Term::parse(counted, pod)?,
             max_skew: u32::try_from(constraint.max_skew).unwrap_or_default(),
             min_domains: constraint.min_domains.and_then(|domains| usize::try_from(domains).ok()).unwrap_or(1),
             required: constraint.when_unsatisfiable != "ScheduleAnyway",
@@ -220,11 +222,12 @@ impl Spread {
     }
 }
 
-/// Adds that pods must have, or not have, the same values as this one. Labels that it does not have itself are left out.
+/// Adds `matchLabelKeys` or `mismatchLabelKeys` to a selector, using the pod's own label values.
+/// Keys that the pod does not have are skipped.
 fn narrow(selector: &mut LabelSelector, operator: &str, labels: Option<Vec<String>>, pod: &Object) {
-    let wishes = labels.into_iter().flatten().filter_map(|key| {
+    let rules = labels.into_iter().flatten().filter_map(|key| {
         let value = pod.label(&key)?.to_owned();
         Some(LabelSelectorRequirement { key, operator: operator.to_owned(), values: Some(vec![value]) })
     });
-    selector.match_expressions.get_or_insert_default().extend(wishes);
+    selector.match_expressions.get_or_insert_default().extend(rules);
 }

@@ -1,9 +1,11 @@
-//! Why a node cannot take a pod.
+//! Scheduler filters and their failure reasons.
 //!
-//! Reasons are looked for in three steps, from what changes least: what nodes are ([`Ground`](super::ground::Ground)), what is left of them
-//! (here), and who is there already ([`Company`]). A new reason is a variant with its words, and a line in the step it belongs to.
+//! Filters run in three stages, starting with the most stable: node properties (`NodeConstraints`),
+//! free ports and resources (here), and inter-pod rules ([`AffinityState`]). To add a filter, add a
+//! variant with its message and a check in the matching stage.
 //!
-//! Invariant: every node that does not fit has exactly one reason, the first in the order below, so that the counts add up to all nodes.
+//! Invariant: each infeasible node has exactly one reason, the first in declaration order, so the
+//! counts add up to the number of nodes.
 
 pub(crate) mod node_constraints;
 pub(crate) mod pod_affinity;
@@ -11,90 +13,97 @@ pub(crate) mod topology;
 
 use std::{collections::BTreeMap, fmt};
 
-use self::pod_affinity::Company;
-use super::{node_info::Node, pod_info::Pod, resources::Name};
+use self::pod_affinity::AffinityState;
+use super::{node_info::NodeInfo, pod_info::PodInfo, resources::ResourceName};
 
-/// Why a node does not fit, in the order in which it is looked at.
+/// The reason why a pod does not fit on a node, in the order of evaluation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Misfit {
-    NotInAffinity,
-    NotSelected,
+pub(super) enum FitError {
+    NodeAffinity,
+    NodeSelector,
     NotReady,
     Cordoned,
     DiskPressure,
     MemoryPressure,
     Tainted(String),
     HostPort(u64),
-    Short(Name),
-    WithoutVolume(String),
-    Unlabelled(String),
-    Uneven(String),
-    NotNear,
-    Near,
-    Unwelcome,
+    Insufficient(ResourceName),
+    VolumeNodeConflict(String),
+    MissingTopologyLabel(String),
+    MaxSkew(String),
+    PodAffinity,
+    PodAntiAffinity,
+    ExistingAntiAffinity,
 }
 
-/// The first reason why a node that is open to a pod does not fit, if there is one.
-pub(super) fn misfit(pod: &Pod, place: usize, node: &Node, company: &Company) -> Option<Misfit> {
-    let machine = node.machine.as_ref()?;
-    if let Some(port) = node.port_taken(pod) {
-        return Some(Misfit::HostPort(port));
+/// Returns the first reason why a pod does not fit on a node that passes its node constraints.
+pub(super) fn check_fit(pod: &PodInfo, slot: usize, node: &NodeInfo, affinity: &AffinityState) -> Option<FitError> {
+    let registered = node.registered.as_ref()?;
+    if let Some(port) = node.conflicting_port(pod) {
+        return Some(FitError::HostPort(port));
     }
-    if let Some(resource) = machine.allocatable.short_of(&node.taken, &pod.resources) {
-        return Some(Misfit::Short(resource));
+    if let Some(resource) = registered.allocatable.first_insufficient(&node.requested, &pod.resources) {
+        return Some(FitError::Insufficient(resource));
     }
-    company.misfit(place)
+    affinity.fit_error(slot)
 }
 
-impl fmt::Display for Misfit {
+impl fmt::Display for FitError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotInAffinity => formatter.write_str("not matching node affinity"),
-            Self::NotSelected => formatter.write_str("not matching nodeSelector"),
-            Self::NotReady => formatter.write_str("not ready"),
-            Self::Cordoned => formatter.write_str("cordoned"),
-            Self::DiskPressure => formatter.write_str("under disk pressure"),
-            Self::MemoryPressure => formatter.write_str("under memory pressure"),
-            Self::Tainted(taint) => write!(formatter, "tainted {taint}"),
-            Self::HostPort(port) => write!(formatter, "with host port {port} taken"),
-            Self::Short(resource) => write!(formatter, "short of {resource}"),
-            Self::Unlabelled(label) => write!(formatter, "without the label {label} to spread over"),
-            Self::Uneven(label) => write!(formatter, "beyond maxSkew over {label}"),
-            Self::NotNear => formatter.write_str("not near the pods its affinity requires"),
-            Self::Near => formatter.write_str("near pods its anti-affinity excludes"),
-            Self::Unwelcome => formatter.write_str("near pods whose anti-affinity excludes it"),
-            Self::WithoutVolume(claim) => write!(formatter, "without its volume {claim}"),
+            Self::NodeAffinity => formatter.write_str("node(s) didn't match Pod's node affinity"),
+            Self::NodeSelector => formatter.write_str("node(s) didn't match Pod's node selector"),
+            Self::NotReady => formatter.write_str("node(s) were not ready"),
+            Self::Cordoned => formatter.write_str("node(s) were unschedulable"),
+            Self::DiskPressure => formatter.write_str("node(s) had disk pressure"),
+            Self::MemoryPressure => formatter.write_str("node(s) had memory pressure"),
+            Self::Tainted(taint) => write!(formatter, "node(s) had untolerated taint {taint}"),
+            Self::HostPort(port) => write!(formatter, "node(s) didn't have host port {port} free"),
+            Self::Insufficient(resource) => write!(formatter, "Insufficient {resource}"),
+            Self::MissingTopologyLabel(label) => {
+                write!(formatter, "node(s) didn't have the topology spread label {label}")
+            }
+            Self::MaxSkew(label) => write!(formatter, "node(s) would exceed maxSkew for {label}"),
+            Self::PodAffinity => formatter.write_str("node(s) didn't match pod affinity rules"),
+            Self::PodAntiAffinity => formatter.write_str("node(s) didn't match pod anti-affinity rules"),
+            Self::ExistingAntiAffinity => {
+                formatter.write_str("node(s) didn't satisfy existing pods anti-affinity rules")
+            }
+            Self::VolumeNodeConflict(claim) => {
+                write!(formatter, "node(s) had volume node affinity conflict for claim {claim}")
+            }
         }
     }
 }
 
-/// All nodes that do not fit, counted by reason: `0 of 3 nodes fit: 1 cordoned, 2 short of memory`.
+/// Counts of infeasible nodes by reason. Displays as `0/2 nodes are available: 2 Insufficient
+/// memory`.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Misfits(BTreeMap<Misfit, usize>);
+pub(super) struct FitErrors(BTreeMap<FitError, usize>);
 
-impl Misfits {
-    /// Counts more nodes.
-    pub(super) fn add(&mut self, misfit: Misfit, nodes: usize) {
+impl FitErrors {
+    /// Adds `nodes` to the count of a reason.
+    pub(super) fn add(&mut self, error: FitError, nodes: usize) {
         if nodes > 0 {
-            *self.0.entry(misfit).or_default() += nodes;
+            *self.0.entry(error).or_default() += nodes;
         }
     }
 
-    /// Counts all that others count.
+    /// Adds all counts of `others`.
     pub(super) fn extend(&mut self, others: Self) {
-        others.0.into_iter().for_each(|(misfit, nodes)| self.add(misfit, nodes));
+        others.0.into_iter().for_each(|(error, nodes)| self.add(error, nodes));
     }
 }
 
-impl fmt::Display for Misfits {
+impl fmt::Display for FitErrors {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all: usize = self.0.values().sum();
         if all == 0 {
-            return formatter.write_str("there are no nodes");
+            return formatter.write_str("no nodes available to schedule pods");
         }
-        write!(formatter, "0 of {all} nodes fit: ")?;
-        for (index, (misfit, count)) in self.0.iter().enumerate() {
-            write!(formatter, "{}{count} {misfit}", if index == 0 { "" } else { ", " })?;
+        write!(formatter, "0/{all} nodes are available: ")?;
+        for (index, (error, count)) in self.0.iter().enumerate() {
+            write!(formatter, "{}{count} {error}", if index == 0 { "" } else { ", " })?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! A node as the scheduler sees it: what it has, what is taken, who is there.
+//! The scheduler's view of a node: its capacity, requested resources and pods.
 //!
-//! Invariant: what is taken is the sum over the pods that are there.
+//! Invariant: `requested` is the sum of the requests of the node's pods.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,34 +8,34 @@ use quorate_objects::{k8s::api::core::v1::Taint, object::Object, snapshot::Store
 use serde_json::Value;
 
 use super::{
-    pod_info::{HostPort, Pod, Turn},
+    pod_info::{HostPort, PodInfo, QueueKey},
     resources::Resources,
 };
 use crate::object::taint::taints;
 
-/// A node, or what pods say is one.
+/// A node, or a node name that pods are bound to.
 #[derive(Debug, Default)]
-pub(super) struct Node {
-    /// The node itself; `None` if there are only pods that name it.
-    pub(super) machine: Option<Machine>,
-    pub(super) taken: Resources,
-    /// The pods that are here, the most important first.
-    pub(super) pods: BTreeMap<Turn, Arc<Pod>>,
-    /// Where it stands in the order of all nodes; `None` without a machine.
-    pub(super) spot: Option<Spot>,
+pub(super) struct NodeInfo {
+    /// The Node object, or `None` if only pods refer to this name.
+    pub(super) registered: Option<RegisteredNode>,
+    pub(super) requested: Resources,
+    /// The pods on the node, highest priority first.
+    pub(super) pods: BTreeMap<QueueKey, Arc<PodInfo>>,
+    /// The node's key in the utilisation order. `None` without a Node object.
+    pub(super) order_key: Option<NodeOrderKey>,
 }
 
-/// Where a node stands among all others: by how full it is, then by its name.
+/// Sort key for nodes: utilisation, then name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Spot {
-    pub(super) fullness: u32,
+pub(super) struct NodeOrderKey {
+    pub(super) utilization: u32,
     pub(super) name: Arc<str>,
-    pub(super) place: usize,
+    pub(super) slot: usize,
 }
 
-/// What a node says of itself, and users of it.
+/// The parsed spec and status of a Node object.
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(super) struct RegisteredNode {
     pub(super) stored: Arc<Stored>,
     pub(super) name: Arc<str>,
     pub(super) ready: bool,
@@ -44,9 +44,9 @@ pub(super) struct Machine {
     pub(super) allocatable: Resources,
 }
 
-impl Machine {
-    /// Reads a node.
-    pub(super) fn of(stored: &Arc<Stored>) -> Self {
+impl RegisteredNode {
+    /// Parses a Node.
+    pub(super) fn new(stored: &Arc<Stored>) -> Self {
         let node = &stored.object;
         Self {
             stored: Arc::clone(stored),
@@ -54,46 +54,47 @@ impl Machine {
             ready: node.is_true("Ready") && !node.is_terminating(),
             cordoned: node.at(&["spec", "unschedulable"]).and_then(Value::as_bool) == Some(true),
             taints: taints(node),
-            allocatable: Resources::of_node(node),
+            allocatable: Resources::from_node(node),
         }
     }
 
-    /// The node as it is stored.
+    /// Returns the stored Node.
     pub(super) fn object(&self) -> &Object {
         &self.stored.object
     }
 
-    /// Whether pods may go there that could not go to the other, or the other way round.
-    pub(super) fn is_open_like(&self, other: &Self) -> bool {
-        let is = |machine: &Self| (machine.ready, machine.cordoned);
-        is(self) == is(other) && self.taints == other.taints && self.is_labelled_like(other)
+    /// Returns whether both versions have the same readiness, cordon, taints and labels.
+    pub(super) fn filters_like(&self, other: &Self) -> bool {
+        let is = |registered: &Self| (registered.ready, registered.cordoned);
+        is(self) == is(other) && self.taints == other.taints && self.has_same_labels(other)
     }
 
-    /// Whether it has the same labels.
-    pub(super) fn is_labelled_like(&self, other: &Self) -> bool {
-        let [one, two] = [self, other].map(|machine| machine.stored.object.at(&["metadata", "labels"]));
+    /// Returns whether both versions have the same labels.
+    pub(super) fn has_same_labels(&self, other: &Self) -> bool {
+        let [one, two] = [self, other].map(|registered| registered.stored.object.at(&["metadata", "labels"]));
         one == two
     }
 }
 
-impl Node {
-    /// Where it should stand now.
-    pub(super) fn spot(&self, place: usize) -> Option<Spot> {
-        let machine = self.machine.as_ref()?;
-        let fullness = self.taken.fullness(&machine.allocatable);
-        Some(Spot { fullness, name: Arc::clone(&machine.name), place })
+impl NodeInfo {
+    /// Computes the node's current sort key.
+    pub(super) fn current_order_key(&self, slot: usize) -> Option<NodeOrderKey> {
+        let registered = self.registered.as_ref()?;
+        let utilization = self.requested.utilization(&registered.allocatable);
+        Some(NodeOrderKey { utilization, name: Arc::clone(&registered.name), slot })
     }
 
-    /// What decides among nodes that suit a pod equally well, the least first: how full it is, or how empty where pods are packed.
-    pub(super) fn distance(&self, packs: bool) -> i64 {
-        let fullness = self.spot.as_ref().map_or(0, |spot| i64::from(spot.fullness));
-        if packs { -fullness } else { fullness }
+    /// Returns the tie-breaker among equally ranked nodes, where lower is better: the utilisation,
+    /// negated for bin packing.
+    pub(super) fn utilization_score(&self, packs: bool) -> i64 {
+        let utilization = self.order_key.as_ref().map_or(0, |key| i64::from(key.utilization));
+        if packs { -utilization } else { utilization }
     }
 
-    /// The port that a pod wants and another one has.
-    pub(super) fn port_taken(&self, pod: &Pod) -> Option<u64> {
-        let there = || self.pods.values().flat_map(|other| &other.host_ports);
-        let taken = |port: &&HostPort| there().any(|other| other.excludes(port));
+    /// Returns a host port of `pod` that another pod on the node already uses.
+    pub(super) fn conflicting_port(&self, pod: &PodInfo) -> Option<u64> {
+        let used_ports = || self.pods.values().flat_map(|other| &other.host_ports);
+        let taken = |port: &&HostPort| used_ports().any(|other| other.conflicts_with(port));
         pod.host_ports.iter().find(taken).map(|port| port.number)
     }
 }

@@ -1,6 +1,7 @@
-//! A pod as the scheduler sees it, read once.
+//! The scheduler's parsed view of a pod.
 //!
-//! Invariant: what cannot be read keeps a waiting pod waiting with a reason; a bound one counts as one pod at least.
+//! A pending pod that cannot be parsed stays pending with a reason. A bound pod that cannot be
+//! parsed still counts against the node's pod limit.
 
 use std::{cmp::Reverse, collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
@@ -16,65 +17,67 @@ use serde_json::Value;
 use super::{equivalence_class::Presence, resources::Resources};
 use crate::object::pod::{is_active, is_finished, is_terminating, node_name};
 
-/// The name by which pods ask to be packed onto few nodes, as a profile of Kubernetes' scheduler with the strategy `MostAllocated` does.
-pub(super) const PACKING: &str = "bin-packing-scheduler";
+/// The `schedulerName` that selects bin packing, like a Kubernetes scheduler profile with the
+/// `MostAllocated` strategy.
+pub(super) const BIN_PACKING_SCHEDULER: &str = "bin-packing-scheduler";
 
-/// A port on the node itself.
+/// A host port of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HostPort {
     pub(super) number: u64,
     protocol: String,
-    /// Which of the node's addresses it is on; `None`: all.
+    /// The `hostIP`, or `None` for all addresses.
     address: Option<Ipv4Addr>,
 }
 
 impl HostPort {
-    /// Whether one node cannot have both.
-    pub(super) fn excludes(&self, other: &Self) -> bool {
+    /// Returns whether the two ports cannot be used on the same node.
+    pub(super) fn conflicts_with(&self, other: &Self) -> bool {
         let apart = matches!((self.address, other.address), (Some(one), Some(two)) if one != two);
         (self.number, &self.protocol) == (other.number, &other.protocol) && !apart
     }
 
-    /// The port as services have it on every node: where others reach that, not inside.
-    pub(crate) fn outside(&self) -> Option<(Protocol, u16)> {
-        let inside = self.address.is_some_and(|address| address.is_loopback());
+    /// Returns the protocol and number for comparison with Service ports, or `None` if the port is
+    /// bound to loopback.
+    pub(crate) fn external_port(&self) -> Option<(Protocol, u16)> {
+        let is_loopback = self.address.is_some_and(|address| address.is_loopback());
         let port = (endpoints::protocol(Some(&self.protocol))?, u16::try_from(self.number).ok()?);
-        (!inside).then_some(port)
+        (!is_loopback).then_some(port)
     }
 }
 
-/// A pod that waits for a node, or is on one.
+/// A pending or bound pod.
 #[derive(Debug)]
-pub(super) struct Pod {
+pub(super) struct PodInfo {
     pub(super) stored: Arc<Stored>,
     pub(super) priority: Priority,
     pub(super) resources: Resources,
     pub(super) host_ports: BTreeSet<HostPort>,
-    /// The place of its cohort.
-    pub(super) cohort: usize,
-    /// The place of what it asks of nodes.
-    pub(super) ground: usize,
-    /// Why it cannot be bound whatever nodes there are.
+    /// Slot of the pod's equivalence class.
+    pub(super) class: usize,
+    /// Slot of the pod's node constraints.
+    pub(super) constraints: usize,
+    /// An error that makes the pod unschedulable on every node.
     pub(super) problem: Option<String>,
 }
 
-/// Whose turn it is: the most important first, then the oldest.
+/// Scheduling order: highest priority first, then oldest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn {
+pub(super) struct QueueKey {
     pub(super) priority: Reverse<i32>,
     created: Revision,
     key: Key,
 }
 
-impl Pod {
-    /// Reads a pod; what it has in common with others is at these places.
-    pub(super) fn of(stored: &Arc<Stored>, objects: &Snapshot, cohort: usize, ground: usize) -> Self {
+impl PodInfo {
+    /// Parses a pod, given the slots of its class and node constraints.
+    pub(super) fn new(stored: &Arc<Stored>, objects: &Snapshot, class: usize, constraints: usize) -> Self {
         let pod = &stored.object;
-        let (priority, unranked) = match priority::of(pod, objects) {
+        let (priority, unranked) = match priority::resolve(pod, objects) {
             Ok(priority) => (priority, None),
             Err(error) => (Priority::default(), Some(error.to_string())),
         };
-        let (resources, unreadable) = match Resources::of_pod(pod) {
+        let (resources, unreadable) = match Resources::from_pod(pod) {
             Ok(resources) => (resources, None),
             Err(reason) => (Resources::one_pod(), Some(reason)),
         };
@@ -83,51 +86,52 @@ impl Pod {
             priority,
             resources,
             host_ports: host_ports(pod),
-            cohort,
-            ground,
+            class,
+            constraints,
             problem: unranked.or(unreadable),
         }
     }
 
-    /// When it is its turn.
-    pub(super) fn turn(&self) -> Turn {
+    /// Returns the pod's position in the scheduling order.
+    pub(super) fn queue_key(&self) -> QueueKey {
         let Stored { key, created, .. } = &*self.stored;
-        Turn { priority: Reverse(self.priority.value), created: *created, key: key.clone() }
+        QueueKey { priority: Reverse(self.priority.value), created: *created, key: key.clone() }
     }
 
-    /// Whether it asks for the same as another, whatever that is.
-    pub(super) fn asks_like(&self, other: &Self) -> bool {
+    /// Returns whether both pods have the same priority and spec.
+    pub(super) fn has_same_spec(&self, other: &Self) -> bool {
         self.priority == other.priority && self.stored.object.at(&["spec"]) == other.stored.object.at(&["spec"])
     }
 
-    /// Whether it was asked to end.
-    pub(super) fn is_ending(&self) -> bool {
+    /// Returns whether the pod is being deleted.
+    pub(super) fn is_terminating(&self) -> bool {
         is_terminating(&self.stored.object)
     }
 
-    /// In which way it is on its node.
+    /// Returns the state in which the pod occupies its node.
     pub(super) fn presence(&self) -> Presence {
-        if self.is_ending() { Presence::Ending } else { Presence::Active }
+        if self.is_terminating() { Presence::Terminating } else { Presence::Active }
     }
 
-    /// Whether it is to be packed with others rather than spread.
-    pub(super) fn packs(&self) -> bool {
-        self.stored.object.text(&["spec", "schedulerName"]) == Some(PACKING)
+    /// Returns whether the pod uses bin packing instead of spreading.
+    pub(super) fn uses_bin_packing(&self) -> bool {
+        self.stored.object.text(&["spec", "schedulerName"]) == Some(BIN_PACKING_SCHEDULER)
     }
 }
 
-/// Whether a pod matters to the scheduler: it is on a node, or waits for one.
-pub(super) fn matters(pod: &Object) -> bool {
-    !is_finished(pod) && (node_name(pod).is_some() || waits(pod))
+/// Returns whether the scheduler tracks a pod: it is unfinished, and either bound or pending.
+pub(super) fn is_relevant(pod: &Object) -> bool {
+    !is_finished(pod) && (node_name(pod).is_some() || is_pending(pod))
 }
 
-fn waits(pod: &Object) -> bool {
+fn is_pending(pod: &Object) -> bool {
     is_active(pod)
         && pod.items(&["spec", "schedulingGates"]).is_empty()
-        && matches!(pod.text(&["spec", "schedulerName"]), None | Some("" | "default-scheduler" | PACKING))
+        && matches!(pod.text(&["spec", "schedulerName"]), None | Some("" | "default-scheduler" | BIN_PACKING_SCHEDULER))
 }
 
-/// The ports a pod takes on its node, while its sidecars and own containers run. With `hostNetwork` that is every port it names.
+/// Returns the host ports of a pod's containers and sidecars. With `hostNetwork`, every container
+/// port is a host port.
 pub(crate) fn host_ports(pod: &Object) -> BTreeSet<HostPort> {
     let on_host = pod.at(&["spec", "hostNetwork"]).and_then(Value::as_bool) == Some(true);
     let is_sidecar = |init: &&Value| init.get("restartPolicy").and_then(Value::as_str) == Some("Always");

@@ -1,130 +1,154 @@
-//! Makes room for a pod that fits nowhere, by ending less important ones.
+//! Preemption of lower-priority pods.
 //!
-//! As in Kubernetes (`plugins/defaultpreemption`): of each node as many pods as possible stay, first those whom a disruption budget guards,
-//! then the most important; of all nodes that is chosen where the fewest go against a budget, then that whose most important victim
-//! matters least, then that with the least sum of priorities, then that with the fewest. Pods that end anyway cost nothing: while enough of
-//! them do, nobody else is preempted. What a budget allows is for the least important pods: it never makes a more important one go.
+//! Follows Kubernetes' `plugins/defaultpreemption`. On each node, as many pods as possible are
+//! spared: first those that a PodDisruptionBudget protects, then by priority. The chosen node has
+//! the fewest budget violations, then the lowest highest victim priority, then the lowest sum of
+//! priorities, then the fewest victims.
 //!
-//! Invariant: nobody is preempted by a pod of the same or a lower priority, nor where the pod would not fit afterwards.
+//! Terminating pods cost nothing, and no pod is preempted while they free enough capacity. A
+//! budget's allowance goes to the lowest-priority pods, so it never causes a higher-priority pod to
+//! be preempted.
+//!
+//! Invariant: a pod is preempted only by a pod of higher priority, and only if that pod fits
+//! afterwards.
 
 use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
 
 use quorate_objects::{snapshot::Snapshot, workload::disruption_budget::Budgets};
 use quorate_proto::kv::key::Key;
 
-use super::{NOMINATED, cache::Index, node_info::Node, pod_info::Pod, volume_binding::Volumes};
+use super::{NOMINATED, cache::SchedulerCache, node_info::NodeInfo, pod_info::PodInfo, volume_binding::PodVolumes};
 
-/// Room that is being made.
+/// A planned preemption.
 #[derive(Debug)]
-pub(super) struct Room {
-    /// The place of the node.
-    pub(super) place: usize,
-    /// Who is to end for it, the last one first.
-    pub(super) victims: Vec<Arc<Pod>>,
+pub(super) struct Preemption {
+    /// Slot of the node.
+    pub(super) slot: usize,
+    /// The victims, in reverse order of eviction.
+    pub(super) victims: Vec<Arc<PodInfo>>,
 }
 
-/// What it costs to end pods: the less, the better.
+/// The cost of a preemption. Lower is better.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Cost {
-    /// How many go against a disruption budget.
-    guarded: usize,
-    /// The priority of the most important; `None` if there is nobody.
+    /// Number of victims that violate a disruption budget.
+    budget_violations: usize,
+    /// The highest victim priority, or `None` without victims.
     highest: Option<i32>,
-    /// Priorities counted from the lowest there is, so that everybody counts.
+    /// Sum of the victims' priorities, offset by `i32::MIN` so that no term is negative.
     sum: i64,
     count: usize,
 }
 
-/// Who was asked to end a moment ago, and how disruption budgets stand without them.
+/// The pods that were preempted in this pass, and the disruption budgets after their eviction.
 #[derive(Debug, Default)]
-pub(super) struct Leaving {
+pub(super) struct PreemptedPods {
     pods: BTreeSet<Key>,
-    /// Read when they are first asked for.
+    /// Computed on first use.
     budgets: OnceCell<Budgets>,
 }
 
-impl Leaving {
-    /// Counts a pod as one that ends.
-    pub(super) fn add(&mut self, pod: &Pod) {
+impl PreemptedPods {
+    /// Records a pod as preempted.
+    pub(super) fn add(&mut self, pod: &PodInfo) {
         if let Some(budgets) = self.budgets.get_mut() {
-            budgets.end(&pod.stored.object);
+            budgets.record_eviction(&pod.stored.object);
         }
         self.pods.insert(pod.stored.key.clone());
     }
 
-    fn has(&self, pod: &Pod) -> bool {
-        pod.is_ending() || self.pods.contains(&pod.stored.key)
+    fn is_terminating(&self, pod: &PodInfo) -> bool {
+        pod.is_terminating() || self.pods.contains(&pod.stored.key)
     }
 
     fn budgets(&self, objects: &Snapshot) -> &Budgets {
-        self.budgets.get_or_init(|| Budgets::of(objects))
+        self.budgets.get_or_init(|| Budgets::from_snapshot(objects))
     }
 }
 
-/// Finds where a pod fits once less important ones are gone.
-pub(super) fn make_room(index: &mut Index, pod: &Arc<Pod>, volumes: &Volumes<'_>, leaving: &Leaving) -> Option<Room> {
-    if pod.priority.only_waits {
+/// Finds a node on which a pod fits after lower-priority pods are evicted.
+pub(super) fn find_preemption(
+    cache: &mut SchedulerCache,
+    pod: &Arc<PodInfo>,
+    volumes: &PodVolumes<'_>,
+    preempted: &PreemptedPods,
+) -> Option<Preemption> {
+    if pod.priority.never_preempts {
         return None;
     }
     let nominated = pod.stored.object.text(&["status", NOMINATED]).unwrap_or_default();
-    let mut candidates: Vec<_> = index
-        .open_to(pod)
+    let mut candidates: Vec<_> = cache
+        .feasible_nodes(pod)
         .into_iter()
-        .filter(|place| index.without_volume(volumes, *place).is_none())
-        .filter_map(|place| {
-            let node = &index.nodes[place];
-            let name = Arc::clone(&node.machine.as_ref()?.name);
-            Some((cost(node, pod, leaving, &index.objects)?, *name != *nominated, name, place))
+        .filter(|slot| cache.volume_conflict(volumes, *slot).is_none())
+        .filter_map(|slot| {
+            let node = &cache.nodes[slot];
+            let name = Arc::clone(&node.registered.as_ref()?.name);
+            Some((cost(node, pod, preempted, &cache.objects)?, *name != *nominated, name, slot))
         })
         .collect();
     candidates.sort();
-    // By room alone the order is right. Where company matters too, the first that can be had is taken.
-    candidates.into_iter().find_map(|(.., place)| Some(Room { place, victims: victims(index, pod, place, leaving)? }))
+    // The order is exact if only resources matter. With inter-pod rules, take the first node that
+    // works.
+    candidates
+        .into_iter()
+        .find_map(|(.., slot)| Some(Preemption { slot, victims: victims(cache, pod, slot, preempted)? }))
 }
 
-/// A pod that is less important than the one that needs room.
-struct Lesser {
-    pod: Arc<Pod>,
-    /// It ends anyway.
-    is_going: bool,
-    /// A disruption budget speaks against its end.
-    is_guarded: bool,
+/// A pod with a lower priority than the preemptor.
+struct PotentialVictim {
+    pod: Arc<PodInfo>,
+    /// Whether the pod is already terminating.
+    is_terminating: bool,
+    /// Whether evicting the pod violates a disruption budget.
+    violates_budget: bool,
 }
 
-/// The pods on a node that are less important than another, in the order in which they may stay.
-fn lesser(node: &Node, pod: &Pod, leaving: &Leaving, objects: &Snapshot) -> Vec<Lesser> {
+/// Returns the pods on a node with a lower priority than `pod`, in the order in which they are
+/// spared.
+fn potential_victims(
+    node: &NodeInfo,
+    pod: &PodInfo,
+    preempted: &PreemptedPods,
+    objects: &Snapshot,
+) -> Vec<PotentialVictim> {
     let mut others = node.pods.values().rev().take_while(|other| other.priority.value < pod.priority.value).peekable();
     if others.peek().is_none() {
         return Vec::new();
     }
-    // What budgets allow is for the least important.
-    let mut budgets = leaving.budgets(objects).clone();
-    let judge = |other: &Arc<Pod>| {
-        let is_going = leaving.has(other);
-        Lesser { pod: Arc::clone(other), is_going, is_guarded: !is_going && budgets.end(&other.stored.object) }
+    // Budget allowances go to the lowest-priority pods first.
+    let mut budgets = preempted.budgets(objects).clone();
+    let classify = |other: &Arc<PodInfo>| {
+        let is_terminating = preempted.is_terminating(other);
+        PotentialVictim {
+            pod: Arc::clone(other),
+            is_terminating,
+            violates_budget: !is_terminating && budgets.record_eviction(&other.stored.object),
+        }
     };
-    let mut lesser: Vec<_> = others.map(judge).collect();
-    lesser.reverse();
-    lesser.sort_by_key(|other| !other.is_guarded);
-    lesser
+    let mut lower_priority: Vec<_> = others.map(classify).collect();
+    lower_priority.reverse();
+    lower_priority.sort_by_key(|other| !other.violates_budget);
+    lower_priority
 }
 
-/// What it costs at least to have room on a node; `None` if there is none even without all less important pods.
-fn cost(node: &Node, pod: &Pod, leaving: &Leaving, objects: &Snapshot) -> Option<Cost> {
-    let allocatable = &node.machine.as_ref()?.allocatable;
-    let lesser = lesser(node, pod, leaving, objects);
-    let mut taken = node.taken.clone();
-    lesser.iter().for_each(|other| taken.remove(&other.pod.resources));
-    if lesser.is_empty() || allocatable.short_of(&taken, &pod.resources).is_some() {
+/// Returns the minimum cost of fitting a pod on a node by resources alone. Returns `None` if it
+/// does not fit even without all lower-priority pods.
+fn cost(node: &NodeInfo, pod: &PodInfo, preempted: &PreemptedPods, objects: &Snapshot) -> Option<Cost> {
+    let allocatable = &node.registered.as_ref()?.allocatable;
+    let lower_priority = potential_victims(node, pod, preempted, objects);
+    let mut requested = node.requested.clone();
+    lower_priority.iter().for_each(|other| requested.remove(&other.pod.resources));
+    if lower_priority.is_empty() || allocatable.first_insufficient(&requested, &pod.resources).is_some() {
         return None;
     }
     let mut cost = Cost::default();
-    for other in lesser.iter().filter(|other| !other.is_going) {
+    for other in lower_priority.iter().filter(|other| !other.is_terminating) {
         let priority = other.pod.priority.value;
-        taken.add(&other.pod.resources);
-        if allocatable.short_of(&taken, &pod.resources).is_some() {
-            taken.remove(&other.pod.resources);
-            cost.guarded += usize::from(other.is_guarded);
+        requested.add(&other.pod.resources);
+        if allocatable.first_insufficient(&requested, &pod.resources).is_some() {
+            requested.remove(&other.pod.resources);
+            cost.budget_violations += usize::from(other.violates_budget);
             cost.highest = cost.highest.max(Some(priority));
             cost.sum += i64::from(priority) - i64::from(i32::MIN);
             cost.count += 1;
@@ -133,24 +157,29 @@ fn cost(node: &Node, pod: &Pod, leaving: &Leaving, objects: &Snapshot) -> Option
     Some(cost)
 }
 
-/// Who has to leave a node for a pod to fit there; `None` if it does not even if all less important ones do. Tried out on the index, which
-/// is afterwards as it was.
-fn victims(index: &mut Index, pod: &Pod, place: usize, leaving: &Leaving) -> Option<Vec<Arc<Pod>>> {
-    let lesser = lesser(&index.nodes[place], pod, leaving, &index.objects);
-    lesser.iter().for_each(|other| index.leave(&other.pod, place, other.pod.presence()));
-    let fits = index.misfit(pod, place).is_none();
-    let (mut gone, mut victims) = (Vec::new(), Vec::new());
-    for Lesser { pod: other, is_going, .. } in lesser {
-        if fits && !is_going {
-            index.enter(&other, place, other.presence());
-            if index.misfit(pod, place).is_none() {
+/// Returns the pods to evict so that a pod fits on a node, or `None` if evicting all lower-priority
+/// pods is not enough. Simulates the evictions in the cache and then restores it.
+fn victims(
+    cache: &mut SchedulerCache,
+    pod: &PodInfo,
+    slot: usize,
+    preempted: &PreemptedPods,
+) -> Option<Vec<Arc<PodInfo>>> {
+    let lower_priority = potential_victims(&cache.nodes[slot], pod, preempted, &cache.objects);
+    lower_priority.iter().for_each(|other| cache.remove_from_node(&other.pod, slot, other.pod.presence()));
+    let fits = cache.fit_error(pod, slot).is_none();
+    let (mut removed, mut victims) = (Vec::new(), Vec::new());
+    for PotentialVictim { pod: other, is_terminating, .. } in lower_priority {
+        if fits && !is_terminating {
+            cache.add_to_node(&other, slot, other.presence());
+            if cache.fit_error(pod, slot).is_none() {
                 continue;
             }
-            index.leave(&other, place, other.presence());
+            cache.remove_from_node(&other, slot, other.presence());
             victims.push(Arc::clone(&other));
         }
-        gone.push(other);
+        removed.push(other);
     }
-    gone.iter().for_each(|other| index.enter(other, place, other.presence()));
+    removed.iter().for_each(|other| cache.add_to_node(other, slot, other.presence()));
     fits.then_some(victims)
 }

@@ -1,7 +1,7 @@
-//! How much a pod asks for, and how much a node has.
+//! Resource requests of pods and allocatable resources of nodes.
 //!
-//! Invariant: amounts are exact whole numbers: thousandths of a CPU, units of everything else; what is added and taken away again leaves
-//! what was there before.
+//! Invariant: amounts are exact integers (millicores for CPU, units otherwise), so subtracting an
+//! amount exactly undoes adding it.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -11,30 +11,32 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-/// The most that is counted of one amount: more than any node has, and thousands of such pods still have a sum.
-const MOST: i64 = i64::MAX >> 12;
+/// Cap on a single amount. It exceeds any node's capacity, and thousands of such amounts can be
+/// summed without overflow.
+const MAX_AMOUNT: i64 = i64::MAX >> 12;
 
 /// The name of a resource.
-pub(super) type Name = Cow<'static, str>;
+pub(super) type ResourceName = Cow<'static, str>;
 
-/// Amounts by the name of the resource. Those that every pod takes have a place of their own: they are compared for every node.
+/// Amounts by resource name. The common resources have their own fields, because they are compared
+/// for every node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Resources {
     cpu: i64,
     memory: i64,
     pods: i64,
-    /// Extended resources, such as `nvidia.com/gpu`. None is zero.
+    /// Extended resources, such as `nvidia.com/gpu`. Zero amounts are not stored.
     others: BTreeMap<String, i64>,
 }
 
 impl Resources {
-    /// What a pod takes of which nothing more can be read: one of `pods`.
+    /// Returns the request of a pod whose resources cannot be parsed: one unit of `pods`.
     pub(super) fn one_pod() -> Self {
         Self { pods: 1, ..Self::default() }
     }
 
-    /// Reads what a node has to give; what is no quantity is left out.
-    pub(super) fn of_node(node: &Object) -> Self {
+    /// Parses a node's allocatable resources, skipping invalid quantities.
+    pub(super) fn from_node(node: &Object) -> Self {
         let mut allocatable = Self::default();
         for (name, text) in node.strings(&["status", "allocatable"]) {
             if let Ok(amount) = amount(name, text) {
@@ -44,19 +46,22 @@ impl Resources {
         allocatable
     }
 
-    /// What a pod asks for, as in `k8s.io/component-helpers/resource`: the sum of its containers and sidecars, or the largest init container
-    /// with the sidecars before it if that is more, and the overhead. A limit without a request is a request. Every pod takes one of `pods`.
+    /// Computes a pod's effective request as Kubernetes does.
+    ///
+    /// The request is the sum of the containers and sidecars, or the largest init container plus
+    /// the sidecars before it if that is more, plus the overhead. A limit without a request counts
+    /// as the request. Every pod uses one unit of `pods`.
     ///
     /// # Errors
-    /// If an amount is no quantity.
-    pub(super) fn of_pod(pod: &Object) -> Result<Self, String> {
+    /// Returns a message if a quantity is invalid.
+    pub(super) fn from_pod(pod: &Object) -> Result<Self, String> {
         let mut total = Self::default();
         for container in pod.items(&["spec", "containers"]) {
-            total.add(&of_container(container)?);
+            total.add(&container_request(container)?);
         }
         let (mut sidecars, mut largest) = (Self::default(), Self::default());
         for container in pod.items(&["spec", "initContainers"]) {
-            let mut request = of_container(container)?;
+            let mut request = container_request(container)?;
             if container.get("restartPolicy").and_then(Value::as_str) == Some("Always") {
                 sidecars.add(&request);
                 request = sidecars.clone();
@@ -68,7 +73,7 @@ impl Resources {
         total.add(&sidecars);
         total.raise_to(&largest);
         if let Some(overhead) = pod.at(&["spec", "overhead"]) {
-            total.add(&of_quantities(Some(overhead), None)?);
+            total.add(&parse_quantities(Some(overhead), None)?);
         }
         total.pods = 1;
         Ok(total)
@@ -79,30 +84,31 @@ impl Resources {
         self.merge(other, |sum, amount| sum + amount);
     }
 
-    /// Takes away amounts that were added.
+    /// Subtracts amounts that were added earlier.
     pub(super) fn remove(&mut self, other: &Self) {
         self.merge(other, |sum, amount| sum - amount);
     }
 
-    /// What there is too little of, if `taken` and `asked` together are more than this.
-    pub(super) fn short_of(&self, taken: &Self, asked: &Self) -> Option<Name> {
-        let short = |asked: i64, taken: i64, has: i64| asked > 0 && taken + asked > has;
-        if short(asked.cpu, taken.cpu, self.cpu) {
+    /// Returns the first resource for which `taken` plus `request` exceeds these amounts.
+    pub(super) fn first_insufficient(&self, taken: &Self, request: &Self) -> Option<ResourceName> {
+        let short = |request: i64, taken: i64, has: i64| request > 0 && taken + request > has;
+        if short(request.cpu, taken.cpu, self.cpu) {
             Some(Cow::Borrowed("cpu"))
-        } else if short(asked.memory, taken.memory, self.memory) {
+        } else if short(request.memory, taken.memory, self.memory) {
             Some(Cow::Borrowed("memory"))
-        } else if short(asked.pods, taken.pods, self.pods) {
+        } else if short(request.pods, taken.pods, self.pods) {
             Some(Cow::Borrowed("pods"))
         } else {
-            let of = |resources: &Self, name: &String| resources.others.get(name).copied().unwrap_or_default();
-            let mut others = asked.others.iter();
-            let missing = others.find(|(name, asked)| short(**asked, of(taken, name), of(self, name)));
+            let amount_of = |resources: &Self, name: &String| resources.others.get(name).copied().unwrap_or_default();
+            let mut others = request.others.iter();
+            let missing =
+                others.find(|(name, request)| short(**request, amount_of(taken, name), amount_of(self, name)));
             missing.map(|(name, _)| Cow::Owned(name.clone()))
         }
     }
 
-    /// How much of a node is taken, from nothing to [`FULL`]: the mean of CPU, memory and pods.
-    pub(super) fn fullness(&self, allocatable: &Self) -> u32 {
+    /// Returns the utilisation from 0 to [`FULL`]: the mean over CPU, memory and pods.
+    pub(super) fn utilization(&self, allocatable: &Self) -> u32 {
         let share = |taken: i64, has: i64| taken.saturating_mul(i64::from(FULL)) / has.max(1);
         let mean = share(self.cpu, allocatable.cpu).min(FULL.into())
             + share(self.memory >> 20, allocatable.memory >> 20).min(FULL.into())
@@ -136,24 +142,24 @@ impl Resources {
     }
 }
 
-/// How full a node is of which all is taken.
+/// The utilisation of a fully allocated node.
 pub(super) const FULL: u32 = 3000;
 
-fn of_container(container: &Value) -> Result<Resources, String> {
+fn container_request(container: &Value) -> Result<Resources, String> {
     let Some(resources) = container.get("resources") else { return Ok(Resources::default()) };
-    of_quantities(resources.get("limits"), resources.get("requests"))
+    parse_quantities(resources.get("limits"), resources.get("requests"))
 }
 
-/// Reads maps of quantities; what the second says holds.
-fn of_quantities(first: Option<&Value>, second: Option<&Value>) -> Result<Resources, String> {
+/// Parses two maps of quantities. Entries in the second override the first.
+fn parse_quantities(first: Option<&Value>, second: Option<&Value>) -> Result<Resources, String> {
     let mut read = Resources::default();
     for (name, quantity) in [first, second].into_iter().flatten().filter_map(Value::as_object).flatten() {
         let amount = match quantity {
             Value::String(text) => amount(name, text),
-            // A whole number may stand in a manifest without quotes.
+            // A manifest may contain an unquoted integer.
             other => amount(name, &other.to_string()),
         };
-        let amount = amount.map_err(|error| format!("its request for {name} cannot be read: {error}"))?;
+        let amount = amount.map_err(|error| format!("failed to parse {name} request: {error}"))?;
         read.change(name, |_| amount);
     }
     Ok(read)
@@ -161,7 +167,7 @@ fn of_quantities(first: Option<&Value>, second: Option<&Value>) -> Result<Resour
 
 fn amount(name: &str, text: &str) -> Result<i64, QuantityError> {
     let quantity: Quantity = text.parse()?;
-    Ok(quantity.counted(name).clamp(0, MOST))
+    Ok(quantity.to_amount(name).clamp(0, MAX_AMOUNT))
 }
 
 #[cfg(test)]
@@ -171,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_asks_for_what_it_asks_for_in_kubernetes() {
+    fn effective_request_matches_kubernetes() {
         let container = |cpu: &str, memory: &str| json!({"resources": {"requests": {"cpu": cpu, "memory": memory}}});
         let mut sidecar = container("100m", "10Mi");
         sidecar["restartPolicy"] = "Always".into();
@@ -180,7 +186,7 @@ mod tests {
             "containers": [container("500m", "64Mi"), {"resources": {"limits": {"cpu": 1, "memory": "1Mi"}, "requests": {"cpu": "0.25"}}}],
             "overhead": {"cpu": "1m"},
         }});
-        let asked = Resources::of_pod(&Object::from_value(pod).unwrap()).unwrap();
-        assert_eq!((asked.cpu, asked.memory, asked.pods), (2101, 75 << 20, 1));
+        let request = Resources::from_pod(&Object::from_value(pod).unwrap()).unwrap();
+        assert_eq!((request.cpu, request.memory, request.pods), (2101, 75 << 20, 1));
     }
 }

@@ -1,6 +1,8 @@
-//! Whether a pod waits for the room of those that it is to replace, while these wait for it: a rolling update that can never proceed.
+//! Detection of deadlocked rolling updates.
 //!
-//! Invariant: it is said only where it would help to let an old pod go first. What is tried out leaves the index as it was.
+//! A rollout deadlocks when a new pod needs capacity held by old pods that wait for it to become
+//! available. The hint is given only if deleting an old pod first would help. The simulation leaves
+//! the cache unchanged.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,43 +13,50 @@ use quorate_objects::{
     workload::rollout::revision,
 };
 
-use super::{cache::Index, pod_info::Pod, volume_binding::Volumes};
+use super::{cache::SchedulerCache, pod_info::PodInfo, volume_binding::PodVolumes};
 use crate::{
     controllers::deployment,
     object::{edit::number, pod::node_name},
 };
 
-/// What its user can do about it.
-pub(super) const ADVICE: &str = "the pods that it replaces are in the way, and wait for it: set `maxSurge: 0, maxUnavailable: 1` in the strategy of its deployment";
+/// The hint that is appended to the `Unschedulable` message.
+pub(super) const ADVICE: &str = "the rollout is deadlocked because this pod does not fit until an old pod is \
+    deleted: set `maxSurge: 0, maxUnavailable: 1` in the deployment's strategy";
 
-/// How many old pods are tried out: they are alike.
-const MOST: usize = 16;
+/// Maximum number of old pods to simulate. They are alike, so a sample is enough.
+const MAX_SIMULATED_PODS: usize = 16;
 
-/// Whether a pod that fits nowhere would fit if one old pod of its deployment was gone, and none goes before it is ready.
-pub(super) fn is_stuck(index: &mut Index, objects: &Snapshot, pod: &Pod, volumes: &Volumes<'_>) -> bool {
-    let Some(sets) = staying(objects, &pod.stored.object) else { return false };
-    let mut old: Vec<(Arc<Pod>, usize)> = Vec::new();
-    for place in index.open_to(pod) {
-        let here = index.nodes[place].pods.values().filter(|here| {
-            let here = &here.stored.object;
-            // One that was given its place a moment ago is not there yet.
-            node_name(here).is_some() && here.controller_uid().is_some_and(|set| sets.contains(set))
+/// Returns whether an unschedulable pod would fit without one old pod of its Deployment, while the
+/// Deployment deletes none before it is ready.
+pub(super) fn is_deadlocked(
+    cache: &mut SchedulerCache,
+    objects: &Snapshot,
+    pod: &PodInfo,
+    volumes: &PodVolumes<'_>,
+) -> bool {
+    let Some(sets) = blocking_sets(objects, &pod.stored.object) else { return false };
+    let mut old: Vec<(Arc<PodInfo>, usize)> = Vec::new();
+    for slot in cache.feasible_nodes(pod) {
+        let on_node = cache.nodes[slot].pods.values().filter(|on_node| {
+            let on_node = &on_node.stored.object;
+            // Skip pods that this pass has only assumed onto the node.
+            node_name(on_node).is_some() && on_node.controller_uid().is_some_and(|set| sets.contains(set))
         });
-        old.extend(here.map(|here| (Arc::clone(here), place)));
+        old.extend(on_node.map(|on_node| (Arc::clone(on_node), slot)));
     }
-    // While one of them ends, the update proceeds.
-    !old.iter().any(|(old, _)| old.is_ending())
-        && old.iter().take(MOST).any(|(old, place)| {
-            index.leave(old, *place, old.presence());
-            let fits = index.without_volume(volumes, *place).is_none() && index.misfit(pod, *place).is_none();
-            index.enter(old, *place, old.presence());
+    // While an old pod is terminating, the rollout is still progressing.
+    !old.iter().any(|(old, _)| old.is_terminating())
+        && old.iter().take(MAX_SIMULATED_PODS).any(|(old, slot)| {
+            cache.remove_from_node(old, *slot, old.presence());
+            let fits = cache.volume_conflict(volumes, *slot).is_none() && cache.fit_error(pod, *slot).is_none();
+            cache.add_to_node(old, *slot, old.presence());
             fits
         })
 }
 
-/// The uids of the replica sets with earlier templates of a pod's deployment that still have pods; `None` if there are none, or these do not wait
-/// for new ones.
-fn staying<'a>(objects: &'a Snapshot, pod: &Object) -> Option<BTreeSet<&'a str>> {
+/// Returns the UIDs of the earlier, non-empty ReplicaSets of a pod's Deployment. Returns `None` if
+/// there are none, or if the Deployment may delete old pods first.
+fn blocking_sets<'a>(objects: &'a Snapshot, pod: &Object) -> Option<BTreeSet<&'a str>> {
     let own = controller(objects, &REPLICASETS, pod)?;
     let deployment = controller(objects, &DEPLOYMENTS, own)?;
     let sets = objects.list_in(&REPLICASETS, deployment.namespace()?).map(|set| &set.object);
@@ -57,7 +66,7 @@ fn staying<'a>(objects: &'a Snapshot, pod: &Object) -> Option<BTreeSet<&'a str>>
     (!earlier.is_empty() && deployment::keeps_old_pods(deployment, objects)).then_some(earlier)
 }
 
-/// What manages an object, if it is of this kind.
+/// Returns an object's controller if it is of this kind.
 fn controller<'a>(objects: &'a Snapshot, kind: &Kind, managed: &Object) -> Option<&'a Object> {
     let found = objects.find(kind, managed.namespace(), &managed.controller()?.name)?;
     managed.is_controlled_by(&found.object).then_some(&found.object)

@@ -1,119 +1,128 @@
-//! Finds the best node for a pod.
+//! Selection of the best node for a pod.
 //!
-//! Nodes are looked at in the order of how full they are, and nothing can be better than the first one that has the best possible rank: so
-//! a search ends after a few nodes as a rule, and finds what looking at all of them would. Only for one that has the pod's images it looks
-//! a little further: with these, a node counts as emptier than it is.
+//! Nodes are visited in order of utilisation, and the first node with the best possible rank cannot
+//! be beaten. The search therefore usually stops after a few nodes with the same result as a full
+//! scan. It continues for a few more nodes only if image locality could improve the score.
 //!
-//! Invariant: what is found depends on what the index holds, never on where it holds it.
+//! Invariant: the result does not depend on slot numbers.
 
 use super::{
-    cache::Index,
+    cache::SchedulerCache,
     filter::{
-        Misfit, Misfits, misfit,
-        pod_affinity::{Company, Rank},
+        FitError, FitErrors, check_fit,
+        pod_affinity::{AffinityState, Rank},
     },
-    pod_info::Pod,
-    volume_binding::Volumes,
+    pod_info::PodInfo,
+    volume_binding::PodVolumes,
 };
 
-/// How many nodes more are looked at for one that has the pod's images.
-const FURTHER: usize = 16;
+/// Number of additional nodes to visit for image locality.
+const IMAGE_LOOKAHEAD: usize = 16;
 
-/// The place of the node that suits a pod best; if there is none, why each does not fit.
-pub(super) fn best(index: &mut Index, pod: &Pod, volumes: &Volumes<'_>) -> Result<usize, Misfits> {
-    if let Some(name) = index.grounds[pod.ground].pinned.clone() {
-        return only(index, pod, volumes, &name);
+/// Returns the slot of the best node for a pod, or the reasons why no node fits.
+pub(super) fn select_node(
+    cache: &mut SchedulerCache,
+    pod: &PodInfo,
+    volumes: &PodVolumes<'_>,
+) -> Result<usize, FitErrors> {
+    if let Some(name) = cache.constraints[pod.constraints].pinned.clone() {
+        return select_pinned(cache, pod, volumes, &name);
     }
-    index.look(pod);
-    let company = index.company(pod);
-    let ground = &index.grounds[pod.ground];
-    let least = company.least(ground.best());
-    let images = index.images.of(&index.cohorts[pod.cohort].images, index.machines());
-    let most = images.most();
-    let mut further = if most > 0 { FURTHER } else { 0 };
-    let mut misfits = Misfits::default();
+    cache.refresh_constraints(pod);
+    let affinity = cache.affinity_state(pod);
+    let constraints = &cache.constraints[pod.constraints];
+    let lower_bound = affinity.lower_bound(constraints.best());
+    let images = cache.images.locality(&cache.classes[pod.class].images, cache.node_count());
+    let max_bonus = images.max_bonus();
+    let mut lookahead = if max_bonus > 0 { IMAGE_LOOKAHEAD } else { 0 };
+    let mut fit_errors = FitErrors::default();
     let mut best: Option<((Rank, i64), usize)> = None;
-    for place in index.in_order(pod.packs()) {
-        if let Some(((rank, distance), _)) = best
-            && rank == least
+    for slot in cache.in_order(pod.uses_bin_packing()) {
+        if let Some(((rank, score), _)) = best
+            && rank == lower_bound
         {
-            if further == 0 || index.nodes[place].distance(pod.packs()) - most >= distance {
+            if lookahead == 0 || cache.nodes[slot].utilization_score(pod.uses_bin_packing()) - max_bonus >= score {
                 break;
             }
-            further -= 1;
+            lookahead -= 1;
         }
-        let standing = ground.standing(place);
-        if !standing.open {
+        let fit = constraints.node_fit(slot);
+        if !fit.feasible {
             continue;
         }
-        let elsewhere = index.without_volume(volumes, place);
-        if let Some(misfit) = elsewhere.or_else(|| misfit(pod, place, &index.nodes[place], &company)) {
-            misfits.add(misfit, 1);
+        let volume_conflict = cache.volume_conflict(volumes, slot);
+        if let Some(error) = volume_conflict.or_else(|| check_fit(pod, slot, &cache.nodes[slot], &affinity)) {
+            fit_errors.add(error, 1);
             continue;
         }
-        let distance = index.nodes[place].distance(pod.packs()) - images.worth(place);
-        let rank = (company.rank(place, standing), distance);
+        let score = cache.nodes[slot].utilization_score(pod.uses_bin_packing()) - images.bonus(slot);
+        let rank = (affinity.rank(slot, fit), score);
         if best.is_none_or(|(best, _)| rank < best) {
-            best = Some((rank, place));
+            best = Some((rank, slot));
         }
     }
-    best.map(|(_, place)| place).ok_or_else(|| {
-        misfits.extend(ground.closed());
-        misfits
+    best.map(|(_, slot)| slot).ok_or_else(|| {
+        fit_errors.extend(constraints.fit_errors());
+        fit_errors
     })
 }
 
-/// The place of the one node that is meant.
-fn only(index: &mut Index, pod: &Pod, volumes: &Volumes<'_>, name: &str) -> Result<usize, Misfits> {
-    let mut misfits = Misfits::default();
-    let place = index.nodes.find(name).filter(|place| index.nodes[*place].machine.is_some());
-    misfits.add(Misfit::NotInAffinity, index.machines() - usize::from(place.is_some()));
-    let Some(place) = place else { return Err(misfits) };
-    let misfit = index.without_volume(volumes, place).or_else(|| index.misfit(pod, place));
-    let Some(misfit) = misfit else { return Ok(place) };
-    misfits.add(misfit, 1);
-    Err(misfits)
+/// Returns the slot of the node that a pod is pinned to, if the pod fits there.
+fn select_pinned(
+    cache: &mut SchedulerCache,
+    pod: &PodInfo,
+    volumes: &PodVolumes<'_>,
+    name: &str,
+) -> Result<usize, FitErrors> {
+    let mut fit_errors = FitErrors::default();
+    let slot = cache.nodes.find(name).filter(|slot| cache.nodes[*slot].registered.is_some());
+    fit_errors.add(FitError::NodeAffinity, cache.node_count() - usize::from(slot.is_some()));
+    let Some(slot) = slot else { return Err(fit_errors) };
+    let error = cache.volume_conflict(volumes, slot).or_else(|| cache.fit_error(pod, slot));
+    let Some(error) = error else { return Ok(slot) };
+    fit_errors.add(error, 1);
+    Err(fit_errors)
 }
 
-impl Index {
-    /// Why a node cannot take a pod, if it has not its data.
-    pub(super) fn without_volume(&self, volumes: &Volumes<'_>, place: usize) -> Option<Misfit> {
-        volumes.misfit(&self.nodes[place].machine.as_ref()?.stored.object)
+impl SchedulerCache {
+    /// Returns an error if one of the pod's volumes is on another node.
+    pub(super) fn volume_conflict(&self, volumes: &PodVolumes<'_>, slot: usize) -> Option<FitError> {
+        volumes.fit_error(&self.nodes[slot].registered.as_ref()?.stored.object)
     }
 
-    /// Looks at the nodes for a pod, as far as they changed.
-    fn look(&mut self, pod: &Pod) {
-        self.grounds[pod.ground].look(&self.nodes);
+    /// Refreshes the cached results of a pod's node constraints.
+    fn refresh_constraints(&mut self, pod: &PodInfo) {
+        self.constraints[pod.constraints].refresh(&self.nodes);
     }
 
-    /// The places of all nodes that are open to a pod, whoever is there.
-    pub(super) fn open_to(&mut self, pod: &Pod) -> Vec<usize> {
-        if let Some(name) = &self.grounds[pod.ground].pinned {
-            let place = self.nodes.find(name);
-            let open = |place: &usize| {
-                let machine = self.nodes[*place].machine.as_ref();
-                machine.is_some_and(|machine| self.grounds[pod.ground].judge(machine).0.open)
+    /// Returns the slots of all nodes that pass a pod's node constraints.
+    pub(super) fn feasible_nodes(&mut self, pod: &PodInfo) -> Vec<usize> {
+        if let Some(name) = &self.constraints[pod.constraints].pinned {
+            let slot = self.nodes.find(name);
+            let open = |slot: &usize| {
+                let registered = self.nodes[*slot].registered.as_ref();
+                registered.is_some_and(|registered| self.constraints[pod.constraints].evaluate(registered).0.feasible)
             };
-            return place.filter(open).into_iter().collect();
+            return slot.filter(open).into_iter().collect();
         }
-        self.look(pod);
-        let ground = &self.grounds[pod.ground];
-        self.in_order(false).filter(|place| ground.standing(*place).open).collect()
+        self.refresh_constraints(pod);
+        let constraints = &self.constraints[pod.constraints];
+        self.in_order(false).filter(|slot| constraints.node_fit(*slot).feasible).collect()
     }
 
-    /// Why a pod does not fit on one node.
-    pub(super) fn misfit(&mut self, pod: &Pod, place: usize) -> Option<Misfit> {
-        let machine = self.nodes[place].machine.as_ref()?;
-        let (_, closed) = self.grounds[pod.ground].judge(machine);
-        if closed.is_some() {
-            return closed;
+    /// Returns why a pod does not fit on one node.
+    pub(super) fn fit_error(&mut self, pod: &PodInfo, slot: usize) -> Option<FitError> {
+        let registered = self.nodes[slot].registered.as_ref()?;
+        let (_, constraint_error) = self.constraints[pod.constraints].evaluate(registered);
+        if constraint_error.is_some() {
+            return constraint_error;
         }
-        let company = if self.is_welcome(pod) {
-            Company::default()
+        let affinity = if self.is_unconstrained(pod) {
+            AffinityState::default()
         } else {
-            self.look(pod);
-            self.company(pod)
+            self.refresh_constraints(pod);
+            self.affinity_state(pod)
         };
-        misfit(pod, place, &self.nodes[place], &company)
+        check_fit(pod, slot, &self.nodes[slot], &affinity)
     }
 }

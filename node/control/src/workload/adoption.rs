@@ -1,7 +1,11 @@
-//! Which pods a controller manages: it adopts those that match its selector and belong to nobody, and lets go of those that no longer
-//! match, as in Kubernetes. So it is with the revisions of sets: whoever takes over the pods of a set that is gone takes over its history.
+//! Adoption and release of controlled objects.
 //!
-//! Invariant: a pod is adopted by one controller at most; an adoption compares the adopter, so that nobody is adopted by what is gone.
+//! As in Kubernetes, a controller adopts orphans that match its selector and releases objects that
+//! no longer match. The same applies to ControllerRevisions, so a set that adopts the pods of a
+//! deleted set also adopts its history.
+//!
+//! Invariant: an object is adopted by at most one controller. The adoption compares the adopter's
+//! revision, so a deleted controller adopts nothing.
 
 use std::collections::BTreeMap;
 
@@ -21,21 +25,21 @@ use crate::{
     workload::owner_index::{by_controller, controlled_by},
 };
 
-/// The pods, the replica sets or the revisions that there are, by who manages them.
+/// Pods, ReplicaSets or ControllerRevisions, indexed by their controller.
 #[derive(Debug)]
-pub(crate) struct Managed<'a> {
-    /// By the uid of their controller.
+pub(crate) struct ControllerIndex<'a> {
+    /// Controlled objects, by controller UID.
     owned: BTreeMap<&'a str, Vec<&'a Stored>>,
-    /// Those that nobody manages, by namespace.
+    /// Active objects without a controller, by namespace.
     orphans: BTreeMap<&'a str, Vec<&'a Stored>>,
 }
 
-impl<'a> Managed<'a> {
-    /// All there are of a kind.
-    pub(crate) fn of(snapshot: &Snapshot<'a>, kind: &Kind) -> Self {
+impl<'a> ControllerIndex<'a> {
+    /// Indexes all objects of a kind.
+    pub(crate) fn new(snapshot: &Snapshot<'a>, kind: &Kind) -> Self {
         let mut orphans: BTreeMap<&str, Vec<&Stored>> = BTreeMap::new();
-        let is_free = |pod: &Object| pod.controller_uid().is_none() && is_active(pod);
-        for pod in snapshot.objects.list(kind).filter(|pod| is_free(&pod.object)) {
+        let is_orphan = |pod: &Object| pod.controller_uid().is_none() && is_active(pod);
+        for pod in snapshot.objects.list(kind).filter(|pod| is_orphan(&pod.object)) {
             if let Some(namespace) = pod.object.namespace() {
                 orphans.entry(namespace).or_default().push(pod);
             }
@@ -43,28 +47,29 @@ impl<'a> Managed<'a> {
         Self { owned: by_controller(snapshot.objects, kind), orphans }
     }
 
-    /// The pods of `owner` after it has let go of those that no longer match, and adopted what does.
+    /// Releases the objects of `owner` that no longer match, adopts matching orphans, and returns
+    /// the resulting set.
     pub(crate) fn claim(&mut self, owner: &Stored, selector: &Selector, decision: &mut Decision) -> Vec<&'a Stored> {
         self.claim_named(owner, selector, |_| true, decision)
     }
 
-    /// The same for an owner whose pods have certain names: others are not adopted.
+    /// Like [`Self::claim`], but adopts only objects whose name satisfies `is_member_name`.
     pub(crate) fn claim_named(
         &mut self,
         owner: &Stored,
         selector: &Selector,
-        is_its_name: impl Fn(&str) -> bool,
+        is_member_name: impl Fn(&str) -> bool,
         decision: &mut Decision,
     ) -> Vec<&'a Stored> {
         let owned = self.owned.get(owner.object.uid()).map_or(&[][..], Vec::as_slice);
-        let (mut pods, strangers): (Vec<&Stored>, Vec<&Stored>) =
+        let (mut pods, mismatched): (Vec<&Stored>, Vec<&Stored>) =
             owned.iter().partition(|pod| selector.selects(&pod.object));
-        for pod in strangers.into_iter().filter(|pod| is_active(&pod.object)) {
+        for pod in mismatched.into_iter().filter(|pod| is_active(&pod.object)) {
             decision.propose(release(pod, &owner.object));
         }
-        let fits = |pod: &Object| selector.selects(pod) && is_its_name(pod.name());
-        let beside = owner.object.namespace().filter(|_| !is_terminating(&owner.object));
-        if let Some(orphans) = beside.and_then(|namespace| self.orphans.get_mut(namespace)) {
+        let fits = |pod: &Object| selector.selects(pod) && is_member_name(pod.name());
+        let adopt_from = owner.object.namespace().filter(|_| !is_terminating(&owner.object));
+        if let Some(orphans) = adopt_from.and_then(|namespace| self.orphans.get_mut(namespace)) {
             for pod in orphans.extract_if(.., |pod| fits(&pod.object)) {
                 decision.propose(adopt(pod, owner));
                 pods.push(pod);
@@ -74,16 +79,15 @@ impl<'a> Managed<'a> {
     }
 }
 
-/// The selector of a controller's pods.
+/// Parses the pod selector of a controller.
 ///
 /// # Errors
-/// In words, if it cannot be read, or would take every pod.
+/// Returns a message if the selector is malformed, invalid or empty.
 pub(crate) fn selector(owner: &Object) -> Result<Selector, String> {
     let selector: LabelSelector =
-        view(owner, &["spec", "selector"]).map_err(|error| format!("its selector cannot be read: {error}"))?;
-    let selector =
-        Selector::of_label_selector(&selector).map_err(|error| format!("its selector is refused: {error}"))?;
-    if selector.is_empty() { Err("its selector is empty and would take every pod".to_owned()) } else { Ok(selector) }
+        view(owner, &["spec", "selector"]).map_err(|error| format!("failed to parse selector: {error}"))?;
+    let selector = Selector::from_label_selector(&selector).map_err(|error| format!("invalid selector: {error}"))?;
+    if selector.is_empty() { Err("selector is empty and would match every pod".to_owned()) } else { Ok(selector) }
 }
 
 fn adopt(pod: &Stored, owner: &Stored) -> Txn {

@@ -1,12 +1,14 @@
-//! For how long pods have been ready, by the leader's own clock.
+//! Tracking of pod readiness on the leader's clock, for `minReadySeconds`.
 //!
-//! A node says since when a pod is ready, but its clock may be wrong: a rollout would wait for too long where it is ahead, and go on too early
-//! where it is behind. So the leader counts from the moment when it saw that a pod had become ready.
+//! A node reports when a pod became ready, but clock skew would make a rollout wait too long or
+//! proceed too early. The leader therefore measures from the moment at which it observed the
+//! transition.
 //!
-//! A new leader did not see that of the pods that are ready already, and believes their nodes. It may take such a pod for available earlier or
-//! later than the last leader would have: by as much as the node's clock is wrong, and by `minReadySeconds` at most.
+//! A new leader has to trust the nodes' timestamps for pods that are already ready. The resulting
+//! error is at most the clock skew, and at most `minReadySeconds`.
 //!
-//! Invariant: a time that a node told is compared with the leader's own clock only once, when that begins to lead.
+//! Invariant: a node's timestamp is compared with the leader's clock only once, at the start of its
+//! leadership.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,59 +22,60 @@ use quorate_proto::{
     kv::key::Key,
 };
 
-use crate::object::{edit::of_condition, pod::is_ready};
+use crate::object::{edit::condition_field, pod::is_ready};
 
-/// The leader's memory of when pods became ready. A new leader has none.
+/// The leader's record of when pods became ready. Empty on a new leader.
 #[derive(Debug, Default)]
-pub struct Readiness {
-    /// The last state that was taken in; `None` before the first.
+pub struct ReadinessTracker {
+    /// The last observed snapshot, or `None` before the first.
     last: Option<Snapshot>,
-    pods: BTreeMap<Key, Ready>,
+    pods: BTreeMap<Key, ReadyTransition>,
 }
 
-/// How a pod became ready last.
+/// A pod's latest transition to ready.
 #[derive(Debug, Clone, Copy)]
-struct Ready {
-    /// When, by the clock of its node.
-    told: Timestamp,
-    /// When the leader saw it.
+struct ReadyTransition {
+    /// The transition time on the node's clock.
+    reported_at: Timestamp,
+    /// Time at which the leader observed the transition.
     seen: Instant,
-    /// For how long it had been ready then.
-    lasted: Duration,
+    /// How long the pod had already been ready at that time.
+    prior_duration: Duration,
 }
 
-impl Readiness {
-    /// Takes in what a newer state has that the last one had not.
-    pub fn follow(&mut self, objects: &Snapshot, now: Instant, wall: Timestamp) {
+impl ReadinessTracker {
+    /// Applies the changes since the last observed snapshot.
+    pub fn observe(&mut self, objects: &Snapshot, now: Instant, wall: Timestamp) {
         let last = self.last.replace(objects.clone());
-        let begins = last.is_none();
+        let is_first = last.is_none();
         let last = last.unwrap_or_default();
         for Difference { before, after } in objects.changes_since(&last) {
-            let Some(pod) = after.or(before).filter(|stored| PODS.is_at(&stored.key)) else { continue };
+            let Some(pod) = after.or(before).filter(|stored| PODS.matches_key(&stored.key)) else { continue };
             if after.is_none() {
                 self.pods.remove(&pod.key);
                 continue;
             }
-            let Some(told) = ready_since(&pod.object) else { continue };
-            // Of a pod whose node was not heard for a while, the node says the same as before: it was ready all along.
-            if self.pods.get(&pod.key).is_none_or(|known| known.told != told) {
-                let told_for = Duration::try_from(wall.duration_since(told)).unwrap_or_default();
-                let lasted = if begins { told_for } else { Duration::ZERO };
-                self.pods.insert(pod.key.clone(), Ready { told, seen: now, lasted });
+            let Some(reported_at) = ready_since(&pod.object) else { continue };
+            // A node that reconnects reports the same transition time as before, which means that
+            // the pod stayed ready.
+            if self.pods.get(&pod.key).is_none_or(|known| known.reported_at != reported_at) {
+                let reported_duration = Duration::try_from(wall.duration_since(reported_at)).unwrap_or_default();
+                let prior_duration = if is_first { reported_duration } else { Duration::ZERO };
+                self.pods.insert(pod.key.clone(), ReadyTransition { reported_at, seen: now, prior_duration });
             }
         }
     }
 
-    /// For how long a pod that is ready has been; `None` if that was never said.
-    pub(crate) fn of(&self, pod: &Key, now: Instant) -> Option<Duration> {
+    /// Returns how long a ready pod has been ready, or `None` if no transition was observed.
+    pub(crate) fn ready_for(&self, pod: &Key, now: Instant) -> Option<Duration> {
         let ready = self.pods.get(pod)?;
-        Some(ready.lasted.saturating_add(now.since(ready.seen)))
+        Some(ready.prior_duration.saturating_add(now.since(ready.seen)))
     }
 }
 
-/// Since when a pod is ready, as its node says; `None` if it is not.
+/// Returns the node-reported time at which a pod became ready, or `None` if it is not ready.
 fn ready_since(pod: &Object) -> Option<Timestamp> {
-    of_condition(pod, "Ready", "lastTransitionTime").filter(|_| is_ready(pod))?.parse().ok()
+    condition_field(pod, "Ready", "lastTransitionTime").filter(|_| is_ready(pod))?.parse().ok()
 }
 
 #[cfg(test)]
@@ -82,10 +85,11 @@ mod tests {
     use super::*;
     use crate::testing::{Cluster, replicaset};
 
-    /// A set whose pod became ready just now, and is to be so for ten seconds. The clock of its node is ahead by as many seconds as given.
+    /// Creates a set with `minReadySeconds: 10` whose pod has just become ready. The node's clock
+    /// is `ahead` seconds ahead.
     fn started(ahead: i64) -> (Cluster, Key) {
-        let mut cluster = Cluster::of_nodes(1);
-        cluster.nodes_ahead = ahead;
+        let mut cluster = Cluster::with_nodes(1);
+        cluster.node_clock_offset = ahead;
         let mut set = replicaset("web", 1);
         set["spec"]["minReadySeconds"] = 10.into();
         let set = cluster.apply(set);
@@ -98,11 +102,11 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_available_after_as_long_whatever_the_clock_of_its_node_says() {
+    fn availability_ignores_node_clock_skew() {
         let seconds = [-3600, -5, 0, 5, 3600].map(|ahead| {
             let (mut cluster, set) = started(ahead);
             (1..60).find(|_| {
-                cluster.pass(1);
+                cluster.advance(1);
                 is_available(&cluster, &set)
             })
         });
@@ -110,13 +114,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_wrong_by_no_more_than_the_clock_of_the_node_nor_than_the_time_to_wait() {
+    fn new_leader_error_is_bounded_by_skew_and_min_ready() {
         let seconds = [-3600, -2, 0, 2, 3600].map(|ahead| {
             let (mut cluster, set) = started(ahead);
-            cluster.pass(4);
+            cluster.advance(4);
             cluster.change_leader();
             (5..60).find(|_| {
-                cluster.pass(1);
+                cluster.advance(1);
                 is_available(&cluster, &set)
             })
         });
@@ -124,16 +128,16 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_whose_node_was_not_heard_for_a_while_is_available_as_soon_as_it_is() {
+    fn pod_is_available_immediately_after_node_reconnects() {
         let (mut cluster, set) = started(3600);
-        cluster.pass(10);
+        cluster.advance(10);
         let pod = cluster.active("web")[0].key.clone();
         let status = cluster.get(&pod).object.at(&["status"]).cloned();
-        cluster.cut.push("n1".to_owned());
+        cluster.partitioned.push("n1".to_owned());
         cluster.patch(&pod, &json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}));
         cluster.run();
         assert!(!is_available(&cluster, &set));
-        cluster.cut.clear();
+        cluster.partitioned.clear();
         cluster.patch(&pod, &json!({ "status": status }));
         cluster.run();
         assert!(is_available(&cluster, &set));

@@ -1,88 +1,93 @@
-//! The templates that the pods of a stateful set or a daemon set are and were made from, as controller revisions: to go back to, and for
-//! pods of a stateful set that a rollout has not reached.
+//! ControllerRevision history of StatefulSets and DaemonSets.
 //!
-//! A set whose user asked for that gets a new revision of the same template when what configures its pods has changed.
+//! Stores current and earlier pod templates, for rollback and for StatefulSet pods that a rollout
+//! has not reached. A set that opts in gets a new revision of the same template when a referenced
+//! ConfigMap or Secret changes.
 //!
-//! Invariant: a revision is found by its template, never by its name: the hash only tells names apart, so that another way of hashing
-//! does not replace what runs. One that a pod was made from is kept.
+//! A revision is matched by its template, never by its name. The hash only makes names unique, so a
+//! change of the hash function replaces no pods.
+//!
+//! Invariant: a revision that a pod uses is never pruned.
 
 pub(crate) use quorate_objects::image::REVISION;
 use quorate_objects::{
     kinds::CONTROLLERREVISIONS,
     object::Object,
     snapshot::{Snapshot, Stored},
-    workload::rollout::{CONFIG_VERSIONS, goes_with_revision, is_same_template, revision, template},
+    workload::rollout::{CONFIG_VERSIONS, is_revision_annotation, is_same_template, revision, template},
 };
 use quorate_proto::{clock::rfc3339, kv::txn::Txn};
 use serde_json::json;
 
 use crate::{
-    decision::Moment,
+    decision::ReconcileContext,
     object::edit::{number, update},
-    workload::{config_versions::Versions, owner_index::controlled_by, pod_template::free_hash},
+    workload::{config_versions::ConfigVersions, owner_index::controlled_by, pod_template::free_hash},
 };
 
-/// How many are kept that no pod is made from, unless their set says otherwise.
-const HISTORY: usize = 10;
+/// Default number of unused revisions to retain.
+const DEFAULT_HISTORY_LIMIT: usize = 10;
 
-/// The most old revisions that one decision removes.
-const CLEAN_UP: usize = 16;
+/// Maximum number of old revisions that one decision deletes.
+const MAX_PRUNED_REVISIONS: usize = 16;
 
 /// The revisions of one set, oldest first.
 #[derive(Debug)]
-pub(crate) struct Revisions<'a> {
+pub(crate) struct RevisionHistory<'a> {
     known: Vec<&'a Stored>,
-    /// The one of the present template.
+    /// The revision of the current template.
     pub(crate) latest: Object,
-    /// What writes that down.
-    written: Txn,
-    /// How many others are kept that no pod is made from.
+    /// The transaction that stores `latest`.
+    store_latest: Txn,
+    /// Number of unused revisions to retain.
     limit: usize,
 }
 
-impl<'a> Revisions<'a> {
-    /// Finds the revisions among those that `owner` manages. The present template becomes the newest, if it is not; `hash` is what its pods
-    /// have in their label, if that is not the revision's name.
+impl<'a> RevisionHistory<'a> {
+    /// Builds the history from the revisions that `owner` controls, and makes the current template
+    /// the newest revision. `hash` is the pods' revision label, if that is not the revision's name.
     ///
     /// # Errors
-    /// In words, if every name that it could have is taken, or its template cannot be read.
-    pub(crate) fn of(
+    /// Returns a message if all candidate names are taken or the template is malformed.
+    pub(crate) fn new(
         snapshot: &Snapshot,
         owner: &Stored,
         owned: &[&'a Stored],
         hash: Option<&str>,
-        moment: &Moment<'_>,
+        context: &ReconcileContext<'_>,
     ) -> Result<Self, String> {
         let mut known = owned.to_vec();
-        known.sort_by_key(|stored| (age(&stored.object), stored.created));
-        let newest = known.last().map_or(0, |stored| age(&stored.object));
-        let config = Versions::of(&owner.object, snapshot)?;
-        let is_configured = |kept: &Object| config.as_ref().is_none_or(|config| !config.changed_since(kept));
+        known.sort_by_key(|stored| (revision_number(&stored.object), stored.created));
+        let newest = known.last().map_or(0, |stored| revision_number(&stored.object));
+        let config = ConfigVersions::from_owner(&owner.object, snapshot)?;
+        let is_configured = |candidate: &Object| config.as_ref().is_none_or(|config| !config.changed_since(candidate));
         let is_of_template = |stored: &&Stored| is_same_template(template(&stored.object), template(&owner.object));
         let same: Vec<&Stored> = known.iter().copied().filter(is_of_template).collect();
         let found = same.iter().copied().rev().find(|stored| is_configured(&stored.object));
         let mut latest = match found {
             Some(found) => found.object.clone(),
             None => {
-                // Pods of the same template that were started with other settings must be told from those to come.
-                let settings = config.as_ref().filter(|_| !same.is_empty()).map(|config| config.note(&owner.object));
-                new_revision(snapshot, &owner.object, hash, settings.as_deref(), moment)
-                    .ok_or("every name that a revision of its template could have is taken")?
+                // Include the configuration in the hash, to distinguish new pods from those with
+                // the same template and older configuration.
+                let settings =
+                    config.as_ref().filter(|_| !same.is_empty()).map(|config| config.annotation_value(&owner.object));
+                new_revision(snapshot, &owner.object, hash, settings.as_deref(), context)
+                    .ok_or("cannot create a controller revision: all candidate names are taken")?
             }
         };
         if let Some(config) = &config {
-            let note = config.note(&latest);
-            latest.set(&["metadata", "annotations", CONFIG_VERSIONS], note);
+            let versions = config.annotation_value(&latest);
+            latest.set(&["metadata", "annotations", CONFIG_VERSIONS], versions);
         }
-        if found.is_none() || age(&latest) < newest {
+        if found.is_none() || revision_number(&latest) < newest {
             latest.set(&["revision"], newest + 1);
         }
         for (annotation, value) in owner.object.strings(&["metadata", "annotations"]) {
-            if goes_with_revision(annotation, &latest) {
+            if is_revision_annotation(annotation, &latest) {
                 latest.set(&["metadata", "annotations", annotation], value);
             }
         }
-        let written = match found {
+        let store_latest = match found {
             Some(found) => update(Txn::new(), found, &latest),
             None => {
                 let key = CONTROLLERREVISIONS.key(latest.namespace(), latest.name());
@@ -90,37 +95,41 @@ impl<'a> Revisions<'a> {
             }
         };
         let limit = number(&owner.object, &["spec", "revisionHistoryLimit"]);
-        let limit = limit.map_or(HISTORY, |limit| usize::try_from(limit).unwrap_or_default());
-        Ok(Self { known, latest, written, limit })
+        let limit = limit.map_or(DEFAULT_HISTORY_LIMIT, |limit| usize::try_from(limit).unwrap_or_default());
+        Ok(Self { known, latest, store_latest, limit })
     }
 
-    /// The revision of a name; the present one if there is none.
-    pub(crate) fn named(&self, name: &str) -> &Object {
+    /// Returns the revision with this name, or the latest revision if it does not exist.
+    pub(crate) fn get_or_latest(&self, name: &str) -> &Object {
         let found = self.known.iter().find(|stored| stored.object.name() == name);
         found.map_or(&self.latest, |stored| &stored.object)
     }
 
-    /// Writes the present one down, and lets go of the oldest of those that nobody uses, beyond those that are kept.
-    pub(crate) fn keep(&self, is_used: impl Fn(&Object) -> bool) -> Txn {
-        let idle = |stored: &&&Stored| stored.object.name() != self.latest.name() && !is_used(&stored.object);
-        let idle: Vec<_> = self.known.iter().filter(idle).collect();
-        let surplus = idle.iter().take(idle.len().saturating_sub(self.limit)).take(CLEAN_UP);
-        surplus.fold(self.written.clone(), |txn, stored| txn.remove(stored.key.clone(), stored.modified))
+    /// Returns a transaction that stores the latest revision and deletes the oldest unused
+    /// revisions beyond the history limit.
+    pub(crate) fn save_and_prune(&self, is_used: impl Fn(&Object) -> bool) -> Txn {
+        let unused = |stored: &&&Stored| stored.object.name() != self.latest.name() && !is_used(&stored.object);
+        let unused: Vec<_> = self.known.iter().filter(unused).collect();
+        let surplus = unused.iter().take(unused.len().saturating_sub(self.limit)).take(MAX_PRUNED_REVISIONS);
+        surplus.fold(self.store_latest.clone(), |txn, stored| txn.remove(stored.key.clone(), stored.modified))
     }
 }
 
-fn age(kept: &Object) -> i64 {
-    revision(kept).unwrap_or_default()
+fn revision_number(candidate: &Object) -> i64 {
+    revision(candidate).unwrap_or_default()
 }
 
-/// A revision for the owner's template, without its number yet; `None` if every name it could have is taken. `settings` is what its pods
-/// are started with, if there is one already whose pods were started with others.
+/// Builds an unnumbered revision for the owner's template. Returns `None` if all candidate names
+/// are taken.
+///
+/// `settings` holds the configuration versions if a revision with the same template and other
+/// versions exists.
 fn new_revision(
     snapshot: &Snapshot,
     owner: &Object,
     hash: Option<&str>,
     settings: Option<&str>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
 ) -> Option<Object> {
     let template = template(owner);
     let name = |hash: &str| format!("{}-{hash}", owner.name());
@@ -129,14 +138,14 @@ fn new_revision(
     let seed = settings.map(|settings| json!([template, settings]));
     let free = own.filter(is_free).map(str::to_owned);
     let free = free.or_else(|| free_hash(snapshot, &CONTROLLERREVISIONS, owner, seed.as_ref().unwrap_or(template)))?;
-    let mut made = Object::from_value(json!({
+    let mut created = Object::from_value(json!({
         "apiVersion": CONTROLLERREVISIONS.api_version(),
         "kind": CONTROLLERREVISIONS.kind,
         "metadata": {
             "name": name(&free),
             "namespace": owner.namespace(),
-            "uid": moment.random.uid(),
-            "creationTimestamp": rfc3339(moment.wall),
+            "uid": context.random.uid(),
+            "creationTimestamp": rfc3339(context.wall),
             "labels": template.pointer("/metadata/labels"),
             "ownerReferences": [controlled_by(owner)],
         },
@@ -144,9 +153,9 @@ fn new_revision(
     }))
     .ok()?;
     if hash.is_some() {
-        made.set(&["metadata", "labels", REVISION], own.unwrap_or(&free));
+        created.set(&["metadata", "labels", REVISION], own.unwrap_or(&free));
     }
-    Some(made)
+    Some(created)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Who manages whom, looked up once per decision.
+//! Owner references and the index of objects by controller.
 //!
-//! Invariant: an owner is known by its uid; another object of the same name is not the owner.
+//! Owners are identified by UID, so a recreated object with the same name is not the owner.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use quorate_objects::{
 };
 use serde_json::{Value, json};
 
-/// Whether a pod has a name of its own that its successor will have too: it is a stateful set's.
-pub(crate) fn is_one_of_a_kind(pod: &Object) -> bool {
+/// Returns whether a pod belongs to a StatefulSet, so that its replacement will have the same name.
+pub(crate) fn has_stable_identity(pod: &Object) -> bool {
     pod.controller().is_some_and(|owner| owner.kind == STATEFULSETS.kind)
 }
 
-/// The objects of a kind by the uid of their controller.
+/// Indexes the objects of a kind by the UID of their controller.
 pub(crate) fn by_controller<'a>(objects: &'a Snapshot, kind: &Kind) -> BTreeMap<&'a str, Vec<&'a Stored>> {
     let mut index: BTreeMap<&str, Vec<&Stored>> = BTreeMap::new();
     for stored in objects.list(kind) {
@@ -27,7 +27,7 @@ pub(crate) fn by_controller<'a>(objects: &'a Snapshot, kind: &Kind) -> BTreeMap<
     index
 }
 
-/// The owner reference by which `owner` manages an object.
+/// Builds the controller owner reference that points to `owner`.
 pub(crate) fn controlled_by(owner: &Object) -> Value {
     json!({
         "apiVersion": owner.api_version(),
@@ -39,8 +39,9 @@ pub(crate) fn controlled_by(owner: &Object) -> Value {
     })
 }
 
-/// Whether new objects may be made in the namespace of `object`: not while it ends.
-pub(crate) fn may_create_beside(objects: &Snapshot, object: &Object) -> bool {
+/// Returns whether objects can be created in the namespace of `object`. They cannot while it is
+/// terminating.
+pub(crate) fn namespace_accepts_objects(objects: &Snapshot, object: &Object) -> bool {
     let namespace = object.namespace().and_then(|namespace| objects.find(&NAMESPACES, None, namespace));
     namespace.is_none_or(|namespace| !namespace.object.is_terminating())
 }

@@ -1,7 +1,8 @@
-//! Pods from the template of what manages them.
+//! Pod creation from templates, and the transaction budget for it.
 //!
-//! Invariant: a pod is its template, named and owned; what else its controller adds is up to that controller. Where it runs is up to the
-//! scheduler, also if the template names its node: otherwise nobody would look whether there is room.
+//! A pod is its template plus a name and an owner reference. Each controller adds its own fields.
+//! Every pod goes through the scheduler, even if the template sets `nodeName`, so that the node's
+//! capacity is checked.
 
 use quorate_objects::{
     admission::Admission,
@@ -16,33 +17,40 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 use crate::{
-    decision::Moment,
+    decision::ReconcileContext,
     object::{edit::add_step, node_affinity::pin, pod::node_name, taint::NO_SCHEDULE},
     workload::owner_index::controlled_by,
 };
 
-/// How long a name may be before the random suffix: what remains of a DNS label.
+/// Maximum length of a name before its random suffix, so that it fits in a DNS label.
 const MAX_STEM: usize = 58;
 
-/// How many bytes of a transaction are left for what is written together with pods: their owner's status, quotas. Less than users leave free
-/// beside an owner and its template (`MAX_OBJECT`), since a pod has more than its template.
-const BESIDE: usize = 64 << 10;
+/// Bytes of a transaction that are reserved for the owner's status and quota updates. This is less
+/// than the margin that `MAX_OBJECT` leaves beside an owner and its template, because a pod is
+/// larger than its template.
+const RESERVED_BYTES: usize = 64 << 10;
 
-/// A pod from the template of `owner`. Its name is that of its owner, as far as there is room for it, `part`, and five characters.
-pub(crate) fn pod(owner: &Object, part: &str, moment: &Moment<'_>) -> Option<Object> {
+/// Builds a pod from the template of `owner`. Its name is the owner's name (truncated if
+/// necessary), `part` and five random characters.
+pub(crate) fn pod(owner: &Object, part: &str, context: &ReconcileContext<'_>) -> Option<Object> {
     let mut stem = owner.name();
     while stem.len() + part.len() >= MAX_STEM {
         stem = stem.get(..stem.len().checked_sub(1)?).unwrap_or_default();
     }
     let stem = format!("{stem}{part}-");
     let template = owner.at(&["spec", "template"]).unwrap_or(&Value::Null);
-    let mut pod = named(owner, template, &format!("{stem}{}", moment.random.suffix(5)), moment)?;
+    let mut pod = named_pod(owner, template, &format!("{stem}{}", context.random.suffix(5)), context)?;
     pod.set(&["metadata", "generateName"], stem);
     Some(pod)
 }
 
-/// A pod of `owner` from a template, under a name of its own.
-pub(crate) fn named(owner: &Object, template: &Value, name: &str, moment: &Moment<'_>) -> Option<Object> {
+/// Builds a pod of `owner` from a template, with the given name.
+pub(crate) fn named_pod(
+    owner: &Object,
+    template: &Value,
+    name: &str,
+    context: &ReconcileContext<'_>,
+) -> Option<Object> {
     let template = |part: &str| template.get(part).cloned().unwrap_or_else(|| json!({}));
     let mut pod = json!({
         "apiVersion": PODS.api_version(),
@@ -54,8 +62,8 @@ pub(crate) fn named(owner: &Object, template: &Value, name: &str, moment: &Momen
     let own = json!({
         "name": name,
         "namespace": owner.namespace(),
-        "uid": moment.random.uid(),
-        "creationTimestamp": rfc3339(moment.wall),
+        "uid": context.random.uid(),
+        "creationTimestamp": rfc3339(context.wall),
         "generation": 1,
         "ownerReferences": [controlled_by(owner)],
     });
@@ -64,13 +72,14 @@ pub(crate) fn named(owner: &Object, template: &Value, name: &str, moment: &Momen
     }
     let mut pod = Object::from_value(pod).ok()?;
     if let Some(node) = node_name(&pod).map(str::to_owned) {
-        send_to(&mut pod, &node);
+        pin_to_node(&mut pod, &node);
     }
     Some(pod)
 }
 
-/// Has a pod bound to the node that it names. Whoever names one means it, cordoned or tainted, as in Kubernetes.
-fn send_to(pod: &mut Object, node: &str) {
+/// Replaces `nodeName` with node affinity. The pod also tolerates `NoSchedule` taints and cordons,
+/// because `nodeName` bypasses them in Kubernetes.
+fn pin_to_node(pod: &mut Object, node: &str) {
     pod.unset(&["spec", "nodeName"]);
     pin(pod, node);
     let mut tolerations = pod.items(&["spec", "tolerations"]).to_vec();
@@ -78,88 +87,91 @@ fn send_to(pod: &mut Object, node: &str) {
     pod.set(&["spec", "tolerations"], tolerations);
 }
 
-/// What limits how many pods a controller makes and ends at once: the size of a transaction, and of those it makes what the namespace lets
-/// in. Both are looked at only once that matters.
+/// The limits on the objects that a controller writes in one transaction: the transaction size, and
+/// the namespace's admission checks. Both are computed lazily.
 #[derive(Debug)]
-pub(crate) struct Room<'a> {
+pub(crate) struct TxnBudget<'a> {
     owner: &'a Object,
     objects: &'a Snapshot,
-    /// The most bytes that pods may have of a transaction.
+    /// Maximum number of transaction bytes for pods.
     bytes: Option<usize>,
-    /// What stands at the namespace's door.
+    /// The namespace's admission checks.
     admission: Option<Admission<'a>>,
 }
 
-impl<'a> Room<'a> {
-    /// The room beside the owner, which is written together with its pods.
-    pub(crate) const fn beside(owner: &'a Object, objects: &'a Snapshot) -> Self {
+impl<'a> TxnBudget<'a> {
+    /// Creates the budget for a transaction that also writes `owner`.
+    pub(crate) const fn for_owner(owner: &'a Object, objects: &'a Snapshot) -> Self {
         Self { owner, objects, bytes: None, admission: None }
     }
 
     fn bytes(&mut self) -> usize {
-        *self.bytes.get_or_insert_with(|| MAX_TXN.saturating_sub(self.owner.to_document().0.len() + BESIDE))
+        *self.bytes.get_or_insert_with(|| MAX_TXN.saturating_sub(self.owner.to_document().0.len() + RESERVED_BYTES))
     }
 
-    /// Adds a step that writes a pod that is there, if there is room for it; says whether there was.
-    pub(crate) fn write(&mut self, txn: &mut Txn, step: Txn) -> bool {
+    /// Adds a step that writes an existing pod if it fits. Returns whether it was added.
+    pub(crate) fn try_add_step(&mut self, txn: &mut Txn, step: Txn) -> bool {
         add_step(txn, step, self.bytes())
     }
 
-    /// Adds one more pod to the transaction.
+    /// Adds the creation of a pod to the transaction.
     ///
     /// # Errors
-    /// Why there is no room for it.
-    pub(crate) fn make(&mut self, txn: &mut Txn, pod: Option<Object>) -> Result<(), String> {
-        let too_large = || format!("no pod can be made of its template within a transaction of {MAX_TXN} bytes");
+    /// Returns a message if the pod is too large or admission rejects it.
+    pub(crate) fn create_pod(&mut self, txn: &mut Txn, pod: Option<Object>) -> Result<(), String> {
+        let too_large =
+            || format!("cannot create a pod from the template within the transaction limit of {MAX_TXN} bytes");
         let pod = pod.ok_or_else(too_large)?;
         let key = PODS.key(pod.namespace(), pod.name()).map_err(|error| error.to_string())?;
         let more = Txn::new().create(key, pod.to_document()).size();
         if txn.size() + more > self.bytes() {
             return Err(too_large());
         }
-        self.add(txn, &PODS, pod)
+        self.create_object(txn, &PODS, pod)
     }
 
-    /// Adds an object that a new pod needs.
+    /// Adds the creation of an object to the transaction.
     ///
     /// # Errors
-    /// Why the namespace does not let it in.
-    pub(crate) fn add(&mut self, txn: &mut Txn, kind: &Kind, mut object: Object) -> Result<(), String> {
+    /// Returns the reason if admission rejects it.
+    pub(crate) fn create_object(&mut self, txn: &mut Txn, kind: &Kind, mut object: Object) -> Result<(), String> {
         let key = kind.key(object.namespace(), object.name()).map_err(|error| error.to_string())?;
         self.admit(kind, &mut object)?;
         *txn = std::mem::take(txn).create(key, object.to_document());
         Ok(())
     }
 
-    /// Lets a new object into the namespace, and counts it.
+    /// Runs admission for a new object and counts it against the quotas.
     ///
     /// # Errors
-    /// Why the namespace does not let it in.
+    /// Returns the reason if admission rejects it.
     pub(crate) fn admit(&mut self, kind: &Kind, object: &mut Object) -> Result<(), String> {
         let namespace = self.owner.namespace().unwrap_or_default();
-        let admission = self.admission.get_or_insert_with(|| Admission::to(namespace, self.objects));
-        admission.create(kind, object).map_err(|denied| denied.to_string())
+        let admission = self.admission.get_or_insert_with(|| Admission::for_namespace(namespace, self.objects));
+        admission.admit_create(kind, object).map_err(|denied| denied.to_string())
     }
 
-    /// Adds to the transaction what its objects take of the namespace's quotas.
-    pub(crate) fn count(&self, txn: Txn) -> Txn {
+    /// Adds the quota usage of the admitted objects to the transaction.
+    pub(crate) fn charge_quotas(&self, txn: Txn) -> Txn {
         match &self.admission {
-            Some(admission) => admission.count(txn),
+            Some(admission) => admission.add_quota_updates(txn),
             None => txn,
         }
     }
 }
 
-/// How many names are tried for what is made from a template, should other objects have them.
-const TRIES: u32 = 16;
+/// Number of hashes to try when names collide.
+const MAX_NAME_ATTEMPTS: u32 = 16;
 
-/// The hash of a template that no object of this kind has in its name yet, after its owner's; `None` if every one that is tried is taken.
+/// Returns a template hash for which no object of this kind is named `<owner>-<hash>`. Returns
+/// `None` if all attempts collide.
 pub(crate) fn free_hash(objects: &Snapshot, kind: &Kind, owner: &Object, template: &Value) -> Option<String> {
     let is_free = |hash: &String| objects.find(kind, owner.namespace(), &format!("{}-{hash}", owner.name())).is_none();
-    (0..TRIES).map(|attempt| hash(template, attempt)).find(is_free)
+    (0..MAX_NAME_ATTEMPTS).map(|attempt| hash(template, attempt)).find(is_free)
 }
 
-/// The hash of a template, for names: FNV-1a over its canonical JSON, in the letters that Kubernetes uses. `attempt` gives others.
+/// Hashes a template with FNV-1a over its canonical JSON, encoded in Kubernetes' name alphabet.
+/// Each `attempt` gives a different hash.
 fn hash(template: &Value, attempt: u32) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let bytes = template.to_string().into_bytes().into_iter().chain(attempt.to_le_bytes());
@@ -176,53 +188,53 @@ mod tests {
     use super::*;
     use crate::testing::{Cluster, daemonset, deployment, job, replicaset, statefulset};
 
-    /// What has the templates of the pods that there are, by the first word of the pods' names.
+    /// Returns the names of the objects that hold the pods' templates, grouped by pod name prefix.
     fn templates(cluster: &Cluster) -> BTreeMap<String, BTreeSet<String>> {
         let mut templates: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for pod in cluster.objects.list(&PODS).map(|pod| &pod.object) {
-            let template = &quorate_objects::image::template(pod, &cluster.objects).unwrap().object;
+            let template = &quorate_objects::image::template_owner(pod, &cluster.objects).unwrap().object;
             let container = &pod.items(&["spec", "containers"])[0];
             let [name, image] = ["name", "image"].map(|field| container[field].as_str().unwrap());
             assert!(
-                !quorate_objects::image::was_changed(template, name, image)
-                    && quorate_objects::image::was_changed(template, name, "other")
+                !quorate_objects::image::differs_from_template(template, name, image)
+                    && quorate_objects::image::differs_from_template(template, name, "other")
             );
-            let of = pod.name().split('-').next().unwrap().to_owned();
-            templates.entry(of).or_default().insert(template.name().to_owned());
+            let prefix = pod.name().split('-').next().unwrap().to_owned();
+            templates.entry(prefix).or_default().insert(template.name().to_owned());
         }
         templates
     }
 
     #[test]
-    fn whatever_makes_pods_has_those_of_one_template_take_the_same_images() {
-        let mut cluster = Cluster::of_nodes(2);
+    fn pods_of_one_template_share_image_pins() {
+        let mut cluster = Cluster::with_nodes(2);
         cluster.apply(persistent_volume::class());
-        let makers = [
+        let owners = [
             deployment("deployment", 2, "web:1"),
             daemonset("daemonset", "web:1"),
             statefulset("statefulset", 2, "web:1"),
             job("job", &json!({"parallelism": 2, "completions": 2})),
         ];
-        let keys = makers.map(|maker| cluster.apply(maker));
+        let keys = owners.map(|owner| cluster.apply(owner));
         cluster.run();
         let before = templates(&cluster);
         assert_eq!((cluster.objects.list(&PODS).count(), before.len()), (8, 4));
         assert!(before.values().all(|templates| templates.len() == 1), "{before:?}");
 
-        let again = json!({"spec": {"template": {"metadata": {"annotations": {"restarted": "now"}}}}});
+        let restart = json!({"spec": {"template": {"metadata": {"annotations": {"restarted": "now"}}}}});
         for key in &keys[..3] {
-            cluster.patch(key, &again);
+            cluster.patch(key, &restart);
         }
         cluster.run();
         let after = templates(&cluster);
-        for maker in ["deployment", "daemonset", "statefulset"] {
-            assert!(after[maker].is_disjoint(&before[maker]), "a new template asks anew what a tag means");
+        for owner in ["deployment", "daemonset", "statefulset"] {
+            assert!(after[owner].is_disjoint(&before[owner]), "a new template must resolve its tags again");
         }
     }
 
     #[test]
-    fn pods_whose_template_names_their_node_get_no_more_of_it_than_there_is() {
-        let mut cluster = Cluster::of_nodes(2);
+    fn template_node_name_respects_capacity() {
+        let mut cluster = Cluster::with_nodes(2);
         cluster.patch(&NODES.key(None, "n1").unwrap(), &json!({"spec": {"unschedulable": true}}));
         let mut web = replicaset("web", 3);
         web["spec"]["template"]["spec"]["nodeName"] = "n1".into();
@@ -233,19 +245,19 @@ mod tests {
     }
 
     #[test]
-    fn however_large_its_pods_are_whatever_made_them_ends_them() {
+    fn all_controllers_scale_down_large_pods() {
         let fewer = json!({"replicas": 0});
-        for (mut maker, fewer) in [
+        for (mut owner, fewer) in [
             (replicaset("web", 30), fewer.clone()),
             (statefulset("web", 30, "web:1"), fewer),
             (daemonset("web", "web:1"), json!({"template": {"spec": {"nodeSelector": {"disk": "fast"}}}})),
             (job("web", &json!({"parallelism": 30, "completions": 30})), json!({"parallelism": 0})),
         ] {
-            let mut cluster = Cluster::of_nodes(30);
-            maker["spec"]["podManagementPolicy"] = "Parallel".into();
-            maker["spec"]["volumeClaimTemplates"] = json!([]);
-            maker["spec"]["template"]["metadata"]["annotations"] = json!({"notes": "x".repeat(65_000)});
-            let key = cluster.apply(maker);
+            let mut cluster = Cluster::with_nodes(30);
+            owner["spec"]["podManagementPolicy"] = "Parallel".into();
+            owner["spec"]["volumeClaimTemplates"] = json!([]);
+            owner["spec"]["template"]["metadata"]["annotations"] = json!({"notes": "x".repeat(65_000)});
+            let key = cluster.apply(owner);
             cluster.run();
             assert_eq!(cluster.active("web").len(), 30, "{key}");
             cluster.patch(&key, &json!({ "spec": fewer }));
@@ -255,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_of_a_template_is_the_same_in_every_release() {
+    fn template_hash_is_stable_across_releases() {
         let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "web:1"}]}});
         assert_eq!([hash(&template, 0), hash(&template, 1)], ["7bc96467dd", "c69756545"]);
     }

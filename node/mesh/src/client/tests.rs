@@ -1,91 +1,100 @@
-//! The way in, and what a user is told when it is closed.
+//! Tests for client connections and their error messages.
 
 use quorate_proto::codec::cap;
 
 use super::*;
-use crate::testing::{Chance, Start, Still, ask, authority, days, identity, wall, within};
+use crate::testing::{
+    ManualClock, SeededRng, TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout,
+};
 
-const NOWHERE: &str = "127.0.0.1:9";
+const DEAD_ENDPOINT: &str = "127.0.0.1:9";
 
 async fn connect(endpoints: &[&str], identity: &UserIdentity) -> Result<Client, ClientError> {
     let endpoints: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
-    within(Client::connect(&endpoints, identity, Arc::new(Still::default()))).await
+    with_timeout(Client::connect(&endpoints, identity, Arc::new(ManualClock::default()))).await
 }
 
 #[tokio::test]
-async fn a_user_reaches_the_first_member_that_answers() {
+async fn connects_to_first_responding_member() {
     let ca = authority(1);
-    let n1 = Start::new(identity(&ca, 1)).run();
-    let ada = UserIdentity::issue(&ca, "ada", wall(), &Chance::new(1)).unwrap();
-    let client = connect(&[NOWHERE, &n1.address().to_string()], &ada).await.unwrap();
+    let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
+    let ada = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(1)).unwrap();
+    let client = connect(&[DEAD_ENDPOINT, &n1.address().to_string()], &ada).await.unwrap();
     assert_eq!(client.address(), n1.address());
     let mut stream = client.open().await.unwrap();
-    let answer = within(ask(&mut stream, "hi")).await.unwrap();
-    assert_eq!(answer, "client heard hi from user/ada for quorate-client/1");
+    let response = with_timeout(echo_request(&mut stream, "hi")).await.unwrap();
+    assert_eq!(response, "client heard hi from user/ada for quorate-client/1");
     client.close().await;
 }
 
 #[tokio::test]
-async fn who_has_an_answer_and_its_end_tells_nobody_to_stop() {
+async fn dropping_finished_stream_sends_no_stop_sending() {
     let ca = authority(1);
-    let n1 = Start::new(identity(&ca, 1)).run();
-    let ada = UserIdentity::issue(&ca, "ada", wall(), &Chance::new(1)).unwrap();
+    let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
+    let ada = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(1)).unwrap();
     let client = connect(&[&n1.address().to_string()], &ada).await.unwrap();
     let mut stream = client.open().await.unwrap();
     stream.write_frame(&"hi", cap::CONTROL).await.unwrap();
     stream.finish().unwrap();
-    within(stream.read_frame::<String>(cap::CONTROL)).await.unwrap().unwrap();
+    with_timeout(stream.read_frame::<String>(cap::CONTROL)).await.unwrap().unwrap();
     drop(stream);
-    // Whatever is still to be said about the first is said along with this.
+    // Any pending frames for the first stream are sent with this request.
     let mut next = client.open().await.unwrap();
-    within(ask(&mut next, "hi")).await.unwrap();
+    with_timeout(echo_request(&mut next, "hi")).await.unwrap();
     assert_eq!(client.outbound.connection.stats().frame_tx.stop_sending, 0);
 }
 
 #[tokio::test]
-async fn a_node_may_be_a_client_too() {
+async fn node_identity_can_connect_as_client() {
     let ca = authority(1);
-    let n1 = Start::new(identity(&ca, 1)).run();
+    let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
     let endpoints = [n1.address().to_string()];
-    let clock = Arc::new(Still::default());
-    let client = within(Client::connect_as_node(&endpoints, &identity(&ca, 2), clock)).await.unwrap();
+    let clock = Arc::new(ManualClock::default());
+    let client = with_timeout(Client::connect_as_node(&endpoints, &identity(&ca, 2), clock)).await.unwrap();
     let mut stream = client.open().await.unwrap();
-    assert!(within(ask(&mut stream, "hi")).await.unwrap().contains("from node/"));
+    assert!(with_timeout(echo_request(&mut stream, "hi")).await.unwrap().contains("from node/"));
 }
 
 #[tokio::test]
-async fn nobody_there_is_told_with_all_that_was_tried() {
-    let ada = UserIdentity::issue(&authority(1), "ada", wall(), &Chance::new(1)).unwrap();
-    let refusal = connect(&[NOWHERE, "nowhere.invalid:7443"], &ada).await.unwrap_err().refusal("web was not applied");
-    assert_eq!(refusal.exit_code(), 3);
-    assert!(refusal.because.starts_with("no member of the cluster answered (127.0.0.1:9: no answer; nowhere.invalid:7443: the name cannot be resolved"), "{refusal}");
+async fn unreachable_error_lists_all_attempts() {
+    let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRng::new(1)).unwrap();
+    let error =
+        connect(&[DEAD_ENDPOINT, "nowhere.invalid:7443"], &ada).await.unwrap_err().to_api_error("web was not applied");
+    assert_eq!(error.exit_code(), 3);
+    assert!(
+        error.because.starts_with(
+            "failed to connect to any cluster member (127.0.0.1:9: no answer; nowhere.invalid:7443: the name cannot \
+             be resolved"
+        ),
+        "{error}"
+    );
     assert!(matches!(connect(&[], &ada).await, Err(ClientError::NoEndpoint)));
 }
 
 #[tokio::test]
-async fn another_cluster_at_the_endpoint_is_told_as_such() {
-    let n1 = Start::new(identity(&authority(2), 1)).run();
-    let ada = UserIdentity::issue(&authority(1), "ada", wall(), &Chance::new(1)).unwrap();
+async fn endpoint_of_other_cluster_is_reported() {
+    let n1 = TestNodeBuilder::new(identity(&authority(2), 1)).run();
+    let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRng::new(1)).unwrap();
     let error = connect(&[&n1.address().to_string()], &ada).await.unwrap_err();
     assert!(matches!(&error, ClientError::OtherCluster { tried } if tried[0].because == "another cluster answered"));
-    assert_eq!(error.refusal("x").exit_code(), 1);
+    assert_eq!(error.to_api_error("x").exit_code(), 1);
 }
 
 #[tokio::test]
-async fn an_expired_user_is_told_how_to_get_in_again() {
+async fn expired_certificate_error_suggests_renewal() {
     let ca = authority(1);
-    let n1 = Start::new(identity(&ca, 1)).run();
-    let ada = UserIdentity::issue(&ca, "ada", days(-400), &Chance::new(1)).unwrap();
+    let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
+    let ada = UserIdentity::issue(&ca, "ada", days(-400), &SeededRng::new(1)).unwrap();
     let client = connect(&[&n1.address().to_string()], &ada).await.unwrap();
     let refused = match client.open().await {
         Ok(mut stream) => {
-            assert!(within(ask(&mut stream, "hi")).await.is_err());
-            client.why_closed().unwrap()
+            assert!(with_timeout(echo_request(&mut stream, "hi")).await.is_err());
+            client.close_error().unwrap()
         }
         Err(error) => error,
     };
-    assert!(matches!(refused, ClientError::Refused { .. }), "{refused:?}");
-    let refusal = refused.refusal("x");
+    assert!(matches!(refused, ClientError::Rejected { .. }), "{refused:?}");
+    let refusal = refused.to_api_error("x");
     assert!(refusal.because.contains("the caller's certificate has expired"), "{refusal}");
     assert!(refusal.hint.unwrap().contains("quorate context renew"));
 }

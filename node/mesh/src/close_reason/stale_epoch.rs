@@ -1,26 +1,28 @@
-//! What a node is told that meets another epoch of its cluster.
+//! The QUIC close reason for a peer from another epoch.
 //!
-//! A survivor that went on alone, because the quorum was lost for good, began a new epoch. Whoever comes back from before is refused, and told the
-//! number of the present one, at the end of the reason with which its connection is closed.
+//! A recovery after permanent quorum loss starts a new epoch. A node that returns from an earlier
+//! epoch is rejected, and the last word of the close reason is the current epoch number.
 //!
-//! Invariant: only a number greater than the node's own says that the cluster went on without it. So neither a node that a peer does not know, in
-//! their common epoch, takes itself for left behind, nor one of two survivors that both went on alone.
+//! Invariant: only a number greater than the node's own means that it was left behind. A node that
+//! is merely unknown in the same epoch, or one of two independently recovered members, does not
+//! draw that conclusion.
 
 use quinn::ConnectionError;
 use quorate_proto::{kv::txn::Revision, rpc::handshake::Epoch};
 
-use crate::mesh::{allow_list::told_at, connection::Close};
+use crate::mesh::{allow_list::revision_suffix, connection::CloseReason};
 
-/// Closes a connection with a node that does not belong to this epoch. `known` is how far this node has come, if it goes by that.
-pub(crate) fn refuse(connection: &quinn::Connection, own: Epoch, known: Revision) {
-    let close = Close::OtherEpoch;
-    let reason = format!("{}{}; this is epoch {}", close.reason(), told_at(known), own.number);
+/// Closes a connection to a node from another epoch. `known` is this node's revision, or zero if it
+/// is not the basis of the decision.
+pub(crate) fn reject(connection: &quinn::Connection, own: Epoch, known: Revision) {
+    let close = CloseReason::OtherEpoch;
+    let reason = format!("{}{}; this is epoch {}", close.reason(), revision_suffix(known), own.number);
     connection.close(close.code(), reason.as_bytes());
 }
 
-/// The number of the other side's epoch, if it closed the connection because this node does not belong to it.
-pub(crate) fn told(error: &ConnectionError) -> Option<u64> {
-    Close::OtherEpoch.told(error)
+/// Returns the peer's epoch number if it closed the connection because of an epoch mismatch.
+pub(crate) fn parse_peer_epoch(error: &ConnectionError) -> Option<u64> {
+    CloseReason::OtherEpoch.parse_detail(error)
 }
 
 #[cfg(test)]
@@ -30,15 +32,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_epoch_is_believed_only_with_its_number() {
-        let told = |close: Close, reason: &'static str| {
+    fn peer_epoch_requires_epoch_code_and_valid_number() {
+        let parse = |close: CloseReason, reason: &'static str| {
             let close = ApplicationClose { error_code: close.code(), reason: reason.as_bytes().into() };
-            told(&ConnectionError::ApplicationClosed(close))
+            parse_peer_epoch(&ConnectionError::ApplicationClosed(close))
         };
-        assert_eq!(told(Close::OtherEpoch, "this is epoch 7"), Some(7));
-        assert_eq!(told(Close::NotMember, "this is epoch 7"), None);
+        assert_eq!(parse(CloseReason::OtherEpoch, "this is epoch 7"), Some(7));
+        assert_eq!(parse(CloseReason::NotMember, "this is epoch 7"), None);
         for reason in ["", "7", "this is epoch ", "this is epoch -7", "this is epoch 99999999999999999999"] {
-            assert_eq!(told(Close::OtherEpoch, reason), None, "{reason}");
+            assert_eq!(parse(CloseReason::OtherEpoch, reason), None, "{reason}");
         }
     }
 }

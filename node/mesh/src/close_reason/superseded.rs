@@ -1,36 +1,42 @@
-//! What a node is told of which the others know a later start: another process has its identity, or had.
+//! The QUIC close reason for a superseded incarnation: another process has, or had, this node's
+//! identity.
 //!
-//! That is so when a data directory was copied, or a machine was set back to a snapshot. The others hear only the latest start, since that
-//! one knows what was promised before it. An earlier one is told which start that is, at the end of the reason with which its connection is
-//! closed, and whether that one is connected: if it is not, nobody is in the way of a start that is later still.
+//! This happens when a data directory is copied or a machine is restored from a snapshot. Peers
+//! accept only the newest incarnation, because only it knows the node's votes and acknowledged
+//! entries. The last word of the close reason is that incarnation's number, and the close code
+//! indicates whether it is still connected. If it is not, the node can restart with a higher
+//! incarnation.
 //!
-//! Invariant: only a number greater than the node's own counts. So nothing that is said of the process before it, whose connections may
-//! still be open when it dials, is taken for being said of itself.
+//! Invariant: only a number greater than the node's own counts. A report about the previous
+//! process, whose connections may still be open, is never mistaken for one about this process.
 
 use quinn::ConnectionError;
 
-use crate::mesh::connection::Close;
+use crate::mesh::connection::CloseReason;
 
-/// A later start of this node, as a peer knows it. The greater one is worth more.
+/// A newer incarnation of this node, as reported by a peer. In the ordering, the greater report
+/// takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LaterStart {
-    /// Whether it is connected with the peer: there are two processes now.
-    pub lives: bool,
-    /// Its number, as [`crate::Config::incarnation`].
+pub struct NewerIncarnation {
+    /// Whether it is connected to the peer, which means that two processes are running.
+    pub is_connected: bool,
+    /// Its number. See [`crate::Config::incarnation`].
     pub incarnation: u64,
 }
 
-impl LaterStart {
-    /// Closes a connection with an earlier start.
+impl NewerIncarnation {
+    /// Closes a connection to an older incarnation.
     pub(crate) fn close(self, connection: &quinn::Connection) {
-        let close = if self.lives { Close::Doubled } else { Close::Outlived };
+        let close = if self.is_connected { CloseReason::DuplicateIdentity } else { CloseReason::StaleIncarnation };
         connection.close(close.code(), format!("{}: {}", close.reason(), self.incarnation).as_bytes());
     }
 
-    /// What the other side said when it closed a connection, if it was that.
-    pub(crate) fn told(error: &ConnectionError) -> Option<Self> {
-        let incarnation = Close::Doubled.told(error).or_else(|| Close::Outlived.told(error))?;
-        Some(Self { lives: Close::Doubled.is(error), incarnation })
+    /// Parses the report from a close reason, if it contains one.
+    pub(crate) fn from_close_reason(error: &ConnectionError) -> Option<Self> {
+        let incarnation = CloseReason::DuplicateIdentity
+            .parse_detail(error)
+            .or_else(|| CloseReason::StaleIncarnation.parse_detail(error))?;
+        Some(Self { is_connected: CloseReason::DuplicateIdentity.is(error), incarnation })
     }
 }
 
@@ -41,17 +47,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_start_is_believed_only_with_its_number() {
-        let told = |close: Close, reason: &'static str| {
+    fn newer_incarnation_requires_code_and_valid_number() {
+        let parse = |close: CloseReason, reason: &'static str| {
             let close = ApplicationClose { error_code: close.code(), reason: reason.as_bytes().into() };
-            LaterStart::told(&ConnectionError::ApplicationClosed(close))
+            NewerIncarnation::from_close_reason(&ConnectionError::ApplicationClosed(close))
         };
-        let later = |lives| Some(LaterStart { lives, incarnation: 7 });
-        assert_eq!([Close::Doubled, Close::Outlived].map(|close| told(close, "known: 7")), [true, false].map(later));
-        assert_eq!(told(Close::Superseded, "known: 7"), None);
+        let later = |is_connected| Some(NewerIncarnation { is_connected, incarnation: 7 });
+        assert_eq!(
+            [CloseReason::DuplicateIdentity, CloseReason::StaleIncarnation].map(|close| parse(close, "known: 7")),
+            [true, false].map(later)
+        );
+        assert_eq!(parse(CloseReason::Superseded, "known: 7"), None);
         for reason in ["", "known", "known: ", "known: -7", "known: 99999999999999999999"] {
-            assert_eq!(told(Close::Doubled, reason), None, "{reason}");
+            assert_eq!(parse(CloseReason::DuplicateIdentity, reason), None, "{reason}");
         }
-        assert_eq!(LaterStart::told(&ConnectionError::TimedOut), None);
+        assert_eq!(NewerIncarnation::from_close_reason(&ConnectionError::TimedOut), None);
     }
 }

@@ -1,7 +1,11 @@
-//! The joiner's side: finds a member, checks that it is of the token's cluster, proves the secret, and checks what it is given.
+//! Client side of the join protocol: finds a member of the token's cluster, proves the secret and
+//! verifies the grant.
 //!
-//! Invariant: nothing of the answer is used before the certificate was checked against the pinned authority. Whoever was asked is waited for:
-//! the answer may have spent the token. What is asked by is on disk before, so that it can be asked again.
+//! Once a request is sent, the client waits for the response even during shutdown, because it may
+//! have consumed the token. The request is persisted first so that it can be retried.
+//!
+//! Invariant: no part of the grant is used before its certificate is verified against the pinned
+//! CA.
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -9,86 +13,89 @@ use bytes::Bytes;
 use quorate_proto::{
     clock::Clock,
     codec::cap,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     join_token::{Token, TokenKind},
     random::Random,
 };
 use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Answer, Ask, JoinGrant, JoinGrantParts, Verifier, errors, exporter, pending::Begun};
+use super::{JoinFrame, JoinGrant, JoinGrantParts, JoinResponse, Verifier, errors, exporter, pending::PendingJoin};
 use crate::{
-    error::{Tried, because},
+    error::{FailedAttempt, describe_close},
     pki::{certificate::pin, identity::Identity},
     quic::{
         alpn::Alpn,
         frame,
-        outbound::{Failure, Outbound, resolve},
+        outbound::{DialError, Outbound, resolve},
         stream::Stream,
     },
-    tls::Introducer,
+    tls::AnyNodeVerifier,
 };
 
-/// How long a member may take to answer: a little longer than it gives itself.
-const DEADLINE: Duration = Duration::from_secs(12);
+/// Timeout for a member's response, slightly longer than the member's own timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A machine that asks to join.
+/// The settings of a joining machine.
 #[derive(Debug, Clone)]
 pub struct Joiner<'a> {
-    /// The node name it would like.
+    /// The requested node name.
     pub name: &'a str,
-    /// Where it will be.
+    /// The node's advertised addresses.
     pub addresses: Vec<SocketAddr>,
     /// The version of its binary.
     pub build: &'a str,
-    /// Its data directory, where the request is kept until the node runs.
-    pub home: &'a Path,
+    /// The data directory, which holds the pending request until the node starts.
+    pub data_dir: &'a Path,
 }
 
-/// Joins the cluster of a token as a node, by whichever of the token's addresses answers first. The key is made here and stays here. Once
-/// `shutdown` is cancelled, nobody more is asked. Whoever was interrupted, at any moment, calls this again with the same token and name: it
-/// becomes the same node, and the token is spent once.
+/// Joins the token's cluster as a node, through the first of its addresses that responds. The
+/// private key is generated locally and never sent. After `shutdown` is cancelled, no further
+/// members are contacted.
+///
+/// The call is idempotent. After an interruption at any point, calling it again with the same token
+/// and name yields the same node and consumes the token only once.
 ///
 /// # Errors
-/// One clear refusal: what, because, hint. `Reason::Unavailable` and `Timeout` are worth another try with the same token.
+/// Errors with `Reason::Unavailable` or `Reason::Timeout` can be retried with the same token.
 pub async fn join(
     token: &Token,
     joiner: Joiner<'_>,
     clock: Arc<dyn Clock>,
     random: &dyn Random,
     shutdown: &CancellationToken,
-) -> Result<JoinGrant, Refusal> {
+) -> Result<JoinGrant, ApiError> {
     if token.kind != TokenKind::Node {
         return Err(errors::not_for_nodes());
     }
     if token.addresses.is_empty() {
         return Err(errors::no_address());
     }
-    let home = joiner.home;
-    let begun = Begun::of(token, joiner, random)?;
-    let parts = ask_all(token, &begun, home, &clock, shutdown).await?;
-    let first = parts.authorities.first().ok_or_else(|| errors::bad_grant("it names no authority"))?;
+    let data_dir = joiner.data_dir;
+    let pending = PendingJoin::load_or_create(token, joiner, random)?;
+    let parts = try_addresses(token, &pending, data_dir, &clock, shutdown).await?;
+    let first = parts.authorities.first().ok_or_else(|| errors::bad_grant("it contains no CA certificate"))?;
     if pin(first).map_err(errors::bad_grant)? != token.pin {
-        return Err(errors::bad_grant("its authority is not the token's"));
+        return Err(errors::bad_grant("its CA does not match the token"));
     }
     let cluster_key = (&parts.cluster_key).into();
     let identity =
-        Identity::assemble(begun.key, parts.leaf, parts.authorities, clock.wall()).map_err(errors::bad_grant)?;
+        Identity::assemble(pending.key, parts.leaf, parts.authorities, clock.wall()).map_err(errors::bad_grant)?;
     if identity.node != parts.node {
-        return Err(errors::bad_grant("its certificate is another node's"));
+        return Err(errors::bad_grant("its certificate is for another node"));
     }
     Ok(JoinGrant { identity, name: parts.name, cluster_key, peers: parts.peers, settings: parts.settings })
 }
 
-/// Asks one address after the other: the request id makes sure that the token is spent once.
-async fn ask_all(
+/// Tries each address in turn. The request ID ensures that the token is consumed only once.
+async fn try_addresses(
     token: &Token,
-    begun: &Begun,
-    home: &Path,
+    pending: &PendingJoin,
+    data_dir: &Path,
     clock: &Arc<dyn Clock>,
     shutdown: &CancellationToken,
-) -> Result<JoinGrantParts, Refusal> {
-    let (mut tried, mut other, mut untimely, mut undecided) = (Vec::new(), false, false, None);
+) -> Result<JoinGrantParts, ApiError> {
+    let (mut tried, mut other, mut invalid_time, mut undecided) = (Vec::new(), false, false, None);
     for host in &token.addresses {
         let resolved = match shutdown.run_until_cancelled(resolve(host)).await {
             Some(Ok(addresses)) => addresses,
@@ -96,71 +103,71 @@ async fn ask_all(
                 tried.push(unknown);
                 continue;
             }
-            None => return Err(undecided.unwrap_or_else(errors::told_to_stop)),
+            None => return Err(undecided.unwrap_or_else(errors::cancelled)),
         };
         for address in resolved {
-            let introducer = Introducer::pinned(token.pin);
+            let introducer = AnyNodeVerifier::pinned(token.pin);
             let dialled = Outbound::dial(address, Alpn::Join, None, &introducer, clock);
-            let answer = match shutdown.run_until_cancelled(dialled).await {
+            let response = match shutdown.run_until_cancelled(dialled).await {
                 Some(Ok(outbound)) => {
-                    begun.keep(home)?;
-                    ask(token, &begun.request, outbound).await
+                    pending.save(data_dir)?;
+                    send_proof(token, &pending.request, outbound).await
                 }
                 Some(Err(failure)) => Err(failure),
-                None => return Err(undecided.unwrap_or_else(errors::told_to_stop)),
+                None => return Err(undecided.unwrap_or_else(errors::cancelled)),
             };
-            let failure = match answer {
-                Ok(Answer::Granted(parts)) => return Ok(parts),
-                Ok(Answer::Refused(refusal)) if matches!(refusal.reason, Reason::Unavailable | Reason::Timeout) => {
-                    Failure::Other(undecided.insert(refusal).because.clone())
+            let failure = match response {
+                Ok(JoinResponse::Granted(parts)) => return Ok(parts),
+                Ok(JoinResponse::Rejected(error)) if matches!(error.reason, Reason::Unavailable | Reason::Timeout) => {
+                    DialError::Other(undecided.insert(error).because.clone())
                 }
-                // The cluster decided: no other member will say otherwise.
-                Ok(Answer::Refused(refusal)) => {
-                    Begun::refused(home, &refusal);
-                    return Err(refusal);
+                // The rejection is final, so other members would return the same.
+                Ok(JoinResponse::Rejected(error)) => {
+                    PendingJoin::discard_if_final(data_dir, &error);
+                    return Err(error);
                 }
                 Err(failure) => failure,
             };
-            other |= matches!(failure, Failure::OtherCluster(_));
-            untimely |= matches!(failure, Failure::Untimely(_));
-            tried.push(Tried { address: address.to_string(), because: failure.because().to_owned() });
+            other |= matches!(failure, DialError::OtherCluster(_));
+            invalid_time |= matches!(failure, DialError::CertificateValidity(_));
+            tried.push(FailedAttempt { address: address.to_string(), because: failure.reason().to_owned() });
         }
     }
     Err(match undecided {
-        Some(refusal) => refusal,
-        None if untimely => errors::not_good_now(&tried),
+        Some(error) => error,
+        None if invalid_time => errors::certificate_not_valid_now(&tried),
         None if other => errors::other_cluster(&tried),
         None => errors::unreachable(&tried),
     })
 }
 
-async fn ask(token: &Token, request: &Bytes, outbound: Outbound) -> Result<Answer, Failure> {
-    let exporter = exporter(&outbound.connection).ok_or_else(|| Failure::Other("no keying material".to_owned()))?;
-    let proof = Verifier::of(&token.secret).proof(&exporter, request);
-    exchange(&Ask::V1 { request: request.clone(), proof }, outbound).await
+async fn send_proof(token: &Token, request: &Bytes, outbound: Outbound) -> Result<JoinResponse, DialError> {
+    let exporter = exporter(&outbound.connection).ok_or_else(|| DialError::Other("no keying material".to_owned()))?;
+    let proof = Verifier::from_secret(&token.secret).proof(&exporter, request);
+    exchange(&JoinFrame::V1 { request: request.clone(), proof }, outbound).await
 }
 
-/// Asks a member, and waits for what the cluster decides.
-pub(super) async fn exchange(ask: &Ask, outbound: Outbound) -> Result<Answer, Failure> {
-    let answer = match timeout(DEADLINE, answer(ask, &outbound.connection)).await {
-        Ok(answer) => answer.map_err(Failure::Other),
-        Err(_) => Err(Failure::Other("it answered, but gave no decision in time".to_owned())),
+/// Sends a request to a member and waits for the cluster's decision.
+pub(super) async fn exchange(message: &JoinFrame, outbound: Outbound) -> Result<JoinResponse, DialError> {
+    let response = match timeout(RESPONSE_TIMEOUT, round_trip(message, &outbound.connection)).await {
+        Ok(response) => response.map_err(DialError::Other),
+        Err(_) => Err(DialError::Other("connected, but timed out waiting for the join decision".to_owned())),
     };
     outbound.close().await;
-    answer
+    response
 }
 
-async fn answer(ask: &Ask, connection: &quinn::Connection) -> Result<Answer, String> {
-    let streams = connection.open_bi().await.map_err(|error| because(&error))?;
+async fn round_trip(message: &JoinFrame, connection: &quinn::Connection) -> Result<JoinResponse, String> {
+    let streams = connection.open_bi().await.map_err(|error| describe_close(&error))?;
     let mut stream = Stream::new(connection, TaskTracker::new().token(), streams);
-    let asking = async {
-        stream.write_frame(ask, cap::CONTROL).await?;
+    let call = async {
+        stream.write_frame(message, cap::CONTROL).await?;
         stream.finish()?;
         frame::expect(&mut stream.receive, cap::CONTROL).await
     };
-    let answered: Result<Answer, frame::FrameError> = asking.await;
-    answered.map_err(|error| match connection.close_reason() {
-        Some(closed) => because(&closed),
+    let result: Result<JoinResponse, frame::FrameError> = call.await;
+    result.map_err(|error| match connection.close_reason() {
+        Some(closed) => describe_close(&closed),
         None => error.to_string(),
     })
 }

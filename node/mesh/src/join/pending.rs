@@ -1,9 +1,11 @@
-//! A join that was begun: the request, and the key that it is for, on the joiner's disk from before anybody is asked until its node runs.
+//! A pending join: the request and its private key, stored on disk from before the first attempt
+//! until the node starts.
 //!
-//! A machine that is switched off in between asks by the same bytes again. The cluster knows them by their hash and gives the same answer,
-//! which is worth nothing to who does not have the key.
+//! After a power loss the machine resends the same bytes. The cluster recognises them by their hash
+//! and returns the same grant, which is useless without the key.
 //!
-//! Invariant: it is gone for good before the node that came of it runs: an id under which a node has lived is given to nobody again.
+//! Invariant: the file is durably removed before the node starts, so a node ID that has been in use
+//! is never issued again.
 
 use std::path::Path;
 
@@ -11,100 +13,103 @@ use bytes::Bytes;
 use pem::Pem;
 use quorate_proto::{
     codec::{self, cap},
-    error::{Reason, Refusal, chain},
+    error::{ApiError, Reason, chain},
     join_token::Token,
     random::Random,
 };
 use ring::digest::{Context, SHA256};
 use zeroize::Zeroizing;
 
-use super::{JoinRequest, Joiner, Wish, errors};
+use super::{JoinParams, JoinRequest, Joiner, errors};
 use crate::pki::identity::{IdentityError, PrivateKey, key_file};
 
-/// The file that it is kept in, inside the data directory.
+/// The file name in the data directory.
 const FILE: &str = "joining.pem";
-/// What the parts of that file are called: the key, the request, and SHA-256 of both.
+/// The PEM labels of the key, the request and the SHA-256 of both.
 const KEY: &str = "PRIVATE KEY";
 const REQUEST: &str = "JOIN REQUEST";
 const DIGEST: &str = "DIGEST";
 
-/// Whether a member may have admitted the machine of this data directory, and the node that would come of it has not run yet.
+/// Returns whether `data_dir` has a pending join: the machine may have been admitted, but its node
+/// has not started yet.
 #[must_use]
-pub fn is_begun(home: &Path) -> bool {
-    home.join(FILE).exists()
+pub fn is_pending(data_dir: &Path) -> bool {
+    data_dir.join(FILE).exists()
 }
 
-/// Ends what was begun in a data directory, if anything was: to be called before the node runs.
+/// Removes the pending join, if any. Must be called before the node starts.
 ///
 /// # Errors
-/// If the file cannot be removed.
-pub fn end(home: &Path) -> Result<(), IdentityError> {
-    key_file::remove(home, FILE)
+/// Fails if the file cannot be removed.
+pub fn clear_pending(data_dir: &Path) -> Result<(), IdentityError> {
+    key_file::remove(data_dir, FILE)
 }
 
-/// What is asked by, and the key that is to get a certificate.
-pub(super) struct Begun {
+/// An encoded join request and the key to be certified.
+pub(super) struct PendingJoin {
     pub(super) key: PrivateKey,
     pub(super) request: Bytes,
 }
 
-impl Begun {
-    /// The join that was begun with this token under this name, or else another one.
-    pub(super) fn of(token: &Token, joiner: Joiner<'_>, random: &dyn Random) -> Result<Self, Refusal> {
-        match Self::load(joiner.home) {
-            Ok(Some(begun)) if begun.is_for(token, joiner.name) => {
-                tracing::info!("this machine goes on with the join that it had begun");
-                return Ok(begun);
+impl PendingJoin {
+    /// Resumes the pending join for this token and name, or creates a new one.
+    pub(super) fn load_or_create(token: &Token, joiner: Joiner<'_>, random: &dyn Random) -> Result<Self, ApiError> {
+        match Self::load(joiner.data_dir) {
+            Ok(Some(pending)) if pending.is_for(token, joiner.name) => {
+                tracing::info!("resuming pending join");
+                return Ok(pending);
             }
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "the join that was begun is of no use: it begins anew");
+                tracing::warn!(error = %chain(&error), "failed to load pending join, starting a new one");
             }
         }
-        let key = PrivateKey::generate().map_err(errors::cannot_ask)?;
-        let wish = Wish {
+        let key = PrivateKey::generate().map_err(errors::local_failure)?;
+        let params = JoinParams {
             request: random.request_id(),
             token: token.id,
-            signing_request: key.signing_request().map_err(errors::cannot_ask)?,
+            signing_request: key.signing_request().map_err(errors::local_failure)?,
             name: joiner.name.to_owned(),
             addresses: joiner.addresses,
             build: joiner.build.to_owned(),
         };
-        let request = codec::encode(&JoinRequest::V1(wish), cap::CONTROL).map_err(errors::cannot_ask)?;
+        let request = codec::encode(&JoinRequest::V1(params), cap::CONTROL).map_err(errors::local_failure)?;
         Ok(Self { key, request })
     }
 
     fn is_for(&self, token: &Token, name: &str) -> bool {
-        let asked = codec::decode::<JoinRequest>(&self.request, cap::CONTROL);
-        asked.is_ok_and(|JoinRequest::V1(wish)| wish.token == token.id && wish.name == name)
+        let decoded = codec::decode::<JoinRequest>(&self.request, cap::CONTROL);
+        decoded.is_ok_and(|JoinRequest::V1(params)| params.token == token.id && params.name == name)
     }
 
-    /// Writes it down. Whoever is asked may admit this machine, which may not live to hear of it.
-    pub(super) fn keep(&self, home: &Path) -> Result<(), Refusal> {
-        key_file::write(home, FILE, &self.to_pem()).map_err(|error| errors::cannot_ask(chain(&error)))
+    /// Persists the request. A member may admit this machine even if it crashes before the response
+    /// arrives.
+    pub(super) fn save(&self, data_dir: &Path) -> Result<(), ApiError> {
+        key_file::write(data_dir, FILE, &self.to_pem()).map_err(|error| errors::local_failure(chain(&error)))
     }
 
-    /// Forgets it if the cluster has refused it for good. Who was only sent away, or met with a fault, may have been admitted before.
-    pub(super) fn refused(home: &Path, refusal: &Refusal) {
+    /// Discards the request after a final rejection. After a rate limit or an internal error, an
+    /// earlier attempt may still have been admitted.
+    pub(super) fn discard_if_final(data_dir: &Path, refusal: &ApiError) {
         if matches!(refusal.reason, Reason::TooManyRequests | Reason::Internal) {
             return;
         }
-        if let Err(error) = end(home) {
-            tracing::warn!(error = %chain(&error), "the join that was refused is still written down");
+        if let Err(error) = clear_pending(data_dir) {
+            tracing::warn!(error = %chain(&error), "failed to remove pending join after rejection");
         }
     }
 
-    fn load(home: &Path) -> Result<Option<Self>, IdentityError> {
-        let Some(text) = key_file::read(home, FILE)? else { return Ok(None) };
-        let read = Self::from_pem(&text).ok_or(IdentityError::Malformed("request to join"));
-        read.map(Some).map_err(|source| IdentityError::Damaged { path: home.join(FILE), source: Box::new(source) })
+    fn load(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
+        let Some(text) = key_file::read(data_dir, FILE)? else { return Ok(None) };
+        let read = Self::from_pem(&text).ok_or(IdentityError::Malformed("join request"));
+        read.map(Some).map_err(|source| IdentityError::Corrupt { path: data_dir.join(FILE), source: Box::new(source) })
     }
 
     fn from_pem(text: &[u8]) -> Option<Self> {
         let mut parts = pem::parse_many(text).ok()?.into_iter();
         let mut next = |label| parts.next().filter(|part| part.tag() == label).map(Pem::into_contents);
-        let begun = Self { key: next(KEY).map(PrivateKey::new)?, request: next(REQUEST)?.into() };
-        (next(DIGEST)? == begun.digest()).then_some(begun)
+        let pending = Self { key: next(KEY).map(PrivateKey::new)?, request: next(REQUEST)?.into() };
+        (next(DIGEST)? == pending.digest()).then_some(pending)
     }
 
     fn to_pem(&self) -> Zeroizing<String> {

@@ -1,59 +1,61 @@
-//! How a member whose data is lost begins anew: its certificate, which TLS has checked, stands in for a token.
+//! Rejoining after data loss, authenticated by the member's TLS certificate instead of a token.
 //!
-//! It gets a new id, so that nothing it promised under the old one is ever expected of it again, and keeps its name. The old id is no
-//! member any more from the moment the new one is.
+//! The node keeps its name but gets a new ID, so that no vote or acknowledged log entry of the old
+//! ID is expected from it. The old ID stops being a member when the new one is added.
 //!
-//! Invariant: nothing of the answer is used before the new certificate was checked against the authorities of the old one.
+//! Invariant: no part of the grant is used before the new certificate is verified against the old
+//! identity's CAs.
 
 use std::{net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 use quorate_proto::{
     clock::Clock,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::{NodeId, RequestId},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Ask, JoinGrant, JoinGrantParts, client::exchange, errors};
+use super::{JoinFrame, JoinGrant, JoinGrantParts, JoinResponse, client::exchange, errors};
 use crate::{
-    error::Tried,
+    error::FailedAttempt,
     pki::identity::{Identity, PrivateKey},
     quic::{
         alpn::Alpn,
-        outbound::{Failure, Outbound},
+        outbound::{DialError, Outbound},
     },
-    tls::Introducer,
+    tls::AnyNodeVerifier,
 };
 
-/// What a member that begins anew asks for.
+/// The parameters of a rejoin request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplaceWish {
-    /// A retry carries the same, and gets the same id.
+pub struct RejoinParams {
+    /// The idempotency key. A retry gets the same node ID.
     pub request: RequestId,
-    /// A signing request (PKCS #10, DER); only its public key counts.
+    /// A certificate signing request (PKCS #10, DER). Only its public key is used.
     pub signing_request: Bytes,
-    /// Where it will be.
+    /// The node's advertised addresses.
     pub addresses: Vec<SocketAddr>,
     /// The version of its binary.
     pub build: String,
 }
 
-/// One attempt to begin anew.
+/// A rejoin attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReplaceAttempt {
-    /// Whom the caller's certificate names: the id that is given up.
+pub struct RejoinAttempt {
+    /// The node ID in the client's certificate, which is being retired.
     pub node: NodeId,
-    /// What it asks for.
-    pub wish: ReplaceWish,
-    /// Where it came from.
+    /// The request parameters.
+    pub params: RejoinParams,
+    /// The client's address.
     pub source: SocketAddr,
 }
 
-/// Asks the members at these addresses, one after the other, for a new identity in place of `old`. The new key is made here and stays here.
+/// Requests a new identity to replace `old`, trying each of `members` in turn. The new key is
+/// generated locally and never sent.
 ///
 /// # Errors
-/// One clear refusal. `Reason::Unavailable` and `Timeout` are worth another try with the same request id.
+/// Errors with `Reason::Unavailable` or `Reason::Timeout` can be retried with the same request ID.
 pub async fn replace(
     old: &Identity,
     request: RequestId,
@@ -61,53 +63,53 @@ pub async fn replace(
     addresses: Vec<SocketAddr>,
     build: &str,
     clock: Arc<dyn Clock>,
-) -> Result<JoinGrant, Refusal> {
-    let key = PrivateKey::generate().map_err(errors::cannot_ask)?;
-    let signing_request = key.signing_request().map_err(errors::cannot_ask)?;
-    let wish = ReplaceWish { request, signing_request, addresses, build: build.to_owned() };
-    let parts = ask_all(old, &wish, members, &clock).await?;
-    let first = parts.authorities.first().ok_or_else(|| errors::bad_grant("it names no authority"))?;
+) -> Result<JoinGrant, ApiError> {
+    let key = PrivateKey::generate().map_err(errors::local_failure)?;
+    let signing_request = key.signing_request().map_err(errors::local_failure)?;
+    let params = RejoinParams { request, signing_request, addresses, build: build.to_owned() };
+    let parts = try_members(old, &params, members, &clock).await?;
+    let first = parts.authorities.first().ok_or_else(|| errors::bad_grant("it contains no CA certificate"))?;
     if !old.credentials.authorities.contains(first) {
-        return Err(errors::bad_grant("its authority is not this cluster's"));
+        return Err(errors::bad_grant("its CA does not belong to this cluster"));
     }
     let cluster_key = (&parts.cluster_key).into();
     let identity = Identity::assemble(key, parts.leaf, parts.authorities, clock.wall()).map_err(errors::bad_grant)?;
     if identity.node != parts.node || identity.node == old.node {
-        return Err(errors::bad_grant("its certificate is another node's"));
+        return Err(errors::bad_grant("its certificate is for another node"));
     }
     Ok(JoinGrant { identity, name: parts.name, cluster_key, peers: parts.peers, settings: parts.settings })
 }
 
-async fn ask_all(
+async fn try_members(
     old: &Identity,
-    wish: &ReplaceWish,
+    params: &RejoinParams,
     members: &[SocketAddr],
     clock: &Arc<dyn Clock>,
-) -> Result<JoinGrantParts, Refusal> {
+) -> Result<JoinGrantParts, ApiError> {
     let (mut tried, mut undecided) = (Vec::new(), None);
     for address in members {
-        let because = match ask(old, wish, *address, clock).await {
-            Ok(Answer::Granted(parts)) => return Ok(parts),
-            Ok(Answer::Refused(refusal)) if matches!(refusal.reason, Reason::Unavailable | Reason::Timeout) => {
-                undecided.insert(refusal).because.clone()
+        let because = match request_rejoin(old, params, *address, clock).await {
+            Ok(JoinResponse::Granted(parts)) => return Ok(parts),
+            Ok(JoinResponse::Rejected(error)) if matches!(error.reason, Reason::Unavailable | Reason::Timeout) => {
+                undecided.insert(error).because.clone()
             }
-            // The cluster decided: no other member will say otherwise.
-            Ok(Answer::Refused(refusal)) => return Err(refusal),
-            Err(failure) => failure.because().to_owned(),
+            // The rejection is final, so other members would return the same.
+            Ok(JoinResponse::Rejected(error)) => return Err(error),
+            Err(failure) => failure.reason().to_owned(),
         };
-        tried.push(Tried { address: address.to_string(), because });
+        tried.push(FailedAttempt { address: address.to_string(), because });
     }
     Err(undecided.unwrap_or_else(|| errors::unreachable(&tried)))
 }
 
-async fn ask(
+async fn request_rejoin(
     old: &Identity,
-    wish: &ReplaceWish,
+    params: &RejoinParams,
     address: SocketAddr,
     clock: &Arc<dyn Clock>,
-) -> Result<Answer, Failure> {
-    let introducer = Introducer::authorities(&old.credentials.authorities);
-    let introducer = introducer.map_err(|error| Failure::Other(error.to_string()))?;
+) -> Result<JoinResponse, DialError> {
+    let introducer = AnyNodeVerifier::from_authorities(&old.credentials.authorities);
+    let introducer = introducer.map_err(|error| DialError::Other(error.to_string()))?;
     let outbound = Outbound::dial(address, Alpn::Join, Some(&old.credentials), &introducer, clock).await?;
-    exchange(&Ask::Replace(wish.clone()), outbound).await
+    exchange(&JoinFrame::Replace(params.clone()), outbound).await
 }

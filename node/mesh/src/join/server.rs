@@ -1,6 +1,8 @@
-//! The member's side of a join: limits, then one request, then whatever [`Admission`] decides.
+//! Server side of the join protocol: applies rate limits, reads one request and passes it to
+//! [`JoinAdmission`].
 //!
-//! Invariant: a stranger costs at most one frame of memory, ten seconds, and its share of the connections and attempts.
+//! Invariant: an unauthenticated peer costs at most one frame of memory, ten seconds, and its share
+//! of the connections and attempts.
 
 use std::{
     net::SocketAddr,
@@ -8,72 +10,74 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::{clock::Clock, codec::cap, error::Refusal, ids::NodeId, limits::fair_share::Places};
+use quorate_proto::{clock::Clock, codec::cap, error::ApiError, ids::NodeId, limits::fair_share::FairShareLimiter};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
-use super::{Admission, Answer, Ask, JoinAttempt, errors, exporter, rejoin::ReplaceAttempt};
+use super::{JoinAdmission, JoinAttempt, JoinFrame, JoinResponse, errors, exporter, rejoin::RejoinAttempt};
 use crate::{
-    mesh::connection::Close,
+    mesh::connection::CloseReason,
     quic::{
         frame,
-        rate_limit::{Attempts, JOINERS, JOINERS_PER_ADDRESS, JOINS_PENDING},
+        rate_limit::{JoinRateLimiter, MAX_JOIN_CONNECTIONS, MAX_JOIN_CONNECTIONS_PER_ADDRESS, MAX_PENDING_JOINS},
         stream::Stream,
     },
 };
 
-/// How long a join may take, decision included.
-const DEADLINE: Duration = Duration::from_secs(10);
-/// How long the answer may take to arrive.
-const GOODBYE: Duration = Duration::from_secs(3);
+/// Timeout for a join, including the decision.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for delivering the response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Acceptor {
-    admission: Arc<dyn Admission>,
+    admission: Arc<dyn JoinAdmission>,
     clock: Arc<dyn Clock>,
-    connections: Places,
-    attempts: Mutex<Attempts>,
-    pending: Places,
+    connections: FairShareLimiter,
+    attempts: Mutex<JoinRateLimiter>,
+    pending: FairShareLimiter,
 }
 
 impl Acceptor {
-    pub(crate) fn new(admission: Arc<dyn Admission>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(admission: Arc<dyn JoinAdmission>, clock: Arc<dyn Clock>) -> Self {
         Self {
             admission,
             clock,
-            connections: Places::new(JOINERS).each(JOINERS_PER_ADDRESS),
+            connections: FairShareLimiter::new(MAX_JOIN_CONNECTIONS)
+                .with_max_per_address(MAX_JOIN_CONNECTIONS_PER_ADDRESS),
             attempts: Mutex::default(),
-            pending: Places::new(JOINS_PENDING),
+            pending: FairShareLimiter::new(MAX_PENDING_JOINS),
         }
     }
 
-    /// Serves the one attempt of a connection, then closes it. `node` is whom the caller's certificate names, if it has one.
+    /// Serves one join attempt and closes the connection. `node` is the ID in the client's
+    /// certificate, if it has one.
     pub(crate) async fn serve(&self, connection: &quinn::Connection, node: Option<NodeId>, source: SocketAddr) {
-        let Some(_place) = self.connections.take(source.ip()) else {
-            return Close::Busy.close(connection);
+        let Some(_permit) = self.connections.try_acquire(source.ip()) else {
+            return CloseReason::Busy.close(connection);
         };
-        let Ok(Ok(streams)) = timeout(DEADLINE, connection.accept_bi()).await else {
-            return Close::Done.close(connection);
+        let Ok(Ok(streams)) = timeout(JOIN_TIMEOUT, connection.accept_bi()).await else {
+            return CloseReason::Done.close(connection);
         };
         let mut stream = Stream::new(connection, TaskTracker::new().token(), streams);
-        let answer = match timeout(DEADLINE, self.decide(connection, &mut stream, node, source)).await {
-            Ok(Ok(grant)) => Answer::Granted(grant),
-            Ok(Err(refusal)) => Answer::Refused(refusal),
-            Err(_) => Answer::Refused(errors::no_decision()),
+        let response = match timeout(JOIN_TIMEOUT, self.decide(connection, &mut stream, node, source)).await {
+            Ok(Ok(grant)) => JoinResponse::Granted(grant),
+            Ok(Err(refusal)) => JoinResponse::Rejected(refusal),
+            Err(_) => JoinResponse::Rejected(errors::timed_out()),
         };
-        if let Answer::Refused(refusal) = &answer {
-            tracing::info!(%source, because = refusal.because, "a join was refused");
+        if let JoinResponse::Rejected(refusal) = &response {
+            tracing::info!(%source, because = refusal.because, "rejected join request");
         }
-        let goodbye = async {
-            stream.write_frame(&answer, cap::CONTROL).await?;
+        let deliver = async {
+            stream.write_frame(&response, cap::CONTROL).await?;
             stream.finish()?;
-            // The joiner closes when it has the answer.
+            // The client closes the connection once it has the response.
             connection.closed().await;
             Ok::<_, frame::FrameError>(())
         };
-        if let Ok(Err(error)) = timeout(GOODBYE, goodbye).await {
-            tracing::debug!(%source, %error, "a joiner did not get its answer");
+        if let Ok(Err(error)) = timeout(RESPONSE_TIMEOUT, deliver).await {
+            tracing::debug!(%source, %error, "failed to send join response");
         }
-        Close::Done.close(connection);
+        CloseReason::Done.close(connection);
     }
 
     async fn decide(
@@ -82,29 +86,31 @@ impl Acceptor {
         stream: &mut Stream,
         node: Option<NodeId>,
         source: SocketAddr,
-    ) -> Result<super::JoinGrantParts, Refusal> {
+    ) -> Result<super::JoinGrantParts, ApiError> {
         let allowed = self.attempts.lock().unwrap_or_else(PoisonError::into_inner).allow(source.ip(), self.clock.now());
         if !allowed {
-            return Err(errors::too_many("more than 5 joins per minute were tried from this address"));
+            return Err(errors::too_many(
+                "rate limit exceeded: more than 5 join attempts per minute from this address",
+            ));
         }
-        let Some(_pending) = self.pending.take(source.ip()) else {
-            return Err(errors::too_many("more than 64 joins are under way"));
+        let Some(_pending) = self.pending.try_acquire(source.ip()) else {
+            return Err(errors::too_many("too many concurrent joins: the limit is 64"));
         };
-        let ask = frame::expect(&mut stream.receive, cap::CONTROL).await.map_err(errors::malformed)?;
-        let (request, proof) = match (ask, node) {
-            (Ask::V1 { request, proof }, None) => (request, proof),
-            (Ask::Replace(wish), Some(node)) => {
-                return self.admission.replace(ReplaceAttempt { node, wish, source }).await;
+        let join_frame = frame::expect(&mut stream.receive, cap::CONTROL).await.map_err(errors::malformed)?;
+        let (request, proof) = match (join_frame, node) {
+            (JoinFrame::V1 { request, proof }, None) => (request, proof),
+            (JoinFrame::Replace(params), Some(node)) => {
+                return self.admission.replace(RejoinAttempt { node, params, source }).await;
             }
             _ => {
                 return Err(errors::malformed(
-                    "a token is shown without a certificate, and a replacement asked for with one",
+                    "a token join must not use a client certificate, and a rejoin requires one",
                 ));
             }
         };
         let exporter = exporter(connection).ok_or_else(|| errors::malformed("no keying material"))?;
         let attempt = JoinAttempt { request, exporter, proof, source };
-        attempt.wish().map_err(errors::malformed)?;
+        attempt.params().map_err(errors::malformed)?;
         self.admission.admit(attempt).await
     }
 }

@@ -1,9 +1,12 @@
-//! Who is let in: whoever the agreed state names, and whom this node counts among the members besides.
+//! The peer allow list: members in the committed state, plus the Raft group and temporarily
+//! admitted nodes.
 //!
-//! A node's copy of the agreed state may be behind. So a stranger is told how far it has come, at the end of the reason with which its connection is
-//! closed: nobody is to take itself for removed because of somebody who knows less. And it is noted who that was, since others may know more of it.
+//! A node's copy of the committed state may be stale. The close reason for a non-member therefore
+//! includes this node's revision, so that the peer does not conclude from outdated information that
+//! it was removed. Rejected nodes are also recorded, because other members may know about them.
 //!
-//! Invariant: whoever is let in besides is a member in every respect, and shows a certificate of this cluster like any other.
+//! Invariant: an additionally allowed node is treated as a full member and must present a
+//! certificate of this cluster.
 
 use std::{
     collections::BTreeSet,
@@ -15,99 +18,99 @@ use quinn::ConnectionError;
 use quorate_proto::{ids::NodeId, kv::txn::Revision};
 use tokio::sync::Notify;
 
-use crate::mesh::{Membership, connection::Close};
+use crate::mesh::{Membership, connection::CloseReason};
 
-/// The most strangers that are noted until somebody asks for them.
-const MAX_STRANGERS: usize = 64;
+/// Maximum number of rejected nodes recorded until the list is drained.
+const MAX_REJECTED: usize = 64;
 
-/// What stands before the revision in a reason.
-const REVISION: &str = "; this is revision ";
+/// The text before the revision in a close reason. Peers parse it, so it must not change.
+const REVISION_MARKER: &str = "; this is revision ";
 
-/// Who is a member.
-pub(crate) struct Members {
-    named: Arc<dyn Membership>,
-    /// The Raft group: whoever was deleted is in it until the others have agreed to go on without it.
+/// The set of nodes that may connect as members.
+pub(crate) struct AllowList {
+    committed: Arc<dyn Membership>,
+    /// The Raft group. A deleted node remains in it until the membership change is committed.
     pub(crate) group: ArcSwap<BTreeSet<NodeId>>,
-    /// Strangers for whom something speaks.
+    /// Nodes that are not in the local state but are allowed because of other evidence.
     pub(crate) guests: ArcSwap<BTreeSet<NodeId>>,
     revision: OnceLock<Box<dyn Fn() -> Revision + Send + Sync>>,
-    strangers: Mutex<BTreeSet<NodeId>>,
-    called: Notify,
+    rejected: Mutex<BTreeSet<NodeId>>,
+    rejected_notify: Notify,
 }
 
-impl Membership for Members {
+impl Membership for AllowList {
     fn is_member(&self, node: NodeId) -> bool {
-        self.named.is_member(node) || self.group.load().contains(&node) || self.guests.load().contains(&node)
+        self.committed.is_member(node) || self.group.load().contains(&node) || self.guests.load().contains(&node)
     }
 }
 
-impl Members {
-    /// Those whom the agreed state names, at first.
-    pub(crate) fn new(named: Arc<dyn Membership>) -> Self {
+impl AllowList {
+    /// Creates an allow list that contains only the members in the committed state.
+    pub(crate) fn new(committed: Arc<dyn Membership>) -> Self {
         Self {
-            named,
+            committed,
             group: ArcSwap::from_pointee(BTreeSet::new()),
             guests: ArcSwap::from_pointee(BTreeSet::new()),
             revision: OnceLock::new(),
-            strangers: Mutex::default(),
-            called: Notify::new(),
+            rejected: Mutex::default(),
+            rejected_notify: Notify::new(),
         }
     }
 
-    /// Goes by a copy of the agreed state that has come as far as this says whenever it is asked.
-    pub(crate) fn go_by(&self, revision: impl Fn() -> Revision + Send + Sync + 'static) {
+    /// Sets the function that returns the revision of the local committed state.
+    pub(crate) fn set_revision_source(&self, revision: impl Fn() -> Revision + Send + Sync + 'static) {
         let is_first = self.revision.set(Box::new(revision)).is_ok();
-        debug_assert!(is_first, "a node has one copy of the agreed state");
+        debug_assert!(is_first, "the revision source must be set only once");
     }
 
-    /// How far the copy has come that this node goes by; 0 if there is none yet.
+    /// Returns the revision of the local committed state, or 0 if there is none yet.
     pub(crate) fn revision(&self) -> Revision {
         self.revision.get().map(|revision| revision()).unwrap_or_default()
     }
 
-    /// Closes a connection with a node that is no member.
-    pub(crate) fn refuse(&self, connection: &quinn::Connection) {
-        let close = Close::NotMember;
-        connection.close(close.code(), format!("{}{}", close.reason(), told_at(self.revision())).as_bytes());
+    /// Closes a connection to a non-member.
+    pub(crate) fn reject(&self, connection: &quinn::Connection) {
+        let close = CloseReason::NotMember;
+        connection.close(close.code(), format!("{}{}", close.reason(), revision_suffix(self.revision())).as_bytes());
     }
 
-    /// A node of this cluster was refused that is no member.
-    pub(crate) fn note(&self, stranger: NodeId) {
-        let is_news = {
-            let mut strangers = self.strangers();
-            strangers.len() < MAX_STRANGERS && strangers.insert(stranger)
+    /// Records that a node of this cluster was rejected as a non-member.
+    pub(crate) fn record_rejected(&self, node_id: NodeId) {
+        let is_new = {
+            let mut rejected = self.lock_rejected();
+            rejected.len() < MAX_REJECTED && rejected.insert(node_id)
         };
-        if is_news {
-            self.called.notify_one();
+        if is_new {
+            self.rejected_notify.notify_one();
         }
     }
 
-    /// Waits until somebody was noted, and forgets who it was. Cancel-safe.
-    pub(crate) async fn noted(&self) -> BTreeSet<NodeId> {
+    /// Waits until a rejected node has been recorded, then drains the set. Cancel-safe.
+    pub(crate) async fn take_rejected(&self) -> BTreeSet<NodeId> {
         loop {
-            let strangers = std::mem::take(&mut *self.strangers());
-            if !strangers.is_empty() {
-                return strangers;
+            let rejected = std::mem::take(&mut *self.lock_rejected());
+            if !rejected.is_empty() {
+                return rejected;
             }
-            self.called.notified().await;
+            self.rejected_notify.notified().await;
         }
     }
 
-    fn strangers(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.strangers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_rejected(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What is added to a reason by somebody who has come as far as this revision.
-pub(crate) fn told_at(revision: Revision) -> String {
-    if revision == Revision::default() { String::new() } else { format!("{REVISION}{revision}") }
+/// Formats the close reason suffix for `revision`. Empty for revision 0.
+pub(crate) fn revision_suffix(revision: Revision) -> String {
+    if revision == Revision::default() { String::new() } else { format!("{REVISION_MARKER}{revision}") }
 }
 
-/// How far the other side had come when it closed a connection because this node is no member there; 0 if it did not say.
-pub(crate) fn told(error: &ConnectionError) -> Revision {
+/// Parses the peer's revision from a non-member close reason. Returns 0 if it has none.
+pub(crate) fn parse_peer_revision(error: &ConnectionError) -> Revision {
     let number = || {
         let ConnectionError::ApplicationClosed(close) = error else { return None };
-        let (_, number) = std::str::from_utf8(&close.reason).ok()?.split_once(REVISION)?;
+        let (_, number) = std::str::from_utf8(&close.reason).ok()?.split_once(REVISION_MARKER)?;
         number.split(';').next()?.parse::<u64>().ok()
     };
     Revision(number().unwrap_or_default())
@@ -120,18 +123,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_is_refused_learns_how_far_the_other_has_come_if_that_says_so() {
-        let told = |reason: String| {
-            let close = ApplicationClose { error_code: Close::NotMember.code(), reason: reason.into() };
-            told(&ConnectionError::ApplicationClosed(close)).0
+    fn peer_revision_round_trips_through_close_reason() {
+        let parse = |reason: String| {
+            let close = ApplicationClose { error_code: CloseReason::NotMember.code(), reason: reason.into() };
+            parse_peer_revision(&ConnectionError::ApplicationClosed(close)).0
         };
-        let at = |revision| told_at(Revision(revision));
-        assert_eq!(told(format!("the caller is no member{}", at(42))), 42);
-        assert_eq!(told(format!("the cluster was recovered{}; this is epoch 7", at(42))), 42);
-        assert_eq!(told(format!("the caller is no member{}", at(0))), 0);
+        let at = |revision| revision_suffix(Revision(revision));
+        assert_eq!(parse(format!("the caller is no member{}", at(42))), 42);
+        assert_eq!(parse(format!("the cluster was recovered{}; this is epoch 7", at(42))), 42);
+        assert_eq!(parse(format!("the caller is no member{}", at(0))), 0);
         for reason in ["", "; this is epoch 7", "; this is revision ", "; this is revision -7"] {
-            assert_eq!(told(reason.to_owned()), 0, "{reason}");
+            assert_eq!(parse(reason.to_owned()), 0, "{reason}");
         }
-        assert_eq!(super::told(&ConnectionError::TimedOut), Revision(0));
+        assert_eq!(super::parse_peer_revision(&ConnectionError::TimedOut), Revision(0));
     }
 }

@@ -1,6 +1,7 @@
-//! One live connection to a peer, after both hellos.
+//! An established peer connection, and the QUIC close codes.
 //!
-//! Invariant: a connection that was superseded opens no new streams here, and is closed only when its streams have ended.
+//! Invariant: a superseded connection opens no new local streams, and is closed only after its
+//! streams have finished.
 
 use std::{net::SocketAddr, str::FromStr, time::Duration};
 
@@ -13,12 +14,13 @@ use crate::{
     quic::{alpn::Alpn, stream::Stream},
 };
 
-/// A superseded connection stays this long for streams the peer opened before it knew, and for what is still on the way.
+/// Grace period of a superseded connection, for streams that the peer opened before it noticed and
+/// for data in flight.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// Why a connection is closed, as told to the other side.
+/// The reason for closing a connection, sent to the peer as a QUIC application close.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Close {
+pub(crate) enum CloseReason {
     Done,
     Superseded,
     Forbidden,
@@ -29,11 +31,11 @@ pub(crate) enum Close {
     Stopping,
     OtherEpoch,
     LeftBehind,
-    Doubled,
-    Outlived,
+    DuplicateIdentity,
+    StaleIncarnation,
 }
 
-impl Close {
+impl CloseReason {
     pub(crate) const fn code(self) -> VarInt {
         VarInt::from_u32(match self {
             Self::Done => 0,
@@ -46,8 +48,8 @@ impl Close {
             Self::Stopping => 0x107,
             Self::OtherEpoch => 0x110,
             Self::LeftBehind => 0x111,
-            Self::Doubled => 0x112,
-            Self::Outlived => 0x113,
+            Self::DuplicateIdentity => 0x112,
+            Self::StaleIncarnation => 0x113,
         })
     }
 
@@ -55,18 +57,18 @@ impl Close {
         match self {
             Self::Done => "done",
             Self::Superseded => "a newer connection replaced this one",
-            Self::Forbidden => "the caller may not speak this protocol here",
+            Self::Forbidden => "the caller is not allowed to use this protocol",
             Self::NotMember => "the caller is not a member of this cluster, or not any more",
             Self::Expired => "the caller's certificate has expired",
-            Self::Protocol => "the hello is not what the certificate says",
+            Self::Protocol => "the handshake does not match the certificate",
             Self::Busy => "too many connections from this address",
             Self::Stopping => "the node is stopping",
             Self::OtherEpoch => {
-                "the cluster was recovered, and the caller does not belong to its new epoch: it joins again as a new node"
+                "the cluster was recovered and the caller is not part of the new epoch: it must rejoin as a new node"
             }
             Self::LeftBehind => "this node was left behind when the cluster was recovered",
-            Self::Doubled => "a later start of this node is known",
-            Self::Outlived => "a later start of this node was known",
+            Self::DuplicateIdentity => "a newer incarnation of this node is connected",
+            Self::StaleIncarnation => "a newer incarnation of this node was seen",
         }
     }
 
@@ -79,8 +81,9 @@ impl Close {
         matches!(error, quinn::ConnectionError::ApplicationClosed(close) if close.error_code == self.code())
     }
 
-    /// What the other side added last to this reason when it closed the connection for it: a number or a time.
-    pub(crate) fn told<T: FromStr>(self, error: &quinn::ConnectionError) -> Option<T> {
+    /// Parses the number or timestamp in the last word of the peer's close reason, if the close
+    /// code matches.
+    pub(crate) fn parse_detail<T: FromStr>(self, error: &quinn::ConnectionError) -> Option<T> {
         match error {
             quinn::ConnectionError::ApplicationClosed(close) if self.is(error) => {
                 std::str::from_utf8(&close.reason).ok()?.rsplit_once(' ')?.1.parse().ok()
@@ -90,7 +93,7 @@ impl Close {
     }
 }
 
-/// A connection in use.
+/// An established connection to a peer.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) peer: NodeId,
@@ -105,13 +108,13 @@ impl Link {
         self.connection.close_reason().is_none()
     }
 
-    /// Where the peer is now: what it dialled from may have moved.
+    /// Returns the peer's current address, which may have changed through migration.
     pub(crate) fn remote(&self) -> SocketAddr {
         canonical(self.connection.remote_address())
     }
 
-    /// Whether we dialled it.
-    pub(crate) fn is_ours(&self) -> bool {
+    /// Returns whether this node dialled the connection.
+    pub(crate) fn is_outbound(&self) -> bool {
         self.rank.dialler.0 != self.peer
     }
 
@@ -124,7 +127,7 @@ impl Link {
         Stream::new(&self.connection, self.streams.token(), streams)
     }
 
-    /// Lets the streams end, then closes.
+    /// Waits for the open streams to finish, then closes the connection.
     pub(crate) async fn retire(&self) {
         tokio::time::sleep(LINGER).await;
         self.streams.close();
@@ -132,6 +135,6 @@ impl Link {
             () = self.streams.wait() => tokio::time::sleep(LINGER).await,
             _ = self.connection.closed() => {}
         }
-        Close::Superseded.close(&self.connection);
+        CloseReason::Superseded.close(&self.connection);
     }
 }

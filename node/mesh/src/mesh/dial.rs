@@ -1,6 +1,7 @@
-//! How a connection to a peer comes up, is kept, and is found again.
+//! Peer connection establishment: dialling, the hello exchange and reconnection with backoff.
 //!
-//! Invariant: at most one search runs per peer and purpose, and of two connections both sides keep the same (`peers.rs`).
+//! Invariant: at most one reconnect loop runs per peer and ALPN. Given two connections, both sides
+//! retain the same one (`node/mesh/src/mesh/tie_break.rs`).
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -11,90 +12,91 @@ use quorate_proto::{
     codec::cap,
     ids::NodeId,
     kv::txn::Revision,
-    rpc::handshake::{Epoch, Hello, Introduction, MAX_ADDRESSES},
+    rpc::handshake::{Epoch, Hello, MAX_ADDRESSES, PeerInfo},
 };
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::{Inner, Membership, Slot, State};
+use super::{Inner, Membership, Slot, SlotState};
 use crate::{
-    close_reason::{clock_skew, stale_epoch, superseded::LaterStart},
-    error::{MeshError, Tried, because},
+    close_reason::{clock_skew, stale_epoch, superseded::NewerIncarnation},
+    error::{FailedAttempt, MeshError, describe_close},
     mesh::{
-        address_book::{Origin, canonical},
+        address_book::{AddressSource, canonical},
         allow_list,
-        connection::{Close, Link},
+        connection::{CloseReason, Link},
         tie_break::Rank,
     },
     pki::certificate::Subject,
     quic::{
         alpn::Alpn,
         frame::{self, FrameError},
-        listener::{Caller, PeerConnections, expiry, serve_stream},
+        listener::{Caller, PeerConnections, close_on_expiry, serve_stream},
         stream::Stream,
-        transport_config::{Allowance, HELLO},
+        transport_config::{HELLO_TIMEOUT, StreamLimit},
     },
     tls,
 };
 
-/// Addresses are tried this far apart, until one answers.
-const STAGGER: Duration = Duration::from_millis(150);
-/// The pause after the first search in vain, and the longest.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// Delay between dials to successive addresses of a peer, until one responds.
+const DIAL_STAGGER: Duration = Duration::from_millis(150);
+/// Initial and maximum backoff after a failed connection attempt.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The longest version that is shown, in characters.
-const MAX_BUILD: usize = 64;
+/// Maximum length of a peer's reported version string, in characters.
+const MAX_BUILD_LEN: usize = 64;
 
-/// Why there is no link after a hello.
+/// Failure of the hello exchange.
 #[derive(Debug, Error)]
 enum HelloError {
-    /// The stream or a frame on it was no good.
+    /// The stream failed or carried an invalid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The other side is of another epoch.
-    #[error("it belongs to another epoch of the cluster ({0})")]
+    /// The peer belongs to a different epoch.
+    #[error("the peer belongs to a different cluster epoch ({0})")]
     OtherEpoch(Epoch),
-    /// A later start of the other side is known.
-    #[error("an earlier start of it answered than the one that is known")]
-    Earlier(LaterStart),
+    /// A newer incarnation of the peer is known.
+    #[error("the peer responded with a stale incarnation")]
+    StaleIncarnation(NewerIncarnation),
 }
 
-/// Takes over what the port accepted.
-pub(super) struct Accepting(pub(super) Arc<Inner>);
+/// Handles the peer connections that the listener accepts.
+pub(super) struct PeerAcceptor(pub(super) Arc<Inner>);
 
 #[async_trait]
-impl PeerConnections for Accepting {
-    async fn accepted(&self, connection: quinn::Connection, node: NodeId, alpn: Alpn) {
-        match timeout(HELLO, self.0.answer_hello(&connection, node, alpn)).await {
-            Ok(Ok(link)) => self.0.keep(link),
-            Ok(Err(HelloError::OtherEpoch(theirs))) => self.0.refuse_epoch(&connection, node, theirs),
-            Ok(Err(HelloError::Earlier(later))) => {
-                tracing::debug!(%node, %alpn, ?later, "an earlier start was refused");
+impl PeerConnections for PeerAcceptor {
+    async fn on_accepted(&self, connection: quinn::Connection, node: NodeId, alpn: Alpn) {
+        match timeout(HELLO_TIMEOUT, self.0.accept_hello(&connection, node, alpn)).await {
+            Ok(Ok(link)) => self.0.install_link(link),
+            Ok(Err(HelloError::OtherEpoch(theirs))) => self.0.reject_epoch(&connection, node, theirs),
+            Ok(Err(HelloError::StaleIncarnation(later))) => {
+                tracing::debug!(%node, %alpn, ?later, "rejected stale peer incarnation");
                 later.close(&connection);
             }
             Ok(Err(error)) => {
-                tracing::debug!(%node, %alpn, %error, "no hello");
-                Close::Protocol.close(&connection);
+                tracing::debug!(%node, %alpn, %error, "hello exchange failed");
+                CloseReason::Protocol.close(&connection);
             }
-            Err(_) => Close::Protocol.close(&connection),
+            Err(_) => CloseReason::Protocol.close(&connection),
         }
     }
 
-    fn expired(&self, node: NodeId, since: Timestamp) {
-        // It would have renewed its certificate if its own clock had come as far.
-        if self.0.is_apart(node, since) {
+    fn on_certificate_expired(&self, node: NodeId, since: Timestamp) {
+        // The peer would have renewed its certificate if its own clock had reached the expiry time.
+        if self.0.record_clock_skew(node, since) {
             tracing::warn!(
                 peer = %node, %since,
-                "a member is refused, since its certificate has ended: if it does not renew it at once, its clock or ours is wrong"
+                "rejected member with an expired certificate: unless it renews immediately, its clock or the local \
+                 clock is wrong"
             );
         }
     }
 }
 
 impl Inner {
-    /// A stream, from the connection there is or the one that comes up.
+    /// Opens a stream on the current connection, waiting for one to be established if necessary.
     pub(super) async fn open(self: &Arc<Self>, to: NodeId, alpn: Alpn) -> Result<Stream, MeshError> {
         if to == self.node || !self.members.is_member(to) {
             return Err(MeshError::NotMember(to));
@@ -103,14 +105,14 @@ impl Inner {
         loop {
             let state = states.borrow_and_update().clone();
             match state {
-                State::Up(link) => match link.open().await {
+                SlotState::Up(link) => match link.open().await {
                     Ok(stream) => return Ok(stream),
-                    Err(_) => self.lost(&link),
+                    Err(_) => self.on_link_closed(&link),
                 },
-                State::Pausing(error) => return Err(error),
-                State::Idle if self.is_outlived() => return Err(MeshError::Outlived),
-                State::Idle => self.search(to, alpn),
-                State::Searching => {}
+                SlotState::Backoff(error) => return Err(error),
+                SlotState::Idle if self.is_superseded() => return Err(MeshError::StaleIncarnation),
+                SlotState::Idle => self.ensure_connecting(to, alpn),
+                SlotState::Dialling => {}
             }
             tokio::select! {
                 () = self.shutdown.cancelled() => return Err(MeshError::Stopping),
@@ -119,16 +121,16 @@ impl Inner {
         }
     }
 
-    /// Starts to look for a peer, unless it is there or being looked for.
-    fn search(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
+    /// Starts the reconnect loop for a peer, unless the peer is connected or the loop is running.
+    fn ensure_connecting(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
         let started = self.table().slots.entry((to, alpn)).or_default().state.send_if_modified(|state| {
             let start = match state {
-                State::Idle => true,
-                State::Up(link) => !link.is_alive(),
-                State::Searching | State::Pausing(_) => false,
+                SlotState::Idle => true,
+                SlotState::Up(link) => !link.is_alive(),
+                SlotState::Dialling | SlotState::Backoff(_) => false,
             };
             if start {
-                *state = State::Searching;
+                *state = SlotState::Dialling;
             }
             start
         });
@@ -136,47 +138,47 @@ impl Inner {
             let inner = Arc::clone(self);
             self.tasks.spawn(async move {
                 let shutdown = inner.shutdown.clone();
-                shutdown.run_until_cancelled(inner.search_until_up(to, alpn)).await;
+                shutdown.run_until_cancelled(inner.reconnect_loop(to, alpn)).await;
             });
         }
     }
 
-    /// Dials until there is a connection, whoever dialled it, or the peer is no member any more.
-    async fn search_until_up(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
-        let mut pause = FIRST_PAUSE;
+    /// Dials until either side has established a connection or the peer is no longer a member.
+    async fn reconnect_loop(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let error = match self.members.is_member(to) {
                 true => match self.dial(to, alpn).await {
-                    Ok(link) => return self.keep(link),
+                    Ok(link) => return self.install_link(link),
                     Err(error) => error,
                 },
                 false => MeshError::NotMember(to),
             };
             let Some((mut states, hurry)) =
-                self.slot(to, alpn, |slot| (slot.state.subscribe(), Arc::clone(&slot.hurry)))
+                self.slot(to, alpn, |slot| (slot.state.subscribe(), Arc::clone(&slot.retry_now)))
             else {
                 return;
             };
-            let gives_up = matches!(error, MeshError::NotMember(_) | MeshError::Outlived);
-            tracing::debug!(%error, "not found");
-            self.set(to, alpn, |state| match state {
-                State::Up(_) => None,
-                _ if gives_up => Some(State::Idle),
-                _ => Some(State::Pausing(error)),
+            let gives_up = matches!(error, MeshError::NotMember(_) | MeshError::StaleIncarnation);
+            tracing::debug!(%error, "failed to connect to peer");
+            self.update_state(to, alpn, |state| match state {
+                SlotState::Up(_) => None,
+                _ if gives_up => Some(SlotState::Idle),
+                _ => Some(SlotState::Backoff(error)),
             });
             if gives_up {
                 return;
             }
             tokio::select! {
-                () = sleep(self.jitter(pause)) => {}
+                () = sleep(self.jitter(backoff)) => {}
                 () = hurry.notified() => {}
-                _ = states.wait_for(|state| matches!(state, State::Up(_))) => return,
+                _ = states.wait_for(|state| matches!(state, SlotState::Up(_))) => return,
             }
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
             let mut up = false;
-            self.set(to, alpn, |state| {
-                up = matches!(state, State::Up(_));
-                (!up).then_some(State::Searching)
+            self.update_state(to, alpn, |state| {
+                up = matches!(state, SlotState::Up(_));
+                (!up).then_some(SlotState::Dialling)
             });
             if up {
                 return;
@@ -184,17 +186,18 @@ impl Inner {
         }
     }
 
-    /// Half to the whole of a pause, so that nodes that lost each other at once do not come back at once.
-    fn jitter(&self, pause: Duration) -> Duration {
-        let half = pause / 2;
+    /// Returns 50% to 100% of `backoff`, so that nodes that disconnected together do not reconnect
+    /// in lockstep.
+    fn jitter(&self, backoff: Duration) -> Duration {
+        let half = backoff / 2;
         let share = u32::try_from(self.random.number() % 1000).unwrap_or_default();
         half + half * share / 1000
     }
 
-    /// Races all known addresses, then exchanges hellos with whoever answered first.
+    /// Races all known addresses, then exchanges hellos on the first connection that succeeds.
     async fn dial(&self, to: NodeId, alpn: Alpn) -> Result<Link, MeshError> {
-        if self.is_outlived() {
-            return Err(MeshError::Outlived);
+        if self.is_superseded() {
+            return Err(MeshError::StaleIncarnation);
         }
         let candidates = self.table().addresses.get(&to).map(|known| known.candidates()).unwrap_or_default();
         if candidates.is_empty() {
@@ -203,75 +206,76 @@ impl Inner {
         let mut dials: FuturesUnordered<_> = (0_u32..)
             .zip(candidates)
             .map(|(position, address)| async move {
-                sleep(STAGGER * position).await;
+                sleep(DIAL_STAGGER * position).await;
                 (address, self.port.dial(to, alpn, address).await)
             })
             .collect();
         let mut tried = Vec::new();
         while let Some((address, dialled)) = dials.next().await {
             let because = match dialled {
-                Ok(connection) => match timeout(HELLO, self.say_hello(&connection, to, alpn)).await {
+                Ok(connection) => match timeout(HELLO_TIMEOUT, self.initiate_hello(&connection, to, alpn)).await {
                     Ok(Ok(link)) => return Ok(link),
                     failed => {
                         let reason = connection.close_reason();
                         match &failed {
-                            Ok(Err(HelloError::OtherEpoch(theirs))) => self.refuse_epoch(&connection, to, *theirs),
-                            Ok(Err(HelloError::Earlier(later))) => later.close(&connection),
-                            _ => Close::Protocol.close(&connection),
+                            Ok(Err(HelloError::OtherEpoch(theirs))) => self.reject_epoch(&connection, to, *theirs),
+                            Ok(Err(HelloError::StaleIncarnation(later))) => later.close(&connection),
+                            _ => CloseReason::Protocol.close(&connection),
                         }
                         if let Some(reason) = &reason {
-                            self.refused(to, reason);
+                            self.on_rejected(to, reason);
                         }
                         match (reason, failed) {
-                            (Some(reason), _) => because(&reason),
+                            (Some(reason), _) => describe_close(&reason),
                             (None, Ok(Err(error))) => error.to_string(),
-                            (None, _) => "it answered, but said no hello".to_owned(),
+                            (None, _) => "connected, but the peer sent no hello".to_owned(),
                         }
                     }
                 },
                 Err(because) => because,
             };
-            tried.push(Tried { address: address.to_string(), because });
+            tried.push(FailedAttempt { address: address.to_string(), because });
         }
         Err(MeshError::Unreachable { node: to, tried })
     }
 
-    /// Takes notice of what a peer says when it refuses this node.
-    fn refused(&self, by: NodeId, reason: &quinn::ConnectionError) {
-        match stale_epoch::told(reason) {
-            // It is the peer that went away.
-            Some(theirs) if theirs > self.epoch.number => self.met(by, theirs),
-            _ if Close::OtherEpoch.is(reason) || Close::NotMember.is(reason) => {
-                self.judged(by, Some(allow_list::told(reason)));
+    /// Processes the close reason of a peer that rejected this node.
+    fn on_rejected(&self, by: NodeId, reason: &quinn::ConnectionError) {
+        match stale_epoch::parse_peer_epoch(reason) {
+            // The peer has moved on to a newer epoch.
+            Some(theirs) if theirs > self.epoch.number => self.record_peer_epoch(by, theirs),
+            _ if CloseReason::OtherEpoch.is(reason) || CloseReason::NotMember.is(reason) => {
+                self.record_membership_verdict(by, Some(allow_list::parse_peer_revision(reason)));
             }
             _ => {}
         }
-        if let Some(later) = LaterStart::told(reason) {
-            self.outlived(later);
+        if let Some(later) = NewerIncarnation::from_close_reason(reason) {
+            self.record_newer_incarnation(later);
         }
-        if let Some(there) = clock_skew::told(reason)
-            && self.is_apart(by, there)
+        if let Some(there) = clock_skew::parse_peer_time(reason)
+            && self.record_clock_skew(by, there)
         {
             tracing::warn!(
                 peer = %by, here = %self.clock.wall(), %there,
-                "this node is refused, since its certificate has ended there: set the clock that is wrong"
+                "peer rejected this node's certificate as expired: correct the clock that is wrong"
             );
         }
     }
 
-    /// Notes that the clock of a peer shows that time, or has not come as far. Whether it is news that this is far from the time here.
-    fn is_apart(&self, peer: NodeId, there: Timestamp) -> bool {
+    /// Records that the peer's clock shows `there`, or has not reached it yet. Returns `true` if
+    /// this reveals clock skew that was not known before.
+    fn record_clock_skew(&self, peer: NodeId, there: Timestamp) -> bool {
         let ahead = there.as_second().saturating_sub(self.clock.wall().as_second());
-        let is_news = ahead.unsigned_abs() > clock_skew::APART
-            && self.peers.borrow().get(&peer).is_some_and(|peer| peer.ahead.is_none());
-        if is_news {
-            self.show(peer, |state| state.ahead = Some(ahead));
+        let is_new_skew = ahead.unsigned_abs() > clock_skew::SKEW_WARNING_SECS
+            && self.peers.borrow().get(&peer).is_some_and(|peer| peer.clock_skew_secs.is_none());
+        if is_new_skew {
+            self.publish_peer(peer, |state| state.clock_skew_secs = Some(ahead));
         }
-        is_news
+        is_new_skew
     }
 
-    /// The dialling side of the hello.
-    async fn say_hello(&self, connection: &quinn::Connection, to: NodeId, alpn: Alpn) -> Result<Link, HelloError> {
+    /// Runs the dialling side of the hello exchange.
+    async fn initiate_hello(&self, connection: &quinn::Connection, to: NodeId, alpn: Alpn) -> Result<Link, HelloError> {
         let dial = self.next_dial(to);
         let streams = connection.open_bi().await.map_err(|error| FrameError::Stream(error.into()))?;
         let mut stream = Stream::new(connection, TaskTracker::new().token(), streams);
@@ -279,60 +283,61 @@ impl Inner {
         stream.write_frame(&Hello::new(self.epoch, ours), cap::CONTROL).await?;
         stream.finish().map_err(FrameError::from)?;
         let theirs: Hello = frame::expect(&mut stream.receive, cap::CONTROL).await?;
-        let theirs = self.check(to, theirs)?;
+        let theirs = self.verify_hello(to, theirs)?;
         if theirs.dial != dial {
-            return Err(FrameError::Ended.into());
+            return Err(FrameError::UnexpectedEnd.into());
         }
-        self.link(connection, to, alpn, self.node, theirs)
+        self.build_link(connection, to, alpn, self.node, theirs)
     }
 
-    /// The accepting side of the hello.
-    async fn answer_hello(&self, connection: &quinn::Connection, from: NodeId, alpn: Alpn) -> Result<Link, HelloError> {
+    /// Runs the accepting side of the hello exchange.
+    async fn accept_hello(&self, connection: &quinn::Connection, from: NodeId, alpn: Alpn) -> Result<Link, HelloError> {
         let streams = connection.accept_bi().await.map_err(|error| FrameError::Stream(error.into()))?;
         let mut stream = Stream::new(connection, TaskTracker::new().token(), streams);
         let theirs: Hello = frame::expect(&mut stream.receive, cap::CONTROL).await?;
-        let theirs = self.check(from, theirs)?;
+        let theirs = self.verify_hello(from, theirs)?;
         let ours = self.introduction(theirs.dial, canonical(connection.remote_address()));
-        let link = self.link(connection, from, alpn, from, theirs)?;
+        let link = self.build_link(connection, from, alpn, from, theirs)?;
         stream.write_frame(&Hello::new(self.epoch, ours), cap::CONTROL).await?;
         stream.finish().map_err(FrameError::from)?;
         Ok(link)
     }
 
-    /// Whether the others hear a later start of this node.
-    fn is_outlived(&self) -> bool {
-        self.later.borrow().is_some()
+    /// Returns `true` if peers know a newer incarnation of this node.
+    fn is_superseded(&self) -> bool {
+        self.newer_incarnation.borrow().is_some()
     }
 
-    /// The latest start of a peer that is known, if this one was earlier.
-    fn later_than(&self, peer: NodeId, incarnation: u64) -> Option<LaterStart> {
+    /// Returns the peer's latest known incarnation if it is newer than `incarnation`.
+    fn newer_incarnation_than(&self, peer: NodeId, incarnation: u64) -> Option<NewerIncarnation> {
         let latest = self.peers.borrow().get(&peer).map_or(incarnation, |peer| peer.incarnation);
         let lives = |link: &Arc<Link>| link.rank.incarnation == latest && link.is_alive();
-        (incarnation < latest).then(|| LaterStart { lives: self.links(peer).iter().any(lives), incarnation: latest })
+        (incarnation < latest)
+            .then(|| NewerIncarnation { is_connected: self.links(peer).iter().any(lives), incarnation: latest })
     }
 
-    /// Checks a hello against the certificate, and then whether it is of this epoch.
-    fn check(&self, peer: NodeId, hello: Hello) -> Result<Introduction, HelloError> {
+    /// Verifies a hello against the peer's certificate, then against the local epoch.
+    fn verify_hello(&self, peer: NodeId, hello: Hello) -> Result<PeerInfo, HelloError> {
         let (epoch, introduction) = hello.into_parts();
         if introduction.cluster != self.cluster || introduction.node != peer {
-            return Err(FrameError::Stream(std::io::Error::other(Close::Protocol.reason())).into());
+            return Err(FrameError::Stream(std::io::Error::other(CloseReason::Protocol.reason())).into());
         }
         if epoch == self.epoch { Ok(introduction) } else { Err(HelloError::OtherEpoch(epoch)) }
     }
 
-    /// Tells a peer of another epoch that it does not belong here, or that this node is the one that was left behind.
-    fn refuse_epoch(&self, connection: &quinn::Connection, peer: NodeId, theirs: Epoch) {
-        self.met(peer, theirs.number);
+    /// Closes a connection from a different epoch. The close reason identifies which side is stale.
+    fn reject_epoch(&self, connection: &quinn::Connection, peer: NodeId, theirs: Epoch) {
+        self.record_peer_epoch(peer, theirs.number);
         if theirs.number > self.epoch.number {
-            return Close::LeftBehind.close(connection);
+            return CloseReason::LeftBehind.close(connection);
         }
-        tracing::info!(%peer, %theirs, ours = %self.epoch, "a node of another epoch was refused: it must join again as a new node");
-        // How far this epoch has come says nothing in any other.
-        stale_epoch::refuse(connection, self.epoch, Revision::default());
+        tracing::info!(%peer, %theirs, ours = %self.epoch, "rejected node from a different epoch: it must rejoin as a new node");
+        // Revisions are not comparable across epochs.
+        stale_epoch::reject(connection, self.epoch, Revision::default());
     }
 
-    pub(super) fn introduction(&self, dial: u64, seen: SocketAddr) -> Introduction {
-        Introduction {
+    pub(super) fn introduction(&self, dial: u64, seen: SocketAddr) -> PeerInfo {
+        PeerInfo {
             cluster: self.cluster,
             node: self.node,
             incarnation: self.incarnation,
@@ -344,35 +349,35 @@ impl Inner {
         }
     }
 
-    /// Remembers what a hello tells.
-    fn link(
+    /// Records the contents of a peer's hello and builds the link.
+    fn build_link(
         &self,
         connection: &quinn::Connection,
         peer: NodeId,
         alpn: Alpn,
         dialler: NodeId,
-        theirs: Introduction,
+        theirs: PeerInfo,
     ) -> Result<Link, HelloError> {
-        if let Some(later) = self.later_than(peer, theirs.incarnation) {
-            return Err(HelloError::Earlier(later));
+        if let Some(later) = self.newer_incarnation_than(peer, theirs.incarnation) {
+            return Err(HelloError::StaleIncarnation(later));
         }
         {
             let mut table = self.table();
             let highest = table.dials.entry(peer).or_default();
             *highest = theirs.dial.max(*highest);
-            table.addresses.entry(peer).or_default().worked(connection.remote_address(), self.clock.now());
+            table.addresses.entry(peer).or_default().record_success(connection.remote_address(), self.clock.now());
         }
-        let apart = theirs.wall.abs_diff(self.clock.wall().as_second());
-        if apart > clock_skew::APART {
-            tracing::warn!(%peer, seconds = apart, "its clock and ours disagree: certificates may seem expired, or not good yet");
+        let skew = theirs.wall.abs_diff(self.clock.wall().as_second());
+        if skew > clock_skew::SKEW_WARNING_SECS {
+            tracing::warn!(%peer, seconds = skew, "clock skew with peer: certificates may appear expired or not yet valid");
         }
-        self.show(peer, |state| {
+        self.publish_peer(peer, |state| {
             state.incarnation = theirs.incarnation.max(state.incarnation);
-            state.build = theirs.build.chars().take(MAX_BUILD).collect();
-            state.sees_us_at = Some(canonical(theirs.seen));
-            state.ahead = None;
+            state.build = theirs.build.chars().take(MAX_BUILD_LEN).collect();
+            state.observed_address = Some(canonical(theirs.seen));
+            state.clock_skew_secs = None;
         });
-        self.learn(peer, Origin::Told, theirs.addresses);
+        self.learn(peer, AddressSource::Advertised, theirs.addresses);
         Ok(Link {
             peer,
             alpn,
@@ -382,7 +387,7 @@ impl Inner {
         })
     }
 
-    /// One more than any dial between the two nodes so far, as far as we know.
+    /// Returns a dial number higher than any seen so far between the two nodes.
     fn next_dial(&self, to: NodeId) -> u64 {
         let mut table = self.table();
         let highest = table.dials.entry(to).or_default();
@@ -390,55 +395,61 @@ impl Inner {
         *highest
     }
 
-    /// Keeps the better of a new connection and the one there is; lets the other run out, unless it is a ghost's.
-    fn keep(self: &Arc<Self>, link: Link) {
+    /// Installs the higher-ranked of the new and the current connection. The other one is drained,
+    /// or closed immediately if it belongs to a stale incarnation.
+    fn install_link(self: &Arc<Self>, link: Link) {
         let link = Arc::new(link);
-        self.judged(link.peer, None);
+        self.record_membership_verdict(link.peer, None);
         if !self.members.is_member(link.peer) {
-            self.members.refuse(&link.connection);
-            self.set(link.peer, link.alpn, |state| matches!(state, State::Searching).then_some(State::Idle));
+            self.members.reject(&link.connection);
+            self.update_state(link.peer, link.alpn, |state| {
+                matches!(state, SlotState::Dialling).then_some(SlotState::Idle)
+            });
             return;
         }
         let mut other = None;
         self.table().slots.entry((link.peer, link.alpn)).or_default().state.send_modify(|state| match state {
-            State::Up(present) if present.is_alive() && present.rank >= link.rank => other = Some(Arc::clone(&link)),
-            State::Up(present) => {
-                other = Some(Arc::clone(present));
-                *state = State::Up(Arc::clone(&link));
+            SlotState::Up(present) if present.is_alive() && present.rank >= link.rank => {
+                other = Some(Arc::clone(&link))
             }
-            _ => *state = State::Up(Arc::clone(&link)),
+            SlotState::Up(present) => {
+                other = Some(Arc::clone(present));
+                *state = SlotState::Up(Arc::clone(&link));
+            }
+            _ => *state = SlotState::Up(Arc::clone(&link)),
         });
-        // On connections with an earlier start of the peer nobody answers any more: whoever waits there learns it now. If that start lives
-        // after all, there are two of one node, and it is told so.
-        let later = |link: &Arc<Link>| self.later_than(link.peer, link.rank.incarnation);
+        // Connections to a stale incarnation get no responses, so close them to fail pending calls
+        // now. If that incarnation is still running, the close reason informs it of the duplicate
+        // identity.
+        let later = |link: &Arc<Link>| self.newer_incarnation_than(link.peer, link.rank.incarnation);
         for earlier in self.links(link.peer).iter().chain(&other).chain([&link]) {
             if let Some(later) = later(earlier) {
                 later.close(&earlier.connection);
             }
         }
         if let Some(other) = other.filter(|other| later(other).is_none()) {
-            tracing::debug!(peer = %other.peer, alpn = %other.alpn, "superseded");
+            tracing::debug!(peer = %other.peer, alpn = %other.alpn, "connection superseded");
             let shutdown = self.shutdown.clone();
             self.tasks.spawn(async move { shutdown.run_until_cancelled(other.retire()).await });
         }
-        self.show(link.peer, |_| {});
+        self.publish_peer(link.peer, |_| {});
         let inner = Arc::clone(self);
-        self.tasks.spawn(async move { inner.attend(&link).await });
+        self.tasks.spawn(async move { inner.serve_link(&link).await });
     }
 
-    /// The connections to a peer that are in use.
+    /// Returns the active connections to a peer.
     fn links(&self, peer: NodeId) -> Vec<Arc<Link>> {
         let table = self.table();
         let slots = [Alpn::Peer, Alpn::Data].into_iter().filter_map(|alpn| table.slots.get(&(peer, alpn)));
         slots.filter_map(Slot::link).collect()
     }
 
-    /// Serves the streams of a connection until it ends; then looks for the peer anew, if it was the one in use.
-    async fn attend(self: &Arc<Self>, link: &Arc<Link>) {
+    /// Serves a connection's streams until it closes, then reconnects if it was the active one.
+    async fn serve_link(self: &Arc<Self>, link: &Arc<Link>) {
         let handler = if link.alpn == Alpn::Data { &self.handlers.data } else { &self.handlers.peer };
-        let (_, leaf) = tls::presented(&link.connection);
+        let (_, leaf) = tls::handshake_info(&link.connection);
         let not_after = leaf.ok().flatten().map(|leaf| leaf.not_after);
-        let mut allowance = Allowance::new(link.alpn);
+        let mut allowance = StreamLimit::new(link.alpn);
         let serving = async {
             while let Ok(streams) = link.connection.accept_bi().await {
                 let (subject, address) = (Some(Subject::Node(link.peer)), link.remote());
@@ -448,50 +459,50 @@ impl Inner {
             }
         };
         tokio::select! {
-            () = self.shutdown.cancelled() => return Close::Stopping.close(&link.connection),
-            () = expiry(&link.connection, not_after, &*self.clock) => {}
+            () = self.shutdown.cancelled() => return CloseReason::Stopping.close(&link.connection),
+            () = close_on_expiry(&link.connection, not_after, &*self.clock) => {}
             () = serving => {}
         }
-        self.lost(link);
+        self.on_link_closed(link);
     }
 
-    /// A connection ended. If it was the one in use, the peer is looked for anew.
-    fn lost(self: &Arc<Self>, link: &Arc<Link>) {
+    /// Handles a closed connection, and reconnects if it was the active one.
+    fn on_link_closed(self: &Arc<Self>, link: &Arc<Link>) {
         let reason = link.connection.close_reason();
-        if let Some(later) = reason.as_ref().and_then(LaterStart::told) {
-            self.outlived(later);
+        if let Some(later) = reason.as_ref().and_then(NewerIncarnation::from_close_reason) {
+            self.record_newer_incarnation(later);
         }
         if let Some(known) = self.table().addresses.get_mut(&link.peer) {
-            known.worked(link.remote(), self.clock.now());
+            known.record_success(link.remote(), self.clock.now());
         }
-        let was_used = self.set(link.peer, link.alpn, |state| match state {
-            State::Up(present) if Arc::ptr_eq(present, link) => Some(State::Idle),
+        let was_used = self.update_state(link.peer, link.alpn, |state| match state {
+            SlotState::Up(present) if Arc::ptr_eq(present, link) => Some(SlotState::Idle),
             _ => None,
         });
         if !was_used {
             return;
         }
-        tracing::debug!(peer = %link.peer, alpn = %link.alpn, because = reason.as_ref().map(because), "lost");
-        self.show(link.peer, |_| {});
-        match reason.filter(|reason| Close::NotMember.is(reason)) {
-            Some(reason) => self.judged(link.peer, Some(allow_list::told(&reason))),
-            None => self.search(link.peer, link.alpn),
+        tracing::debug!(peer = %link.peer, alpn = %link.alpn, because = reason.as_ref().map(describe_close), "connection to peer lost");
+        self.publish_peer(link.peer, |_| {});
+        match reason.filter(|reason| CloseReason::NotMember.is(reason)) {
+            Some(reason) => self.record_membership_verdict(link.peer, Some(allow_list::parse_peer_revision(&reason))),
+            None => self.ensure_connecting(link.peer, link.alpn),
         }
     }
 
-    /// Dials anew whatever was accepted, which cannot follow us to another address, or all there is. What a connection carries still goes its
-    /// way on it.
-    pub(super) fn redial(self: &Arc<Self>, which: impl Fn(&Link) -> bool) {
-        let links: Vec<_> = self.table().slots.values().filter_map(Slot::link).filter(|link| which(link)).collect();
+    /// Redials the connections that match `filter`: either the accepted ones, which cannot migrate
+    /// to a new local address, or all of them. Streams in flight continue on the old connection.
+    pub(super) fn redial(self: &Arc<Self>, filter: impl Fn(&Link) -> bool) {
+        let links: Vec<_> = self.table().slots.values().filter_map(Slot::link).filter(|link| filter(link)).collect();
         for link in links {
             let inner = Arc::clone(self);
             self.tasks.spawn(async move {
                 let shutdown = inner.shutdown.clone();
                 let dialled = shutdown.run_until_cancelled(inner.dial(link.peer, link.alpn)).await;
                 match dialled {
-                    Some(Ok(newer)) => inner.keep(newer),
-                    // The old connection ends by itself if it is dead, and then the peer is looked for.
-                    Some(Err(error)) => tracing::debug!(%error, "not dialled anew"),
+                    Some(Ok(newer)) => inner.install_link(newer),
+                    // A dead connection times out by itself, which starts the reconnect loop.
+                    Some(Err(error)) => tracing::debug!(%error, "failed to redial peer"),
                     None => {}
                 }
             });
@@ -502,8 +513,8 @@ impl Inner {
         self.table().slots.get(&(to, alpn)).map(read)
     }
 
-    /// Changes the state of a slot that exists; whether it did.
-    fn set(&self, to: NodeId, alpn: Alpn, change: impl FnOnce(&State) -> Option<State>) -> bool {
+    /// Updates the state of an existing slot. Returns `true` if the state changed.
+    fn update_state(&self, to: NodeId, alpn: Alpn, change: impl FnOnce(&SlotState) -> Option<SlotState>) -> bool {
         let changing = |slot: &Slot| {
             slot.state.send_if_modified(|state| match change(state) {
                 Some(changed) => {

@@ -1,6 +1,7 @@
-//! Looks for another process with the identity of this node: its data directory was copied while it runs elsewhere.
+//! Duplicate identity check: detects another process with this node's identity, as happens when the
+//! data directory of a running node is copied.
 //!
-//! Invariant: whoever only looks claims nothing, so the other process goes on undisturbed.
+//! The probe does not announce an incarnation, so it does not disturb the other process.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -10,42 +11,47 @@ use tokio::time::timeout;
 
 use crate::{pki::identity::Identity, quic::outbound};
 
-/// How long it may take to answer. A machine that has moved starts so much later.
-const ANSWER: Duration = Duration::from_secs(2);
+/// Timeout of the probe. It delays the startup of a machine whose address has changed by this long.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// At which of these addresses a process answers with this very identity, if one does. Needs a tokio runtime.
-pub async fn twin(identity: &Identity, addresses: &[SocketAddr], clock: &Arc<dyn Clock>) -> Option<SocketAddr> {
-    let mut asked: FuturesUnordered<_> = addresses
+/// Returns the address, if any, at which a process responds with the same node identity. Requires a
+/// tokio runtime.
+pub async fn find_duplicate(
+    identity: &Identity,
+    addresses: &[SocketAddr],
+    clock: &Arc<dyn Clock>,
+) -> Option<SocketAddr> {
+    let mut probes: FuturesUnordered<_> = addresses
         .iter()
-        .map(|address| async move { (*address, outbound::who(*address, &identity.credentials, clock).await) })
+        .map(|address| async move { (*address, outbound::identify(*address, &identity.credentials, clock).await) })
         .collect();
     let found = async {
-        while let Some((address, answer)) = asked.next().await {
-            if answer == Ok(identity.node) {
+        while let Some((address, response)) = probes.next().await {
+            if response == Ok(identity.node) {
                 return Some(address);
             }
         }
         None
     };
-    timeout(ANSWER, found).await.ok().flatten()
+    timeout(PROBE_TIMEOUT, found).await.ok().flatten()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Start, Still, authority, identity, within};
+    use crate::testing::{ManualClock, TestNodeBuilder, authority, identity, with_timeout};
 
     #[tokio::test]
-    async fn a_copy_of_a_node_finds_that_node_and_takes_nobody_else_for_it() {
+    async fn copy_detects_only_the_original_node() {
         let ca = authority(1);
-        let (n1, n2) = (Start::new(identity(&ca, 1)).run(), Start::new(identity(&ca, 2)).run());
-        let nobody = SocketAddr::from(([127, 0, 0, 1], 9));
-        let clock: Arc<dyn Clock> = Arc::new(Still::default());
+        let (n1, n2) = (TestNodeBuilder::new(identity(&ca, 1)).run(), TestNodeBuilder::new(identity(&ca, 2)).run());
+        let unused = SocketAddr::from(([127, 0, 0, 1], 9));
+        let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
         let copy = identity(&ca, 1);
-        let look = async |addresses: &[SocketAddr]| within(twin(&copy, addresses, &clock)).await;
-        assert_eq!(look(&[nobody, n2.address(), n1.address()]).await, Some(n1.address()));
-        assert_eq!(look(&[nobody, n2.address()]).await, None);
-        assert_eq!(look(&[]).await, None);
-        assert_eq!(*n1.mesh.later_start().borrow(), None, "it goes on");
+        let probe = async |addresses: &[SocketAddr]| with_timeout(find_duplicate(&copy, addresses, &clock)).await;
+        assert_eq!(probe(&[unused, n2.address(), n1.address()]).await, Some(n1.address()));
+        assert_eq!(probe(&[unused, n2.address()]).await, None);
+        assert_eq!(probe(&[]).await, None);
+        assert_eq!(*n1.mesh.newer_incarnation().borrow(), None, "the original node is not disturbed");
     }
 }

@@ -1,23 +1,26 @@
-//! Which of two connections between the same two nodes is kept. Pure.
+//! Tie-breaking between duplicate connections of two nodes (pure).
 //!
-//! Both sides know the same of every connection: the starts of the two processes, its dial number and who dialled it. A dialling side
-//! numbers higher than anything it has seen between the two, so a connection that was dialled because the old one seemed dead replaces
-//! it, whichever side dialled; only two dials that crossed have the same number, and of these the smaller node id's is kept.
+//! Both sides know the same facts about each connection: the incarnations of the two processes, the
+//! dial number and the dialler. A dialler picks a number higher than any it has seen between the
+//! two nodes. A connection dialled because the old one seemed dead therefore replaces it,
+//! regardless of which side dialled. Only simultaneous dials share a number, and the smaller node
+//! ID wins those.
 //!
-//! Invariant: the order is total and the same on both sides, so both keep the same connection.
+//! Invariant: the order is total and identical on both sides, so both retain the same connection.
 
 use std::cmp::Reverse;
 
 use quorate_proto::ids::NodeId;
 
-/// A connection's place in the order: the greater one is kept.
+/// Sort key of a connection. The connection with the greater rank is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
-    /// The peer's start: a restarted peer's connections replace its ghosts. Our own start is the same for all we compare.
+    /// The peer's incarnation, so that connections of a restarted peer replace its stale ones. The
+    /// local incarnation is the same for all compared connections.
     pub(crate) incarnation: u64,
-    /// The dial's number among all between the two nodes.
+    /// Sequence number of the dial between the two nodes.
     pub(crate) dial: u64,
-    /// Who dialled.
+    /// The node that dialled.
     pub(crate) dialler: Reverse<NodeId>,
 }
 
@@ -35,18 +38,18 @@ mod tests {
     const LARGE: NodeId = NodeId(2);
 
     #[test]
-    fn of_two_dials_that_crossed_the_smaller_nodes_is_kept() {
+    fn smaller_node_id_wins_simultaneous_dials() {
         assert!(Rank::new(7, 1, SMALL) > Rank::new(7, 1, LARGE));
     }
 
     #[test]
-    fn a_later_dial_replaces_an_earlier_one_whoever_dialled() {
+    fn later_dial_wins_regardless_of_dialler() {
         assert!(Rank::new(7, 2, LARGE) > Rank::new(7, 1, SMALL));
         assert!(Rank::new(7, 2, SMALL) > Rank::new(7, 1, SMALL));
     }
 
     #[test]
-    fn a_restarted_peer_replaces_its_ghost_though_it_counts_dials_anew() {
+    fn newer_incarnation_wins_despite_lower_dial_number() {
         assert!(Rank::new(8, 1, LARGE) > Rank::new(7, 100, SMALL));
     }
 }

@@ -1,9 +1,11 @@
-//! The cluster's certificate authority: makes itself, and names nodes and users.
+//! The cluster's certificate authority (CA), which issues node and user certificates.
 //!
-//! ECDSA P-256, path length 0, ten years. From a request it takes the public key and nothing else: names, usages, CA flag and
-//! lifetime come from here. The key is meant to be kept sealed ([`crate::ClusterKey`]) wherever it is stored.
+//! The CA is self-signed, uses ECDSA P-256, has path length 0 and is valid for ten years. It takes
+//! only the public key from a signing request and sets the names, usages, CA flag and lifetime
+//! itself. Its key must be sealed with [`crate::ClusterKey`] wherever it is stored.
 //!
-//! Invariant: a user's certificate is for clients only, so it never passes for a node's.
+//! Invariant: a user certificate is valid only for client authentication, so it cannot be used as a
+//! node certificate.
 
 use bytes::Bytes;
 use quorate_proto::{
@@ -24,16 +26,17 @@ use crate::pki::{
     identity::{IdentityError, PrivateKey},
 };
 
-/// How long the authority itself is good for.
+/// Lifetime of the CA certificate.
 const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
-/// How long a node's certificate is good for; it is to be renewed at half of that.
+/// Lifetime of a node certificate. It should be renewed at half its lifetime.
 const NODE_LIFETIME: Duration = Duration::days(30);
-/// How long a user's certificate is good for.
+/// Lifetime of a user certificate.
 const USER_LIFETIME: Duration = Duration::days(365);
-/// When certificates begin: before every clock. A machine without a battery wakes up in the past, and one that signs may be ahead; to refuse a
-/// certificate for that keeps members apart and nobody out.
-const BEGINNING: OffsetDateTime = OffsetDateTime::UNIX_EPOCH;
-/// The longest signing request that is read, in bytes.
+/// The `notBefore` of all certificates. A machine without a clock battery boots in the past, and
+/// the issuer's clock may be ahead. Rejecting a certificate for that would disconnect members
+/// without stopping any attacker.
+const NOT_BEFORE: OffsetDateTime = OffsetDateTime::UNIX_EPOCH;
+/// Maximum size of a signing request in bytes.
 const MAX_REQUEST: usize = 4096;
 
 /// The certificate authority of a cluster, with its key.
@@ -45,10 +48,11 @@ pub struct ClusterAuthority {
 }
 
 impl ClusterAuthority {
-    /// Makes the authority of a new cluster. The key comes from ring's own generator, the serial number from `random`.
+    /// Generates the CA of a new cluster. The key comes from ring's generator and the serial number
+    /// from `random`.
     ///
     /// # Errors
-    /// If `wall` is no time a certificate can have.
+    /// Fails if `wall` is out of range for a certificate.
     pub fn generate(cluster: ClusterId, wall: Timestamp, random: &dyn Random) -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(vec![uri_name(authority_uri(cluster))?], wall, AUTHORITY_LIFETIME, random)?;
@@ -59,10 +63,11 @@ impl ClusterAuthority {
         Ok(Self { cluster, certificate, key: PrivateKey::new(key.serialize_der()) })
     }
 
-    /// An authority from its parts, both in DER (the key as PKCS #8), as [`Self::certificate`] and [`Self::key`] gave them.
+    /// Loads a CA from the DER certificate and PKCS #8 key returned by [`Self::certificate`] and
+    /// [`Self::key`].
     ///
     /// # Errors
-    /// If the certificate is no cluster's CA, or the key is not its.
+    /// Fails if the certificate is not a cluster CA or the key does not match it.
     pub fn from_parts(certificate: Bytes, key: PrivateKey) -> Result<Self, IdentityError> {
         let authority = Self { cluster: read_authority(&certificate)?, certificate, key };
         let public = authority.issuer()?.key().subject_public_key_info();
@@ -73,7 +78,7 @@ impl ClusterAuthority {
         }
     }
 
-    /// The cluster it names nodes and users of.
+    /// Returns the CA's cluster.
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         self.cluster
@@ -85,16 +90,16 @@ impl ClusterAuthority {
         &self.certificate
     }
 
-    /// Its key: to be sealed before it is stored.
+    /// Returns the CA's key, which must be sealed before it is stored.
     #[must_use]
     pub const fn key(&self) -> &PrivateKey {
         &self.key
     }
 
-    /// SHA-256 of its public key (SPKI), for join tokens.
+    /// Returns the SHA-256 of the CA's public key (SPKI), for join tokens.
     ///
     /// # Errors
-    /// Never, for an authority that was made or read.
+    /// Does not fail for a CA that was generated or loaded successfully.
     pub fn pin(&self) -> Result<[u8; 32], IdentityError> {
         pin(&self.certificate)
     }
@@ -177,7 +182,7 @@ fn params(
 ) -> Result<CertificateParams, IdentityError> {
     let now = OffsetDateTime::from_unix_timestamp(wall.as_second()).map_err(|_| IdentityError::Time)?;
     let mut params = CertificateParams::default();
-    params.not_before = BEGINNING;
+    params.not_before = NOT_BEFORE;
     params.not_after = now.checked_add(lifetime).ok_or(IdentityError::Time)?;
     // RFC 5280 §4.1.2.2: positive, at most 20 bytes.
     params.serial_number = Some(SerialNumber::from((random.id() >> 1).to_be_bytes().to_vec()));

@@ -1,6 +1,8 @@
-//! The one name of a certificate, and how it is written: `spiffe://<cluster>/node/<id>` or `spiffe://<cluster>/user/<name>`.
+//! SPIFFE identities in certificates: `spiffe://<cluster>/node/<id>` and
+//! `spiffe://<cluster>/user/<name>`.
 //!
-//! Invariant: a certificate has exactly one URI name, and it is matched exactly; common names and everything else are never read.
+//! Invariant: a certificate has exactly one URI SAN, which is matched exactly. The common name and
+//! other names are never used for identity.
 
 use std::fmt;
 
@@ -13,13 +15,13 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::pki::identity::IdentityError;
 
-/// The DNS name every node answers to, for who knows no node's id yet: a joiner or a client.
+/// A DNS name in every node certificate, for joining machines and clients that know no node ID yet.
 pub const ANY_NODE: &str = "join.quorate.internal";
 
-/// The longest user name, in bytes.
+/// Maximum length of a user name in bytes.
 pub(crate) const MAX_USER: usize = 64;
 
-/// Who a certificate is for.
+/// The subject of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Subject {
     /// A node.
@@ -37,7 +39,7 @@ impl fmt::Display for Subject {
     }
 }
 
-/// What is read from a leaf certificate.
+/// The identity and expiry of a leaf certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Leaf {
     pub(crate) cluster: ClusterId,
@@ -45,7 +47,7 @@ pub(crate) struct Leaf {
     pub(crate) not_after: Timestamp,
 }
 
-/// The name a node is dialled by, so that the stock verifier checks who answers.
+/// Returns the TLS server name of a node, so that the standard verifier checks the peer's identity.
 pub(crate) fn server_name(cluster: ClusterId, node: NodeId) -> String {
     format!("{node}.node.{cluster}.internal")
 }
@@ -54,17 +56,17 @@ pub(crate) fn uri(cluster: ClusterId, subject: &Subject) -> String {
     format!("spiffe://{cluster}/{subject}")
 }
 
-/// The URI name of a cluster's CA, as SPIFFE has it: the trust domain alone.
+/// Returns the URI SAN of a cluster's CA, which in SPIFFE is the bare trust domain.
 pub(crate) fn authority_uri(cluster: ClusterId) -> String {
     format!("spiffe://{cluster}")
 }
 
-/// Reads a leaf certificate; whether it is to be trusted is not decided here.
+/// Parses a leaf certificate without verifying it.
 pub(crate) fn read_leaf(der: &[u8]) -> Result<Leaf, IdentityError> {
     let certificate = parse(der)?;
     let uri = only_uri(&certificate)?;
-    let named = uri.strip_prefix("spiffe://").and_then(|rest| rest.split_once('/'));
-    let (cluster, path) = named.ok_or_else(|| IdentityError::Name(uri.clone()))?;
+    let parts = uri.strip_prefix("spiffe://").and_then(|rest| rest.split_once('/'));
+    let (cluster, path) = parts.ok_or_else(|| IdentityError::Name(uri.clone()))?;
     let subject = match path.split_once('/') {
         Some(("node", id)) => id.parse().ok().map(Subject::Node),
         Some(("user", name)) if is_user_name(name) => Some(Subject::User(name.to_owned())),
@@ -76,7 +78,7 @@ pub(crate) fn read_leaf(der: &[u8]) -> Result<Leaf, IdentityError> {
     }
 }
 
-/// Reads which cluster a CA certificate belongs to.
+/// Returns the cluster of a CA certificate.
 pub(crate) fn read_authority(der: &[u8]) -> Result<ClusterId, IdentityError> {
     let certificate = parse(der)?;
     let uri = only_uri(&certificate)?;
@@ -87,7 +89,7 @@ pub(crate) fn read_authority(der: &[u8]) -> Result<ClusterId, IdentityError> {
     }
 }
 
-/// SHA-256 of a certificate's public key (SPKI): what a join token pins.
+/// Returns the SHA-256 of a certificate's public key (SPKI), which join tokens pin.
 pub(crate) fn pin(der: &[u8]) -> Result<[u8; 32], IdentityError> {
     let certificate = parse(der)?;
     let mut pin = [0; 32];
@@ -95,7 +97,8 @@ pub(crate) fn pin(der: &[u8]) -> Result<[u8; 32], IdentityError> {
     Ok(pin)
 }
 
-/// Letters, digits and `-._@`: what needs no escaping in a URI and cannot be mistaken for a path.
+/// Validates a user name. It may contain letters, digits and `-._@`, which need no URI escaping and
+/// cannot form a path.
 pub(crate) fn is_user_name(name: &str) -> bool {
     (1..=MAX_USER).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'@'))

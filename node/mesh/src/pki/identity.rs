@@ -1,7 +1,9 @@
-//! Who this node or user is: a key, the certificate that names it, and the authorities it trusts; and how that is kept on disk.
+//! Node and user identities: a private key, its certificate and the trusted CAs, and their storage
+//! on disk.
 //!
-//! Invariant: an identity in memory is whole: its key belongs to its certificate, its certificate names it exactly once and was signed
-//! by its first authority. On disk it is one file, so it is there whole or not at all, readable by its owner only.
+//! Invariant: a loaded identity is consistent. Its key matches its certificate, which has exactly
+//! one URI name and is signed by the first CA. On disk it is one file, written atomically and
+//! readable only by its owner.
 
 use std::{
     fmt, io,
@@ -30,100 +32,101 @@ use crate::{
 
 pub(crate) mod key_file;
 
-/// The file a node's identity is kept in, inside its data directory.
+/// The name of the identity file in a node's data directory.
 const FILE: &str = "identity.pem";
-/// What the parts of that file are called (RFC 7468).
+/// The PEM labels in the identity file (RFC 7468).
 const KEY_LABEL: &str = "PRIVATE KEY";
 const CERTIFICATE_LABEL: &str = "CERTIFICATE";
-/// The largest identity that is read, in bytes.
+/// Maximum size of an identity file in bytes.
 const MAX_FILE: usize = 64 << 10;
-/// The most authorities a cluster has at a time.
+/// Maximum number of CAs that a cluster has at one time.
 const MAX_AUTHORITIES: usize = 8;
 
-/// Why an identity cannot be made, read or stored.
+/// An error while creating, loading or storing an identity.
 #[derive(Debug, Error)]
 pub enum IdentityError {
-    /// Not what it should be.
+    /// The input could not be parsed.
     #[error("the {0} is malformed")]
     Malformed(&'static str),
-    /// Beyond a limit.
+    /// The input exceeds a size limit.
     #[error("the {what} has {length} bytes, more than the limit of {limit}")]
     TooLarge {
-        /// What is.
+        /// The kind of input.
         what: &'static str,
-        /// How large it is.
+        /// The actual size.
         length: usize,
-        /// How large it may be.
+        /// The maximum size.
         limit: usize,
     },
     /// A certificate without exactly one URI name.
-    #[error("the certificate has {0} URI names, not exactly one")]
+    #[error("the certificate has {0} URI names, expected exactly one")]
     UriNames(usize),
     /// A URI name that names no node, user or cluster.
-    #[error("the certificate's name `{0}` is not of this kind of cluster")]
+    #[error("the certificate's name `{0}` is not a Quorate identity")]
     Name(String),
     /// A user name that cannot be part of a certificate's name.
-    #[error("`{0}` is not a user name: 1 to 64 letters, digits and `-._@`, not beginning with `.`")]
+    #[error("invalid user name `{0}`: must be 1 to 64 letters, digits or `-._@`, and must not start with `.`")]
     UserName(String),
-    /// It names someone else than was expected.
+    /// The certificate has an unexpected subject.
     #[error("the certificate is for {found}, not for {expected}")]
     Subject {
-        /// Whom it names.
+        /// The actual subject.
         found: String,
-        /// Whom it should name.
+        /// The expected subject.
         expected: String,
     },
-    /// The private key is another's.
-    #[error("the private key does not belong to the certificate")]
+    /// The private key does not match the certificate.
+    #[error("the private key does not match the certificate")]
     KeyMismatch,
-    /// Not the one algorithm in use.
+    /// The key uses an unsupported algorithm.
     #[error("the key is not ECDSA P-256")]
     Algorithm,
-    /// A time no certificate can have.
-    #[error("the time is not one a certificate can have")]
+    /// The time is out of range for a certificate.
+    #[error("the time is out of range for a certificate")]
     Time,
-    /// Not signed by the authority it came with, or not good now.
-    #[error("the certificate is not good")]
+    /// The certificate is not signed by its CA or is not currently valid.
+    #[error("certificate verification failed")]
     Untrusted(#[source] rustls::Error),
-    /// The certificate library refused.
-    #[error("the certificate cannot be made")]
+    /// The certificate library returned an error.
+    #[error("failed to create the certificate")]
     Certificate(#[from] rcgen::Error),
     /// There is no identity: this machine has not joined.
     #[error("there is no identity in `{0}`: this machine is not a member of a cluster yet")]
     Absent(PathBuf),
-    /// The file is not what was stored.
-    #[error("`{path}` is damaged")]
-    Damaged {
+    /// The identity file is corrupt.
+    #[error("`{path}` is corrupt")]
+    Corrupt {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse or verification error.
         #[source]
         source: Box<IdentityError>,
     },
-    /// Others than its owner may read it.
+    /// The file is accessible to users other than its owner.
     #[error(
-        "`{path}` may be read by others (mode {mode:o}): it was to be 0600; `chmod 600` it, and if it was read, join anew"
+        "`{path}` has insecure permissions (mode {mode:o}, expected 0600): run `chmod 600` on it, and rejoin the \
+         cluster if it may have been read"
     )]
-    Exposed {
+    InsecurePermissions {
         /// The file.
         path: PathBuf,
         /// Its mode.
         mode: u32,
     },
-    /// It cannot be read or written.
+    /// An I/O error on the file.
     #[error("`{path}` cannot be {doing}")]
     File {
         /// The file.
         path: PathBuf,
         /// `read`, `written` or `removed`.
         doing: &'static str,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
 }
 
-/// A private key (PKCS #8, DER). Overwritten when dropped, never shown.
+/// A private key (PKCS #8, DER). Zeroised on drop and hidden from `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PrivateKey(Zeroizing<Vec<u8>>);
 
@@ -134,10 +137,10 @@ impl PrivateKey {
         Self(Zeroizing::new(der))
     }
 
-    /// Makes a new key (ECDSA P-256), from ring's own generator.
+    /// Generates an ECDSA P-256 key with ring's random generator.
     ///
     /// # Errors
-    /// If the system has no randomness.
+    /// Fails if the system provides no randomness.
     pub fn generate() -> Result<Self, IdentityError> {
         Ok(Self::new(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_der()))
     }
@@ -148,10 +151,11 @@ impl PrivateKey {
         &self.0
     }
 
-    /// A signing request (PKCS #10, DER) for this key. It asks for nothing: the authority decides.
+    /// Creates a signing request (PKCS #10, DER) for this key. It requests no names or usages,
+    /// because the CA sets them.
     ///
     /// # Errors
-    /// If the key is not ECDSA P-256.
+    /// Fails if the key is not ECDSA P-256.
     pub fn signing_request(&self) -> Result<Bytes, IdentityError> {
         let key =
             KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(self.der()), &PKCS_ECDSA_P256_SHA256)?;
@@ -167,21 +171,22 @@ impl fmt::Debug for PrivateKey {
     }
 }
 
-/// What a TLS session needs of a node or user.
+/// The TLS credentials of a node or user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// The private key.
     pub key: PrivateKey,
-    /// The certificate that names it, in DER.
+    /// The leaf certificate, in DER.
     pub leaf: Bytes,
     /// The cluster's authorities, in DER; the first one signed the leaf.
     pub authorities: Vec<Bytes>,
-    /// Until when the certificate is good.
+    /// The certificate's expiry time.
     pub not_after: Timestamp,
 }
 
 impl Credentials {
-    /// Checks that the parts belong together and are good at `wall`; without it, that they were when the certificate ends.
+    /// Verifies that the parts match and are valid at `wall`, or at the certificate's expiry if
+    /// `wall` is `None`.
     fn new(
         key: PrivateKey,
         leaf: Bytes,
@@ -222,8 +227,9 @@ impl Credentials {
         [key, certificate(&self.leaf), authorities].map(Zeroizing::new)
     }
 
-    /// A stored identity may have expired; it still says who this is, and is what renewal starts from. One with a bit that has flipped
-    /// does not: its signature is checked here, since the others would refuse it for good.
+    /// Parses stored credentials. An expired certificate is accepted, because it still identifies
+    /// its owner and renewal starts from it. The signature is verified to detect corruption, which
+    /// peers would reject permanently.
     fn from_pem(text: &[u8]) -> Result<(Self, Leaf), IdentityError> {
         if text.len() > MAX_FILE {
             return Err(IdentityError::TooLarge { what: "identity", length: text.len(), limit: MAX_FILE });
@@ -237,35 +243,35 @@ impl Credentials {
     }
 }
 
-/// Who a node is.
+/// A node's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// Its cluster.
     pub cluster: ClusterId,
     /// Its id.
     pub node: NodeId,
-    /// What proves it.
+    /// The node's key and certificates.
     pub credentials: Credentials,
 }
 
 impl Identity {
-    /// Puts together what a join or renewal brought, and checks that it is whole and good at `wall`.
+    /// Builds an identity from the result of a join or renewal, and verifies it at `wall`.
     ///
     /// # Errors
-    /// If the parts do not belong together, name no node, or are not good now.
+    /// Fails if the parts do not match, are not a node's, or are not valid at `wall`.
     pub fn assemble(
         key: PrivateKey,
         leaf: Bytes,
         authorities: Vec<Bytes>,
         wall: Timestamp,
     ) -> Result<Self, IdentityError> {
-        Self::named(Credentials::new(key, leaf, authorities, Some(wall))?)
+        Self::from_verified(Credentials::new(key, leaf, authorities, Some(wall))?)
     }
 
-    /// Makes a key and has the authority at hand name it: for the first node of a cluster.
+    /// Generates a key and signs it with a local CA, to bootstrap the first node of a cluster.
     ///
     /// # Errors
-    /// As [`ClusterAuthority::issue_node`].
+    /// Same as [`ClusterAuthority::issue_node`].
     pub fn issue(
         authority: &ClusterAuthority,
         node: NodeId,
@@ -277,33 +283,33 @@ impl Identity {
         Self::assemble(key, leaf, vec![authority.certificate().clone()], wall)
     }
 
-    /// SHA-256 of the public keys of the authorities it trusts: what its cluster's join tokens pin.
+    /// Returns the SHA-256 of each trusted CA's public key, as pinned by join tokens.
     ///
     /// # Errors
-    /// Never, for an identity that was assembled or read.
+    /// Does not fail for an identity that was assembled or loaded successfully.
     pub fn pins(&self) -> Result<Vec<[u8; 32]>, IdentityError> {
         self.credentials.authorities.iter().map(|authority| pin(authority)).collect()
     }
 
-    /// Stores it in a directory: one file, whole or not at all, 0600, on disk when this returns.
+    /// Writes the identity to `directory` atomically and durably, with mode 0600.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Fails if the file cannot be written.
     pub fn store(&self, directory: &Path) -> Result<(), IdentityError> {
         key_file::write(directory, FILE, &self.credentials.to_pem())
     }
 
-    /// Reads what [`Self::store`] stored. It may have expired meanwhile.
+    /// Loads the identity written by [`Self::store`]. Its certificate may have expired.
     ///
     /// # Errors
-    /// If there is none, others may read it, or it is damaged.
+    /// Fails if the file is missing, has insecure permissions or is corrupt.
     pub fn load(directory: &Path) -> Result<Self, IdentityError> {
         let text = key_file::read(directory, FILE)?.ok_or_else(|| IdentityError::Absent(directory.to_owned()))?;
-        let read = Credentials::from_pem(&text).and_then(Self::named);
-        read.map_err(|source| IdentityError::Damaged { path: directory.join(FILE), source: Box::new(source) })
+        let read = Credentials::from_pem(&text).and_then(Self::from_verified);
+        read.map_err(|source| IdentityError::Corrupt { path: directory.join(FILE), source: Box::new(source) })
     }
 
-    fn named((credentials, leaf): (Credentials, Leaf)) -> Result<Self, IdentityError> {
+    fn from_verified((credentials, leaf): (Credentials, Leaf)) -> Result<Self, IdentityError> {
         match leaf.subject {
             Subject::Node(node) => Ok(Self { cluster: leaf.cluster, node, credentials }),
             user @ Subject::User(_) => {
@@ -313,22 +319,22 @@ impl Identity {
     }
 }
 
-/// Who a user is.
+/// A user's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserIdentity {
-    /// The cluster it is known in.
+    /// The user's cluster.
     pub cluster: ClusterId,
     /// Its name.
     pub name: String,
-    /// What proves it.
+    /// The user's key and certificates.
     pub credentials: Credentials,
 }
 
 impl UserIdentity {
-    /// Makes a key and has the authority at hand name it: for the cluster's first administrator.
+    /// Generates a key and signs it with a local CA, for the cluster's first administrator.
     ///
     /// # Errors
-    /// As [`ClusterAuthority::issue_user`].
+    /// Same as [`ClusterAuthority::issue_user`].
     pub fn issue(
         authority: &ClusterAuthority,
         name: &str,
@@ -340,40 +346,41 @@ impl UserIdentity {
         Self::assemble(key, leaf, vec![authority.certificate().clone()], wall)
     }
 
-    /// Puts together what renewing brought, and checks that it is whole and good at `wall`.
+    /// Builds an identity from the result of a renewal, and verifies it at `wall`.
     ///
     /// # Errors
-    /// If the parts do not belong together, name no user, or are not good now.
+    /// Fails if the parts do not match, are not a user's, or are not valid at `wall`.
     pub fn assemble(
         key: PrivateKey,
         leaf: Bytes,
         authorities: Vec<Bytes>,
         wall: Timestamp,
     ) -> Result<Self, IdentityError> {
-        Self::named(Credentials::new(key, leaf, authorities, Some(wall))?)
+        Self::from_verified(Credentials::new(key, leaf, authorities, Some(wall))?)
     }
 
-    /// As text (PEM: key, certificate, authorities), for a file that only its owner may read.
+    /// Encodes the key, certificate and CAs as PEM. The result must be stored readable only by its
+    /// owner.
     #[must_use]
     pub fn to_pem(&self) -> Zeroizing<String> {
         self.credentials.to_pem()
     }
 
-    /// The same in its parts, as other programs take them: the key, its certificate, the authorities.
+    /// Encodes the key, certificate and CAs as three separate PEM strings, for other programs.
     #[must_use]
     pub fn to_pem_parts(&self) -> [Zeroizing<String>; 3] {
         self.credentials.to_pem_parts()
     }
 
-    /// Reads what [`Self::to_pem`] wrote. It may have expired meanwhile.
+    /// Parses the output of [`Self::to_pem`]. The certificate may have expired.
     ///
     /// # Errors
-    /// If it is damaged, or a node's.
+    /// Fails if the text is corrupt or is a node's identity.
     pub fn from_pem(text: &str) -> Result<Self, IdentityError> {
-        Self::named(Credentials::from_pem(text.as_bytes())?)
+        Self::from_verified(Credentials::from_pem(text.as_bytes())?)
     }
 
-    fn named((credentials, leaf): (Credentials, Leaf)) -> Result<Self, IdentityError> {
+    fn from_verified((credentials, leaf): (Credentials, Leaf)) -> Result<Self, IdentityError> {
         match leaf.subject {
             Subject::User(name) => Ok(Self { cluster: leaf.cluster, name, credentials }),
             node @ Subject::Node(_) => {

@@ -1,9 +1,11 @@
-//! Seals small secrets with the cluster key before they enter the replicated store: the authority's key, token verifiers.
+//! Encryption at rest for small secrets in the replicated store (the CA key, token verifiers),
+//! using the cluster key.
 //!
-//! Sealed bytes are `version | salt | ciphertext | tag`. Each message has a key of its own: HKDF-SHA256 of the cluster key and 32
-//! random bytes; so AES-256-GCM's nonce may be zero, and no count of messages wears the key out.
+//! The sealed format is `version | salt | ciphertext | tag`. Each message has its own key, derived
+//! with HKDF-SHA256 from the cluster key and 32 random bytes. The AES-256-GCM nonce can therefore
+//! be zero, and the cluster key has no usage limit.
 //!
-//! Invariant: what was sealed for one context opens for no other.
+//! Invariant: a secret sealed for one context does not open for any other.
 
 use std::fmt;
 
@@ -16,31 +18,32 @@ use thiserror::Error;
 use zeroize::{Zeroize, Zeroizing};
 
 const VERSION: u8 = 1;
-const SALT: usize = 32;
+const SALT_LEN: usize = 32;
 const INFO: &[u8] = b"quorate seal v1";
-/// The largest secret that is sealed, in bytes.
+/// Maximum size of a secret, in bytes.
 const MAX_SECRET: usize = 64 << 10;
 
-/// Why bytes were not sealed or opened.
+/// Failure to seal or open a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SealError {
-    /// Beyond the limit.
-    #[error("a secret of {0} bytes is beyond the limit of {MAX_SECRET}")]
+    /// The secret exceeds the size limit.
+    #[error("secret of {0} bytes exceeds the limit of {MAX_SECRET}")]
     TooLarge(usize),
-    /// Sealed by a version this binary does not know.
-    #[error("sealed in an unknown version: this node may need an upgrade")]
+    /// The format version is unknown to this binary.
+    #[error("unknown sealed secret version: this node may need an upgrade")]
     Version,
-    /// Changed, sealed with another key, or for another context.
-    #[error("the sealed bytes do not open: they were changed, or sealed with another key or for another purpose")]
-    Broken,
+    /// The data was modified, or sealed with a different key or context.
+    #[error("failed to decrypt sealed secret: it was modified, or sealed with a different key or context")]
+    Decryption,
 }
 
-/// The key that only members hold: 256 bits, handed over in the join answer. Overwritten when dropped, never shown.
+/// The 256-bit key shared by all members, delivered in the join response. It is zeroised on drop
+/// and redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; 32]);
 
 impl ClusterKey {
-    /// A new key.
+    /// Generates a random key.
     #[must_use]
     pub fn generate(random: &dyn Random) -> Self {
         let mut key = [0; 32];
@@ -48,46 +51,46 @@ impl ClusterKey {
         Self(key)
     }
 
-    /// A key that was stored.
+    /// Restores a stored key.
     #[must_use]
     pub const fn from_bytes(key: [u8; 32]) -> Self {
         Self(key)
     }
 
-    /// Its bytes: for a file that only its owner may read.
+    /// Returns the raw key, for writing to a file that only its owner can read.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// Seals a secret for one context: what it is and where it belongs, such as `ca-key/1`.
+    /// Seals a secret for one context, which identifies its type and location, such as `ca-key/1`.
     ///
     /// # Errors
-    /// If it is beyond 64 KiB.
+    /// Fails if the secret exceeds 64 KiB.
     pub fn seal(&self, context: &str, secret: &[u8], random: &dyn Random) -> Result<Vec<u8>, SealError> {
         if secret.len() > MAX_SECRET {
             return Err(SealError::TooLarge(secret.len()));
         }
-        let mut salt = [0; SALT];
+        let mut salt = [0; SALT_LEN];
         random.fill(&mut salt);
         let mut body = Zeroizing::new(secret.to_vec());
         let tag = self
             .message_key(&salt)?
             .seal_in_place_separate_tag(nonce(), Aad::from(context.as_bytes()), &mut body)
-            .map_err(|_| SealError::Broken)?;
+            .map_err(|_| SealError::Decryption)?;
         Ok([&[VERSION], salt.as_slice(), &body, tag.as_ref()].concat())
     }
 
-    /// Opens what was sealed for the same context.
+    /// Opens a secret that was sealed for the same context.
     ///
     /// # Errors
-    /// If it was changed, sealed with another key, for another context or by another version.
+    /// Fails if the data was modified, or sealed with a different key, context or format version.
     pub fn open(&self, context: &str, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealError> {
-        let (version, rest) = sealed.split_first().ok_or(SealError::Broken)?;
+        let (version, rest) = sealed.split_first().ok_or(SealError::Decryption)?;
         if *version != VERSION {
             return Err(SealError::Version);
         }
-        let (salt, body) = rest.split_at_checked(SALT).ok_or(SealError::Broken)?;
+        let (salt, body) = rest.split_at_checked(SALT_LEN).ok_or(SealError::Decryption)?;
         if body.len() > MAX_SECRET + AES_256_GCM.tag_len() {
             return Err(SealError::TooLarge(body.len()));
         }
@@ -95,7 +98,7 @@ impl ClusterKey {
         let length = self
             .message_key(salt)?
             .open_in_place(nonce(), Aad::from(context.as_bytes()), &mut secret)
-            .map_err(|_| SealError::Broken)?
+            .map_err(|_| SealError::Decryption)?
             .len();
         secret.truncate(length);
         Ok(secret)
@@ -103,7 +106,7 @@ impl ClusterKey {
 
     fn message_key(&self, salt: &[u8]) -> Result<LessSafeKey, SealError> {
         let derived = Salt::new(HKDF_SHA256, salt).extract(&self.0);
-        let key = derived.expand(&[INFO], &AES_256_GCM).map_err(|_| SealError::Broken)?;
+        let key = derived.expand(&[INFO], &AES_256_GCM).map_err(|_| SealError::Decryption)?;
         Ok(LessSafeKey::new(UnboundKey::from(key)))
     }
 }
@@ -120,7 +123,7 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// Used once per key.
+/// Returns the all-zero nonce, which is safe because each key encrypts only one message.
 fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
@@ -128,39 +131,39 @@ fn nonce() -> Nonce {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Chance;
+    use crate::testing::SeededRng;
 
     #[test]
-    fn a_sealed_secret_opens_with_its_key_and_context_only() {
-        let key = ClusterKey::generate(&Chance::new(1));
-        let sealed = key.seal("ca-key/1", b"the secret", &Chance::new(2)).unwrap();
+    fn open_requires_matching_key_and_context() {
+        let key = ClusterKey::generate(&SeededRng::new(1));
+        let sealed = key.seal("ca-key/1", b"the secret", &SeededRng::new(2)).unwrap();
         assert_eq!(key.open("ca-key/1", &sealed).unwrap().as_slice(), b"the secret");
-        assert_eq!(key.open("ca-key/2", &sealed), Err(SealError::Broken));
-        assert_eq!(ClusterKey::generate(&Chance::new(3)).open("ca-key/1", &sealed), Err(SealError::Broken));
+        assert_eq!(key.open("ca-key/2", &sealed), Err(SealError::Decryption));
+        assert_eq!(ClusterKey::generate(&SeededRng::new(3)).open("ca-key/1", &sealed), Err(SealError::Decryption));
     }
 
     #[test]
-    fn a_changed_bit_anywhere_is_noticed() {
-        let key = ClusterKey::generate(&Chance::new(1));
-        let sealed = key.seal("c", b"x", &Chance::new(2)).unwrap();
+    fn modified_or_truncated_data_is_rejected() {
+        let key = ClusterKey::generate(&SeededRng::new(1));
+        let sealed = key.seal("c", b"x", &SeededRng::new(2)).unwrap();
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;
             assert!(key.open("c", &changed).is_err(), "byte {at}");
-            assert!(key.open("c", &sealed[..at]).is_err(), "cut at {at}");
+            assert!(key.open("c", &sealed[..at]).is_err(), "truncated at {at}");
         }
     }
 
     #[test]
-    fn the_same_secret_sealed_twice_looks_different() {
-        let (key, random) = (ClusterKey::generate(&Chance::new(1)), Chance::new(2));
+    fn sealing_twice_gives_different_ciphertexts() {
+        let (key, random) = (ClusterKey::generate(&SeededRng::new(1)), SeededRng::new(2));
         assert_ne!(key.seal("c", b"x", &random), key.seal("c", b"x", &random));
     }
 
     #[test]
-    fn a_secret_beyond_the_limit_is_not_sealed() {
-        let key = ClusterKey::generate(&Chance::new(1));
-        let error = key.seal("c", &vec![0; MAX_SECRET + 1], &Chance::new(2)).unwrap_err();
-        assert_eq!(error.to_string(), "a secret of 65537 bytes is beyond the limit of 65536");
+    fn oversized_secret_is_rejected() {
+        let key = ClusterKey::generate(&SeededRng::new(1));
+        let error = key.seal("c", &vec![0; MAX_SECRET + 1], &SeededRng::new(2)).unwrap_err();
+        assert_eq!(error.to_string(), "secret of 65537 bytes exceeds the limit of 65536");
     }
 }

@@ -1,24 +1,26 @@
-//! What a connection is for: one ALPN per purpose (RFC 7301), so that one port serves them all.
+//! ALPN protocol identifiers (RFC 7301), which let one port serve every type of connection.
 
 use std::fmt;
 
-/// A purpose. Ordered, so that maps of connections have one order everywhere.
+/// The application protocol of a connection. It is ordered so that connection maps iterate
+/// deterministically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Alpn {
     /// Between nodes: Raft, forwarded requests, watches, logs, exec.
     Peer,
-    /// Between nodes: carried connections, so that bulk shares no window and no lock with heartbeats.
+    /// Between nodes: tunnelled connections, kept separate so that bulk data shares no flow control
+    /// window or lock with heartbeats.
     Data,
     /// From clients, or from nodes as clients.
     Client,
-    /// From who is not yet a member.
+    /// From machines that are not yet members.
     Join,
     /// DNS over QUIC (RFC 9250).
     Doq,
 }
 
 impl Alpn {
-    /// All purposes.
+    /// All protocols.
     pub const ALL: [Self; 5] = [Self::Peer, Self::Data, Self::Client, Self::Join, Self::Doq];
 
     /// The name on the wire.

@@ -1,6 +1,7 @@
-//! Frames on a stream: the form every message between nodes has (`quorate_proto::wire`).
+//! Reading and writing length-prefixed frames (`quorate_proto::wire`) on a stream.
 //!
-//! Invariant: a length is checked before anything is allocated for it, and a buffer grows only as bytes arrive, 64 KiB at a time.
+//! Invariant: a length is checked before any allocation, and the buffer grows only as bytes arrive,
+//! 64 KiB at a time.
 
 use std::io;
 
@@ -10,27 +11,27 @@ use serde::{Serialize, de::DeserializeOwned};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// How far a buffer grows ahead of what has arrived, in bytes.
-const STEP: usize = 64 << 10;
+/// Maximum buffer growth ahead of the received data, in bytes.
+const READ_CHUNK_SIZE: usize = 64 << 10;
 
-/// Why a frame was not read or written.
+/// An error while reading or writing a frame.
 #[derive(Debug, Error)]
 pub enum FrameError {
-    /// Its bytes are no frame of this type, or beyond its cap.
-    #[error("not a frame of the expected kind")]
+    /// The frame is malformed or exceeds its size limit.
+    #[error("invalid frame")]
     Wire(#[from] WireError),
     /// The stream was reset, or its connection lost.
-    #[error("the stream was cut")]
+    #[error("the stream was reset or its connection was lost")]
     Stream(#[from] io::Error),
-    /// The stream ended inside a frame, or before one that had to come.
-    #[error("the stream ended too early")]
-    Ended,
+    /// The stream ended inside a frame or before a required frame.
+    #[error("unexpected end of stream")]
+    UnexpectedEnd,
 }
 
-/// Writes a frame. Does not finish the stream.
+/// Writes a frame without finishing the stream.
 ///
 /// # Errors
-/// If the value is beyond `cap` bytes, or the stream was cut.
+/// Fails if the value exceeds `cap` bytes or the stream was reset.
 pub async fn write<T: Serialize + Sync>(
     to: &mut (impl AsyncWrite + Unpin),
     value: &T,
@@ -41,10 +42,12 @@ pub async fn write<T: Serialize + Sync>(
     Ok(to.flush().await?)
 }
 
-/// Reads a frame; `None` if the stream ended before it. Not cancel-safe: what was read of a frame is lost with the future.
+/// Reads a frame, or returns `None` at the end of the stream. Not cancel-safe: dropping the future
+/// loses a partly read frame.
 ///
 /// # Errors
-/// If the frame is beyond `cap` bytes or malformed, or the stream was cut or ended inside it.
+/// Fails if the frame is malformed or exceeds `cap` bytes, or if the stream is reset or ends inside
+/// it.
 pub async fn read<T: DeserializeOwned>(
     from: &mut (impl AsyncRead + Unpin),
     cap: usize,
@@ -54,28 +57,28 @@ pub async fn read<T: DeserializeOwned>(
     while filled < HEADER {
         match from.read(&mut header[filled..]).await? {
             0 if filled == 0 => return Ok(None),
-            0 => return Err(FrameError::Ended),
+            0 => return Err(FrameError::UnexpectedEnd),
             read => filled += read,
         }
     }
     let length = codec::length(header, cap)?;
     let mut body = BytesMut::new();
     while body.len() < length {
-        let step = STEP.min(length - body.len());
+        let step = READ_CHUNK_SIZE.min(length - body.len());
         body.reserve(step);
         if (&mut *from).take(step as u64).read_buf(&mut body).await? == 0 {
-            return Err(FrameError::Ended);
+            return Err(FrameError::UnexpectedEnd);
         }
     }
     Ok(Some(codec::decode(&body, cap)?))
 }
 
-/// Reads a frame that must come.
+/// Reads a required frame.
 ///
 /// # Errors
-/// As [`read`], and if the stream ended before it.
+/// Same as [`read`], and also fails at the end of the stream.
 pub async fn expect<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin), cap: usize) -> Result<T, FrameError> {
-    read(from, cap).await?.ok_or(FrameError::Ended)
+    read(from, cap).await?.ok_or(FrameError::UnexpectedEnd)
 }
 
 #[cfg(test)]
@@ -85,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_read_back_as_they_were_written_until_the_stream_ends() {
+    async fn frames_round_trip_until_end_of_stream() {
         let (mut near, mut far) = tokio::io::duplex(100);
         let large = vec![7_u8; 200_000];
         let writing = async {
@@ -102,18 +105,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_beyond_its_cap_is_refused_by_its_length_alone() {
+    async fn oversized_frame_is_rejected_by_length_prefix() {
         let mut bytes: &[u8] = &u32::MAX.to_be_bytes();
         let error = read::<String>(&mut bytes, cap::CONTROL).await.unwrap_err();
         assert!(matches!(error, FrameError::Wire(WireError::TooLarge { length: 0xffff_ffff, cap: cap::CONTROL })));
     }
 
     #[tokio::test]
-    async fn a_stream_that_ends_inside_a_frame_is_told_from_one_that_ends_before_it() {
+    async fn truncated_frame_is_an_error() {
         let whole = codec::frame(&"word", cap::CONTROL).unwrap();
         for cut in 1..whole.len() {
             let mut bytes = &whole[..cut];
-            assert!(matches!(read::<String>(&mut bytes, cap::CONTROL).await, Err(FrameError::Ended)), "{cut}");
+            assert!(matches!(read::<String>(&mut bytes, cap::CONTROL).await, Err(FrameError::UnexpectedEnd)), "{cut}");
         }
     }
 }

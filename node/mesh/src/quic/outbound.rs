@@ -1,6 +1,8 @@
-//! A single connection from outside the mesh: a joiner's or a client's, who know addresses but no node ids.
+//! Standalone outbound connections, for joining nodes and clients that know addresses but no node
+//! IDs.
 //!
-//! Invariant: each connection has a socket of its own, of the address' family, so that one that cannot be used does not spoil the next.
+//! Each connection has its own socket of the address's family, so an unusable address does not
+//! affect the next attempt.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -10,8 +12,8 @@ use rustls::CertificateError;
 use tokio::{net::lookup_host, time::timeout};
 
 use crate::{
-    error::{Tried, because},
-    mesh::connection::Close,
+    error::{FailedAttempt, describe_close},
+    mesh::connection::CloseReason,
     pki::{
         certificate::{ANY_NODE, Leaf, Subject},
         identity::Credentials,
@@ -19,116 +21,118 @@ use crate::{
     quic::{
         alpn::Alpn,
         bind,
-        transport_config::{self, HANDSHAKE, LinkClass},
-        udp_socket::Datagrams,
+        transport_config::{self, HANDSHAKE_TIMEOUT, LinkClass},
+        udp_socket::QuicUdpSocket,
     },
-    tls::{self, Introducer},
+    tls::{self, AnyNodeVerifier},
 };
 
-/// The most addresses one name is dialled at.
+/// Maximum number of addresses to dial for one host name.
 const MAX_RESOLVED: usize = 4;
-/// How long the other side may take to hear that we are done; it notices by itself otherwise.
-const GOODBYE: Duration = Duration::from_millis(200);
+/// Time to wait for the peer to receive the close. After that, the peer relies on its idle timeout.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// A connection and what it lives on.
+/// A connection together with the endpoint that drives it.
 #[derive(Debug)]
 pub(crate) struct Outbound {
     endpoint: Endpoint,
     pub(crate) connection: quinn::Connection,
 }
 
-/// Why there is none.
+/// Failure to establish an outbound connection.
 #[derive(Debug)]
-pub(crate) enum Failure {
-    /// Someone answered whom our authorities did not name.
+pub(crate) enum DialError {
+    /// The server's certificate was not issued by a trusted CA.
     OtherCluster(String),
-    /// A member answered whose certificate is not good now.
-    Untimely(String),
-    /// Nobody answered, or refused.
+    /// The server is a member, but its certificate is expired or not yet valid.
+    CertificateValidity(String),
+    /// The server did not respond or rejected the connection.
     Other(String),
 }
 
-impl Failure {
-    pub(crate) fn because(&self) -> &str {
+impl DialError {
+    pub(crate) fn reason(&self) -> &str {
         match self {
-            Self::OtherCluster(because) | Self::Untimely(because) | Self::Other(because) => because,
+            Self::OtherCluster(because) | Self::CertificateValidity(because) | Self::Other(because) => because,
         }
     }
 }
 
-/// The addresses behind `host:port`.
-pub(crate) async fn resolve(host: &str) -> Result<Vec<SocketAddr>, Tried> {
+/// Resolves `host:port` to socket addresses.
+pub(crate) async fn resolve(host: &str) -> Result<Vec<SocketAddr>, FailedAttempt> {
     match lookup_host(host).await {
         Ok(addresses) => Ok(addresses.take(MAX_RESOLVED).collect()),
-        Err(error) => {
-            Err(Tried { address: host.to_owned(), because: format!("the name cannot be resolved ({error})") })
-        }
+        Err(error) => Err(FailedAttempt {
+            address: host.to_owned(),
+            because: format!("failed to resolve the host name ({error})"),
+        }),
     }
 }
 
-/// Who answers at an address, if that is a node of the cluster of these credentials.
-pub(crate) async fn who(
+/// Returns the ID of the node at `address`, if it belongs to the cluster of `credentials`.
+pub(crate) async fn identify(
     address: SocketAddr,
     credentials: &Credentials,
     clock: &Arc<dyn Clock>,
 ) -> Result<NodeId, String> {
-    let introducer = Introducer::authorities(&credentials.authorities).map_err(|error| error.to_string())?;
+    let introducer = AnyNodeVerifier::from_authorities(&credentials.authorities).map_err(|error| error.to_string())?;
     let dialled = Outbound::dial(address, Alpn::Client, Some(credentials), &introducer, clock).await;
-    let outbound = dialled.map_err(|failure| failure.because().to_owned())?;
-    let (_, leaf) = tls::presented(&outbound.connection);
+    let outbound = dialled.map_err(|failure| failure.reason().to_owned())?;
+    let (_, leaf) = tls::handshake_info(&outbound.connection);
     outbound.close().await;
     match leaf {
         Ok(Some(Leaf { subject: Subject::Node(node), .. })) => Ok(node),
-        _ => Err("who answered is not a node".to_owned()),
+        _ => Err("the server is not a cluster node".to_owned()),
     }
 }
 
 impl Outbound {
-    /// Dials one address and checks that a node of the introducer's cluster answers. Needs a tokio runtime.
+    /// Dials one address and verifies that the server is a node of the cluster that `introducer`
+    /// trusts. Requires a tokio runtime.
     pub(crate) async fn dial(
         address: SocketAddr,
         alpn: Alpn,
         credentials: Option<&Credentials>,
-        introducer: &Arc<Introducer>,
+        introducer: &Arc<AnyNodeVerifier>,
         clock: &Arc<dyn Clock>,
-    ) -> Result<Self, Failure> {
-        let other = |error: &dyn std::fmt::Display| Failure::Other(error.to_string());
+    ) -> Result<Self, DialError> {
+        let other = |error: &dyn std::fmt::Display| DialError::Other(error.to_string());
         let any: SocketAddr = if address.is_ipv4() { ([0_u8; 4], 0).into() } else { ([0_u16; 8], 0).into() };
         let socket = bind::bind(any).map_err(|error| other(&error))?;
-        let socket = Arc::new(Datagrams::new(socket).map_err(|error| other(&error))?);
+        let socket = Arc::new(QuicUdpSocket::new(socket).map_err(|error| other(&error))?);
         let runtime = Arc::new(TokioRuntime);
         let endpoint = Endpoint::new_with_abstract_socket(EndpointConfig::default(), None, socket, runtime);
         let endpoint = endpoint.map_err(|error| other(&error))?;
-        let verifier = Arc::<Introducer>::clone(introducer);
+        let verifier = Arc::<AnyNodeVerifier>::clone(introducer);
         let client = tls::client(credentials, verifier, alpn, Arc::clone(clock)).map_err(|error| other(&error))?;
         let mut client = quinn::ClientConfig::new(Arc::new(client));
-        client.transport_config(transport_config::dialled(alpn, LinkClass::Wan, true));
+        client.transport_config(transport_config::outbound(alpn, LinkClass::Wan, true));
         let connecting = endpoint.connect_with(client, address, ANY_NODE).map_err(|error| other(&error))?;
-        let connection = match timeout(HANDSHAKE, connecting).await {
+        let connection = match timeout(HANDSHAKE_TIMEOUT, connecting).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(error)) => {
-                return Err(match introducer.failure() {
+                return Err(match introducer.last_error() {
                     Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                        Failure::OtherCluster("another cluster answered".to_owned())
+                        DialError::OtherCluster("the server belongs to a different cluster".to_owned())
                     }
-                    Some(error) => Failure::Untimely(error.to_string()),
-                    None => Failure::Other(because(&error)),
+                    Some(error) => DialError::CertificateValidity(error.to_string()),
+                    None => DialError::Other(describe_close(&error)),
                 });
             }
-            Err(_) => return Err(Failure::Other("no answer".to_owned())),
+            Err(_) => return Err(DialError::Other("no response".to_owned())),
         };
-        match tls::presented(&connection) {
+        match tls::handshake_info(&connection) {
             (_, Ok(Some(leaf))) if matches!(leaf.subject, Subject::Node(_)) => Ok(Self { endpoint, connection }),
             _ => {
-                Close::Forbidden.close(&connection);
-                Err(Failure::OtherCluster("who answered is not a node".to_owned()))
+                CloseReason::Forbidden.close(&connection);
+                Err(DialError::OtherCluster("the server is not a cluster node".to_owned()))
             }
         }
     }
 
-    /// Closes the connection, and waits a moment until the other side heard of it.
+    /// Closes the connection and waits briefly for the peer to receive the close.
     pub(crate) async fn close(self) {
-        Close::Done.close(&self.connection);
-        timeout(GOODBYE, self.endpoint.wait_idle()).await.unwrap_or_default();
+        CloseReason::Done.close(&self.connection);
+        timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await.unwrap_or_default();
     }
 }

@@ -1,6 +1,7 @@
-//! A bidirectional stream inside a connection, in our own types.
+//! Bidirectional QUIC streams, wrapping quinn's types.
 //!
-//! Invariant: a stream that is dropped before it was finished is reset, so that the other side never takes a part for the whole.
+//! Invariant: a stream dropped before `finish` is reset, so the peer never mistakes partial data
+//! for a complete message.
 
 use std::{
     io,
@@ -17,12 +18,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::quic::frame::{self, FrameError};
 
-/// The code of a stream that was dropped before it was finished.
+/// Reset code of a stream that was dropped before it was finished.
 const ABANDONED: u32 = 1;
 
-/// Keeps the stream's connection from being closed as unused.
+/// Prevents the stream's connection from being closed as unused.
 #[derive(Debug)]
-struct Hold {
+struct ConnectionGuard {
     connection: quinn::Connection,
     _in_use: TaskTrackerToken,
 }
@@ -30,9 +31,9 @@ struct Hold {
 /// Both directions of a stream.
 #[derive(Debug)]
 pub struct Stream {
-    /// What we say.
+    /// The sending half.
     pub send: SendStream,
-    /// What we hear.
+    /// The receiving half.
     pub receive: ReceiveStream,
 }
 
@@ -42,47 +43,48 @@ impl Stream {
         in_use: TaskTrackerToken,
         (send, receive): (quinn::SendStream, quinn::RecvStream),
     ) -> Self {
-        let hold = Arc::new(Hold { connection: connection.clone(), _in_use: in_use });
+        let guard = Arc::new(ConnectionGuard { connection: connection.clone(), _in_use: in_use });
         Self {
-            send: SendStream { inner: send, ended: false, _hold: Arc::clone(&hold) },
-            receive: ReceiveStream { inner: receive, hold },
+            send: SendStream { inner: send, ended: false, _guard: Arc::clone(&guard) },
+            receive: ReceiveStream { inner: receive, guard },
         }
     }
 
-    /// Writes one frame, of at most `cap` bytes.
+    /// Writes one frame of at most `cap` bytes.
     ///
     /// # Errors
-    /// As [`frame::write`].
+    /// See [`frame::write`].
     pub async fn write_frame<T: Serialize + Sync>(&mut self, value: &T, cap: usize) -> Result<(), FrameError> {
         frame::write(&mut self.send, value, cap).await
     }
 
-    /// Reads one frame, of at most `cap` bytes; `None` if the other side finished before it.
+    /// Reads one frame of at most `cap` bytes. Returns `None` if the peer finished the stream
+    /// first.
     ///
     /// # Errors
-    /// As [`frame::read`].
+    /// See [`frame::read`].
     pub async fn read_frame<T: DeserializeOwned>(&mut self, cap: usize) -> Result<Option<T>, FrameError> {
         frame::read(&mut self.receive, cap).await
     }
 
-    /// Says that nothing more will be written.
+    /// Signals that no more data will be written.
     ///
     /// # Errors
-    /// If the stream was cut.
+    /// Fails if the stream is already closed.
     pub fn finish(&mut self) -> io::Result<()> {
         self.send.finish()
     }
 
-    /// Both directions apart, to be used by two tasks.
+    /// Splits the stream into halves that separate tasks can use.
     #[must_use]
     pub fn into_split(self) -> (SendStream, ReceiveStream) {
         (self.send, self.receive)
     }
 
-    /// Closes the stream's whole connection with a code of the protocol spoken on it: for DNS over QUIC, whose framing errors end the
-    /// connection (RFC 9250 §4.3).
+    /// Closes the entire connection with an application error code. DNS over QUIC requires this for
+    /// framing errors (RFC 9250 §4.3).
     pub fn close_connection(&self, code: u32) {
-        self.receive.hold.connection.close(VarInt::from_u32(code), &[]);
+        self.receive.guard.connection.close(VarInt::from_u32(code), &[]);
     }
 }
 
@@ -91,36 +93,37 @@ impl Stream {
 pub struct SendStream {
     inner: quinn::SendStream,
     ended: bool,
-    _hold: Arc<Hold>,
+    _guard: Arc<ConnectionGuard>,
 }
 
 impl SendStream {
-    /// Says that nothing more will be written. What was written is still delivered.
+    /// Signals that no more data will be written. Data already written is still delivered.
     ///
     /// # Errors
-    /// If the stream was cut.
+    /// Fails if the stream is already closed.
     pub fn finish(&mut self) -> io::Result<()> {
         self.ended = true;
         self.inner.finish().map_err(|error| io::Error::new(io::ErrorKind::BrokenPipe, error))
     }
 
-    /// Gives the stream up: the other side gets an error with `code` instead of the rest.
+    /// Aborts the stream. The peer receives an error with `code` instead of the remaining data.
     pub fn reset(&mut self, code: u32) {
         self.ended = true;
-        // It fails only for a stream that has ended already.
+        // Fails only if the stream is already closed.
         self.inner.reset(VarInt::from_u32(code)).unwrap_or_default();
     }
 
-    /// Streams of higher priority are sent first; 0 is the default. Votes and heartbeats +10, snapshots and logs −10.
+    /// Sets the send priority. Higher values are sent first, and the default is 0. Votes and
+    /// heartbeats use +10, snapshots and logs −10.
     pub fn set_priority(&self, priority: i32) {
-        // It fails only for a stream that has ended already.
+        // Fails only if the stream is already closed.
         self.inner.set_priority(priority).unwrap_or_default();
     }
 
-    /// Waits until the other side wants no more of this stream, has all of it, or is gone.
+    /// Waits until the peer stops the stream, has received all of it, or disconnects.
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let stopped = self.inner.stopped();
-        // An error is the third case.
+        // An error means that the peer disconnected.
         async move { stopped.await.map(drop).unwrap_or_default() }
     }
 }
@@ -147,24 +150,24 @@ impl AsyncWrite for SendStream {
     }
 }
 
-/// The receiving direction of a stream. Dropped before its end, it tells the other side to stop.
+/// The receiving direction of a stream. Dropping it before the end sends `STOP_SENDING`.
 #[derive(Debug)]
 pub struct ReceiveStream {
     inner: quinn::RecvStream,
-    hold: Arc<Hold>,
+    guard: Arc<ConnectionGuard>,
 }
 
 impl ReceiveStream {
-    /// Tells the other side to stop sending, with `code`.
+    /// Sends `STOP_SENDING` with `code`.
     pub fn stop(&mut self, code: u32) {
-        // It fails only for a stream that has ended already.
+        // Fails only if the stream is already closed.
         self.inner.stop(VarInt::from_u32(code)).unwrap_or_default();
     }
 
-    /// Reads what is left, up to `limit` bytes.
+    /// Reads the remaining data, up to `limit` bytes.
     ///
     /// # Errors
-    /// If there is more, or the stream was cut.
+    /// Fails if the data exceeds `limit`, or if the stream was reset or its connection lost.
     pub async fn read_to_end(&mut self, limit: usize) -> Result<Vec<u8>, FrameError> {
         self.inner.read_to_end(limit).await.map_err(|error| match error {
             quinn::ReadToEndError::TooLong => codec::WireError::TooLarge { length: limit + 1, cap: limit }.into(),
@@ -175,9 +178,10 @@ impl ReceiveStream {
 
 impl Drop for ReceiveStream {
     fn drop(&mut self) {
-        // Takes notice of the end if it is here already: dropped before it, a stream costs a message that tells the other side to stop.
+        // Consume the FIN if it has already arrived. Dropping the stream before that costs a
+        // `STOP_SENDING` frame.
         let (mut nothing, mut context) = ([0; 1], Context::from_waker(Waker::noop()));
-        // Whatever else is there is not waited for, and not wanted.
+        // Poll once without waiting, and discard any data.
         drop(AsyncRead::poll_read(Pin::new(&mut self.inner), &mut context, &mut ReadBuf::new(&mut nothing)));
     }
 }

@@ -1,10 +1,12 @@
-//! How connections are tuned: windows, timeouts, keep-alive, and what strangers may use.
+//! QUIC transport parameters: flow control windows, timeouts, keep-alive and limits for
+//! unauthenticated peers.
 //!
-//! The accepting side starts every connection with a stranger's small limits and widens them once it knows who calls; the dialling side
-//! knows beforehand. Windows are limits, not allocations. The lower idle timeout of both ends counts, so the dialling side decides it,
-//! and it alone keeps the connection alive.
+//! The accepting side starts every connection with small limits and raises them after authorising
+//! the caller. The dialling side knows the right limits in advance. Windows are upper bounds, not
+//! allocations. QUIC uses the lower of the two idle timeouts, so the dialler determines it, and
+//! only the dialler sends keep-alives.
 //!
-//! Invariant: nobody gets more than a stranger's limits before the certificate was checked.
+//! Invariant: a connection has the unauthenticated limits until its certificate has been checked.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,43 +14,46 @@ use quinn::{IdleTimeout, TransportConfig, VarInt};
 
 use crate::quic::alpn::Alpn;
 
-/// What lies between nodes.
+/// The type of network between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LinkClass {
-    /// A local network: a silent peer is noticed after 5 s.
+    /// A local network. A silent peer times out after 5 s.
     #[default]
     Lan,
-    /// A wide or flaky one: after 20 s.
+    /// A wide-area or unreliable network. A silent peer times out after 20 s.
     Wan,
 }
 
-/// Handshakes must be done within this.
-pub(crate) const HANDSHAKE: Duration = Duration::from_secs(3);
-/// Hellos must be exchanged within this.
-pub(crate) const HELLO: Duration = Duration::from_secs(3);
-/// Unauthenticated handshakes at a time, beyond which source addresses are validated first (QUIC Retry, RFC 9000 §8.1.2).
-pub(crate) const RETRY_ABOVE: usize = 64;
-/// Handshakes at a time, beyond which new ones are refused.
+/// Timeout for the QUIC handshake.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for the hello exchange.
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of concurrent handshakes above which source addresses are validated first (QUIC Retry,
+/// RFC 9000 §8.1.2).
+pub(crate) const RETRY_THRESHOLD: usize = 64;
+/// Maximum number of concurrent handshakes. Further ones are rejected.
 pub(crate) const MAX_HANDSHAKES: usize = 1024;
-/// Bytes buffered for connections that are not accepted yet: each, and all.
+/// Bytes buffered for connections that are not yet accepted: per connection, and in total.
 const INCOMING_BUFFER: u64 = 64 << 10;
 const INCOMING_BUFFER_TOTAL: u64 = 8 << 20;
 
-/// Streams a stranger may have open.
-const STRANGER_STREAMS: u32 = 32;
-/// Streams a joiner may have open.
+/// Maximum concurrent streams of an unauthenticated peer.
+const UNAUTHENTICATED_STREAMS: u32 = 32;
+/// Maximum concurrent streams of a joining node.
 const JOIN_STREAMS: u32 = 2;
-/// Bytes a stranger may have in flight.
-const STRANGER_WINDOW: u32 = 256 << 10;
-/// Streams on which a peer may carry connections to us: at first, and once it has many. QUIC sets up all that are allowed beforehand, with 84
-/// bytes for each. The most are twice as many as `node/traffic` takes, so that images and sessions with pods find some left.
-const FIRST_CARRIED: u32 = 512;
-const MOST_CARRIED: u32 = 65_536;
-/// So many carried connections may wait for a client that reads no further. What is in flight for them is taken from what all share: once that is
-/// used up, all others wait, too.
-const STALLED: u32 = 256;
-/// The accepting side's idle timeout, if the dialling side has a longer one or none.
-const ACCEPTED_IDLE: u32 = 30_000;
+/// Maximum bytes in flight from an unauthenticated peer.
+const UNAUTHENTICATED_WINDOW: u32 = 256 << 10;
+/// Initial and maximum number of streams on which a peer may tunnel connections. quinn preallocates
+/// 84 bytes for every permitted stream. The maximum is twice the service proxy's limit, which
+/// leaves streams for image transfers and pod sessions.
+const INITIAL_DATA_STREAMS: u32 = 512;
+const MAX_DATA_STREAMS: u32 = 65_536;
+/// Number of tunnelled connections that may stall on a client that has stopped reading. Their
+/// in-flight data counts against the shared connection window, and exhausting that window blocks
+/// all other streams.
+const MAX_STALLED_STREAMS: u32 = 256;
+/// Idle timeout of the accepting side. It applies if the dialler's timeout is longer or absent.
+const ACCEPTOR_IDLE_TIMEOUT_MS: u32 = 30_000;
 
 struct Tuning {
     idle_ms: u32,
@@ -75,13 +80,13 @@ const fn tuning(alpn: Alpn, link: LinkClass) -> Tuning {
             Tuning {
                 idle_ms: 30_000,
                 keep_alive: Some(Duration::from_secs(10)),
-                streams: FIRST_CARRIED,
+                streams: INITIAL_DATA_STREAMS,
                 stream_window,
-                window: STALLED * stream_window,
+                window: MAX_STALLED_STREAMS * stream_window,
                 send_window: 32 << 20,
             }
         }
-        // A watch is to go on elsewhere soon after its node was lost.
+        // A watch should fail over to another node soon after its node is lost.
         Alpn::Client => Tuning {
             idle_ms: if wan { 20_000 } else { 10_000 },
             keep_alive: Some(if wan { Duration::from_secs(5) } else { Duration::from_secs(3) }),
@@ -93,16 +98,16 @@ const fn tuning(alpn: Alpn, link: LinkClass) -> Tuning {
         Alpn::Join | Alpn::Doq => Tuning {
             idle_ms: 15_000,
             keep_alive: None,
-            streams: if matches!(alpn, Alpn::Join) { JOIN_STREAMS } else { STRANGER_STREAMS },
-            stream_window: STRANGER_WINDOW,
-            window: STRANGER_WINDOW,
+            streams: if matches!(alpn, Alpn::Join) { JOIN_STREAMS } else { UNAUTHENTICATED_STREAMS },
+            stream_window: UNAUTHENTICATED_WINDOW,
+            window: UNAUTHENTICATED_WINDOW,
             send_window: 1 << 20,
         },
     }
 }
 
-/// For connections we dial.
-pub(crate) fn dialled(alpn: Alpn, link: LinkClass, segmentation_offload: bool) -> Arc<TransportConfig> {
+/// Returns the transport configuration for outbound connections.
+pub(crate) fn outbound(alpn: Alpn, link: LinkClass, segmentation_offload: bool) -> Arc<TransportConfig> {
     let tuning = tuning(alpn, link);
     let mut config = common(segmentation_offload);
     config.max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(tuning.idle_ms))));
@@ -117,50 +122,52 @@ pub(crate) fn dialled(alpn: Alpn, link: LinkClass, segmentation_offload: bool) -
     Arc::new(config)
 }
 
-/// For connections we accept, until it is known who calls.
-pub(crate) fn accepted(link: LinkClass, segmentation_offload: bool) -> Arc<TransportConfig> {
+/// Returns the transport configuration for inbound connections, used until the caller is
+/// authorised.
+pub(crate) fn inbound(link: LinkClass, segmentation_offload: bool) -> Arc<TransportConfig> {
     let mut config = common(segmentation_offload);
-    config.max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(ACCEPTED_IDLE))));
-    config.max_concurrent_bidi_streams(VarInt::from_u32(STRANGER_STREAMS));
-    // The window of a stream cannot change later: the connection's, which holds for all of them, is what strangers meet.
+    config.max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(ACCEPTOR_IDLE_TIMEOUT_MS))));
+    config.max_concurrent_bidi_streams(VarInt::from_u32(UNAUTHENTICATED_STREAMS));
+    // The stream window cannot be changed later, so unauthenticated peers are limited through the
+    // connection window, which covers all streams.
     config.stream_receive_window(VarInt::from_u32(tuning(Alpn::Data, link).stream_window));
-    config.receive_window(VarInt::from_u32(STRANGER_WINDOW));
+    config.receive_window(VarInt::from_u32(UNAUTHENTICATED_WINDOW));
     config.send_window(tuning(Alpn::Client, link).send_window);
     Arc::new(config)
 }
 
-/// Gives an accepted connection what its purpose allows, now that it is known who calls.
-pub(crate) fn widen(connection: &quinn::Connection, alpn: Alpn, link: LinkClass) {
+/// Raises an inbound connection's limits to those of its ALPN, after the caller is authorised.
+pub(crate) fn raise_limits(connection: &quinn::Connection, alpn: Alpn, link: LinkClass) {
     let tuning = tuning(alpn, link);
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(tuning.streams));
     connection.set_receive_window(VarInt::from_u32(tuning.window));
     connection.set_send_window(tuning.send_window);
 }
 
-/// How many streams a peer may have open.
-pub(crate) struct Allowance {
+/// The number of concurrent streams that a peer may open, which grows on demand.
+pub(crate) struct StreamLimit {
     allowed: u32,
-    most: u32,
+    max: u32,
 }
 
-impl Allowance {
-    /// Of a connection that has come up.
+impl StreamLimit {
+    /// Returns the initial limit for a newly established connection.
     pub(crate) const fn new(alpn: Alpn) -> Self {
         let allowed = tuning(alpn, LinkClass::Lan).streams;
-        Self { allowed, most: if matches!(alpn, Alpn::Data) { MOST_CARRIED } else { allowed } }
+        Self { allowed, max: if matches!(alpn, Alpn::Data) { MAX_DATA_STREAMS } else { allowed } }
     }
 
-    /// Allows twice as many once half of them are open, so that nobody waits for it.
+    /// Doubles the limit once half of it is in use, so that the peer never blocks on it.
     pub(crate) fn raise(&mut self, connection: &quinn::Connection, open: usize) {
-        if self.allowed < self.most && open >= self.allowed as usize / 2 {
-            self.allowed = (self.allowed * 2).min(self.most);
+        if self.allowed < self.max && open >= self.allowed as usize / 2 {
+            self.allowed = (self.allowed * 2).min(self.max);
             connection.set_max_concurrent_bi_streams(VarInt::from_u32(self.allowed));
         }
     }
 }
 
-/// Limits on those who knock.
-pub(crate) fn limit_strangers(config: &mut quinn::ServerConfig) {
+/// Limits the number and the buffers of connections that are not yet accepted.
+pub(crate) fn limit_incoming(config: &mut quinn::ServerConfig) {
     config.max_incoming(MAX_HANDSHAKES);
     config.incoming_buffer_size(INCOMING_BUFFER);
     config.incoming_buffer_size_total(INCOMING_BUFFER_TOTAL);

@@ -1,11 +1,13 @@
-//! A UDP socket as QUIC uses it, which wakes nobody for what was sent.
+//! A UDP socket for QUIC that avoids spurious wakeups after sends.
 //!
-//! Linux tells that there is room each time a datagram has left, also if there always was some. tokio's own socket listens to that, so every
-//! packet costs its sender another turn of the runtime, and on a real link an awakening, in which there is nothing to do. Here only those listen
-//! who found no room. Nor is the socket asked once more after it gave all that it had: what comes later is told.
+//! Linux signals writability after every datagram leaves, even if the send buffer was never full.
+//! tokio's socket subscribes to that signal, so each packet costs an extra runtime iteration, and
+//! on a real link a wakeup with nothing to do. This socket registers for writability only after a
+//! send would block (backpressure). It also skips the final `recv` after a partial batch, because
+//! later data triggers a new readiness event.
 //!
-//! Invariant: whoever waits is woken. That there is something to receive is forgotten as of the moment before the socket was asked, so that what
-//! comes meanwhile still counts.
+//! Invariant: no wakeup is lost. Read readiness is cleared as of the moment before the `recv` call,
+//! so data that arrives during it still counts.
 
 use std::{
     fmt,
@@ -30,33 +32,34 @@ use tokio::{
 
 /// A UDP socket for QUIC.
 #[derive(Debug)]
-pub(crate) struct Datagrams {
+pub(crate) struct QuicUdpSocket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// Whether there was no room when something was to be sent.
+    /// Whether a send failed because the send buffer was full.
     full: AtomicBool,
 }
 
-impl Datagrams {
+impl QuicUdpSocket {
     /// Takes over a socket. Needs a tokio runtime.
     pub(crate) fn new(socket: UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Self { socket: listen(socket, Interest::READABLE)?, state, full: AtomicBool::new(false) })
+        Ok(Self { socket: register(socket, Interest::READABLE)?, state, full: AtomicBool::new(false) })
     }
 }
 
-/// Has the runtime told when a socket is ready for this, and for nothing else.
+/// Registers a socket with the runtime for `interest` only.
 #[expect(
     deprecated,
-    reason = "what replaces it is unsafe, since a type may lie about its file: one of the standard library does not"
+    reason = "the replacement is unsafe because a type could misreport its file descriptor, which the standard \
+        library's socket does not"
 )]
-fn listen(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     AsyncFd::with_interest(socket, interest)
 }
 
-impl AsyncUdpSocket for Datagrams {
+impl AsyncUdpSocket for QuicUdpSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Room { datagrams: self, awaited: None })
+        Box::pin(WriteReadiness { datagrams: self, waiting: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -77,14 +80,15 @@ impl AsyncUdpSocket for Datagrams {
             let mut readable = ready!(self.socket.poll_read_ready(context))?;
             match self.state.recv(self.socket.get_ref().into(), buffers, found) {
                 Ok(count) => {
-                    // The kernel is asked for no more than this at once, however many buffers there are.
+                    // One system call returns at most `BATCH_SIZE` datagrams, regardless of the
+                    // number of buffers.
                     if count < buffers.len().min(BATCH_SIZE) {
                         readable.clear_ready();
                     }
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => readable.clear_ready(),
-                // It is about something that was sent, and told once.
+                // The error concerns an earlier send and is reported only once.
                 Err(_) => {}
             }
         }
@@ -107,37 +111,37 @@ impl AsyncUdpSocket for Datagrams {
     }
 }
 
-/// Tells one connection whether there is room to send.
-struct Room {
-    datagrams: Arc<Datagrams>,
-    awaited: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
+/// Polls the socket's writability for one connection.
+struct WriteReadiness {
+    datagrams: Arc<QuicUdpSocket>,
+    waiting: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
-impl fmt::Debug for Room {
+impl fmt::Debug for WriteReadiness {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Room").finish_non_exhaustive()
+        formatter.debug_struct("WriteReadiness").finish_non_exhaustive()
     }
 }
 
-impl UdpPoller for Room {
+impl UdpPoller for WriteReadiness {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { datagrams, awaited } = &mut *self;
-        if awaited.is_none() && !datagrams.full.load(Ordering::Relaxed) {
+        let Self { datagrams, waiting } = &mut *self;
+        if waiting.is_none() && !datagrams.full.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }
-        ready!(awaited.get_or_insert_with(|| Box::pin(room(Arc::clone(datagrams)))).as_mut().poll(context));
-        *awaited = None;
+        ready!(waiting.get_or_insert_with(|| Box::pin(wait_writable(Arc::clone(datagrams)))).as_mut().poll(context));
+        *waiting = None;
         Poll::Ready(Ok(()))
     }
 }
 
-/// Waits until there is room again.
-async fn room(datagrams: Arc<Datagrams>) {
-    // The same socket under another number, which is gone as soon as there is room.
-    let same = datagrams.socket.get_ref().try_clone().and_then(|socket| listen(socket, Interest::WRITABLE));
-    match same {
-        Ok(same) => drop(same.writable().await),
-        // This process has too many files open: whoever sends looks again in a moment.
+/// Waits until the socket is writable again.
+async fn wait_writable(datagrams: Arc<QuicUdpSocket>) {
+    // Register a duplicate descriptor, which is closed as soon as the socket is writable.
+    let duplicate = datagrams.socket.get_ref().try_clone().and_then(|socket| register(socket, Interest::WRITABLE));
+    match duplicate {
+        Ok(duplicate) => drop(duplicate.writable().await),
+        // The process is out of file descriptors. Yield and let the sender retry.
         Err(_) => yield_now().await,
     }
     datagrams.full.store(false, Ordering::Relaxed);
@@ -151,46 +155,46 @@ mod tests {
     use tokio::runtime::Handle;
 
     use super::*;
-    use crate::testing::within;
+    use crate::testing::with_timeout;
 
-    /// There is room for so many datagrams: more than the kernel is asked for at once.
-    const AT_ONCE: usize = BATCH_SIZE + 8;
+    /// The number of receive buffers, more than one system call can fill.
+    const BUFFER_COUNT: usize = BATCH_SIZE + 8;
 
-    /// A socket for QUIC, and one of somebody else.
-    fn pair() -> (Arc<Datagrams>, UdpSocket) {
+    /// Returns a QUIC socket and a plain peer socket.
+    fn pair() -> (Arc<QuicUdpSocket>, UdpSocket) {
         let bind = || UdpSocket::bind(("127.0.0.1", 0)).unwrap();
-        (Arc::new(Datagrams::new(bind()).unwrap()), bind())
+        (Arc::new(QuicUdpSocket::new(bind()).unwrap()), bind())
     }
 
-    /// Waits for datagrams; how many bytes came.
-    async fn receive(datagrams: &Datagrams) -> usize {
-        let (mut bytes, mut found) = ([[0_u8; 100]; AT_ONCE], [RecvMeta::default(); AT_ONCE]);
+    /// Waits for datagrams and returns the number of bytes received.
+    async fn receive(datagrams: &QuicUdpSocket) -> usize {
+        let (mut bytes, mut found) = ([[0_u8; 100]; BUFFER_COUNT], [RecvMeta::default(); BUFFER_COUNT]);
         let mut buffers = bytes.each_mut().map(|bytes| IoSliceMut::new(bytes));
         let received = poll_fn(|context| datagrams.poll_recv(context, &mut buffers, &mut found));
-        let count = within(received).await.unwrap();
+        let count = with_timeout(received).await.unwrap();
         found[..count].iter().map(|found| found.len).sum()
     }
 
     #[tokio::test]
-    async fn whoever_sends_is_not_told_that_there_is_room_as_ever() {
+    async fn send_does_not_trigger_writable_event() {
         let (ours, other) = pair();
-        // A task that yields goes on after the runtime has looked at what it was told.
+        // A task that yields resumes after the runtime has polled for I/O events.
         yield_now().await;
-        let told = || Handle::current().metrics().io_driver_ready_count();
-        let before = told();
+        let ready_count = || Handle::current().metrics().io_driver_ready_count();
+        let before = ready_count();
         let destination = other.local_addr().unwrap();
         let transmit = Transmit { destination, ecn: None, contents: b"hello", segment_size: None, src_ip: None };
         ours.try_send(&transmit).unwrap();
         yield_now().await;
-        assert_eq!(told(), before);
+        assert_eq!(ready_count(), before);
         assert_eq!(other.recv(&mut [0; 100]).unwrap(), 5);
     }
 
     #[tokio::test]
-    async fn all_that_comes_is_received_and_a_socket_that_gave_all_is_not_asked_again() {
+    async fn receives_everything_and_clears_readiness_when_drained() {
         let (ours, other) = pair();
         let to = ours.local_addr().unwrap();
-        for count in [1, 3 * AT_ONCE, AT_ONCE - 1] {
+        for count in [1, 3 * BUFFER_COUNT, BUFFER_COUNT - 1] {
             for _ in 0..count {
                 other.send_to(b"hello", to).unwrap();
             }
@@ -203,14 +207,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_found_no_room_goes_on_when_there_is_some() {
+    async fn blocked_sender_resumes_when_writable() {
         let (ours, _) = pair();
-        let mut room = Arc::clone(&ours).create_io_poller();
-        let mut writable = || poll_fn(|context| room.as_mut().poll_writable(context)).now_or_never().is_some();
+        let mut poller = Arc::clone(&ours).create_io_poller();
+        let mut writable = || poll_fn(|context| poller.as_mut().poll_writable(context)).now_or_never().is_some();
         assert!(writable());
         ours.full.store(true, Ordering::Relaxed);
         assert!(!writable());
-        within(poll_fn(|context| room.as_mut().poll_writable(context))).await.unwrap();
+        with_timeout(poll_fn(|context| poller.as_mut().poll_writable(context))).await.unwrap();
         assert!(!ours.full.load(Ordering::Relaxed));
     }
 }

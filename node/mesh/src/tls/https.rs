@@ -1,8 +1,10 @@
-//! Users over TCP: TLS for programs that speak no QUIC, such as `kubectl`.
+//! Mutual TLS over TCP, for clients such as `kubectl` that do not support QUIC.
 //!
-//! The node shows the certificate that it has on its port, and a renewed one from the next connection on.
+//! The node presents the same certificate as on its QUIC port. A renewed certificate applies to new
+//! connections.
 //!
-//! Invariant: only users of this cluster are let in, and `port.rs` says who is one.
+//! Invariant: only users of this cluster are accepted, as decided by
+//! `node/mesh/src/quic/listener.rs`.
 
 use std::sync::Arc;
 
@@ -18,44 +20,45 @@ use crate::{
     pki::certificate::{Subject, read_leaf},
     quic::{
         alpn::Alpn,
-        listener::{Admitted, Trust, admit, ended},
+        listener::{ConnectionRole, TlsState, admit, wait_for_expiry},
     },
 };
 
-/// Bytes that are still read from somebody who was refused.
-const IN_VAIN: u64 = 64 << 10;
+/// Maximum number of bytes drained from a rejected client.
+const MAX_DRAIN_BYTES: u64 = 64 << 10;
 
-/// Lets users in over TCP. Cheap to clone.
+/// Accepts and authenticates user connections over TCP. Cheap to clone.
 #[derive(Clone)]
 pub struct Https {
-    trust: Arc<ArcSwap<Trust>>,
+    trust: Arc<ArcSwap<TlsState>>,
     clock: Arc<dyn Clock>,
 }
 
-/// A user who has proved who they are.
+/// An authenticated user.
 pub struct HttpsUser {
-    /// Their name.
+    /// The user name.
     pub name: String,
     not_after: Timestamp,
     clock: Arc<dyn Clock>,
 }
 
 impl HttpsUser {
-    /// Waits until their certificate ends. Their connection is to end then: it would outlive the certificate otherwise.
+    /// Waits until the user's certificate expires. The caller must then close the connection, which
+    /// would otherwise outlive it.
     pub async fn expired(&self) {
-        ended(self.not_after, &*self.clock).await;
+        wait_for_expiry(self.not_after, &*self.clock).await;
     }
 }
 
 impl Https {
-    pub(crate) fn new(trust: Arc<ArcSwap<Trust>>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(trust: Arc<ArcSwap<TlsState>>, clock: Arc<dyn Clock>) -> Self {
         Self { trust, clock }
     }
 
-    /// Finds out who is at the other end of a connection. May take as long as they like: a deadline is the caller's matter.
+    /// Performs the TLS handshake and authenticates the client. The caller must apply a timeout.
     ///
     /// # Errors
-    /// If it is no user of this cluster, or the connection broke.
+    /// Fails if the client is not a user of this cluster or the connection breaks.
     pub async fn accept<S: AsyncRead + AsyncWrite + Send + Unpin>(
         self,
         stream: S,
@@ -64,22 +67,23 @@ impl Https {
         let stream = match trust.https.accept(stream).into_fallible().await {
             Ok(stream) => stream,
             Err((error, mut stream)) => {
-                // Why they were refused is on its way to them, and would be lost if the connection were closed with something unread.
+                // Drain the socket. Closing it with unread data would reset it and discard the TLS
+                // alert.
                 if stream.shutdown().await.is_ok() {
-                    drop(copy(&mut stream.take(IN_VAIN), &mut sink()).await);
+                    drop(copy(&mut stream.take(MAX_DRAIN_BYTES), &mut sink()).await);
                 }
                 return Err(HttpsError::Handshake(error));
             }
         };
         let chain = stream.get_ref().1.peer_certificates();
         let leaf = chain.and_then(|chain| read_leaf(chain.first()?).ok());
-        let anybody = |_: NodeId| true;
-        let admitted = admit(Alpn::Client, leaf.as_ref(), &trust.identity, &anybody, self.clock.wall());
-        match (admitted.map_err(|close| HttpsError::Refused(close.reason()))?, leaf) {
-            (Admitted::Serve(Some(Subject::User(name))), Some(leaf)) => {
+        let any_node = |_: NodeId| true;
+        let admitted = admit(Alpn::Client, leaf.as_ref(), &trust.identity, &any_node, self.clock.wall());
+        match (admitted.map_err(|close| HttpsError::Rejected(close.reason()))?, leaf) {
+            (ConnectionRole::Serve(Some(Subject::User(name))), Some(leaf)) => {
                 Ok((HttpsUser { name, not_after: leaf.not_after, clock: self.clock }, stream))
             }
-            _ => Err(HttpsError::Refused("nodes do not ask over HTTPS")),
+            _ => Err(HttpsError::Rejected("node certificates are not accepted over HTTPS")),
         }
     }
 }

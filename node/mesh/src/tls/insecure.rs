@@ -1,6 +1,7 @@
-//! TLS with a server that nobody vouches for: how containers are asked over HTTPS, as the kubelet does.
+//! TLS without certificate verification, for HTTPS container probes as in the kubelet.
 //!
-//! Invariant: nothing of the mesh goes this way. Its own connections are verified, and speak nothing older than 1.3 (`tls.rs`).
+//! Mesh connections never use this module. They are verified and require TLS 1.3
+//! (`node/mesh/src/tls.rs`).
 
 use std::{io, sync::Arc};
 
@@ -17,34 +18,35 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-use crate::tls::Wall;
+use crate::tls::WallClock;
 
-/// Speaks TLS 1.2 or 1.3 over a stream, to whoever is there. `host` is whom it asks for, by name or address.
+/// Performs a TLS 1.2 or 1.3 handshake over `stream` without verifying the server. `host` is the
+/// server name or IP address to request.
 ///
 /// # Errors
-/// If the other end speaks no such TLS.
-pub async fn unverified<S: AsyncRead + AsyncWrite + Send + Unpin>(
+/// Fails if the server supports neither version.
+pub async fn connect_insecure<S: AsyncRead + AsyncWrite + Send + Unpin>(
     stream: S,
     host: String,
     clock: Arc<dyn Clock>,
 ) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin> {
     let provider = Arc::new(ring::default_provider());
-    let mut config = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(Wall(clock)))
+    let mut config = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(WallClock(clock)))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone(provider)))
+        .with_custom_certificate_verifier(Arc::new(NoVerification(provider)))
         .with_no_client_auth();
     config.resumption = Resumption::disabled();
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
-/// Believes everybody.
+/// Accepts any server certificate.
 #[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
+struct NoVerification(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -87,18 +89,18 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
-    use crate::testing::{Still, within};
+    use crate::testing::{ManualClock, with_timeout};
 
     #[tokio::test]
-    async fn a_server_is_asked_whatever_its_certificate_says_and_however_old_its_tls_is() {
+    async fn accepts_any_certificate_over_tls_1_2_and_1_3() {
         for version in [&version::TLS12, &version::TLS13] {
-            let made = rcgen::generate_simple_self_signed(["somebody.else".to_owned()]).unwrap();
-            let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+            let generated = rcgen::generate_simple_self_signed(["somebody.else".to_owned()]).unwrap();
+            let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).unwrap();
             let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
                 .with_protocol_versions(&[version])
                 .unwrap()
                 .with_no_client_auth()
-                .with_single_cert(vec![made.cert.der().clone()], key)
+                .with_single_cert(vec![generated.cert.der().clone()], key)
                 .unwrap();
             let (near, far) = tokio::io::duplex(1 << 14);
             let serve = async {
@@ -107,12 +109,13 @@ mod tests {
                 stream.write_u8(8).await.unwrap();
                 stream.shutdown().await.unwrap();
             };
-            let ask = async {
-                let mut stream = unverified(near, "10.214.0.2".to_owned(), Arc::new(Still::default())).await.unwrap();
+            let request = async {
+                let mut stream =
+                    connect_insecure(near, "10.214.0.2".to_owned(), Arc::new(ManualClock::default())).await.unwrap();
                 stream.write_u8(7).await.unwrap();
                 stream.read_u8().await.unwrap()
             };
-            assert_eq!(Box::pin(within(async { tokio::join!(serve, ask) })).await.1, 8);
+            assert_eq!(Box::pin(with_timeout(async { tokio::join!(serve, request) })).await.1, 8);
         }
     }
 }

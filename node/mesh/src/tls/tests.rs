@@ -1,4 +1,4 @@
-//! Every connection is verified by itself.
+//! Tests that every connection is verified individually.
 
 use std::{
     net::SocketAddr,
@@ -8,13 +8,13 @@ use std::{
 use quinn::{ClientConfig, Endpoint, ServerConfig};
 
 use super::*;
-use crate::testing::{Still, authority, identity, within};
+use crate::testing::{ManualClock, authority, identity, with_timeout};
 
-/// Counts how often a client is really verified.
+/// Counts client certificate verifications.
 #[derive(Debug)]
-struct Counting(Arc<dyn ClientCertVerifier>, AtomicUsize);
+struct CountingVerifier(Arc<dyn ClientCertVerifier>, AtomicUsize);
 
-impl ClientCertVerifier for Counting {
+impl ClientCertVerifier for CountingVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.0.root_hint_subjects()
     }
@@ -53,13 +53,13 @@ impl ClientCertVerifier for Counting {
 }
 
 #[tokio::test]
-async fn three_connections_are_verified_three_times() {
+async fn sessions_are_never_resumed() {
     let authority = authority(1);
     let (n1, n2) = (identity(&authority, 1).credentials, identity(&authority, 2).credentials);
-    let clock: Arc<dyn Clock> = Arc::new(Still::default());
+    let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
     let trusted = roots(&n1.authorities).unwrap();
-    let counting = Arc::new(Counting(client_verifier(Arc::clone(&trusted)).unwrap(), AtomicUsize::new(0)));
-    let verifier: Arc<dyn ClientCertVerifier> = Arc::<Counting>::clone(&counting);
+    let counting = Arc::new(CountingVerifier(client_verifier(Arc::clone(&trusted)).unwrap(), AtomicUsize::new(0)));
+    let verifier: Arc<dyn ClientCertVerifier> = Arc::<CountingVerifier>::clone(&counting);
     let accepting = server(&n1, verifier, &[Alpn::Peer], Arc::clone(&clock)).unwrap();
     let any: SocketAddr = ([127, 0, 0, 1], 0).into();
     let server = Endpoint::server(ServerConfig::with_crypto(Arc::new(accepting)), any).unwrap();
@@ -70,20 +70,21 @@ async fn three_connections_are_verified_three_times() {
     for connections in 1..=3 {
         let dial = dialler.connect_with(config.clone(), server.local_addr().unwrap(), &name).unwrap();
         let accept = async { server.accept().await.unwrap().await.unwrap() };
-        let (dialled, accepted) = within(async { tokio::join!(dial, accept) }).await;
+        let (dialled, accepted) = with_timeout(async { tokio::join!(dial, accept) }).await;
         let dialled = dialled.unwrap();
-        // A ticket for resumption would arrive by now: whatever the server sends first comes before this byte.
+        // A resumption ticket would precede this byte, so it would have arrived by the time the
+        // byte is read.
         let mut word = accepted.open_uni().await.unwrap();
         word.write_all(b"x").await.unwrap();
         word.finish().unwrap();
-        assert_eq!(within(dialled.accept_uni()).await.unwrap().read_to_end(1).await.unwrap(), b"x");
+        assert_eq!(with_timeout(dialled.accept_uni()).await.unwrap().read_to_end(1).await.unwrap(), b"x");
         assert_eq!(counting.1.load(Ordering::SeqCst), connections);
         dialled.close(0_u32.into(), &[]);
     }
 }
 
 #[test]
-fn tls_rests_on_ring_and_speaks_nothing_older_than_1_3() {
+fn provider_offers_only_tls_1_3_suites() {
     let suites: Vec<_> = provider().cipher_suites.iter().map(|suite| suite.version().version).collect();
     assert!(suites.iter().all(|version| *version == rustls::ProtocolVersion::TLSv1_3), "{suites:?}");
 }

@@ -1,13 +1,15 @@
-//! Which endpoint gets the next connection: pure.
+//! Load balancing across service endpoints (pure).
 //!
-//! A ready one; on this node, if there is one; of two such drawn at random, the one with fewer connections open. Two draws spread nearly
-//! as evenly as asking all would, and do not send everyone to the same idle pod at once (Mitzenmacher, 2001).
+//! The balancer prefers ready endpoints on this node and uses the power of two choices: of two
+//! random candidates, the one with fewer active connections wins. This balances nearly as well as
+//! comparing all endpoints, without sending every client to the same idle pod (Mitzenmacher, 2001).
 //!
-//! Where a client is to stay with its pod, its address decides, and nothing is remembered: of all ready endpoints, it has the one that
-//! weighs most for it (rendezvous hashing: Thaler and Ravishankar, 1998). That is the same through every node, and when a pod comes or goes
-//! only its share of the clients changes over.
+//! Session affinity uses rendezvous hashing on the client IP and stores no state (Thaler and
+//! Ravishankar, 1998). Every node selects the same endpoint, and adding or removing a pod moves
+//! only that pod's share of the clients.
 //!
-//! Invariant: a pod that is not ready, or was already tried for this connection, is never picked.
+//! Invariant: an endpoint that is unready, or was already tried for this connection, is never
+//! selected.
 
 pub(crate) mod active_connections;
 
@@ -15,13 +17,14 @@ use std::net::{IpAddr, SocketAddrV4};
 
 use quorate_objects::endpoints::PodPort;
 
-/// Where a pod listens.
+/// Returns an endpoint's socket address.
 #[must_use]
 pub const fn address(endpoint: &PodPort) -> SocketAddrV4 {
     SocketAddrV4::new(endpoint.endpoint.address, endpoint.port)
 }
 
-/// Picks an endpoint; `None` if there is none left. `open` tells how many connections an endpoint has, `random` is any random number.
+/// Selects an endpoint, or returns `None` if none is left. `open` returns an endpoint's active
+/// connection count, and `random` is any random number.
 pub fn pick<'a>(
     endpoints: &'a [PodPort],
     node: &str,
@@ -30,8 +33,8 @@ pub fn pick<'a>(
     random: u64,
 ) -> Option<&'a PodPort> {
     let usable = endpoints.iter().filter(|end| end.endpoint.ready && !tried.contains(&address(end)));
-    let (here, elsewhere): (Vec<_>, Vec<_>) = usable.partition(|end| end.endpoint.node == node);
-    let candidates = if here.is_empty() { elsewhere } else { here };
+    let (local, remote): (Vec<_>, Vec<_>) = usable.partition(|end| end.endpoint.node == node);
+    let candidates = if local.is_empty() { remote } else { local };
     let [low, high] = [random & 0xffff_ffff, random >> 32].map(|half| usize::try_from(half).unwrap_or_default());
     let count = candidates.len();
     if count < 2 {
@@ -43,14 +46,15 @@ pub fn pick<'a>(
     Some(if open(address(second)) < open(address(first)) { second } else { first })
 }
 
-/// The endpoint that a client stays with; `None` if there is none left.
+/// Selects the endpoint for a client with session affinity, or returns `None` if none is left.
 #[must_use]
-pub fn stay<'a>(endpoints: &'a [PodPort], tried: &[SocketAddrV4], client: IpAddr) -> Option<&'a PodPort> {
+pub fn pick_by_client_ip<'a>(endpoints: &'a [PodPort], tried: &[SocketAddrV4], client: IpAddr) -> Option<&'a PodPort> {
     let usable = endpoints.iter().filter(|end| end.endpoint.ready && !tried.contains(&address(end)));
     usable.max_by_key(|end| weight(client, address(end)))
 }
 
-/// FNV-1a, 64 bits, over both addresses; the same in every release, since nodes must agree.
+/// Hashes both addresses with 64-bit FNV-1a. The result must not change between releases, because
+/// all nodes have to agree.
 fn weight(client: IpAddr, endpoint: SocketAddrV4) -> u64 {
     let client = match client {
         IpAddr::V4(address) => address.octets().to_vec(),
@@ -59,7 +63,7 @@ fn weight(client: IpAddr, endpoint: SocketAddrV4) -> u64 {
     let bytes = client.into_iter().chain(endpoint.ip().octets()).chain(endpoint.port().to_be_bytes());
     let hash =
         bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-    // What is compared first are its upper bits, which hardly know the last bytes.
+    // The high bits dominate the comparison but barely depend on the last bytes, so mix again.
     (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 

@@ -1,55 +1,61 @@
-//! What carrying connections needs to know, and its bounds.
+//! Configuration and limits of the service proxy.
 
 use std::{net::SocketAddrV4, time::Duration};
 
 use ipnet::Ipv4Net;
 
-/// What carrying connections needs to know.
+/// Configuration of the service proxy.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// This node's name, as endpoints have it.
+    /// This node's name, as it appears in endpoints.
     pub node: String,
-    /// The addresses that may be services'. Services with other addresses are not listened for.
+    /// The service CIDR. The proxy ignores services with addresses outside it.
     pub service_range: Ipv4Net,
-    /// Service addresses and ports that other parts of this node listen on: where names are answered, where the API is.
+    /// Service addresses and ports that other components of this node listen on: DNS and the API
+    /// server.
     pub reserved: Vec<SocketAddrV4>,
-    /// Bounds.
+    /// Resource limits.
     pub limits: Limits,
 }
 
-/// Bounds on what clients and other nodes can make us hold.
+/// Limits on the resources that clients and other nodes can consume.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Connections open at once through one service port, or by their addresses to all pods of other nodes, of which a client may have half;
-    /// beyond, new ones are reset.
+    /// Maximum open connections per service port, and to all remote pod IPs together. One client
+    /// may hold half. Further connections are reset.
     pub connections_per_service: usize,
-    /// UDP sessions at once through one service port; beyond, a new one takes the place of another.
+    /// Maximum UDP sessions per service port. At the limit, a new session evicts an existing one.
     pub sessions_per_service: usize,
-    /// Streams one other node may have open here, of which a client of it may have half; beyond, new ones are refused.
+    /// Maximum open streams from one other node. One of its clients may hold half. Further streams
+    /// are rejected.
     pub streams_per_peer: usize,
-    /// How many endpoints are tried for one connection.
+    /// Maximum number of endpoints to try for one connection.
     pub attempts: usize,
-    /// How long one endpoint may take to accept.
+    /// Timeout for connecting to one endpoint.
     pub dial: Duration,
-    /// How long a connection may carry nothing either way. It ends between once and twice this. A side that has vanished is noticed long before.
+    /// Idle timeout of a connection, which closes after one to two such periods without data.
+    /// Keep-alive detects a dead peer much earlier.
     pub idle: Duration,
-    /// The same for a UDP session.
+    /// Idle timeout of a UDP session, applied in the same way.
     pub session_idle: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            // Half of them for one client are enough for a proxy in front of ten thousand others. At rest each takes two buffers of 4 KiB and up to two
-            // files; many more to one pod would find no port free.
+            // One client's half is enough for a proxy in front of 10,000 others. An idle connection
+            // uses two 4 KiB buffers and up to two file descriptors. Many more connections to one
+            // pod would exhaust the ephemeral ports.
             connections_per_service: 32_768,
             sessions_per_service: 1024,
             streams_per_peer: 32_768,
             attempts: 3,
             dial: Duration::from_secs(2),
-            // As in Kubernetes (kube-proxy, `--conntrack-tcp-timeout-established`): whoever waits for a long query is silent for hours.
+            // Matches kube-proxy's `--conntrack-tcp-timeout-established`. A client that waits for a
+            // long query can be silent for hours.
             idle: Duration::from_secs(24 * 3600),
-            // As the kernel keeps those that were answered (`nf_conntrack_udp_timeout_stream`).
+            // Matches the kernel's timeout for flows with replies
+            // (`nf_conntrack_udp_timeout_stream`).
             session_idle: Duration::from_secs(120),
         }
     }
@@ -59,16 +65,17 @@ impl Default for Limits {
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
-    use quorate_proto::limits::fair_share::Places;
+    use quorate_proto::limits::fair_share::FairShareLimiter;
 
     use super::*;
 
     #[test]
-    fn a_proxy_may_have_ten_thousand_connections_with_one_service() {
+    fn default_limits_allow_10_000_connections_per_client() {
         let limits = Limits::default();
-        for most in [limits.connections_per_service, limits.streams_per_peer] {
-            let places = Places::new(most);
-            let taken: Vec<_> = (0..10_000).map_while(|_| places.take(IpAddr::V4(Ipv4Addr::LOCALHOST))).collect();
+        for max in [limits.connections_per_service, limits.streams_per_peer] {
+            let limiter = FairShareLimiter::new(max);
+            let taken: Vec<_> =
+                (0..10_000).map_while(|_| limiter.try_acquire(IpAddr::V4(Ipv4Addr::LOCALHOST))).collect();
             assert_eq!(taken.len(), 10_000);
         }
     }

@@ -1,10 +1,11 @@
-//! Copies a connection's bytes both ways until both sides are done, or one of them breaks.
+//! Bidirectional copy for proxied TCP connections, with half-close and reset propagation.
 //!
-//! A side that has said all it has to say is shut down for writing and may still listen; a side that breaks breaks the other, once what it said
-//! before has arrived there: many servers say why they refuse a request, and hang up on the client while that still talks.
+//! EOF from one side shuts down writing to the other, and the opposite direction stays open. An
+//! error on one side resets the other after the data already received has been delivered, because
+//! many servers send an error response and close while the client is still sending.
 //!
-//! Invariant: an end is only passed on when it was read as an end. A TCP socket that is dropped before is reset, whatever the reason, and
-//! a stream that is dropped before is unfinished.
+//! Invariant: EOF is forwarded only if EOF was read. A TCP socket that is dropped earlier for any
+//! reason is reset, and a stream is left unfinished.
 
 use std::{
     io,
@@ -23,95 +24,100 @@ use tokio::{
     time::sleep,
 };
 
-/// What a buffer begins with, and what it grows to while it comes back full: an idle connection costs little, a busy one few calls.
-const BUFFER: std::ops::RangeInclusive<usize> = 4 << 10..=64 << 10;
-/// How long a TCP side may be silent before the kernel asks whether it still is.
+/// Initial and maximum buffer size. The buffer grows while reads fill it, so idle connections use
+/// little memory and busy ones need few system calls.
+const BUFFER_SIZE: std::ops::RangeInclusive<usize> = 4 << 10..=64 << 10;
+/// Idle time before the kernel sends TCP keep-alive probes.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// How long what a side said before it broke has to arrive. A stream that is reset loses what was not read yet.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+/// Time allowed for delivering the data that a side sent before it failed. Resetting a stream
+/// discards unread data.
+const DRAIN_DELAY: Duration = Duration::from_millis(500);
 
-/// Why a connection ended before both sides were done.
+/// The reason why a connection ended before both sides had finished.
 #[derive(Debug, Error)]
-pub(crate) enum Broken {
-    /// A side broke.
-    #[error("a side broke")]
-    Side(#[source] io::Error),
-    /// Nothing was carried for too long.
-    #[error("nothing was carried for {} seconds", .0.as_secs())]
+pub(crate) enum CopyError {
+    /// I/O failed on one side.
+    #[error("connection I/O failed")]
+    Io(#[source] io::Error),
+    /// The idle timeout expired.
+    #[error("connection was idle for {} seconds", .0.as_secs())]
     Idle(Duration),
 }
 
-/// Prepares a TCP side: what is small leaves at once, a peer that vanished is noticed, and one that is dropped is told so.
-pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+/// Configures a TCP socket with `TCP_NODELAY`, keep-alive and reset on drop.
+pub(crate) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     reset_when_dropped(stream)?;
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
 }
 
-/// Has the peer told that the connection broke, as soon as the socket is dropped.
+/// Makes the socket send RST when it is dropped.
 pub(crate) fn reset_when_dropped(stream: &TcpStream) -> io::Result<()> {
     stream.set_zero_linger()
 }
 
-/// Copies both ways between a prepared TCP connection and a prepared pod of this node.
-pub(crate) async fn carry_to_pod(near: &mut TcpStream, pod: &mut TcpStream, idle: Duration) -> Result<(), Broken> {
-    carry(near, pod.split(), idle).await?;
-    finished(pod)
+/// Copies in both directions between a client and a local pod. Both sockets must have passed
+/// through `configure_socket`.
+pub(crate) async fn copy_to_pod(near: &mut TcpStream, pod: &mut TcpStream, idle: Duration) -> Result<(), CopyError> {
+    copy_both_ways(near, pod.split(), idle).await?;
+    close_gracefully(pod)
 }
 
-/// Copies both ways between a prepared TCP connection and the far side.
-pub(crate) async fn carry(
+/// Copies in both directions between a configured TCP connection and the far side.
+pub(crate) async fn copy_both_ways(
     near: &mut TcpStream,
     (mut far_read, mut far_write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     idle: Duration,
-) -> Result<(), Broken> {
-    let (moved, refused) = (AtomicU64::new(0), OnceLock::new());
+) -> Result<(), CopyError> {
+    let (activity, write_error) = (AtomicU64::new(0), OnceLock::new());
     let (mut near_read, mut near_write) = near.split();
-    let there = one_way(&mut near_read, &mut far_write, &moved, &refused);
-    let back = one_way(&mut far_read, &mut near_write, &moved, &refused);
-    let ended = tokio::select! {
-        ended = async { tokio::try_join!(there, back) } => ended.map(drop).map_err(Broken::Side),
-        () = until_idle(&moved, idle) => Err(Broken::Idle(idle)),
+    let there = one_way(&mut near_read, &mut far_write, &activity, &write_error);
+    let back = one_way(&mut far_read, &mut near_write, &activity, &write_error);
+    let result = tokio::select! {
+        result = async { tokio::try_join!(there, back) } => result.map(drop).map_err(CopyError::Io),
+        () = until_idle(&activity, idle) => Err(CopyError::Idle(idle)),
     };
-    let ended = refused.into_inner().map_or(ended, |error| Err(Broken::Side(error)));
-    if matches!(ended, Err(Broken::Side(_))) {
-        sleep(LAST_WORDS).await;
+    let result = write_error.into_inner().map_or(result, |error| Err(CopyError::Io(error)));
+    if matches!(result, Err(CopyError::Io(_))) {
+        sleep(DRAIN_DELAY).await;
     }
-    ended?;
-    finished(near)
+    result?;
+    close_gracefully(near)
 }
 
-/// Both sides are done: what is still on its way arrives after the socket is dropped.
-fn finished(stream: &TcpStream) -> Result<(), Broken> {
-    SockRef::from(stream).set_linger(None).map_err(Broken::Side)
+/// Restores graceful close after both sides have finished, so that buffered data is still delivered
+/// after the drop.
+fn close_gracefully(stream: &TcpStream) -> Result<(), CopyError> {
+    SockRef::from(stream).set_linger(None).map_err(CopyError::Io)
 }
 
-/// Copies until there is no more. That the other side takes no more is left in `refused` and ends only this way: it may have said why.
+/// Copies until EOF. A write error is stored in `write_error` and stops only this direction,
+/// because the other side may have sent an error response.
 async fn one_way(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    moved: &AtomicU64,
-    refused: &OnceLock<io::Error>,
+    activity: &AtomicU64,
+    write_error: &OnceLock<io::Error>,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; *BUFFER.start()];
+    let mut buffer = vec![0; *BUFFER_SIZE.start()];
     loop {
         let read = from.read(&mut buffer).await?;
         let passed = match &buffer[..read] {
-            // A socket that has told once that it broke reads as if it had ended.
-            [] if refused.get().is_some() => return Ok(()),
+            // A socket reads as EOF after it has reported its error once.
+            [] if write_error.get().is_some() => return Ok(()),
             [] => to.shutdown().await,
             bytes => write(to, bytes).await,
         };
         if let Err(error) = passed {
-            // The first reason is the one that counts.
-            refused.set(error).unwrap_or_default();
+            // Only the first error is retained.
+            write_error.set(error).unwrap_or_default();
             return Ok(());
         }
         if read == 0 {
             return Ok(());
         }
-        moved.fetch_add(1, Ordering::Relaxed);
-        if read == buffer.len() && read < *BUFFER.end() {
+        activity.fetch_add(1, Ordering::Relaxed);
+        if read == buffer.len() && read < *BUFFER_SIZE.end() {
             buffer.resize(2 * read, 0);
         }
     }
@@ -122,12 +128,13 @@ async fn write(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<(
     to.flush().await
 }
 
-/// Looks once per `idle` whether anything was carried: a timer per read would cost more than the read.
-pub(crate) async fn until_idle(moved: &AtomicU64, idle: Duration) {
-    let mut before = moved.load(Ordering::Relaxed);
+/// Completes when no data was copied for one `idle` period. Checks once per period, because a timer
+/// per read would cost more than the read.
+pub(crate) async fn until_idle(activity: &AtomicU64, idle: Duration) {
+    let mut before = activity.load(Ordering::Relaxed);
     loop {
         sleep(idle).await;
-        let now = moved.load(Ordering::Relaxed);
+        let now = activity.load(Ordering::Relaxed);
         if now == before {
             return;
         }

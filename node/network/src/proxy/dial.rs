@@ -1,6 +1,7 @@
-//! From a service port to a connected pod: picks endpoints until one accepts. And to a pod that a client knows by its address.
+//! Backend dialling: tries a service port's endpoints until one accepts, or connects to a pod by
+//! its IP.
 //!
-//! Invariant: another endpoint is only tried while nothing the client said has been sent.
+//! Invariant: another endpoint is tried only while no client data has been sent.
 
 use std::{
     io,
@@ -20,73 +21,73 @@ use tokio::{
 
 use crate::proxy::{
     balancer::{
-        active_connections::{Load, Loads},
-        address, pick, stay,
+        active_connections::{ActiveConnections, ConnectionGuard},
+        address, pick, pick_by_client_ip,
     },
     config::Config,
-    copy::prepare,
+    copy::configure_socket,
     pod_table::PodAddresses,
-    service_table::{Listen, Table},
+    service_table::{ListenAddr, ServiceTable},
     tunnel::{
-        Carrier, CarryError, Receiver, Sender,
-        header::{self, Flow, Header, HeaderError, Status},
+        Receiver, Sender, Tunnel, TunnelError,
+        header::{self, Flow, Header, HeaderError, TunnelStatus},
     },
 };
 
-/// Why no pod was connected.
+/// Failure to connect to a pod.
 #[derive(Debug, Error)]
 pub enum DialError {
-    /// The service has no ready endpoint, or none that was not tried.
-    #[error("no ready pod is behind {0}")]
-    NoneReady(Listen),
-    /// The address is in no other node's part of the pod range.
-    #[error("no other node has pods at {0}")]
-    Nowhere(SocketAddrV4),
+    /// The service has no ready endpoint that has not been tried.
+    #[error("no ready endpoints for {0}")]
+    NoReadyEndpoints(ListenAddr),
+    /// The address is not in the pod CIDR of any other node.
+    #[error("{0} is not in the pod CIDR of any other node")]
+    UnknownPodIp(SocketAddrV4),
     /// The pod could not be dialled.
-    #[error("the pod at {endpoint} does not accept")]
+    #[error("failed to connect to the pod at {endpoint}")]
     Pod {
-        /// Where it should listen.
+        /// The pod's address.
         endpoint: SocketAddrV4,
-        /// Why not.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
     /// The pod's node could not be reached.
     #[error(transparent)]
-    Carry(#[from] CarryError),
-    /// The stream to the pod's node broke.
-    #[error("the stream to node {node} broke")]
+    Tunnel(#[from] TunnelError),
+    /// The tunnel to the pod's node failed.
+    #[error("tunnel to node {node} failed")]
     Stream {
         /// The node.
         node: String,
-        /// How.
+        /// The underlying error.
         #[source]
         source: HeaderError,
     },
-    /// The pod's node did not connect it.
-    #[error("node {node} did not connect the pod at {endpoint}: {status}")]
+    /// The pod's node rejected the request.
+    #[error("node {node} failed to connect to the pod at {endpoint}: {status}")]
     Refused {
         /// The node.
         node: String,
-        /// Where the pod should listen.
+        /// The pod's address.
         endpoint: SocketAddrV4,
-        /// What the node says.
-        status: Status,
+        /// The status that the node returned.
+        status: TunnelStatus,
     },
-    /// Neither an answer nor a failure came in time.
-    #[error("the pod at {endpoint} on node {node} took longer than the limit of {} ms", limit.as_millis())]
-    Deadline {
+    /// The dial timed out.
+    #[error("connecting to the pod at {endpoint} on node {node} timed out after {} ms", limit.as_millis())]
+    Timeout {
         /// The node.
         node: String,
-        /// Where the pod should listen.
+        /// The pod's address.
         endpoint: SocketAddrV4,
-        /// [`Limits::dial`](crate::Limits::dial), twice for pods of other nodes.
+        /// [`Limits::dial`](crate::Limits::dial), doubled for pods of other nodes.
         limit: std::time::Duration,
     },
 }
 
-/// The way to a connected pod.
-pub(crate) enum Far {
+/// An established connection to a pod.
+pub(crate) enum Backend {
     /// A pod of this node, TCP.
     Tcp(TcpStream),
     /// A pod of this node, UDP.
@@ -95,40 +96,41 @@ pub(crate) enum Far {
     Stream(Sender, Receiver),
 }
 
-/// A connected pod, counted among the open connections of its endpoint.
-pub(crate) struct Connected {
-    pub(crate) far: Far,
+/// A connection to a pod, counted among its endpoint's active connections.
+pub(crate) struct BackendConnection {
+    pub(crate) far: Backend,
     pub(crate) endpoint: SocketAddrV4,
-    pub(crate) _load: Load,
+    pub(crate) _load: ConnectionGuard,
 }
 
-/// What dialling needs.
+/// Connects clients to pods.
 pub(crate) struct Dialler {
     pub(crate) config: Arc<Config>,
-    pub(crate) carrier: Arc<dyn Carrier>,
+    pub(crate) tunnel: Arc<dyn Tunnel>,
     pub(crate) random: Arc<dyn Random>,
-    pub(crate) table: watch::Receiver<Arc<Table>>,
+    pub(crate) table: watch::Receiver<Arc<ServiceTable>>,
     pub(crate) pods: watch::Receiver<Arc<PodAddresses>>,
-    pub(crate) open: Loads,
+    pub(crate) active: ActiveConnections,
 }
 
 impl Dialler {
-    /// Connects a pod behind what is listened on.
-    pub(crate) async fn connect(&self, listen: Listen, source: SocketAddr) -> Result<Connected, DialError> {
+    /// Connects to an endpoint of the service port at `listen`.
+    pub(crate) async fn connect(&self, listen: ListenAddr, source: SocketAddr) -> Result<BackendConnection, DialError> {
         let mut tried = Vec::new();
-        let mut failed = DialError::NoneReady(listen);
+        let mut failed = DialError::NoReadyEndpoints(listen);
         while tried.len() < self.config.limits.attempts {
-            // Looked up anew each time: what the table says now is truer than what it said before a dial that took seconds.
+            // Read the table on every attempt, because it may have changed during a dial that took
+            // seconds.
             let (port, dial) = {
                 let table = self.table.borrow();
                 (table.ports.get(&listen).cloned(), table.dials.token())
             };
             let Some(port) = port else { break };
             let random = self.random.number();
-            let target = if port.client_stays {
-                stay(&port.endpoints, &tried, source.ip())
+            let target = if port.session_affinity {
+                pick_by_client_ip(&port.endpoints, &tried, source.ip())
             } else {
-                pick(&port.endpoints, &self.config.node, &tried, |endpoint| self.open.of(endpoint), random)
+                pick(&port.endpoints, &self.config.node, &tried, |endpoint| self.active.count(endpoint), random)
             };
             let Some(target) = target else { break };
             let endpoint = address(target);
@@ -140,9 +142,9 @@ impl Dialler {
                 port: port.port,
                 endpoint,
             };
-            let load = self.open.add(endpoint);
+            let load = self.active.add(endpoint);
             match self.dial(listen.protocol, target, flow).await {
-                Ok(far) => return Ok(Connected { far, endpoint, _load: load }),
+                Ok(far) => return Ok(BackendConnection { far, endpoint, _load: load }),
                 Err(error) => {
                     drop(dial);
                     let (namespace, service) = (&port.namespace, &port.name);
@@ -155,23 +157,27 @@ impl Dialler {
         Err(failed)
     }
 
-    /// Connects the pod of another node that has this address, whatever port it is asked for. Those of this node need nobody to carry them.
-    pub(crate) async fn connect_pod(&self, endpoint: SocketAddrV4, source: SocketAddr) -> Result<Connected, DialError> {
+    /// Connects to a remote pod by its IP, on any port. Local pods are reached without the proxy.
+    pub(crate) async fn connect_pod(
+        &self,
+        endpoint: SocketAddrV4,
+        source: SocketAddr,
+    ) -> Result<BackendConnection, DialError> {
         let node = self.pods.borrow().node_of(*endpoint.ip()).map(str::to_owned);
-        let node = node.filter(|node| *node != self.config.node).ok_or(DialError::Nowhere(endpoint))?;
+        let node = node.filter(|node| *node != self.config.node).ok_or(DialError::UnknownPodIp(endpoint))?;
         let (id, port) = (self.random.number(), endpoint.port());
         let flow = Flow { id, source, namespace: String::new(), service: String::new(), port, endpoint };
-        let load = self.open.add(endpoint);
+        let load = self.active.add(endpoint);
         let far = self.dial_node(&node, endpoint, &Header::Direct(flow)).await?;
-        Ok(Connected { far, endpoint, _load: load })
+        Ok(BackendConnection { far, endpoint, _load: load })
     }
 
-    async fn dial(&self, protocol: Protocol, target: &PodPort, flow: Flow) -> Result<Far, DialError> {
+    async fn dial(&self, protocol: Protocol, target: &PodPort, flow: Flow) -> Result<Backend, DialError> {
         let endpoint = flow.endpoint;
         let node = &target.endpoint.node;
         if *node == self.config.node {
             let limit = self.config.limits.dial;
-            let deadline = |_| DialError::Deadline { node: node.clone(), endpoint, limit };
+            let deadline = |_| DialError::Timeout { node: node.clone(), endpoint, limit };
             let dialled = timeout(limit, dial_pod(protocol, endpoint)).await.map_err(deadline)?;
             return dialled.map_err(|source| DialError::Pod { endpoint, source });
         }
@@ -182,38 +188,38 @@ impl Dialler {
         self.dial_node(node, endpoint, &header).await
     }
 
-    /// Has another node dial one of its pods.
-    async fn dial_node(&self, node: &str, endpoint: SocketAddrV4, header: &Header) -> Result<Far, DialError> {
-        // It has the same limit for the pod alone.
+    /// Requests another node to dial one of its pods.
+    async fn dial_node(&self, node: &str, endpoint: SocketAddrV4, header: &Header) -> Result<Backend, DialError> {
+        // The remote node applies `limits.dial` to its own dial, so allow twice that.
         let limit = 2 * self.config.limits.dial;
-        let asked = timeout(limit, self.ask(node, endpoint, header)).await;
-        asked.map_err(|_| DialError::Deadline { node: node.to_owned(), endpoint, limit })?
+        let result = timeout(limit, self.open_tunnel(node, endpoint, header)).await;
+        result.map_err(|_| DialError::Timeout { node: node.to_owned(), endpoint, limit })?
     }
 
-    async fn ask(&self, node: &str, endpoint: SocketAddrV4, header: &Header) -> Result<Far, DialError> {
-        let broke = |source| DialError::Stream { node: node.to_owned(), source };
-        let (mut send, mut receive) = self.carrier.open(node).await?;
-        header::write(&mut send, header).await.map_err(broke)?;
-        let status = receive.read_u8().await.map_err(|source| broke(HeaderError::Broken(source)))?;
-        match Status::from_byte(status) {
-            Status::Connected => Ok(Far::Stream(send, receive)),
+    async fn open_tunnel(&self, node: &str, endpoint: SocketAddrV4, header: &Header) -> Result<Backend, DialError> {
+        let stream_error = |source| DialError::Stream { node: node.to_owned(), source };
+        let (mut send, mut receive) = self.tunnel.open(node).await?;
+        header::write(&mut send, header).await.map_err(stream_error)?;
+        let status = receive.read_u8().await.map_err(|source| stream_error(HeaderError::Io(source)))?;
+        match TunnelStatus::from_byte(status) {
+            TunnelStatus::Connected => Ok(Backend::Stream(send, receive)),
             status => Err(DialError::Refused { node: node.to_owned(), endpoint, status }),
         }
     }
 }
 
-/// Connects a pod of this node.
-pub(crate) async fn dial_pod(protocol: Protocol, endpoint: SocketAddrV4) -> io::Result<Far> {
+/// Connects to a pod on this node.
+pub(crate) async fn dial_pod(protocol: Protocol, endpoint: SocketAddrV4) -> io::Result<Backend> {
     match protocol {
         Protocol::Tcp => {
             let stream = TcpStream::connect(endpoint).await?;
-            prepare(&stream)?;
-            Ok(Far::Tcp(stream))
+            configure_socket(&stream)?;
+            Ok(Backend::Tcp(stream))
         }
         Protocol::Udp => {
             let socket = UdpSocket::bind("0.0.0.0:0").await?;
             socket.connect(endpoint).await?;
-            Ok(Far::Udp(socket))
+            Ok(Backend::Udp(socket))
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Keeps exactly those ports bound that the table asks for, and those of them open that have anybody behind them.
+//! Listener management: binds exactly the ports in the service table, and opens those that have
+//! endpoints.
 //!
-//! Invariant: a port that cannot be bound or opened is reported with its reason, and tried again when the table changes, and now and then.
+//! Invariant: a port that cannot be bound or opened is reported with the reason, and retried
+//! periodically and on every table change.
 
 pub(crate) mod port;
 
@@ -18,53 +20,62 @@ use tokio_util::{
     task::TaskTracker,
 };
 
-use self::port::Port;
+use self::port::BoundPort;
 use crate::proxy::{
     dial::Dialler,
-    service_proxy::Health,
-    service_table::{Listen, Table},
-    tcp::{self, Towards},
+    service_proxy::ProxyHealth,
+    service_table::{ListenAddr, ServiceTable},
+    tcp::{self, ProxyTarget},
     udp,
 };
 
-/// When to try again what could not be listened on though nothing changed here: the address or port may have become free.
-const RETRY: Duration = Duration::from_secs(1);
+/// Interval for retrying failed listeners while the table is unchanged. The address or port may
+/// have become free.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The ports that are bound.
+/// The set of bound ports.
 pub(crate) struct Listeners {
     dialler: Arc<Dialler>,
-    bound: Mutex<BTreeMap<Listen, Listener>>,
+    bound: Mutex<BTreeMap<ListenAddr, Listener>>,
 }
 
-/// A port, and what takes clients there: stopped when its guard is dropped, gone when its task has ended.
+/// A port and its accept task. Dropping the guard stops the task, and the port is released once the
+/// task has exited.
 struct Listener {
-    port: Arc<Port>,
+    port: Arc<BoundPort>,
     guard: DropGuard,
     task: JoinHandle<()>,
 }
 
 impl Listeners {
-    /// None yet.
+    /// Creates an empty set.
     pub(crate) fn new(dialler: Arc<Dialler>) -> Self {
         Self { dialler, bound: Mutex::default() }
     }
 
-    /// Opens and closes the ports that are bound as the newest table says. Returns those that cannot be, and why.
-    pub(crate) fn follow(&self) -> BTreeMap<Listen, String> {
+    /// Opens and closes the bound ports to match the latest table. Returns the ports that failed,
+    /// with the reasons.
+    pub(crate) fn sync_open_ports(&self) -> BTreeMap<ListenAddr, String> {
         let bound = self.bound();
-        // Looked up while nobody else is here, so that an older table never has the last word.
+        // Read the table while holding the lock, so that an older table is never applied last.
         let table = Arc::clone(&self.dialler.table.borrow());
         let failed = bound.iter().filter_map(|(listen, Listener { port, .. })| {
-            let turned = if table.is_open(listen) { port.open() } else { port.close() };
-            Some((*listen, turned.err()?.to_string()))
+            let result = if table.is_open(listen) { port.open() } else { port.close() };
+            Some((*listen, result.err()?.to_string()))
         });
         failed.collect()
     }
 
-    /// Binds those that are wanted and not yet bound. Returns those that cannot be, and why.
-    fn bind(&self, wanted: &Table, tasks: &TaskTracker, shutdown: &CancellationToken) -> BTreeMap<Listen, String> {
+    /// Binds the desired ports that are not bound yet. Returns the ports that failed, with the
+    /// reasons.
+    fn bind(
+        &self,
+        desired: &ServiceTable,
+        tasks: &TaskTracker,
+        shutdown: &CancellationToken,
+    ) -> BTreeMap<ListenAddr, String> {
         let (mut bound, mut failed) = (self.bound(), BTreeMap::new());
-        for listen in wanted.ports.keys().copied() {
+        for listen in desired.ports.keys().copied() {
             let Entry::Vacant(free) = bound.entry(listen) else { continue };
             match start(&self.dialler, listen, tasks, shutdown) {
                 Ok(listener) => {
@@ -78,44 +89,46 @@ impl Listeners {
         failed
     }
 
-    /// Takes out those that are not wanted any more.
-    fn unwanted(&self, wanted: &Table) -> Vec<Listener> {
+    /// Removes and returns the listeners that are no longer in the table.
+    fn take_obsolete(&self, desired: &ServiceTable) -> Vec<Listener> {
         let mut bound = self.bound();
-        let gone: Vec<Listen> = bound.keys().filter(|listen| !wanted.ports.contains_key(listen)).copied().collect();
-        gone.iter().filter_map(|listen| bound.remove(listen)).collect()
+        let obsolete: Vec<ListenAddr> =
+            bound.keys().filter(|listen| !desired.ports.contains_key(listen)).copied().collect();
+        obsolete.iter().filter_map(|listen| bound.remove(listen)).collect()
     }
 
-    fn bound(&self) -> MutexGuard<'_, BTreeMap<Listen, Listener>> {
-        // Each port is whole whoever panicked beside it.
+    fn bound(&self) -> MutexGuard<'_, BTreeMap<ListenAddr, Listener>> {
+        // Each entry stays consistent even if another thread panicked while holding the lock.
         self.bound.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Keeps ports bound until the token stops it.
-pub(crate) async fn keep(
+/// Reconciles the bound ports with the service table until `shutdown` is cancelled.
+pub(crate) async fn run(
     listeners: Arc<Listeners>,
-    health: watch::Sender<Health>,
+    health: watch::Sender<ProxyHealth>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 ) {
     let mut table = listeners.dialler.table.clone();
     loop {
-        let wanted = Arc::clone(&table.borrow_and_update());
-        for Listener { port, guard, task } in listeners.unwanted(&wanted) {
+        let desired = Arc::clone(&table.borrow_and_update());
+        for Listener { port, guard, task } in listeners.take_obsolete(&desired) {
             drop((port, guard));
-            // Waited for, so that an address that comes back finds its port free. A task that panicked is gone as well.
+            // Wait for the task, so that the port is free if the address is added again. A task
+            // that panicked has released it too.
             let _ended = task.await;
         }
-        let mut failed = listeners.bind(&wanted, &tasks, &shutdown);
-        failed.extend(listeners.follow());
+        let mut failed = listeners.bind(&desired, &tasks, &shutdown);
+        failed.extend(listeners.sync_open_ports());
         let retry = !failed.is_empty();
-        let mut unbound = wanted.refused.clone();
+        let mut unbound = desired.rejected.clone();
         unbound.extend(failed);
-        let newest = Health { bound: listeners.bound().len(), unbound };
+        let newest = ProxyHealth { bound: listeners.bound().len(), unbound };
         health.send_if_modified(|health| {
             let changed = *health != newest;
             if changed && !newest.unbound.is_empty() {
-                tracing::warn!(unbound = ?newest.unbound, "some service ports cannot be listened on");
+                tracing::warn!(unbound = ?newest.unbound, "failed to listen on some service ports");
             }
             *health = newest;
             changed
@@ -123,28 +136,28 @@ pub(crate) async fn keep(
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = table.changed() => if changed.is_err() { return },
-            () = sleep(RETRY), if retry => {}
+            () = sleep(RETRY_INTERVAL), if retry => {}
         }
     }
 }
 
 fn start(
     dialler: &Arc<Dialler>,
-    listen: Listen,
+    listen: ListenAddr,
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) -> io::Result<Listener> {
-    // The node itself may have the port of a service at its own addresses.
-    let beside = dialler.config.service_range.contains(listen.address.ip());
-    let port = Arc::new(Port::bind(listen, beside)?);
+    // The node may listen on the same port on its own addresses.
+    let share_port = dialler.config.service_range.contains(listen.address.ip());
+    let port = Arc::new(BoundPort::bind(listen, share_port)?);
     let stop = shutdown.child_token();
     let (dialler, guard) = (Arc::clone(dialler), stop.clone().drop_guard());
     let task = match listen.protocol {
         Protocol::Tcp => {
-            let (port, towards) = (Arc::clone(&port), Towards::Endpoints);
-            tasks.spawn(tcp::serve(dialler, listen, towards, port, tasks.clone(), stop, shutdown.clone()))
+            let (port, target) = (Arc::clone(&port), ProxyTarget::Endpoints);
+            tasks.spawn(tcp::serve(dialler, listen, target, port, tasks.clone(), stop, shutdown.clone()))
         }
-        Protocol::Udp => tasks.spawn(udp::serve(dialler, listen, port.datagrams()?, tasks.clone(), stop)),
+        Protocol::Udp => tasks.spawn(udp::serve(dialler, listen, port.udp_socket()?, tasks.clone(), stop)),
     };
     Ok(Listener { port, guard, task })
 }

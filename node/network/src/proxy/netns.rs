@@ -1,10 +1,11 @@
-//! Runs tests that change a machine's network in one of their own.
+//! Network namespace isolation for tests that modify the host's network.
 
 use std::process::Command;
 
-/// Runs a test that is otherwise ignored in a network namespace of its own, which is gone with its process; no root is needed where the kernel
-/// lets users have namespaces. Programs of administrators are not in its `PATH`, as in a shell that became root by `su`.
-pub(crate) fn alone(test: &str) {
+/// Runs an `#[ignore]`d test in a new network namespace, which is destroyed when the process exits.
+/// Root is not required if the kernel allows unprivileged user namespaces. `PATH` omits the `sbin`
+/// directories, as in a root shell obtained with `su`.
+pub(crate) fn run_in_netns(test: &str) {
     let itself = std::env::current_exe().unwrap();
     let output = Command::new("unshare")
         .args(["--user", "--map-root-user", "--net"])
@@ -13,11 +14,11 @@ pub(crate) fn alone(test: &str) {
         .args(["--exact", "--ignored", "--nocapture", test])
         .output()
         .unwrap();
-    let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    assert!(output.status.success() && text.contains("1 passed"), "{text}");
 }
 
-/// Runs a program with words separated by spaces, and returns what it printed.
+/// Runs a program with space-separated arguments and returns its stdout.
 pub(crate) fn run(program: &str, words: &str) -> String {
     let mut command = Command::new(program);
     let output = command.args(words.split(' ')).env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output().unwrap();

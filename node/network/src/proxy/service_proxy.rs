@@ -1,7 +1,7 @@
-//! The part that carries connections: what the daemon holds.
+//! The service proxy's handle, held by the daemon.
 //!
-//! Invariant: a connection that is accepted after [`Traffic::publish`] returns goes to an endpoint of what was published; and where there is none,
-//! none is accepted.
+//! Invariant: a connection accepted after [`Proxy::publish`] returns goes to one of the published
+//! endpoints. A port without endpoints accepts no connections.
 
 use std::{
     collections::BTreeMap,
@@ -11,36 +11,36 @@ use std::{
 };
 
 use quorate_objects::endpoints::{HostPort, ServiceEndpoints};
-use quorate_proto::{limits::fair_share::Places, random::Random};
+use quorate_proto::{limits::fair_share::FairShareLimiter, random::Random};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::proxy::{
-    balancer::active_connections::Loads,
+    balancer::active_connections::ActiveConnections,
     config::Config,
     dial::Dialler,
     kernel::redirect::{self, PodNetwork},
     listeners::{self, Listeners},
     pod_table::PodAddresses,
-    service_table::{Listen, Table},
+    service_table::{ListenAddr, ServiceTable},
     tunnel::{
-        Carrier, Receiver, Sender,
-        server::{DeliverError, deliver},
+        Receiver, Sender, Tunnel,
+        server::{TunnelServerError, serve_tunnel},
     },
 };
 
-/// What is listened on, and what cannot be.
+/// The state of the proxy's listeners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Health {
-    /// How many ports are bound, whether or not anybody is behind them.
+pub struct ProxyHealth {
+    /// Number of bound ports, with or without endpoints.
     pub bound: usize,
-    /// What cannot be listened on, and why.
-    pub unbound: BTreeMap<Listen, String>,
+    /// Addresses that cannot be listened on, with the reasons.
+    pub unbound: BTreeMap<ListenAddr, String>,
 }
 
-/// Carries connections to ready pods. Cheap to clone.
+/// Proxies connections to ready pods. Cheap to clone.
 #[derive(Clone)]
-pub struct Traffic {
+pub struct Proxy {
     inner: Arc<Inner>,
 }
 
@@ -48,19 +48,19 @@ struct Inner {
     config: Arc<Config>,
     dialler: Arc<Dialler>,
     sources: Mutex<Sources>,
-    table: watch::Sender<Arc<Table>>,
+    table: watch::Sender<Arc<ServiceTable>>,
     pods: watch::Sender<Arc<PodAddresses>>,
-    /// They last as long as they are kept.
+    /// Owned by the listener task, and dropped when it exits.
     listeners: Weak<Listeners>,
-    /// Dials that began by tables before the present one, while there are any.
-    earlier: Mutex<Vec<TaskTracker>>,
-    health: watch::Receiver<Health>,
-    /// Streams that other nodes have open here, by node and its clients.
-    streams: Mutex<BTreeMap<String, Places>>,
+    /// Trackers of in-flight dials that started under previous tables.
+    stale_dials: Mutex<Vec<TaskTracker>>,
+    health: watch::Receiver<ProxyHealth>,
+    /// Limits on inbound tunnel streams, per node and shared among its clients.
+    streams: Mutex<BTreeMap<String, FairShareLimiter>>,
     shutdown: CancellationToken,
 }
 
-/// What the table is made from.
+/// The inputs from which the table is built.
 #[derive(Default)]
 struct Sources {
     services: Arc<[ServiceEndpoints]>,
@@ -68,31 +68,31 @@ struct Sources {
     addresses: Vec<Ipv4Addr>,
 }
 
-impl Traffic {
-    /// Begins, with nothing to listen on.
+impl Proxy {
+    /// Starts the proxy with an empty table.
     #[must_use]
     pub fn start(
         config: Config,
-        carrier: Arc<dyn Carrier>,
+        tunnel: Arc<dyn Tunnel>,
         random: Arc<dyn Random>,
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
     ) -> Self {
         let config = Arc::new(config);
-        let (table, newest) = watch::channel(Arc::new(Table::default()));
+        let (table, newest) = watch::channel(Arc::new(ServiceTable::default()));
         let (pods, known) = watch::channel(Arc::new(PodAddresses::default()));
-        let (report, health) = watch::channel(Health::default());
+        let (report, health) = watch::channel(ProxyHealth::default());
         let dialler = Arc::new(Dialler {
             config: Arc::clone(&config),
-            carrier,
+            tunnel,
             random,
             table: newest,
             pods: known,
-            open: Loads::default(),
+            active: ActiveConnections::default(),
         });
-        let kept = Arc::new(Listeners::new(Arc::clone(&dialler)));
-        let listeners = Arc::downgrade(&kept);
-        tasks.spawn(listeners::keep(kept, report, tasks.clone(), shutdown.clone()));
+        let owned_listeners = Arc::new(Listeners::new(Arc::clone(&dialler)));
+        let listeners = Arc::downgrade(&owned_listeners);
+        tasks.spawn(listeners::run(owned_listeners, report, tasks.clone(), shutdown.clone()));
         let inner = Inner {
             config,
             dialler,
@@ -100,7 +100,7 @@ impl Traffic {
             table,
             pods,
             listeners,
-            earlier: Mutex::default(),
+            stale_dials: Mutex::default(),
             health,
             streams: Mutex::default(),
             shutdown: shutdown.clone(),
@@ -108,93 +108,98 @@ impl Traffic {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Replaces the services, and the ports of this node that lead to its pods. New ports are bound soon after. The endpoints of the others
-    /// change at once, and they are open from then on if one of these is ready, and closed if none is.
+    /// Replaces the services and the host ports of this node's pods. New ports are bound
+    /// asynchronously. Existing ports switch endpoints immediately, and are open from then on only
+    /// if an endpoint is ready.
     pub fn publish(&self, services: Arc<[ServiceEndpoints]>, host_ports: Vec<HostPort>) {
         self.update(|sources| (sources.services, sources.host_ports) = (services, host_ports));
     }
 
-    /// Replaces this node's own addresses, on which node ports are listened on.
+    /// Replaces this node's own addresses, on which node ports listen.
     pub fn publish_addresses(&self, addresses: Vec<Ipv4Addr>) {
         self.update(|sources| sources.addresses = addresses);
     }
 
-    /// Replaces which node has which pods: for connections to pods by their own addresses.
+    /// Replaces the pod IP table, which routes connections addressed directly to pods.
     pub fn publish_pods(&self, pods: PodAddresses) {
         self.inner.pods.send_replace(Arc::new(pods));
     }
 
-    /// From now on, has the kernel hand over what pods of this node and processes of this machine connect to pods of other nodes, whatever port
-    /// they ask for. Returns what tells why it does not, if it does not; everything else goes on then.
-    pub fn capture(&self, network: PodNetwork, tasks: &TaskTracker) -> watch::Receiver<Option<String>> {
-        let (report, trouble) = watch::channel(None);
+    /// Starts redirecting connections from local pods and host processes to remote pod IPs, on any
+    /// port. The returned channel holds the reason while redirection is failing. The rest of the
+    /// proxy keeps working in that case.
+    pub fn start_redirect(&self, network: PodNetwork, tasks: &TaskTracker) -> watch::Receiver<Option<String>> {
+        let (report, failure) = watch::channel(None);
         let Inner { dialler, shutdown, .. } = &*self.inner;
-        tasks.spawn(redirect::keep(network, Arc::clone(dialler), report, tasks.clone(), shutdown.clone()));
-        trouble
+        tasks.spawn(redirect::run(network, Arc::clone(dialler), report, tasks.clone(), shutdown.clone()));
+        failure
     }
 
-    /// Carries a stream that another node opened, to its end or to shutdown. `caller` is the node's authenticated name.
+    /// Serves a tunnel stream from another node until it ends or the proxy shuts down. `caller` is
+    /// the node's authenticated name.
     ///
     /// # Errors
-    /// If it was refused or broke; nothing is left to do about it but to log it.
-    pub async fn accept(&self, caller: &str, send: Sender, receive: Receiver) -> Result<(), DeliverError> {
+    /// Fails if the stream was rejected or broke. The error only needs to be logged.
+    pub async fn accept(&self, caller: &str, send: Sender, receive: Receiver) -> Result<(), TunnelServerError> {
         let Inner { config, table, pods, shutdown, .. } = &*self.inner;
-        let places = self.places(caller);
-        let delivered = deliver(config, table, pods, &places, caller, send, receive);
+        let limiter = self.stream_limiter(caller);
+        let delivered = serve_tunnel(config, table, pods, &limiter, caller, send, receive);
         shutdown.run_until_cancelled(delivered).await.unwrap_or(Ok(()))
     }
 
-    /// Waits until every dial that began before what was published last has come to its end: from then on, no pod that is not in it
-    /// gets a connection from this node.
-    pub async fn settled(&self) {
-        let earlier = self.earlier().clone();
+    /// Waits for all dials that started before the latest publish. After that, this node opens no
+    /// connection to a pod that is not in the latest table.
+    pub async fn wait_for_stale_dials(&self) {
+        let earlier = self.stale_dials().clone();
         for dials in &earlier {
             dials.wait().await;
         }
-        self.earlier().retain(|dials| !dials.is_empty());
+        self.stale_dials().retain(|dials| !dials.is_empty());
     }
 
-    /// Those of a node's clients. Nodes are few, and need not be forgotten.
-    fn places(&self, node: &str) -> Places {
+    /// Returns the stream limiter for a node's clients. Nodes are few, so entries are never
+    /// removed.
+    fn stream_limiter(&self, node: &str) -> FairShareLimiter {
         let Inner { config, streams, .. } = &*self.inner;
         let mut streams = streams.lock().unwrap_or_else(PoisonError::into_inner);
-        let places = || Places::new(config.limits.streams_per_peer);
-        streams.entry(node.to_owned()).or_insert_with(places).clone()
+        let limiter = || FairShareLimiter::new(config.limits.streams_per_peer);
+        streams.entry(node.to_owned()).or_insert_with(limiter).clone()
     }
 
-    fn earlier(&self) -> MutexGuard<'_, Vec<TaskTracker>> {
-        // A list of trackers is whole whoever panicked beside it.
-        self.inner.earlier.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stale_dials(&self) -> MutexGuard<'_, Vec<TaskTracker>> {
+        // The list stays valid even if another thread panicked while holding the lock.
+        self.inner.stale_dials.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is listened on, and what cannot be: changes as it does.
+    /// Subscribes to the state of the listeners.
     #[must_use]
-    pub fn health(&self) -> watch::Receiver<Health> {
+    pub fn health(&self) -> watch::Receiver<ProxyHealth> {
         self.inner.health.clone()
     }
 
     fn update(&self, change: impl FnOnce(&mut Sources)) {
         let Inner { config, sources, table, listeners, .. } = &*self.inner;
-        // Held until the table is replaced, so that an older one never follows a newer.
+        // Hold the lock until the table is replaced, so that an older table never overwrites a
+        // newer one.
         let mut sources = sources.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut sources);
         let Sources { services, host_ports, addresses } = &*sources;
-        let next = Table::build(config, addresses, services, host_ports);
+        let next = ServiceTable::build(config, addresses, services, host_ports);
         let before = table.send_replace(Arc::new(next));
         if let Some(listeners) = listeners.upgrade() {
-            // What fails is tried again by who keeps them, and told.
-            listeners.follow();
+            // The listener task retries and reports any failures.
+            listeners.sync_open_ports();
         }
         before.dials.close();
-        let mut earlier = self.earlier();
+        let mut earlier = self.stale_dials();
         earlier.retain(|dials| !dials.is_empty());
         earlier.push(before.dials.clone());
     }
 }
 
-impl fmt::Debug for Traffic {
+impl fmt::Debug for Proxy {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Traffic").field("node", &self.inner.config.node).finish_non_exhaustive()
+        formatter.debug_struct("Proxy").field("node", &self.inner.config.node).finish_non_exhaustive()
     }
 }
 

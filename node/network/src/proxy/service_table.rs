@@ -1,6 +1,8 @@
-//! What to listen on, and who is behind it: pure, made anew whenever services or pods change.
+//! Service table: listen addresses and their endpoints (pure). It is rebuilt whenever services or
+//! pods change.
 //!
-//! Invariant: what another part of this node listens on is never in the table, and no address outside the service range but the node's.
+//! Invariant: the table contains no address reserved for another component of this node, and none
+//! outside the service range except the node's own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,40 +16,40 @@ use tokio_util::task::TaskTracker;
 
 use crate::proxy::{balancer::address, config::Config};
 
-/// Something to listen on.
+/// A protocol and address to listen on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listen {
+pub struct ListenAddr {
     /// TCP or UDP.
     pub protocol: Protocol,
     /// The service's address, or the node's own.
     pub address: SocketAddrV4,
 }
 
-/// A port of a service, or of this node for one of its pods, and who is behind it.
+/// A service port or a pod's host port, with its endpoints.
 #[derive(Debug)]
 pub(crate) struct ServicePort {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) port: u16,
     pub(crate) endpoints: Vec<PodPort>,
-    /// Whether a client stays with its pod.
-    pub(crate) client_stays: bool,
+    /// Whether the service has `ClientIP` session affinity.
+    pub(crate) session_affinity: bool,
 }
 
-/// All there is to listen on.
+/// All ports that the proxy listens on.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
-    pub(crate) ports: BTreeMap<Listen, Arc<ServicePort>>,
-    /// What cannot be listened on, whatever the kernel says.
-    pub(crate) refused: BTreeMap<Listen, String>,
-    /// Where pods of this node listen, ready or about to leave: what other nodes may have dialled.
-    ours: BTreeSet<(Protocol, SocketAddrV4)>,
-    /// Dials to endpoints that were picked by this table.
+pub(crate) struct ServiceTable {
+    pub(crate) ports: BTreeMap<ListenAddr, Arc<ServicePort>>,
+    /// Addresses that are rejected before any attempt to bind them, with the reasons.
+    pub(crate) rejected: BTreeMap<ListenAddr, String>,
+    /// Endpoints of local pods, ready or terminating, which other nodes may dial.
+    local_endpoints: BTreeSet<(Protocol, SocketAddrV4)>,
+    /// In-flight dials to endpoints selected from this table.
     pub(crate) dials: TaskTracker,
 }
 
-impl Table {
-    /// Makes the table. `addresses` are this node's own, for node ports and those of its pods.
+impl ServiceTable {
+    /// Builds the table. `addresses` are this node's own, used for node ports and host ports.
     pub(crate) fn build(
         config: &Config,
         addresses: &[Ipv4Addr],
@@ -62,8 +64,9 @@ impl Table {
                 on_nodes.extend(from_outside.filter(|_| port.on_nodes).map(|entry| (port, entry)));
             }
         }
-        // Node ports were given out, and go before ports that are merely asked for. Of those, a pod that has one was there before the
-        // service. One behind the service gets its connections from there, while it is ready.
+        // Allocated node ports take precedence over ports that are only requested. Among those, a
+        // pod's host port wins over a service's port, because the pod had it first. If the pod is
+        // an endpoint of that service, the service wins and sends it connections while it is ready.
         let (behind, first): (Vec<_>, Vec<_>) = host_ports.iter().partition(|port| {
             on_nodes.iter().any(|(service, entry)| {
                 let mut pods = service.endpoints.iter().map(|end| &end.endpoint.pod);
@@ -71,60 +74,64 @@ impl Table {
                     && pods.any(|pod| *pod == port.endpoint.endpoint.pod)
             })
         });
-        first.into_iter().for_each(|port| table.add_pod(addresses, port));
+        first.into_iter().for_each(|port| table.add_host_port(addresses, port));
         for (port, entry) in on_nodes {
             table.claim(addresses, (port.protocol, port.port), &entry, "service");
         }
-        behind.into_iter().for_each(|port| table.add_pod(addresses, port));
+        behind.into_iter().for_each(|port| table.add_host_port(addresses, port));
         table
     }
 
-    /// Listens on a port of the node for one of its pods.
-    fn add_pod(&mut self, addresses: &[Ipv4Addr], port: &HostPort) {
+    /// Adds a pod's host port.
+    fn add_host_port(&mut self, addresses: &[Ipv4Addr], port: &HostPort) {
         let entry = Arc::new(ServicePort {
             namespace: port.namespace.clone(),
             name: port.endpoint.endpoint.pod.clone(),
             port: port.port,
             endpoints: vec![port.endpoint.clone()],
-            client_stays: false,
+            session_affinity: false,
         });
         let on = port.address.as_ref().map_or(addresses, std::slice::from_ref);
         self.claim(on, (port.protocol, port.port), &entry, "pod");
     }
 
-    /// Listens on a port of the node for a service or a pod, unless another has it.
+    /// Claims a port of the node for a service or a pod, unless it is already taken.
     fn claim(&mut self, on: &[Ipv4Addr], port: (Protocol, u16), entry: &Arc<ServicePort>, what: &str) {
         for address in on {
-            let listen = Listen { protocol: port.0, address: SocketAddrV4::new(*address, port.1) };
+            let listen = ListenAddr { protocol: port.0, address: SocketAddrV4::new(*address, port.1) };
             if let Some(taken) = self.ports.get(&listen) {
                 let ServicePort { namespace, name, .. } = &**entry;
-                let because =
-                    format!("{}/{} has it, and {what} {namespace}/{name} gets nothing", taken.namespace, taken.name);
-                self.refused.insert(listen, because);
+                let because = format!(
+                    "port is already used by {}/{}, so {what} {namespace}/{name} receives no traffic on it",
+                    taken.namespace, taken.name
+                );
+                self.rejected.insert(listen, because);
             } else {
                 self.ports.insert(listen, Arc::clone(entry));
             }
         }
     }
 
-    /// Whether a pod of this node listens there.
-    pub(crate) fn is_ours(&self, protocol: Protocol, endpoint: SocketAddrV4) -> bool {
-        self.ours.contains(&(protocol, endpoint))
+    /// Returns `true` if the endpoint belongs to a local pod.
+    pub(crate) fn is_local_endpoint(&self, protocol: Protocol, endpoint: SocketAddrV4) -> bool {
+        self.local_endpoints.contains(&(protocol, endpoint))
     }
 
-    /// Whether the endpoint is still one of those behind a port, ready or leaving.
-    pub(crate) fn has(&self, listen: &Listen, endpoint: SocketAddrV4) -> bool {
-        let serves = |end: &PodPort| address(end) == endpoint && (end.endpoint.ready || end.endpoint.leaving);
+    /// Returns `true` if the endpoint still backs the port and is ready or terminating.
+    pub(crate) fn has_endpoint(&self, listen: &ListenAddr, endpoint: SocketAddrV4) -> bool {
+        let serves = |end: &PodPort| address(end) == endpoint && (end.endpoint.ready || end.endpoint.terminating);
         self.ports.get(listen).is_some_and(|port| port.endpoints.iter().any(serves))
     }
 
-    /// Whether a port is to be open: for clients that find a ready pod there, and over UDP for those that stay with one that is leaving.
-    pub(crate) fn is_open(&self, listen: &Listen) -> bool {
-        let serves = |end: &PodPort| end.endpoint.ready || (end.endpoint.leaving && listen.protocol == Protocol::Udp);
+    /// Returns `true` if the port should be open: it has a ready endpoint or, for UDP, a
+    /// terminating one that may still have sessions.
+    pub(crate) fn is_open(&self, listen: &ListenAddr) -> bool {
+        let serves =
+            |end: &PodPort| end.endpoint.ready || (end.endpoint.terminating && listen.protocol == Protocol::Udp);
         self.ports.get(listen).is_some_and(|port| port.endpoints.iter().any(serves))
     }
 
-    /// Listens on a service's own address and on its node port. Returns who is behind it for connections from outside.
+    /// Adds a service's cluster IP port and node port. Returns the entry for external traffic.
     fn add(
         &mut self,
         config: &Config,
@@ -133,14 +140,14 @@ impl Table {
         port: &PortEndpoints,
     ) -> Option<Arc<ServicePort>> {
         let ours = port.endpoints.iter().filter(|end| end.endpoint.node == config.node);
-        self.ours.extend(ours.map(|end| (port.protocol, address(end))));
+        self.local_endpoints.extend(ours.map(|end| (port.protocol, address(end))));
         let ServiceAddress::Cluster(cluster) = service.address else { return None };
-        // What stays on its node has the endpoints of this one alone.
-        let entry = |stays: bool| {
-            let open = port.endpoints.iter().filter(|end| !stays || end.endpoint.node == config.node).cloned();
-            // A pod that is leaving gets no new connections, whatever its service publishes.
+        // With a `Local` traffic policy, only this node's endpoints are used.
+        let entry = |local_only: bool| {
+            let open = port.endpoints.iter().filter(|end| !local_only || end.endpoint.node == config.node).cloned();
+            // A terminating pod gets no new connections, even with `publishNotReadyAddresses`.
             let open = open.map(|mut end| {
-                end.endpoint.ready |= service.publish_not_ready && !end.endpoint.leaving;
+                end.endpoint.ready |= service.publish_not_ready && !end.endpoint.terminating;
                 end
             });
             Arc::new(ServicePort {
@@ -148,27 +155,27 @@ impl Table {
                 name: service.name.clone(),
                 port: port.port,
                 endpoints: open.collect(),
-                client_stays: service.routing.client_stays,
+                session_affinity: service.routing.client_ip_affinity,
             })
         };
-        let own = Listen { protocol: port.protocol, address: SocketAddrV4::new(cluster, port.port) };
+        let own = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(cluster, port.port) };
         if !config.service_range.contains(&cluster) {
             let because = format!("{cluster} is outside the service range {}", config.service_range);
-            self.refused.insert(own, because);
+            self.rejected.insert(own, because);
         } else if !config.reserved.contains(&own.address) {
-            self.ports.insert(own, entry(service.routing.inside_stays));
+            self.ports.insert(own, entry(service.routing.internal_local));
         }
-        let from_outside = entry(service.routing.outside_stays);
+        let from_outside = entry(service.routing.external_local);
         let on_nodes = port.node_port.into_iter().flat_map(|port| addresses.iter().map(move |at| (*at, port)));
         for (at, node_port) in on_nodes {
-            let listen = Listen { protocol: port.protocol, address: SocketAddrV4::new(at, node_port) };
+            let listen = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(at, node_port) };
             self.ports.insert(listen, Arc::clone(&from_outside));
         }
         Some(from_outside)
     }
 }
 
-impl fmt::Display for Listen {
+impl fmt::Display for ListenAddr {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let protocol = match self.protocol {
             Protocol::Tcp => "TCP",

@@ -1,6 +1,7 @@
-//! TCP through a service, or to a pod of another node by its address: accepts, dials, carries.
+//! TCP proxy for service ports and remote pod IPs: accepts, dials and copies.
 //!
-//! Invariant: a client that cannot be served is told at once, by a reset, and never left waiting on an open connection.
+//! Invariant: a client that cannot be served is reset immediately, never left waiting on an open
+//! connection.
 
 use std::{
     io,
@@ -11,7 +12,7 @@ use std::{
 
 use quorate_proto::{
     clock::Instant,
-    limits::{fair_share::Places, log_throttle::Throttle},
+    limits::{fair_share::FairShareLimiter, log_throttle::Throttle},
 };
 use tokio::{
     net::TcpStream,
@@ -20,90 +21,90 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::proxy::{
-    copy::{carry, carry_to_pod, prepare, reset_when_dropped},
-    dial::{Dialler, Far},
-    listeners::port::{Connections, Port},
-    service_table::Listen,
+    copy::{configure_socket, copy_both_ways, copy_to_pod, reset_when_dropped},
+    dial::{Backend, Dialler},
+    listeners::port::{BoundPort, PortAcceptor},
+    service_table::ListenAddr,
 };
 
-/// How long to leave a listener alone that failed, for instance because there are no file descriptors left.
-const AFTER_FAILURE: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`, for example when file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Where a listener's connections go.
+/// The destination of a listener's connections.
 #[derive(Clone, Copy)]
-pub(crate) enum Towards {
-    /// To whoever is behind what is listened on.
+pub(crate) enum ProxyTarget {
+    /// An endpoint of the service port.
     Endpoints,
-    /// To the pod whose address the client has asked for, as this tells.
-    Asked(fn(&TcpStream) -> io::Result<SocketAddrV4>),
+    /// The pod at the connection's original destination, which the function returns.
+    OriginalDestination(fn(&TcpStream) -> io::Result<SocketAddrV4>),
 }
 
-/// Accepts connections until `stop`. Those that were accepted go on until `shutdown`: a service that goes takes no new connections, and
-/// closes none.
+/// Accepts connections until `stop` is cancelled. Accepted connections continue until `shutdown`,
+/// so deleting a service stops new connections without closing existing ones.
 pub(crate) async fn serve(
     dialler: Arc<Dialler>,
-    listen: Listen,
-    towards: Towards,
-    port: Arc<Port>,
+    listen: ListenAddr,
+    target: ProxyTarget,
+    port: Arc<BoundPort>,
     tasks: TaskTracker,
     stop: CancellationToken,
     shutdown: CancellationToken,
 ) {
-    let most = dialler.config.limits.connections_per_service;
-    // Kernels and proxies limit connections in all, and by address only where a person says how many (nginx' `limit_conn`): behind one there may be
-    // a proxy with thousands of clients. So there is no number for each here either. A client that never closes what it opens gets half of them,
-    // and the others have the rest.
-    let places = Places::new(most);
-    let (throttle, began) = (Throttle::default(), time::Instant::now());
-    let mut connections = Connections::of(port);
-    while let Some(accepted) = stop.run_until_cancelled(connections.next()).await {
+    let max_connections = dialler.config.limits.connections_per_service;
+    // There is no fixed per-client limit, because one address may be a proxy with thousands of
+    // clients. Kernels and other proxies also limit by address only when configured to (nginx's
+    // `limit_conn`). A client that leaks connections can take at most half of the total.
+    let limiter = FairShareLimiter::new(max_connections);
+    let (throttle, started_at) = (Throttle::default(), time::Instant::now());
+    let mut connections = PortAcceptor::new(port);
+    while let Some(accepted) = stop.run_until_cancelled(connections.accept()).await {
         let (stream, client) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!(%listen, %error, "a connection could not be accepted");
-                sleep(AFTER_FAILURE).await;
+                tracing::debug!(%listen, %error, "failed to accept connection");
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        let Some(place) = places.take(client.ip()) else {
-            if throttle.allows(Instant(began.elapsed())) {
-                tracing::warn!(%listen, %client, limit = most, "connections are reset: beyond the limit of connections per service");
+        let Some(permit) = limiter.try_acquire(client.ip()) else {
+            if throttle.allows(Instant(started_at.elapsed())) {
+                tracing::warn!(%listen, %client, limit = max_connections, "resetting connections: connection limit of the service reached");
             }
-            // A client that is already gone needs not be told.
+            // The error is ignored, because a client that has disconnected needs no reset.
             drop(reset_when_dropped(&stream));
             continue;
         };
         let (dialler, shutdown) = (Arc::clone(&dialler), shutdown.clone());
         tasks.spawn(async move {
-            connection(&dialler, listen, towards, stream, client, &shutdown).await;
-            drop(place);
+            proxy_connection(&dialler, listen, target, stream, client, &shutdown).await;
+            drop(permit);
         });
     }
 }
 
-async fn connection(
+async fn proxy_connection(
     dialler: &Dialler,
-    listen: Listen,
-    towards: Towards,
+    listen: ListenAddr,
+    target: ProxyTarget,
     mut near: TcpStream,
     client: SocketAddr,
     shutdown: &CancellationToken,
 ) {
     let idle = dialler.config.limits.idle;
-    let carried = async {
-        prepare(&near)?;
-        let connected = match towards {
-            Towards::Endpoints => dialler.connect(listen, client).await?,
-            Towards::Asked(asked) => dialler.connect_pod(asked(&near)?, client).await?,
+    let proxied = async {
+        configure_socket(&near)?;
+        let connected = match target {
+            ProxyTarget::Endpoints => dialler.connect(listen, client).await?,
+            ProxyTarget::OriginalDestination(destination) => dialler.connect_pod(destination(&near)?, client).await?,
         };
         match connected.far {
-            Far::Tcp(mut pod) => carry_to_pod(&mut near, &mut pod, idle).await?,
-            Far::Stream(send, receive) => carry(&mut near, (receive, send), idle).await?,
-            Far::Udp(_) => {}
+            Backend::Tcp(mut pod) => copy_to_pod(&mut near, &mut pod, idle).await?,
+            Backend::Stream(send, receive) => copy_both_ways(&mut near, (receive, send), idle).await?,
+            Backend::Udp(_) => {}
         }
         Ok::<(), Box<dyn std::error::Error + Send + Sync>>(())
     };
-    if let Some(Err(error)) = shutdown.run_until_cancelled(carried).await {
-        tracing::debug!(%listen, %client, %error, "a connection was reset");
+    if let Some(Err(error)) = shutdown.run_until_cancelled(proxied).await {
+        tracing::debug!(%listen, %client, %error, "connection was reset");
     }
 }

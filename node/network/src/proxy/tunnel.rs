@@ -1,4 +1,4 @@
-//! The seam to other nodes: a stream of bytes both ways, opened by node name.
+//! The interface to other nodes: bidirectional byte streams, opened by node name.
 
 pub(crate) mod header;
 pub(crate) mod server;
@@ -7,29 +7,30 @@ use async_trait::async_trait;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The sending half of a stream. Shutting it down ends it cleanly; dropping it before that must reset it, so that the far end reads an
-/// error and not an end: that is how a connection that broke is told from one that is finished.
+/// The sending half of a stream. Shutting it down ends it cleanly. Dropping it earlier must reset
+/// it, so that the remote side reads an error instead of EOF and can distinguish a broken
+/// connection from a finished one.
 pub type Sender = Box<dyn AsyncWrite + Send + Unpin>;
-/// The receiving half of a stream. Dropping it before its end must make the far end's writes fail.
+/// The receiving half of a stream. Dropping it before EOF must make the remote side's writes fail.
 pub type Receiver = Box<dyn AsyncRead + Send + Unpin>;
 
 /// Opens streams to other nodes.
 #[async_trait]
-pub trait Carrier: Send + Sync + 'static {
-    /// Opens a stream to a node; there, it is handed to [`Traffic::accept`](crate::Traffic::accept).
+pub trait Tunnel: Send + Sync + 'static {
+    /// Opens a stream to a node, which passes it to [`Proxy::accept`](crate::Proxy::accept).
     ///
     /// # Errors
-    /// If the node cannot be reached.
-    async fn open(&self, node: &str) -> Result<(Sender, Receiver), CarryError>;
+    /// Fails if the node is unreachable.
+    async fn open(&self, node: &str) -> Result<(Sender, Receiver), TunnelError>;
 }
 
-/// A node could not be reached.
+/// Failure to open a tunnel to a node.
 #[derive(Debug, Error)]
-#[error("node {node} cannot be reached")]
-pub struct CarryError {
+#[error("node {node} is unreachable")]
+pub struct TunnelError {
     /// The node's name.
     pub node: String,
-    /// Why.
+    /// The underlying error.
     #[source]
     pub source: Box<dyn std::error::Error + Send + Sync>,
 }

@@ -1,11 +1,12 @@
-//! UDP through a service: a session per client, to the same pod while it lasts.
+//! UDP service proxy, with one session per client that is pinned to one pod.
 //!
-//! A session ends when nothing was carried for a while, when its pod is no longer behind the service or no longer ready, or when the pod does not
-//! listen: the client's next datagram then begins another. A pod that is leaving keeps its sessions, as it keeps its connections. Many clients ask
-//! once, each time from another port, and never end anything: where there are as many sessions as there may be, a new one takes the place of one
-//! whose client is silent.
+//! A session ends when it is idle, when its pod is removed from the service or becomes unready, or
+//! when the pod's port is closed. The client's next datagram starts a new session. A terminating
+//! pod keeps its sessions, as it keeps its connections. Many clients send each request from a new
+//! port and never close anything, so at the session limit a new session evicts an idle one.
 //!
-//! Invariant: datagrams may be lost, as UDP's may, but are never cut or joined; what waits for a slow pod is bounded.
+//! Invariant: datagrams may be dropped, as usual for UDP, but are never split or merged. The queue
+//! for a slow pod is bounded.
 
 use std::{
     cmp::Reverse,
@@ -33,21 +34,22 @@ use tokio_util::{
 
 use crate::proxy::{
     copy::until_idle,
-    dial::{Dialler, Far},
-    service_table::Listen,
+    dial::{Backend, Dialler},
+    service_table::ListenAddr,
     tunnel::{Receiver, Sender},
 };
 
-/// Bytes of the longest datagram.
+/// Maximum datagram size in bytes.
 const MAX_DATAGRAM: usize = u16::MAX as usize;
-/// Datagrams that wait for a session's pod to be connected, or to take them.
-const QUEUE: usize = 64;
-/// How long a client has been silent at least whose session another one gets: time for an answer, and a bound to how many begin.
-const SILENT: Duration = Duration::from_secs(1);
-/// How long to leave a socket alone that failed.
-const AFTER_FAILURE: Duration = Duration::from_millis(100);
+/// Number of datagrams queued per session while its pod is connecting or slow.
+const QUEUE_CAPACITY: usize = 64;
+/// Minimum client idle time before its session may be evicted. This leaves time for a response and
+/// bounds the rate of new sessions.
+const MIN_IDLE_FOR_EVICTION: Duration = Duration::from_secs(1);
+/// Delay after a socket error.
+const RECEIVE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Where datagrams come from.
+/// A source of datagrams.
 pub(crate) enum Source {
     /// A client, through the socket it shares with others.
     Queue(mpsc::Receiver<Bytes>),
@@ -57,7 +59,7 @@ pub(crate) enum Source {
     Stream(Receiver),
 }
 
-/// Where datagrams go.
+/// A destination for datagrams.
 pub(crate) enum Sink {
     /// To a client, from the service's address.
     Client(Arc<UdpSocket>, SocketAddr),
@@ -68,7 +70,7 @@ pub(crate) enum Sink {
 }
 
 impl Source {
-    /// The next datagram; `None` if there will be no more.
+    /// Returns the next datagram, or `None` when the source is closed.
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         match self {
             Self::Queue(queue) => Ok(queue.recv().await),
@@ -111,8 +113,12 @@ impl Sink {
     }
 }
 
-/// Receives into a buffer that is not part of the task: most sessions wait most of the time, and are many.
-async fn receive<T>(socket: &UdpSocket, take: impl Fn(&UdpSocket, &mut [u8]) -> io::Result<T>) -> io::Result<T::Whole>
+/// Receives into a stack buffer that is not part of the future, because sessions are numerous and
+/// mostly idle.
+async fn receive<T>(
+    socket: &UdpSocket,
+    take: impl Fn(&UdpSocket, &mut [u8]) -> io::Result<T>,
+) -> io::Result<T::Datagram>
 where
     T: Received,
 {
@@ -120,129 +126,134 @@ where
         socket.readable().await?;
         let mut buffer = [0; MAX_DATAGRAM];
         match take(socket, &mut buffer) {
-            Ok(received) => return Ok(received.whole(&buffer)),
+            Ok(received) => return Ok(received.into_datagram(&buffer)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }
     }
 }
 
-/// What a socket says of a datagram, with and without who sent it.
+/// The result of a socket read, with or without the sender's address.
 trait Received {
-    type Whole;
-    fn whole(self, buffer: &[u8]) -> Self::Whole;
+    type Datagram;
+    fn into_datagram(self, buffer: &[u8]) -> Self::Datagram;
 }
 
 impl Received for usize {
-    type Whole = Bytes;
-    fn whole(self, buffer: &[u8]) -> Bytes {
+    type Datagram = Bytes;
+    fn into_datagram(self, buffer: &[u8]) -> Bytes {
         Bytes::copy_from_slice(&buffer[..self])
     }
 }
 
 impl Received for (usize, SocketAddr) {
-    type Whole = (Bytes, SocketAddr);
-    fn whole(self, buffer: &[u8]) -> Self::Whole {
-        (self.0.whole(buffer), self.1)
+    type Datagram = (Bytes, SocketAddr);
+    fn into_datagram(self, buffer: &[u8]) -> Self::Datagram {
+        (self.0.into_datagram(buffer), self.1)
     }
 }
 
-/// Carries datagrams both ways until one side has no more, or breaks, or nothing comes.
+/// Relays datagrams in both directions until one side closes or fails, or the session is idle.
 pub(crate) async fn relay(near: (Source, Sink), far: (Source, Sink), idle: Duration) -> io::Result<()> {
-    let moved = AtomicU64::new(0);
+    let activity = AtomicU64::new(0);
     let ((near_source, near_sink), (far_source, far_sink)) = (near, far);
     tokio::select! {
-        ended = one_way(near_source, far_sink, &moved) => ended,
-        ended = one_way(far_source, near_sink, &moved) => ended,
-        () = until_idle(&moved, idle) => Ok(()),
+        result = one_way(near_source, far_sink, &activity) => result,
+        result = one_way(far_source, near_sink, &activity) => result,
+        () = until_idle(&activity, idle) => Ok(()),
     }
 }
 
-async fn one_way(mut from: Source, mut to: Sink, moved: &AtomicU64) -> io::Result<()> {
+async fn one_way(mut from: Source, mut to: Sink, activity: &AtomicU64) -> io::Result<()> {
     while let Some(datagram) = from.next().await? {
         to.send(&datagram).await?;
-        moved.fetch_add(1, Ordering::Relaxed);
+        activity.fetch_add(1, Ordering::Relaxed);
     }
     to.finish().await
 }
 
-/// A session as its port keeps it; ends when it is dropped.
+/// Handle of a UDP session. Dropping it ends the session.
 struct Session {
     queue: mpsc::Sender<Bytes>,
-    /// When its client last said something.
-    heard: Instant,
+    /// Time of the client's last datagram.
+    last_seen: Instant,
     _stop: DropGuard,
 }
 
-/// Whose session ends for that of a new client, of all clients and when each was last heard: of the address that has most, the one that is
-/// silent longest. An address that has fewer takes it at once, so that nobody keeps others out by beginning many.
-fn gives_way(clients: impl Iterator<Item = (SocketAddr, Instant)>, new: IpAddr, now: Instant) -> Option<SocketAddr> {
-    let mut each: BTreeMap<IpAddr, (usize, Reverse<Instant>, SocketAddr)> = BTreeMap::new();
-    for (client, heard) in clients {
-        let (count, longest, silent) = each.entry(client.ip()).or_insert((0, Reverse(heard), client));
+/// Selects the session to evict for a new client: the longest idle session of the address that has
+/// the most. An address with fewer sessions evicts it immediately, so that one client cannot starve
+/// others by opening many.
+fn eviction_candidate(
+    clients: impl Iterator<Item = (SocketAddr, Instant)>,
+    new: IpAddr,
+    now: Instant,
+) -> Option<SocketAddr> {
+    let mut by_address: BTreeMap<IpAddr, (usize, Reverse<Instant>, SocketAddr)> = BTreeMap::new();
+    for (client, last_seen) in clients {
+        let (count, longest, victim) = by_address.entry(client.ip()).or_insert((0, Reverse(last_seen), client));
         *count += 1;
-        if Reverse(heard) > *longest {
-            (*longest, *silent) = (Reverse(heard), client);
+        if Reverse(last_seen) > *longest {
+            (*longest, *victim) = (Reverse(last_seen), client);
         }
     }
-    let own = each.get(&new).map_or(0, |(count, ..)| *count);
-    let (count, Reverse(heard), client) = each.into_values().max()?;
-    (count > own + 1 || now.duration_since(heard) >= SILENT).then_some(client)
+    let own = by_address.get(&new).map_or(0, |(count, ..)| *count);
+    let (count, Reverse(last_seen), client) = by_address.into_values().max()?;
+    (count > own + 1 || now.duration_since(last_seen) >= MIN_IDLE_FOR_EVICTION).then_some(client)
 }
 
-/// Takes datagrams for a service port until the token stops it, and its sessions.
+/// Serves a UDP service port until `stop` is cancelled, which also ends its sessions.
 pub(crate) async fn serve(
     dialler: Arc<Dialler>,
-    listen: Listen,
+    listen: ListenAddr,
     socket: UdpSocket,
     tasks: TaskTracker,
     stop: CancellationToken,
 ) {
     let socket = Arc::new(socket);
-    let most = dialler.config.limits.sessions_per_service;
+    let max_sessions = dialler.config.limits.sessions_per_service;
     let mut sessions: BTreeMap<SocketAddr, Session> = BTreeMap::new();
     while let Some(received) = stop.run_until_cancelled(receive(&socket, UdpSocket::try_recv_from)).await {
         let (datagram, client) = match received {
             Ok(received) => received,
             Err(error) => {
-                tracing::debug!(%listen, %error, "a datagram could not be received");
-                sleep(AFTER_FAILURE).await;
+                tracing::debug!(%listen, %error, "failed to receive datagram");
+                sleep(RECEIVE_RETRY_DELAY).await;
                 continue;
             }
         };
         let now = Instant::now();
         let sent = sessions.get_mut(&client).map(|session| {
-            session.heard = now;
+            session.last_seen = now;
             session.queue.try_send(datagram.clone())
         });
         let datagram = match sent {
-            // What a full session cannot take is lost, as on any full link.
+            // A full queue drops the datagram, like a congested link.
             Some(Ok(()) | Err(mpsc::error::TrySendError::Full(_))) => continue,
             Some(Err(mpsc::error::TrySendError::Closed(datagram))) => datagram,
             None => datagram,
         };
         sessions.retain(|_, session| !session.queue.is_closed());
-        if sessions.len() >= most {
-            let clients = sessions.iter().map(|(client, session)| (*client, session.heard));
-            let Some(silent) = gives_way(clients, client.ip(), now) else {
-                tracing::debug!(%listen, %client, limit = most, "a datagram was dropped: beyond the limit of UDP sessions per service");
+        if sessions.len() >= max_sessions {
+            let clients = sessions.iter().map(|(client, session)| (*client, session.last_seen));
+            let Some(victim) = eviction_candidate(clients, client.ip(), now) else {
+                tracing::debug!(%listen, %client, limit = max_sessions, "dropped datagram: UDP session limit of the service reached");
                 continue;
             };
-            sessions.remove(&silent);
+            sessions.remove(&victim);
         }
-        let (queue, queued) = mpsc::channel(QUEUE);
+        let (queue, queued) = mpsc::channel(QUEUE_CAPACITY);
         let ends = stop.child_token();
         if queue.try_send(datagram).is_ok() {
-            sessions.insert(client, Session { queue, heard: now, _stop: ends.clone().drop_guard() });
+            sessions.insert(client, Session { queue, last_seen: now, _stop: ends.clone().drop_guard() });
         }
-        let session = session(Arc::clone(&dialler), listen, Arc::clone(&socket), client, queued);
+        let session = run_session(Arc::clone(&dialler), listen, Arc::clone(&socket), client, queued);
         tasks.spawn(async move { ends.run_until_cancelled(session).await });
     }
 }
 
-async fn session(
+async fn run_session(
     dialler: Arc<Dialler>,
-    listen: Listen,
+    listen: ListenAddr,
     socket: Arc<UdpSocket>,
     client: SocketAddr,
     queued: mpsc::Receiver<Bytes>,
@@ -250,26 +261,26 @@ async fn session(
     let connected = match dialler.connect(listen, client).await {
         Ok(connected) => connected,
         Err(error) => {
-            tracing::debug!(%listen, %client, error = &error as &dyn std::error::Error, "no session");
+            tracing::debug!(%listen, %client, error = &error as &dyn std::error::Error, "failed to open UDP session");
             return;
         }
     };
     let near = (Source::Queue(queued), Sink::Client(socket, client));
     let far = match connected.far {
-        Far::Udp(pod) => {
+        Backend::Udp(pod) => {
             let pod = Arc::new(pod);
             (Source::Socket(Arc::clone(&pod)), Sink::Socket(pod))
         }
-        Far::Stream(send, receive) => (Source::Stream(receive), Sink::Stream(send)),
-        Far::Tcp(_) => return,
+        Backend::Stream(send, receive) => (Source::Stream(receive), Sink::Stream(send)),
+        Backend::Tcp(_) => return,
     };
     let mut table = dialler.table.clone();
-    let ended = tokio::select! {
-        ended = relay(near, far, dialler.config.limits.session_idle) => ended,
-        _ = table.wait_for(|table| !table.has(&listen, connected.endpoint)) => Ok(()),
+    let result = tokio::select! {
+        result = relay(near, far, dialler.config.limits.session_idle) => result,
+        _ = table.wait_for(|table| !table.has_endpoint(&listen, connected.endpoint)) => Ok(()),
     };
-    if let Err(error) = ended {
-        tracing::debug!(%listen, %client, endpoint = %connected.endpoint, %error, "a session broke");
+    if let Err(error) = result {
+        tracing::debug!(%listen, %client, endpoint = %connected.endpoint, %error, "UDP session failed");
     }
 }
 
@@ -279,24 +290,32 @@ mod tests {
     use crate::proxy::config::Limits;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_reports_once_a_minute_keeps_its_session() {
+    async fn session_survives_one_minute_of_silence() {
         let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
-        let ((_client, asked), (_pod, answered)) = (mpsc::channel(1), mpsc::channel(1));
-        let near = (Source::Queue(asked), Sink::Socket(Arc::clone(&socket)));
-        let far = (Source::Queue(answered), Sink::Socket(socket));
+        let ((_client, requests), (_pod, responses)) = (mpsc::channel(1), mpsc::channel(1));
+        let near = (Source::Queue(requests), Sink::Socket(Arc::clone(&socket)));
+        let far = (Source::Queue(responses), Sink::Socket(socket));
         let session = relay(near, far, Limits::default().session_idle);
-        assert!(tokio::time::timeout(Duration::from_secs(70), session).await.is_err(), "it ended");
+        assert!(tokio::time::timeout(Duration::from_secs(70), session).await.is_err(), "the session ended");
     }
 
     #[test]
-    fn a_client_that_has_most_sessions_gives_way_and_nobody_is_cut_off_before_an_answer_could_come() {
+    fn eviction_prefers_busiest_client_and_allows_for_responses() {
         let start = Instant::now();
         let at = |milliseconds| start + Duration::from_millis(milliseconds);
         let client = |last: u8, port: u16| SocketAddr::from(([10, 214, 1, last], port));
         let clients = [(client(1, 1), at(0)), (client(2, 1), at(20)), (client(2, 2), at(10)), (client(2, 3), at(30))];
-        let gives_way = |new: u8, now| super::gives_way(clients.into_iter(), client(new, 9).ip(), at(now));
-        assert_eq!(gives_way(3, 40), Some(client(2, 2)), "though another one was silent for longer");
-        assert_eq!(gives_way(2, 1009), None, "it has as many as anybody, and may wait for its answers");
-        assert_eq!(gives_way(2, 1010), Some(client(2, 2)));
+        let candidate = |new: u8, now| super::eviction_candidate(clients.into_iter(), client(new, 9).ip(), at(now));
+        assert_eq!(
+            candidate(3, 40),
+            Some(client(2, 2)),
+            "the busiest address loses a session, although another was idle longer"
+        );
+        assert_eq!(
+            candidate(2, 1009),
+            None,
+            "the client has the most sessions itself, and they may still get responses"
+        );
+        assert_eq!(candidate(2, 1010), Some(client(2, 2)));
     }
 }

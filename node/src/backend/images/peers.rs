@@ -1,10 +1,11 @@
-//! Images between nodes: asked for by id, given to whoever has a reason to have them.
+//! Peer-to-peer image transfer and its authorization.
 //!
-//! A node gets an image that a user loaded for the cluster, and one that the pods of a template agreed on if such a pod is bound to it. So
-//! an image that was pulled with a secret reaches only nodes that run pods of the template that names the secret; and nobody can give a
-//! name another meaning, because names are not sent.
+//! Images are requested by ID. A node may fetch an image that a user loaded for the cluster, or one
+//! that is pinned by the template of a pod bound to that node. An image pulled with a secret
+//! therefore reaches only nodes that run pods of the template that names the secret. Names are
+//! never sent, so a peer cannot remap them.
 //!
-//! Invariant: what a node may have, and what runs there, is decided by the node that gives it, from its own snapshot.
+//! Invariant: the sending node checks authorization and architecture against its own snapshot.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,7 +13,7 @@ use bytes::BytesMut;
 use futures_util::{StreamExt as _, stream};
 use quorate_agent::{RuntimeError, runtime::Archive};
 use quorate_objects::{
-    image::template,
+    image::template_owner,
     kinds::{IMAGES, NODES, PODS},
     pod::node_name,
     snapshot::Snapshot,
@@ -27,35 +28,38 @@ use tokio::{
 use crate::{
     local::endpoint_drain,
     membership::registration,
-    peer::{self, Lane, LinkError, Links, Opening, Reader},
+    peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader},
 };
 
-/// How long a node may take to say whether it gives an image.
-const BEGIN: Duration = Duration::from_secs(5);
-/// How long it may then send nothing: an engine packs all of an image before it sends the first byte. Nor may who asked take nothing for
-/// longer: others may wait for their turn.
-pub(super) const STALL: Duration = Duration::from_secs(30 * 60);
-/// How much is read at a time, in bytes.
-const STEP: usize = 64 << 10;
+/// Timeout for a peer to respond with an `Offer`.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Idle timeout of a transfer. It is long because an engine packs the entire image before it sends
+/// the first byte. It also applies to a receiver that stops reading, because other nodes may be
+/// waiting for the permit.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Read buffer size in bytes.
+const READ_CHUNK_SIZE: usize = 64 << 10;
 
-/// What a node says that is asked for an image. Sent, so variants are only ever added at the end. The first two read as the `bool` that nodes sent
-/// before there were more; such a node takes any other for no answer, and asks the next.
+/// A peer's response to an image request. This is a wire type, so append new variants only. The
+/// first two variants encode like the `bool` that older nodes use. Such a node fails to decode any
+/// other variant and tries the next peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Offer {
-    /// It gives none.
+    /// The peer does not serve the image.
     Nothing,
     /// The archive follows.
     Archive,
-    /// It has the image for machines of one architecture, and who asks is of another.
+    /// The peer has the image, but not for the requester's architecture.
     Unfit { image: String, machine: String },
 }
 
 impl Offer {
-    /// What to say about an image that was looked for; `None` if that is nobody's business, or there was no time.
-    pub(super) fn of(found: Option<&Result<Archive, RuntimeError>>) -> Self {
+    /// Builds the offer for an export result. `found` is `None` if the requester is not authorized
+    /// or no transfer permit was free.
+    pub(super) fn from_export(found: Option<&Result<Archive, RuntimeError>>) -> Self {
         match found {
             Some(Ok(_)) => Self::Archive,
-            Some(Err(RuntimeError::Unfit { image, machine })) => {
+            Some(Err(RuntimeError::ArchitectureMismatch { image, machine })) => {
                 Self::Unfit { image: image.clone(), machine: machine.clone() }
             }
             Some(Err(_)) | None => Self::Nothing,
@@ -63,28 +67,32 @@ impl Offer {
     }
 }
 
-/// An image by its id, from any node that has it and is not named in `except`, and the node's name.
-pub(super) async fn find(
-    links: &dyn Links,
+/// Fetches an image by ID from any node that has it and is not in `except`. Returns the node's name
+/// and the archive.
+pub(super) async fn fetch_from_peers(
+    links: &dyn PeerTransport,
     snapshot: &Snapshot,
     own: NodeId,
     id: &str,
     except: &BTreeSet<String>,
 ) -> Result<(String, Archive), RuntimeError> {
-    let mut missing = RuntimeError::NotFound("no node that can be asked has it".to_owned());
+    let mut missing = RuntimeError::NotFound("no reachable node has the image".to_owned());
     for (name, node) in candidates(snapshot, own, id).into_iter().filter(|(name, _)| !except.contains(name)) {
-        match timeout(BEGIN, ask(links, node, id, snapshot.revision())).await {
-            Ok(Ok((Offer::Archive, reader))) => return Ok((name, archive(reader))),
-            Ok(Ok((Offer::Unfit { image, machine }, _))) => missing = RuntimeError::Unfit { image, machine },
+        match timeout(OFFER_TIMEOUT, request_image(links, node, id, snapshot.revision())).await {
+            Ok(Ok((Offer::Archive, reader))) => return Ok((name, archive_stream(reader))),
+            Ok(Ok((Offer::Unfit { image, machine }, _))) => {
+                missing = RuntimeError::ArchitectureMismatch { image, machine }
+            }
             Ok(Ok((Offer::Nothing, _))) => {}
-            Ok(Err(error)) => tracing::debug!(%name, %error, "a node was not asked for an image"),
-            Err(_) => tracing::debug!(%name, "a node does not say whether it has an image"),
+            Ok(Err(error)) => tracing::debug!(%name, %error, "failed to request image from peer"),
+            Err(_) => tracing::debug!(%name, "image request to peer timed out"),
         }
     }
     Err(missing)
 }
 
-/// Whom to ask, in order: first who runs pods with the image. Every node begins with another one, so that not all ask the same.
+/// Returns the peers to try, starting with those that run pods with the image. The order differs
+/// per node to spread the load.
 fn candidates(snapshot: &Snapshot, own: NodeId, id: &str) -> Vec<(String, NodeId)> {
     let runs = |pod: &quorate_objects::object::Object| {
         pod.items(&["status", "containerStatuses"]).iter().any(|status| status["imageID"] == id)
@@ -94,29 +102,36 @@ fn candidates(snapshot: &Snapshot, own: NodeId, id: &str) -> Vec<(String, NodeId
         .filter(|stored| runs(&stored.object))
         .filter_map(|stored| node_name(&stored.object))
         .collect();
-    let others = endpoint_drain::others(snapshot, own).into_iter();
+    let others = endpoint_drain::live_peers(snapshot, own).into_iter();
     let mut nodes: Vec<_> = others.filter_map(|node| Some((registration::name_of(snapshot, node)?, node))).collect();
     nodes.sort_by_key(|(name, node)| (!running.contains(name.as_str()), node.0 ^ own.0));
     nodes
 }
 
-/// Asks a node for an image; it decides on a state that is no older than this node's.
-async fn ask(links: &dyn Links, node: NodeId, id: &str, revision: Revision) -> Result<(Offer, Reader), LinkError> {
-    let (mut writer, mut reader) = peer::open(links, node, Lane::Data, Opening::Image).await?;
+/// Requests an image from `node`, which authorizes the request at `revision` or later.
+async fn request_image(
+    links: &dyn PeerTransport,
+    node: NodeId,
+    id: &str,
+    revision: Revision,
+) -> Result<(Offer, Reader), LinkError> {
+    let (mut writer, mut reader) = peer::open(links, node, ConnectionClass::Data, StreamHeader::Image).await?;
     peer::send(&mut writer, &(id, revision), cap::CONTROL).await?;
     writer.shutdown().await.map_err(LinkError::Broken)?;
     Ok((peer::receive(&mut reader, cap::CONTROL).await?, reader))
 }
 
-/// What follows an offer, as it comes.
-fn archive(reader: Reader) -> Archive {
+/// Streams the archive that follows an offer.
+fn archive_stream(reader: Reader) -> Archive {
     let pieces = stream::unfold(Some(reader), async |reader| {
         let mut reader = reader?;
-        let piece = match timeout(STALL, read(&mut reader)).await {
+        let piece = match timeout(STALL_TIMEOUT, read(&mut reader)).await {
             Ok(Ok(piece)) if piece.is_empty() => return None,
             Ok(Ok(piece)) => Ok(piece.freeze()),
-            Ok(Err(error)) => Err(RuntimeError::Refused(format!("it broke off: {error}"))),
-            Err(_) => Err(RuntimeError::Timeout { what: "the next piece".to_owned(), seconds: STALL.as_secs() }),
+            Ok(Err(error)) => Err(RuntimeError::Rejected(format!("transfer interrupted: {error}"))),
+            Err(_) => {
+                Err(RuntimeError::Timeout { what: "the next chunk".to_owned(), seconds: STALL_TIMEOUT.as_secs() })
+            }
         };
         let rest = piece.is_ok().then_some(reader);
         Some((piece, rest))
@@ -125,25 +140,25 @@ fn archive(reader: Reader) -> Archive {
 }
 
 async fn read(reader: &mut Reader) -> std::io::Result<BytesMut> {
-    let mut piece = BytesMut::with_capacity(STEP);
+    let mut piece = BytesMut::with_capacity(READ_CHUNK_SIZE);
     reader.read_buf(&mut piece).await?;
     Ok(piece)
 }
 
-/// What a node's machine is, as it told; empty if it did not.
+/// Returns the architecture that a node reported, or an empty string.
 pub(super) fn architecture<'a>(snapshot: &'a Snapshot, node: &str) -> &'a str {
     let node = snapshot.find(&NODES, None, node);
     node.and_then(|stored| stored.object.text(&["status", "nodeInfo", "architecture"])).unwrap_or_default()
 }
 
-/// Whether a node may have an image.
-pub(super) fn may_have(snapshot: &Snapshot, node: &str, id: &str) -> bool {
+/// Returns whether `node` may fetch the image.
+pub(super) fn is_authorized(snapshot: &Snapshot, node: &str, id: &str) -> bool {
     let loaded = snapshot.list(&IMAGES).any(|stored| stored.object.text(&["spec", "id"]) == Some(id));
     let bound = snapshot.list(&PODS).filter(|stored| node_name(&stored.object) == Some(node));
     loaded
-        || bound.filter_map(|pod| template(&pod.object, snapshot)).any(|owner| {
-            let agreed = quorate_objects::image::all_pinned(&owner.object);
-            agreed.iter().any(|image| image.id == id)
+        || bound.filter_map(|pod| template_owner(&pod.object, snapshot)).any(|owner| {
+            let pinned = quorate_objects::image::all_pinned(&owner.object);
+            pinned.iter().any(|image| image.id == id)
         })
 }
 
@@ -159,7 +174,7 @@ mod tests {
         let mut snapshot = Snapshot::default();
         for object in objects {
             let object = Object::from_value(object.clone()).unwrap();
-            let kind = Kind::of(object.api_version(), object.kind()).unwrap();
+            let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
             let key = kind.key(object.namespace(), object.name()).unwrap();
             snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
         }
@@ -173,13 +188,13 @@ mod tests {
     }
 
     fn set(name: &str, id: &str) -> Value {
-        let agreed = quorate_proto::rpc::image::TemplateImage { name: "private:1".into(), id: id.into(), source: None };
+        let pinned = quorate_proto::rpc::image::TemplateImage { name: "private:1".into(), id: id.into(), source: None };
         json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": name, "namespace": "shop", "uid": name,
-            "annotations": {(quorate_objects::image::pin_annotation("app")): agreed.to_string()}}})
+            "annotations": {(quorate_objects::image::pin_annotation("app")): pinned.to_string()}}})
     }
 
     #[test]
-    fn an_image_goes_only_where_a_pod_of_its_template_is_or_where_a_user_wanted_it() {
+    fn authorizes_loaded_images_and_those_of_bound_pods() {
         let loaded = json!({"apiVersion": "quorate.dev/v1", "kind": "Image", "metadata": {"name": "web"}, "spec": {"id": "sha256:3"}});
         let snapshot = snapshot(&[
             set("a", "sha256:1"),
@@ -188,44 +203,46 @@ mod tests {
             pod("b-1", "n2", "b"),
             loaded,
         ]);
-        let may = |node: &str| ["sha256:1", "sha256:2", "sha256:3", "sha256:4"].map(|id| may_have(&snapshot, node, id));
+        let may =
+            |node: &str| ["sha256:1", "sha256:2", "sha256:3", "sha256:4"].map(|id| is_authorized(&snapshot, node, id));
         assert_eq!(may("n1"), [true, false, true, false]);
         assert_eq!(may("n2"), [false, true, true, false]);
         assert_eq!(may("n3"), [false, false, true, false]);
     }
 
     #[test]
-    fn nodes_that_know_only_yes_and_no_understand_them_and_ask_elsewhere_otherwise() {
+    fn offer_is_wire_compatible_with_bool() {
         let sent = |offer: &Offer| codec::encode(offer, cap::CONTROL).unwrap();
         let read = |offer: &Offer| codec::decode::<bool>(&sent(offer), cap::CONTROL).ok();
         let unfit = Offer::Unfit { image: "amd64".into(), machine: "arm64".into() };
         assert_eq!([&Offer::Nothing, &Offer::Archive, &unfit].map(read), [Some(false), Some(true), None]);
-        for (said, offer) in [(false, Offer::Nothing), (true, Offer::Archive)] {
-            assert_eq!(sent(&offer), codec::encode(&said, cap::CONTROL).unwrap());
+        for (flag, offer) in [(false, Offer::Nothing), (true, Offer::Archive)] {
+            assert_eq!(sent(&offer), codec::encode(&flag, cap::CONTROL).unwrap());
         }
-        let found: Result<Archive, _> = Err(RuntimeError::Unfit { image: "amd64".into(), machine: "arm64".into() });
-        assert_eq!(codec::decode::<Offer>(&sent(&Offer::of(Some(&found))), cap::CONTROL).unwrap(), unfit);
+        let found: Result<Archive, _> =
+            Err(RuntimeError::ArchitectureMismatch { image: "amd64".into(), machine: "arm64".into() });
+        assert_eq!(codec::decode::<Offer>(&sent(&Offer::from_export(Some(&found))), cap::CONTROL).unwrap(), unfit);
     }
 
     #[test]
-    fn a_node_is_of_the_architecture_that_it_told() {
-        let told = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
+    fn architecture_comes_from_node_status() {
+        let reported = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
             "status": {"nodeInfo": {"architecture": "arm64"}}});
         let silent = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}});
-        let snapshot = snapshot(&[told, silent]);
+        let snapshot = snapshot(&[reported, silent]);
         assert_eq!(["n1", "n2", "n3"].map(|name| architecture(&snapshot, name)), ["arm64", "", ""]);
     }
 
     #[test]
-    fn who_runs_an_image_is_asked_first_and_who_is_not_heard_never() {
+    fn candidates_prefer_image_users_and_skip_unready_nodes() {
         let node = |number: u32, status: &str| {
             let provider = format!("quorate://{}/{}", quorate_proto::ids::ClusterId(1), NodeId(number.into()));
             json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}")}, "spec": {"providerID": provider},
                 "status": {"conditions": [{"type": "Ready", "status": status}]}})
         };
         let nodes = [node(1, "True"), node(2, "True"), node(3, "True"), node(4, "Unknown"), pod("a-1", "n3", "a")];
-        let asked = |own| candidates(&snapshot(&nodes), NodeId(own), "sha256:1").into_iter().map(|(name, _)| name);
-        assert_eq!(asked(1).collect::<Vec<_>>(), ["n3", "n2"]);
-        assert_eq!(asked(3).collect::<Vec<_>>(), ["n2", "n1"]);
+        let order = |own| candidates(&snapshot(&nodes), NodeId(own), "sha256:1").into_iter().map(|(name, _)| name);
+        assert_eq!(order(1).collect::<Vec<_>>(), ["n3", "n2"]);
+        assert_eq!(order(3).collect::<Vec<_>>(), ["n2", "n1"]);
     }
 }

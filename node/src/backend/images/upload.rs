@@ -1,6 +1,9 @@
-//! Archives on their way in: each goes to the runtime as it comes, in pieces, and is nowhere kept.
+//! Chunked image archive uploads.
 //!
-//! Invariant: the runtime gets each byte once and in order, however often a piece is sent.
+//! Each chunk is streamed to the container runtime as it arrives, with backpressure. The archive is
+//! never stored.
+//!
+//! Invariant: the runtime receives each byte once and in order, even if a chunk is resent.
 
 use std::{
     collections::BTreeMap,
@@ -10,11 +13,11 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use quorate_agent::{Images, Packed, RuntimeError};
+use quorate_agent::{ArchivedImage, ImageManager, RuntimeError};
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::RequestId,
-    rpc::image::PIECE,
+    rpc::image::UPLOAD_CHUNK_SIZE,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -22,140 +25,154 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// Archives that come in at the same time, at most.
-const MOST: usize = 8;
-/// Pieces that wait for the runtime: what a node keeps of an archive in memory.
-const AHEAD: usize = 4;
-/// An upload of which nothing came for so long is given up.
-const IDLE: Duration = Duration::from_secs(60);
-/// What did not happen.
-const WHAT: &str = "the archive was not taken";
+/// Maximum number of concurrent uploads.
+const MAX_UPLOADS: usize = 8;
+/// Number of chunks queued for the runtime. Bounds the memory used per upload.
+const CHUNK_QUEUE_LEN: usize = 4;
+/// An upload is abandoned after this long without a chunk.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The `what` of every upload error.
+const UPLOAD_FAILED: &str = "failed to import the image archive";
 
-/// What became of an archive.
-type Taken = Option<Result<Vec<Packed>, RuntimeError>>;
+/// The result of an import, or `None` while it is running.
+type ImportResult = Option<Result<Vec<ArchivedImage>, RuntimeError>>;
 
 struct Upload {
     state: tokio::sync::Mutex<State>,
-    taken: watch::Receiver<Taken>,
+    result: watch::Receiver<ImportResult>,
 }
 
 struct State {
-    /// How much has come.
-    at: u64,
+    /// Number of bytes received.
+    received: u64,
     /// `None` once the archive has ended.
-    pieces: Option<mpsc::Sender<Bytes>>,
+    chunks: Option<mpsc::Sender<Bytes>>,
 }
 
-/// The archives on their way to this node.
+/// The uploads in progress on this node.
 pub(super) struct Uploads {
-    under_way: Mutex<BTreeMap<RequestId, Arc<Upload>>>,
+    in_flight: Mutex<BTreeMap<RequestId, Arc<Upload>>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 }
 
 impl Uploads {
     pub(super) fn new(tasks: TaskTracker, shutdown: CancellationToken) -> Self {
-        Self { under_way: Mutex::default(), tasks, shutdown }
+        Self { in_flight: Mutex::default(), tasks, shutdown }
     }
 
-    /// Takes the next piece, none being the end, and returns where the one after it begins. One that is not the next changes nothing.
-    pub(super) async fn take(&self, id: RequestId, offset: u64, piece: Bytes, images: &Images) -> Result<u64, Refusal> {
-        if piece.len() > PIECE {
-            let because = format!("a piece has {} bytes, the limit is {PIECE}", piece.len());
-            return Err(Refusal::new(Reason::TooLarge, WHAT, because));
+    /// Accepts a chunk and returns the next expected offset. An empty chunk ends the archive. A
+    /// chunk at any other offset than the expected one is ignored.
+    pub(super) async fn write_chunk(
+        &self,
+        id: RequestId,
+        offset: u64,
+        chunk: Bytes,
+        images: &ImageManager,
+    ) -> Result<u64, ApiError> {
+        if chunk.len() > UPLOAD_CHUNK_SIZE {
+            let because = format!("a chunk of {} bytes exceeds the limit of {UPLOAD_CHUNK_SIZE}", chunk.len());
+            return Err(ApiError::new(Reason::TooLarge, UPLOAD_FAILED, because));
         }
-        let upload = self.find(id, offset == 0, images)?;
+        let upload = self.get_or_start(id, offset == 0, images)?;
         let mut state = upload.state.lock().await;
-        if offset != state.at {
-            return Ok(state.at);
+        if offset != state.received {
+            return Ok(state.received);
         }
-        if piece.is_empty() {
-            state.pieces = None;
-            return Ok(state.at);
+        if chunk.is_empty() {
+            state.chunks = None;
+            return Ok(state.received);
         }
-        let length = piece.len() as u64;
-        let sent = match &state.pieces {
-            Some(pieces) => pieces.send(piece).await.is_ok(),
+        let length = chunk.len() as u64;
+        let sent = match &state.chunks {
+            Some(pieces) => pieces.send(chunk).await.is_ok(),
             None => false,
         };
         if sent {
-            state.at += length;
-            return Ok(state.at);
+            state.received += length;
+            return Ok(state.received);
         }
-        // The runtime stopped to listen: it knows why.
+        // The runtime stopped reading. Its result holds the cause.
         drop(state);
-        let packed = finished(&upload).await?;
-        Err(Refusal::new(
+        let packed = wait_for_import(&upload).await?;
+        Err(ApiError::new(
             Reason::Invalid,
-            WHAT,
-            format!("it goes on after its end, which held {} images", packed.len()),
+            UPLOAD_FAILED,
+            format!("unexpected data after the end of the archive, which held {} images", packed.len()),
         ))
     }
 
-    /// What is in an archive that came whole.
-    pub(super) async fn taken(&self, id: RequestId, size: u64) -> Result<Vec<Packed>, Refusal> {
-        let upload = self.known().get(&id).map(Arc::clone).ok_or_else(unknown)?;
+    /// Waits for the import of a completely uploaded archive and returns its images.
+    pub(super) async fn finish(&self, id: RequestId, size: u64) -> Result<Vec<ArchivedImage>, ApiError> {
+        let upload = self.lock_uploads().get(&id).map(Arc::clone).ok_or_else(unknown_upload)?;
         let state = upload.state.lock().await;
-        if state.at != size || state.pieces.is_some() {
-            let because = format!("{} of {size} bytes have arrived", state.at);
-            return Err(Refusal::new(Reason::Conflict, WHAT, because).hint("load it again"));
+        if state.received != size || state.chunks.is_some() {
+            let because = format!("only {} of {size} bytes were received", state.received);
+            return Err(ApiError::new(Reason::Conflict, UPLOAD_FAILED, because).hint("load the archive again"));
         }
         drop(state);
-        finished(&upload).await
+        wait_for_import(&upload).await
     }
 
-    fn find(&self, id: RequestId, begins: bool, images: &Images) -> Result<Arc<Upload>, Refusal> {
-        let mut known = self.known();
+    fn get_or_start(&self, id: RequestId, begins: bool, images: &ImageManager) -> Result<Arc<Upload>, ApiError> {
+        let mut known = self.lock_uploads();
         if let Some(upload) = known.get(&id) {
             return Ok(Arc::clone(upload));
         }
         if !begins {
-            return Err(unknown());
+            return Err(unknown_upload());
         }
-        if known.len() >= MOST {
-            known.retain(|_, upload| upload.taken.borrow().is_none());
+        if known.len() >= MAX_UPLOADS {
+            known.retain(|_, upload| upload.result.borrow().is_none());
         }
-        if known.len() >= MOST {
-            let because = format!("{MOST} others are on their way to this node");
-            return Err(Refusal::new(Reason::TooManyRequests, WHAT, because).hint("wait for one, or ask another node"));
+        if known.len() >= MAX_UPLOADS {
+            let because = format!("{MAX_UPLOADS} other uploads to this node are in progress");
+            return Err(ApiError::new(Reason::TooManyRequests, UPLOAD_FAILED, because)
+                .hint("wait for one to finish, or use another node"));
         }
-        let (pieces, incoming) = mpsc::channel(AHEAD);
-        let (told, taken) = watch::channel(None);
+        let (pieces, incoming) = mpsc::channel(CHUNK_QUEUE_LEN);
+        let (result_tx, result) = watch::channel(None);
         let images = images.clone();
         let archive = stream::unfold(Some(incoming), async |incoming| {
             let mut incoming = incoming?;
-            match timeout(IDLE, incoming.recv()).await {
-                Ok(piece) => Some((Ok(piece?), Some(incoming))),
+            match timeout(IDLE_TIMEOUT, incoming.recv()).await {
+                Ok(chunk) => Some((Ok(chunk?), Some(incoming))),
                 Err(_) => {
-                    let late = RuntimeError::Timeout { what: "the next piece".to_owned(), seconds: IDLE.as_secs() };
+                    let late =
+                        RuntimeError::Timeout { what: "the next chunk".to_owned(), seconds: IDLE_TIMEOUT.as_secs() };
                     Some((Err(late), None))
                 }
             }
         });
-        let take = async move { _ = told.send_replace(Some(images.take_in(archive.boxed()).await)) };
+        let take = async move { _ = result_tx.send_replace(Some(images.import(archive.boxed()).await)) };
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(take));
-        let upload = Arc::new(Upload { state: State { at: 0, pieces: Some(pieces) }.into(), taken });
+        let upload = Arc::new(Upload { state: State { received: 0, chunks: Some(pieces) }.into(), result });
         known.insert(id, Arc::clone(&upload));
         Ok(upload)
     }
 
-    fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<RequestId, Arc<Upload>>> {
-        // Nothing in it is half done.
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_uploads(&self) -> std::sync::MutexGuard<'_, BTreeMap<RequestId, Arc<Upload>>> {
+        // A panic cannot leave the map inconsistent, so poisoning is ignored.
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-async fn finished(upload: &Upload) -> Result<Vec<Packed>, Refusal> {
-    let mut taken = upload.taken.clone();
+async fn wait_for_import(upload: &Upload) -> Result<Vec<ArchivedImage>, ApiError> {
+    let mut taken = upload.result.clone();
     let taken = taken.wait_for(Option::is_some).await.ok().and_then(|taken| taken.clone());
     match taken {
-        Some(Err(RuntimeError::Refused(because))) => Err(Refusal::new(Reason::Invalid, WHAT, because)),
-        Some(taken) => taken.map_err(|error| error.refusal(WHAT)),
-        None => Err(Refusal::new(Reason::Unavailable, WHAT, "the node is stopping").hint("load it again")),
+        Some(Err(RuntimeError::Rejected(because))) => Err(ApiError::new(Reason::Invalid, UPLOAD_FAILED, because)),
+        Some(taken) => taken.map_err(|error| error.into_api_error(UPLOAD_FAILED)),
+        None => Err(ApiError::new(Reason::Unavailable, UPLOAD_FAILED, "the node is shutting down")
+            .hint("load the archive again")),
     }
 }
 
-fn unknown() -> Refusal {
-    Refusal::new(Reason::Conflict, WHAT, "this node did not get its beginning, or has given it up")
-        .hint("load it again")
+fn unknown_upload() -> ApiError {
+    ApiError::new(
+        Reason::Conflict,
+        UPLOAD_FAILED,
+        "this node did not receive the start of the upload, or has abandoned it",
+    )
+    .hint("load the archive again")
 }

@@ -1,8 +1,9 @@
-//! What watches are told by the store's own verbs, as frames: encoded once for all who watch on this node.
+//! Frame cache for key-value watches: each event is encoded once for all watchers on this node.
 //!
-//! The store shares the bytes of an event among its watchers already. The frame around them is found again by where these bytes are.
+//! The store already shares an event's bytes among its watchers. The cache finds their frame by the
+//! address of those bytes.
 //!
-//! Invariant: bytes whose frame is remembered are kept, so that no others can be in their place.
+//! Invariant: a cache entry holds a reference to its bytes, so their address cannot be reused.
 
 use std::{
     collections::VecDeque,
@@ -12,53 +13,55 @@ use std::{
 use bytes::Bytes;
 use quorate_proto::{
     codec::{self, WireError, cap},
-    rpc::{Answer, kv::StoreAnswer},
+    rpc::{Response, kv::KvResponse},
 };
 
-/// How many frames are remembered: whoever is a little behind the others still finds them.
-const KEPT: usize = 64;
+/// Maximum number of cached frames. Watchers that lag slightly still find theirs.
+const MAX_FRAMES: usize = 64;
 
-/// How many bytes they may have together; the newest is remembered in any case.
-const WEIGHT: usize = 1 << 20;
+/// Maximum total size of cached frames. The newest is always cached.
+const MAX_BYTES: usize = 1 << 20;
 
-/// The newest frames of events. Clones share them.
+/// Cache of the most recent event frames. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Frames(Arc<Mutex<VecDeque<Framed>>>);
+pub(crate) struct FrameCache(Arc<Mutex<VecDeque<CachedFrame>>>);
 
-struct Framed {
-    told: Bytes,
+struct CachedFrame {
+    event: Bytes,
     more: bool,
     frame: Bytes,
 }
 
-impl Frames {
-    /// The frame of an answer.
+impl FrameCache {
+    /// Encodes a response as a frame, using the cache for shared watch events.
     ///
     /// # Errors
-    /// If it is beyond the cap of answers.
-    pub(crate) fn of(&self, answer: &Answer) -> Result<Bytes, WireError> {
-        match answer {
-            // What nobody else holds is told to nobody else.
-            Answer::Store(StoreAnswer::Watched { bytes, more }) if !bytes.is_unique() => {
-                self.shared(answer, bytes, *more)
+    /// Fails if the response exceeds the size limit.
+    pub(crate) fn encode(&self, response: &Response) -> Result<Bytes, WireError> {
+        match response {
+            // Bytes with a single owner go to no other watcher, so they are not cached.
+            Response::Store(KvResponse::WatchChunk { bytes, more }) if !bytes.is_unique() => {
+                self.encode_shared(response, bytes, *more)
             }
-            _ => codec::frame(answer, cap::API),
+            _ => codec::frame(response, cap::API),
         }
     }
 
-    fn shared(&self, answer: &Answer, told: &Bytes, more: bool) -> Result<Bytes, WireError> {
-        let place = |bytes: &Bytes| (bytes.as_ptr(), bytes.len());
-        // Held while the first one encodes it: the others would only do the same.
+    fn encode_shared(&self, response: &Response, event: &Bytes, more: bool) -> Result<Bytes, WireError> {
+        let location = |bytes: &Bytes| (bytes.as_ptr(), bytes.len());
+        // Hold the lock while encoding, because other watchers would only repeat the work.
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(framed) = known.iter().find(|framed| place(&framed.told) == place(told) && framed.more == more) {
+        if let Some(framed) =
+            known.iter().find(|framed| location(&framed.event) == location(event) && framed.more == more)
+        {
             return Ok(framed.frame.clone());
         }
-        let frame = codec::frame(answer, cap::API)?;
-        known.push_front(Framed { told: told.clone(), more, frame: frame.clone() });
-        let mut room = WEIGHT;
-        let fitting = known.iter().take(KEPT).take_while(|framed| {
-            let left = room.checked_sub(framed.frame.len());
-            room = left.unwrap_or(0);
+        let frame = codec::frame(response, cap::API)?;
+        known.push_front(CachedFrame { event: event.clone(), more, frame: frame.clone() });
+        let mut budget = MAX_BYTES;
+        let fitting = known.iter().take(MAX_FRAMES).take_while(|framed| {
+            let left = budget.checked_sub(framed.frame.len());
+            budget = left.unwrap_or(0);
             left.is_some()
         });
         let fitting = fitting.count();
@@ -71,31 +74,31 @@ impl Frames {
 mod tests {
     use super::*;
 
-    fn watched(told: &Bytes, more: bool) -> Answer {
-        Answer::Store(StoreAnswer::Watched { bytes: told.clone(), more })
+    fn watched(event: &Bytes, more: bool) -> Response {
+        Response::Store(KvResponse::WatchChunk { bytes: event.clone(), more })
     }
 
     #[test]
-    fn what_several_watches_are_told_is_encoded_once_and_nothing_is_taken_for_it() {
-        let (frames, told) = (Frames::default(), Bytes::from(vec![7; 300]));
-        let [one, other] = [(); 2].map(|()| frames.of(&watched(&told, false)).unwrap());
+    fn shared_event_is_encoded_once_without_false_hits() {
+        let (frames, event) = (FrameCache::default(), Bytes::from(vec![7; 300]));
+        let [one, other] = [(); 2].map(|()| frames.encode(&watched(&event, false)).unwrap());
         assert_eq!(one.as_ptr(), other.as_ptr());
-        assert_eq!(one, codec::frame(&watched(&told, false), cap::API).unwrap());
-        for answer in [watched(&told, true), watched(&told.slice(1..), false), Answer::Done] {
-            assert_eq!(frames.of(&answer).unwrap(), codec::frame(&answer, cap::API).unwrap());
+        assert_eq!(one, codec::frame(&watched(&event, false), cap::API).unwrap());
+        for response in [watched(&event, true), watched(&event.slice(1..), false), Response::Done] {
+            assert_eq!(frames.encode(&response).unwrap(), codec::frame(&response, cap::API).unwrap());
         }
     }
 
     #[test]
-    fn only_some_of_the_newest_are_remembered() {
-        let frames = Frames::default();
-        let remembered = |size| {
+    fn cache_is_bounded_by_count_and_bytes() {
+        let frames = FrameCache::default();
+        let cached = |size| {
             for _ in 0..100 {
-                let told = Bytes::from(vec![7; size]);
-                frames.of(&watched(&told, false)).unwrap();
+                let event = Bytes::from(vec![7; size]);
+                frames.encode(&watched(&event, false)).unwrap();
             }
             frames.0.lock().unwrap().len()
         };
-        assert_eq!((remembered(10), remembered(100_000), remembered(1 << 20)), (KEPT, 10, 1));
+        assert_eq!((cached(10), cached(100_000), cached(1 << 20)), (MAX_FRAMES, 10, 1));
     }
 }

@@ -1,46 +1,50 @@
-//! What a node does whose store is damaged: it takes no part, keeps its containers, and asks its peers for a new id until it has one.
+//! Recovery from a corrupt store: the node is fenced, keeps its containers running, and requests a
+//! new node ID from its peers.
 //!
-//! The fence is written down before anything else, so that the damaged store is never opened again. Then the cluster gives the node a new
-//! id in place of the old one, the store is set aside, and the node begins as an empty member that its peers fill. Each step can be
-//! taken again: a daemon that is killed in between goes on where it was.
+//! The fence is persisted first, so the corrupt store is never opened again. The cluster then
+//! replaces the node's ID, the store is moved aside, and the node restarts as an empty member that
+//! replicates from its peers. Every step is idempotent, so a daemon that is killed in between
+//! resumes.
 //!
-//! Invariant: nothing is set aside before the new identity is on disk, and no store is made under the old one.
+//! Invariant: the store is moved aside only after the new identity is on disk, and no store is
+//! created under the old identity.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use quorate_mesh::{Identity, join};
 use quorate_proto::{
     clock::rfc3339,
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     daemon::{
         Daemon, NOT_STARTED,
-        data_dir::{Fenced, HomeError, Record},
-        not_started,
+        data_dir::{DataDirError, FenceRecord, NodeRecord},
+        startup_error,
     },
     peer::mdns,
 };
 
-/// How long until the peers are asked again.
-const AGAIN: Duration = Duration::from_secs(5);
+/// Delay between requests for a new ID.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Daemon {
-    /// Writes down that this node's store is damaged, if that was not done yet, and tells it.
-    pub(crate) fn fence(&self, identity: &Identity, because: &str) -> Result<Fenced, Refusal> {
-        if let Some(fenced) = self.fenced()? {
+    /// Persists that this node's store is corrupt, unless it is already fenced, and returns the
+    /// fence record.
+    pub(crate) fn fence(&self, identity: &Identity, because: &str) -> Result<FenceRecord, ApiError> {
+        if let Some(fenced) = self.load_fence_record()? {
             return Ok(fenced);
         }
-        let fenced = self.noticed(identity, because);
-        self.home.fence(&fenced).map_err(|error| error.refusal(NOT_STARTED))?;
+        let fenced = self.new_fence_record(identity, because);
+        self.data_dir.fence(&fenced).map_err(|error| error.to_api_error(NOT_STARTED))?;
         Ok(fenced)
     }
 
-    /// What is written down of a node that from now on takes no part.
-    pub(crate) fn noticed(&self, identity: &Identity, because: &str) -> Fenced {
-        Fenced {
+    /// Builds the fence record for this node.
+    pub(crate) fn new_fence_record(&self, identity: &Identity, because: &str) -> FenceRecord {
+        FenceRecord {
             because: because.to_owned(),
             node: identity.node,
             request: self.random.request_id(),
@@ -49,136 +53,145 @@ impl Daemon {
         }
     }
 
-    /// What was written down by [`Self::fence`], and did not come to its end yet.
-    pub(crate) fn fenced(&self) -> Result<Option<Fenced>, Refusal> {
-        self.home.fenced().map_err(|error| error.refusal(NOT_STARTED))
+    /// Loads the record written by [`Self::fence`], if the node is still fenced.
+    pub(crate) fn load_fence_record(&self) -> Result<Option<FenceRecord>, ApiError> {
+        self.data_dir.fence_record().map_err(|error| error.to_api_error(NOT_STARTED))
     }
 
-    /// Gets this node a new id from its peers, however long that takes; what it remembers then, or `None` if it is to stop before.
-    pub(crate) async fn take_new_id(
+    /// Obtains a new node ID from the peers, retrying indefinitely. Returns the updated record, or
+    /// `None` on shutdown.
+    pub(crate) async fn obtain_new_id(
         &self,
-        fenced: &Fenced,
-        record: &Record,
+        fenced: &FenceRecord,
+        record: &NodeRecord,
         shutdown: &CancellationToken,
-    ) -> Result<Option<Record>, Refusal> {
-        let mut record = Record { has_store: false, ..record.clone() };
-        let identity = Identity::load(self.home.path()).map_err(|error| not_started(&error))?;
-        // With another id than the damaged store's, the cluster has answered already.
+    ) -> Result<Option<NodeRecord>, ApiError> {
+        let mut record = NodeRecord { has_store: false, ..record.clone() };
+        let identity = Identity::load(self.data_dir.path()).map_err(|error| startup_error(&error))?;
+        // If the identity differs from the corrupt store's, the cluster has already granted a new
+        // ID.
         if identity.node == fenced.node {
             tracing::error!(
                 because = fenced.because,
                 since = fenced.since,
-                "this node is fenced: it neither votes nor answers, and its containers go on"
+                "node is fenced: it does not vote or serve requests; its containers continue to run"
             );
-            let members = others(fenced, &record);
+            let members = peer_addresses(fenced, &record);
             let granted = async {
                 match members.is_empty() {
-                    true => alone(fenced).await,
-                    false => self.ask_until_granted(&identity, fenced, &members).await,
+                    true => wait_without_peers(fenced).await,
+                    false => self.request_new_id(&identity, fenced, &members).await,
                 }
             };
             let Some(grant) = shutdown.run_until_cancelled(granted).await else { return Ok(None) };
             record.peers = grant.peers;
-            self.home.keep_cluster_key(&grant.cluster_key).map_err(|error| error.refusal(NOT_STARTED))?;
-            grant.identity.store(self.home.path()).map_err(|error| not_started(&error))?;
-            tracing::warn!(old = %fenced.node, new = %grant.identity.node, "the cluster gave this node a new id");
+            self.data_dir.save_cluster_key(&grant.cluster_key).map_err(|error| error.to_api_error(NOT_STARTED))?;
+            grant.identity.store(self.data_dir.path()).map_err(|error| startup_error(&error))?;
+            tracing::warn!(old = %fenced.node, new = %grant.identity.node, "the cluster assigned a new node ID");
         }
         Ok(Some(record))
     }
 
-    /// Sets the damaged store aside, which nobody may have open any more, so that a new one can be made.
-    pub(crate) fn begin_anew(&self, fenced: &Fenced, record: &Record) -> Result<(), Refusal> {
+    /// Moves the corrupt store aside and clears the fence, so that a new store can be created. The
+    /// store must be closed.
+    pub(crate) fn reset_store(&self, fenced: &FenceRecord, record: &NodeRecord) -> Result<(), ApiError> {
         let set_aside = || {
-            let aside = self.home.set_aside(fenced)?;
-            self.home.remember(record)?;
-            self.home.unfence()?;
-            Ok::<_, HomeError>(aside)
+            let aside = self.data_dir.quarantine_store(fenced)?;
+            self.data_dir.save_record(record)?;
+            self.data_dir.unfence()?;
+            Ok::<_, DataDirError>(aside)
         };
-        if let Some(aside) = set_aside().map_err(|error| error.refusal(NOT_STARTED))? {
-            tracing::warn!(path = %aside.display(), "the damaged store was set aside; its peers fill this node anew");
+        if let Some(aside) = set_aside().map_err(|error| error.to_api_error(NOT_STARTED))? {
+            tracing::warn!(path = %aside.display(), "moved the corrupt store aside; the node will replicate from its peers");
         }
         Ok(())
     }
 
-    /// Where the peers are now that a person named; a name that leads nowhere is tried again later.
-    async fn named(&self) -> Vec<SocketAddr> {
+    /// Resolves the configured peer addresses. Names that do not resolve are retried later.
+    async fn resolve_peers(&self) -> Vec<SocketAddr> {
         let mut found = Vec::new();
-        for place in &self.settings.peers {
-            match tokio::net::lookup_host(place).await {
+        for peer in &self.settings.peers {
+            match tokio::net::lookup_host(peer).await {
                 Ok(addresses) => found.extend(addresses.take(MAX_RESOLVED)),
-                Err(error) => tracing::debug!(place, %error, "nobody is asked there"),
+                Err(error) => tracing::debug!(peer, %error, "failed to resolve peer address"),
             }
         }
         found
     }
 
-    async fn ask_until_granted(&self, identity: &Identity, fenced: &Fenced, members: &[SocketAddr]) -> join::JoinGrant {
-        tracing::info!("this node asks its peers for a new id");
+    async fn request_new_id(
+        &self,
+        identity: &Identity,
+        fenced: &FenceRecord,
+        members: &[SocketAddr],
+    ) -> join::JoinGrant {
+        tracing::info!("requesting a new node ID from peers");
         let build = env!("CARGO_PKG_VERSION");
-        let (mut told, mut heard) = (None, Vec::new());
+        let (mut last_logged, mut discovered) = (None, Vec::new());
         loop {
             let clock = Arc::clone(&self.clock);
-            let members = [members, &self.named().await, &heard].concat();
-            let asked = join::replace(identity, fenced.request, &members, self.addresses.clone(), build, clock);
-            match asked.await {
+            let members = [members, &self.resolve_peers().await, &discovered].concat();
+            let request = join::replace(identity, fenced.request, &members, self.addresses.clone(), build, clock);
+            match request.await {
                 Ok(grant) => return grant,
-                Err(refusal) => {
-                    if told.as_ref() != Some(&refusal) {
+                Err(error) => {
+                    if last_logged.as_ref() != Some(&error) {
                         tracing::error!(
-                            because = refusal.because,
-                            hint = refusal.hint,
-                            "this node stays fenced, and asks again every {} s",
-                            AGAIN.as_secs()
+                            because = error.because,
+                            hint = error.hint,
+                            "failed to obtain a new node ID; the node stays fenced and retries every {} s",
+                            RETRY_DELAY.as_secs()
                         );
-                        told = Some(refusal);
+                        last_logged = Some(error);
                     }
                 }
             }
-            // The others may all have got new addresses, as after a power cut.
-            (heard, ()) = tokio::join!(mdns::look(identity.cluster, identity.node), tokio::time::sleep(AGAIN));
+            // All peers may have new addresses, for example after a power failure.
+            (discovered, ()) =
+                tokio::join!(mdns::discover(identity.cluster, identity.node), tokio::time::sleep(RETRY_DELAY));
         }
     }
 }
 
-/// The most addresses that one named peer is asked at.
+/// Maximum number of addresses tried per configured peer name.
 const MAX_RESOLVED: usize = 4;
 
-/// Where the other members may be; nowhere, if there are none.
-pub(crate) fn others(fenced: &Fenced, record: &Record) -> Vec<SocketAddr> {
+/// Returns the last known addresses of the other members.
+pub(crate) fn peer_addresses(fenced: &FenceRecord, record: &NodeRecord) -> Vec<SocketAddr> {
     let others = record.peers.iter().filter(|peer| peer.node != fenced.node);
     others.flat_map(|peer| peer.addresses.clone()).collect()
 }
 
-/// What becomes of the only node of a cluster: nobody else has its data.
-const ALONE: &str = "no other node has its data: restore a backup, see docs/operating/backup.md";
+/// Hint for the only node of a cluster, whose data has no replica.
+const NO_REPLICA_HINT: &str = "no other node has a copy of its data: restore a backup (see docs/operating/backup.md)";
 
-/// Waits for ever: there is nobody to ask.
-async fn alone(fenced: &Fenced) -> join::JoinGrant {
+/// Logs an error and waits forever, because there is no peer that could grant an ID.
+async fn wait_without_peers(fenced: &FenceRecord) -> join::JoinGrant {
     tracing::error!(
         because = fenced.because,
-        hint = ALONE,
-        "this node stays fenced: it is the only one of its cluster"
+        hint = NO_REPLICA_HINT,
+        "node stays fenced: it is the only node of its cluster"
     );
     std::future::pending().await
 }
 
-/// What a fenced node answers to whoever asks it for anything. `alone`: there are no others to fill it anew.
-pub(crate) fn refusal(fenced: &Fenced, alone: bool) -> Refusal {
-    let because = format!("this node is fenced since {}: {}", fenced.since, fenced.because);
+/// Returns the error with which a fenced node responds to every request. `alone` means that it has
+/// no peers to replicate from.
+pub(crate) fn fenced_error(fenced: &FenceRecord, alone: bool) -> ApiError {
+    let because = format!("this node has been fenced since {}: {}", fenced.since, fenced.because);
     let hint = match alone {
-        true => format!("its containers go on; {ALONE}"),
-        false => {
-            "its containers go on; it comes back by itself as soon as the others can decide on it: see `quorate status` there; \
-                  if only this node voted, as in a cluster of two, have another go on without it: `quorate cluster recover`"
-                .to_owned()
-        }
+        true => format!("its containers continue to run; {NO_REPLICA_HINT}"),
+        false => "its containers continue to run; it rejoins automatically once the other nodes have a quorum (see \
+            `quorate status` on one of them); if it was the only voter, as in a two-node cluster, run `quorate \
+            cluster recover` on another node"
+            .to_owned(),
     };
-    Refusal::new(Reason::Unavailable, "the request was not done", because).hint(hint)
+    ApiError::new(Reason::Unavailable, "failed to handle the request", because).hint(hint)
 }
 
-/// What a store that was there and is gone is taken for.
-pub(crate) fn lost(daemon: &Daemon, record: &Record) -> Option<String> {
-    let store = daemon.home.store();
+/// Returns the reason for fencing if the node once had a store and it is now missing.
+pub(crate) fn missing_store(daemon: &Daemon, record: &NodeRecord) -> Option<String> {
+    let store = daemon.data_dir.store();
     (record.has_store && !quorate_raft::is_store(&store)).then(|| format!("{} is missing", store.display()))
 }
 
@@ -189,18 +202,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fenced_node_says_what_is_damaged_and_what_happens_next() {
-        let fenced = Fenced {
+    fn fenced_error_names_cause_and_next_step() {
+        let fenced = FenceRecord {
             because: "db/000012.log is damaged".to_owned(),
             node: NodeId(1),
             request: RequestId(2),
             since: "2027-01-15T08:00:00Z".to_owned(),
             left_behind: None,
         };
-        let said = refusal(&fenced, false).to_string();
-        assert!(said.contains("fenced since 2027-01-15T08:00:00Z: db/000012.log is damaged"), "{said}");
-        assert!(said.contains("comes back by itself") && said.contains("`quorate cluster recover`"), "{said}");
-        let said = refusal(&fenced, true).to_string();
-        assert!(said.contains("restore a backup") && !said.contains("comes back"), "{said}");
+        let message = fenced_error(&fenced, false).to_string();
+        assert!(message.contains("fenced since 2027-01-15T08:00:00Z: db/000012.log is damaged"), "{message}");
+        assert!(
+            message.contains("rejoins automatically") && message.contains("`quorate cluster recover`"),
+            "{message}"
+        );
+        let message = fenced_error(&fenced, true).to_string();
+        assert!(message.contains("restore a backup") && !message.contains("rejoins"), "{message}");
     }
 }

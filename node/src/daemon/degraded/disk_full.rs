@@ -1,79 +1,85 @@
-//! What a node does whose disk has too little room for it: it waits, keeps its containers, and says so to whoever asks on this machine.
+//! Degraded mode for a full disk: the node waits for space, keeps its containers running, and
+//! reports the cause on the local socket.
 //!
-//! Most often the disk shows when there is enough to open the store. It does not where a quota is used up, where there may be no more files, or where
-//! a start has more to write than is free: then the node tries again, as soon as anything shows that there is more, and after a while.
+//! Free space usually shows when the store can be opened. It does not if a quota or the inodes are
+//! exhausted, or if startup writes more than is free. In those cases the node retries as soon as it
+//! detects more space, and otherwise with backoff.
 //!
-//! Invariant: once there is room, the local socket is free again for the node.
+//! Invariant: the local socket is released for the node once space is available.
 
 use std::time::Duration;
 
-use quorate_proto::error::{Reason, Refusal};
-use quorate_raft::{FLOOR, RESERVE, lacks_room};
+use quorate_proto::error::{ApiError, Reason};
+use quorate_raft::{FLOOR, RESERVE, check_free_space};
 use tokio::time::{sleep, timeout};
 
-use crate::daemon::{Daemon, start::refuse};
+use crate::daemon::{Daemon, start::reject_local_requests};
 
-/// How often the disk is looked at.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between checks of free space.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How soon a node tries again if nothing shows that there is room, and how seldom at most: each start reads and writes a lot.
-const SOON: Duration = Duration::from_secs(2);
-const SELDOM: Duration = Duration::from_secs(60);
+/// Bounds of the restart backoff when no increase in space is detected. Each start reads and writes
+/// a lot.
+const MIN_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// How long a node waits at most before it tries again.
+/// Exponential backoff for restarts after a disk-full error.
 #[derive(Debug, Default)]
-pub(crate) struct Patience(Duration);
+pub(crate) struct RestartBackoff(Duration);
 
-impl Patience {
-    /// After it went on for so long: not at all if that was long, and else longer than the time before.
-    pub(crate) fn after(&mut self, lived: Duration) -> Duration {
-        self.0 = if lived < SELDOM { (self.0 * 2).clamp(SOON, SELDOM) } else { Duration::ZERO };
+impl RestartBackoff {
+    /// Returns the next delay for a node that ran for `uptime`: zero after a long run, and
+    /// otherwise twice the previous delay.
+    pub(crate) fn next_delay(&mut self, uptime: Duration) -> Duration {
+        self.0 = if uptime < MAX_BACKOFF { (self.0 * 2).clamp(MIN_BACKOFF, MAX_BACKOFF) } else { Duration::ZERO };
         self.0
     }
 }
 
-/// Waits for as long as the disk `lacks` room: it has only so many bytes.
-pub(crate) async fn wait(daemon: &Daemon, lacks: impl Fn() -> Option<u64>) {
-    let Some(free) = lacks() else { return };
+/// Waits until `shortage`, which returns the free bytes of a disk that is too full, returns `None`.
+pub(crate) async fn wait_for_space(daemon: &Daemon, shortage: impl Fn() -> Option<u64>) {
+    let Some(free) = shortage() else { return };
     let (free, needed) = (free >> 20, FLOOR >> 20);
-    let because = format!("the disk of this node has {free} MiB left, and {needed} are needed to start it");
-    let room = async {
-        while lacks().is_some() {
-            sleep(LOOK).await;
+    let because = format!("the disk of this node has {free} MiB free, but {needed} MiB are needed to start");
+    let space_available = async {
+        while shortage().is_some() {
+            sleep(POLL_INTERVAL).await;
         }
     };
-    answer_until(daemon, because, room).await;
+    reject_until(daemon, because, space_available).await;
 }
 
-/// Waits after there was no room for something: until there is, if that shows, and for so long at `most`.
-pub(crate) async fn pause(daemon: &Daemon, because: &str, most: Duration) {
-    let because = format!("{because}; {} MiB are enough to start again", RESERVE >> 20);
-    let lacks = || lacks_room(&daemon.home.store(), RESERVE).is_some() || daemon.home.has_room().is_err();
-    let room = async {
-        if !lacks() {
-            // Whatever there was too little of does not show.
+/// Waits after a disk-full error until more space is detected, or for at most `max_delay`.
+pub(crate) async fn wait_before_restart(daemon: &Daemon, because: &str, max_delay: Duration) {
+    let because = format!("{because}; {} MiB of free space is enough to restart", RESERVE >> 20);
+    let shortage =
+        || check_free_space(&daemon.data_dir.store(), RESERVE).is_some() || daemon.data_dir.check_writable().is_err();
+    let space_available = async {
+        if !shortage() {
+            // The shortage is not detectable, so only the timeout can end the wait.
             std::future::pending::<()>().await;
         }
-        while lacks() {
-            sleep(LOOK).await;
+        while shortage() {
+            sleep(POLL_INTERVAL).await;
         }
     };
-    answer_until(daemon, because, async { drop(timeout(most, room).await) }).await;
+    reject_until(daemon, because, async { drop(timeout(max_delay, space_available).await) }).await;
 }
 
-/// Says why the node waits, in the log and to whoever asks on this machine, until that is over.
-async fn answer_until(daemon: &Daemon, because: String, over: impl Future<Output = ()>) {
-    let refusal = Refusal::new(Reason::Unavailable, "the request was not done", because).hint(
-        "make room on the disk of --data-dir, or in its quota: the node then starts by itself; its containers go on",
+/// Logs why the node is waiting, and reports it on the local socket until `over` completes.
+async fn reject_until(daemon: &Daemon, because: String, over: impl Future<Output = ()>) {
+    let error = ApiError::new(Reason::Unavailable, "failed to handle the request", because).hint(
+        "free up space on the disk of --data-dir or raise its quota; the node then starts automatically, and its \
+         containers continue to run",
     );
-    tracing::error!(because = refusal.because, hint = refusal.hint, "this node waits until its disk has room");
-    let answer = async {
-        refuse(daemon, refusal).await;
+    tracing::error!(because = error.because, hint = error.hint, "node is waiting for disk space");
+    let reject = async {
+        reject_local_requests(daemon, error).await;
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = over => {}
-        () = answer => {}
+        () = reject => {}
     }
 }
 
@@ -90,7 +96,7 @@ mod tests {
         errno::Errno,
         mount::{MntFlags, MsFlags, mount, umount2},
     };
-    use quorate_proto::{codec::cap, rpc::Answer};
+    use quorate_proto::{codec::cap, rpc::Response};
     use quorate_raft::OpenError;
     use tokio::net::UnixStream;
     use tokio_util::sync::CancellationToken;
@@ -99,48 +105,49 @@ mod tests {
     use crate::{
         daemon::{
             Settings,
-            start::{NotStarted, bind},
-            tests::{lived, settings},
+            start::{LaunchError, bind},
+            tests::{existing_node, settings},
             up,
         },
         peer,
-        testing::{until, watch, within},
+        testing::{wait_until, watch, within},
     };
 
-    /// What whoever asks on this machine is told, once somebody answers.
-    async fn told(socket: &Path) -> Refusal {
+    /// Retries a request on the local socket until it is rejected, and returns the error.
+    async fn local_error(socket: &Path) -> ApiError {
         loop {
-            let asked = async {
+            let request = async {
                 let mut stream = UnixStream::connect(socket).await.ok()?;
                 peer::send(&mut stream, &watch(), cap::API).await.ok()?;
-                peer::receive::<Answer>(&mut stream, cap::API).await.ok()
+                peer::receive::<Response>(&mut stream, cap::API).await.ok()
             };
-            if let Some(Answer::Refused(refusal)) = asked.await {
-                return refusal;
+            if let Some(Response::Error(error)) = request.await {
+                return error;
             }
             sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// A disk with room for a few files, however small they are.
-    struct Disk(PathBuf);
+    /// A file system with only a few inodes.
+    struct LowInodeDisk(PathBuf);
 
-    impl Disk {
+    impl LowInodeDisk {
         fn new(path: PathBuf) -> Self {
             fs::create_dir(&path).unwrap();
             let options = Some("size=256m,nr_inodes=64");
-            mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), options).expect("this needs root");
+            mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), options)
+                .expect("mounting a tmpfs requires root");
             Self(path)
         }
 
-        /// Makes files until there may be no more.
+        /// Creates files until the inodes are exhausted.
         fn fill(&self) -> Vec<PathBuf> {
             let files = (0..).map(|number| self.0.join(format!("file-{number}")));
             files.take_while(|file| File::create(file).is_ok()).collect()
         }
     }
 
-    impl Drop for Disk {
+    impl Drop for LowInodeDisk {
         fn drop(&mut self) {
             let removed = umount2(&self.0, MntFlags::MNT_DETACH);
             if !thread::panicking() {
@@ -150,73 +157,76 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_asks_a_node_whose_disk_is_full_is_told_so_until_there_is_room() {
+    async fn full_disk_is_reported_on_socket_until_space_is_free() {
         let directory = tempfile::tempdir().unwrap();
         let daemon = Daemon::prepare(settings(directory.path())).unwrap();
-        let lacks = Cell::new(Some(3 << 20));
-        let asking = async {
-            let refusal = told(&daemon.settings.socket).await;
-            assert!(refusal.because.contains("has 3 MiB left, and 16 are needed"), "{refusal}");
-            lacks.set(None);
+        let shortage = Cell::new(Some(3 << 20));
+        let client = async {
+            let error = local_error(&daemon.settings.socket).await;
+            assert!(error.because.contains("has 3 MiB free, but 16 MiB are needed"), "{error}");
+            shortage.set(None);
         };
-        within(async { tokio::join!(wait(&daemon, || lacks.get()), asking) }).await;
-        assert!(bind(&daemon).is_ok(), "the node can be asked");
+        within(async { tokio::join!(wait_for_space(&daemon, || shortage.get()), client) }).await;
+        assert!(bind(&daemon).is_ok(), "the socket must be released");
     }
 
     #[tokio::test]
-    async fn a_node_that_cannot_write_its_files_waits_although_its_disk_seems_to_have_room_and_then_goes_on() {
+    async fn node_waits_while_inodes_are_exhausted_then_starts() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = Disk::new(directory.path().join("disk"));
+        let disk = LowInodeDisk::new(directory.path().join("disk"));
         let data = disk.0.join("data");
-        lived(&data).await;
+        existing_node(&data).await;
         let files = disk.fill();
         let (socket, shutdown) = (directory.path().join("api.sock"), CancellationToken::new());
         let settings = Settings { socket: socket.clone(), ..settings(&data) };
-        let story = async {
-            let refusal = told(&socket).await;
-            assert!(refusal.because.contains("node.json cannot be written: No space left on device"), "{refusal}");
+        let scenario = async {
+            let error = local_error(&socket).await;
+            assert!(error.because.contains("node.json: No space left on device"), "{error}");
             files.iter().for_each(|file| fs::remove_file(file).unwrap());
-            // What is there of its store is damaged: that is found out, and written down, by a node that starts.
-            until(|| data.join("fenced.json").exists()).await;
+            // The fixture's store is corrupt, so a node that gets as far as opening it writes a
+            // fence record.
+            wait_until(|| data.join("fenced.json").exists()).await;
             shutdown.cancel();
         };
         let up = Box::pin(up(settings, |_| Ok(()), shutdown.clone()));
-        let (ended, ()) = within(async { tokio::join!(up, story) }).await;
+        let (ended, ()) = within(async { tokio::join!(up, scenario) }).await;
         assert_eq!(ended, Ok(()));
     }
 
     #[tokio::test]
-    async fn a_node_that_waits_for_room_stops_when_it_is_told_to() {
+    async fn node_waiting_for_space_stops_on_shutdown() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = Disk::new(directory.path().join("disk"));
+        let disk = LowInodeDisk::new(directory.path().join("disk"));
         let data = disk.0.join("data");
-        lived(&data).await;
+        existing_node(&data).await;
         disk.fill();
         let (socket, shutdown) = (directory.path().join("api.sock"), CancellationToken::new());
         let settings = Settings { socket: socket.clone(), ..settings(&data) };
-        let story = async {
-            told(&socket).await;
+        let scenario = async {
+            local_error(&socket).await;
             shutdown.cancel();
         };
         let up = Box::pin(up(settings, |_| Ok(()), shutdown.clone()));
-        let (ended, ()) = within(async { tokio::join!(up, story) }).await;
+        let (ended, ()) = within(async { tokio::join!(up, scenario) }).await;
         assert_eq!(ended, Ok(()));
     }
 
     #[test]
-    fn a_store_that_finds_no_room_to_open_is_neither_damaged_nor_given_up() {
+    fn full_disk_at_open_is_not_corruption_or_fatal() {
         for full in [Errno::ENOSPC, Errno::EDQUOT] {
             let error = OpenError::Io { path: "/data/store".into(), source: full.into() };
-            let NotStarted::Refused(refusal) = NotStarted::from(error) else { panic!("it is not damaged") };
+            let LaunchError::Failed(refusal) = LaunchError::from(error) else {
+                panic!("a full disk must not be reported as corruption")
+            };
             assert_eq!(refusal.reason, Reason::StorageFull, "{refusal}");
         }
     }
 
     #[test]
-    fn a_node_that_finds_no_room_again_and_again_tries_ever_more_seldom() {
-        let mut patience = Patience::default();
-        let mut after = |seconds| patience.after(Duration::from_secs(seconds)).as_secs();
+    fn restart_backoff_doubles_and_resets_after_long_run() {
+        let mut backoff = RestartBackoff::default();
+        let mut after = |seconds| backoff.next_delay(Duration::from_secs(seconds)).as_secs();
         assert_eq!([1; 7].map(&mut after), [2, 4, 8, 16, 32, 60, 60]);
-        assert_eq!([3600, 1, 1].map(after), [0, 2, 4], "a node that ran for long starts again at once");
+        assert_eq!([3600, 1, 1].map(after), [0, 2, 4], "a node that ran for long restarts immediately");
     }
 }

@@ -1,24 +1,30 @@
-//! What a node does whose cluster was recovered without it: it takes no part any more, for good, and its containers stop.
+//! Split brain protection: a node whose cluster was recovered without it is fenced permanently, and
+//! its containers are stopped.
 //!
-//! The quorum was taken for lost, and a survivor went on alone. Nodes that come back after all may be enough to go on as the old cluster: there would
-//! be two states under one name, and pods of stateful sets would run twice. So each of them is fenced as soon as it hears of the new epoch, whoever
-//! else is there. Nothing is removed: what the survivor lacked can still be found here.
+//! After quorum loss, a surviving member starts a new epoch alone. The other nodes may return and
+//! form a quorum of the old cluster. There would then be two states under one name, and StatefulSet
+//! pods would run twice. Each of them is therefore fenced as soon as it learns of the new epoch,
+//! regardless of which other nodes are up. Nothing is deleted, so data that the survivor lacked can
+//! still be retrieved.
 //!
-//! Where it was the survivor that was cut off, and the others had a quorum all the while, they are not to stop for it. Who proves that is a node that
-//! has spoken with the survivor before and has run ever since, in a cluster that had given the survivor up. It says so for all in the survivor's node
-//! object, since not every node has met every other, and one that is started later has met nobody.
+//! If instead the survivor was the partitioned node and the others had a quorum throughout, they
+//! must keep running. The proof is a node that has been running since it last had contact with the
+//! survivor, in a cluster that has marked the survivor as lost. It records this in the survivor's
+//! Node object, because not every node has had contact with every other, and a node that starts
+//! later has had none.
 //!
-//! Invariant: only a person undoes that a node is fenced so, by having the machine join as a new node, or by removing `fenced.json`.
+//! Invariant: only an operator can lift this fence, by joining the machine as a new node or by
+//! removing `fenced.json`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use quorate_apiserver::Desired as _;
+use quorate_apiserver::ObjectStore as _;
 use quorate_mesh::{Identity, Mesh, Peers};
 use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     ids::NodeId,
-    kv::{query::Read, txn::Txn},
+    kv::{query::ReadConsistency, txn::Txn},
     random::Random,
 };
 use quorate_raft::{Fault, Store};
@@ -26,111 +32,119 @@ use serde_json::{Value, json};
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    backend::objects::Agreed,
-    daemon::{Daemon, data_dir::Fenced},
+    backend::objects::RaftObjectStore,
+    daemon::{Daemon, data_dir::FenceRecord},
     membership::registration,
 };
 
-/// The annotation of a node that went on alone although the others had a quorum: in which epoch it is.
-const APART: &str = "quorate.dev/apart";
+/// Annotation on a node that was recovered alone although the others had a quorum. The value is its
+/// epoch.
+const SPLIT_OFF_ANNOTATION: &str = "quorate.dev/apart";
 
-/// A node that has not met a survivor waits so long for the word of one that has: these look for the survivor at least as often.
-const FIRST_WORD: Duration = Duration::from_secs(6);
+/// Time that a node without contact to the survivor waits for another node's annotation. Those
+/// nodes probe the survivor at least this often.
+const ANNOTATION_WAIT: Duration = Duration::from_secs(6);
 
-/// How often the agreed state is asked. Each time there may be an election first.
-const TRIES: usize = 5;
-const AGAIN: Duration = Duration::from_secs(1);
+/// Number of attempts to read the cluster state. Each may have to wait for an election.
+const MAX_ATTEMPTS: usize = 5;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Judges nodes that went on alone, and are in a later epoch than this one.
-pub(crate) struct Survivors {
-    later: watch::Receiver<BTreeMap<NodeId, u64>>,
+/// Decides, for each peer in a later epoch, whether that peer or this node has split off from the
+/// cluster.
+pub(crate) struct EpochMonitor {
+    later_epochs: watch::Receiver<BTreeMap<NodeId, u64>>,
     peers: watch::Receiver<Peers>,
-    agreed: Agreed,
+    objects: RaftObjectStore,
     random: Arc<dyn Random>,
 }
 
-impl Survivors {
-    pub(crate) fn new(mesh: &Mesh, agreed: Agreed, random: Arc<dyn Random>) -> Self {
-        Self { later: mesh.later_epochs(), peers: mesh.peers(), agreed, random }
+impl EpochMonitor {
+    pub(crate) fn new(mesh: &Mesh, objects: RaftObjectStore, random: Arc<dyn Random>) -> Self {
+        Self { later_epochs: mesh.later_epochs(), peers: mesh.peers(), objects, random }
     }
 
-    /// Waits until there is one with which the cluster has gone on; the number of its epoch.
-    pub(crate) async fn followed(mut self) -> u64 {
-        let mut apart = BTreeMap::new();
+    /// Waits until the cluster has moved on with a survivor, and returns the new epoch.
+    pub(crate) async fn wait_until_superseded(mut self) -> u64 {
+        let mut split_off = BTreeMap::new();
         loop {
-            let later = self.later.wait_for(|later| *later != apart).await.ok().map(|later| BTreeMap::clone(&later));
-            // The mesh has ended with the rest of the node.
+            let later =
+                self.later_epochs.wait_for(|later| *later != split_off).await.ok().map(|later| BTreeMap::clone(&later));
+            // The mesh has stopped with the rest of the node.
             let Some(later) = later else { return std::future::pending().await };
             for (survivor, epoch) in &later {
-                if apart.get(survivor) != Some(epoch) && !self.is_apart(*survivor, *epoch).await {
+                if split_off.get(survivor) != Some(epoch) && !self.has_split_off(*survivor, *epoch).await {
                     return *epoch;
                 }
             }
-            apart = later;
+            split_off = later;
         }
     }
 
-    /// Whether a survivor is alone with its epoch, since the cluster lives on without it.
-    async fn is_apart(&self, survivor: NodeId, epoch: u64) -> bool {
-        let has_met = self.peers.borrow().get(&survivor).is_some_and(|peer| peer.incarnation > 0);
-        if !has_met {
-            sleep(FIRST_WORD).await;
+    /// Returns whether a survivor is alone in its epoch, because the cluster continues without it.
+    async fn has_split_off(&self, survivor: NodeId, epoch: u64) -> bool {
+        let had_contact = self.peers.borrow().get(&survivor).is_some_and(|peer| peer.incarnation > 0);
+        if !had_contact {
+            sleep(ANNOTATION_WAIT).await;
         }
-        for _ in 0..TRIES {
-            let Ok(snapshot) = self.agreed.snapshot(Read::Linearizable).await else {
-                sleep(AGAIN).await;
+        for _ in 0..MAX_ATTEMPTS {
+            let Ok(snapshot) = self.objects.snapshot(ReadConsistency::Linearizable).await else {
+                sleep(RETRY_DELAY).await;
                 continue;
             };
             let found = snapshot.list(&NODES).find(|node| registration::node_id(&node.object) == Some(survivor));
-            // One that was deleted says nothing to this cluster.
+            // A deleted node has no effect on this cluster.
             let Some(node) = found else { return true };
-            if node.object.annotation(APART).is_some() {
+            if node.object.annotation(SPLIT_OFF_ANNOTATION).is_some() {
                 tracing::error!(
                     node = node.object.name(),
                     epoch,
-                    "a node went on alone although the others had a quorum, and is not followed: stop it, `quorate delete node` it here, \
-                     then run `quorate join TOKEN --fresh` there"
+                    "ignoring a node that was recovered alone while the other nodes had a quorum: stop it, run \
+                     `quorate delete node` for it here, then run `quorate join TOKEN --fresh` there"
                 );
                 return true;
             }
-            if !has_met || !is_given_up(&node.object) {
+            if !had_contact || !is_lost(&node.object) {
                 return false;
             }
             let mut object = node.object.clone();
-            object.merge(&json!({"metadata": {"annotations": {APART: epoch.to_string()}}}));
+            object.merge(&json!({"metadata": {"annotations": {SPLIT_OFF_ANNOTATION: epoch.to_string()}}}));
             let txn = Txn::new().update(node.key.clone(), node.modified, object.to_document());
-            // Whatever comes of it, the next look shows whether it is said there.
-            if let Err(refusal) = self.agreed.propose(self.random.request_id(), txn).await {
-                tracing::debug!(because = refusal.because, "that a node went on alone was not written down");
+            // The next iteration checks whether the annotation was written.
+            if let Err(error) = self.objects.propose(self.random.request_id(), txn).await {
+                tracing::debug!(because = error.because, "failed to annotate the node that split off");
             }
         }
-        // What this node was a part of has no quorum.
+        // This node's side of the cluster has no quorum.
         false
     }
 }
 
-/// Whether the leader has stopped hearing a node.
-fn is_given_up(node: &Object) -> bool {
+/// Returns whether the leader has stopped receiving a node's heartbeats (`Ready=Unknown`).
+fn is_lost(node: &Object) -> bool {
     let ready = node.condition("Ready").and_then(|ready| ready.get("status"));
     ready.and_then(Value::as_str) == Some("Unknown")
 }
 
-/// Fences this node: its store at once, then on the disk.
-pub(crate) async fn fence(daemon: &Daemon, identity: &Identity, store: &Store, epoch: u64) -> Result<(), Refusal> {
-    let fault = Fault::LeftBehind(epoch);
-    let fenced = Fenced { left_behind: Some(epoch), ..daemon.noticed(identity, &fault.to_string()) };
+/// Fences this node: first its store, then persistently on disk.
+pub(crate) async fn fence(daemon: &Daemon, identity: &Identity, store: &Store, epoch: u64) -> Result<(), ApiError> {
+    let fault = Fault::StaleEpoch(epoch);
+    let fenced = FenceRecord { left_behind: Some(epoch), ..daemon.new_fence_record(identity, &fault.to_string()) };
     store.fence(fault);
-    // A leader that is stopped before it takes notice hands over to another that was left behind.
+    // Wait for the fault to take effect. A leader that is stopped earlier would transfer leadership
+    // to another stale node.
     drop(store.status().wait_for(|status| status.fault.is_some()).await);
-    daemon.home.fence(&fenced).map_err(|error| error.refusal("that this node was left behind was not written down"))
+    daemon
+        .data_dir
+        .fence(&fenced)
+        .map_err(|error| error.to_api_error("failed to record that this node is in a stale epoch"))
 }
 
-/// Why a node stands aside that was fenced so.
-pub(crate) fn refusal(fenced: &Fenced) -> Refusal {
-    let because = format!("this node is fenced since {}: {}", fenced.since, fenced.because);
-    Refusal::new(Reason::Unavailable, "the request was not done", because).hint(
-        "its containers are stopped; to have a node here again, stop this daemon and run `quorate join TOKEN --fresh`; if \
-         the recovery was a mistake, see docs/operating/backup.md",
+/// Returns the error with which a node in a stale epoch responds to every request.
+pub(crate) fn stale_epoch_error(fenced: &FenceRecord) -> ApiError {
+    let because = format!("this node has been fenced since {}: {}", fenced.since, fenced.because);
+    ApiError::new(Reason::Unavailable, "failed to handle the request", because).hint(
+        "its containers are stopped; to rejoin, stop this daemon and run `quorate join TOKEN --fresh`; if the \
+         recovery was a mistake, see docs/operating/backup.md",
     )
 }
 
@@ -142,7 +156,7 @@ mod tests {
     use super::*;
     use crate::{
         clock::SystemRandom,
-        testing::{Alone, CLUSTER, within},
+        testing::{CLUSTER, SingleNode, within},
     };
 
     const SURVIVOR: NodeId = NodeId(3);
@@ -153,42 +167,43 @@ mod tests {
             "status": {"conditions": [{"type": "Ready", "status": ready}]}})
     }
 
-    /// Whether a node of this cluster goes on that has met the survivor since it was started, or has not.
-    async fn goes_on(alone: &Alone, has_met: bool) -> bool {
-        let met = PeerState { incarnation: u64::from(has_met), ..PeerState::default() };
-        let (_told, later) = watch::channel(BTreeMap::from([(SURVIVOR, 1)]));
+    /// Returns whether a node of this cluster keeps running, depending on whether it has had
+    /// contact with the survivor since it started.
+    async fn keeps_running(alone: &SingleNode, had_contact: bool) -> bool {
+        let met = PeerState { incarnation: u64::from(had_contact), ..PeerState::default() };
+        let (_epochs, later_epochs) = watch::channel(BTreeMap::from([(SURVIVOR, 1)]));
         let (_seen, peers) = watch::channel(Arc::new(BTreeMap::from([(SURVIVOR, met)])));
-        let agreed = alone.node.agreed.clone();
-        let survivors = Survivors { later, peers, agreed, random: Arc::new(SystemRandom) };
-        within(survivors.is_apart(SURVIVOR, 1)).await
+        let objects = alone.node.objects.clone();
+        let monitor = EpochMonitor { later_epochs, peers, objects, random: Arc::new(SystemRandom) };
+        within(monitor.has_split_off(SURVIVOR, 1)).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cluster_that_lived_on_without_a_survivor_does_not_stop_for_it_nor_do_nodes_that_are_started_later() {
-        let alone = Alone::start().await;
+    async fn cluster_with_quorum_ignores_split_off_survivor() {
+        let alone = SingleNode::start().await;
         alone.put(survivor("Unknown")).await;
-        assert!(!goes_on(&alone, false).await, "it may have been off when the cluster was recovered");
-        assert!(goes_on(&alone, true).await);
-        assert!(goes_on(&alone, false).await, "it was told by the one before");
+        assert!(!keeps_running(&alone, false).await, "the node may have been off during the recovery");
+        assert!(keeps_running(&alone, true).await);
+        assert!(keeps_running(&alone, false).await, "the previous node has written the annotation");
     }
 
     #[test]
-    fn a_survivor_that_was_with_the_others_to_the_end_was_not_given_up() {
-        let is_given_up = |ready| is_given_up(&Object::from_value(survivor(ready)).unwrap());
-        assert_eq!(["True", "False", "Unknown"].map(is_given_up), [false, false, true]);
+    fn only_ready_unknown_counts_as_lost() {
+        let lost = |ready| is_lost(&Object::from_value(survivor(ready)).unwrap());
+        assert_eq!(["True", "False", "Unknown"].map(lost), [false, false, true]);
     }
 
     #[test]
-    fn a_node_that_was_left_behind_says_so_and_how_it_becomes_a_node_again() {
-        let fenced = Fenced {
-            because: Fault::LeftBehind(1).to_string(),
+    fn stale_epoch_error_explains_how_to_rejoin() {
+        let fenced = FenceRecord {
+            because: Fault::StaleEpoch(1).to_string(),
             node: NodeId(1),
             request: RequestId(2),
             since: "2027-01-15T08:00:00Z".to_owned(),
             left_behind: Some(1),
         };
-        let said = refusal(&fenced).to_string();
+        let message = stale_epoch_error(&fenced).to_string();
         let because = "fenced since 2027-01-15T08:00:00Z: the cluster was recovered without it, and is in epoch 1 now";
-        assert!(said.contains(because) && said.contains("join TOKEN --fresh"), "{said}");
+        assert!(message.contains(because) && message.contains("join TOKEN --fresh"), "{message}");
     }
 }

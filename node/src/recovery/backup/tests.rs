@@ -5,40 +5,40 @@ use quorate_proto::{
     clock::Instant,
     kv::txn::{Outcome, Txn},
 };
-use quorate_raft::{Config, Network, NetworkError, Pipe, Storage, Store, Timing, Urgency};
+use quorate_raft::{Config, MessagePriority, Network, NetworkError, Pipe, Storage, Store, Timing};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::*;
 use crate::{
     clock::{SystemClock, SystemRandom},
-    daemon::data_dir::Fenced,
-    membership::registration::Moment,
-    recovery::quorum_loss::{self, Cut},
+    daemon::data_dir::FenceRecord,
+    membership::registration::CreationContext,
+    recovery::quorum_loss::{self, RecoveryPoint},
 };
 
-/// There is nobody else.
-struct Alone;
+/// A network without peers.
+struct NoPeerNetwork;
 
 #[async_trait::async_trait]
-impl Network for Alone {
+impl Network for NoPeerNetwork {
     async fn call(
         &self,
         _to: quorate_proto::ids::NodeId,
         _request: bytes::Bytes,
-        _urgency: Urgency,
+        _urgency: MessagePriority,
         _deadline: std::time::Duration,
     ) -> Result<bytes::Bytes, NetworkError> {
-        Err(NetworkError::Unreachable("nobody".to_owned()))
+        Err(NetworkError::Unreachable("no peers".to_owned()))
     }
 
     async fn open(&self, _to: quorate_proto::ids::NodeId) -> Result<Pipe, NetworkError> {
-        Err(NetworkError::Unreachable("nobody".to_owned()))
+        Err(NetworkError::Unreachable("no peers".to_owned()))
     }
 }
 
-struct Noon;
+struct FixedClock;
 
-impl Clock for Noon {
+impl Clock for FixedClock {
     fn now(&self) -> Instant {
         Instant::default()
     }
@@ -48,8 +48,8 @@ impl Clock for Noon {
     }
 }
 
-/// Founds a cluster of one node in a directory, writes something into it, takes a backup, and stops.
-async fn lived(data: &Path) -> Vec<u8> {
+/// Bootstraps a single-node cluster in a directory, writes an object, takes a backup and stops.
+async fn backup_of_new_cluster(data: &Path) -> Vec<u8> {
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let settings = ClusterSettings {
         cluster_id: ClusterId(7),
@@ -59,177 +59,189 @@ async fn lived(data: &Path) -> Vec<u8> {
         max_voters: crate::cluster_config::MAX_VOTERS,
     };
     let clock = SystemClock::start();
-    let Founding { identity, key, mut record, .. } = bootstrap::make(settings, "n1", &random, clock.wall()).unwrap();
-    let home = Home::open(data).unwrap();
-    identity.store(home.path()).unwrap();
-    home.keep_cluster_key(&key).unwrap();
+    let NewCluster { identity, key, mut record, .. } =
+        bootstrap::generate(settings, "n1", &random, clock.wall()).unwrap();
+    let data_dir = DataDir::open(data).unwrap();
+    identity.store(data_dir.path()).unwrap();
+    data_dir.save_cluster_key(&key).unwrap();
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
     let config = Config::new(record.cluster.cluster_id, identity.node, Timing::QUICK);
-    let storage = Storage::Disk(home.store());
-    let store =
-        Store::open(config, storage, Arc::new(Alone), Arc::clone(&random), tasks.clone(), shutdown).await.unwrap();
+    let storage = Storage::Disk(data_dir.store());
+    let store = Store::open(config, storage, Arc::new(NoPeerNetwork), Arc::clone(&random), tasks.clone(), shutdown)
+        .await
+        .unwrap();
     store.initialize().await.unwrap();
-    let moment = Moment { wall: clock.wall(), random: &*random };
+    let context = CreationContext { wall: clock.wall(), random: &*random };
     let secrets = record.founding.take().unwrap();
-    let first = registration::found(&record.cluster, &secrets, identity.node, "n1", &moment).unwrap();
+    let first = registration::bootstrap(&record.cluster, &secrets, identity.node, "n1", &context).unwrap();
     store.propose(random.request_id(), first.txn).await.unwrap();
     let greeting = br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"greeting","namespace":"default"}}"#;
     let key = CONFIGMAPS.key(Some("default"), "greeting").unwrap();
     let txn = Txn::new().put(key, quorate_proto::kv::txn::Document(bytes::Bytes::from_static(greeting)));
     assert!(matches!(store.propose(random.request_id(), txn).await.unwrap(), Outcome::Applied(_)));
-    home.remember(&record).unwrap();
-    let read = quorate_proto::kv::query::Read::Linearizable;
-    let pieces: Vec<bytes::Bytes> =
+    data_dir.save_record(&record).unwrap();
+    let read = quorate_proto::kv::query::ReadConsistency::Linearizable;
+    let chunks: Vec<bytes::Bytes> =
         futures_util::TryStreamExt::try_collect(store.backup(read, clock.wall()).await.unwrap()).await.unwrap();
     store.shutdown().await;
     tasks.close();
     tasks.wait().await;
-    pieces.concat()
+    chunks.concat()
 }
 
-struct Place {
+struct Fixture {
     _directory: tempfile::TempDir,
     old: PathBuf,
     file: PathBuf,
-    target: Target,
+    target: RestoreTarget,
 }
 
-async fn place() -> Place {
+async fn fixture() -> Fixture {
     let directory = tempfile::tempdir().unwrap();
     let (old, file) = (directory.path().join("old"), directory.path().join("backup"));
-    fs::write(&file, lived(&old).await).unwrap();
-    let target = Target { data: directory.path().join("new"), name: "m1".to_owned(), addresses: Vec::new() };
-    Place { _directory: directory, old, file, target }
+    fs::write(&file, backup_of_new_cluster(&old).await).unwrap();
+    let target = RestoreTarget { data: directory.path().join("new"), name: "m1".to_owned(), addresses: Vec::new() };
+    Fixture { _directory: directory, old, file, target }
 }
 
-fn restore_to(file: &Path, target: &Target, dry_run: bool) -> Result<Restoration, Refusal> {
+fn restore_to(file: &Path, target: &RestoreTarget, dry_run: bool) -> Result<RestoreReport, ApiError> {
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
-    restore(file, target, dry_run, &Noon, &random, |_| Ok(()))
+    restore(file, target, dry_run, &FixedClock, &random, |_| Ok(()))
 }
 
-fn because(result: Result<impl std::fmt::Debug, Refusal>) -> String {
+fn because(result: Result<impl std::fmt::Debug, ApiError>) -> String {
     result.unwrap_err().because
 }
 
 #[tokio::test]
-async fn a_dry_run_says_what_a_restore_would_come_to_and_writes_nothing() {
-    let Place { file, target, _directory, .. } = place().await;
+async fn dry_run_reports_restore_and_writes_nothing() {
+    let Fixture { file, target, _directory, .. } = fixture().await;
     let dry = restore_to(&file, &target, true).unwrap();
-    assert_eq!((dry.cluster, dry.left.nodes, dry.summary.resources.get("configmaps")), (None, 1, Some(&1)));
+    assert_eq!((dry.cluster, dry.cleanup.nodes, dry.summary.resources.get("configmaps")), (None, 1, Some(&1)));
     assert!(!target.data.exists());
     assert_eq!(inspect(File::open(&file).unwrap(), "backup", "it was not read").unwrap(), dry.summary);
 }
 
 #[tokio::test]
-async fn a_restore_makes_a_node_of_a_new_cluster_with_a_new_authority_and_the_old_state() {
-    let Place { file, target, old, _directory } = place().await;
-    let made = restore_to(&file, &target, false).unwrap();
-    let home = Home::open(&target.data).unwrap();
-    let record = home.startable().unwrap().unwrap();
-    assert_eq!(Some(record.cluster.cluster_id), made.cluster);
+async fn restore_creates_new_cluster_with_new_ca_and_old_state() {
+    let Fixture { file, target, old, _directory } = fixture().await;
+    let report = restore_to(&file, &target, false).unwrap();
+    let data_dir = DataDir::open(&target.data).unwrap();
+    let record = data_dir.load_for_start().unwrap().unwrap();
+    assert_eq!(Some(record.cluster.cluster_id), report.cluster);
     assert_ne!(record.cluster.cluster_id, ClusterId(7));
-    assert!(matches!(record.adoption, Some(Adoption::Restored { .. })) && !home.restoring().exists());
+    assert!(matches!(record.adoption, Some(RecoveryKind::Restored { .. })) && !data_dir.restoring().exists());
     let [new, before] = [&target.data, &old].map(|data| quorate_mesh::Identity::load(data).unwrap());
     assert!(new.node != before.node && new.pins().unwrap() != before.pins().unwrap());
-    assert_eq!(because(restore_to(&file, &target, false)), format!("another daemon uses {}", target.data.display()));
-    drop(home);
-    assert_eq!(because(restore_to(&file, &target, false)), format!("{} holds a node", target.data.display()));
-    assert_eq!(because(restore_to(&file, &target, true)), format!("{} holds a node", target.data.display()));
+    assert_eq!(
+        because(restore_to(&file, &target, false)),
+        format!("data directory {} is in use by another daemon", target.data.display())
+    );
+    drop(data_dir);
+    assert_eq!(
+        because(restore_to(&file, &target, false)),
+        format!("{} already contains a node", target.data.display())
+    );
+    assert_eq!(because(restore_to(&file, &target, true)), format!("{} already contains a node", target.data.display()));
 }
 
 #[tokio::test]
-async fn a_restore_that_was_killed_begins_anew_and_nothing_starts_before() {
-    let Place { file, target, _directory, .. } = place().await;
-    // Killed while the store was written, and then right before the record was.
+async fn interrupted_restore_blocks_start_and_can_be_repeated() {
+    let Fixture { file, target, _directory, .. } = fixture().await;
+    // Simulate a crash while the store was written, and one just before the record was written.
     for leaves in ["restoring/store/db", "store/db"] {
         fs::create_dir_all(target.data.join("restoring")).unwrap();
         fs::create_dir_all(target.data.join(leaves)).unwrap();
     }
-    let home = Home::open(&target.data).unwrap();
-    let refused = home.startable().unwrap_err().refusal("the daemon did not start");
-    assert!(refused.to_string().contains("restored into") && refused.hint.unwrap().contains("again"), "{home:?}");
-    drop(home);
+    let data_dir = DataDir::open(&target.data).unwrap();
+    let failure = data_dir.load_for_start().unwrap_err().to_api_error("failed to start the daemon");
+    assert!(failure.to_string().contains("restore into") && failure.hint.unwrap().contains("again"), "{data_dir:?}");
+    drop(data_dir);
     restore_to(&file, &target, false).unwrap();
-    assert!(Home::open(&target.data).unwrap().startable().unwrap().is_some());
+    assert!(DataDir::open(&target.data).unwrap().load_for_start().unwrap().is_some());
 }
 
 #[tokio::test]
-async fn what_is_left_of_a_node_is_not_written_over() {
-    let Place { file, target, old, _directory } = place().await;
+async fn restore_does_not_overwrite_remains_of_a_node() {
+    let Fixture { file, target, old, _directory } = fixture().await;
     fs::create_dir_all(target.data.join("store")).unwrap();
-    assert!(because(restore_to(&file, &target, false)).ends_with("holds a part of a node: store"));
+    assert!(because(restore_to(&file, &target, false)).ends_with("contains part of a node: store"));
     fs::copy(old.join("identity.pem"), target.data.join("identity.pem")).unwrap();
     fs::remove_dir(target.data.join("store")).unwrap();
-    assert!(because(restore_to(&file, &target, false)).ends_with("holds a part of a node: identity.pem"));
+    assert!(because(restore_to(&file, &target, false)).ends_with("contains part of a node: identity.pem"));
     assert_eq!(fs::read(target.data.join("identity.pem")).unwrap(), fs::read(old.join("identity.pem")).unwrap());
 }
 
 #[tokio::test]
-async fn a_backup_that_is_not_whole_makes_nothing() {
-    let Place { file, target, _directory, .. } = place().await;
-    let whole = fs::read(&file).unwrap();
-    fs::write(&file, &whole[..whole.len() / 2]).unwrap();
-    let refused = restore_to(&file, &target, false).unwrap_err();
-    assert!(refused.because.contains("is cut short") && refused.hint.unwrap().contains("another copy"));
+async fn truncated_backup_creates_nothing() {
+    let Fixture { file, target, _directory, .. } = fixture().await;
+    let intact = fs::read(&file).unwrap();
+    fs::write(&file, &intact[..intact.len() / 2]).unwrap();
+    let failure = restore_to(&file, &target, false).unwrap_err();
+    assert!(failure.because.contains("is cut short") && failure.hint.unwrap().contains("another copy"));
     assert!(!target.data.exists());
 }
 
 #[tokio::test]
-async fn a_survivor_begins_a_new_epoch_and_a_recovery_that_was_killed_must_be_finished_first() {
-    let Place { old, _directory, .. } = place().await;
-    let before = quorum_loss::survey(&old).unwrap();
+async fn recovery_starts_new_epoch_and_must_be_completed() {
+    let Fixture { old, _directory, .. } = fixture().await;
+    let before = quorum_loss::inspect(&old).unwrap();
     assert_eq!((before.epoch.number, before.names.values().cloned().collect::<Vec<_>>()), (0, vec!["n1".to_owned()]));
 
-    // Killed after it was begun.
-    let home = Home::open(&old).unwrap();
-    let refused = quorum_loss::survey(&old).unwrap_err();
-    assert_eq!(refused.because, format!("the daemon runs in {}", old.display()));
-    let mut record = home.record().unwrap().unwrap();
-    record.recovering = Some(record.epoch.after(before.node));
-    home.remember(&record).unwrap();
-    assert!(home.startable().unwrap_err().to_string().ends_with("was not finished"));
-    drop(home);
+    // Simulate a crash after the recovery has started.
+    let data_dir = DataDir::open(&old).unwrap();
+    let failure = quorum_loss::inspect(&old).unwrap_err();
+    assert_eq!(failure.because, format!("the daemon runs in {}", old.display()));
+    let mut record = data_dir.record().unwrap().unwrap();
+    record.recovering = Some(record.epoch.successor(before.node));
+    data_dir.save_record(&record).unwrap();
+    assert!(data_dir.load_for_start().unwrap_err().to_string().ends_with("was interrupted"));
+    drop(data_dir);
 
-    let after = quorum_loss::recover(&old, Cut::Last).unwrap();
+    let after = quorum_loss::recover(&old, RecoveryPoint::Last).unwrap();
     assert_eq!(
         (after.epoch.number, after.epoch.survivor, after.survivor.revision),
         (1, before.node, before.survivor.revision)
     );
-    let home = Home::open(&old).unwrap();
-    let record = home.startable().unwrap().unwrap();
-    assert_eq!((record.adoption, record.epoch), (Some(Adoption::Recovered), after.epoch));
-    drop(home);
-    assert_eq!(quorum_loss::recover(&old, Cut::Last).unwrap().epoch.number, 2, "each time it is another");
-    let none = quorum_loss::survey(&old.join("nothing")).unwrap_err();
+    let data_dir = DataDir::open(&old).unwrap();
+    let record = data_dir.load_for_start().unwrap().unwrap();
+    assert_eq!((record.adoption, record.epoch), (Some(RecoveryKind::Recovered), after.epoch));
+    drop(data_dir);
+    assert_eq!(
+        quorum_loss::recover(&old, RecoveryPoint::Last).unwrap().epoch.number,
+        2,
+        "each recovery starts a new epoch"
+    );
+    let none = quorum_loss::inspect(&old.join("nothing")).unwrap_err();
     assert!(none.because.ends_with("holds no node") && !old.join("nothing").exists());
 }
 
 #[tokio::test]
-async fn a_fenced_node_is_no_survivor_unless_a_person_says_that_nothing_better_is_left() {
-    let Place { old, _directory, .. } = place().await;
-    let node = quorum_loss::survey(&old).unwrap().node;
-    let home = Home::open(&old).unwrap();
+async fn fenced_node_is_recoverable_only_after_manual_override() {
+    let Fixture { old, _directory, .. } = fixture().await;
+    let node = quorum_loss::inspect(&old).unwrap().node;
+    let data_dir = DataDir::open(&old).unwrap();
     let because = "its data is an older copy".to_owned();
     let since = "2027-01-01T12:00:00Z".to_owned();
     let request = SystemRandom.request_id();
-    home.fence(&Fenced { because, node, request, since, left_behind: None }).unwrap();
-    drop(home);
-    for refused in [quorum_loss::survey(&old), quorum_loss::recover(&old, Cut::Last)] {
-        let refused = refused.unwrap_err();
-        assert_eq!(refused.because, "n1 is fenced since 2027-01-01T12:00:00Z: its data is an older copy");
-        assert!(refused.hint.unwrap().contains("fenced.json"));
+    data_dir.fence(&FenceRecord { because, node, request, since, left_behind: None }).unwrap();
+    drop(data_dir);
+    for failure in [quorum_loss::inspect(&old), quorum_loss::recover(&old, RecoveryPoint::Last)] {
+        let failure = failure.unwrap_err();
+        assert_eq!(failure.because, "n1 is fenced since 2027-01-01T12:00:00Z: its data is an older copy");
+        assert!(failure.hint.unwrap().contains("fenced.json"));
     }
 
     fs::remove_file(old.join("fenced.json")).unwrap();
-    assert_eq!(quorum_loss::recover(&old, Cut::Last).unwrap().epoch.number, 1);
+    assert_eq!(quorum_loss::recover(&old, RecoveryPoint::Last).unwrap().epoch.number, 1);
 }
 
 #[test]
-fn a_file_that_is_no_backup_is_told_from_one_that_is_damaged() {
-    let told = |bytes: &[u8]| inspect(bytes, "f", "f was not read").unwrap_err().to_string();
+fn non_backup_file_and_newer_format_have_distinct_errors() {
+    let message = |bytes: &[u8]| inspect(bytes, "f", "f was not read").unwrap_err().to_string();
     assert_eq!(
-        told(b"kind: Pod"),
-        "error: f was not read\n  because: f: it is no backup: it does not begin with `quorate backup`\n  hint: `quorate backup save FILE` makes one"
+        message(b"kind: Pod"),
+        "error: f was not read\n  because: f: it is no backup: it does not begin with `quorate backup`\n  hint: create a backup with `quorate backup save FILE`"
     );
-    assert!(told(b"quorate backup\n\x02").contains("has format version 2"));
+    assert!(message(b"quorate backup\n\x02").contains("has format version 2"));
 }

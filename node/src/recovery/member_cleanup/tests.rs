@@ -4,9 +4,9 @@ use quorate_proto::{ids::ClusterId, random::Random};
 use super::*;
 use crate::membership::registration::register;
 
-struct Counting(std::sync::atomic::AtomicU8);
+struct CountingRandom(std::sync::atomic::AtomicU8);
 
-impl Random for Counting {
+impl Random for CountingRandom {
     fn fill(&self, buffer: &mut [u8]) {
         buffer.fill(self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
     }
@@ -47,14 +47,14 @@ fn pod(name: &str, node: Option<&str>, owned: bool) -> Value {
     pod
 }
 
-/// Three members, pods on each and on none, two tokens, one of them used up.
-fn lived() -> Snapshot {
-    let random = Counting(0.into());
-    let moment = Moment { wall: at(0), random: &random };
+/// Builds a state with three members, pods on each and one unbound, and a join token.
+fn populated_state() -> Snapshot {
+    let random = CountingRandom(0.into());
+    let context = CreationContext { wall: at(0), random: &random };
     let mut snapshot = Snapshot::default();
     let secrets = json!({"authority": {"certificate": "old", "sealedKey": "old"}});
-    let founded = registration::found(&settings(7), &secrets, NodeId(1), "n1", &moment).unwrap();
-    snapshot.commit(&founded.txn).unwrap();
+    let bootstrap = registration::bootstrap(&settings(7), &secrets, NodeId(1), "n1", &context).unwrap();
+    snapshot.commit(&bootstrap.txn).unwrap();
     put(
         &mut snapshot,
         &JOINTOKENS,
@@ -62,8 +62,9 @@ fn lived() -> Snapshot {
         "spec": {"usesLeft": 9, "expires": "1970-01-01T01:00:00Z"}}),
     );
     for (id, name) in [(2, "n2"), (3, "n3")] {
-        let candidate = Candidate { node: NodeId(id), wanted_name: name, token: "tok", request: name, addresses: &[] };
-        snapshot.commit(&register(&snapshot, &settings(7), &candidate, &moment).unwrap().txn).unwrap();
+        let candidate =
+            JoinCandidate { node: NodeId(id), requested_name: name, token: "tok", request: name, addresses: &[] };
+        snapshot.commit(&register(&snapshot, &settings(7), &candidate, &context).unwrap().txn).unwrap();
     }
     put(&mut snapshot, &PODS, pod("web-1", Some("n1"), true));
     put(&mut snapshot, &PODS, pod("web-2", Some("n2"), true));
@@ -73,15 +74,15 @@ fn lived() -> Snapshot {
     snapshot
 }
 
-/// Does all there is to do; how many transactions that took.
-fn adopt(snapshot: &mut Snapshot, heir: &Heir<'_>) -> usize {
-    let random = Counting(100.into());
+/// Runs the cleanup to completion and returns the number of transactions.
+fn run_cleanup(snapshot: &mut Snapshot, successor: &SuccessorNode<'_>) -> usize {
+    let random = CountingRandom(100.into());
     let mut steps = 0;
-    while let Some(txn) = next(snapshot, heir, &Moment { wall: at(60), random: &random }).unwrap() {
+    while let Some(txn) = next_txn(snapshot, successor, &CreationContext { wall: at(60), random: &random }).unwrap() {
         assert!(txn.operations() <= MAX_OPERATIONS && txn.size() <= MAX_TXN);
         snapshot.commit(&txn).unwrap();
         steps += 1;
-        assert!(steps < 100, "it goes on for ever");
+        assert!(steps < 100, "the cleanup does not terminate");
     }
     steps
 }
@@ -90,40 +91,40 @@ fn names(snapshot: &Snapshot, kind: &Kind) -> Vec<String> {
     snapshot.list(kind).map(|stored| stored.object.name().to_owned()).collect()
 }
 
-fn restored() -> Adoption {
-    Adoption::Restored { secrets: json!({"authority": {"certificate": "new", "sealedKey": "new"}}) }
+fn restored() -> RecoveryKind {
+    RecoveryKind::Restored { secrets: json!({"authority": {"certificate": "new", "sealedKey": "new"}}) }
 }
 
 #[test]
-fn a_restored_state_keeps_what_users_made_and_nothing_that_was_its_old_members() {
-    let mut snapshot = lived();
+fn restore_keeps_user_objects_and_removes_old_members() {
+    let mut snapshot = populated_state();
     let (settings, adoption) = (settings(8), restored());
-    let heir = Heir { settings: &settings, node: NodeId(9), name: "n2", adoption: &adoption };
-    assert_eq!(left(&snapshot, &heir), Left { nodes: 3, pods: 2, unbound: 2, tokens: 1 });
-    adopt(&mut snapshot, &heir);
+    let successor = SuccessorNode { settings: &settings, node: NodeId(9), name: "n2", kind: &adoption };
+    assert_eq!(summarize(&snapshot, &successor), CleanupSummary { nodes: 3, pods: 2, unbound: 2, tokens: 1 });
+    run_cleanup(&mut snapshot, &successor);
 
     assert_eq!(names(&snapshot, &NODES), ["n2"]);
     assert_eq!(registration::name_of(&snapshot, NodeId(9)).as_deref(), Some("n2"));
-    assert_eq!(names(&snapshot, &ADDRESSES), ["10.214.1.0-24"], "the range of the only node, and no other's");
+    assert_eq!(names(&snapshot, &ADDRESSES), ["10.214.1.0-24"], "only the new node's range must remain");
     assert!(names(&snapshot, &JOINTOKENS).is_empty());
     assert_eq!(names(&snapshot, &PODS), ["bare-1", "bare-3", "waiting"]);
     for name in ["bare-1", "bare-3"] {
         let pod = &snapshot.find(&PODS, Some("default"), name).unwrap().object;
         assert_eq!((pod.text(&["spec", "nodeName"]), pod.at(&["status", "podIP"])), (None, None));
-        assert_ne!(pod.uid(), format!("uid-of-{name}"), "it is another pod");
+        assert_ne!(pod.uid(), format!("uid-of-{name}"), "an unbound pod must get a new UID");
     }
     assert_eq!(ClusterSettings::read(&snapshot), Some(settings.clone()));
     let cluster = &snapshot.find(&CLUSTERS, None, CLUSTER).unwrap().object;
     assert_eq!(cluster.text(&["spec", "authority", "certificate"]), Some("new"));
-    assert_eq!(left(&snapshot, &heir), Left::default());
+    assert_eq!(summarize(&snapshot, &successor), CleanupSummary::default());
 }
 
 #[test]
-fn a_survivor_keeps_its_own_pods_its_tokens_and_its_authority() {
-    let mut snapshot = lived();
+fn recovery_keeps_own_pods_tokens_and_ca() {
+    let mut snapshot = populated_state();
     let settings = settings(7);
-    let heir = Heir { settings: &settings, node: NodeId(1), name: "n1", adoption: &Adoption::Recovered };
-    adopt(&mut snapshot, &heir);
+    let successor = SuccessorNode { settings: &settings, node: NodeId(1), name: "n1", kind: &RecoveryKind::Recovered };
+    run_cleanup(&mut snapshot, &successor);
     assert_eq!(names(&snapshot, &NODES), ["n1"]);
     assert_eq!(names(&snapshot, &PODS), ["bare-1", "bare-3", "waiting", "web-1"]);
     assert_eq!(names(&snapshot, &JOINTOKENS), ["tok"]);
@@ -135,33 +136,34 @@ fn a_survivor_keeps_its_own_pods_its_tokens_and_its_authority() {
 }
 
 #[test]
-fn an_adoption_that_was_interrupted_after_any_step_goes_on_where_it_stopped() {
+fn interrupted_cleanup_resumes_after_any_step() {
     let (settings, adoption) = (settings(8), restored());
-    let heir = Heir { settings: &settings, node: NodeId(9), name: "n1", adoption: &adoption };
-    let mut whole = lived();
-    let steps = adopt(&mut whole, &heir);
+    let successor = SuccessorNode { settings: &settings, node: NodeId(9), name: "n1", kind: &adoption };
+    let mut complete = populated_state();
+    let steps = run_cleanup(&mut complete, &successor);
     for stop in 0..steps {
-        let mut snapshot = lived();
-        let random = Counting(50.into());
+        let mut snapshot = populated_state();
+        let random = CountingRandom(50.into());
         for _ in 0..stop {
-            let txn = next(&snapshot, &heir, &Moment { wall: at(60), random: &random }).unwrap().unwrap();
+            let txn =
+                next_txn(&snapshot, &successor, &CreationContext { wall: at(60), random: &random }).unwrap().unwrap();
             snapshot.commit(&txn).unwrap();
         }
-        assert_eq!(adopt(&mut snapshot, &heir), steps - stop);
+        assert_eq!(run_cleanup(&mut snapshot, &successor), steps - stop);
         for kind in [&NODES, &PODS, &ADDRESSES, &JOINTOKENS] {
-            assert_eq!(names(&snapshot, kind), names(&whole, kind), "after {stop} steps");
+            assert_eq!(names(&snapshot, kind), names(&complete, kind), "after {stop} steps");
         }
     }
 }
 
 #[test]
-fn many_pods_take_several_transactions_each_within_the_limits() {
-    let mut snapshot = lived();
+fn large_cleanup_is_split_within_transaction_limits() {
+    let mut snapshot = populated_state();
     for number in 0..200 {
         put(&mut snapshot, &PODS, pod(&format!("web-{number}"), Some("n3"), true));
     }
     let settings = settings(7);
-    let heir = Heir { settings: &settings, node: NodeId(1), name: "n1", adoption: &Adoption::Recovered };
-    assert!(adopt(&mut snapshot, &heir) > 3);
-    assert!(stranded(&snapshot, &heir).next().is_none());
+    let successor = SuccessorNode { settings: &settings, node: NodeId(1), name: "n1", kind: &RecoveryKind::Recovered };
+    assert!(run_cleanup(&mut snapshot, &successor) > 3);
+    assert!(orphaned_pods(&snapshot, &successor).next().is_none());
 }

@@ -1,27 +1,28 @@
-//! Limit ranges: what containers get that do not say, and how much one container or pod may ask for.
+//! LimitRange admission: default resources, and minimum and maximum per container, pod or claim.
 //!
-//! Invariant: what a container says itself is never changed.
+//! Invariant: a value that a container specifies is never changed.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::resource_list::{Amounts, amount, containers, written};
+use super::resource_list::{ResourceList, containers, format_amount, parse_amount};
 use crate::{
     kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
-    pod::resources::ask_for_limits,
+    pod::resources::default_requests_to_limits,
 };
 
-/// The limits of a type (`Container`, `Pod`) in all ranges of a namespace.
-fn items<'a>(ranges: &[&'a Object], of: &'a str) -> impl Iterator<Item = &'a Value> + use<'a> {
+/// Iterates over the limits of one type (`Container`, `Pod`) in all LimitRanges of a namespace.
+fn items<'a>(ranges: &[&'a Object], limit_type: &'a str) -> impl Iterator<Item = &'a Value> + use<'a> {
     let items = ranges.iter().filter_map(|range| range.at(&["spec", "limits"])?.as_array()).flatten();
-    items.filter(move |item| item["type"] == of).collect::<Vec<_>>().into_iter()
+    items.filter(move |item| item["type"] == limit_type).collect::<Vec<_>>().into_iter()
 }
 
-/// Gives containers the limits and requests that they do not name. What a range has no default for is its `max`, and a request its limit or
-/// the `min` (`SetDefaults_LimitRangeItem`).
-pub(super) fn fill(ranges: &[&Object], pod: &mut Object) {
+/// Sets default limits and requests on containers that omit them. A missing default limit falls
+/// back to `max`, and a missing default request to the limit, then to `min`
+/// (`SetDefaults_LimitRangeItem`).
+pub(super) fn set_defaults(ranges: &[&Object], pod: &mut Object) {
     let (mut limits, mut requests) = (BTreeMap::new(), BTreeMap::new());
     for item in items(ranges, "Container") {
         let given = |fields: &[&str]| -> Vec<(String, Value)> {
@@ -34,9 +35,9 @@ pub(super) fn fill(ranges: &[&Object], pod: &mut Object) {
     for list in ["initContainers", "containers"] {
         let mut filled: Vec<Value> = containers(pod, list).cloned().collect();
         for container in filled.iter_mut().filter_map(Value::as_object_mut) {
-            ask_for_limits(container);
-            complete(container, "limits", &limits);
-            complete(container, "requests", &requests);
+            default_requests_to_limits(container);
+            insert_missing(container, "limits", &limits);
+            insert_missing(container, "requests", &requests);
         }
         if !filled.is_empty() {
             pod.set(&["spec", list], filled);
@@ -44,7 +45,7 @@ pub(super) fn fill(ranges: &[&Object], pod: &mut Object) {
     }
 }
 
-fn complete(container: &mut Map<String, Value>, field: &str, amounts: &BTreeMap<String, Value>) {
+fn insert_missing(container: &mut Map<String, Value>, field: &str, amounts: &BTreeMap<String, Value>) {
     if amounts.is_empty() {
         return;
     }
@@ -55,57 +56,62 @@ fn complete(container: &mut Map<String, Value>, field: &str, amounts: &BTreeMap<
     }
 }
 
-/// Whether a pod and each of its containers, or a claim, keep within the ranges.
+/// Checks a pod and its containers, or a claim, against the LimitRanges.
 pub(super) fn check(ranges: &[&Object], kind: &Kind, object: &Object) -> Result<(), String> {
     if kind == &PODS {
         for item in items(ranges, "Container") {
             for container in containers(object, "initContainers").chain(containers(object, "containers")) {
-                let resources = |field: &str| Amounts::read(container.get("resources").and_then(|all| all.get(field)));
+                let resources = |field: &str| {
+                    ResourceList::from_quantities(container.get("resources").and_then(|all| all.get(field)))
+                };
                 let name = container["name"].as_str().unwrap_or_default();
-                within(item, &format!("container {name}"), &resources("requests"), &resources("limits"))?;
+                check_limits(item, &format!("container {name}"), &resources("requests"), &resources("limits"))?;
             }
         }
         for item in items(ranges, "Pod") {
-            let [requests, limits] = ["requests", "limits"].map(|field| Amounts::of_pod(object, field));
-            within(item, "the pod", &requests, &limits)?;
+            let [requests, limits] = ["requests", "limits"].map(|field| ResourceList::from_pod(object, field));
+            check_limits(item, "the pod", &requests, &limits)?;
         }
     }
     if kind == &PERSISTENTVOLUMECLAIMS {
         for item in items(ranges, "PersistentVolumeClaim") {
-            let requests = Amounts::read(object.at(&["spec", "resources", "requests"]));
-            within(item, "the claim", &requests, &requests)?;
+            let requests = ResourceList::from_quantities(object.at(&["spec", "resources", "requests"]));
+            check_limits(item, "the claim", &requests, &requests)?;
         }
     }
     Ok(())
 }
 
-fn within(item: &Value, who: &str, requests: &Amounts, limits: &Amounts) -> Result<(), String> {
-    let bounds = |field: &str| Amounts::read(item.get(field)).0;
-    for (name, least) in bounds("min") {
+fn check_limits(item: &Value, subject: &str, requests: &ResourceList, limits: &ResourceList) -> Result<(), String> {
+    let bounds = |field: &str| ResourceList::from_quantities(item.get(field)).0;
+    for (name, min) in bounds("min") {
         match requests.get(&name) {
-            Some(asked) if asked >= least => {}
-            asked => return Err(bound(who, &name, "asks for", asked, "at least", least)),
+            Some(request) if request >= min => {}
+            request => return Err(limit_message(subject, &name, "requests", request, "the minimum", min)),
         }
     }
-    for (name, most) in bounds("max") {
+    for (name, max) in bounds("max") {
         match limits.get(&name) {
-            Some(limit) if limit <= most => {}
-            limit => return Err(bound(who, &name, "may take", limit, "at most", most)),
+            Some(limit) if limit <= max => {}
+            limit => return Err(limit_message(subject, &name, "is limited to", limit, "the maximum", max)),
         }
     }
     for (name, ratio) in item.get("maxLimitRequestRatio").and_then(Value::as_object).into_iter().flatten() {
-        // A ratio is a plain number whatever the resource is measured in: thousandths of it are exact enough.
-        let Some(most) = amount("cpu", ratio) else { continue };
-        let (limit, asked) = (limits.get(name).unwrap_or(i64::MAX), requests.get(name).unwrap_or_default());
-        if i128::from(limit) * 1000 > i128::from(asked) * i128::from(most) {
-            let ratio = written("cpu", most);
-            return Err(format!("the limit for {name} of {who} is more than {ratio} times its request, the most here"));
+        // A ratio has no unit. Parsing it like CPU gives thousandths, which is precise enough.
+        let Some(max) = parse_amount("cpu", ratio) else { continue };
+        let (limit, request) = (limits.get(name).unwrap_or(i64::MAX), requests.get(name).unwrap_or_default());
+        if i128::from(limit) * 1000 > i128::from(request) * i128::from(max) {
+            let ratio = format_amount("cpu", max);
+            return Err(format!("the {name} limit of {subject} exceeds the maximum limit-to-request ratio of {ratio}"));
         }
     }
     Ok(())
 }
 
-fn bound(who: &str, name: &str, does: &str, found: Option<i64>, bound: &str, amount: i64) -> String {
-    let found = found.map_or_else(|| "an amount it does not name".to_owned(), |found| written(name, found));
-    format!("{who} {does} {found} of {name}, and {bound} {} is allowed here", written(name, amount))
+fn limit_message(subject: &str, name: &str, verb: &str, found: Option<i64>, bound: &str, amount: i64) -> String {
+    let found = found.map_or_else(|| "an unspecified amount".to_owned(), |found| format_amount(name, found));
+    format!(
+        "{subject} {verb} {found} of {name}, but {bound} allowed by the LimitRange is {}",
+        format_amount(name, amount)
+    )
 }

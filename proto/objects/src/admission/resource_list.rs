@@ -1,6 +1,7 @@
-//! Amounts by the name of a resource, and what the containers of a pod come to.
+//! Resource lists and the computation of a pod's total requests and limits.
 //!
-//! Invariant: whole numbers that never wrap: thousandths of a CPU, bytes, and units of everything else.
+//! Amounts are saturating integers: millicores for CPU, bytes for memory and storage, and units for
+//! everything else.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +9,19 @@ use serde_json::{Map, Value};
 
 use crate::{meta::quantity::Quantity, object::Object};
 
-/// Amounts by name.
+/// Amounts keyed by resource name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Amounts(pub(super) BTreeMap<String, i64>);
+pub struct ResourceList(pub(super) BTreeMap<String, i64>);
 
-impl Amounts {
-    /// Reads a map of quantities. What is no quantity is left out: validation has refused it.
+impl ResourceList {
+    /// Parses a map of quantities. Skips invalid quantities, which validation has already rejected.
     #[must_use]
-    pub fn read(quantities: Option<&Value>) -> Self {
+    pub fn from_quantities(quantities: Option<&Value>) -> Self {
         let quantities = quantities.and_then(Value::as_object).into_iter().flatten();
-        Self(quantities.filter_map(|(name, value)| Some((name.clone(), amount(name, value)?))).collect())
+        Self(quantities.filter_map(|(name, value)| Some((name.clone(), parse_amount(name, value)?))).collect())
     }
 
-    /// The amount of one resource.
+    /// Returns the amount of one resource.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<i64> {
         self.0.get(name).copied()
@@ -32,7 +33,7 @@ impl Amounts {
         *sum = sum.saturating_add(amount);
     }
 
-    /// Adds all amounts of another.
+    /// Adds every amount in `other`.
     pub fn add_all(&mut self, other: &Self) {
         other.0.iter().for_each(|(name, amount)| self.add(name, *amount));
     }
@@ -44,27 +45,29 @@ impl Amounts {
         }
     }
 
-    /// As quantities, by name.
+    /// Formats the amounts as a map of quantities.
     #[must_use]
-    pub fn write(&self) -> Map<String, Value> {
-        self.0.iter().map(|(name, amount)| (name.clone(), written(name, *amount).into())).collect()
+    pub fn to_quantities(&self) -> Map<String, Value> {
+        self.0.iter().map(|(name, amount)| (name.clone(), format_amount(name, *amount).into())).collect()
     }
 
-    /// What a pod's containers ask for (`requests`) or may take (`limits`): all that run at once together, or the largest of those that
-    /// run before them if that is more.
+    /// Computes a pod's effective `requests` or `limits`: the sum over the containers that run
+    /// concurrently, or the peak during initialisation if that is larger.
     #[must_use]
-    pub fn of_pod(pod: &Object, field: &str) -> Self {
-        let of = |container: &Value| Self::read(container.get("resources").and_then(|resources| resources.get(field)));
+    pub fn from_pod(pod: &Object, field: &str) -> Self {
+        let resources_of = |container: &Value| {
+            Self::from_quantities(container.get("resources").and_then(|resources| resources.get(field)))
+        };
         let mut total = Self::default();
-        containers(pod, "containers").for_each(|container| total.add_all(&of(container)));
+        containers(pod, "containers").for_each(|container| total.add_all(&resources_of(container)));
         let (mut sidecars, mut largest) = (Self::default(), Self::default());
         for container in containers(pod, "initContainers") {
             if container.get("restartPolicy").and_then(Value::as_str) == Some("Always") {
-                sidecars.add_all(&of(container));
+                sidecars.add_all(&resources_of(container));
                 largest.raise_to(&sidecars);
             } else {
                 let mut before = sidecars.clone();
-                before.add_all(&of(container));
+                before.add_all(&resources_of(container));
                 largest.raise_to(&before);
             }
         }
@@ -74,21 +77,21 @@ impl Amounts {
     }
 }
 
-/// The containers of a pod in one of its lists.
+/// Iterates over one container list of a pod.
 pub(super) fn containers<'a>(pod: &'a Object, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     pod.items(&["spec", list]).iter()
 }
 
-/// An amount as a whole number, in the unit of its resource.
-pub(super) fn amount(name: &str, value: &Value) -> Option<i64> {
-    // A whole number may stand in a manifest without quotes.
+/// Parses a quantity into an integer in the unit of resource `name`.
+pub(super) fn parse_amount(name: &str, value: &Value) -> Option<i64> {
+    // Manifests may contain unquoted integers.
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let quantity: Quantity = text.parse().ok()?;
     Some(if is_cpu(name) { quantity.millis() } else { quantity.units() })
 }
 
-/// An amount as a quantity.
-pub(super) fn written(name: &str, amount: i64) -> String {
+/// Formats an amount as a quantity.
+pub(super) fn format_amount(name: &str, amount: i64) -> String {
     let bytes = ["memory", "storage"].iter().any(|unit| name.ends_with(unit));
     match name {
         _ if is_cpu(name) => Quantity::from_millis(amount).to_string(),

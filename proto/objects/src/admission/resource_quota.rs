@@ -1,11 +1,11 @@
-//! Resource quotas: how much all objects of a namespace may come to.
+//! ResourceQuota admission.
 //!
-//! Invariant: what is used is counted from what is there, never added up over time, so that it cannot drift.
+//! Usage is always recomputed from the existing objects and never accumulated, so it cannot drift.
 
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
-use super::resource_list::{Amounts, containers, written};
+use super::resource_list::{ResourceList, containers, format_amount};
 use crate::{
     endpoints::has_node_ports,
     kinds::{KINDS, Kind, PERSISTENTVOLUMECLAIMS, PODS, SERVICES},
@@ -14,8 +14,8 @@ use crate::{
     snapshot::{Snapshot, Stored},
 };
 
-/// Kinds that quotas also know by a name without `count/`.
-const BY_NAME: [&str; 7] = [
+/// Resources that a quota may also name without the `count/` prefix.
+const LEGACY_COUNT_NAMES: [&str; 7] = [
     "configmaps",
     "persistentvolumeclaims",
     "resourcequotas",
@@ -25,31 +25,32 @@ const BY_NAME: [&str; 7] = [
     "services.nodeports",
 ];
 
-/// A quota, with what is used of it.
+/// A quota and its current usage.
 #[derive(Debug)]
-pub(super) struct Charged<'a> {
+pub(super) struct QuotaUsage<'a> {
     stored: &'a Stored,
-    hard: Amounts,
-    used: Amounts,
-    /// Whether something was added that has to be written.
+    hard: ResourceList,
+    used: ResourceList,
+    /// Whether usage was added and must be written back.
     charged: bool,
 }
 
-impl<'a> Charged<'a> {
-    pub(super) fn of(stored: &'a Stored, snapshot: &Snapshot) -> Self {
-        let hard = Amounts::read(stored.object.at(&["spec", "hard"]));
-        let mut used = Amounts(hard.0.keys().map(|name| (name.clone(), 0)).collect());
+impl<'a> QuotaUsage<'a> {
+    pub(super) fn new(stored: &'a Stored, snapshot: &Snapshot) -> Self {
+        let hard = ResourceList::from_quantities(stored.object.at(&["spec", "hard"]));
+        let mut used = ResourceList(hard.0.keys().map(|name| (name.clone(), 0)).collect());
         let namespace = stored.object.namespace().unwrap_or_default();
-        for kind in KINDS.iter().filter(|kind| kind.namespaced && concerns(&hard, kind)) {
+        for kind in KINDS.iter().filter(|kind| kind.namespaced && applies_to(&hard, kind)) {
             for other in snapshot.list_in(kind, namespace).filter(|other| in_scope(&stored.object, kind, &other.object))
             {
-                used.add_all(&counted(&hard, kind, &other.object));
+                used.add_all(&object_usage(&hard, kind, &other.object));
             }
         }
         Self { stored, hard, used, charged: false }
     }
 
-    /// Writes what is used, if anything was added: also if that comes to the same as before, because the compare is the lock.
+    /// Adds the quota update to `txn` if anything was charged. The update is needed even if the
+    /// status is unchanged, because its compare serialises concurrent admissions.
     pub(super) fn write(&self, txn: Txn) -> Txn {
         if !self.charged {
             return txn;
@@ -60,20 +61,20 @@ impl<'a> Charged<'a> {
 
     fn with_status(&self) -> Object {
         let mut changed = self.stored.object.clone();
-        changed.set(&["status"], json!({"hard": self.hard.write(), "used": self.used.write()}));
+        changed.set(&["status"], json!({"hard": self.hard.to_quantities(), "used": self.used.to_quantities()}));
         changed
     }
 }
 
-/// A quota with the status that it should have.
+/// Returns the quota with its status recomputed.
 #[must_use]
-pub fn status(stored: &Stored, snapshot: &Snapshot) -> Object {
-    Charged::of(stored, snapshot).with_status()
+pub fn with_quota_status(stored: &Stored, snapshot: &Snapshot) -> Object {
+    QuotaUsage::new(stored, snapshot).with_status()
 }
 
-/// Counts a new object, or what a change adds to one, against all quotas, or against none.
+/// Charges a new object, or the increase caused by an update, to all quotas atomically.
 pub(super) fn charge(
-    quotas: &mut [Charged<'_>],
+    quotas: &mut [QuotaUsage<'_>],
     kind: &Kind,
     before: Option<&Object>,
     after: &Object,
@@ -82,15 +83,15 @@ pub(super) fn charge(
     for quota in quotas.iter() {
         let (name, scoped) = (quota.stored.object.name(), |object| in_scope(&quota.stored.object, kind, object));
         if !scoped(after) {
-            charges.push(Amounts::default());
+            charges.push(ResourceList::default());
             continue;
         }
-        if let Some(missing) = unnamed(&quota.hard, kind, after) {
-            return Err(format!("quota {name} counts {missing}, and not every container names how much it needs"));
+        if let Some(missing) = unspecified_resource(&quota.hard, kind, after) {
+            return Err(format!("failed quota: {name}: must specify {missing} for every container"));
         }
-        let mut more = counted(&quota.hard, kind, after);
+        let mut more = object_usage(&quota.hard, kind, after);
         if let Some(before) = before.filter(|before| scoped(*before)) {
-            for (resource, amount) in counted(&quota.hard, kind, before).0 {
+            for (resource, amount) in object_usage(&quota.hard, kind, before).0 {
                 more.add(&resource, -amount);
             }
         }
@@ -99,8 +100,10 @@ pub(super) fn charge(
             let used = quota.used.get(resource).unwrap_or_default();
             let hard = quota.hard.get(resource).unwrap_or_default();
             if used.saturating_add(*amount) > hard {
-                let [more, used, hard] = [*amount, used, hard].map(|amount| written(resource, amount));
-                return Err(format!("quota {name} is exceeded: {more} more of {resource}, {used} of {hard} are used"));
+                let [more, used, hard] = [*amount, used, hard].map(|amount| format_amount(resource, amount));
+                return Err(format!(
+                    "exceeded quota: {name}, requested: {resource}={more}, used: {used}, limited: {hard}"
+                ));
             }
         }
         charges.push(more);
@@ -112,11 +115,11 @@ pub(super) fn charge(
     Ok(())
 }
 
-/// What an object counts for, of the resources that a quota bounds.
-fn counted(hard: &Amounts, kind: &Kind, object: &Object) -> Amounts {
-    let mut amounts = Amounts::default();
-    amounts.add(&count(kind), 1);
-    if BY_NAME.contains(&kind.plural) {
+/// Computes an object's usage of the resources listed in `hard`.
+fn object_usage(hard: &ResourceList, kind: &Kind, object: &Object) -> ResourceList {
+    let mut amounts = ResourceList::default();
+    amounts.add(&count_resource_name(kind), 1);
+    if LEGACY_COUNT_NAMES.contains(&kind.plural) {
         amounts.add(kind.plural, 1);
     }
     if kind == &SERVICES {
@@ -125,70 +128,73 @@ fn counted(hard: &Amounts, kind: &Kind, object: &Object) -> Amounts {
         let ports = if has_node_ports(object) { object.items(&["spec", "ports"]).len() } else { 0 };
         amounts.add("services.nodeports", i64::try_from(ports).unwrap_or(i64::MAX));
     }
-    // One that was asked to end and is out of reach takes nothing from its successor (`QuotaV1Pod`).
-    let is_given_up = object.is_terminating() && is_lost(object);
-    if kind == &PODS && !is_finished(object) && !is_given_up {
+    // A terminating pod on an unreachable node must not block its replacement (`QuotaV1Pod`).
+    let is_abandoned = object.is_terminating() && is_lost(object);
+    if kind == &PODS && !is_finished(object) && !is_abandoned {
         amounts.add("pods", 1);
-        for (name, amount) in Amounts::of_pod(object, "requests").0 {
+        for (name, amount) in ResourceList::from_pod(object, "requests").0 {
             amounts.add(&format!("requests.{name}"), amount);
             amounts.add(&name, amount);
         }
-        for (name, amount) in Amounts::of_pod(object, "limits").0 {
+        for (name, amount) in ResourceList::from_pod(object, "limits").0 {
             amounts.add(&format!("limits.{name}"), amount);
         }
     }
     if kind == &PERSISTENTVOLUMECLAIMS {
-        let asked = Amounts::read(object.at(&["spec", "resources", "requests"])).get("storage").unwrap_or_default();
-        amounts.add("requests.storage", asked);
+        let requested = ResourceList::from_quantities(object.at(&["spec", "resources", "requests"]))
+            .get("storage")
+            .unwrap_or_default();
+        amounts.add("requests.storage", requested);
     }
     amounts.0.retain(|name, _| hard.0.contains_key(name));
     amounts
 }
 
-fn count(kind: &Kind) -> String {
+fn count_resource_name(kind: &Kind) -> String {
     let dot = if kind.group.is_empty() { "" } else { "." };
     format!("count/{}{dot}{}", kind.plural, kind.group)
 }
 
-/// Whether a quota can count anything of a kind.
-fn concerns(hard: &Amounts, kind: &Kind) -> bool {
+/// Returns whether any resource in `hard` applies to `kind`.
+fn applies_to(hard: &ResourceList, kind: &Kind) -> bool {
     let storage = kind == &PERSISTENTVOLUMECLAIMS && hard.0.contains_key("requests.storage");
-    let own = |name: &String| *name == count(kind) || name.split('.').next() == Some(kind.plural);
+    let own = |name: &String| *name == count_resource_name(kind) || name.split('.').next() == Some(kind.plural);
     storage || hard.0.keys().any(|name| own(name) || kind == &PODS && is_compute(name))
 }
 
-/// What stands in names that bound the claims of one storage class. Claims are counted whatever their class.
-const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
+/// Infix of per-storage-class resource names. Claims are counted regardless of their class.
+const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
 
-/// Whether a name is that of something pods ask for.
+/// Returns whether `name` is a compute resource that pods request.
 fn is_compute(name: &str) -> bool {
-    let extended = name.contains('/') && !name.starts_with("count/") && !name.contains(OF_CLASS);
-    extended || matches!(resource(name), "cpu" | "memory" | "ephemeral-storage")
+    let extended = name.contains('/') && !name.starts_with("count/") && !name.contains(STORAGE_CLASS_INFIX);
+    extended || matches!(base_resource(name), "cpu" | "memory" | "ephemeral-storage")
 }
 
-/// The resource in a name, whether it is requests or limits that are bounded.
-fn resource(name: &str) -> &str {
+/// Strips the `requests.` or `limits.` prefix from a resource name.
+fn base_resource(name: &str) -> &str {
     name.strip_prefix("requests.").or_else(|| name.strip_prefix("limits.")).unwrap_or(name)
 }
 
-/// Whether a quota can bound something of this name.
+/// Returns whether quotas support the resource `name`.
 #[must_use]
-pub fn is_counted(name: &str) -> bool {
+pub fn is_quota_resource(name: &str) -> bool {
     is_compute(name)
         || ["pods", "requests.storage"].contains(&name)
-        || BY_NAME.contains(&name)
-        || KINDS.iter().any(|kind| kind.namespaced && count(kind) == name)
+        || LEGACY_COUNT_NAMES.contains(&name)
+        || KINDS.iter().any(|kind| kind.namespaced && count_resource_name(kind) == name)
 }
 
-/// Whether a pod in a scope can count for something of this name. No other object is in any.
+/// Returns whether the resource `name` is valid for a quota scope. Scopes match only pods.
 #[must_use]
-pub fn counts_in(scope: &str, name: &str) -> bool {
+pub fn is_valid_for_scope(scope: &str, name: &str) -> bool {
     let of_pods = is_compute(name) || ["pods", "count/pods"].contains(&name);
-    of_pods && !(scope == "BestEffort" && ["cpu", "memory"].contains(&resource(name)))
+    of_pods && !(scope == "BestEffort" && ["cpu", "memory"].contains(&base_resource(name)))
 }
 
-/// A resource that a quota bounds and that some container does not name, as Kubernetes has it for cpu and memory.
-fn unnamed(hard: &Amounts, kind: &Kind, pod: &Object) -> Option<String> {
+/// Finds a CPU or memory resource that the quota limits but some container does not specify.
+/// Kubernetes rejects such pods too.
+fn unspecified_resource(hard: &ResourceList, kind: &Kind, pod: &Object) -> Option<String> {
     let named = |field: &str, name: &str| {
         let mut all = containers(pod, "initContainers").chain(containers(pod, "containers"));
         all.all(|container| container["resources"][field].get(name).is_some())
@@ -200,7 +206,7 @@ fn unnamed(hard: &Amounts, kind: &Kind, pod: &Object) -> Option<String> {
     bounded.cloned()
 }
 
-/// Whether a quota is about an object: one with scopes is about some pods only.
+/// Returns whether a quota applies to an object. A scoped quota applies only to matching pods.
 fn in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
     let scopes = quota.items(&["spec", "scopes"]).iter();
     let mut scopes = scopes.filter_map(Value::as_str).peekable();

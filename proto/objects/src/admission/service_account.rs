@@ -1,18 +1,21 @@
-//! Service accounts: as whom pods run. Pods get no credentials for the API; what they have from their account is its pull secrets, as in
+//! ServiceAccount admission.
+//!
+//! Pods receive no API credentials. They only inherit their account's `imagePullSecrets`, as in
 //! Kubernetes (`plugin/pkg/admission/serviceaccount`).
 //!
-//! Invariant: a pod is made only if its account is there. `default` is there in every namespace, also while nobody has made it.
+//! Invariant: a pod is created only if its service account exists. `default` exists implicitly in
+//! every namespace.
 
 use crate::{kinds::SERVICEACCOUNTS, object::Object, snapshot::Snapshot};
 
-/// The account of pods that name none.
+/// The service account of pods that do not specify one.
 const DEFAULT: &str = "default";
 
-/// Gives a new pod the pull secrets of its account, unless it has some.
+/// Copies the service account's `imagePullSecrets` to a new pod that has none.
 ///
 /// # Errors
-/// With the name of the account, if that is not there.
-pub(super) fn settle(pod: &mut Object, snapshot: &Snapshot) -> Result<(), String> {
+/// Returns the account name if the account does not exist.
+pub(super) fn admit(pod: &mut Object, snapshot: &Snapshot) -> Result<(), String> {
     let name = pod.text(&["spec", "serviceAccountName"]).filter(|name| !name.is_empty()).unwrap_or(DEFAULT);
     let Some(account) = snapshot.find(&SERVICEACCOUNTS, pod.namespace(), name) else {
         return if name == DEFAULT { Ok(()) } else { Err(name.to_owned()) };

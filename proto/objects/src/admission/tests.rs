@@ -1,4 +1,4 @@
-//! What a namespace lets in, and what it says if it does not.
+//! Tests for admission decisions and their error messages.
 
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ fn snapshot(objects: &[Value]) -> Snapshot {
     let mut snapshot = Snapshot::default();
     for value in objects {
         let object = object(value.clone());
-        let kind = Kind::of(object.api_version(), object.kind()).unwrap();
+        let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
         let key = kind.key(object.namespace(), object.name()).unwrap();
         snapshot.commit(&Txn::new().create(key, object.to_document())).unwrap();
     }
@@ -36,104 +36,109 @@ fn pod(name: &str, resources: &Value) -> Value {
 
 fn admit(snapshot: &Snapshot, value: &Value) -> Result<Object, String> {
     let mut object = object(value.clone());
-    let kind = Kind::of(object.api_version(), object.kind()).unwrap();
-    let admitted = Admission::to("default", snapshot).create(kind, &mut object);
+    let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
+    let admitted = Admission::for_namespace("default", snapshot).admit_create(kind, &mut object);
     admitted.map(|()| object).map_err(|denied| denied.to_string())
 }
 
 #[test]
-fn a_pod_asks_for_what_runs_together() {
+fn pod_request_sums_concurrent_containers() {
     let container = |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
     let mut sidecar = container("100m");
     sidecar["restartPolicy"] = json!("Always");
-    let asks = |init: &str| {
+    let requesting = |init: &str| {
         let mut pod = pod("a", &json!({}));
         pod["spec"] =
             json!({"initContainers": [sidecar, container(init)], "containers": [container("1"), container("500m")]});
-        Amounts::of_pod(&object(pod), "requests").get("cpu").unwrap()
+        ResourceList::from_pod(&object(pod), "requests").get("cpu").unwrap()
     };
-    assert_eq!((asks("1"), asks("2")), (1600, 2100));
+    assert_eq!((requesting("1"), requesting("2")), (1600, 2100));
 }
 
 #[test]
-fn a_quota_counts_what_is_there_and_lets_in_what_is_left() {
+fn quota_admits_up_to_remaining_capacity() {
     let mut done = pod("done", &json!({"requests": {"cpu": "1"}}));
     done["status"] = json!({"phase": "Succeeded"});
-    let there = snapshot(&[
+    let state = snapshot(&[
         quota(&json!({"pods": "2", "requests.cpu": "1"})),
         pod("a", &json!({"requests": {"cpu": "600m"}})),
         done,
     ]);
-    let asks = |cpu: &str| admit(&there, &pod("b", &json!({"requests": {"cpu": cpu}})));
-    assert!(asks("400m").is_ok());
-    assert_eq!(asks("0.5").unwrap_err(), "quota shop is exceeded: 500m more of requests.cpu, 600m of 1 are used");
-    let unnamed = admit(&there, &pod("b", &json!({}))).unwrap_err();
-    assert_eq!(unnamed, "quota shop counts requests.cpu, and not every container names how much it needs");
+    let requesting = |cpu: &str| admit(&state, &pod("b", &json!({"requests": {"cpu": cpu}})));
+    assert!(requesting("400m").is_ok());
+    assert_eq!(
+        requesting("0.5").unwrap_err(),
+        "exceeded quota: shop, requested: requests.cpu=500m, used: 600m, limited: 1"
+    );
+    let unnamed = admit(&state, &pod("b", &json!({}))).unwrap_err();
+    assert_eq!(unnamed, "failed quota: shop: must specify requests.cpu for every container");
 }
 
 #[test]
-fn two_pods_at_once_cannot_both_take_what_is_left() {
-    let mut there = snapshot(&[quota(&json!({"pods": "1"}))]);
-    let create = |name: &str, there: &Snapshot| {
-        let mut admission = Admission::to("default", there);
+fn concurrent_pods_cannot_both_use_remaining_quota() {
+    let mut state = snapshot(&[quota(&json!({"pods": "1"}))]);
+    let create = |name: &str, state: &Snapshot| {
+        let mut admission = Admission::for_namespace("default", state);
         let mut made = object(pod(name, &json!({})));
-        admission.create(&PODS, &mut made).unwrap();
-        let second = admission.create(&PODS, &mut object(pod("more", &json!({})))).unwrap_err();
-        assert_eq!(second.to_string(), "quota shop is exceeded: 1 more of pods, 1 of 1 are used");
+        admission.admit_create(&PODS, &mut made).unwrap();
+        let second = admission.admit_create(&PODS, &mut object(pod("more", &json!({})))).unwrap_err();
+        assert_eq!(second.to_string(), "exceeded quota: shop, requested: pods=1, used: 1, limited: 1");
         let key = PODS.key(Some("default"), name).unwrap();
-        admission.count(Txn::new().create(key, made.to_document()))
+        admission.add_quota_updates(Txn::new().create(key, made.to_document()))
     };
-    let [one, other] = ["a", "b"].map(|name| create(name, &there));
-    assert!(there.commit(&one).is_ok());
-    assert!(there.commit(&other).is_err(), "it was decided on a quota that has changed");
-    let stored = there.find(&RESOURCEQUOTAS, Some("default"), "shop").unwrap();
+    let [one, other] = ["a", "b"].map(|name| create(name, &state));
+    assert!(state.commit(&one).is_ok());
+    assert!(state.commit(&other).is_err(), "the second transaction must conflict on the quota");
+    let stored = state.find(&RESOURCEQUOTAS, Some("default"), "shop").unwrap();
     assert_eq!(stored.object.at(&["status"]), Some(&json!({"hard": {"pods": "1"}, "used": {"pods": "1"}})));
-    assert_eq!(status(stored, &there), stored.object, "what was counted is what is there");
+    assert_eq!(with_quota_status(stored, &state), stored.object, "the charged usage must match the recomputed usage");
 }
 
 #[test]
-fn only_what_a_change_adds_is_counted() {
+fn update_is_charged_only_for_increase() {
     let service = |kind: &str| {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "default"},
             "spec": {"type": kind, "ports": [{"port": 80}]}})
     };
-    let there = snapshot(&[quota(&json!({"services": "1", "services.nodeports": "0"})), service("ClusterIP")]);
+    let state = snapshot(&[quota(&json!({"services": "1", "services.nodeports": "0"})), service("ClusterIP")]);
     let change = |to: &str| {
         let (before, after) = (object(service("ClusterIP")), object(service(to)));
-        Admission::to("default", &there).change(&SERVICES, &before, &after).map_err(|denied| denied.to_string())
+        Admission::for_namespace("default", &state)
+            .admit_update(&SERVICES, &before, &after)
+            .map_err(|denied| denied.to_string())
     };
     assert_eq!(change("ClusterIP"), Ok(()));
     assert_eq!(
         change("NodePort").unwrap_err(),
-        "quota shop is exceeded: 1 more of services.nodeports, 0 of 0 are used"
+        "exceeded quota: shop, requested: services.nodeports=1, used: 0, limited: 0"
     );
 }
 
 #[test]
-fn a_quota_with_scopes_counts_some_pods_only() {
+fn scoped_quota_counts_only_matching_pods() {
     let mut idle = quota(&json!({"pods": "0"}));
     idle["spec"]["scopes"] = json!(["BestEffort"]);
-    let there = snapshot(&[idle]);
-    assert!(admit(&there, &pod("a", &json!({"requests": {"cpu": "1"}}))).is_ok());
-    assert!(admit(&there, &pod("a", &json!({}))).is_err());
+    let state = snapshot(&[idle]);
+    assert!(admit(&state, &pod("a", &json!({"requests": {"cpu": "1"}}))).is_ok());
+    assert!(admit(&state, &pod("a", &json!({}))).is_err());
 }
 
 #[test]
-fn containers_get_what_they_do_not_name() {
-    let there = snapshot(&[range(&json!([{"type": "Container",
+fn limit_range_defaults_missing_resources() {
+    let state = snapshot(&[range(&json!([{"type": "Container",
         "default": {"memory": "64Mi"}, "defaultRequest": {"cpu": "100m"}, "max": {"cpu": "1"}}]))]);
     let resources = |given: Value| {
-        let admitted = admit(&there, &pod("a", &given)).unwrap();
+        let admitted = admit(&state, &pod("a", &given)).unwrap();
         admitted.at(&["spec", "containers"]).unwrap()[0]["resources"].clone()
     };
     let all = json!({"limits": {"cpu": "1", "memory": "64Mi"}, "requests": {"cpu": "100m", "memory": "64Mi"}});
     assert_eq!(resources(json!({})), all);
     let own = json!({"limits": {"cpu": "500m", "memory": "64Mi"}, "requests": {"cpu": "500m", "memory": "64Mi"}});
-    assert_eq!(resources(json!({"limits": {"cpu": "500m"}})), own, "whoever names a limit asks for it");
+    assert_eq!(resources(json!({"limits": {"cpu": "500m"}})), own, "the request defaults to the container's own limit");
 }
 
 #[test]
-fn who_names_a_limit_and_no_request_asks_for_the_limit_also_where_nothing_is_bounded() {
+fn request_defaults_to_limit_without_limit_range() {
     let given = json!({"limits": {"cpu": "2", "memory": "64Mi"}, "requests": {"cpu": "1"}});
     let admitted = admit(&snapshot(&[]), &pod("a", &given)).unwrap();
     let container = &admitted.items(&["spec", "containers"])[0];
@@ -141,54 +146,58 @@ fn who_names_a_limit_and_no_request_asks_for_the_limit_also_where_nothing_is_bou
 }
 
 #[test]
-fn what_is_out_of_range_is_told_with_its_bound() {
-    let there = snapshot(&[range(&json!([
+fn limit_range_error_includes_bound() {
+    let state = snapshot(&[range(&json!([
         {"type": "Container", "min": {"memory": "16Mi"}, "max": {"memory": "1Gi"}, "maxLimitRequestRatio": {"memory": "2"}},
         {"type": "Pod", "max": {"cpu": "2"}}]))]);
     let refused = |memory: (&str, &str), cpu: &str| {
         let resources = json!({"requests": {"memory": memory.0}, "limits": {"memory": memory.1, "cpu": cpu}});
-        admit(&there, &pod("a", &resources)).unwrap_err()
+        admit(&state, &pod("a", &resources)).unwrap_err()
     };
-    let told = [
+    let messages = [
         refused(("8Mi", "64Mi"), "1"),
         refused(("1Gi", "2Gi"), "1"),
         refused(("64Mi", "256Mi"), "1"),
         refused(("64Mi", "64Mi"), "3"),
     ];
     assert_eq!(
-        told,
+        messages,
         [
-            "container app asks for 8Mi of memory, and at least 16Mi is allowed here",
-            "container app may take 2Gi of memory, and at most 1Gi is allowed here",
-            "the limit for memory of container app is more than 2 times its request, the most here",
-            "the pod may take 3 of cpu, and at most 2 is allowed here",
+            "container app requests 8Mi of memory, but the minimum allowed by the LimitRange is 16Mi",
+            "container app is limited to 2Gi of memory, but the maximum allowed by the LimitRange is 1Gi",
+            "the memory limit of container app exceeds the maximum limit-to-request ratio of 2",
+            "the pod is limited to 3 of cpu, but the maximum allowed by the LimitRange is 2",
         ]
     );
 }
 
 #[test]
-fn a_pod_gets_the_pull_secrets_of_its_account_unless_it_has_some() {
+fn pod_inherits_service_account_pull_secrets() {
     let account = |name: &str, secret: &str| {
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name, "namespace": "default"},
             "imagePullSecrets": [{"name": secret}]})
     };
-    let there = snapshot(&[account("web", "ours"), account("default", "usual")]);
-    let secrets = |there: &Snapshot, spec: Value| {
+    let state = snapshot(&[account("web", "ours"), account("default", "usual")]);
+    let secrets = |state: &Snapshot, spec: Value| {
         let mut pod = pod("a", &json!({}));
         pod["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
-        let admitted = admit(there, &pod)?;
+        let admitted = admit(state, &pod)?;
         Ok::<_, String>(admitted.items(&["spec", "imagePullSecrets"]).first().map(|secret| secret["name"].clone()))
     };
-    assert_eq!(secrets(&there, json!({"serviceAccountName": "web"})), Ok(Some("ours".into())));
-    assert_eq!(secrets(&there, json!({})), Ok(Some("usual".into())));
-    assert_eq!(secrets(&there, json!({"imagePullSecrets": [{"name": "own"}]})), Ok(Some("own".into())));
-    assert_eq!(secrets(&snapshot(&[]), json!({"serviceAccountName": "default"})), Ok(None), "nobody has to make it");
-    let missing = secrets(&there, json!({"serviceAccountName": "db"})).unwrap_err();
-    assert_eq!(missing, "there is no service account `db` in its namespace");
+    assert_eq!(secrets(&state, json!({"serviceAccountName": "web"})), Ok(Some("ours".into())));
+    assert_eq!(secrets(&state, json!({})), Ok(Some("usual".into())));
+    assert_eq!(secrets(&state, json!({"imagePullSecrets": [{"name": "own"}]})), Ok(Some("own".into())));
+    assert_eq!(
+        secrets(&snapshot(&[]), json!({"serviceAccountName": "default"})),
+        Ok(None),
+        "the default account exists implicitly"
+    );
+    let missing = secrets(&state, json!({"serviceAccountName": "db"})).unwrap_err();
+    assert_eq!(missing, "service account `db` not found in the pod's namespace");
 }
 
 #[test]
-fn a_pod_that_would_have_more_of_its_node_than_its_namespace_allows_is_not_let_in() {
+fn pod_violating_security_level_is_denied() {
     let namespace = |level: &str| {
         let labels = json!({"pod-security.kubernetes.io/enforce": level});
         snapshot(&[json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default", "labels": labels}})])
@@ -200,25 +209,27 @@ fn a_pod_that_would_have_more_of_its_node_than_its_namespace_allows_is_not_let_i
     let because = "violates PodSecurity \"baseline:latest\": host namespaces (hostPID=true)";
     assert_eq!(admit(&strict, &spy).unwrap_err(), because);
 
-    // One that was there before stays, but does not become another program.
+    // An existing pod may be updated, but not with a new image.
     let change = |field: &str| {
         let mut after = spy.clone();
         after["spec"]["containers"][0][field] = json!("other");
         let (before, after) = (object(spy.clone()), object(after));
-        Admission::to("default", &strict).change(&PODS, &before, &after).map_err(|denied| denied.to_string())
+        Admission::for_namespace("default", &strict)
+            .admit_update(&PODS, &before, &after)
+            .map_err(|denied| denied.to_string())
     };
     assert_eq!((change("terminationMessagePath"), change("image")), (Ok(()), Err(because.to_owned())));
 }
 
 #[test]
-fn names_that_can_be_counted_are_known() {
+fn recognises_supported_quota_resources() {
     for name in
         ["pods", "cpu", "limits.memory", "requests.nvidia.com/gpu", "count/deployments.apps", "services.loadbalancers"]
     {
-        assert!(is_counted(name), "{name}");
+        assert!(is_quota_resource(name), "{name}");
     }
     let of_class = "gold.storageclass.storage.k8s.io/requests.storage";
     for name in ["pod", "count/nodes", "limits", "memroy", of_class] {
-        assert!(!is_counted(name), "{name}");
+        assert!(!is_quota_resource(name), "{name}");
     }
 }

@@ -1,4 +1,4 @@
-//! The kinds of the group `apps`, with the columns `kubectl` shows for them.
+//! Kinds of the `apps` group and their `kubectl` table columns.
 
 use super::{AGE, Access, Cell, Kind, NAME, computed, path, wide};
 
@@ -90,7 +90,7 @@ pub const STATEFULSETS: Kind = Kind {
     ],
 };
 
-/// Controller revisions: the templates that a stateful set's pods are, and were, made from.
+/// Controller revisions: the current and past pod templates of a StatefulSet.
 pub const CONTROLLERREVISIONS: Kind = Kind {
     group: "apps",
     version: "v1",
@@ -99,6 +99,6 @@ pub const CONTROLLERREVISIONS: Kind = Kind {
     singular: "controllerrevision",
     short: &[],
     namespaced: true,
-    access: Access::Observed,
+    access: Access::ReadOnly,
     columns: &[NAME, computed("CONTROLLER", "controller"), path("REVISION", &["revision"], "0"), AGE],
 };

@@ -1,4 +1,4 @@
-//! The kinds of the group `autoscaling`, with the columns `kubectl` shows for them.
+//! Kinds of the `autoscaling` group and their `kubectl` table columns.
 
 use super::{AGE, Access, Kind, NAME, computed, path};
 

@@ -1,4 +1,4 @@
-//! The kinds of the group `batch`, with the columns `kubectl` shows for them.
+//! Kinds of the `batch` group and their `kubectl` table columns.
 
 use super::{AGE, Access, Cell, Kind, NAME, computed, path, wide};
 

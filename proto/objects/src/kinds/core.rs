@@ -1,4 +1,4 @@
-//! The kinds of the core group, with the columns `kubectl` shows for them.
+//! Kinds of the core group and their `kubectl` table columns.
 
 use super::{AGE, Access, Cell, Kind, NAME, computed, path, wide};
 
@@ -15,7 +15,7 @@ pub const NAMESPACES: Kind = Kind {
     columns: &[NAME, path("STATUS", &["status", "phase"], "Active"), AGE],
 };
 
-/// Nodes: made when a machine joins.
+/// Nodes, created when a machine joins.
 pub const NODES: Kind = Kind {
     group: "",
     version: "v1",
@@ -24,7 +24,7 @@ pub const NODES: Kind = Kind {
     singular: "node",
     short: &["no"],
     namespaced: false,
-    access: Access::Adopted,
+    access: Access::NoCreate,
     columns: &[
         NAME,
         computed("STATUS", "node_status"),
@@ -64,7 +64,7 @@ pub const SECRETS: Kind = Kind {
     columns: &[NAME, path("TYPE", &["type"], "Opaque"), computed("DATA", "data_count"), AGE],
 };
 
-/// Service accounts: as whom pods run.
+/// Service accounts: the identities that pods run as.
 pub const SERVICEACCOUNTS: Kind = Kind {
     group: "",
     version: "v1",
@@ -98,7 +98,7 @@ pub const SERVICES: Kind = Kind {
     ],
 };
 
-/// Resource quotas: how much all objects of a namespace may come to.
+/// Resource quotas: limits on the total usage of a namespace.
 pub const RESOURCEQUOTAS: Kind = Kind {
     group: "",
     version: "v1",
@@ -111,7 +111,7 @@ pub const RESOURCEQUOTAS: Kind = Kind {
     columns: &[NAME, computed("REQUEST", "quota_request"), computed("LIMIT", "quota_limit"), AGE],
 };
 
-/// Limit ranges: what containers of a namespace get that do not say, and how much one may ask for.
+/// Limit ranges: default resources and per-container bounds in a namespace.
 pub const LIMITRANGES: Kind = Kind {
     group: "",
     version: "v1",
@@ -168,7 +168,7 @@ pub const PERSISTENTVOLUMECLAIMS: Kind = Kind {
     ],
 };
 
-/// Persistent volumes: made when a claim is first used.
+/// Persistent volumes, provisioned when a claim is first used.
 pub const PERSISTENTVOLUMES: Kind = Kind {
     group: "",
     version: "v1",
@@ -177,7 +177,7 @@ pub const PERSISTENTVOLUMES: Kind = Kind {
     singular: "persistentvolume",
     short: &["pv"],
     namespaced: false,
-    access: Access::Adopted,
+    access: Access::NoCreate,
     columns: &[
         NAME,
         path("CAPACITY", &["spec", "capacity", "storage"], ""),
@@ -193,7 +193,7 @@ pub const PERSISTENTVOLUMES: Kind = Kind {
     ],
 };
 
-/// Events: what happened to an object; kept for an hour.
+/// Events, retained for one hour.
 pub const EVENTS: Kind = Kind {
     group: "",
     version: "v1",
@@ -202,7 +202,7 @@ pub const EVENTS: Kind = Kind {
     singular: "event",
     short: &["ev"],
     namespaced: true,
-    access: Access::Observed,
+    access: Access::ReadOnly,
     columns: &[
         computed("LAST SEEN", "event_last_seen"),
         path("TYPE", &["type"], ""),

@@ -1,4 +1,4 @@
-//! The kinds of the group `policy`, with the columns `kubectl` shows for them.
+//! Kinds of the `policy` group and their `kubectl` table columns.
 
 use super::{AGE, Access, Kind, NAME, path};
 

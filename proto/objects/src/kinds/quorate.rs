@@ -1,4 +1,5 @@
-//! The cluster's own records: objects like any other, but not served as such.
+//! Internal kinds of the `quorate.dev` group. They are stored like other objects but not served by
+//! the API.
 
 use super::{AGE, Access, Kind, NAME};
 
@@ -19,18 +20,20 @@ const fn internal(kind: &'static str, plural: &'static str, singular: &'static s
 /// The cluster itself, one object named `cluster`: ranges, zone, the CA's certificates and its sealed key.
 pub const CLUSTERS: Kind = internal("Cluster", "clusters", "cluster");
 
-/// Join tokens: a sealed verifier, how many uses are left, until when.
+/// Join tokens: a sealed verifier, the remaining uses and the expiry time.
 pub const JOINTOKENS: Kind = internal("JoinToken", "jointokens", "jointoken");
 
-/// Addresses that are taken: one object per service address and per node's pod range, created with a compare so that none is
-/// given out twice.
+/// Address allocations: one object per Service IP and per node pod CIDR. They are created with a
+/// compare, so none is allocated twice.
 pub const ADDRESSES: Kind = internal("Address", "addresses", "address");
 
-/// What the record of a node's part of the pod range is called among [`ADDRESSES`]: `10.214.1.0-24` for `10.214.1.0/24`.
+/// Returns the [`ADDRESSES`] name of a node's pod CIDR, such as `10.214.1.0-24` for
+/// `10.214.1.0/24`.
 #[must_use]
 pub fn range_name(range: &str) -> String {
     range.replace('/', "-")
 }
 
-/// Images that users gave the cluster: a name and the id that it means, so that every node takes the same for it.
+/// Images loaded by users. Each maps a name to an image ID, so that all nodes resolve the name
+/// identically.
 pub const IMAGES: Kind = internal("Image", "images", "image");

@@ -1,8 +1,8 @@
-//! The kinds of the group `scheduling.k8s.io`, with the columns `kubectl` shows for them.
+//! Kinds of the `scheduling.k8s.io` group and their `kubectl` table columns.
 
 use super::{AGE, Access, Kind, NAME, path};
 
-/// Priority classes: how important pods are, by name.
+/// Priority classes: named pod priorities.
 pub const PRIORITYCLASSES: Kind = Kind {
     group: "scheduling.k8s.io",
     version: "v1",

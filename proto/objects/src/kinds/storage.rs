@@ -1,4 +1,4 @@
-//! The kinds of the group `storage.k8s.io`, with the columns `kubectl` shows for them.
+//! Kinds of the `storage.k8s.io` group and their `kubectl` table columns.
 
 use super::{AGE, Access, Kind, computed, path};
 

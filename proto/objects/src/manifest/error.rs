@@ -1,105 +1,106 @@
-//! Why a manifest was not read, in the words a user sees.
+//! Manifest errors and their user-facing messages.
 //!
-//! Invariant: every error names its file, and its line where it has one.
+//! Invariant: every error names its file, and its line if it has one.
 
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use thiserror::Error;
 
 use super::{MAX_BYTES, MAX_DOCUMENTS};
 
-/// Why a manifest was not read.
+/// The reason a manifest was rejected.
 #[derive(Debug, Error)]
 pub enum ManifestError {
     /// Larger than [`MAX_BYTES`].
-    #[error("{file}: {bytes} bytes are more than a manifest may have ({MAX_BYTES})")]
+    #[error("{file}: manifest is {bytes} bytes, exceeding the limit of {MAX_BYTES}")]
     TooLarge {
         /// The file.
         file: String,
-        /// Its size.
+        /// The file size in bytes.
         bytes: usize,
     },
     /// More objects than [`MAX_DOCUMENTS`], counting those in lists.
-    #[error("{file}: {objects} objects are more than a manifest may have ({MAX_DOCUMENTS})")]
+    #[error("{file}: manifest has {objects} objects, exceeding the limit of {MAX_DOCUMENTS}")]
     TooManyObjects {
         /// The file.
         file: String,
-        /// How many.
+        /// The number of objects.
         objects: usize,
     },
-    /// Neither YAML nor JSON, or beyond a limit inside.
+    /// The text is not valid YAML or JSON, or exceeds a parser limit.
     #[error("{file}:{line}: {message}")]
     Malformed {
         /// The file.
         file: String,
         /// The line, counted from 1.
         line: u64,
-        /// What is wrong.
+        /// The error message.
         message: String,
-        /// What to do instead, where we know.
+        /// A suggested fix, if one is known.
         hint: Option<String>,
-        /// What the parser said.
+        /// The parser's error.
         #[source]
         source: Box<serde_saphyr::Error>,
     },
-    /// It was read, but some objects are not acceptable. Never empty.
-    #[error("{}", lines(file, flaws).join("\n"))]
+    /// The text was parsed, but at least one object is invalid.
+    #[error("{}", lines(file, diagnostics).join("\n"))]
     Objects {
         /// The file.
         file: String,
-        /// All that is wrong, in the order of the file.
-        flaws: Vec<Flaw>,
+        /// All errors, in file order.
+        diagnostics: Vec<ManifestDiagnostic>,
     },
 }
 
-/// One thing that is wrong with an object.
+/// One error in a manifest object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Flaw {
+pub struct ManifestDiagnostic {
     /// The object: `deployment.apps/web`; `None` if it has no name or kind.
     pub object: Option<String>,
     /// The line, counted from 1.
     pub line: u64,
-    /// What, as a sentence.
+    /// The error message.
     pub message: String,
-    /// What to do instead, where we know.
+    /// A suggested fix, if one is known.
     pub hint: Option<String>,
 }
 
 impl ManifestError {
-    /// The refusal a user gets. `done` is what did not happen: with `applied`, `deployment.apps/web was not applied`.
+    /// Converts to an [`ApiError`]. `done` is the operation's past participle: `applied` gives
+    /// `deployment.apps/web was not applied`.
     #[must_use]
-    pub fn refusal(&self, done: &str) -> Refusal {
-        let (reason, thing, because, hint) = match self {
+    pub fn to_api_error(&self, done: &str) -> ApiError {
+        let (reason, subject, because, hint) = match self {
             Self::TooLarge { file, .. } | Self::TooManyObjects { file, .. } => {
                 (Reason::TooLarge, file.clone(), self.to_string(), Some("split the file".to_owned()))
             }
             Self::Malformed { file, line, hint, .. } => {
-                let hint = hint.clone().unwrap_or_else(|| format!("correct line {line}, or one just above it"));
+                let hint = hint.clone().unwrap_or_else(|| format!("check the syntax at or just above line {line}"));
                 (Reason::BadRequest, file.clone(), self.to_string(), Some(hint))
             }
-            Self::Objects { file, flaws } => {
-                let object = flaws.first().and_then(|flaw| flaw.object.clone());
-                let one = flaws.iter().all(|flaw| flaw.object == object);
-                let hint = match flaws.as_slice() {
-                    [flaw] => flaw.hint.clone(),
-                    _ => Some(format!("correct each of them: nothing in {file} was {done}")),
+            Self::Objects { file, diagnostics } => {
+                let object = diagnostics.first().and_then(|diagnostic| diagnostic.object.clone());
+                let one = diagnostics.iter().all(|diagnostic| diagnostic.object == object);
+                let hint = match diagnostics.as_slice() {
+                    [diagnostic] => diagnostic.hint.clone(),
+                    _ => Some(format!("fix all of these errors: nothing in {file} was {done}")),
                 };
-                let thing = object.filter(|_| one).unwrap_or_else(|| file.clone());
-                (Reason::Invalid, thing, lines(file, flaws).join(ALIGNED), hint)
+                let subject = object.filter(|_| one).unwrap_or_else(|| file.clone());
+                (Reason::Invalid, subject, lines(file, diagnostics).join(ALIGNED), hint)
             }
         };
-        Refusal { reason, what: format!("{thing} was not {done}"), because, hint }
+        ApiError { reason, what: format!("{subject} was not {done}"), because, hint }
     }
 }
 
-/// Puts further lines of a reason below its first: behind `  because: `.
+/// Line separator that aligns continuation lines with the text after `  because: `.
 const ALIGNED: &str = "\n           ";
 
-/// A line for each flaw; if there are several, each with its own hint.
-fn lines(file: &str, flaws: &[Flaw]) -> Vec<String> {
-    flaws
+/// Formats one line per error. With several errors, each line includes its own hint.
+fn lines(file: &str, diagnostics: &[ManifestDiagnostic]) -> Vec<String> {
+    diagnostics
         .iter()
-        .map(|Flaw { line, message, hint, .. }| match hint {
-            Some(hint) if flaws.len() > 1 => format!("{file}:{line}: {message} ({hint})"),
+        .map(|ManifestDiagnostic { line, message, hint, .. }| match hint {
+            Some(hint) if diagnostics.len() > 1 => format!("{file}:{line}: {message} ({hint})"),
             _ => format!("{file}:{line}: {message}"),
         })
         .collect()

@@ -1,4 +1,4 @@
-//! What a manifest is read as, and what a user is told about a bad one.
+//! Tests for manifest parsing and its error messages.
 
 use std::fmt::Write as _;
 
@@ -37,19 +37,19 @@ fn data(text: &str) -> Value {
     only(&config(text)).at(&["data"]).unwrap().clone()
 }
 
-/// Manifests that are refused, each with what it shows.
-fn bad() -> Vec<(&'static str, String)> {
+/// Returns invalid manifests, each with a title.
+fn invalid_manifests() -> Vec<(&'static str, String)> {
     vec![
         ("a misspelt field", DEPLOYMENT.to_owned()),
         ("fields of the wrong type", config("  debug: yes\n  port: 80\n  mode: 0644\n")),
         ("several objects", format!("{DEPLOYMENT}---\n{}", config("  a: 1\n"))),
         ("an alias without an anchor", "a: *b\n".to_owned()),
-        ("a key that stands there twice", config("  a: x\n  b: x\n  a: y\n")),
-        ("a key that stands there twice, once as a number", config("  1: x\n  \"1\": y\n")),
+        ("a duplicate key", config("  a: x\n  b: x\n  a: y\n")),
+        ("a duplicate key, once as a number", config("  1: x\n  \"1\": y\n")),
         ("a tab for indentation", "metadata:\n\tname: web\n".to_owned()),
         ("a bracket that is not closed", "a: [b\n".to_owned()),
         ("a tag", config("  a: !secret x\n")),
-        ("a number without an end", config("  a: .inf\n")),
+        ("an infinite number", config("  a: .inf\n")),
         ("no object at all", "hello\n".to_owned()),
         ("a list without a kind", "- a\n- b\n".to_owned()),
         ("no apiVersion", "kind: Pod\nmetadata: { name: web }\n".to_owned()),
@@ -58,11 +58,11 @@ fn bad() -> Vec<(&'static str, String)> {
             "a kind that is not served",
             "apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: { name: shop }\n".to_owned(),
         ),
+        ("a terminal escape sequence", "apiVersion: v1\nkind: \"\\e[31mPod\"\nmetadata: { name: web }\n".to_owned()),
         (
-            "something a terminal would obey",
-            "apiVersion: v1\nkind: \"\\e[31mPod\"\nmetadata: { name: web }\n".to_owned(),
+            "an error inside a List",
+            format!("apiVersion: v1\nkind: List\nitems:\n- {}", DEPLOYMENT.replace('\n', "\n  ")),
         ),
-        ("something in a list", format!("apiVersion: v1\nkind: List\nitems:\n- {}", DEPLOYMENT.replace('\n', "\n  "))),
         (
             "JSON",
             "{\"apiVersion\": \"v1\",\n\t\"kind\": \"ConfigMap\",\n\t\"metadata\": {\"name\": \"c\"},\n\t\"dat\": {}}"
@@ -85,20 +85,20 @@ fn bad() -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn a_bad_manifest_is_refused_with_its_line_and_what_to_do() {
-    let mut told = String::new();
-    for (title, text) in bad() {
-        let refusal = read(&text, "web.yaml").expect_err(title).refusal("applied");
-        write!(told, "# {title}\n{refusal}\n\n").unwrap();
+fn invalid_manifest_reports_line_and_hint() {
+    let mut output = String::new();
+    for (title, text) in invalid_manifests() {
+        let error = read(&text, "web.yaml").expect_err(title).to_api_error("applied");
+        write!(output, "# {title}\n{error}\n\n").unwrap();
     }
-    insta::assert_snapshot!(told);
+    insta::assert_snapshot!(output);
 }
 
 #[test]
-fn the_example_of_the_documentation_is_told_as_documented() {
+fn documented_example_has_documented_error() {
     let error = read(DEPLOYMENT, "web.yaml").unwrap_err();
     assert_eq!(
-        error.refusal("applied").to_string(),
+        error.to_api_error("applied").to_string(),
         "error: deployment.apps/web was not applied\n  \
          because: web.yaml:14: `spec.template.spec.containers[0].imagePolicy` is not a field of Container\n  \
          hint: did you mean `imagePullPolicy`?"
@@ -106,7 +106,7 @@ fn the_example_of_the_documentation_is_told_as_documented() {
 }
 
 #[test]
-fn documents_are_read_in_order_with_their_lines_and_empty_ones_are_skipped() {
+fn documents_keep_order_and_lines_and_skip_empty() {
     let text = format!(
         "---\n# nothing\n---\n{}---\n---\n{}",
         config("  a: x\n"),
@@ -120,7 +120,7 @@ fn documents_are_read_in_order_with_their_lines_and_empty_ones_are_skipped() {
 }
 
 #[test]
-fn lists_are_taken_apart_also_inside_each_other() {
+fn nested_lists_are_flattened() {
     let item = |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     let inner = json!({"apiVersion": "v1", "kind": "List", "items": [item("b"), item("c")]});
     let text = json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": [item("a"), inner]}).to_string();
@@ -129,7 +129,7 @@ fn lists_are_taken_apart_also_inside_each_other() {
 }
 
 #[test]
-fn an_older_version_of_a_kind_is_read_as_the_newest() {
+fn older_api_version_is_converted() {
     let scaler = "\
 apiVersion: autoscaling/v1
 kind: HorizontalPodAutoscaler
@@ -155,13 +155,13 @@ spec:
     assert_eq!(objects[0].object.at(&["spec", "metrics"]), Some(&metrics));
 
     let surveyed = survey(&text, "old.yaml").unwrap();
-    assert!(surveyed.iter().all(|found| found.survey.problems.is_empty()), "{surveyed:?}");
+    assert!(surveyed.iter().all(|found| found.survey.errors.is_empty()), "{surveyed:?}");
     let names: Vec<_> = surveyed.iter().filter_map(|found| found.name.as_deref()).collect();
     assert_eq!(names, ["horizontalpodautoscaler.autoscaling/web", "cronjob.batch/tidy"]);
 }
 
 #[test]
-fn aliases_and_merge_keys_are_written_out_as_by_kubectl() {
+fn aliases_and_merge_keys_expand_like_kubectl() {
     let web = only(
         "\
 apiVersion: apps/v1
@@ -191,39 +191,36 @@ spec:
 }
 
 #[test]
-fn anchors_that_would_unfold_into_gigabytes_are_refused() {
-    // Each level holds the one before it nine times: the last would be 9^15 strings.
+fn alias_bombs_are_rejected() {
+    // Each level repeats the previous one nine times, so the last would have 9^15 strings.
     let levels = ('a'..='o').map(|name| {
         let before = char::from_u32(u32::from(name) - 1).filter(|before| before.is_alphabetic());
         let item = before.map_or_else(|| "x".to_owned(), |before| format!("*{before}"));
         format!("{name}: &{name} [{}]\n", [item.as_str(); 9].join(","))
     });
     let text = levels.collect::<String>();
-    // One text, repeated often enough to fill the memory.
+    // One long string, repeated often enough to exhaust memory.
     let long = format!("a: &a {}\nb: [{}]\n", "x".repeat(1 << 20), ["*a"; 1000].join(","));
     for bomb in [text, long] {
-        let refusal = read(&bomb, "web.yaml").unwrap_err().refusal("applied");
-        assert!(
-            refusal.because.ends_with("what anchors (`&`) and aliases (`*`) unfold into is too large"),
-            "{refusal}"
-        );
+        let error = read(&bomb, "web.yaml").unwrap_err().to_api_error("applied");
+        assert!(error.because.ends_with("anchors (`&`) and aliases (`*`) expand beyond the size limit"), "{error}");
     }
 }
 
 #[test]
-fn a_config_map_with_a_key_called_items_is_no_list() {
+fn config_map_with_items_key_is_not_a_list() {
     let text = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: c }\ndata: { items: x, kind: List }\n";
     assert_eq!(only(text).at(&["data"]), Some(&json!({"items": "x", "kind": "List"})));
 }
 
 #[test]
-fn a_name_that_is_only_begun_is_left_to_the_cluster() {
+fn generate_name_leaves_name_empty() {
     let object = only("apiVersion: v1\nkind: ConfigMap\nmetadata: { generateName: run- }\n");
     assert_eq!((object.name(), object.text(&["metadata", "generateName"])), ("", Some("run-")));
 }
 
 #[test]
-fn every_field_has_a_line_and_one_that_is_missing_that_of_where_it_belongs() {
+fn field_lines_fall_back_to_closest_ancestor() {
     let text = DEPLOYMENT.replace("imagePolicy", "imagePullPolicy");
     let object = &read(&text, "web.yaml").unwrap()[0];
     let field = |name: &str| Step::Field(name.to_owned());
@@ -241,7 +238,7 @@ fn every_field_has_a_line_and_one_that_is_missing_that_of_where_it_belongs() {
 }
 
 #[test]
-fn numbers_of_a_file_mode_are_octal_as_in_kubernetes() {
+fn file_modes_parse_as_octal() {
     let pod = only(
         "apiVersion: v1\nkind: Pod\nmetadata: { name: p }\nspec:\n  containers: [{ name: c }]\n  volumes:\n  \
          - { name: a, secret: { secretName: s, defaultMode: 0400 } }\n  - { name: b, configMap: { name: m, defaultMode: 0o644 } }\n  \
@@ -254,7 +251,7 @@ fn numbers_of_a_file_mode_are_octal_as_in_kubernetes() {
 }
 
 #[test]
-fn what_stands_in_quotes_is_text_whatever_it_looks_like() {
+fn quoted_scalars_stay_strings() {
     let text =
         "  a: \"yes\"\n  b: 'on'\n  c: \"0644\"\n  d: \"null\"\n  e: '1e3'\n  g: \"\"\n  h: 1.2.3\n  i: 12:30:45\n";
     assert_eq!(
@@ -264,7 +261,7 @@ fn what_stands_in_quotes_is_text_whatever_it_looks_like() {
 }
 
 #[test]
-fn a_text_without_a_value_is_empty_as_in_kubernetes() {
+fn missing_string_value_becomes_empty() {
     assert_eq!(data("  a:\n  b: x\n"), json!({"a": "", "b": "x"}));
     let labels = "labels:\n        app: web\n        track:";
     let web = DEPLOYMENT.replace("imagePolicy", "imagePullPolicy").replace("labels: { app: web }", labels);
@@ -273,7 +270,7 @@ fn a_text_without_a_value_is_empty_as_in_kubernetes() {
 }
 
 #[test]
-fn yes_and_on_without_quotes_are_true_as_in_kubernetes() {
+fn unquoted_yes_and_on_are_booleans() {
     let pod = |word: &str| {
         format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{ name: p }}\nspec:\n  hostNetwork: {word}\n  containers: [{{ name: c }}]\n"
@@ -285,7 +282,7 @@ fn yes_and_on_without_quotes_are_true_as_in_kubernetes() {
 }
 
 #[test]
-fn text_arrives_as_it_was_written() {
+fn strings_are_preserved_exactly() {
     assert_eq!(data("  größe: \"日本語 🦀 \\u00e9\"\n"), json!({"größe": "日本語 🦀 é"}));
     assert_eq!(data("  a: |\n    one\n      two\n\n    three\n"), json!({"a": "one\n  two\n\nthree\n"}));
     assert_eq!(data("  a: >-\n    one\n    two\n"), json!({"a": "one two"}));
@@ -296,7 +293,7 @@ fn text_arrives_as_it_was_written() {
 }
 
 #[test]
-fn line_ends_of_other_systems_and_a_byte_order_mark_change_nothing() {
+fn crlf_and_byte_order_mark_are_ignored() {
     let text = format!("\u{feff}{}", config("  a: |\n    x\n    y\n").replace('\n', "\r\n"));
     assert_eq!(only(&text).at(&["data", "a"]), Some(&json!("x\ny\n")));
     let bad = DEPLOYMENT.replace('\n', "\r\n");
@@ -304,26 +301,26 @@ fn line_ends_of_other_systems_and_a_byte_order_mark_change_nothing() {
 }
 
 #[test]
-fn one_huge_line_is_read() {
+fn very_long_line_is_parsed() {
     let line = "x".repeat(1 << 20);
     assert_eq!(data(&format!("  a: {line}\n")), json!({"a": line}));
 }
 
 #[test]
-fn what_is_stored_and_does_nothing_comes_with_its_line() {
+fn ignored_field_warning_has_line() {
     let text = "apiVersion: v1\nkind: ServiceAccount\nmetadata:\n  name: web\nautomountServiceAccountToken: true\n";
     let object = &read(text, "web.yaml").unwrap()[0];
-    let told: Vec<_> = object
+    let output: Vec<_> = object
         .warnings
         .iter()
         .map(|warning| format!("{}: {}", object.locate(&warning.path), warning.message))
         .collect();
     let because = "`automountServiceAccountToken: true` is stored but not honoured: pods get no tokens for the API";
-    assert_eq!(told, [format!("web.yaml:5: {because}")]);
+    assert_eq!(output, [format!("web.yaml:5: {because}")]);
 }
 
 #[test]
-fn an_object_is_what_its_text_says_whichever_way_it_is_written() {
+fn yaml_and_json_parse_to_same_object() {
     let yaml = only(&DEPLOYMENT.replace("          imagePolicy: Always\n", ""));
     assert_eq!(only(&yaml.to_string()), yaml);
     assert_eq!(only(&serde_json::to_string_pretty(yaml.as_map()).unwrap()), yaml);
@@ -331,7 +328,7 @@ fn an_object_is_what_its_text_says_whichever_way_it_is_written() {
 
 proptest::proptest! {
     #[test]
-    fn no_text_makes_the_reader_panic(text in "[a-z0-9 :\\-\n\\[\\]{}&*!|>'\"#%@,?<~\t\\\\]{0,200}") {
-        let _ = read(&text, "x.yaml").map_err(|error| error.refusal("applied").to_string());
+    fn parser_never_panics(text in "[a-z0-9 :\\-\n\\[\\]{}&*!|>'\"#%@,?<~\t\\\\]{0,200}") {
+        let _ = read(&text, "x.yaml").map_err(|error| error.to_api_error("applied").to_string());
     }
 }

@@ -1,6 +1,6 @@
-//! Text → values, with the line of each: the one file that names serde-saphyr's reader.
+//! YAML parsing with line numbers. This is the only file that uses serde-saphyr's deserializer.
 //!
-//! Invariant: a value and its place have the same shape.
+//! Invariant: a value and its [`SourceSpan`] have the same structure.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -14,68 +14,68 @@ use serde_saphyr::{
     budget::BudgetBreach,
 };
 
-use crate::schema::{Path, Step, one_line, shown};
+use crate::schema::{Path, Step, one_line, sanitize};
 
 use super::{MAX_BYTES, MAX_DEPTH, MAX_DOCUMENTS, MAX_VALUES, error::ManifestError};
 
-/// The most values that anchors may hold together, each counted as often as one holds it.
+/// Maximum number of values in all anchors. A value counts once per anchor that contains it.
 const MAX_ANCHORED: usize = 20_000;
 
-/// The most bytes of text, with all that aliases repeat.
+/// Maximum total size of scalars in bytes after alias expansion.
 const MAX_TEXT: usize = 4 * MAX_BYTES;
 
-/// The most characters of what the parser says.
-const SENTENCE: usize = 400;
+/// Maximum length of a parser message in characters.
+const MAX_MESSAGE_CHARS: usize = 400;
 
-/// Where a value stands, and what is in it.
+/// The source lines of a value and its children.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
-    /// The line of its name, or of itself.
+pub(super) struct SourceSpan {
+    /// The line of the value's key, or of the value itself if it has no key.
     line: u64,
-    within: Within,
+    children: SpanChildren,
 }
 
 #[derive(Debug, Clone)]
-enum Within {
-    Nothing,
-    Items(Vec<Place>),
-    Fields(BTreeMap<String, Place>),
+enum SpanChildren {
+    Leaf,
+    Items(Vec<SourceSpan>),
+    Fields(BTreeMap<String, SourceSpan>),
 }
 
-impl Place {
-    /// The line of the value at a path, or of as much of the path as there is.
+impl SourceSpan {
+    /// Returns the line of the value at `path`, or of its closest existing ancestor.
     pub(super) fn line(&self, path: &Path) -> u64 {
-        let mut place = self;
+        let mut span = self;
         for step in &path.0 {
-            let next = match (step, &place.within) {
-                (Step::Index(index), Within::Items(items)) => items.get(*index),
-                (Step::Field(name) | Step::Key(name), Within::Fields(fields)) => fields.get(name),
+            let next = match (step, &span.children) {
+                (Step::Index(index), SpanChildren::Items(items)) => items.get(*index),
+                (Step::Field(name) | Step::Key(name), SpanChildren::Fields(fields)) => fields.get(name),
                 _ => None,
             };
             match next {
-                Some(next) => place = next,
+                Some(next) => span = next,
                 None => break,
             }
         }
-        place.line
+        span.line
     }
 
     pub(super) const fn first_line(&self) -> u64 {
         self.line
     }
 
-    /// The places of the items of a list in this map.
+    /// Returns the spans of the items in this map's list `name`.
     pub(super) fn into_items(self, name: &str) -> Vec<Self> {
-        let Within::Fields(mut fields) = self.within else { return Vec::new() };
-        match fields.remove(name).map(|place| place.within) {
-            Some(Within::Items(items)) => items,
+        let SpanChildren::Fields(mut fields) = self.children else { return Vec::new() };
+        match fields.remove(name).map(|span| span.children) {
+            Some(SpanChildren::Items(items)) => items,
             _ => Vec::new(),
         }
     }
 }
 
-/// All documents of a text that are not empty.
-pub(super) fn documents(text: &str, file: &str) -> Result<Vec<(Value, Place)>, ManifestError> {
+/// Parses all non-empty documents in `text`.
+pub(super) fn documents(text: &str, file: &str) -> Result<Vec<(Value, SourceSpan)>, ManifestError> {
     if text.len() > MAX_BYTES {
         return Err(ManifestError::TooLarge { file: file.to_owned(), bytes: text.len() });
     }
@@ -87,7 +87,7 @@ pub(super) fn documents(text: &str, file: &str) -> Result<Vec<(Value, Place)>, M
             max_recorded_anchor_events: MAX_ANCHORED,
             max_recorded_anchor_bytes: MAX_TEXT,
             max_total_scalar_bytes: MAX_TEXT,
-            enforce_alias_anchor_ratio: false, // the same labels may stand in every object
+            enforce_alias_anchor_ratio: false, // Every object may alias the same labels.
         },
         duplicate_keys: DuplicateKeyPolicy::Error,
         merge_keys: MergeKeyPolicy::Merge,
@@ -97,24 +97,24 @@ pub(super) fn documents(text: &str, file: &str) -> Result<Vec<(Value, Place)>, M
         with_snippet: false,
     };
     serde_saphyr::from_multiple_with_options::<Spanned<Node>>(text, options)
-        .map(|documents| documents.into_iter().map(Node::placed).collect())
-        .map_err(|error| refused(error, file))
+        .map(|documents| documents.into_iter().map(Node::into_value_and_span).collect())
+        .map_err(|error| parse_error(error, file))
 }
 
-fn refused(error: serde_saphyr::Error, file: &str) -> ManifestError {
+fn parse_error(error: serde_saphyr::Error, file: &str) -> ManifestError {
     use serde_saphyr::Error;
     let mut plain = error.without_snippet();
-    // Where an alias stands, rather than what it stands for.
+    // Report the line of the alias, not of its anchor.
     let line = plain.location().map_or(1, |location| location.line().max(1));
     while let Error::AliasError { error, .. } = plain {
         plain = error;
     }
-    let written_out = Some("write each value out where it belongs");
+    let written_out = Some("replace the aliases with their values");
     let (message, hint) = match plain {
         Error::Budget { breach, .. } => match breach {
             BudgetBreach::Documents { .. } => (format!("more than {MAX_DOCUMENTS} documents"), Some("split the file")),
             BudgetBreach::Depth { .. } => {
-                (format!("lists and maps stand in each other more than {MAX_DEPTH} deep"), None)
+                (format!("lists and maps are nested more than {MAX_DEPTH} levels deep"), None)
             }
             BudgetBreach::Nodes { .. } | BudgetBreach::Events { .. } => {
                 (format!("more than {MAX_VALUES} values"), Some("split the file"))
@@ -122,28 +122,30 @@ fn refused(error: serde_saphyr::Error, file: &str) -> ManifestError {
             BudgetBreach::RecordedAnchorEvents { .. }
             | BudgetBreach::RecordedAnchorBytes { .. }
             | BudgetBreach::ScalarBytes { .. } => {
-                ("what anchors (`&`) and aliases (`*`) unfold into is too large".to_owned(), written_out)
+                ("anchors (`&`) and aliases (`*`) expand beyond the size limit".to_owned(), written_out)
             }
             _ => (UserMessageFormatter.format_message(plain).into_owned(), None),
         },
-        Error::UnknownAnchor { .. } => {
-            ("this alias (`*`) has no anchor (`&`) before it in the same document".to_owned(), written_out)
-        }
-        Error::DuplicateMappingKey { key: Some(key), .. } => {
-            (format!("`{}` stands here twice", shown(key)), Some("only one of the two would be used: remove the other"))
-        }
+        Error::UnknownAnchor { .. } => (
+            "alias (`*`) refers to an anchor (`&`) that is not defined earlier in the same document".to_owned(),
+            written_out,
+        ),
+        Error::DuplicateMappingKey { key: Some(key), .. } => (
+            format!("duplicate key `{}`", sanitize(key)),
+            Some("remove one of the two, because only one would be used"),
+        ),
         _ => (UserMessageFormatter.format_message(plain).into_owned(), None),
     };
     ManifestError::Malformed {
         file: file.to_owned(),
         line,
-        message: one_line(&message, SENTENCE),
+        message: one_line(&message, MAX_MESSAGE_CHARS),
         hint: hint.map(str::to_owned),
         source: Box::new(error),
     }
 }
 
-/// A value as it was read, with lines inside.
+/// A parsed value whose children carry line numbers.
 enum Node {
     Scalar(Value),
     List(Vec<Spanned<Self>>),
@@ -151,23 +153,23 @@ enum Node {
 }
 
 impl Node {
-    fn placed(node: Spanned<Self>) -> (Value, Place) {
+    fn into_value_and_span(node: Spanned<Self>) -> (Value, SourceSpan) {
         let line = node.referenced.line();
         match node.value {
-            Self::Scalar(value) => (value, Place { line, within: Within::Nothing }),
+            Self::Scalar(value) => (value, SourceSpan { line, children: SpanChildren::Leaf }),
             Self::List(items) => {
-                let (values, places) = items.into_iter().map(Self::placed).unzip();
-                (Value::Array(values), Place { line, within: Within::Items(places) })
+                let (values, spans) = items.into_iter().map(Self::into_value_and_span).unzip();
+                (Value::Array(values), SourceSpan { line, children: SpanChildren::Items(spans) })
             }
             Self::Map(fields) => {
                 let mut values = Map::new();
-                let mut places = BTreeMap::new();
+                let mut spans = BTreeMap::new();
                 for (name, (line, node)) in fields {
-                    let (value, place) = Self::placed(node);
+                    let (value, span) = Self::into_value_and_span(node);
                     values.insert(name.clone(), value);
-                    places.insert(name, Place { line, ..place });
+                    spans.insert(name, SourceSpan { line, ..span });
                 }
-                (Value::Object(values), Place { line, within: Within::Fields(places) })
+                (Value::Object(values), SourceSpan { line, children: SpanChildren::Fields(spans) })
             }
         }
     }
@@ -185,7 +187,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
     type Value = Node;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a value that JSON has too")
+        formatter.write_str("a JSON-compatible value")
     }
 
     fn visit_unit<E>(self) -> Result<Node, E> {
@@ -231,7 +233,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
             let line = name.referenced.line();
             // `1` and `"1"` are two keys in YAML and one in JSON.
             if map.insert(name.value.clone(), (line, value)).is_some() {
-                return Err(de::Error::custom(format!("`{}` stands here twice", shown(&name.value))));
+                return Err(de::Error::custom(format!("duplicate key `{}`", sanitize(&name.value))));
             }
         }
         Ok(Node::Map(map))

@@ -1,18 +1,20 @@
-//! How long ago something was, as `kubectl` writes it: `5s`, `3m12s`, `2d`, `3d4h`.
+//! Age formatting as in `kubectl`: `5s`, `3m12s`, `2d`, `3d4h`.
+//!
 //! Source: apimachinery `pkg/util/duration/duration.go`, `HumanDuration`.
 
 use quorate_proto::clock::Timestamp;
 
-/// The time since an RFC 3339 time; `<unknown>` if it is none, `<invalid>` if it is well in the future.
+/// Formats the time since an RFC 3339 timestamp. Returns `<unknown>` if it does not parse, and
+/// `<invalid>` if it is more than a second in the future.
 #[must_use]
 pub fn since<'a>(time: impl Into<Option<&'a str>>, now: Timestamp) -> String {
     match time.into().and_then(|time| time.parse::<Timestamp>().ok()) {
-        Some(then) => written(now.as_second() - then.as_second()),
+        Some(then) => human_duration(now.as_second() - then.as_second()),
         None => "<unknown>".to_owned(),
     }
 }
 
-fn written(seconds: i64) -> String {
+fn human_duration(seconds: i64) -> String {
     const MINUTE: i64 = 60;
     const HOUR: i64 = 60 * MINUTE;
     const DAY: i64 = 24 * HOUR;
@@ -23,7 +25,7 @@ fn written(seconds: i64) -> String {
     };
     match seconds {
         ..-1 => "<invalid>".to_owned(),
-        -1 => "0s".to_owned(), // clocks differ a little
+        -1 => "0s".to_owned(), // Tolerate slight clock skew.
         0..120 => format!("{seconds}s"),
         120..600 => two(MINUTE, 'm', 1, 's'),
         600..10_800 => format!("{}m", seconds / MINUTE),
@@ -41,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_read_as_in_kubectl() {
+    fn ages_match_kubectl() {
         for (seconds, text) in [
             (-5, "<invalid>"),
             (-1, "0s"),
@@ -59,12 +61,12 @@ mod tests {
             (800 * 86400, "2y70d"),
             (3650 * 86400, "10y"),
         ] {
-            assert_eq!(written(seconds), text, "{seconds}");
+            assert_eq!(human_duration(seconds), text, "{seconds}");
         }
     }
 
     #[test]
-    fn what_is_no_time_has_no_age() {
+    fn unparsable_timestamp_has_unknown_age() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
         assert_eq!(since("2027-01-15T07:59:18Z", now), "42s");
         assert_eq!(since("yesterday", now), "<unknown>");

@@ -1,9 +1,9 @@
-//! The finalizers by which an object waits for what becomes of what it owns.
+//! Finalizers for foreground and orphan deletion.
 //!
-//! Invariant: they are set with the deletion, and only a controller removes them.
+//! Invariant: the delete request sets them, and only a controller removes them.
 
-/// The object goes when nothing is left that it owns and that blocks it.
+/// Delays deletion until all blocking dependents are deleted.
 pub const FOREGROUND: &str = "foregroundDeletion";
 
-/// The object goes when nothing says any more that it belongs to it.
+/// Delays deletion until all dependents have been orphaned.
 pub const ORPHAN: &str = "orphan";

@@ -1,29 +1,27 @@
-//! A number of pods, or a percentage of those there are to be: `maxSurge`, `maxUnavailable`, `minAvailable`.
-//!
-//! Invariant: what cannot be read is an error with its reason, never a guess.
+//! Integer-or-percent pod counts: `maxSurge`, `maxUnavailable` and `minAvailable`.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// What becomes of a part of a pod.
+/// The rounding mode for fractional pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rounding {
-    /// It counts as one.
+    /// Round up.
     Up,
-    /// It counts as none.
+    /// Round down.
     Down,
 }
 
-/// How many of so many pods are meant.
+/// Resolves an integer, or a percentage of `pods`, to a pod count.
 ///
 /// # Errors
-/// In words, with the `field` it is from, if it is neither a number nor a percentage.
-pub fn of(share: &IntOrString, field: &str, pods: i64, rounding: Rounding) -> Result<i64, String> {
+/// Returns a message that names `field` if the value is neither a number nor a percentage.
+pub fn resolve(share: &IntOrString, field: &str, pods: i64, rounding: Rounding) -> Result<i64, String> {
     let percentage: u32 = match share {
         IntOrString::Int(number) => return Ok(i64::from(*number).max(0)),
         IntOrString::String(text) => text
             .strip_suffix('%')
             .and_then(|number| number.parse().ok())
-            .ok_or_else(|| format!("its {field} `{text}` is neither a number nor a percentage"))?,
+            .ok_or_else(|| format!("invalid {field} `{text}`: must be a number or a percentage"))?,
     };
     let rest = match rounding {
         Rounding::Up => 99,
@@ -32,11 +30,11 @@ pub fn of(share: &IntOrString, field: &str, pods: i64, rounding: Rounding) -> Re
     Ok(pods.saturating_mul(percentage.into()).saturating_add(rest) / 100)
 }
 
-/// How many of so many pods a rollout may leave unavailable at once. There is always one, as in Kubernetes: otherwise nothing could ever be
-/// replaced.
+/// Resolves `maxUnavailable` for a rollout. As in Kubernetes, the result is at least 1, because
+/// otherwise no pod could be replaced.
 #[must_use]
-pub fn most_unavailable(share: &IntOrString, pods: usize, rounding: Rounding) -> usize {
+pub fn max_unavailable(share: &IntOrString, pods: usize, rounding: Rounding) -> usize {
     let pods = i64::try_from(pods).unwrap_or(i64::MAX);
-    let most = of(share, "maxUnavailable", pods, rounding).unwrap_or_default();
+    let most = resolve(share, "maxUnavailable", pods, rounding).unwrap_or_default();
     usize::try_from(most).unwrap_or_default().max(1)
 }

@@ -1,31 +1,35 @@
-//! Amounts of a resource as Kubernetes writes them: `500m`, `64Mi`, `1.5G`, `1e3`; exact, never a float.
+//! Kubernetes resource quantities such as `500m`, `64Mi`, `1.5G` and `1e3`, with exact integer
+//! arithmetic.
 //!
-//! The grammar and the canonical form are those of `k8s.io/apimachinery/pkg/api/resource`: a number with a decimal or binary suffix or
-//! a decimal exponent; what is finer than a billionth is rounded up, away from zero, so that who asked for some gets some.
+//! The grammar and canonical form follow `k8s.io/apimachinery/pkg/api/resource`: a number with a
+//! decimal suffix, a binary suffix or a decimal exponent. Precision beyond a billionth is rounded
+//! away from zero, so a non-zero request stays non-zero.
 //!
-//! Invariant: a quantity is a whole number of billionths, its magnitude at most 2⁶³ − 1; equal amounts are equal, however written.
+//! Invariant: a quantity is an integer number of billionths with a magnitude of at most 2⁶³ − 1.
+//! Equality ignores notation.
 
 use std::{cmp::Ordering, fmt, str::FromStr};
 
 use thiserror::Error;
 
-/// The longest quantity, in bytes: room for the largest amount with nine decimals, and no more work than that takes.
+/// Maximum length of a quantity in bytes. It fits the largest amount with nine decimals and bounds
+/// the parsing work.
 pub const MAX_LENGTH: usize = 64;
 
-/// The largest power of ten of an exponent, up or down.
+/// Maximum magnitude of a decimal exponent.
 pub const MAX_EXPONENT: i32 = 18;
 
 const NANO: i128 = 1_000_000_000;
 const LARGEST: i128 = i64::MAX as i128 * NANO;
 
-/// An amount.
+/// A resource quantity.
 #[derive(Debug, Clone, Copy)]
 pub struct Quantity {
     nano: i128,
     style: Style,
 }
 
-/// How an amount is written; it does not change what it means.
+/// The notation of a quantity, which does not affect its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Style {
     Decimal,
@@ -33,58 +37,60 @@ enum Style {
     Exponent,
 }
 
-/// Why a text is no quantity.
+/// The reason a quantity is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum QuantityError {
     /// Too long.
-    #[error("a quantity has at most {MAX_LENGTH} bytes, this one has {0}")]
+    #[error("quantity is {0} bytes, exceeding the limit of {MAX_LENGTH}")]
     Length(usize),
-    /// It does not begin with a number.
-    #[error("`{0}` is no quantity: it does not begin with a number such as `2`, `0.5` or `-1`")]
+    /// The text does not start with a number.
+    #[error("invalid quantity `{0}`: must start with a number such as `2`, `0.5` or `-1`")]
     Number(String),
-    /// What follows the number is no suffix.
+    /// The suffix is unknown.
     #[error(
-        "`{suffix}` in `{text}` is no suffix of a quantity: use n, u, m, k, M, G, T, P, E, Ki, Mi, Gi, Ti, Pi, Ei, or an exponent such as e3"
+        "invalid suffix `{suffix}` in quantity `{text}`: use n, u, m, k, M, G, T, P, E, Ki, Mi, Gi, Ti, Pi, Ei, or \
+         an exponent such as e3"
     )]
     Suffix {
-        /// The whole text.
+        /// The complete input.
         text: String,
-        /// What follows the number.
+        /// The text after the number.
         suffix: String,
     },
     /// The exponent is too large.
-    #[error("the exponent of `{0}` is beyond {MAX_EXPONENT}")]
+    #[error("the exponent of `{0}` exceeds the limit of {MAX_EXPONENT}")]
     Exponent(String),
     /// The amount is too large.
-    #[error("`{0}` is more than the largest quantity, {max}", max = i64::MAX)]
+    #[error("`{0}` exceeds the maximum quantity of {max}", max = i64::MAX)]
     TooLarge(String),
 }
 
 impl Quantity {
-    /// Nothing.
+    /// The zero quantity.
     pub const ZERO: Self = Self { nano: 0, style: Style::Decimal };
 
-    /// So many thousandths: millicores, for `cpu`.
+    /// Creates a quantity from thousandths, such as CPU millicores.
     #[must_use]
     pub const fn from_millis(millis: i64) -> Self {
         Self { nano: millis as i128 * 1_000_000, style: Style::Decimal }
     }
 
-    /// So many whole units, written with binary suffixes: bytes, for `memory`.
+    /// Creates a quantity with binary suffixes from whole units, such as bytes of memory.
     #[must_use]
     pub const fn from_bytes(bytes: i64) -> Self {
         Self { nano: bytes as i128 * NANO, style: Style::Binary }
     }
 
-    /// So much of a resource, as [`Self::counted`] has it.
+    /// Creates a quantity from an amount in the unit of [`Self::to_amount`].
     #[must_use]
-    pub fn of(resource: &str, amount: i64) -> Self {
+    pub fn from_amount(resource: &str, amount: i64) -> Self {
         if resource == "cpu" { Self::from_millis(amount) } else { Self::from_bytes(amount) }
     }
 
-    /// As amounts of a resource are counted: thousandths of `cpu`, whole units of everything else.
+    /// Converts to the accounting unit of `resource`: millicores for `cpu` and whole units
+    /// otherwise.
     #[must_use]
-    pub fn counted(self, resource: &str) -> i64 {
+    pub fn to_amount(self, resource: &str) -> i64 {
         if resource == "cpu" { self.millis() } else { self.units() }
     }
 
@@ -124,14 +130,14 @@ impl FromStr for Quantity {
         if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
             return Err(QuantityError::Number(text.to_owned()));
         }
-        let (style, unit, finer) = unit(text, suffix)?;
+        let (style, unit, finer) = parse_suffix(text, suffix)?;
 
         let too_large = || QuantityError::TooLarge(text.to_owned());
         let whole = digits(whole)
             .try_fold(0_i128, |sum, digit| sum.checked_mul(10)?.checked_add(digit))
             .and_then(|whole| whole.checked_mul(unit))
             .ok_or_else(too_large)?;
-        // From the last digit to the first, rounding up each time: the same as rounding up once at the end.
+        // Rounding up at each digit, from last to first, equals rounding up once at the end.
         let fraction = digits(fraction).rev().fold(0, |sum, digit| (sum + digit * unit + 9) / 10);
         let magnitude = (whole.checked_add(fraction).ok_or_else(too_large)? + (finer - 1)) / finer;
         if magnitude > LARGEST {
@@ -145,8 +151,9 @@ fn digits(text: &str) -> impl DoubleEndedIterator<Item = i128> + '_ {
     text.bytes().map(|byte| i128::from(byte.wrapping_sub(b'0')))
 }
 
-/// What one unit of a suffix is: so many billionths, divided by the last number where it is finer than that.
-fn unit(text: &str, suffix: &str) -> Result<(Style, i128, i128), QuantityError> {
+/// Parses a suffix into its style, a multiplier in billionths, and a divisor for units below a
+/// billionth.
+fn parse_suffix(text: &str, suffix: &str) -> Result<(Style, i128, i128), QuantityError> {
     let decimal = |power: u32| Ok((Style::Decimal, 10_i128.pow(power), 1));
     let binary = |power: u32| Ok((Style::Binary, NANO << (10 * power), 1));
     match suffix {
@@ -234,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_mean_what_they_mean_in_kubernetes() {
+    fn values_match_kubernetes() {
         for (text, millis, units) in [
             ("0", 0, 0),
             ("500m", 500, 1),
@@ -261,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_is_written_with_the_largest_suffix_that_leaves_it_whole() {
+    fn canonical_form_uses_largest_integral_suffix() {
         for (text, canonical) in [
             ("0.5", "500m"),
             ("1000m", "1"),
@@ -285,14 +292,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_quantity_is_refused_with_the_reason() {
+    fn invalid_quantity_reports_reason() {
         for (text, message) in [
-            ("", "`` is no quantity: it does not begin with a number such as `2`, `0.5` or `-1`"),
-            ("Mi", "`Mi` is no quantity: it does not begin with a number such as `2`, `0.5` or `-1`"),
-            ("1.2.3", "`1.2.3` is no quantity: it does not begin with a number such as `2`, `0.5` or `-1`"),
-            ("1e19", "the exponent of `1e19` is beyond 18"),
-            ("8Ei", "`8Ei` is more than the largest quantity, 9223372036854775807"),
-            ("9223372036854775807.1", "`9223372036854775807.1` is more than the largest quantity, 9223372036854775807"),
+            ("", "invalid quantity ``: must start with a number such as `2`, `0.5` or `-1`"),
+            ("Mi", "invalid quantity `Mi`: must start with a number such as `2`, `0.5` or `-1`"),
+            ("1.2.3", "invalid quantity `1.2.3`: must start with a number such as `2`, `0.5` or `-1`"),
+            ("1e19", "the exponent of `1e19` exceeds the limit of 18"),
+            ("8Ei", "`8Ei` exceeds the maximum quantity of 9223372036854775807"),
+            ("9223372036854775807.1", "`9223372036854775807.1` exceeds the maximum quantity of 9223372036854775807"),
         ] {
             assert_eq!(text.parse::<Quantity>().unwrap_err().to_string(), message);
         }
@@ -308,15 +315,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_reads_as_the_same_amount(number in 0_i64..1_000_000_000, fraction in 0..1_000_000_000_u32, suffix in 0..16_usize) {
+        fn canonical_form_round_trips(number in 0_i64..1_000_000_000, fraction in 0..1_000_000_000_u32, suffix in 0..16_usize) {
             let suffix = ["n", "u", "m", "", "k", "M", "G", "Ki", "Mi", "Gi", "e3", "e-3", "E-12", "e9", "e0", "e-18"][suffix];
             let amount = parse(&format!("{number}.{fraction:09}{suffix}"));
             prop_assert_eq!(parse(&amount.to_string()), amount);
-            prop_assert_eq!(parse(&amount.to_string()).to_string(), amount.to_string(), "the canonical form is its own");
+            prop_assert_eq!(parse(&amount.to_string()).to_string(), amount.to_string(), "the canonical form must be stable");
         }
 
         #[test]
-        fn no_text_makes_the_parser_fail_otherwise_than_with_an_error(text in "\\PC{0,70}") {
+        fn parser_never_panics(text in "\\PC{0,70}") {
             let _ = text.parse::<Quantity>();
         }
     }

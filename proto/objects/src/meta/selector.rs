@@ -1,9 +1,11 @@
-//! Which objects are meant: by label (`app=web,tier in (a,b),!x`, or a `LabelSelector`) and by field (`spec.nodeName=n1`).
+//! Label selectors (`app=web,tier in (a,b),!x` or a `LabelSelector`) and field selectors
+//! (`spec.nodeName=n1`).
 //!
-//! Grammar and meaning are those of `k8s.io/apimachinery/pkg/labels` and `pkg/fields`: requirements are joined by "and"; `!=` and `notin`
-//! also hold for what has no such label; a selector without requirements selects everything.
+//! Grammar and semantics follow `k8s.io/apimachinery/pkg/labels` and `pkg/fields`. All requirements
+//! must match, `!=` and `notin` also match objects without the label, and an empty selector matches
+//! everything.
 //!
-//! Invariant: parsing takes time and memory in proportion to a text of at most [`MAX_LENGTH`] bytes.
+//! Invariant: parsing is linear in time and memory, and the input is at most [`MAX_LENGTH`] bytes.
 
 use std::fmt;
 
@@ -15,10 +17,10 @@ use crate::{kinds::Kind, object::Object};
 
 mod parse;
 
-/// The longest selector as text, in bytes.
+/// Maximum length of a selector string in bytes.
 pub const MAX_LENGTH: usize = 16 << 10;
 
-/// Selects by label.
+/// A label selector.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Selector {
     requirements: Vec<Requirement>,
@@ -31,7 +33,7 @@ pub struct Requirement {
     operator: Operator,
 }
 
-/// What must hold for a label's value.
+/// The condition on a label's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Operator {
     In(Vec<String>),
@@ -42,7 +44,7 @@ enum Operator {
     LessThan(i64),
 }
 
-/// Selects by field.
+/// A field selector.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FieldSelector {
     requirements: Vec<FieldRequirement>,
@@ -55,32 +57,34 @@ struct FieldRequirement {
     value: String,
 }
 
-/// Why a text or a `LabelSelector` is no selector.
+/// The reason a selector is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SelectorError {
     /// Too long.
-    #[error("a selector has at most {MAX_LENGTH} bytes, this one has {0}")]
+    #[error("selector is {0} bytes, exceeding the limit of {MAX_LENGTH}")]
     Length(usize),
-    /// Something else was expected.
+    /// A syntax error.
     #[error("at character {position} of `{text}`: expected {expected}, found {found}")]
     Expected {
-        /// The whole text.
+        /// The complete input.
         text: String,
-        /// Where, counted in characters from 1.
+        /// The 1-based character position.
         position: usize,
-        /// What may stand there.
+        /// The expected tokens.
         expected: &'static str,
-        /// What stands there.
+        /// The token that was found.
         found: String,
     },
-    /// The label's name cannot be one.
+    /// The label name is invalid.
     #[error(
-        "`{0}` is no label name: at most 63 letters, digits, `-`, `_`, `.`, with a letter or digit at both ends, and perhaps a DNS name and `/` before"
+        "invalid label name `{0}`: must be at most 63 letters, digits, `-`, `_` or `.`, start and end with a letter \
+         or digit, and may have a DNS name and `/` as a prefix"
     )]
     Label(String),
-    /// The value cannot be one of a label.
+    /// The label value is invalid.
     #[error(
-        "`{value}` is no value of the label `{label}`: at most 63 letters, digits, `-`, `_`, `.`, with a letter or digit at both ends"
+        "invalid value `{value}` for label `{label}`: must be at most 63 letters, digits, `-`, `_` or `.`, and \
+         start and end with a letter or digit"
     )]
     Value {
         /// The label.
@@ -88,16 +92,16 @@ pub enum SelectorError {
         /// The value.
         value: String,
     },
-    /// The value to compare with is no whole number.
-    #[error("`{value}` cannot be compared with the label `{label}`: it is no whole number")]
+    /// The operand of `Gt` or `Lt` is not an integer.
+    #[error("invalid value `{value}` for label `{label}`: comparisons require an integer")]
     Number {
         /// The label.
         label: String,
         /// The value.
         value: String,
     },
-    /// There is no such operator.
-    #[error("`{0}` is no operator: use In, NotIn, Exists or DoesNotExist")]
+    /// The operator is unknown.
+    #[error("invalid operator `{0}`: use In, NotIn, Exists or DoesNotExist")]
     Operator(String),
     /// An operator got too many or too few values.
     #[error("{operator} on the label `{label}` takes {takes}")]
@@ -106,7 +110,7 @@ pub enum SelectorError {
         label: String,
         /// The operator.
         operator: String,
-        /// How many values it takes.
+        /// The expected number of values.
         takes: &'static str,
     },
     /// Objects of this kind cannot be selected by this field.
@@ -122,18 +126,19 @@ pub enum SelectorError {
 }
 
 impl Selector {
-    /// Reads a selector as users write it: `app=web,tier in (a,b),!x`. The empty text selects everything.
+    /// Parses a selector such as `app=web,tier in (a,b),!x`. The empty string matches everything.
     ///
     /// # Errors
-    /// If it is longer than [`MAX_LENGTH`] or no selector; the error names the position.
+    /// Fails if the text is invalid or longer than [`MAX_LENGTH`]. Syntax errors include the
+    /// position.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let requirements = parse::labels(text)?;
         Ok(Self { requirements })
     }
 
-    /// Selects what has all these labels, as a service's `spec.selector` does.
+    /// Creates a selector that requires all these labels, like a Service's `spec.selector`.
     #[must_use]
-    pub fn of_labels<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+    pub fn from_labels<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let equals = |(label, value): (&str, &str)| Requirement {
             label: label.to_owned(),
             operator: Operator::In(vec![value.to_owned()]),
@@ -141,12 +146,12 @@ impl Selector {
         Self { requirements: labels.into_iter().map(equals).collect() }
     }
 
-    /// Takes a `LabelSelector`, as the `spec.selector` of a deployment is one. An empty one selects everything; a missing one nothing, which
-    /// is the caller's to know.
+    /// Converts a `LabelSelector`, such as a Deployment's `spec.selector`. An empty one matches
+    /// everything. The caller must handle a missing one, which matches nothing.
     ///
     /// # Errors
-    /// If an expression has an unknown operator, the wrong number of values, or an impossible label.
-    pub fn of_label_selector(selector: &LabelSelector) -> Result<Self, SelectorError> {
+    /// Fails on an unknown operator, a wrong number of values or an invalid label.
+    pub fn from_label_selector(selector: &LabelSelector) -> Result<Self, SelectorError> {
         let mut requirements = Vec::new();
         for (label, value) in selector.match_labels.iter().flatten() {
             requirements.push(Requirement::new(label, "In", std::slice::from_ref(value))?);
@@ -161,7 +166,7 @@ impl Selector {
         Ok(Self { requirements })
     }
 
-    /// Whether it selects whatever has these labels: `label` looks one up by its name.
+    /// Returns whether the selector matches a label set. `label` looks up a value by name.
     pub fn matches<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.requirements.iter().all(|requirement| requirement.holds(label(&requirement.label)))
     }
@@ -172,9 +177,9 @@ impl Selector {
         self.matches(|name| object.label(name))
     }
 
-    /// A label that all it selects have, and the values that will do; `None` if it asks for no value.
+    /// Returns the label and allowed values of the first `In` requirement, if there is one.
     #[must_use]
-    pub fn asks_for(&self) -> Option<(&str, &[String])> {
+    pub fn required_label(&self) -> Option<(&str, &[String])> {
         self.requirements.iter().find_map(|requirement| match &requirement.operator {
             Operator::In(values) => Some((requirement.label(), values.as_slice())),
             _ => None,
@@ -189,10 +194,11 @@ impl Selector {
 }
 
 impl Requirement {
-    /// A requirement in the words of `matchExpressions`: `In`, `NotIn`, `Exists`, `DoesNotExist`, and node affinity's `Gt` and `Lt`.
+    /// Creates a requirement from a `matchExpressions` operator: `In`, `NotIn`, `Exists`,
+    /// `DoesNotExist`, or node affinity's `Gt` and `Lt`.
     ///
     /// # Errors
-    /// If the operator is unknown, has the wrong number of values, or the label or a value cannot be one.
+    /// Fails on an unknown operator, a wrong number of values, or an invalid label or value.
     pub fn new(label: &str, operator: &str, values: &[String]) -> Result<Self, SelectorError> {
         let wrong = |takes| SelectorError::Values { label: label.to_owned(), operator: operator.to_owned(), takes };
         if !is_label_name(label) {
@@ -221,13 +227,13 @@ impl Requirement {
         Ok(Self { label: label.to_owned(), operator })
     }
 
-    /// The label it looks at.
+    /// Returns the label name.
     #[must_use]
     pub fn label(&self) -> &str {
         &self.label
     }
 
-    /// Whether it holds for a label's value, or for its absence.
+    /// Evaluates the requirement for a label's value, or `None` if the label is absent.
     #[must_use]
     pub fn holds(&self, value: Option<&str>) -> bool {
         let number = || value.and_then(|value| value.parse::<i64>().ok());
@@ -263,20 +269,21 @@ impl fmt::Display for Selector {
 }
 
 impl FieldSelector {
-    /// Reads a selector as users write it: `metadata.name=x,spec.nodeName!=y`; `\` before `,`, `=` or `\` takes it as it is. The empty text
-    /// selects everything.
+    /// Parses a selector such as `metadata.name=x,spec.nodeName!=y`. A `\` escapes `,`, `=` and
+    /// `\`. The empty string matches everything.
     ///
     /// # Errors
-    /// If it is longer than [`MAX_LENGTH`] or no selector; the error names the position.
+    /// Fails if the text is invalid or longer than [`MAX_LENGTH`]. Syntax errors include the
+    /// position.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let requirements = parse::fields(text)?;
         Ok(Self { requirements })
     }
 
-    /// Checks that objects of this kind can be selected by these fields, as Kubernetes would.
+    /// Checks that all fields are selectable for `kind`, as Kubernetes does.
     ///
     /// # Errors
-    /// With the first field they cannot be selected by.
+    /// Returns the first unsupported field.
     pub fn check(&self, kind: &Kind) -> Result<(), SelectorError> {
         let known = selectable(kind);
         match self.requirements.iter().find(|requirement| !known.contains(&requirement.path.as_str())) {
@@ -293,16 +300,16 @@ impl FieldSelector {
     #[must_use]
     pub fn selects(&self, object: &Object) -> bool {
         let holds = |requirement: &FieldRequirement| {
-            (value(object, &requirement.path) == requirement.value) == requirement.equal
+            (field_value(object, &requirement.path) == requirement.value) == requirement.equal
         };
         self.requirements.iter().all(holds)
     }
 }
 
-/// What an object says in a field, as text.
-fn value(object: &Object, field: &str) -> String {
+/// Returns the value of a field as a string.
+fn field_value(object: &Object, field: &str) -> String {
     let (path, missing) = match field {
-        // Kubernetes has another name for it here.
+        // Kubernetes' selector name differs from the field name.
         "status.successful" => ("status.succeeded", "0"),
         "status.replicas" => (field, "0"),
         "spec.hostNetwork" | "spec.unschedulable" => (field, "false"),
@@ -358,7 +365,7 @@ pub fn selectable(kind: &Kind) -> &'static [&'static str] {
     }
 }
 
-/// Whether a text can name a label: `[dns-name/]name`.
+/// Returns whether `text` is a valid label name: `[dns-name/]name`.
 #[must_use]
 pub fn is_label_name(text: &str) -> bool {
     let (prefix, name) = match text.split_once('/') {
@@ -375,7 +382,7 @@ pub fn is_label_name(text: &str) -> bool {
     !name.is_empty() && is_label_value(name) && prefix.is_none_or(is_dns_name)
 }
 
-/// Whether a text can be a label's value.
+/// Returns whether `text` is a valid label value.
 #[must_use]
 pub fn is_label_value(text: &str) -> bool {
     let ends = |letter: &u8| letter.is_ascii_alphanumeric();

@@ -1,10 +1,10 @@
-//! What is asked of every object whenever anything changes, read once.
+//! Lazy cache of an object's frequently read fields.
 //!
-//! Controllers, agents, names and routes look at all pods after each change, and what is stored stays as it is. To find the same fields by
-//! their names each time would be most of what such a look takes.
+//! Controllers, agents, DNS and routing scan all pods after each change, while stored objects are
+//! immutable. Looking up the same fields by name would dominate each scan.
 //!
-//! Invariant: a gist says what its document says, since whoever changes that forgets it; objects are equal if their documents are, whatever
-//! was asked of either.
+//! Invariant: the cache matches the document, because every mutation invalidates it. Object
+//! equality ignores the cache.
 
 use std::{
     net::Ipv4Addr,
@@ -17,29 +17,29 @@ use serde_json::Value;
 use super::Object;
 use crate::{kinds::EVENTS, pod::LOST};
 
-/// What is asked of an object again and again.
+/// The frequently read fields of an object.
 #[derive(Debug)]
-pub(crate) struct Gist {
-    /// Someone asked for its deletion.
+pub(crate) struct FieldCache {
+    /// Whether deletion has been requested.
     pub(crate) terminating: bool,
-    /// It names owners.
+    /// Whether the object has owner references.
     pub(crate) owned: bool,
-    /// The uid of the owner that manages it.
+    /// The UID of the controlling owner.
     pub(crate) controller: Option<Box<str>>,
     /// The node a pod is bound to.
     pub(crate) node: Option<Box<str>>,
-    /// A pod's own address.
+    /// A pod's IP address.
     pub(crate) address: Option<Ipv4Addr>,
-    /// Whether a pod has ended, is ready, or is lost with its node: see [`crate::pod`].
+    /// Whether a pod is finished, ready, or lost with its node. See [`crate::pod`].
     pub(crate) finished: bool,
     pub(crate) ready: bool,
     pub(crate) lost: bool,
-    /// When an event happened last.
-    pub(crate) happened: Option<Timestamp>,
+    /// The time of an event's last occurrence.
+    pub(crate) last_event_time: Option<Timestamp>,
 }
 
-impl Gist {
-    fn of(object: &Object) -> Self {
+impl FieldCache {
+    fn new(object: &Object) -> Self {
         let terminating = object.deletion_timestamp().is_some();
         let grace = object.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64);
         let ended = matches!(object.text(&["status", "phase"]), Some("Succeeded" | "Failed"));
@@ -49,19 +49,19 @@ impl Gist {
         Self {
             terminating,
             owned: !owners.is_empty(),
-            controller: said(controller.and_then(|owner| owner.get("uid")?.as_str())),
-            node: said(object.text(&["spec", "nodeName"])),
+            controller: non_empty(controller.and_then(|owner| owner.get("uid")?.as_str())),
+            node: non_empty(object.text(&["spec", "nodeName"])),
             address: object.text(&["status", "podIP"]).and_then(|address| address.parse().ok()),
             finished: ended || terminating && grace == Some(0),
             ready: object.is_true("Ready"),
             lost: object.text(&["status", "reason"]) == Some(LOST),
-            happened: if object.kind() == EVENTS.kind { happened(object) } else { None },
+            last_event_time: if object.kind() == EVENTS.kind { last_event_time(object) } else { None },
         }
     }
 }
 
-/// When an event happened last, in whichever of its fields says so.
-fn happened(event: &Object) -> Option<Timestamp> {
+/// Returns the time of an event's last occurrence from the first timestamp field that is set.
+fn last_event_time(event: &Object) -> Option<Timestamp> {
     let fields: [&[&str]; 5] = [
         &["series", "lastObservedTime"],
         &["lastTimestamp"],
@@ -72,28 +72,28 @@ fn happened(event: &Object) -> Option<Timestamp> {
     fields.iter().find_map(|path| event.text(path)?.parse().ok())
 }
 
-/// A text that is there and not empty.
-fn said(text: Option<&str>) -> Option<Box<str>> {
+/// Returns the string if it is present and not empty.
+fn non_empty(text: Option<&str>) -> Option<Box<str>> {
     text.filter(|text| !text.is_empty()).map(Box::from)
 }
 
-/// Where an object keeps its gist, once somebody has asked for it.
+/// An object's [`FieldCache`], computed on first use.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Memo(OnceLock<Arc<Gist>>);
+pub(super) struct LazyFieldCache(OnceLock<Arc<FieldCache>>);
 
-impl Memo {
-    pub(super) fn of(&self, object: &Object) -> &Gist {
-        self.0.get_or_init(|| Arc::new(Gist::of(object)))
+impl LazyFieldCache {
+    pub(super) fn get_or_compute(&self, object: &Object) -> &FieldCache {
+        self.0.get_or_init(|| Arc::new(FieldCache::new(object)))
     }
 }
 
-impl PartialEq for Memo {
+impl PartialEq for LazyFieldCache {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Memo {}
+impl Eq for LazyFieldCache {}
 
 #[cfg(test)]
 mod tests {
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_was_changed_says_what_it_says_by_then() {
+    fn mutation_invalidates_cache() {
         let mut pod = pod();
         assert_eq!((node_name(&pod), address(&pod), pod.controller_uid()), (None, None, None));
         assert!(!pod.is_terminating() && !is_finished(&pod) && !is_ready(&pod) && !is_lost(&pod));
@@ -131,9 +131,9 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_equal_whatever_was_asked_of_either() {
-        let asked = pod();
-        assert!(!is_ready(&asked));
-        assert_eq!(asked, pod());
+    fn equality_ignores_cache() {
+        let cached_pod = pod();
+        assert!(!is_ready(&cached_pod));
+        assert_eq!(cached_pod, pod());
     }
 }

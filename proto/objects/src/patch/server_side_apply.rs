@@ -1,11 +1,15 @@
-//! Server-side apply: a manifest is merged into the live object, which remembers in `metadata.managedFields` who applied which fields.
+//! Server-side apply: merges a manifest into the live object and tracks field ownership in
+//! `metadata.managedFields`.
 //!
-//! A field that its manager applied before and does not any more goes, unless another manager applied it too. To change what another one applied
-//! is a conflict, or with force takes the field over. Only what was applied has an owner: what ordinary updates write belongs to nobody, is never
-//! in conflict, and stays until somebody applies something else.
-//! Source: structured-merge-diff `merge/update.go`, `typed/tofieldset.go`, `fieldpath/serialize.go`.
+//! A field that its manager no longer applies is removed, unless another manager also owns it.
+//! Changing a field that another manager owns is a conflict, and `force` takes ownership. Only
+//! applied fields have owners. Fields written by ordinary updates never conflict and stay until a
+//! manager applies a different value.
 //!
-//! Invariant: applying the same manifest again changes nothing.
+//! Source: structured-merge-diff `merge/update.go`, `typed/tofieldset.go`,
+//! `fieldpath/serialize.go`.
+//!
+//! Invariant: apply is idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +19,13 @@ use serde_json::{Map, Value, json};
 use super::without_nulls;
 use crate::{
     kinds::{Kind, SECRETS},
-    schema::{Merge, is_atomic, merge_key},
+    schema::{MergeStrategy, is_atomic, merge_key},
 };
 
-/// Where an object says who applied which fields.
-pub const MANAGED: [&str; 2] = ["metadata", "managedFields"];
+/// The path of `metadata.managedFields`.
+pub const MANAGED_FIELDS: [&str; 2] = ["metadata", "managedFields"];
 
-/// What of `metadata` says which object is meant, or is the cluster's: it belongs to no manager.
+/// Metadata fields that identify the object or are set by the server. No manager owns them.
 const UNOWNED: [&str; 9] = [
     "name",
     "namespace",
@@ -34,87 +38,89 @@ const UNOWNED: [&str; 9] = [
     "deletionTimestamp",
 ];
 
-/// Fields that mean nothing without what was applied in them, although defaults are left: they go as a whole.
+/// Fields that are removed as a whole, because the defaults left in them would be meaningless
+/// without the applied parts.
 const HANDLERS: [&str; 5] = ["f:livenessProbe", "f:readinessProbe", "f:startupProbe", "f:httpGet", "f:grpc"];
 
-/// Fields, as `fieldsV1` has them: `{"f:spec": {"f:replicas": {}}}`. What has nothing below it was applied as one value.
-type Fields = Map<String, Value>;
+/// A field set in `fieldsV1` format, such as `{"f:spec": {"f:replicas": {}}}`. A leaf was applied
+/// as one atomic value.
+type FieldSet = Map<String, Value>;
 
-/// Somebody else applied another value.
+/// A conflict with a value that another field manager applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Contested {
+pub struct ApplyConflict {
     /// The other manager.
     pub manager: String,
-    /// The `apiVersion` that it used.
+    /// The `apiVersion` that the other manager used.
     pub api_version: String,
     /// The field: `.spec.template.spec.containers[name="web"].image`.
     pub path: String,
 }
 
-/// What `live` becomes when `manager` applies a manifest; `None` if there is no such object yet. An entry of `managedFields` that changed has no
-/// time: whoever writes the object knows it.
+/// Applies `manifest` to `live` as `manager`. `live` is `None` if the object does not exist yet. A
+/// changed `managedFields` entry has no `time`, which the caller sets when it writes the object.
 ///
 /// # Errors
-/// If others applied other values, and without `force`.
-pub fn server_side(
+/// Returns the conflicts with other managers, unless `force` is set.
+pub fn server_side_apply(
     kind: &Kind,
     manifest: &Value,
     live: Option<&Value>,
     manager: &str,
     force: bool,
-) -> Result<Value, Vec<Contested>> {
-    let manifest = folded(kind, manifest);
+) -> Result<Value, Vec<ApplyConflict>> {
+    let manifest = normalize_manifest(kind, manifest);
     let entries = live.and_then(|live| live.pointer("/metadata/managedFields")?.as_array());
     let mut entries = entries.cloned().unwrap_or_default();
     let own = entries.iter().position(|entry| applied_by(entry) == Some(manager));
-    let own = own.map(|place| (place, entries.remove(place)));
+    let own = own.map(|index| (index, entries.remove(index)));
 
-    let mut at = Path { kind, fields: Vec::new() };
-    let wanted = at.owned(&manifest).unwrap_or_default();
-    let mut merged = at.merged(&manifest, live);
+    let mut walker = ApplyWalker { kind, fields: Vec::new() };
+    let desired = walker.field_set(&manifest).unwrap_or_default();
+    let mut merged = walker.merge_value(&manifest, live);
 
-    let mut contested = Vec::new();
+    let mut conflicts = Vec::new();
     for entry in entries.iter_mut().filter(|entry| applied_by(entry).is_some()) {
         let mut changed = Vec::new();
         if let (Some(theirs), Some(live)) = (fields_of(entry), live) {
-            differing(&wanted, theirs, &merged, live, &mut Vec::new(), &mut changed);
+            find_conflicts(&desired, theirs, &merged, live, &mut Vec::new(), &mut changed);
         }
         if force {
             if let Some(Value::Object(theirs)) = entry.get_mut("fieldsV1") {
-                changed.iter().for_each(|path| forget(theirs, path));
+                changed.iter().for_each(|path| remove_path(theirs, path));
             }
             continue;
         }
         let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
-        contested.extend(changed.iter().map(|path| Contested {
+        conflicts.extend(changed.iter().map(|path| ApplyConflict {
             manager: text("manager"),
             api_version: text("apiVersion"),
-            path: path.iter().map(|element| shown(element)).collect(),
+            path: path.iter().map(|element| format_element(element)).collect(),
         }));
     }
-    if !contested.is_empty() {
-        return Err(contested);
+    if !conflicts.is_empty() {
+        return Err(conflicts);
     }
     entries.retain(|entry| applied_by(entry).is_none() || fields_of(entry).is_some_and(|fields| !fields.is_empty()));
 
     if let Some(before) = own.as_ref().and_then(|(_, entry)| fields_of(entry)) {
         let others: Vec<_> = entries.iter().filter(|entry| applied_by(entry).is_some()).filter_map(fields_of).collect();
-        removed(before, &wanted, &others, &mut merged);
+        prune(before, &desired, &others, &mut merged);
     }
-    let place = own.as_ref().map_or(entries.len(), |(place, _)| (*place).min(entries.len()));
+    let index = own.as_ref().map_or(entries.len(), |(index, _)| (*index).min(entries.len()));
     match own {
-        Some((_, entry)) if fields_of(&entry) == Some(&wanted) => entries.insert(place, entry),
-        _ if wanted.is_empty() => {}
+        Some((_, entry)) if fields_of(&entry) == Some(&desired) => entries.insert(index, entry),
+        _ if desired.is_empty() => {}
         _ => {
             let entry = json!({
                 "manager": manager, "operation": "Apply", "apiVersion": kind.api_version(),
-                "fieldsType": "FieldsV1", "fieldsV1": wanted,
+                "fieldsType": "FieldsV1", "fieldsV1": desired,
             });
-            entries.insert(place, entry);
+            entries.insert(index, entry);
         }
     }
     if let Some(Value::Object(metadata)) = merged.get_mut("metadata") {
-        // An empty list would mean that nothing is said of it.
+        // An empty list would mean "leave `managedFields` unchanged".
         if entries.is_empty() {
             entries.push(json!({}));
         }
@@ -123,8 +129,8 @@ pub fn server_side(
     Ok(merged)
 }
 
-/// The manifest with a secret's texts where they are kept, and without what only the cluster says.
-fn folded(kind: &Kind, manifest: &Value) -> Value {
+/// Returns the manifest without `status`, and with a Secret's `stringData` moved into `data`.
+fn normalize_manifest(kind: &Kind, manifest: &Value) -> Value {
     let mut manifest = manifest.clone();
     let Value::Object(fields) = &mut manifest else { return manifest };
     fields.remove("status");
@@ -144,34 +150,35 @@ fn folded(kind: &Kind, manifest: &Value) -> Value {
     manifest
 }
 
-/// Who applied, if an entry of `managedFields` is about that.
+/// Returns the manager of a `managedFields` entry if it records an apply of the main resource.
 fn applied_by(entry: &Value) -> Option<&str> {
     let applied = entry.get("operation")?.as_str() == Some("Apply") && entry.get("subresource").is_none();
     entry.get("manager")?.as_str().filter(|_| applied)
 }
 
-fn fields_of(entry: &Value) -> Option<&Fields> {
+fn fields_of(entry: &Value) -> Option<&FieldSet> {
     entry.get("fieldsV1")?.as_object()
 }
 
-/// Where in the object we are: the fields' names, without list indexes.
-struct Path<'a> {
+/// The state of the merge: the kind and the current field path, without list indexes.
+struct ApplyWalker<'a> {
     kind: &'a Kind,
     fields: Vec<&'a str>,
 }
 
-impl<'a> Path<'a> {
-    /// The fields of a value; none below it if it is one value, `None` if it says nothing.
-    fn owned(&mut self, value: &'a Value) -> Option<Fields> {
-        let fields: Fields = match value {
+impl<'a> ApplyWalker<'a> {
+    /// Computes the field set of a value. The set is empty for an atomic value, and `None` if the
+    /// value sets no fields.
+    fn field_set(&mut self, value: &'a Value) -> Option<FieldSet> {
+        let fields: FieldSet = match value {
             Value::Object(map) if !map.is_empty() && !is_atomic(self.kind, &self.fields) => {
-                let mut fields = Fields::new();
+                let mut fields = FieldSet::new();
                 for (name, value) in map {
                     if self.is_unowned(name) {
                         continue;
                     }
                     self.fields.push(name);
-                    if let Some(below) = self.owned(value) {
+                    if let Some(below) = self.field_set(value) {
                         fields.insert(format!("f:{name}"), below.into());
                     }
                     self.fields.pop();
@@ -179,12 +186,12 @@ impl<'a> Path<'a> {
                 fields
             }
             Value::Array(items) => match merge_key(self.kind, &self.fields) {
-                Merge::Set => items.iter().map(|item| (format!("v:{item}"), json!({}))).collect(),
-                Merge::ByKey(key) | Merge::ByKeyRetainKeys(key) => {
-                    let Some(names) = names(key, items) else { return Some(Fields::new()) };
-                    let mut fields = Fields::new();
+                MergeStrategy::Set => items.iter().map(|item| (format!("v:{item}"), json!({}))).collect(),
+                MergeStrategy::ByKey(key) | MergeStrategy::ByKeyRetainKeys(key) => {
+                    let Some(names) = item_keys(key, items) else { return Some(FieldSet::new()) };
+                    let mut fields = FieldSet::new();
                     for (name, item) in names.into_iter().zip(items) {
-                        let mut below = self.owned(item).unwrap_or_default();
+                        let mut below = self.field_set(item).unwrap_or_default();
                         if !below.is_empty() {
                             below.insert(".".to_owned(), json!({}));
                         }
@@ -192,9 +199,11 @@ impl<'a> Path<'a> {
                     }
                     fields
                 }
-                Merge::Replace | Merge::RetainKeys | Merge::Fields => return Some(Fields::new()),
+                MergeStrategy::Replace | MergeStrategy::RetainKeys | MergeStrategy::Fields => {
+                    return Some(FieldSet::new());
+                }
             },
-            _ => return Some(Fields::new()),
+            _ => return Some(FieldSet::new()),
         };
         (!fields.is_empty()).then_some(fields)
     }
@@ -207,56 +216,61 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// What a live value becomes by what is applied.
-    fn merged(&mut self, wanted: &'a Value, live: Option<&Value>) -> Value {
+    /// Merges an applied value into the live value.
+    fn merge_value(&mut self, desired: &'a Value, live: Option<&Value>) -> Value {
         let merge = merge_key(self.kind, &self.fields);
-        match (wanted, live) {
-            (Value::Object(wanted), Some(Value::Object(live))) if !is_atomic(self.kind, &self.fields) => {
+        match (desired, live) {
+            (Value::Object(desired), Some(Value::Object(live))) if !is_atomic(self.kind, &self.fields) => {
                 let mut merged = live.clone();
-                for (name, value) in wanted {
+                for (name, value) in desired {
                     if value.is_null() {
                         merged.remove(name);
                         continue;
                     }
                     self.fields.push(name);
-                    merged.insert(name.clone(), self.merged(value, live.get(name)));
+                    merged.insert(name.clone(), self.merge_value(value, live.get(name)));
                     self.fields.pop();
                 }
-                // Fields that exclude each other: a deployment's strategy, a volume.
-                if matches!(merge, Merge::RetainKeys | Merge::ByKeyRetainKeys(_)) && merged != *live {
-                    merged.retain(|name, _| wanted.contains_key(name));
+                // Drop mutually exclusive fields, as in a Deployment's strategy or a volume source.
+                if matches!(merge, MergeStrategy::RetainKeys | MergeStrategy::ByKeyRetainKeys(_)) && merged != *live {
+                    merged.retain(|name, _| desired.contains_key(name));
                 }
                 Value::Object(merged)
             }
-            (Value::Array(wanted), Some(Value::Array(live))) => match merge {
-                Merge::Set => {
-                    let more = wanted.iter().filter(|item| !live.contains(item));
+            (Value::Array(desired), Some(Value::Array(live))) => match merge {
+                MergeStrategy::Set => {
+                    let more = desired.iter().filter(|item| !live.contains(item));
                     live.iter().chain(more).cloned().collect()
                 }
-                Merge::ByKey(key) | Merge::ByKeyRetainKeys(key) => self.items(key, wanted, live).into(),
-                Merge::Replace | Merge::RetainKeys | Merge::Fields => wanted.iter().map(without_nulls).collect(),
+                MergeStrategy::ByKey(key) | MergeStrategy::ByKeyRetainKeys(key) => {
+                    self.merge_keyed_list(key, desired, live).into()
+                }
+                MergeStrategy::Replace | MergeStrategy::RetainKeys | MergeStrategy::Fields => {
+                    desired.iter().map(without_nulls).collect()
+                }
             },
-            _ => without_nulls(wanted),
+            _ => without_nulls(desired),
         }
     }
 
-    /// Merges items that have names. Those of the manifest get its order, in the places that they have together, and the others stay where they
-    /// are: two managers that apply in turn must not move each other's.
-    fn items(&mut self, key: &'static str, wanted: &'a [Value], live: &[Value]) -> Vec<Value> {
-        let (Some(names), Some(present)) = (names(key, wanted), names(key, live)) else {
-            return wanted.iter().map(without_nulls).collect();
+    /// Merges a keyed list. The manifest's items are reordered among the positions they already
+    /// occupy, and other items do not move. Two managers that apply alternately therefore do not
+    /// reorder each other's items.
+    fn merge_keyed_list(&mut self, key: &'static str, desired: &'a [Value], live: &[Value]) -> Vec<Value> {
+        let (Some(names), Some(present)) = (item_keys(key, desired), item_keys(key, live)) else {
+            return desired.iter().map(without_nulls).collect();
         };
         let present: BTreeMap<_, _> = present.into_iter().zip(0..).collect();
-        let mut places: Vec<usize> = names.iter().filter_map(|name| present.get(name).copied()).collect();
-        places.sort_unstable();
-        let all = live.len() + wanted.len() - places.len();
-        places.extend(live.len()..all);
+        let mut indexes: Vec<usize> = names.iter().filter_map(|name| present.get(name).copied()).collect();
+        indexes.sort_unstable();
+        let all = live.len() + desired.len() - indexes.len();
+        indexes.extend(live.len()..all);
         let mut merged = live.to_vec();
         merged.resize(all, Value::Null);
-        for ((item, name), place) in wanted.iter().zip(&names).zip(places) {
-            let before = present.get(name).and_then(|place| live.get(*place));
-            let item = self.merged(item, before);
-            if let Some(slot) = merged.get_mut(place) {
+        for ((item, name), index) in desired.iter().zip(&names).zip(indexes) {
+            let before = present.get(name).and_then(|index| live.get(*index));
+            let item = self.merge_value(item, before);
+            if let Some(slot) = merged.get_mut(index) {
                 *slot = item;
             }
         }
@@ -264,9 +278,10 @@ impl<'a> Path<'a> {
     }
 }
 
-/// What a field set calls the items of a list: `k:{"name":"web"}`; `None` if they cannot be told apart.
-fn names(key: &str, items: &[Value]) -> Option<Vec<String>> {
-    // In a patch one key is enough, here it takes two.
+/// Returns the field set keys of list items, such as `k:{"name":"web"}`. Returns `None` if they are
+/// not unique.
+fn item_keys(key: &str, items: &[Value]) -> Option<Vec<String>> {
+    // These lists have one merge key in a strategic merge patch, but two in server-side apply.
     let second = match key {
         "containerPort" | "port" => Some(("protocol", json!("TCP"))),
         "topologyKey" => Some(("whenUnsatisfiable", json!("DoNotSchedule"))),
@@ -285,8 +300,8 @@ fn names(key: &str, items: &[Value]) -> Option<Vec<String>> {
     (distinct.len() == items.len()).then_some(names)
 }
 
-/// Whether an element of a field set, `k:…` or `v:…`, means an item of a list.
-fn means(element: &str) -> impl Fn(&Value) -> bool {
+/// Returns a predicate for the list items that a `k:…` or `v:…` element identifies.
+fn item_matcher(element: &str) -> impl Fn(&Value) -> bool {
     let (is_name, value) = match element.split_once(':') {
         Some((kind, text)) => (kind == "k", serde_json::from_str(text).unwrap_or(Value::Null)),
         None => (false, Value::Null),
@@ -300,22 +315,22 @@ fn means(element: &str) -> impl Fn(&Value) -> bool {
     }
 }
 
-/// What an element of a field set leads to.
-fn below<'a>(value: &'a Value, element: &str) -> Option<&'a Value> {
+/// Returns the child of `value` that a field set element identifies.
+fn child<'a>(value: &'a Value, element: &str) -> Option<&'a Value> {
     match (value, element.strip_prefix("f:")) {
         (Value::Object(map), Some(name)) => map.get(name),
         (Value::Array(items), None) => {
-            let means = means(element);
-            items.iter().find(|item| means(item))
+            let is_match = item_matcher(element);
+            items.iter().find(|item| is_match(item))
         }
         _ => None,
     }
 }
 
-/// Finds what both have applied, and what is not any more what it was.
-fn differing<'a>(
-    ours: &'a Fields,
-    theirs: &Fields,
+/// Collects the paths that both managers own and whose value the merge changed.
+fn find_conflicts<'a>(
+    ours: &'a FieldSet,
+    theirs: &FieldSet,
     merged: &Value,
     live: &Value,
     path: &mut Vec<&'a str>,
@@ -323,12 +338,12 @@ fn differing<'a>(
 ) {
     for (element, ours) in ours.iter().filter(|(element, _)| *element != ".") {
         let (Value::Object(ours), Some(Value::Object(theirs))) = (ours, theirs.get(element)) else { continue };
-        let Some(live) = below(live, element) else { continue };
-        let merged = below(merged, element);
+        let Some(live) = child(live, element) else { continue };
+        let merged = child(merged, element);
         path.push(element);
         match merged {
             Some(merged) if !ours.is_empty() && !theirs.is_empty() => {
-                differing(ours, theirs, merged, live, path, found);
+                find_conflicts(ours, theirs, merged, live, path, found);
             }
             merged if merged != Some(live) => found.push(path.iter().map(|&element| element.to_owned()).collect()),
             _ => {}
@@ -337,13 +352,13 @@ fn differing<'a>(
     }
 }
 
-/// Takes a field out of a set, and what has nothing below it then.
-fn forget(fields: &mut Fields, path: &[String]) {
+/// Removes a path from a field set and prunes the parents that become empty.
+fn remove_path(fields: &mut FieldSet, path: &[String]) {
     let Some((first, rest)) = path.split_first() else { return };
     if let Some(Value::Object(below)) = fields.get_mut(first)
         && !rest.is_empty()
     {
-        forget(below, rest);
+        remove_path(below, rest);
         if !below.is_empty() {
             return;
         }
@@ -351,38 +366,39 @@ fn forget(fields: &mut Fields, path: &[String]) {
     fields.remove(first);
 }
 
-/// Removes from a value what was applied before and is not wanted any more, unless others applied it too.
-fn removed(before: &Fields, wanted: &Fields, others: &[&Fields], value: &mut Value) {
+/// Removes the fields that the manager no longer applies, unless another manager owns them.
+fn prune(before: &FieldSet, desired: &FieldSet, others: &[&FieldSet], value: &mut Value) {
     for (element, before) in before.iter().filter(|(element, _)| *element != ".") {
         let Value::Object(before) = before else { continue };
         let theirs: Vec<_> = others.iter().filter_map(|fields| fields.get(element)?.as_object()).collect();
-        let nothing = Fields::new();
-        let wanted = wanted.get(element).and_then(Value::as_object);
-        // Whoever made an item made all that is in it; a map may have fields of others.
+        let nothing = FieldSet::new();
+        let desired = desired.get(element).and_then(Value::as_object);
+        // The creator of a list item owns all of it, whereas a map may hold fields of other
+        // managers.
         let is_whole = before.is_empty() || before.contains_key(".") || HANDLERS.contains(&element.as_str());
-        if wanted.is_none() && theirs.is_empty() && is_whole {
+        if desired.is_none() && theirs.is_empty() && is_whole {
             remove(value, element);
             continue;
         }
-        let Some(inner) = below_mut(value, element) else { continue };
-        // A list whose items could not be told apart was applied as one value.
-        if inner.is_array() && wanted.into_iter().chain(theirs.iter().copied()).any(Map::is_empty) {
+        let Some(inner) = child_mut(value, element) else { continue };
+        // A list without unique keys was applied as one atomic value.
+        if inner.is_array() && desired.into_iter().chain(theirs.iter().copied()).any(Map::is_empty) {
             continue;
         }
-        removed(before, wanted.unwrap_or(&nothing), &theirs, inner);
+        prune(before, desired.unwrap_or(&nothing), &theirs, inner);
         let is_empty = inner.as_object().is_some_and(Map::is_empty) || inner.as_array().is_some_and(Vec::is_empty);
-        if is_empty && wanted.is_none() && theirs.is_empty() {
+        if is_empty && desired.is_none() && theirs.is_empty() {
             remove(value, element);
         }
     }
 }
 
-fn below_mut<'a>(value: &'a mut Value, element: &str) -> Option<&'a mut Value> {
+fn child_mut<'a>(value: &'a mut Value, element: &str) -> Option<&'a mut Value> {
     match (value, element.strip_prefix("f:")) {
         (Value::Object(map), Some(name)) => map.get_mut(name),
         (Value::Array(items), None) => {
-            let means = means(element);
-            items.iter_mut().find(|item| means(item))
+            let is_match = item_matcher(element);
+            items.iter_mut().find(|item| is_match(item))
         }
         _ => None,
     }
@@ -394,15 +410,15 @@ fn remove(value: &mut Value, element: &str) {
             map.remove(name);
         }
         (Value::Array(items), None) => {
-            let means = means(element);
-            items.retain(|item| !means(item));
+            let is_match = item_matcher(element);
+            items.retain(|item| !is_match(item));
         }
         _ => {}
     }
 }
 
-/// An element of a field set as Kubernetes tells it to people.
-fn shown(element: &str) -> String {
+/// Formats a field set element as Kubernetes does in messages.
+fn format_element(element: &str) -> String {
     match element.split_once(':') {
         Some(("f", name)) => format!(".{name}"),
         Some(("k", name)) => {

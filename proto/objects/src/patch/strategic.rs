@@ -1,65 +1,74 @@
-//! Strategic merge patches, as `kubectl patch`, `apply`, `edit` and `set` send them: what they name is merged, and directives say the rest.
+//! Strategic merge patch, as sent by `kubectl patch`, `apply`, `edit` and `set`.
 //!
-//! `$patch: delete` or `replace` is about the map or the list it stands in, `$retainKeys` names the fields that stay of a map,
-//! `$deleteFromPrimitiveList/x` takes scalars from the list `x`, `$setElementOrder/x` orders its items.
+//! Fields in the patch are merged, and directives express everything else:
+//!
+//! - `$patch: delete` or `replace` applies to the enclosing map or list.
+//! - `$retainKeys` lists the map fields to retain.
+//! - `$deleteFromPrimitiveList/x` removes scalars from the list `x`.
+//! - `$setElementOrder/x` orders the items of `x`.
+//!
+//! Items are found through an index, because a patch may contain 100,000 of them and the merge
+//! blocks its thread.
+//!
 //! Source: apimachinery `pkg/util/strategicpatch/patch.go`, `StrategicMergeMapPatch`.
 //!
-//! Invariant: no directive is left in what a patch leads to, and what a patch does not name stays as it is, items of lists where they are.
-//! Items are looked up, not looked for: a patch may name a hundred thousand, and whoever merges them does nothing else meanwhile.
+//! Invariant: the result contains no directives. Fields and list items that the patch does not
+//! mention keep their value and position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::tells_apart;
+use super::has_unique_keys;
 use crate::{
     kinds::Kind,
-    schema::{Merge, merge_key},
+    schema::{MergeStrategy, merge_key},
 };
 
-/// Says what becomes of the map or the item it stands in.
+/// The directive that deletes or replaces the enclosing map or item.
 const PATCH: &str = "$patch";
 
-/// Names the fields of a map that stay.
+/// The directive that lists the map fields to retain.
 const RETAIN_KEYS: &str = "$retainKeys";
 
-/// What `live` becomes by a strategic merge patch.
+/// Applies a strategic merge patch to `live`.
 #[must_use]
 pub fn strategic(kind: &Kind, patch: &Value, live: &Value) -> Value {
     let mut merged = live.clone();
-    Path { kind, fields: Vec::new() }.value(patch, &mut merged);
+    StrategicMerge { kind, fields: Vec::new() }.merge_value(patch, &mut merged);
     merged
 }
 
-/// Where in the object we are: the fields' names, without list indexes.
-struct Path<'a> {
+/// The state of the merge: the kind and the current field path, without list indexes.
+struct StrategicMerge<'a> {
     kind: &'a Kind,
     fields: Vec<&'a str>,
 }
 
-impl<'a> Path<'a> {
-    fn value(&mut self, patch: &'a Value, live: &mut Value) {
+impl<'a> StrategicMerge<'a> {
+    fn merge_value(&mut self, patch: &'a Value, live: &mut Value) {
         let merge = merge_key(self.kind, &self.fields);
         match (patch, live) {
-            (Value::Object(patch), Value::Object(live)) if merge != Merge::Replace => {
-                self.one_of_or_all(merge == Merge::RetainKeys, patch, live);
+            (Value::Object(patch), Value::Object(live)) if merge != MergeStrategy::Replace => {
+                self.merge_retaining_keys(merge == MergeStrategy::RetainKeys, patch, live);
             }
-            (Value::Array(patch), Value::Array(live)) => self.list(merge, patch, live),
-            (patch, live) => *live = plain(patch),
+            (Value::Array(patch), Value::Array(live)) => self.merge_list(merge, patch, live),
+            (patch, live) => *live = strip_directives(patch),
         }
     }
 
-    /// Merges a map. In one whose fields exclude each other (a deployment's strategy, a volume), a change keeps only the patch's fields, unless
-    /// the patch says itself which stay.
-    fn one_of_or_all(&mut self, retain: bool, patch: &'a Map<String, Value>, live: &mut Map<String, Value>) {
+    /// Merges a map. If its fields are mutually exclusive (a Deployment's strategy, a volume
+    /// source), any change retains only the patch's fields, unless the patch has its own
+    /// `$retainKeys`.
+    fn merge_retaining_keys(&mut self, retain: bool, patch: &'a Map<String, Value>, live: &mut Map<String, Value>) {
         let before = (retain && !patch.contains_key(RETAIN_KEYS)).then(|| live.clone());
-        self.map(patch, live);
+        self.merge_map(patch, live);
         if before.is_some_and(|before| before != *live) {
             live.retain(|field, _| patch.contains_key(field));
         }
     }
 
-    fn map(&mut self, patch: &'a Map<String, Value>, live: &mut Map<String, Value>) {
+    fn merge_map(&mut self, patch: &'a Map<String, Value>, live: &mut Map<String, Value>) {
         let directive = patch.get(PATCH).and_then(Value::as_str);
         if matches!(directive, Some("delete" | "replace")) {
             live.clear();
@@ -67,19 +76,19 @@ impl<'a> Path<'a> {
         if directive == Some("delete") {
             return;
         }
-        if let Some(Value::Array(kept)) = patch.get(RETAIN_KEYS) {
-            let kept: BTreeSet<_> = kept.iter().filter_map(Value::as_str).collect();
-            live.retain(|field, _| kept.contains(field.as_str()));
+        if let Some(Value::Array(retained)) = patch.get(RETAIN_KEYS) {
+            let retained: BTreeSet<_> = retained.iter().filter_map(Value::as_str).collect();
+            live.retain(|field, _| retained.contains(field.as_str()));
         }
         for (field, value) in patch.iter().filter(|(field, _)| !field.starts_with('$')) {
             if value.is_null() {
                 live.remove(field);
             } else if let Some(present) = live.get_mut(field) {
                 self.fields.push(field);
-                self.value(value, present);
+                self.merge_value(value, present);
                 self.fields.pop();
             } else {
-                live.insert(field.clone(), plain(value));
+                live.insert(field.clone(), strip_directives(value));
             }
         }
         for (directive, items) in patch {
@@ -87,12 +96,12 @@ impl<'a> Path<'a> {
             let Some(Value::Array(live)) = live.get_mut(field) else { continue };
             match directive {
                 "$deleteFromPrimitiveList" => {
-                    let gone = texts(items);
-                    live.retain(|item| !gone.contains(&item.to_string()));
+                    let deleted = serialized_set(items);
+                    live.retain(|item| !deleted.contains(&item.to_string()));
                 }
                 "$setElementOrder" => {
                     self.fields.push(field);
-                    arrange(merge_key(self.kind, &self.fields), items, live);
+                    set_element_order(merge_key(self.kind, &self.fields), items, live);
                     self.fields.pop();
                 }
                 _ => {}
@@ -100,81 +109,82 @@ impl<'a> Path<'a> {
         }
     }
 
-    fn list(&mut self, merge: Merge, patch: &'a [Value], live: &mut Vec<Value>) {
+    fn merge_list(&mut self, merge: MergeStrategy, patch: &'a [Value], live: &mut Vec<Value>) {
         let (key, retain) = match merge {
-            Merge::ByKey(key) => (key, false),
-            Merge::ByKeyRetainKeys(key) => (key, true),
-            Merge::Set => {
-                let present = texts(live);
+            MergeStrategy::ByKey(key) => (key, false),
+            MergeStrategy::ByKeyRetainKeys(key) => (key, true),
+            MergeStrategy::Set => {
+                let present = serialized_set(live);
                 live.extend(patch.iter().filter(|item| !present.contains(&item.to_string())).cloned());
                 return;
             }
-            Merge::Replace | Merge::RetainKeys | Merge::Fields => {
-                *live = plain_items(patch);
+            MergeStrategy::Replace | MergeStrategy::RetainKeys | MergeStrategy::Fields => {
+                *live = strip_item_directives(patch);
                 return;
             }
         };
-        // Items with one key would swallow each other: a DNS service has port 53 twice. The item that is `$patch: replace` has no key.
-        if !tells_apart(key, patch) {
-            *live = plain_items(patch);
+        // Items with the same key would overwrite each other, such as port 53 twice in a DNS
+        // Service. A `$patch: replace` item has no key.
+        if !has_unique_keys(key, patch) {
+            *live = strip_item_directives(patch);
             return;
         }
         let name = |item: &Value| item.get(key).map(Value::to_string);
-        let is_gone = |item: &&Value| item.get(PATCH).and_then(Value::as_str) == Some("delete");
-        let (gone, named): (Vec<_>, Vec<_>) = patch.iter().partition(is_gone);
-        let gone: BTreeSet<_> = gone.into_iter().map(name).collect();
-        live.retain(|item| !gone.contains(&name(item)));
-        let places = places(live, name);
+        let is_deleted = |item: &&Value| item.get(PATCH).and_then(Value::as_str) == Some("delete");
+        let (deleted, named): (Vec<_>, Vec<_>) = patch.iter().partition(is_deleted);
+        let deleted: BTreeSet<_> = deleted.into_iter().map(name).collect();
+        live.retain(|item| !deleted.contains(&name(item)));
+        let indexes = index_by_key(live, name);
         for item in named {
-            let present = places.get(&name(item)).and_then(|place| live.get_mut(*place));
+            let present = indexes.get(&name(item)).and_then(|position| live.get_mut(*position));
             if let (Value::Object(item), Some(Value::Object(present))) = (item, present) {
-                self.one_of_or_all(retain, item, present);
+                self.merge_retaining_keys(retain, item, present);
             } else {
-                live.push(plain(item));
+                live.push(strip_directives(item));
             }
         }
     }
 }
 
-/// Puts the items that are named into the order in which they are; the others stay where they are.
-fn arrange(merge: Merge, order: &[Value], items: &mut [Value]) {
+/// Sorts the items listed in `order` among their own positions. Other items do not move.
+fn set_element_order(merge: MergeStrategy, order: &[Value], items: &mut [Value]) {
     let name = |item: &Value| match merge {
-        Merge::ByKey(key) | Merge::ByKeyRetainKeys(key) => item.get(key).map(Value::to_string),
+        MergeStrategy::ByKey(key) | MergeStrategy::ByKeyRetainKeys(key) => item.get(key).map(Value::to_string),
         _ => Some(item.to_string()),
     };
-    let places = places(order, name);
-    let place = |item: &Value| places.get(&name(item)).copied();
-    let mut named: Vec<Value> = items.iter().filter(|item| place(item).is_some()).cloned().collect();
-    named.sort_by_cached_key(place);
-    let slots = items.iter_mut().filter(|item| place(item).is_some());
+    let indexes = index_by_key(order, name);
+    let position = |item: &Value| indexes.get(&name(item)).copied();
+    let mut named: Vec<Value> = items.iter().filter(|item| position(item).is_some()).cloned().collect();
+    named.sort_by_cached_key(position);
+    let slots = items.iter_mut().filter(|item| position(item).is_some());
     for (slot, item) in slots.zip(named) {
         *slot = item;
     }
 }
 
-/// Where the first item with each name is.
-fn places(items: &[Value], name: impl Fn(&Value) -> Option<String>) -> BTreeMap<Option<String>, usize> {
-    items.iter().enumerate().rev().map(|(place, item)| (name(item), place)).collect()
+/// Maps each item key to the index of its first occurrence.
+fn index_by_key(items: &[Value], name: impl Fn(&Value) -> Option<String>) -> BTreeMap<Option<String>, usize> {
+    items.iter().enumerate().rev().map(|(position, item)| (name(item), position)).collect()
 }
 
-fn texts(items: &[Value]) -> BTreeSet<String> {
+fn serialized_set(items: &[Value]) -> BTreeSet<String> {
     items.iter().map(Value::to_string).collect()
 }
 
-/// What a part of a patch is where there was nothing: without directives, and without fields that are `null`.
-fn plain(patch: &Value) -> Value {
+/// Strips directives and `null` fields, for a patch value that has no live counterpart.
+fn strip_directives(patch: &Value) -> Value {
     match patch {
         Value::Object(fields) => {
-            let kept = fields.iter().filter(|(field, value)| !value.is_null() && !field.starts_with('$'));
-            Value::Object(kept.map(|(field, value)| (field.clone(), plain(value))).collect())
+            let retained = fields.iter().filter(|(field, value)| !value.is_null() && !field.starts_with('$'));
+            Value::Object(retained.map(|(field, value)| (field.clone(), strip_directives(value))).collect())
         }
-        Value::Array(items) => Value::Array(plain_items(items)),
+        Value::Array(items) => Value::Array(strip_item_directives(items)),
         other => other.clone(),
     }
 }
 
-fn plain_items(items: &[Value]) -> Vec<Value> {
-    items.iter().filter(|item| item.get(PATCH).is_none()).map(plain).collect()
+fn strip_item_directives(items: &[Value]) -> Vec<Value> {
+    items.iter().filter(|item| item.get(PATCH).is_none()).map(strip_directives).collect()
 }
 
 #[cfg(test)]
@@ -189,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn apply_removes_a_container_that_its_manifest_dropped_and_orders_the_others() {
+    fn deletes_container_and_reorders_the_rest() {
         let live = deployment(&json!([
             {"name": "old", "image": "old:1"},
             {"name": "a", "image": "a:1", "imagePullPolicy": "IfNotPresent"},
@@ -210,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_of_a_hundred_thousand_items_holds_nobody_up() {
+    fn patch_with_100k_items_finishes_quickly() {
         const ITEMS: u32 = 100_000;
         let (done, is_done) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
@@ -231,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_only_ordered_if_the_patch_says_no_more_about_it() {
+    fn order_directive_alone_only_reorders() {
         let live = deployment(&json!([{"name": "a"}, {"name": "b"}]));
         let order = json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "a"}]});
         let patch = json!({"spec": {"template": {"spec": order}}});
@@ -239,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_one_port_leaves_the_others_even_if_two_have_the_same_number() {
+    fn patching_one_port_preserves_duplicate_ports() {
         let dns =
             json!([{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}, {"port": 9153, "name": "m"}]);
         let live = json!({"spec": {"ports": dns}});
@@ -250,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_excludes_each_other_is_kept_as_the_patch_says() {
+    fn retain_keys_controls_exclusive_fields() {
         let live = json!({"spec": {"strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}}}});
         let strategy = json!({"spec": {"strategy": {"type": "Recreate"}}});
         assert_eq!(strategic(&DEPLOYMENTS, &strategy, &live), strategy);
@@ -261,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn finalizers_are_taken_and_maps_and_lists_replaced_by_directive() {
+    fn delete_and_replace_directives_are_applied() {
         let live = json!({"metadata": {"finalizers": ["a/1", "b/1"], "labels": {"x": "1", "y": "2"}}, "spec": {"containers": [{"name": "a"}]}});
         let patch = json!({
             "metadata": {"$deleteFromPrimitiveList/finalizers": ["a/1"], "labels": {"$patch": "replace", "z": "3"}},

@@ -13,7 +13,7 @@ fn containers(value: &Value) -> &Value {
 }
 
 #[test]
-fn what_others_wrote_stays_and_what_the_manifest_no_longer_says_goes() {
+fn preserves_foreign_fields_and_prunes_dropped_ones() {
     let last = json!({"metadata": {"labels": {"app": "web", "old": "1"}}, "spec": {"replicas": 3}});
     let manifest = json!({"metadata": {"labels": {"app": "shop"}}, "spec": {"paused": true}});
     let live = json!({"metadata": {"labels": {"app": "web", "old": "1", "theirs": "x"}, "uid": "u"}, "spec": {"replicas": 5, "minReadySeconds": 4}});
@@ -22,7 +22,7 @@ fn what_others_wrote_stays_and_what_the_manifest_no_longer_says_goes() {
 }
 
 #[test]
-fn containers_are_merged_by_name_and_keep_their_defaults_and_the_manifests_order() {
+fn containers_merge_by_name_in_manifest_order() {
     let last = deployment(&json!([{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:1"}]));
     let live = deployment(&json!([
         {"name": "a", "image": "a:1", "imagePullPolicy": "IfNotPresent"},
@@ -42,7 +42,7 @@ fn containers_are_merged_by_name_and_keep_their_defaults_and_the_manifests_order
 }
 
 #[test]
-fn a_patch_leaves_the_items_of_a_list_where_they_are_and_adds_others_behind_them() {
+fn strategic_patch_preserves_order_and_appends() {
     let live = deployment(&json!([{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:1"}]));
     let patch = deployment(&json!([{"name": "c", "image": "c:1"}, {"name": "b", "image": "b:2"}]));
     let expected = json!([{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:2"}, {"name": "c", "image": "c:1"}]);
@@ -50,14 +50,14 @@ fn a_patch_leaves_the_items_of_a_list_where_they_are_and_adds_others_behind_them
 }
 
 #[test]
-fn a_null_removes_a_field_even_one_the_manifest_never_had() {
+fn null_removes_field_that_was_never_applied() {
     let live = json!({"spec": {"replicas": 5, "paused": true}});
     let manifest = json!({"spec": {"paused": null}});
     assert_eq!(three_way(&DEPLOYMENTS, None, &manifest, &live), json!({"spec": {"replicas": 5}}));
 }
 
 #[test]
-fn a_changed_strategy_or_volume_keeps_nothing_of_its_former_kind() {
+fn changed_strategy_or_volume_drops_old_variant() {
     let live = json!({"spec": {"strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}}}});
     let manifest = json!({"spec": {"strategy": {"type": "Recreate"}}});
     assert_eq!(three_way(&DEPLOYMENTS, None, &manifest, &live), manifest);
@@ -70,14 +70,14 @@ fn a_changed_strategy_or_volume_keeps_nothing_of_its_former_kind() {
 }
 
 #[test]
-fn items_that_share_a_merge_key_replace_the_list_instead_of_swallowing_each_other() {
+fn duplicate_merge_keys_replace_the_list() {
     let manifest = json!({"spec": {"ports": [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]}});
     let live = json!({"spec": {"ports": [{"port": 53, "protocol": "UDP"}]}});
     assert_eq!(three_way(&SERVICES, None, &manifest, &live), manifest);
 }
 
 #[test]
-fn finalizers_are_a_set_that_others_add_to() {
+fn finalizers_merge_as_a_set() {
     let last = json!({"metadata": {"finalizers": ["a/1", "a/2"]}});
     let manifest = json!({"metadata": {"finalizers": ["a/1"]}});
     let live = json!({"metadata": {"finalizers": ["a/1", "a/2", "b/1"]}});
@@ -85,7 +85,7 @@ fn finalizers_are_a_set_that_others_add_to() {
     assert_eq!(three_way(&PODS, Some(&last), &manifest, &live), expected);
 }
 
-/// Documents like a deployment's, small enough to collide often.
+/// Generates Deployment-like documents from a small alphabet, so that keys collide often.
 fn document() -> impl Strategy<Value = Value> {
     let scalar = prop_oneof![Just(json!(1)), Just(json!(2)), Just(json!("x")), Just(json!(true))];
     let map = prop::collection::btree_map("[abc]", scalar.clone(), 0..3);
@@ -108,13 +108,13 @@ fn document() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn applying_twice_changes_nothing(last in document(), manifest in document(), live in document()) {
+    fn apply_is_idempotent(last in document(), manifest in document(), live in document()) {
         let once = three_way(&DEPLOYMENTS, Some(&last), &manifest, &live);
         prop_assert_eq!(&three_way(&DEPLOYMENTS, Some(&manifest), &manifest, &once), &once);
     }
 
     #[test]
-    fn what_is_applied_over_nothing_else_is_the_manifest(last in document(), manifest in document()) {
+    fn apply_over_unmodified_object_yields_manifest(last in document(), manifest in document()) {
         prop_assert_eq!(three_way(&DEPLOYMENTS, Some(&last), &manifest, &last), manifest);
     }
 }

@@ -1,70 +1,71 @@
-//! Whether a node has room for what its pods ask for while they run, beyond what they had.
+//! Node capacity check for in-place pod resizing.
 //!
-//! Invariant: a pod that asks for no more than before never lacks room.
+//! Invariant: a resize that increases no resource always fits.
 
 use thiserror::Error;
 
-use crate::{admission::Amounts, meta::quantity::Quantity, object::Object};
+use crate::{admission::ResourceList, meta::quantity::Quantity, object::Object};
 
-/// What can change while a pod runs.
+/// The resources that can be resized in place.
 const RESOURCES: [&str; 2] = ["cpu", "memory"];
 
-/// What a node has, and how much of it its pods have.
+/// A node's allocatable resources and the amount allocated to its pods.
 #[derive(Debug, Clone)]
-pub struct Room {
+pub struct NodeCapacity {
     node: String,
-    allocatable: Amounts,
-    taken: Amounts,
+    allocatable: ResourceList,
+    allocated: ResourceList,
 }
 
-/// A pod asks for more than its node has left.
+/// A resize needs more than the node has available.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("it asks for {more} more {resource}, and node {node} has {left} left")]
-pub struct Lack {
+#[error("the pod requests {more} more {resource}, but node {node} has only {left} available")]
+pub struct InsufficientCapacity {
     node: String,
     resource: &'static str,
     more: Quantity,
     left: Quantity,
 }
 
-impl Room {
-    /// All that a node has to give.
+impl NodeCapacity {
+    /// Creates the capacity of `node` with nothing allocated.
     #[must_use]
-    pub fn of(node: &Object) -> Self {
-        let allocatable = Amounts::read(node.at(&["status", "allocatable"]));
-        Self { node: node.name().to_owned(), allocatable, taken: Amounts::default() }
+    pub fn from_node(node: &Object) -> Self {
+        let allocatable = ResourceList::from_quantities(node.at(&["status", "allocatable"]));
+        Self { node: node.name().to_owned(), allocatable, allocated: ResourceList::default() }
     }
 
-    /// Counts what a pod has.
-    pub fn take(&mut self, had: &Amounts) {
-        self.taken.add_all(had);
+    /// Adds a pod's current resources to the allocation.
+    pub fn allocate(&mut self, current: &ResourceList) {
+        self.allocated.add_all(current);
     }
 
-    /// Gives a pod, whose share is counted, what it asks for instead of what it had.
+    /// Resizes an already allocated pod from `current` to `requested`.
     ///
     /// # Errors
-    /// If that is more than is left. Then it keeps what it had.
-    pub fn give(&mut self, had: &Amounts, asks: &Amounts) -> Result<(), Lack> {
-        let more = RESOURCES.map(|resource| (resource, amount(asks, resource).saturating_sub(amount(had, resource))));
+    /// Fails without changing the allocation if the increase does not fit.
+    pub fn resize(&mut self, current: &ResourceList, requested: &ResourceList) -> Result<(), InsufficientCapacity> {
+        let more =
+            RESOURCES.map(|resource| (resource, amount(requested, resource).saturating_sub(amount(current, resource))));
         for (resource, more) in more {
-            let left = amount(&self.allocatable, resource).saturating_sub(amount(&self.taken, resource)).max(0);
+            let left = amount(&self.allocatable, resource).saturating_sub(amount(&self.allocated, resource)).max(0);
             if more > 0 && more > left {
-                let [more, left] = [more, left].map(|amount| Quantity::of(resource, amount));
-                return Err(Lack { node: self.node.clone(), resource, more, left });
+                let [more, left] = [more, left].map(|amount| Quantity::from_amount(resource, amount));
+                return Err(InsufficientCapacity { node: self.node.clone(), resource, more, left });
             }
         }
-        more.into_iter().for_each(|(resource, more)| self.taken.add(resource, more));
+        more.into_iter().for_each(|(resource, more)| self.allocated.add(resource, more));
         Ok(())
     }
 }
 
-/// Whether a pod asks for more than it had of anything that can change while it runs.
+/// Returns whether `requested` increases any resizable resource.
 #[must_use]
-pub fn is_more(had: &Amounts, asks: &Amounts) -> bool {
-    RESOURCES.into_iter().any(|resource| amount(asks, resource) > amount(had, resource))
+pub fn is_increase(current: &ResourceList, requested: &ResourceList) -> bool {
+    RESOURCES.into_iter().any(|resource| amount(requested, resource) > amount(current, resource))
 }
 
-fn amount(amounts: &Amounts, resource: &str) -> i64 {
+fn amount(amounts: &ResourceList, resource: &str) -> i64 {
     amounts.get(resource).unwrap_or_default()
 }
 
@@ -74,22 +75,29 @@ mod tests {
 
     use super::*;
 
-    fn amounts(cpu: &str, memory: &str) -> Amounts {
-        Amounts::read(Some(&json!({"cpu": cpu, "memory": memory})))
+    fn amounts(cpu: &str, memory: &str) -> ResourceList {
+        ResourceList::from_quantities(Some(&json!({"cpu": cpu, "memory": memory})))
     }
 
     #[test]
-    fn pods_get_more_until_their_node_has_no_more_and_less_always() {
+    fn growth_is_limited_by_capacity_and_shrinking_is_not() {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
             "status": {"allocatable": {"cpu": "4", "memory": "4Gi"}}});
-        let mut room = Room::of(&Object::from_value(node).unwrap());
-        let had = amounts("1", "1Gi");
-        (0..2).for_each(|_| room.take(&had));
-        let mut ask = |cpu, memory| room.give(&had, &amounts(cpu, memory)).map_err(|lack| lack.to_string());
-        assert_eq!(ask("2", "3Gi"), Ok(()));
-        assert_eq!(ask("2", "2Gi"), Err("it asks for 1Gi more memory, and node n1 has 0 left".to_owned()));
-        assert_eq!(ask("2100m", "1Gi"), Err("it asks for 1100m more cpu, and node n1 has 1 left".to_owned()));
-        assert_eq!(ask("1", "512Mi"), Ok(()));
-        assert_eq!(ask("2", "1536Mi"), Ok(()), "the other one left that");
+        let mut capacity = NodeCapacity::from_node(&Object::from_value(node).unwrap());
+        let current = amounts("1", "1Gi");
+        (0..2).for_each(|_| capacity.allocate(&current));
+        let mut resize_to =
+            |cpu, memory| capacity.resize(&current, &amounts(cpu, memory)).map_err(|error| error.to_string());
+        assert_eq!(resize_to("2", "3Gi"), Ok(()));
+        assert_eq!(
+            resize_to("2", "2Gi"),
+            Err("the pod requests 1Gi more memory, but node n1 has only 0 available".to_owned())
+        );
+        assert_eq!(
+            resize_to("2100m", "1Gi"),
+            Err("the pod requests 1100m more cpu, but node n1 has only 1 available".to_owned())
+        );
+        assert_eq!(resize_to("1", "512Mi"), Ok(()));
+        assert_eq!(resize_to("2", "1536Mi"), Ok(()), "the previous resize freed this capacity");
     }
 }

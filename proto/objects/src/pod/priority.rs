@@ -1,67 +1,70 @@
-//! How important a pod is: by its priority class, or the default one.
+//! Pod priority, resolved from the pod's PriorityClass or the global default.
 //!
-//! A pod gets its priority when it is made, and keeps it whatever becomes of the class (Kubernetes' admission plugin `Priority`). Pods that
-//! controllers make get theirs when they are bound; until then it is that of their class.
+//! A pod's priority is set at creation and is unaffected by later changes to the class (Kubernetes'
+//! `Priority` admission plugin). Pods created by controllers receive it when they are bound, and
+//! use their class's value until then.
 //!
-//! Invariant: a class that is not there is an error; it is never taken for the default.
+//! Invariant: a missing class is an error and never falls back to the default.
 
 use serde_json::Value;
 use thiserror::Error;
 
 use crate::{kinds::PRIORITYCLASSES, object::Object, snapshot::Snapshot};
 
-/// The highest value that users may give a class; above are those of the cluster itself.
-pub const MOST: i32 = 1_000_000_000;
+/// Maximum value of a user-defined class. Higher values are reserved for system classes.
+pub const MAX_USER_PRIORITY: i32 = 1_000_000_000;
 
-/// The classes every cluster has, with their values and what they are for.
-pub const SYSTEM: [(&str, i32, &str); 2] = [
+/// The built-in classes, with their values and descriptions.
+pub const SYSTEM_CLASSES: [(&str, i32, &str); 2] = [
     ("system-cluster-critical", 2_000_000_000, "for what the whole cluster needs, on whichever node"),
     ("system-node-critical", 2_000_001_000, "for what a node needs, and which cannot run on another"),
 ];
 
-/// How important a pod is.
+/// A pod's priority and preemption policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Priority {
-    /// The larger, the more important.
+    /// The priority. Higher values are more important.
     pub value: i32,
-    /// Whether it only waits for room, and never preempts less important pods: `preemptionPolicy: Never`.
-    pub only_waits: bool,
+    /// Whether the pod waits for capacity instead of preempting lower-priority pods
+    /// (`preemptionPolicy: Never`).
+    pub never_preempts: bool,
 }
 
-/// Why a pod has no priority.
+/// The reason a pod's priority cannot be resolved.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PriorityError {
-    /// There is no such class.
-    #[error("there is no PriorityClass `{0}`")]
-    NoClass(String),
-    /// It asks for another one than that of its class.
-    #[error("`spec.{field}` is {found}, but follows from the priority class, by which it is {expected}")]
-    Other {
+    /// The PriorityClass does not exist.
+    #[error("no PriorityClass with name `{0}` was found")]
+    ClassNotFound(String),
+    /// The pod specifies a value that differs from its class.
+    #[error("`spec.{field}` is {found}, but the priority class requires {expected}")]
+    Mismatch {
         /// `priority` or `preemptionPolicy`.
         field: &'static str,
-        /// What the pod says.
+        /// The value in the pod.
         found: String,
-        /// What its class says.
+        /// The value in the class.
         expected: String,
     },
 }
 
-/// The priority of a pod: its own, or, if it has none yet, that of its class.
+/// Returns the pod's own priority, or that of its class if it has none yet.
 ///
 /// # Errors
-/// If that class is not there.
-pub fn of(pod: &Object, objects: &Snapshot) -> Result<Priority, PriorityError> {
+/// Fails if the class does not exist.
+pub fn resolve(pod: &Object, objects: &Snapshot) -> Result<Priority, PriorityError> {
     if pod.at(&["spec", "priority"]).is_some() {
         return Ok(read(pod, &["spec", "priority"], &["spec", "preemptionPolicy"]));
     }
     Ok(class(pod, objects)?.map_or_else(Priority::default, |class| read(class, &["value"], &["preemptionPolicy"])))
 }
 
-/// Writes into a pod what follows from its class: `priority`, `preemptionPolicy`, and the name of the class if it is the default one.
+/// Sets `priority` and `preemptionPolicy` from the pod's class, and `priorityClassName` if the
+/// default class applies.
 ///
 /// # Errors
-/// If the class is not there, or the pod says otherwise.
-pub fn settle(pod: &mut Object, objects: &Snapshot) -> Result<(), PriorityError> {
+/// Fails if the class does not exist or the pod specifies different values.
+pub fn admit(pod: &mut Object, objects: &Snapshot) -> Result<(), PriorityError> {
     let class = class(pod, objects)?;
     let field = |field| class.and_then(|class| class.at(&[field])).cloned();
     if let Some(class) = class {
@@ -74,18 +77,18 @@ pub fn settle(pod: &mut Object, objects: &Snapshot) -> Result<(), PriorityError>
             Some(found) if *found == expected || class.is_none() && field == "preemptionPolicy" => {}
             Some(found) => {
                 let [found, expected] = [found, &expected].map(Value::to_string);
-                return Err(PriorityError::Other { field, found, expected });
+                return Err(PriorityError::Mismatch { field, found, expected });
             }
         }
     }
     Ok(())
 }
 
-/// The class a pod names, or the default one: of several, that with the lowest value.
+/// Returns the pod's class, or else the global default with the lowest value.
 fn class<'a>(pod: &Object, objects: &'a Snapshot) -> Result<Option<&'a Object>, PriorityError> {
     if let Some(name) = pod.text(&["spec", "priorityClassName"]).filter(|name| !name.is_empty()) {
         let class = objects.find(&PRIORITYCLASSES, None, name);
-        return class.map(|class| Some(&class.object)).ok_or_else(|| PriorityError::NoClass(name.to_owned()));
+        return class.map(|class| Some(&class.object)).ok_or_else(|| PriorityError::ClassNotFound(name.to_owned()));
     }
     let classes = objects.list(&PRIORITYCLASSES).map(|class| &class.object);
     let defaults = classes.filter(|class| class.at(&["globalDefault"]) == Some(&Value::Bool(true)));
@@ -95,7 +98,7 @@ fn class<'a>(pod: &Object, objects: &'a Snapshot) -> Result<Option<&'a Object>, 
 fn read(object: &Object, value: &[&str], policy: &[&str]) -> Priority {
     let value = object.at(value).and_then(Value::as_i64).unwrap_or_default();
     let value = i32::try_from(value).unwrap_or(if value < 0 { i32::MIN } else { i32::MAX });
-    Priority { value, only_waits: object.text(policy) == Some("Never") }
+    Priority { value, never_preempts: object.text(policy) == Some("Never") }
 }
 
 #[cfg(test)]
@@ -122,28 +125,28 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_the_priority_of_its_class_or_of_the_default_one_and_keeps_it() {
+    fn priority_comes_from_class_or_default_and_is_retained() {
         let objects = cluster(&[("gold", 1000, false), ("usual", 10, true), ("other", 20, true)]);
         for (spec, value, name) in [(json!({"priorityClassName": "gold"}), 1000, "gold"), (json!({}), 10, "usual")] {
             let mut pod = pod(&spec);
-            assert_eq!(of(&pod, &objects), Ok(Priority { value, only_waits: true }));
-            settle(&mut pod, &objects).unwrap();
+            assert_eq!(resolve(&pod, &objects), Ok(Priority { value, never_preempts: true }));
+            admit(&mut pod, &objects).unwrap();
             assert_eq!(pod.text(&["spec", "priorityClassName"]), Some(name));
-            assert_eq!(of(&pod, &Snapshot::default()), Ok(Priority { value, only_waits: true }));
+            assert_eq!(resolve(&pod, &Snapshot::default()), Ok(Priority { value, never_preempts: true }));
         }
         let mut plain = pod(&json!({}));
-        settle(&mut plain, &cluster(&[])).unwrap();
+        admit(&mut plain, &cluster(&[])).unwrap();
         assert_eq!(plain.at(&["spec"]), Some(&json!({"priority": 0, "preemptionPolicy": "PreemptLowerPriority"})));
     }
 
     #[test]
-    fn a_class_that_is_not_there_or_says_otherwise_is_an_error() {
+    fn missing_or_mismatched_class_is_rejected() {
         let objects = cluster(&[("gold", 1000, false)]);
-        let refused = |spec| settle(&mut pod(&spec), &objects).unwrap_err().to_string();
-        assert_eq!(refused(json!({"priorityClassName": "silver"})), "there is no PriorityClass `silver`");
+        let refused = |spec| admit(&mut pod(&spec), &objects).unwrap_err().to_string();
+        assert_eq!(refused(json!({"priorityClassName": "silver"})), "no PriorityClass with name `silver` was found");
         assert_eq!(
             refused(json!({"priorityClassName": "gold", "priority": 5})),
-            "`spec.priority` is 5, but follows from the priority class, by which it is 1000"
+            "`spec.priority` is 5, but the priority class requires 1000"
         );
         assert!(refused(json!({"priority": 5})).starts_with("`spec.priority` is 5"));
     }

@@ -1,8 +1,9 @@
-//! What containers ask for and may use at most, and how dependable that makes a pod.
+//! Container requests and limits, and pod QoS classes.
 //!
 //! Source: `GetPodQOS` in kubernetes `pkg/apis/core/v1`.
 //!
-//! Invariant: what is no quantity was not let in by the API; from a newer version it counts as not given.
+//! Validation rejects invalid quantities. One that was written by a newer version is treated as
+//! unset.
 
 use k8s_openapi::{
     api::core::v1::{Container, PodSpec},
@@ -12,21 +13,21 @@ use serde_json::{Map, Value};
 
 use crate::{meta::quantity::Quantity, object::Object};
 
-/// How dependable a pod's resources are (Kubernetes' quality of service classes).
+/// A pod's Kubernetes quality of service class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Quality {
+pub enum QosClass {
     /// Every container has CPU and memory limits, and requests equal to them.
     Guaranteed,
     /// Some container has a request or a limit.
     Burstable,
-    /// None has any.
+    /// No container has a request or a limit.
     BestEffort,
 }
 
-impl Quality {
-    /// Of a pod.
+impl QosClass {
+    /// Computes the QoS class of a pod.
     #[must_use]
-    pub fn of(pod: &PodSpec) -> Self {
+    pub fn from_pod_spec(pod: &PodSpec) -> Self {
         let containers = || pod.init_containers.iter().flatten().chain(&pod.containers);
         let some = |container: &Container, resource: &str| {
             let amounts = [limit(container, resource), request(container, resource)];
@@ -38,7 +39,7 @@ impl Quality {
         let guaranteed = containers().all(|container| {
             ["cpu", "memory"].into_iter().all(|resource| match limit(container, resource) {
                 Some(limit) => {
-                    limit > Quantity::ZERO && request(container, resource).is_none_or(|asked| asked == limit)
+                    limit > Quantity::ZERO && request(container, resource).is_none_or(|requested| requested == limit)
                 }
                 None => false,
             })
@@ -57,12 +58,13 @@ impl Quality {
     }
 }
 
-/// Whether a pod is of the class [`Quality::BestEffort`], for whoever asks that of many and reads little else of them.
+/// Returns whether a pod is [`QosClass::BestEffort`] without building a typed view, for callers
+/// that scan many pods.
 #[must_use]
 pub fn is_best_effort(pod: &Object) -> bool {
     let amount = |container: &Value, list: &str, name: &str| {
         let amount = container.get("resources")?.get(list)?.get(name)?;
-        // A whole number may stand in a manifest without quotes.
+        // Manifests may contain unquoted integers.
         let quantity = amount.as_str().map_or_else(|| amount.to_string().parse(), str::parse::<Quantity>);
         quantity.ok().filter(|quantity| *quantity > Quantity::ZERO)
     };
@@ -73,8 +75,8 @@ pub fn is_best_effort(pod: &Object) -> bool {
     !["initContainers", "containers"].into_iter().any(|list| pod.items(&["spec", list]).iter().any(has_some))
 }
 
-/// Has a container that names a limit and no request ask for the limit (`SetDefaults_Pod`).
-pub fn ask_for_limits(container: &mut Map<String, Value>) {
+/// Defaults a container's missing requests to its limits (`SetDefaults_Pod`).
+pub fn default_requests_to_limits(container: &mut Map<String, Value>) {
     let Some(Value::Object(resources)) = container.get_mut("resources") else { return };
     let Some(Value::Object(limits)) = resources.get("limits").cloned() else { return };
     if let Value::Object(requests) = resources.entry("requests").or_insert_with(|| Map::new().into()) {
@@ -106,14 +108,14 @@ mod tests {
 
     use super::*;
 
-    fn quality(resources: &[Value]) -> Quality {
+    fn qos_class(resources: &[Value]) -> QosClass {
         let containers: Vec<_> =
             resources.iter().map(|resources| json!({"name": "c", "resources": resources})).collect();
-        Quality::of(&serde_json::from_value(json!({ "containers": containers })).unwrap())
+        QosClass::from_pod_spec(&serde_json::from_value(json!({ "containers": containers })).unwrap())
     }
 
     #[test]
-    fn a_pod_is_best_effort_by_its_object_if_it_is_by_its_spec() {
+    fn best_effort_check_agrees_with_qos_class() {
         for (resources, expected) in [
             (json!({}), true),
             (json!({"requests": {"cpu": "0"}, "limits": {"nvidia.com/gpu": "1"}}), true),
@@ -124,7 +126,7 @@ mod tests {
                 let mut spec = json!({"containers": [{"name": "c"}]});
                 spec[list] = json!([{"name": "c", "resources": resources}]);
                 let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
-                let by_spec = Quality::of(&serde_json::from_value(spec).unwrap()) == Quality::BestEffort;
+                let by_spec = QosClass::from_pod_spec(&serde_json::from_value(spec).unwrap()) == QosClass::BestEffort;
                 let by_object = is_best_effort(&Object::from_value(pod).unwrap());
                 assert_eq!([by_object, by_spec], [expected; 2], "{list} {resources}");
             }
@@ -132,12 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn one_container_without_limits_makes_the_pod_burstable() {
+    fn container_without_limits_makes_pod_burstable() {
         let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
-        assert_eq!(quality(&[full.clone(), full.clone()]), Quality::Guaranteed);
-        assert_eq!(quality(&[full, json!({})]), Quality::Burstable);
+        assert_eq!(qos_class(&[full.clone(), full.clone()]), QosClass::Guaranteed);
+        assert_eq!(qos_class(&[full, json!({})]), QosClass::Burstable);
         let less = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}});
-        assert_eq!(quality(&[less]), Quality::Burstable);
-        assert_eq!(quality(&[json!({"requests": {"cpu": "0"}})]), Quality::BestEffort);
+        assert_eq!(qos_class(&[less]), QosClass::Burstable);
+        assert_eq!(qos_class(&[json!({"requests": {"cpu": "0"}})]), QosClass::BestEffort);
     }
 }

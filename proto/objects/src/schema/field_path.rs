@@ -1,6 +1,7 @@
-//! Where in an object a value stands: `spec.containers[0].image`, `metadata.labels[app.kubernetes.io/name]`.
+//! Field paths, such as `spec.containers[0].image` and `metadata.labels[app.kubernetes.io/name]`.
 //!
-//! Invariant: a path is kept in steps and written only for people; a map's key may hold dots and brackets.
+//! A path is stored as steps and formatted only for display, because map keys may contain dots and
+//! brackets.
 
 use std::fmt;
 
@@ -19,16 +20,16 @@ pub enum Step {
     Index(usize),
 }
 
-/// The most characters of a name from a manifest that a message repeats.
-const SHOWN: usize = 128;
+/// Maximum number of characters of manifest text that a message quotes.
+const MAX_QUOTED_CHARS: usize = 128;
 
 impl fmt::Display for Path {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.0.iter().enumerate() {
             match step {
-                Step::Field(name) if index == 0 => write!(formatter, "{}", shown(name))?,
-                Step::Field(name) => write!(formatter, ".{}", shown(name))?,
-                Step::Key(key) => write!(formatter, "[{}]", shown(key))?,
+                Step::Field(name) if index == 0 => write!(formatter, "{}", sanitize(name))?,
+                Step::Field(name) => write!(formatter, ".{}", sanitize(name))?,
+                Step::Key(key) => write!(formatter, "[{}]", sanitize(key))?,
                 Step::Index(item) => write!(formatter, "[{item}]")?,
             }
         }
@@ -36,22 +37,24 @@ impl fmt::Display for Path {
     }
 }
 
-/// A name or value from a manifest as a message repeats it: on one line, not longer than a person reads, nothing a terminal would obey.
-pub(crate) fn shown(text: &str) -> String {
-    one_line(text, SHOWN)
+/// Sanitises manifest text for a message: one line, truncated, with terminal control characters
+/// escaped.
+pub(crate) fn sanitize(text: &str) -> String {
+    one_line(text, MAX_QUOTED_CHARS)
 }
 
-/// A text that may repeat parts of a manifest, on one line of at most so many characters.
-pub(crate) fn one_line(text: &str, most: usize) -> String {
-    let mut line: String = text.chars().take(most).flat_map(escape).collect();
-    if text.chars().nth(most).is_some() {
+/// Escapes `text` to one line and truncates it to `max_chars` characters.
+pub(crate) fn one_line(text: &str, max_chars: usize) -> String {
+    let mut line: String = text.chars().take(max_chars).flat_map(escape).collect();
+    if text.chars().nth(max_chars).is_some() {
         line.push('…');
     }
     line
 }
 
 fn escape(character: char) -> impl Iterator<Item = char> {
-    // Direction overrides and the like can make a terminal show another text than the one that was refused.
+    // Bidirectional overrides and invisible characters can make a terminal display text other than
+    // the rejected input.
     let invisible =
         matches!(character, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
     let escaped = character.is_control() || invisible;
@@ -63,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_reads_as_kubernetes_writes_it() {
+    fn path_formats_as_in_kubernetes() {
         let path = Path(vec![
             Step::Field("spec".to_owned()),
             Step::Field("containers".to_owned()),
@@ -76,8 +79,8 @@ mod tests {
     }
 
     #[test]
-    fn what_a_terminal_would_obey_is_escaped_and_what_is_long_is_cut() {
-        assert_eq!(shown("a\u{1b}[31m\nb\u{202e}ü"), "a\\u{1b}[31m\\nb\\u{202e}ü");
-        assert_eq!(shown(&"ü".repeat(1000)), format!("{}…", "ü".repeat(SHOWN)));
+    fn sanitize_escapes_controls_and_truncates() {
+        assert_eq!(sanitize("a\u{1b}[31m\nb\u{202e}ü"), "a\\u{1b}[31m\\nb\\u{202e}ü");
+        assert_eq!(sanitize(&"ü".repeat(1000)), format!("{}…", "ü".repeat(MAX_QUOTED_CHARS)));
     }
 }

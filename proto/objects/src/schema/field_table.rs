@@ -1,80 +1,83 @@
-//! The two tables, read once: types with their fields from `fields.txt`, what is done with each field from `labels.txt`.
+//! The field table: types and fields from `fields.txt`, with support levels from `labels.txt`.
 //!
-//! Reading cannot fail: a word that is not understood leaves its field refused, and the tests of `schema.rs` find it.
+//! Parsing cannot fail. An unrecognised word leaves its field refused, which the schema tests
+//! detect.
 //!
-//! Invariant: a field is honoured only if a line of `labels.txt` says so.
+//! Invariant: a field is honoured only if a line of `labels.txt` marks it as honoured.
 
 use std::{collections::BTreeMap, fmt, sync::LazyLock};
 
 use crate::kinds::{Access, Kind};
 
-/// Both tables. Immutable after the first use.
-pub(super) static TABLE: LazyLock<Table> =
-    LazyLock::new(|| Table::read(include_str!("fields.txt"), include_str!("labels.txt")).0);
+/// The field table, parsed on first use.
+pub(super) static TABLE: LazyLock<FieldTable> =
+    LazyLock::new(|| FieldTable::parse(include_str!("fields.txt"), include_str!("labels.txt")).0);
 
-/// What is done with a field.
+/// The support level of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Label {
-    /// It does what Kubernetes says it does.
+pub enum SupportLevel {
+    /// The field behaves as in Kubernetes.
     Honoured,
-    /// It is stored and does nothing; whoever writes it is told.
+    /// The field is stored but has no effect, and the client gets a warning.
     Warned,
-    /// An object that has it is not accepted.
+    /// An object that sets the field is rejected.
     Refused,
-    /// The cluster writes it; what a user writes there is accepted and dropped.
+    /// The server sets the field. A user's value is accepted and dropped.
     Server,
 }
 
 /// The type of a field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Type {
-    /// Text.
+pub enum FieldType {
+    /// A string.
     String,
-    /// A whole number of 32 bits.
+    /// A 32-bit integer.
     Int32,
-    /// A whole number of 64 bits.
+    /// A 64-bit integer.
     Int64,
     /// A number.
     Number,
     /// True or false.
     Boolean,
-    /// A whole number, or text such as `25%` or the name of a port.
+    /// An integer, or a string such as `25%` or a port name.
     IntOrString,
-    /// An amount: `500m`, `64Mi`, or a number.
+    /// A quantity such as `500m` or `64Mi`, or a number.
     Quantity,
     /// A time as RFC 3339.
     Time,
     /// Bytes as base64 (RFC 4648, with padding).
     Bytes,
-    /// Anything.
+    /// Any JSON value.
     Any,
     /// A list.
-    List(Box<Type>),
-    /// A map from strings.
-    Map(Box<Type>),
-    /// An object with fields of its own, by the name of its type.
+    List(Box<FieldType>),
+    /// A map with string keys.
+    Map(Box<FieldType>),
+    /// An object of the named type.
     Object(&'static str),
 }
 
-/// How a strategic merge patch treats a field (Kubernetes' `x-kubernetes-patch-strategy` and `-merge-key`).
+/// The strategic merge strategy of a field (Kubernetes' `x-kubernetes-patch-strategy` and
+/// `-merge-key`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Merge {
-    /// The new value takes the old one's place: scalars and atomic lists.
+pub enum MergeStrategy {
+    /// The new value replaces the old one. Used for scalars and atomic lists.
     Replace,
-    /// Field by field, key by key: objects and maps.
+    /// Merged per field or key. Used for objects and maps.
     Fields,
-    /// Field by field, but fields the new value does not have are dropped (`retainKeys`): one-of-several objects.
+    /// Merged per field, dropping the fields that the new value lacks (`retainKeys`). Used for
+    /// unions.
     RetainKeys,
-    /// Item by item; items are the same if they agree in this field.
+    /// Merged per item, matching items by this field.
     ByKey(&'static str),
     /// As [`ByKey`](Self::ByKey), and within an item as [`RetainKeys`](Self::RetainKeys).
     ByKeyRetainKeys(&'static str),
-    /// A list of distinct scalars: united.
+    /// The union of two lists of distinct scalars.
     Set,
 }
 
 /// All types, by name.
-pub(super) struct Table {
+pub(super) struct FieldTable {
     pub(super) types: BTreeMap<&'static str, TypeRow>,
 }
 
@@ -88,59 +91,59 @@ pub(super) struct TypeRow {
 /// A field.
 #[derive(Debug)]
 pub(super) struct FieldRow {
-    pub(super) type_: Type,
+    pub(super) type_: FieldType,
     pub(super) required: bool,
-    pub(super) merge: Merge,
-    /// Whether server-side apply takes it, or each of its items, as one value.
+    pub(super) merge: MergeStrategy,
+    /// Whether server-side apply treats the field, or each of its items, as atomic.
     pub(super) atomic: bool,
     pub(super) rule: Rule,
-    /// What is done with the keys of a map that begin so: labels and annotations with a meaning of their own.
+    /// Rules for map keys by prefix, for labels and annotations with special meaning.
     pub(super) keys: Vec<(&'static str, Rule)>,
 }
 
 /// A line of `labels.txt`: `label [unless VALUE,…] [:: reason [| hint]]`.
 #[derive(Debug, Clone)]
 pub(super) struct Rule {
-    pub(super) label: Label,
+    pub(super) label: SupportLevel,
     pub(super) unless: Vec<&'static str>,
     pub(super) reason: &'static str,
     pub(super) hint: Option<&'static str>,
 }
 
 impl Rule {
-    /// Whether a value needs nothing from us.
-    pub(super) fn passes(&self, text: &str) -> bool {
+    /// Returns whether the rule's `unless` list allows this value.
+    pub(super) fn allows(&self, text: &str) -> bool {
         self.unless.iter().any(|value| *value == text || *value == "*/*" && text.contains('/'))
     }
 }
 
-impl Table {
-    /// Reads both tables. The lines of `labels` that label nothing come with them.
-    pub(super) fn read(fields: &'static str, labels: &'static str) -> (Self, Vec<String>) {
+impl FieldTable {
+    /// Parses both tables. Also returns the lines of `labels` that match no field.
+    pub(super) fn parse(fields: &'static str, labels: &'static str) -> (Self, Vec<String>) {
         let mut types = BTreeMap::<_, TypeRow>::new();
         for (name, line) in sections(fields) {
             let row = types.entry(name).or_insert_with(|| TypeRow { name, fields: BTreeMap::new() });
-            if let Some((field, row_of_field)) = FieldRow::read(line) {
+            if let Some((field, row_of_field)) = FieldRow::parse(line) {
                 row.fields.insert(field, row_of_field);
             }
         }
         let mut table = Self { types };
-        let mut idle = Vec::new();
+        let mut unmatched = Vec::new();
         let (all, named): (Vec<_>, Vec<_>) = sections(labels).partition(|(_, line)| line.starts_with("* "));
-        // A `*` labels what no other line of its section names.
+        // A `*` line sets the default for its section, so apply those first.
         for (name, line) in all.into_iter().chain(named) {
-            if !line.is_empty() && !table.label(name, line) {
-                idle.push(format!("{name}: {line}"));
+            if !line.is_empty() && !table.apply_label(name, line) {
+                unmatched.push(format!("{name}: {line}"));
             }
         }
-        (table, idle)
+        (table, unmatched)
     }
 
-    /// Puts a line of `labels.txt` to its fields; whether there is any.
-    fn label(&mut self, name: &str, line: &'static str) -> bool {
+    /// Applies one line of `labels.txt` and returns whether it matched any field.
+    fn apply_label(&mut self, name: &str, line: &'static str) -> bool {
         let Some(row) = self.types.get_mut(name) else { return false };
         let Some((pattern, rest)) = line.split_once(' ') else { return false };
-        let rule = Rule::read(rest);
+        let rule = Rule::parse(rest);
         if pattern == "*" {
             row.fields.values_mut().for_each(|field| field.rule = rule.clone());
             return !row.fields.is_empty();
@@ -155,12 +158,13 @@ impl Table {
     }
 
     /// The type of a served kind.
-    pub(super) fn of(&self, kind: &Kind) -> Option<&TypeRow> {
+    pub(super) fn for_kind(&self, kind: &Kind) -> Option<&TypeRow> {
         self.types.get(kind.kind).filter(|_| kind.access != Access::Internal)
     }
 }
 
-/// The indented lines of a table, each with the line it stands under; a section without any gives one empty line.
+/// Iterates over the lines of a table as (section, entry) pairs. A section heading yields an empty
+/// entry.
 fn sections(text: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
     let mut section = "";
     text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(move |line| {
@@ -174,23 +178,23 @@ fn sections(text: &'static str) -> impl Iterator<Item = (&'static str, &'static 
 }
 
 impl FieldRow {
-    fn read(line: &'static str) -> Option<(&'static str, Self)> {
+    fn parse(line: &'static str) -> Option<(&'static str, Self)> {
         let mut words = line.split_whitespace();
-        let (name, type_) = (words.next()?, Type::read(words.next()?));
+        let (name, type_) = (words.next()?, FieldType::parse(words.next()?));
         let mut row = Self {
-            merge: Merge::of(&type_),
+            merge: MergeStrategy::default_for(&type_),
             type_,
             required: false,
             atomic: false,
-            rule: Rule { label: Label::Refused, unless: Vec::new(), reason: "it has no label", hint: None },
+            rule: Rule { label: SupportLevel::Refused, unless: Vec::new(), reason: "it has no label", hint: None },
             keys: Vec::new(),
         };
         for word in words {
             row.merge = match (word, row.merge) {
-                ("retainKeys", Merge::ByKey(key)) => Merge::ByKeyRetainKeys(key),
-                ("retainKeys", _) => Merge::RetainKeys,
-                ("set", _) => Merge::Set,
-                (_, merge) => word.strip_prefix("key=").map_or(merge, Merge::ByKey),
+                ("retainKeys", MergeStrategy::ByKey(key)) => MergeStrategy::ByKeyRetainKeys(key),
+                ("retainKeys", _) => MergeStrategy::RetainKeys,
+                ("set", _) => MergeStrategy::Set,
+                (_, merge) => word.strip_prefix("key=").map_or(merge, MergeStrategy::ByKey),
             };
             row.required |= word == "required";
             row.atomic |= word == "atomic";
@@ -200,16 +204,16 @@ impl FieldRow {
 }
 
 impl Rule {
-    fn read(text: &'static str) -> Self {
+    fn parse(text: &'static str) -> Self {
         let (words, why) = text.split_once("::").unwrap_or((text, ""));
         let (reason, hint) = why.split_once('|').map_or((why, None), |(reason, hint)| (reason, Some(hint.trim())));
         let (label, unless) = words.split_once(" unless ").unwrap_or((words, ""));
         Self {
             label: match label.trim() {
-                "honoured" => Label::Honoured,
-                "warned" => Label::Warned,
-                "server" => Label::Server,
-                _ => Label::Refused,
+                "honoured" => SupportLevel::Honoured,
+                "warned" => SupportLevel::Warned,
+                "server" => SupportLevel::Server,
+                _ => SupportLevel::Refused,
             },
             unless: unless.split(',').map(str::trim).filter(|value| !value.is_empty()).collect(),
             reason: reason.trim(),
@@ -218,26 +222,27 @@ impl Rule {
     }
 }
 
-impl Merge {
-    /// How a value of a type is merged if nothing else is said.
-    pub(super) const fn of(type_: &Type) -> Self {
+impl MergeStrategy {
+    /// Returns the default merge strategy of a type.
+    pub(super) const fn default_for(type_: &FieldType) -> Self {
         match type_ {
-            Type::Object(_) | Type::Map(_) => Self::Fields,
+            FieldType::Object(_) | FieldType::Map(_) => Self::Fields,
             _ => Self::Replace,
         }
     }
 }
 
-impl Type {
-    /// Reads a type as `schema/fields.txt` writes it; what is no other word names an object.
+impl FieldType {
+    /// Parses a type in the syntax of `schema/fields.txt`. Any non-primitive name is an object
+    /// type.
     #[must_use]
-    pub fn read(text: &'static str) -> Self {
+    pub fn parse(text: &'static str) -> Self {
         let inner = |open, close| text.strip_prefix(open).and_then(|rest| rest.strip_suffix(close));
         if let Some(item) = inner('[', ']') {
-            return Self::List(Box::new(Self::read(item)));
+            return Self::List(Box::new(Self::parse(item)));
         }
         if let Some(value) = inner('{', '}') {
-            return Self::Map(Box::new(Self::read(value)));
+            return Self::Map(Box::new(Self::parse(value)));
         }
         match text {
             "string" => Self::String,
@@ -254,7 +259,7 @@ impl Type {
         }
     }
 
-    /// The object type inside lists and maps, and what a path needs to get there.
+    /// Returns the object type inside any lists and maps, and the path suffix that reaches it.
     pub(super) fn innermost(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Object(name) => Some((name, "")),
@@ -264,8 +269,8 @@ impl Type {
         }
     }
 
-    /// The type as a message names it.
-    pub(super) const fn article(&self) -> &'static str {
+    /// Describes the type for error messages.
+    pub(super) const fn description(&self) -> &'static str {
         match self {
             Self::String => "a string",
             Self::Int32 | Self::Int64 => "an integer",
@@ -282,7 +287,7 @@ impl Type {
     }
 }
 
-impl fmt::Display for Type {
+impl fmt::Display for FieldType {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::String => formatter.write_str("string"),

@@ -1,8 +1,9 @@
-//! The tables as JSON schemas, as OpenAPI documents have them: what `kubectl explain` shows, and editors offer.
+//! OpenAPI schemas generated from the field table, for `kubectl explain` and editor completion.
 //!
-//! Below a field that is not honoured there is nothing to say, and of what only the cluster writes, only names and types.
+//! The children of unsupported fields are omitted. Server-managed types have only field names and
+//! types.
 //!
-//! Invariant: a field is described as manifests are checked.
+//! Invariant: the schemas describe fields as validation checks them.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,22 @@ use serde_json::{Map, Value, json};
 
 use super::{
     Field,
-    field_table::{FieldRow, Label, TABLE, Type, TypeRow},
+    field_table::{FieldRow, FieldType, SupportLevel, TABLE, TypeRow},
 };
 use crate::kinds::Kind;
 
-/// The types of these kinds and all that they are made of, by name.
+/// Returns the schemas of `kinds` and of all types that they reference, by name.
 #[must_use]
 pub fn definitions(kinds: impl IntoIterator<Item = &'static Kind>) -> BTreeMap<&'static str, Value> {
     let number_or_text = json!({"oneOf": [{"type": "number"}, {"type": "string"}]});
     let mut found = BTreeMap::from([("IntOrString", number_or_text.clone()), ("Quantity", number_or_text)]);
-    let mut written: Vec<_> = kinds.into_iter().filter_map(|kind| Some(TABLE.of(kind)?.name)).collect();
-    let mut told = Vec::new();
-    // What users write comes first: it has labels, also where the cluster writes it elsewhere.
-    while let Some((name, by_users)) = written.pop().map(|name| (name, true)).or_else(|| Some((told.pop()?, false))) {
+    let mut user_types: Vec<_> = kinds.into_iter().filter_map(|kind| Some(TABLE.for_kind(kind)?.name)).collect();
+    let mut server_types = Vec::new();
+    // Process user-written types first, so that they keep their support labels even if the server
+    // also writes them elsewhere.
+    while let Some((name, by_users)) =
+        user_types.pop().map(|name| (name, true)).or_else(|| Some((server_types.pop()?, false)))
+    {
         if found.contains_key(name) {
             continue;
         }
@@ -31,9 +35,9 @@ pub fn definitions(kinds: impl IntoIterator<Item = &'static Kind>) -> BTreeMap<&
             for field in row.fields.values() {
                 let below = field.type_.innermost().map(|(name, _)| name);
                 match field.rule.label {
-                    Label::Honoured if by_users => written.extend(below),
-                    Label::Warned | Label::Refused if by_users => {}
-                    _ => told.extend(below),
+                    SupportLevel::Honoured if by_users => user_types.extend(below),
+                    SupportLevel::Warned | SupportLevel::Refused if by_users => {}
+                    _ => server_types.extend(below),
                 }
             }
         }
@@ -43,11 +47,11 @@ pub fn definitions(kinds: impl IntoIterator<Item = &'static Kind>) -> BTreeMap<&
 
 fn definition(row: &'static TypeRow, by_users: bool) -> Value {
     let property = |(name, field): (&&'static str, &'static FieldRow)| {
-        let is_shown = !by_users || matches!(field.rule.label, Label::Honoured | Label::Server);
+        let is_shown = !by_users || matches!(field.rule.label, SupportLevel::Honoured | SupportLevel::Server);
         let mut schema = schema(&field.type_, is_shown);
         if by_users {
-            let support = Field::of(String::new(), String::new(), field.required, &field.rule).support();
-            // What stands beside a reference counts for nothing.
+            let support = Field::new(String::new(), String::new(), field.required, &field.rule).support();
+            // OpenAPI ignores the siblings of a `$ref`.
             if schema.get("$ref").is_some() {
                 schema = json!({"allOf": [schema]});
             }
@@ -60,31 +64,31 @@ fn definition(row: &'static TypeRow, by_users: bool) -> Value {
     let properties: Map<_, _> = row.fields.iter().map(property).collect();
     let required: Vec<_> = row.fields.iter().filter(|(_, field)| field.required).map(|(name, _)| name).collect();
     let mut definition = json!({"type": "object", "properties": properties});
-    // An empty list is none to OpenAPI.
+    // OpenAPI does not allow an empty `required` list.
     if let (Value::Object(definition), false) = (&mut definition, required.is_empty()) {
         definition.insert("required".to_owned(), json!(required));
     }
     definition
 }
 
-/// The schema of a value. Unless `is_shown`, what is in it is left out.
-fn schema(type_: &Type, is_shown: bool) -> Value {
+/// Returns the schema of a type. Object types are opaque unless `is_shown` is set.
+fn schema(type_: &FieldType, is_shown: bool) -> Value {
     let reference = |name: &str| json!({"$ref": format!("#/components/schemas/{name}")});
     match type_ {
-        Type::String => json!({"type": "string"}),
-        Type::Int32 => json!({"type": "integer", "format": "int32"}),
-        Type::Int64 => json!({"type": "integer", "format": "int64"}),
-        Type::Number => json!({"type": "number"}),
-        Type::Boolean => json!({"type": "boolean"}),
-        Type::Time => json!({"type": "string", "format": "date-time"}),
-        Type::Bytes => json!({"type": "string", "format": "byte"}),
-        Type::IntOrString => reference("IntOrString"),
-        Type::Quantity => reference("Quantity"),
-        Type::List(item) => json!({"type": "array", "items": schema(item, is_shown)}),
-        Type::Map(value) => json!({"type": "object", "additionalProperties": schema(value, is_shown)}),
-        Type::Object(name) if is_shown => reference(name),
-        // `kubectl` explains nothing where a schema says nothing.
-        Type::Object(_) | Type::Any => json!({"type": "object"}),
+        FieldType::String => json!({"type": "string"}),
+        FieldType::Int32 => json!({"type": "integer", "format": "int32"}),
+        FieldType::Int64 => json!({"type": "integer", "format": "int64"}),
+        FieldType::Number => json!({"type": "number"}),
+        FieldType::Boolean => json!({"type": "boolean"}),
+        FieldType::Time => json!({"type": "string", "format": "date-time"}),
+        FieldType::Bytes => json!({"type": "string", "format": "byte"}),
+        FieldType::IntOrString => reference("IntOrString"),
+        FieldType::Quantity => reference("Quantity"),
+        FieldType::List(item) => json!({"type": "array", "items": schema(item, is_shown)}),
+        FieldType::Map(value) => json!({"type": "object", "additionalProperties": schema(value, is_shown)}),
+        FieldType::Object(name) if is_shown => reference(name),
+        // `kubectl explain` shows nothing for an empty schema.
+        FieldType::Object(_) | FieldType::Any => json!({"type": "object"}),
     }
 }
 
@@ -94,7 +98,7 @@ mod tests {
     use crate::kinds::{DEPLOYMENTS, PODS};
 
     #[test]
-    fn a_field_has_its_type_and_what_becomes_of_it() {
+    fn field_schema_has_type_and_support_level() {
         let definitions = definitions([&DEPLOYMENTS]);
         let spec = &definitions["DeploymentSpec"];
         let replicas = json!({"type": "integer", "format": "int32", "description": "honoured"});
@@ -106,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_that_is_referred_to_is_there_and_none_below_what_is_refused() {
+    fn references_resolve_and_refused_types_are_omitted() {
         fn references(value: &Value, found: &mut Vec<String>) {
             match value {
                 Value::Object(fields) => {

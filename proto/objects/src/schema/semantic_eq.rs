@@ -1,16 +1,19 @@
-//! Whether two values say the same, although fields are in one of them that say nothing.
+//! Semantic equality, which ignores fields that have their zero value.
 //!
-//! Clients that are written in Go send back more than they read, and less: `resources: {}` and `creationTimestamp: null` where nothing was, and
-//! nothing for `readOnly: false` or an empty text. To Kubernetes all of that is one.
+//! Go clients do not round-trip objects exactly. They add `resources: {}` and
+//! `creationTimestamp: null`, and omit `readOnly: false` and empty strings. Kubernetes treats all
+//! of these as equal.
 //!
-//! Invariant: values that are equal say the same, and what is empty counts wherever it is more than nothing.
+//! Invariant: identical values are semantically equal, and an empty value is significant wherever
+//! it differs from an absent one.
 
 use serde_json::{Map, Value};
 
-use super::field_table::{TABLE, Type};
+use super::field_table::{FieldType, TABLE};
 
-/// Fields of which an empty value is more than none: `labelSelector: {}` selects all, and `runAsNonRoot: false` overrules the pod's.
-const MEANT: [&str; 7] = [
+/// Fields whose empty value differs from an absent one. For example, `labelSelector: {}` selects
+/// everything, and `runAsNonRoot: false` overrides the pod's setting.
+const SIGNIFICANT_WHEN_EMPTY: [&str; 7] = [
     "allowPrivilegeEscalation",
     "enableServiceLinks",
     "labelSelector",
@@ -20,49 +23,50 @@ const MEANT: [&str; 7] = [
     "runAsNonRoot",
 ];
 
-/// The type of a field that is not known: it says what it says.
-static UNKNOWN: Type = Type::Any;
+/// The type of unknown fields, which are compared exactly.
+static UNKNOWN: FieldType = FieldType::Any;
 
-/// Whether two values of a type say the same, whatever maps from strings have under the key `aside`.
-pub(crate) fn is_same(one: &Value, other: &Value, type_: &Type, aside: &str) -> bool {
+/// Returns whether two values of a type are semantically equal, ignoring the map key `ignored_key`.
+pub(crate) fn semantic_eq(one: &Value, other: &Value, type_: &FieldType, ignored_key: &str) -> bool {
     if one == other {
         return true;
     }
     match (type_, one, other) {
-        (Type::List(item), Value::Array(one), Value::Array(other)) => {
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_same(one, other, item, aside))
+        (FieldType::List(item), Value::Array(one), Value::Array(other)) => {
+            one.len() == other.len()
+                && one.iter().zip(other).all(|(one, other)| semantic_eq(one, other, item, ignored_key))
         }
-        (Type::Map(item), Value::Object(one), Value::Object(other)) => {
+        (FieldType::Map(item), Value::Object(one), Value::Object(other)) => {
             let is_in_both = |key: &String| {
-                one.get(key).zip(other.get(key)).is_some_and(|(one, other)| is_same(one, other, item, aside))
+                one.get(key).zip(other.get(key)).is_some_and(|(one, other)| semantic_eq(one, other, item, ignored_key))
             };
-            one.keys().chain(other.keys()).all(|key| key == aside || is_in_both(key))
+            one.keys().chain(other.keys()).all(|key| key == ignored_key || is_in_both(key))
         }
-        (Type::Object(name), Value::Object(one), Value::Object(other)) => {
+        (FieldType::Object(name), Value::Object(one), Value::Object(other)) => {
             let known = TABLE.types.get(name).map(|row| &row.fields);
             let type_of = |field: &str| known.and_then(|fields| fields.get(field)).map_or(&UNKNOWN, |row| &row.type_);
             one.keys().chain(other.keys()).all(|field| match (one.get(field), other.get(field)) {
-                (Some(one), Some(other)) if is_same(one, other, type_of(field), aside) => true,
-                (one, other) => one.into_iter().chain(other).all(|value| says_nothing(field, value, type_of(field))),
+                (Some(one), Some(other)) if semantic_eq(one, other, type_of(field), ignored_key) => true,
+                (one, other) => one.into_iter().chain(other).all(|value| is_zero_value(field, value, type_of(field))),
             })
         }
         _ => false,
     }
 }
 
-/// Whether a field says no more than if it was not there.
-fn says_nothing(field: &str, value: &Value, type_: &Type) -> bool {
+/// Returns whether a field's value is equivalent to omitting the field.
+fn is_zero_value(field: &str, value: &Value, type_: &FieldType) -> bool {
     match (type_, value) {
         (_, Value::Null) => true,
-        _ if MEANT.contains(&field) => false,
-        (Type::List(_), Value::Array(items)) => items.is_empty(),
-        (Type::Map(_), Value::Object(map)) => map.is_empty(),
-        (Type::Object(_), Value::Object(_)) => is_same(value, &Value::Object(Map::new()), type_, ""),
-        (Type::String, Value::String(text)) => text.is_empty(),
-        (Type::Quantity, Value::String(text)) => text == "0",
-        (Type::Boolean, Value::Bool(is_so)) => !is_so,
-        // Those of 64 bits all count: users, groups, seconds.
-        (Type::Int32, Value::Number(number)) => number.as_i64() == Some(0),
+        _ if SIGNIFICANT_WHEN_EMPTY.contains(&field) => false,
+        (FieldType::List(_), Value::Array(items)) => items.is_empty(),
+        (FieldType::Map(_), Value::Object(map)) => map.is_empty(),
+        (FieldType::Object(_), Value::Object(_)) => semantic_eq(value, &Value::Object(Map::new()), type_, ""),
+        (FieldType::String, Value::String(text)) => text.is_empty(),
+        (FieldType::Quantity, Value::String(text)) => text == "0",
+        (FieldType::Boolean, Value::Bool(result)) => !result,
+        // Zero is significant in all 64-bit fields: users, groups and seconds.
+        (FieldType::Int32, Value::Number(number)) => number.as_i64() == Some(0),
         _ => false,
     }
 }
@@ -78,28 +82,28 @@ mod tests {
             container["name"] = json!("web");
             json!({ "containers": [container] })
         };
-        let ([one, other], pod_spec) = ([one, other].map(pod), Type::Object("PodSpec"));
-        let is_so = is_same(&one, &other, &pod_spec, "");
-        assert_eq!(is_same(&other, &one, &pod_spec, ""), is_so, "whichever comes first");
-        is_so
+        let ([one, other], pod_spec) = ([one, other].map(pod), FieldType::Object("PodSpec"));
+        let result = semantic_eq(&one, &other, &pod_spec, "");
+        assert_eq!(semantic_eq(&other, &one, &pod_spec, ""), result, "equality must be symmetric");
+        result
     }
 
     #[test]
-    fn what_clients_add_and_leave_out_says_nothing() {
+    fn zero_values_equal_absent_fields() {
         let reads = |divisor: Value| json!([{"name": "A", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu", "divisor": divisor}}}]);
-        for (said, sent) in [
+        for (original, sent) in [
             (json!({}), json!({"resources": {}, "command": null, "args": [], "securityContext": {"capabilities": {}}})),
             (json!({"resources": {"limits": {}}}), json!({"resources": {}})),
             (json!({"env": [{"name": "A", "value": ""}], "stdin": false}), json!({"env": [{"name": "A"}]})),
             (json!({"livenessProbe": {"initialDelaySeconds": 0, "exec": {}}}), json!({"livenessProbe": {"exec": {}}})),
             (json!({"env": reads(Value::Null)}), json!({"env": reads(json!("0"))})),
         ] {
-            assert!(is_same_container(said.clone(), sent.clone()), "{said} {sent}");
+            assert!(is_same_container(original.clone(), sent.clone()), "{original} {sent}");
         }
     }
 
     #[test]
-    fn what_pods_differ_by_counts_also_if_it_is_empty() {
+    fn significant_empty_values_differ_from_absent() {
         let limited = |cpu: &str| json!({"resources": {"limits": {"cpu": cpu}}});
         for (one, other) in [
             (json!({"image": "web:1"}), json!({"image": "web:2"})),
@@ -114,12 +118,15 @@ mod tests {
             assert!(!is_same_container(one.clone(), other.clone()), "{one} {other}");
         }
         let term = |selector: Value| json!({"topologyKey": "zone", "labelSelector": selector});
-        let term_type = Type::Object("PodAffinityTerm");
-        assert!(!is_same(&term(json!({})), &term(Value::Null), &term_type, ""), "one selects all pods, and one none");
+        let term_type = FieldType::Object("PodAffinityTerm");
+        assert!(
+            !semantic_eq(&term(json!({})), &term(Value::Null), &term_type, ""),
+            "an empty selector matches all pods and a missing one matches none"
+        );
         let labelled = |labels: Value| json!({ "labels": labels });
-        let metadata = Type::Object("ObjectMeta");
+        let metadata = FieldType::Object("ObjectMeta");
         let (old, new) = (labelled(json!({"old": "", "hash": "1"})), labelled(json!({"hash": "2"})));
-        assert!(!is_same(&old, &new, &metadata, "hash") && !is_same(&new, &labelled(json!({})), &metadata, ""));
-        assert!(is_same(&new, &labelled(json!({})), &metadata, "hash"));
+        assert!(!semantic_eq(&old, &new, &metadata, "hash") && !semantic_eq(&new, &labelled(json!({})), &metadata, ""));
+        assert!(semantic_eq(&new, &labelled(json!({})), &metadata, "hash"));
     }
 }

@@ -1,18 +1,22 @@
-//! Kinds that charts and habits bring and that are not served, with what to write instead.
+//! Unsupported kinds that are common in charts and manifests, with suggested alternatives.
 //!
-//! Invariant: none of them is a kind of the registry.
+//! Invariant: none of them is in the kind registry.
 
-/// Kinds and their plurals, in small letters, and what to do instead.
-const UNSERVED: [(&[&str], &str); 6] = [
+/// Lowercase kind names and plurals, each with a suggested alternative.
+const UNSUPPORTED_KINDS: [(&[&str], &str); 6] = [
     (
         &["endpoints", "endpointslice", "endpointslices"],
-        "for something outside the cluster write a Service of type `ExternalName`, with its name or IPv4 address as `externalName`",
+        "to reach a target outside the cluster, use a Service of type `ExternalName` with its DNS name or IPv4 \
+         address as `externalName`",
     ),
     (
         &["ingress", "ingresses", "ingressclass", "ingressclasses"],
-        "leave it out: a Service of type `LoadBalancer` is open on every node under its own ports, also one for a proxy of yours",
+        "remove it: a Service of type `LoadBalancer` exposes its ports on every node, and can front your own proxy",
     ),
-    (&["networkpolicy", "networkpolicies"], "pods may connect to all others: leave it out if that will do"),
+    (
+        &["networkpolicy", "networkpolicies"],
+        "network policies are not enforced and all pods can reach each other: remove it if that is acceptable",
+    ),
     (
         &[
             "role",
@@ -24,20 +28,20 @@ const UNSERVED: [(&[&str], &str); 6] = [
             "clusterrolebinding",
             "clusterrolebindings",
         ],
-        "leave it out: pods get no tokens for the API, and every user may do everything",
+        "remove it: pods receive no API tokens, and every user has full access",
     ),
     (
         &["customresourcedefinition", "customresourcedefinitions"],
-        "leave it out, and what it defines: there are only the kinds that `quorate kinds` lists",
+        "remove it and its custom resources: only the kinds listed by `quorate kinds` are supported",
     ),
-    (&["replicationcontroller", "replicationcontrollers"], "write a Deployment"),
+    (&["replicationcontroller", "replicationcontrollers"], "use a Deployment"),
 ];
 
-/// What to do instead of writing an object of a kind that is not served, by the kind or its plural; `None` if that is not known.
+/// Returns the suggested alternative for an unsupported kind or its plural, if one is known.
 #[must_use]
-pub fn instead(kind: &str) -> Option<&'static str> {
+pub fn unsupported_kind_hint(kind: &str) -> Option<&'static str> {
     let kind = kind.to_ascii_lowercase();
-    UNSERVED.iter().find(|(names, _)| names.contains(&kind.as_str())).map(|(_, hint)| *hint)
+    UNSUPPORTED_KINDS.iter().find(|(names, _)| names.contains(&kind.as_str())).map(|(_, hint)| *hint)
 }
 
 #[cfg(test)]
@@ -46,10 +50,10 @@ mod tests {
     use crate::kinds::Kind;
 
     #[test]
-    fn what_is_served_needs_nothing_instead() {
-        for name in UNSERVED.iter().flat_map(|(names, _)| *names) {
-            assert_eq!(Kind::named(name), None, "{name}");
+    fn unsupported_kinds_are_not_in_registry() {
+        for name in UNSUPPORTED_KINDS.iter().flat_map(|(names, _)| *names) {
+            assert_eq!(Kind::from_name(name), None, "{name}");
         }
-        assert!(instead("NetworkPolicy").is_some() && instead("Pod").is_none());
+        assert!(unsupported_kind_hint("NetworkPolicy").is_some() && unsupported_kind_hint("Pod").is_none());
     }
 }

@@ -1,16 +1,18 @@
-//! When a cron job is due: five fields or a name such as `@hourly`, in a time zone.
+//! CronJob schedules: five fields or a macro such as `@hourly`, in a time zone.
 //!
-//! The grammar is that of Kubernetes (`robfig/cron`, standard): numbers, names, ranges, lists and steps; where both the day of the month
-//! and the day of the week are given, either will do. What the library behind it knows beyond that is refused, so that a manifest means
-//! the same elsewhere. Time zones are those compiled in: every node of a release knows the same.
+//! The grammar is that of Kubernetes (the standard `robfig/cron` parser): numbers, names, ranges,
+//! lists and steps. If both day of month and day of week are given, either may match. Extensions of
+//! the underlying library are rejected so that manifests stay portable. The time zone database is
+//! compiled in, so all nodes of a release agree on it.
 //!
-//! `@every 90m` is due whenever so much time has passed since the last time that was run, or since the cron job was made: whoever asks says which
-//! ([`Schedule::counted_from`]). It is counted from when a run was due, so that one that is late moves none after it.
+//! `@every 90m` counts from the last scheduled time or from the CronJob's creation, as the caller
+//! chooses with [`Schedule::with_origin`]. Counting from the scheduled time means that a late run
+//! does not shift later ones.
 //!
-//! A time that a change of clocks leaves out is due as soon as the clock goes on; one that it repeats is due once, unless the schedule
-//! says every hour or every minute.
+//! A time skipped by a daylight saving change fires right after the change. A repeated time fires
+//! once, unless the schedule matches every hour or every minute.
 //!
-//! Invariant: what is due is a function of schedule, zone and times alone.
+//! Invariant: results depend only on the schedule, the zone and the times passed in.
 
 use std::str::FromStr as _;
 
@@ -24,83 +26,86 @@ use jiff::{
 };
 use thiserror::Error;
 
-/// The longest schedule, in bytes.
+/// Maximum length of a schedule in bytes.
 pub const MAX_SCHEDULE: usize = 256;
 
-const NICKNAMES: [&str; 7] = ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
+const MACROS: [&str; 7] = ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
 
-/// What stands before the time between two runs.
+/// The prefix of interval schedules.
 const EVERY: &str = "@every ";
 
-/// The least time between two runs, in seconds: jobs are named after their minute.
-const LEAST: i64 = 60;
+/// Minimum interval in seconds. Job names are derived from the scheduled minute.
+const MIN_INTERVAL_SECS: i64 = 60;
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
-/// When something is due, again and again.
+/// A parsed cron schedule.
 #[derive(Debug, Clone)]
 pub struct Schedule {
-    times: Times,
+    times: Recurrence,
     zone: TimeZone,
 }
 
 #[derive(Debug, Clone)]
-enum Times {
-    /// By the clock and the calendar.
+enum Recurrence {
+    /// A calendar schedule.
     Fields(Box<Cron>),
-    /// So many seconds apart, one of them being `from`, in seconds since 1970.
-    Every { apart: i64, from: i64 },
+    /// A fixed interval in seconds, aligned to the Unix timestamp `from`.
+    Every { interval: i64, from: i64 },
 }
 
-/// Why a text is no schedule.
+/// The reason a schedule is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ScheduleError {
     /// Too long.
-    #[error("has {0} bytes, at most {MAX_SCHEDULE} are allowed")]
+    #[error("must be at most {MAX_SCHEDULE} bytes, but has {0}")]
     Length(usize),
-    /// It names its zone, which has a field of its own.
-    #[error("must not name a time zone: write it into `timeZone`")]
-    ZoneInside,
-    /// A name that means no schedule.
-    #[error("has the name `{0}`: the names are @yearly, @monthly, @weekly, @daily, @hourly, and @every with a time")]
-    Nickname(String),
-    /// No time that runs can be apart.
-    #[error("has `{0}`: it takes whole hours, minutes and seconds, at least a minute, as in `@every 1h30m`")]
+    /// The schedule contains a time zone, which belongs in `timeZone`.
+    #[error("must not contain a time zone: use `timeZone` instead")]
+    EmbeddedZone,
+    /// An unknown `@` macro.
+    #[error("has unknown macro `{0}`: expected @yearly, @monthly, @weekly, @daily, @hourly or @every with a duration")]
+    UnknownMacro(String),
+    /// An invalid `@every` duration.
+    #[error(
+        "has invalid interval `{0}`: expected whole hours, minutes and seconds, at least one minute, such as \
+         `@every 1h30m`"
+    )]
     Interval(String),
     /// Not five fields.
-    #[error("has {0} fields: it takes minute, hour, day of the month, month and day of the week")]
+    #[error("has {0} fields, expected 5: minute, hour, day of month, month and day of week")]
     Fields(usize),
-    /// A field is none.
+    /// A field has an invalid value.
     #[error(
-        "has `{field}` for the {which}: it takes `*`, numbers from {first} to {last}, and `,`, `-` and `/` between them"
+        "has invalid {which} `{field}`: expected `*` or numbers from {first} to {last}, combined with `,`, `-` and `/`"
     )]
     Field {
-        /// What the field is.
+        /// The name of the field.
         which: &'static str,
-        /// What it says.
+        /// The invalid value.
         field: String,
-        /// The least number it may say.
+        /// The minimum allowed number.
         first: u8,
-        /// The greatest.
+        /// The maximum allowed number.
         last: u8,
     },
-    /// The library behind it takes it for none.
-    #[error("cannot be read: {0}")]
-    Unreadable(String),
-    /// No day fits.
-    #[error("never comes: no day is the one it asks for")]
+    /// The cron library rejected the schedule.
+    #[error("cannot be parsed: {0}")]
+    Parse(String),
+    /// No date matches the schedule.
+    #[error("never fires: no date matches it")]
     Never,
-    /// There is no such time zone.
-    #[error("is no time zone this release knows")]
+    /// The time zone is unknown.
+    #[error("is not a time zone known to this release")]
     Zone,
 }
 
 impl Schedule {
-    /// Reads a schedule. Without a zone it is in UTC.
+    /// Parses a schedule. The zone defaults to UTC.
     ///
     /// # Errors
-    /// If it is none.
+    /// Fails if the schedule or the zone is invalid.
     pub fn parse(text: &str, zone: Option<&str>) -> Result<Self, ScheduleError> {
         let zone = zone.map_or(Ok(TimeZone::UTC), self::zone)?;
         if text.len() > MAX_SCHEDULE {
@@ -108,61 +113,64 @@ impl Schedule {
         }
         let text = text.trim();
         let times = if let Some(interval) = text.strip_prefix(EVERY) {
-            let apart = seconds(interval.trim()).ok_or_else(|| ScheduleError::Interval(text.to_owned()))?;
-            Times::Every { apart, from: 0 }
+            let apart = parse_interval(interval.trim()).ok_or_else(|| ScheduleError::Interval(text.to_owned()))?;
+            Recurrence::Every { interval: apart, from: 0 }
         } else if text.starts_with('@') {
-            Times::Fields(Box::new(nickname(text)?))
+            Recurrence::Fields(Box::new(parse_macro(text)?))
         } else {
-            let text = in_full(text)?;
+            let text = normalize(text)?;
             let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-            let cron = parser.parse(&text).map_err(|error| ScheduleError::Unreadable(error.to_string()))?;
-            Times::Fields(Box::new(cron))
+            let cron = parser.parse(&text).map_err(|error| ScheduleError::Parse(error.to_string()))?;
+            Recurrence::Fields(Box::new(cron))
         };
         let schedule = Self { times, zone };
-        match schedule.after(Timestamp::UNIX_EPOCH) {
+        match schedule.next_after(Timestamp::UNIX_EPOCH) {
             Some(_) => Ok(schedule),
             None => Err(ScheduleError::Never),
         }
     }
 
-    /// The same schedule. If it only says how far runs are apart, they are counted from this moment, and no longer from the beginning of 1970.
+    /// Aligns an `@every` schedule to `moment` instead of the Unix epoch. Other schedules are
+    /// unchanged.
     #[must_use]
-    pub fn counted_from(mut self, moment: Timestamp) -> Self {
-        if let Times::Every { from, .. } = &mut self.times {
+    pub fn with_origin(mut self, moment: Timestamp) -> Self {
+        if let Recurrence::Every { from, .. } = &mut self.times {
             *from = moment.as_second();
         }
         self
     }
 
-    /// The first time after a moment.
+    /// Returns the first scheduled time after `moment`.
     #[must_use]
-    pub fn after(&self, moment: Timestamp) -> Option<Timestamp> {
+    pub fn next_after(&self, moment: Timestamp) -> Option<Timestamp> {
         match &self.times {
-            Times::Fields(cron) => {
+            Recurrence::Fields(cron) => {
                 let from = moment.to_zoned(self.zone.clone());
                 cron.find_next_occurrence(&from, false).ok().map(|due| due.timestamp())
             }
-            Times::Every { apart, from } => {
-                Timestamp::from_second(last(*apart, *from, moment).checked_add(*apart)?).ok()
+            Recurrence::Every { interval, from } => {
+                Timestamp::from_second(last_boundary(*interval, *from, moment).checked_add(*interval)?).ok()
             }
         }
     }
 
-    /// The last time up to a moment, and at it.
+    /// Returns the last scheduled time at or before `moment`.
     #[must_use]
-    pub fn until(&self, moment: Timestamp) -> Option<Timestamp> {
+    pub fn last_at_or_before(&self, moment: Timestamp) -> Option<Timestamp> {
         match &self.times {
-            Times::Fields(cron) => {
+            Recurrence::Fields(cron) => {
                 let from = Timestamp::from_second(moment.as_second()).ok()?.to_zoned(self.zone.clone());
                 cron.find_previous_occurrence(&from, true).ok().map(|due| due.timestamp())
             }
-            Times::Every { apart, from } => Timestamp::from_second(last(*apart, *from, moment)).ok(),
+            Recurrence::Every { interval, from } => {
+                Timestamp::from_second(last_boundary(*interval, *from, moment)).ok()
+            }
         }
     }
 
-    /// A time as its zone writes it: RFC 3339 with its offset.
+    /// Formats a time as RFC 3339 with the offset of the schedule's zone.
     #[must_use]
-    pub fn written(&self, moment: Timestamp) -> String {
+    pub fn format_time(&self, moment: Timestamp) -> String {
         if self.zone == TimeZone::UTC {
             return moment.to_string();
         }
@@ -170,15 +178,15 @@ impl Schedule {
     }
 }
 
-/// The last of the times up to a moment, in seconds since 1970.
-fn last(apart: i64, from: i64, moment: Timestamp) -> i64 {
+/// Returns the last interval boundary at or before `moment` as a Unix timestamp.
+fn last_boundary(apart: i64, from: i64, moment: Timestamp) -> i64 {
     from.saturating_add((moment.as_second() - from).div_euclid(apart) * apart)
 }
 
-/// Finds a time zone by its name: `Europe/Berlin`.
+/// Looks up a time zone by name, such as `Europe/Berlin`.
 ///
 /// # Errors
-/// If this release knows none of this name.
+/// Fails if the bundled database has no such zone.
 pub fn zone(name: &str) -> Result<TimeZone, ScheduleError> {
     if name.eq_ignore_ascii_case("local") || name.is_empty() {
         return Err(ScheduleError::Zone);
@@ -186,8 +194,9 @@ pub fn zone(name: &str) -> Result<TimeZone, ScheduleError> {
     TimeZoneDatabase::bundled().get(name).map_err(|_| ScheduleError::Zone)
 }
 
-/// The seconds of a duration in whole hours, minutes and seconds, as Go writes it; `None` if it is none, or too short.
-fn seconds(text: &str) -> Option<i64> {
+/// Parses a Go duration of whole hours, minutes and seconds. Returns `None` if it is invalid or too
+/// short.
+fn parse_interval(text: &str) -> Option<i64> {
     let (mut seconds, mut rest) = (0_i64, text);
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -198,32 +207,33 @@ fn seconds(text: &str) -> Option<i64> {
         seconds = number.parse::<i64>().ok()?.checked_mul(length)?.checked_add(seconds)?;
         rest = after;
     }
-    (seconds >= LEAST).then_some(seconds)
+    (seconds >= MIN_INTERVAL_SECS).then_some(seconds)
 }
 
-fn nickname(text: &str) -> Result<Cron, ScheduleError> {
-    let known = NICKNAMES.into_iter().find(|name| text.eq_ignore_ascii_case(name));
-    let name = match known.ok_or_else(|| ScheduleError::Nickname(text.to_owned()))? {
+fn parse_macro(text: &str) -> Result<Cron, ScheduleError> {
+    let known = MACROS.into_iter().find(|name| text.eq_ignore_ascii_case(name));
+    let name = match known.ok_or_else(|| ScheduleError::UnknownMacro(text.to_owned()))? {
         "@midnight" => "@daily",
         name => name,
     };
-    Cron::from_str(name).map_err(|error| ScheduleError::Unreadable(error.to_string()))
+    Cron::from_str(name).map_err(|error| ScheduleError::Parse(error.to_string()))
 }
 
-/// A schedule as the library behind it takes it. What Kubernetes would refuse is refused.
-fn in_full(text: &str) -> Result<String, ScheduleError> {
+/// Converts a schedule to the form that the cron library expects, and rejects syntax that
+/// Kubernetes rejects.
+fn normalize(text: &str) -> Result<String, ScheduleError> {
     if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
-        return Err(ScheduleError::ZoneInside);
+        return Err(ScheduleError::EmbeddedZone);
     }
     let fields: Vec<&str> = text.split_ascii_whitespace().collect();
     let [minute, hour, day, month, weekday] = fields[..] else { return Err(ScheduleError::Fields(fields.len())) };
-    let mut written = Vec::new();
+    let mut normalized = Vec::new();
     for (which, field, bounds, names) in [
         ("minute", minute, 0..=59, &[][..]),
         ("hour", hour, 0..=23, &[]),
-        ("day of the month", day, 1..=31, &[]),
+        ("day of month", day, 1..=31, &[]),
         ("month", month, 1..=12, &MONTHS),
-        ("day of the week", weekday, 0..=7, &DAYS),
+        ("day of week", weekday, 0..=7, &DAYS),
     ] {
         let known = |word: &str| {
             ["*", "?"].contains(&word)
@@ -239,16 +249,17 @@ fn in_full(text: &str) -> Result<String, ScheduleError> {
             let (first, last) = (*bounds.start(), *bounds.end());
             return Err(ScheduleError::Field { which, field: field.to_owned(), first, last });
         }
-        // By its name where it has one: 7 is Sunday again, and the last day is Saturday.
+        // Use the name of the last value if it has one, because 7 is Sunday and the week ends on
+        // Saturday.
         let last = names.last().map_or_else(|| bounds.end().to_string(), ToString::to_string);
-        written.push(field_in_full(field, &last));
+        normalized.push(normalize_field(field, &last));
     }
-    Ok(written.join(" "))
+    Ok(normalized.join(" "))
 }
 
-/// A field in which `5/10` says up to where it goes, and all that lets every number pass is `*`: of the day of the month and the day of the
-/// week, the library takes only that for one that does not matter.
-fn field_in_full(field: &str, last: &str) -> String {
+/// Expands `5/10` to an explicit range and collapses full wildcards to `*`. For day of month and
+/// day of week, the library treats only a literal `*` as unrestricted.
+fn normalize_field(field: &str, last: &str) -> String {
     let spell = |part: &str| {
         let part = part.replace('?', "*");
         match part.split_once('/') {
@@ -275,15 +286,15 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// The next times after one.
+    /// Returns the next `count` scheduled times.
     fn times(schedule: &str, zone: Option<&str>, after: &str, count: usize) -> Vec<String> {
         let schedule = Schedule::parse(schedule, zone).unwrap();
-        let next = |time: &Timestamp| schedule.after(*time);
-        std::iter::successors(schedule.after(at(after)), next).take(count).map(|time| time.to_string()).collect()
+        let next = |time: &Timestamp| schedule.next_after(*time);
+        std::iter::successors(schedule.next_after(at(after)), next).take(count).map(|time| time.to_string()).collect()
     }
 
     #[test]
-    fn schedules_mean_what_they_mean_in_kubernetes() {
+    fn schedules_match_kubernetes() {
         let next = |schedule: &str| times(schedule, None, "2027-01-15T08:00:00Z", 1).concat();
         for (schedule, due) in [
             ("* * * * *", "2027-01-15T08:01:00Z"),
@@ -322,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_time_is_found_from_any_moment_after_it() {
+    fn finds_last_scheduled_time() {
         let schedule = Schedule::parse("30 8 * * *", None).unwrap();
         for (moment, last) in [
             ("2027-01-15T08:30:00Z", "2027-01-15T08:30:00Z"),
@@ -330,13 +341,13 @@ mod tests {
             ("2027-01-15T08:29:59.9Z", "2027-01-14T08:30:00Z"),
             ("2027-01-16T00:00:00Z", "2027-01-15T08:30:00Z"),
         ] {
-            assert_eq!(schedule.until(at(moment)), Some(at(last)), "{moment}");
+            assert_eq!(schedule.last_at_or_before(at(moment)), Some(at(last)), "{moment}");
         }
     }
 
     #[test]
-    fn runs_that_are_so_far_apart_are_counted_from_a_moment() {
-        let schedule = Schedule::parse("@every 1h30m", None).unwrap().counted_from(at("2027-01-15T08:10:20Z"));
+    fn interval_schedule_counts_from_origin() {
+        let schedule = Schedule::parse("@every 1h30m", None).unwrap().with_origin(at("2027-01-15T08:10:20Z"));
         for (moment, last, next) in [
             ("2027-01-15T08:10:20Z", "2027-01-15T08:10:20Z", "2027-01-15T09:40:20Z"),
             ("2027-01-15T09:40:19.9Z", "2027-01-15T08:10:20Z", "2027-01-15T09:40:20Z"),
@@ -344,28 +355,32 @@ mod tests {
             ("2027-01-15T08:10:19Z", "2027-01-15T06:40:20Z", "2027-01-15T08:10:20Z"),
         ] {
             let moment = at(moment);
-            assert_eq!((schedule.until(moment), schedule.after(moment)), (Some(at(last)), Some(at(next))), "{moment}");
+            assert_eq!(
+                (schedule.last_at_or_before(moment), schedule.next_after(moment)),
+                (Some(at(last)), Some(at(next))),
+                "{moment}"
+            );
         }
     }
 
     #[test]
-    fn a_zone_moves_the_times_and_its_clock_changes_neither_lose_nor_repeat_one() {
+    fn dst_changes_neither_skip_nor_repeat_runs() {
         let berlin = Some("Europe/Berlin");
         assert_eq!(times("0 8 * * *", berlin, "2027-01-15T08:00:00Z", 1), ["2027-01-16T07:00:00Z"]);
-        let written = Schedule::parse("0 8 * * *", berlin).unwrap().written(at("2027-01-16T07:00:00Z"));
-        assert_eq!(written, "2027-01-16T08:00:00+01:00");
+        let normalized = Schedule::parse("0 8 * * *", berlin).unwrap().format_time(at("2027-01-16T07:00:00Z"));
+        assert_eq!(normalized, "2027-01-16T08:00:00+01:00");
         let spring = times("30 2 * * *", berlin, "2027-03-27T12:00:00Z", 2);
-        assert_eq!(spring, ["2027-03-28T01:00:00Z", "2027-03-29T00:30:00Z"], "half past two does not come on that day");
+        assert_eq!(spring, ["2027-03-28T01:00:00Z", "2027-03-29T00:30:00Z"], "02:30 does not exist on that day");
         let autumn = times("30 2 * * *", berlin, "2027-10-30T12:00:00Z", 2);
-        assert_eq!(autumn, ["2027-10-31T00:30:00Z", "2027-11-01T01:30:00Z"], "half past two comes twice on that day");
+        assert_eq!(autumn, ["2027-10-31T00:30:00Z", "2027-11-01T01:30:00Z"], "02:30 occurs twice on that day");
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// What is due is found by looking ahead and by looking back, also where clocks change.
+        /// Forward and backward searches agree, including around daylight saving changes.
         #[test]
-        fn looking_back_finds_what_looking_ahead_found(
+        fn backward_search_matches_forward_search(
             schedule in prop::sample::select(vec!["30 2 * * *", "0 * * * *", "*/7 1-3 * * *", "15 3 * 3,10 0", "@monthly", "@every 100s"]),
             zone in prop::sample::select(vec!["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"]),
             moment in 1_800_000_000_i64..1_900_000_000,
@@ -374,43 +389,45 @@ mod tests {
             let schedule = Schedule::parse(schedule, Some(zone)).unwrap();
             let moment = near.map_or(moment, |near| at(near).as_second() + moment % 10_000 - 5_000);
             let moment = Timestamp::from_second(moment).unwrap();
-            let due = schedule.after(moment).unwrap();
+            let due = schedule.next_after(moment).unwrap();
             prop_assert!(due > moment);
-            prop_assert_eq!(schedule.until(due), Some(due));
+            prop_assert_eq!(schedule.last_at_or_before(due), Some(due));
             let before = Timestamp::from_second(due.as_second() - 1).unwrap();
-            prop_assert!(schedule.until(before).unwrap() <= moment, "nothing is due in between");
+            prop_assert!(schedule.last_at_or_before(before).unwrap() <= moment, "nothing is due in between");
         }
     }
 
     #[test]
-    fn what_is_no_schedule_is_told_why() {
+    fn invalid_schedule_reports_reason() {
         let why = |schedule: &str| Schedule::parse(schedule, None).unwrap_err().to_string();
         for (schedule, because) in [
-            ("* * * *", "has 4 fields: it takes minute, hour, day of the month, month and day of the week"),
-            ("0 * * * * *", "has 6 fields: it takes minute, hour, day of the month, month and day of the week"),
-            ("", "has 0 fields: it takes minute, hour, day of the month, month and day of the week"),
-            ("TZ=UTC 0 0 * * *", "must not name a time zone: write it into `timeZone`"),
+            ("* * * *", "has 4 fields, expected 5: minute, hour, day of month, month and day of week"),
+            ("0 * * * * *", "has 6 fields, expected 5: minute, hour, day of month, month and day of week"),
+            ("", "has 0 fields, expected 5: minute, hour, day of month, month and day of week"),
+            ("TZ=UTC 0 0 * * *", "must not contain a time zone: use `timeZone` instead"),
             (
                 "@noon",
-                "has the name `@noon`: the names are @yearly, @monthly, @weekly, @daily, @hourly, and @every with a time",
+                "has unknown macro `@noon`: expected @yearly, @monthly, @weekly, @daily, @hourly or @every with a \
+                 duration",
             ),
             (
                 "@every 59s",
-                "has `@every 59s`: it takes whole hours, minutes and seconds, at least a minute, as in `@every 1h30m`",
+                "has invalid interval `@every 59s`: expected whole hours, minutes and seconds, at least one minute, \
+                 such as `@every 1h30m`",
             ),
             (
                 "0 25 * * *",
-                "has `25` for the hour: it takes `*`, numbers from 0 to 23, and `,`, `-` and `/` between them",
+                "has invalid hour `25`: expected `*` or numbers from 0 to 23, combined with `,`, `-` and `/`",
             ),
             (
                 "0 0 L * *",
-                "has `L` for the day of the month: it takes `*`, numbers from 1 to 31, and `,`, `-` and `/` between them",
+                "has invalid day of month `L`: expected `*` or numbers from 1 to 31, combined with `,`, `-` and `/`",
             ),
             (
                 "0 0 * JANUARY *",
-                "has `JANUARY` for the month: it takes `*`, numbers from 1 to 12, and `,`, `-` and `/` between them",
+                "has invalid month `JANUARY`: expected `*` or numbers from 1 to 12, combined with `,`, `-` and `/`",
             ),
-            ("0 0 30 2 *", "never comes: no day is the one it asks for"),
+            ("0 0 30 2 *", "never fires: no date matches it"),
         ] {
             assert_eq!(why(schedule), because, "{schedule}");
         }
@@ -436,7 +453,7 @@ mod tests {
         ] {
             assert!(Schedule::parse(schedule, None).is_err(), "{schedule}");
         }
-        assert_eq!(why(&"1,".repeat(200)), "has 400 bytes, at most 256 are allowed");
+        assert_eq!(why(&"1,".repeat(200)), "must be at most 256 bytes, but has 400");
         for zone in ["Europe/Atlantis", "Local", ""] {
             assert_eq!(Schedule::parse("@daily", Some(zone)).unwrap_err(), ScheduleError::Zone, "{zone}");
         }

@@ -1,27 +1,28 @@
-//! What jobs and their pods begin with: the run of a cron job, the labels by which a job's pods are known, and the names of what counts them.
+//! Job labels, selectors and finalizers, and the creation of Jobs from a CronJob.
 //!
-//! Invariant: a job's selector is its uid, so that it never takes the pods of another, not even of an earlier one of the same name.
+//! Invariant: a Job's selector matches its UID, so it never adopts the pods of another Job, even an
+//! earlier one with the same name.
 
 use serde_json::{Value, json};
 
 use crate::{kinds::JOBS, object::Object};
 
-/// The label of a job's pods that names the job.
+/// The pod label that holds the Job's name.
 pub const JOB_NAME: &str = "batch.kubernetes.io/job-name";
-/// The label of a job's pods that has the job's uid.
+/// The pod label that holds the Job's UID.
 pub const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
-/// The same by their older names, which tools still look for.
+/// The legacy names of these two labels, which tools still use.
 pub const OLD_LABELS: [&str; 2] = ["job-name", "controller-uid"];
-/// The finalizer that keeps a pod until its job has counted it.
+/// The finalizer that retains a pod until its Job has counted it.
 pub const TRACKING: &str = "batch.kubernetes.io/job-tracking";
-/// The label and annotation of a pod of an indexed job that says which of its completions it works on.
+/// The label and annotation that hold the completion index of an indexed Job's pod.
 pub const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// The annotation of a cron job's job that says which of its times it is for.
+/// The Job annotation that holds the time for which its CronJob scheduled it.
 pub const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
-/// A run of a cron job: a job as its template has it. Whoever makes it says how it belongs to the cron job.
+/// Builds a Job from a CronJob's template. The caller sets the owner reference.
 #[must_use]
-pub fn run_of(cron: &Object, name: &str) -> Value {
+pub fn from_cron_job(cron: &Object, name: &str) -> Value {
     let template = |path: &[&str]| {
         let path = [&["spec", "jobTemplate"][..], path].concat();
         cron.at(&path).cloned().unwrap_or_else(|| json!({}))
@@ -38,9 +39,9 @@ pub fn run_of(cron: &Object, name: &str) -> Value {
     })
 }
 
-/// Gives a job that has its name and its uid the selector of its pods, and its template the labels that are selected by. What is there
-/// already stays.
-pub fn identify(job: &mut Object) {
+/// Generates the selector and template labels of a Job that already has its name and UID. Existing
+/// values are preserved.
+pub fn generate_selector(job: &mut Object) {
     let (name, uid) = (job.name().to_owned(), job.uid().to_owned());
     if job.at(&["spec", "selector"]).is_none() {
         job.set(&["spec", "selector"], json!({"matchLabels": {CONTROLLER_UID: uid}}));
@@ -59,19 +60,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_selects_the_pods_of_its_own_template() {
+    fn generated_selector_matches_template_labels() {
         let mut job = Object::from_value(json!({
             "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "once", "uid": "u1"},
             "spec": {"template": {"metadata": {"labels": {"app": "once"}}}},
         }))
         .unwrap();
-        identify(&mut job);
+        generate_selector(&mut job);
         let labels =
             json!({"app": "once", "job-name": "once", "controller-uid": "u1", JOB_NAME: "once", CONTROLLER_UID: "u1"});
         assert_eq!(job.at(&["spec", "template", "metadata", "labels"]), Some(&labels));
         assert_eq!(job.at(&["spec", "selector"]), Some(&json!({"matchLabels": {CONTROLLER_UID: "u1"}})));
         let before = job.clone();
-        identify(&mut job);
-        assert_eq!(job, before, "twice is once");
+        generate_selector(&mut job);
+        assert_eq!(job, before, "must be idempotent");
     }
 }

@@ -1,10 +1,11 @@
-//! What rollouts are known by: the annotations of Kubernetes that number and explain them, and ours that ask for more.
+//! Rollout revisions: Kubernetes' revision annotations, Quorate's rollout options, and undo.
 //!
-//! Each pod template of a deployment has a replica set, which is numbered: its *rollout revision*. A template that returns gets its set
-//! back, under a new number. The templates of stateful sets and daemon sets are kept likewise, in controller revisions.
+//! Each pod template of a Deployment has a ReplicaSet, numbered by its *rollout revision*. A
+//! template that is used again reuses its ReplicaSet under a new number. StatefulSets and
+//! DaemonSets store their templates in ControllerRevisions in the same way.
 //!
-//! Invariant: what only an owner, or only what keeps one of its revisions, has to say is copied to neither from the other. What a user asks
-//! of a deployment is copied to its sets, and never back.
+//! Invariant: annotations specific to an owner or to a revision object are never copied between
+//! them. A Deployment's rollout options are copied to its ReplicaSets, but never back.
 
 use std::borrow::Borrow;
 
@@ -14,63 +15,64 @@ use crate::{
     kinds::{CONTROLLERREVISIONS, DEPLOYMENTS, Kind, REPLICASETS},
     object::Object,
     patch::difference,
-    schema::{self, Type},
+    schema::{self, FieldType},
 };
 
-/// The rollout revision, of a deployment and of each of its sets; counted from 1.
+/// The rollout revision of a Deployment or ReplicaSet, starting at 1.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
-/// Why a revision was made, in its user's words.
+/// The user's description of why a revision was created.
 pub const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
-/// The label by which the pods of one template are told from those of another.
+/// The label that distinguishes the pods of different templates.
 pub const TEMPLATE_HASH: &str = "pod-template-hash";
-/// How many replicas the deployment wanted when a set was last sized.
-pub const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-/// How many it then allowed in all.
-pub const MOST: &str = "deployment.kubernetes.io/max-replicas";
+/// The Deployment's desired replicas when the ReplicaSet was last scaled.
+pub const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
+/// The Deployment's maximum total replicas when the ReplicaSet was last scaled.
+pub const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
 /// `"true"`: a deployment whose rollout fails runs its last good revision again.
 pub const AUTO_ROLLBACK: &str = "quorate.dev/auto-rollback";
 /// `"true"`: a deployment, a stateful set or a daemon set replaces its pods when a config map or secret that they use has changed.
 pub const RESTART_ON_CONFIG_CHANGE: &str = "quorate.dev/restart-on-config-change";
-/// What its user asks of a deployment, whatever its template is. All its sets say it, too: `kubectl rollout undo` gives a deployment the
-/// annotations of a set, and would take back what that does not say.
-pub const WISHES: [&str; 2] = [AUTO_ROLLBACK, RESTART_ON_CONFIG_CHANGE];
-/// Of a set: it was once rolled out completely, and under which revision last.
+/// The rollout options of a Deployment, which are independent of its template. They are copied to
+/// all its ReplicaSets, because `kubectl rollout undo` replaces the Deployment's annotations with
+/// those of a ReplicaSet and would otherwise remove them.
+pub const ROLLOUT_OPTIONS: [&str; 2] = [AUTO_ROLLBACK, RESTART_ON_CONFIG_CHANGE];
+/// On a ReplicaSet, the last revision under which it was fully rolled out.
 pub const ROLLED_OUT: &str = "quorate.dev/rolled-out";
-/// Of what keeps a revision: which versions of config maps and secrets its pods were started with.
+/// On a revision object, the ConfigMap and Secret versions that its pods were started with.
 pub const CONFIG_VERSIONS: &str = "quorate.dev/config-versions";
 
-/// The condition of a deployment that runs its last good revision, not the one it asks for.
+/// The condition of a Deployment that runs its last good revision instead of the specified one.
 pub const ROLLED_BACK: &str = "RolledBack";
 
-/// Annotations that are about a deployment or about a set, and not about a revision.
-const OWN: &[&str] = &[
+/// Annotations that describe a Deployment or ReplicaSet itself and not a revision.
+const NON_REVISION_ANNOTATIONS: &[&str] = &[
     "kubectl.kubernetes.io/last-applied-configuration",
     "deployment.kubernetes.io/revision-history",
     REVISION,
-    DESIRED,
-    MOST,
+    DESIRED_REPLICAS,
+    MAX_REPLICAS,
     AUTO_ROLLBACK,
     RESTART_ON_CONFIG_CHANGE,
     ROLLED_OUT,
     CONFIG_VERSIONS,
 ];
 
-/// The kind of what keeps the revisions of a deployment, a stateful set or a daemon set.
+/// Returns the kind that stores the revisions of a Deployment, StatefulSet or DaemonSet.
 #[must_use]
-pub fn keeper(owner: &Object) -> &'static Kind {
+pub fn revision_kind(owner: &Object) -> &'static Kind {
     if owner.kind() == DEPLOYMENTS.kind { &REPLICASETS } else { &CONTROLLERREVISIONS }
 }
 
-/// The revisions of an owner among all that its [`keeper`] has, oldest first.
-pub fn history<T: Borrow<Object>>(owner: &Object, kept: impl IntoIterator<Item = T>) -> Vec<(i64, T)> {
-    let own = kept.into_iter().filter(|kept| kept.borrow().is_controlled_by(owner));
-    let mut revisions: Vec<_> = own.filter_map(|kept| Some((revision(kept.borrow())?, kept))).collect();
+/// Returns the revisions of `owner` among objects of its [`revision_kind`], oldest first.
+pub fn history<T: Borrow<Object>>(owner: &Object, stored: impl IntoIterator<Item = T>) -> Vec<(i64, T)> {
+    let own = stored.into_iter().filter(|stored| stored.borrow().is_controlled_by(owner));
+    let mut revisions: Vec<_> = own.filter_map(|stored| Some((revision(stored.borrow())?, stored))).collect();
     revisions.sort_by_key(|(revision, _)| *revision);
     revisions
 }
 
-/// The rollout revision of a deployment, or of what keeps one, if it has one.
+/// Returns the rollout revision of a Deployment or a revision object, if it has one.
 #[must_use]
 pub fn revision(object: &Object) -> Option<i64> {
     if is_controller_revision(object) {
@@ -80,7 +82,7 @@ pub fn revision(object: &Object) -> Option<i64> {
     }
 }
 
-/// The pod template of an owner, or of what keeps a revision.
+/// Returns the pod template of a workload or a revision object.
 #[must_use]
 pub fn template(object: &Object) -> &Value {
     let path: &[&str] =
@@ -88,53 +90,56 @@ pub fn template(object: &Object) -> &Value {
     object.at(path).unwrap_or(&Value::Null)
 }
 
-/// Whether the pods of two templates are alike. The hash by which those of a deployment's sets are told apart does not count.
+/// Returns whether two pod templates are semantically equal, ignoring the `pod-template-hash`
+/// label.
 #[must_use]
 pub fn is_same_template(one: &Value, other: &Value) -> bool {
-    schema::is_same(one, other, &Type::Object("PodTemplateSpec"), TEMPLATE_HASH)
+    schema::semantic_eq(one, other, &FieldType::Object("PodTemplateSpec"), TEMPLATE_HASH)
 }
 
 fn is_controller_revision(object: &Object) -> bool {
     object.kind() == CONTROLLERREVISIONS.kind
 }
 
-/// Whether an annotation says something about a revision, and so goes with it: from the owner to what keeps it, and back by an undo.
+/// Returns whether an annotation belongs to a revision. Such annotations are copied from the owner
+/// to the revision object, and back on undo.
 ///
-/// Which images a replica set's pods agreed on does not: the next set with the same names would take them over. With a controller revision
-/// goes the cause alone: as with `kubectl`, an undo leaves the other annotations of its owner as they are.
+/// Image pins are excluded, because the next ReplicaSet with the same image names would inherit
+/// them. A ControllerRevision carries only the change cause: as with `kubectl`, an undo preserves
+/// the owner's other annotations.
 #[must_use]
-pub fn goes_with_revision(annotation: &str, kept: &Object) -> bool {
-    if is_controller_revision(kept) {
+pub fn is_revision_annotation(annotation: &str, stored: &Object) -> bool {
+    if is_controller_revision(stored) {
         return annotation == CHANGE_CAUSE;
     }
-    !OWN.contains(&annotation) && !annotation.starts_with(crate::image::AGREED)
+    !NON_REVISION_ANNOTATIONS.contains(&annotation) && !annotation.starts_with(crate::image::PIN_ANNOTATION_PREFIX)
 }
 
-/// The merge patch (RFC 7386) that gives an owner the pod template of one of its revisions, and the annotations that go with that; `None`
-/// if it has that template.
+/// Returns the JSON merge patch (RFC 7386) that restores a revision's pod template and annotations.
+/// Returns `None` if the owner already has that template.
 #[must_use]
-pub fn back_to(owner: &Object, kept: &Object) -> Option<Value> {
-    let back = gone_back(owner, kept);
-    let [before, after] = [owner, &back].map(|object| Value::Object(object.as_map().clone()));
-    (!is_same_template(template(owner), template(&back))).then(|| difference(&before, &after))
+pub fn undo_patch(owner: &Object, stored: &Object) -> Option<Value> {
+    let restored = with_revision(owner, stored);
+    let [before, after] = [owner, &restored].map(|object| Value::Object(object.as_map().clone()));
+    (!is_same_template(template(owner), template(&restored))).then(|| difference(&before, &after))
 }
 
-fn gone_back(owner: &Object, kept: &Object) -> Object {
-    let mut template = template(kept).clone();
+fn with_revision(owner: &Object, stored: &Object) -> Object {
+    let mut template = template(stored).clone();
     if let Some(Value::Object(labels)) = template.pointer_mut("/metadata/labels") {
         labels.remove(TEMPLATE_HASH);
     }
-    let annotations = |object: &Object, goes: bool| -> Map<String, Value> {
+    let annotations = |object: &Object, of_revision: bool| -> Map<String, Value> {
         let annotations = object.strings(&["metadata", "annotations"]).into_iter();
-        let chosen = annotations.filter(|(name, _)| goes_with_revision(name, kept) == goes);
+        let chosen = annotations.filter(|(name, _)| is_revision_annotation(name, stored) == of_revision);
         chosen.map(|(name, value)| (name.to_owned(), value.into())).collect()
     };
-    let mut back = owner.clone();
-    back.set(&["spec", "template"], template);
+    let mut restored = owner.clone();
+    restored.set(&["spec", "template"], template);
     let mut left = annotations(owner, false);
-    left.extend(annotations(kept, true));
-    back.set(&["metadata", "annotations"], left);
-    back
+    left.extend(annotations(stored, true));
+    restored.set(&["metadata", "annotations"], left);
+    restored
 }
 
 #[cfg(test)]
@@ -144,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deployment_goes_back_whole_and_keeps_what_is_its_own() {
+    fn deployment_undo_restores_template_and_keeps_options() {
         let deployment = Object::from_value(json!({
             "apiVersion": "apps/v1", "kind": "Deployment",
             "metadata": {"name": "web", "annotations": {
@@ -169,7 +174,7 @@ mod tests {
             }},
         }))
         .unwrap();
-        let patch = back_to(&deployment, &set).unwrap();
+        let patch = undo_patch(&deployment, &set).unwrap();
         assert_eq!(
             patch,
             json!({
@@ -182,12 +187,12 @@ mod tests {
         );
         let mut patched = deployment.clone();
         patched.merge(&patch);
-        assert_eq!(patched, gone_back(&deployment, &set));
-        assert_eq!(back_to(&patched, &set), None, "it is there already");
+        assert_eq!(patched, with_revision(&deployment, &set));
+        assert_eq!(undo_patch(&patched, &set), None, "the template is already current");
     }
 
     #[test]
-    fn a_stateful_set_goes_back_to_a_template_and_its_cause_and_keeps_its_other_annotations() {
+    fn stateful_set_undo_restores_template_and_cause_only() {
         let template = |image: &str| json!({"spec": {"containers": [{"name": "db", "image": image}]}});
         let set = Object::from_value(json!({
             "apiVersion": "apps/v1", "kind": "StatefulSet",
@@ -195,7 +200,7 @@ mod tests {
             "spec": {"replicas": 3, "template": template("db:2")},
         }))
         .unwrap();
-        let kept = [(2, "db:2"), (10, "db:3"), (1, "db:1")].map(|(revision, image)| {
+        let stored = [(2, "db:2"), (10, "db:3"), (1, "db:1")].map(|(revision, image)| {
             Object::from_value(json!({
                 "apiVersion": "apps/v1", "kind": "ControllerRevision", "revision": revision,
                 "metadata": {"name": format!("db-{revision}"), "ownerReferences": [{"uid": "u1", "controller": true}]},
@@ -203,15 +208,15 @@ mod tests {
             }))
             .unwrap()
         });
-        let revisions = history(&set, &kept);
+        let revisions = history(&set, &stored);
         assert_eq!(revisions.iter().map(|(revision, _)| *revision).collect::<Vec<_>>(), [1, 2, 10]);
         assert_eq!(
-            back_to(&set, revisions[0].1),
+            undo_patch(&set, revisions[0].1),
             Some(json!({
                 "metadata": {"annotations": {"kubernetes.io/change-cause": null}},
                 "spec": {"template": {"spec": {"containers": [{"name": "db", "image": "db:1"}]}}},
             }))
         );
-        assert_eq!(back_to(&set, revisions[1].1), None, "it is there already");
+        assert_eq!(undo_patch(&set, revisions[1].1), None, "the template is already current");
     }
 }

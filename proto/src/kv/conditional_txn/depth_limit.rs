@@ -1,6 +1,6 @@
-//! How deep a value that holds others of its kind may go while it is read from the wire.
+//! Recursion limit for decoding nested transactions.
 //!
-//! Invariant: a frame makes the reader go no deeper than [`MAX_DEPTH`], whatever it holds: the stack is no input's to use up.
+//! Invariant: decoding recurses no deeper than [`MAX_DEPTH`], so no input can overflow the stack.
 
 use std::cell::Cell;
 
@@ -9,14 +9,14 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use super::MAX_DEPTH;
 
 thread_local! {
-    /// How deep the value that this thread reads now is.
+    /// The nesting depth of the value that this thread is decoding.
     static DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
-/// One level, until it is dropped.
-struct Level;
+/// Holds one nesting level until dropped.
+struct DepthGuard;
 
-impl Level {
+impl DepthGuard {
     fn enter() -> Option<Self> {
         let depth = DEPTH.get();
         (depth < MAX_DEPTH).then(|| {
@@ -26,17 +26,19 @@ impl Level {
     }
 }
 
-impl Drop for Level {
+impl Drop for DepthGuard {
     fn drop(&mut self) {
         DEPTH.set(DEPTH.get() - 1);
     }
 }
 
-/// Reads a value within another of its kind.
-pub(super) fn within<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
-    let level = Level::enter();
+/// Deserializes a nested value, failing beyond [`MAX_DEPTH`].
+pub(super) fn deserialize_nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    let level = DepthGuard::enter();
     if level.is_none() {
-        return Err(D::Error::custom(format_args!("branches are nested at most {MAX_DEPTH} deep")));
+        return Err(D::Error::custom(format_args!("transaction exceeds the maximum nesting depth of {MAX_DEPTH}")));
     }
     T::deserialize(deserializer)
 }
@@ -45,24 +47,24 @@ pub(super) fn within<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserialize
 mod tests {
     use crate::{
         codec::{self, cap},
-        kv::conditional_txn::{Branch, MAX_DEPTH, Operation},
+        kv::conditional_txn::{ConditionalTxn, MAX_DEPTH, Operation},
     };
 
-    fn nested(depth: usize) -> Branch {
-        (1..depth).fold(Branch::new(), |inner, _| Branch::new().then(Operation::Branch(inner)))
+    fn nested(depth: usize) -> ConditionalTxn {
+        (1..depth).fold(ConditionalTxn::new(), |inner, _| ConditionalTxn::new().then(Operation::Nested(inner)))
     }
 
     #[test]
-    fn a_frame_of_branches_within_branches_is_refused_before_the_stack_is_used_up() {
+    fn deeply_nested_frame_is_rejected_without_stack_overflow() {
         let fits = nested(MAX_DEPTH);
         let sent = codec::encode(&fits, cap::APPEND).unwrap();
         for _ in 0..3 {
-            assert_eq!(codec::decode::<Branch>(&sent, cap::APPEND).unwrap(), fits);
-            // No compares, one operation, which is a branch, of no compares, one operation …
+            assert_eq!(codec::decode::<ConditionalTxn>(&sent, cap::APPEND).unwrap(), fits);
+            // Repeats "no compares, one operation, which is a nested transaction".
             let mut hostile = vec![codec::VERSION];
             hostile.extend([0, 1, 3].repeat(1_000_000));
-            let error = codec::decode::<Branch>(&hostile, cap::APPEND).unwrap_err();
-            assert!(error.to_string().contains("branches are nested at most 8 deep"), "{error}");
+            let error = codec::decode::<ConditionalTxn>(&hostile, cap::APPEND).unwrap_err();
+            assert!(error.to_string().contains("transaction exceeds the maximum nesting depth of 8"), "{error}");
         }
     }
 }

@@ -1,65 +1,67 @@
-//! How many compares and operations a transaction may have while it is read from whoever asks for it, and how many of them are answered.
+//! Operation count limit for decoding client transactions and their results.
 //!
-//! Invariant: whatever [`super::Branch::check`] accepts is read. So is whatever is in the log, however much it is: it was accepted when it was
-//! proposed.
+//! Invariant: every transaction that [`super::ConditionalTxn::check`] accepts can be decoded. Log
+//! entries are decoded without a limit, because they were accepted when they were proposed.
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer};
 
-use super::{BranchError, MAX_DEPTH, MAX_WITHIN, OperationResult, depth_limit};
+use super::{ConditionalTxnError, MAX_DEPTH, MAX_TOTAL_OPERATIONS, OperationResult, depth_limit};
 use crate::{codec::bounded_vec, kv::txn::Command};
 
-/// The most elements of all lists together: a branch counts as what is in it, and is an element of its own list all the same.
-const MOST: usize = MAX_DEPTH * MAX_WITHIN;
+/// Maximum total length of all lists. It exceeds the operation limit because a nested transaction
+/// counts only as its contents there, but is also a list element.
+const MAX_ELEMENTS: usize = MAX_DEPTH * MAX_TOTAL_OPERATIONS;
 
 thread_local! {
-    /// How many more the command may have that this thread reads for somebody; `None` while it reads for nobody.
-    static LEFT: Cell<Option<usize>> = const { Cell::new(None) };
+    /// The remaining element budget of the value that this thread is decoding. `None` means no
+    /// limit.
+    static REMAINING: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Somebody asks for what is read, until this is dropped.
-struct Asked;
+/// Clears the element budget on drop.
+struct BudgetGuard;
 
-impl Drop for Asked {
+impl Drop for BudgetGuard {
     fn drop(&mut self) {
-        LEFT.set(None);
+        REMAINING.set(None);
     }
 }
 
-/// Reads a command that somebody asks for.
-pub(crate) fn asked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Command, D::Error> {
-    LEFT.set(Some(MOST));
-    let _asked = Asked;
+/// Deserializes a client's command under the element budget.
+pub(crate) fn client_command<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Command, D::Error> {
+    REMAINING.set(Some(MAX_ELEMENTS));
+    let _guard = BudgetGuard;
     Command::deserialize(deserializer)
 }
 
-/// Reads a list of compares or operations.
+/// Deserializes a list of compares or operations.
 pub(crate) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
-    bounded_vec::list(deserializer, take)
+    bounded_vec::list(deserializer, consume_budget)
 }
 
-/// What the operations of one way came to.
+/// The results of one operation list.
 #[derive(Deserialize)]
 struct Results(#[serde(deserialize_with = "list")] Vec<OperationResult>);
 
-/// Reads what a transaction came to. Each operation has one answer, so there are no more of these than of those.
+/// Deserializes a transaction's results. Each operation has one result, so the same budget applies.
 pub(crate) fn results<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<OperationResult>>, D::Error> {
-    LEFT.set(Some(MOST));
-    let _asked = Asked;
+    REMAINING.set(Some(MAX_ELEMENTS));
+    let _guard = BudgetGuard;
     Ok(Option::<Results>::deserialize(deserializer)?.map(|Results(results)| results))
 }
 
-/// Reads what a branch within came to.
-pub(super) fn results_within<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<OperationResult>, D::Error> {
-    depth_limit::within(deserializer).map(|Results(results)| results)
+/// Deserializes the results of a nested transaction.
+pub(super) fn nested_results<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<OperationResult>, D::Error> {
+    depth_limit::deserialize_nested(deserializer).map(|Results(results)| results)
 }
 
-/// Takes so many of those that the command may still have.
-fn take(length: usize) -> Result<(), BranchError> {
-    if let Some(left) = LEFT.get() {
-        let all = length.saturating_add(MOST - left);
-        LEFT.set(Some(left.checked_sub(length).ok_or(BranchError::Within(all))?));
+/// Deducts `length` from the element budget.
+fn consume_budget(length: usize) -> Result<(), ConditionalTxnError> {
+    if let Some(left) = REMAINING.get() {
+        let all = length.saturating_add(MAX_ELEMENTS - left);
+        REMAINING.set(Some(left.checked_sub(length).ok_or(ConditionalTxnError::TotalOperations(all))?));
     }
     Ok(())
 }
@@ -71,64 +73,67 @@ mod tests {
         codec::{self, cap},
         ids::RequestId,
         kv::{
-            conditional_txn::{Branch, Branched, Operation},
+            conditional_txn::{ConditionalTxn, ConditionalTxnResult, Operation},
             range::KeyRange,
             txn::{MAX_OPERATIONS, Revision},
         },
-        rpc::kv::StoreRequest,
+        rpc::kv::KvRequest,
     };
 
-    fn command(branch: Branch) -> Command {
-        Command::Branch { request: RequestId(1), branch }
+    fn command(branch: ConditionalTxn) -> Command {
+        Command::Conditional { request: RequestId(1), branch }
     }
 
-    /// What becomes of a command that a user asks for.
-    fn sent(command: Command) -> Result<StoreRequest, String> {
-        let frame = codec::encode(&StoreRequest::Execute(command), cap::API).unwrap();
+    /// Encodes and decodes a command as a client request.
+    fn round_trip(command: Command) -> Result<KvRequest, String> {
+        let frame = codec::encode(&KvRequest::Execute(command), cap::API).unwrap();
         codec::decode(&frame, cap::API).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_transaction_that_claims_to_have_too_much_is_refused_before_any_of_it_is_read() {
-        // A command, which is a branch, of request 1 and a million compares, none of which follows.
+    fn oversized_length_prefix_is_rejected_before_decoding() {
+        // A conditional transaction with request ID 1 that declares a million compares but contains
+        // none.
         let claims = [&[codec::VERSION, 1, 1, 1, 252][..], &1_000_000_u32.to_le_bytes()].concat();
-        let error = codec::decode::<StoreRequest>(&claims, cap::API).unwrap_err();
-        let said = "a transaction of 1000000 compares and operations in all its branches is beyond the limit of 384";
-        assert_eq!(error.to_string(), format!("malformed: {said}"));
+        let error = codec::decode::<KvRequest>(&claims, cap::API).unwrap_err();
+        let expected = "transaction has 1000000 compares and operations across all branches, exceeding the limit of \
+            384";
+        assert_eq!(error.to_string(), format!("malformed: {expected}"));
     }
 
     #[test]
-    fn branches_within_count_together_unless_they_are_in_the_log() {
-        let hundred = |operation| Branch { then: vec![operation; 100], ..Branch::new() };
-        let many = command(hundred(Operation::Branch(hundred(Operation::Branch(Branch::new())))));
-        let error = sent(many.clone()).unwrap_err();
-        assert!(error.contains("a transaction of 3100 compares and operations"), "{error}");
+    fn nested_lists_share_budget_except_in_log_entries() {
+        let hundred = |operation| ConditionalTxn { then: vec![operation; 100], ..ConditionalTxn::new() };
+        let many = command(hundred(Operation::Nested(hundred(Operation::Nested(ConditionalTxn::new())))));
+        let error = round_trip(many.clone()).unwrap_err();
+        assert!(error.contains("transaction has 3100 compares and operations"), "{error}");
         let logged = codec::encode(&many, cap::APPEND).unwrap();
         assert_eq!(codec::decode::<Command>(&logged, cap::APPEND).unwrap(), many);
     }
 
     #[test]
-    fn the_largest_transactions_that_are_accepted_are_read() {
+    fn largest_valid_transaction_decodes() {
         let delete = Operation::delete(KeyRange::all());
-        let deep = (1..MAX_DEPTH).fold(delete, |within, _| Operation::Branch(Branch::new().then(within)));
-        let way = vec![deep; MAX_OPERATIONS + 1 - MAX_DEPTH];
-        let branch = Branch { then: way.clone(), otherwise: way, ..Branch::new() };
+        let deep = (1..MAX_DEPTH).fold(delete, |within, _| Operation::Nested(ConditionalTxn::new().then(within)));
+        let operations = vec![deep; MAX_OPERATIONS + 1 - MAX_DEPTH];
+        let branch = ConditionalTxn { then: operations.clone(), otherwise: operations, ..ConditionalTxn::new() };
         assert_eq!(branch.check(), Ok(()));
         let largest = command(branch);
-        assert_eq!(sent(largest.clone()), Ok(StoreRequest::Execute(largest)));
+        assert_eq!(round_trip(largest.clone()), Ok(KvRequest::Execute(largest)));
     }
 
     #[test]
-    fn a_transaction_has_no_more_answers_than_it_may_have_operations() {
+    fn results_have_same_limit_as_operations() {
         let read = |many: usize| {
-            let within = OperationResult::Branch { succeeded: true, results: vec![OperationResult::Put(None); many] };
-            let branched = Branched { revision: Revision(1), succeeded: true, results: Some(vec![within; 2]) };
+            let within = OperationResult::Nested { succeeded: true, results: vec![OperationResult::Put(None); many] };
+            let branched =
+                ConditionalTxnResult { revision: Revision(1), succeeded: true, results: Some(vec![within; 2]) };
             let sent = codec::encode(&branched, cap::API).unwrap();
-            let read = codec::decode::<Branched>(&sent, cap::API).map_err(|error| error.to_string());
+            let read = codec::decode::<ConditionalTxnResult>(&sent, cap::API).map_err(|error| error.to_string());
             read.map(|read| read == branched)
         };
-        assert_eq!(read(MOST / 2 - 1), Ok(true));
-        let error = read(MOST / 2).unwrap_err();
-        assert!(error.contains("a transaction of 3074 compares and operations"), "{error}");
+        assert_eq!(read(MAX_ELEMENTS / 2 - 1), Ok(true));
+        let error = read(MAX_ELEMENTS / 2).unwrap_err();
+        assert!(error.contains("transaction has 3074 compares and operations"), "{error}");
     }
 }

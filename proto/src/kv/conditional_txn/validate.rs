@@ -1,65 +1,68 @@
-//! What a branch may be: its limits, and that no way through it writes a key twice.
+//! Validation of conditional transactions: size limits and duplicate writes.
 //!
-//! Invariant: pure and bounded: a branch is looked at no deeper than [`MAX_DEPTH`], and its size is known before anything is compared.
+//! Validation is pure and bounded. It recurses no deeper than [`MAX_DEPTH`] and checks the size
+//! before it compares any keys.
 
-use super::{Branch, BranchError, Comparison, MAX_DEPTH, MAX_WITHIN, Operation, Target};
+use super::{Comparison, ConditionalTxn, ConditionalTxnError, MAX_DEPTH, MAX_TOTAL_OPERATIONS, Operation, Target};
 use crate::kv::{
     key::Key,
     range::KeyRange,
     txn::{MAX_OPERATIONS, MAX_TXN},
 };
 
-/// What one way, or any of several, writes.
+/// The keys and ranges written on one or more execution paths.
 #[derive(Default)]
 struct Writes<'a> {
     puts: Vec<&'a Key>,
     deletes: Vec<&'a KeyRange>,
 }
 
-impl Branch {
-    /// Whether it may be proposed.
+impl ConditionalTxn {
+    /// Validates the transaction before it is proposed.
     ///
     /// # Errors
-    /// If it is beyond a limit, or writes a key twice, see [`BranchError`].
-    pub fn check(&self) -> Result<(), BranchError> {
-        if !self.fits(MAX_DEPTH) {
-            return Err(BranchError::Depth);
+    /// Returns a [`ConditionalTxnError`] if the transaction exceeds a limit or writes a key twice.
+    pub fn check(&self) -> Result<(), ConditionalTxnError> {
+        if !self.is_within_depth(MAX_DEPTH) {
+            return Err(ConditionalTxnError::Depth);
         }
-        let (longest, operations, bytes) = (self.longest(), self.operations(), self.size());
+        let (longest, operations, bytes) = (self.max_path_operations(), self.operations(), self.size());
         if longest > MAX_OPERATIONS {
-            return Err(BranchError::Operations(longest));
+            return Err(ConditionalTxnError::Operations(longest));
         }
-        if operations > MAX_WITHIN {
-            return Err(BranchError::Within(operations));
+        if operations > MAX_TOTAL_OPERATIONS {
+            return Err(ConditionalTxnError::TotalOperations(operations));
         }
         if bytes > MAX_TXN {
-            return Err(BranchError::Bytes(bytes));
+            return Err(ConditionalTxnError::Bytes(bytes));
         }
         self.writes().map(drop)
     }
 
-    /// Compares, or operations of one way, whichever are most; and the same of that branch within which has most, as etcd counts.
+    /// Counts operations as etcd does: the length of the longest of the three lists, plus the
+    /// largest such count among the nested transactions.
     #[must_use]
-    pub fn longest(&self) -> usize {
+    pub fn max_path_operations(&self) -> usize {
         let within = |operation: &Operation| match operation {
-            Operation::Branch(branch) => branch.longest(),
+            Operation::Nested(branch) => branch.max_path_operations(),
             Operation::Put { .. } | Operation::Delete { .. } | Operation::Query(_) => 0,
         };
         let own = self.compares.len().max(self.then.len()).max(self.otherwise.len());
         own + self.then.iter().chain(&self.otherwise).map(within).max().unwrap_or_default()
     }
 
-    /// Compares and operations together, over all branches within. A branch counts as what is in it, and as one if nothing is.
+    /// Counts all compares and operations, including nested ones. An empty nested transaction
+    /// counts as one.
     #[must_use]
     pub fn operations(&self) -> usize {
         let within = |operation: &Operation| match operation {
-            Operation::Branch(branch) => branch.operations().max(1),
+            Operation::Nested(branch) => branch.operations().max(1),
             Operation::Put { .. } | Operation::Delete { .. } | Operation::Query(_) => 1,
         };
         self.compares.len() + self.then.iter().chain(&self.otherwise).map(within).sum::<usize>()
     }
 
-    /// Bytes of all keys, ranges and documents.
+    /// Returns the total size of all keys, ranges and documents in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let compare = |comparison: &Comparison| {
@@ -70,45 +73,46 @@ impl Branch {
             Operation::Put { key, document, .. } => key.as_str().len() + document.0.len(),
             Operation::Delete { range, .. } => range.size(),
             Operation::Query(query) => query.range.size() + 16,
-            Operation::Branch(branch) => branch.size(),
+            Operation::Nested(branch) => branch.size(),
         };
         let operations: usize = self.then.iter().chain(&self.otherwise).map(operation).sum();
         self.compares.iter().map(compare).sum::<usize>() + operations
     }
 
-    fn fits(&self, depth: usize) -> bool {
+    fn is_within_depth(&self, depth: usize) -> bool {
         depth > 0
             && self.then.iter().chain(&self.otherwise).all(|operation| match operation {
-                Operation::Branch(branch) => branch.fits(depth - 1),
+                Operation::Nested(branch) => branch.is_within_depth(depth - 1),
                 Operation::Put { .. } | Operation::Delete { .. } | Operation::Query(_) => true,
             })
     }
 
-    /// What it may write, whichever way it goes.
-    fn writes(&self) -> Result<Writes<'_>, BranchError> {
-        let mut either = way(&self.then)?;
-        let other = way(&self.otherwise)?;
+    /// Collects the writes of all execution paths.
+    fn writes(&self) -> Result<Writes<'_>, ConditionalTxnError> {
+        let mut either = path_writes(&self.then)?;
+        let other = path_writes(&self.otherwise)?;
         either.puts.extend(other.puts);
         either.deletes.extend(other.deletes);
         Ok(either)
     }
 }
 
-/// What operations that are all done write, as long as none of them writes what another one does.
-fn way(operations: &[Operation]) -> Result<Writes<'_>, BranchError> {
+/// Collects the writes of one operation list, and fails if two operations write the same key.
+fn path_writes(operations: &[Operation]) -> Result<Writes<'_>, ConditionalTxnError> {
     let mut all = Writes::default();
     for operation in operations {
         let next = match operation {
             Operation::Put { key, .. } => Writes { puts: vec![key], deletes: Vec::new() },
             Operation::Delete { range, .. } => Writes { puts: Vec::new(), deletes: vec![range] },
             Operation::Query(_) => continue,
-            Operation::Branch(branch) => branch.writes()?,
+            Operation::Nested(branch) => branch.writes()?,
         };
-        // Two deletions may overlap: the second finds nothing more to delete.
-        let again = |key: &&&Key| all.puts.contains(*key) || all.deletes.iter().any(|range| range.contains(key));
+        // Deletes may overlap, because deleting an absent key has no effect.
+        let already_written =
+            |key: &&&Key| all.puts.contains(*key) || all.deletes.iter().any(|range| range.contains(key));
         let deleted = |key: &&&Key| next.deletes.iter().any(|range| range.contains(key));
-        if let Some(key) = next.puts.iter().find(again).or_else(|| all.puts.iter().find(deleted)) {
-            return Err(BranchError::DuplicateKey((*key).clone()));
+        if let Some(key) = next.puts.iter().find(already_written).or_else(|| all.puts.iter().find(deleted)) {
+            return Err(ConditionalTxnError::DuplicateKey((*key).clone()));
         }
         all.puts.extend(next.puts);
         all.deletes.extend(next.deletes);
@@ -141,22 +145,24 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_one_way_writes_twice_is_refused() {
+    fn duplicate_write_on_one_path_is_rejected() {
         let twice = [
-            Branch::new().then(put("a")).then(put("a")),
-            Branch::new().then(put("a")).then(delete("a")),
-            Branch::new().then(delete("a")).then(put("a")),
-            Branch::new().otherwise(put("a")).otherwise(Operation::Branch(Branch::new().otherwise(put("a")))),
-            Branch::new().then(Operation::Branch(Branch::new().then(delete("a")))).then(put("a")),
+            ConditionalTxn::new().then(put("a")).then(put("a")),
+            ConditionalTxn::new().then(put("a")).then(delete("a")),
+            ConditionalTxn::new().then(delete("a")).then(put("a")),
+            ConditionalTxn::new()
+                .otherwise(put("a"))
+                .otherwise(Operation::Nested(ConditionalTxn::new().otherwise(put("a")))),
+            ConditionalTxn::new().then(Operation::Nested(ConditionalTxn::new().then(delete("a")))).then(put("a")),
         ];
         for branch in twice {
-            assert_eq!(branch.check(), Err(BranchError::DuplicateKey(key("a"))), "{branch:?}");
+            assert_eq!(branch.check(), Err(ConditionalTxnError::DuplicateKey(key("a"))), "{branch:?}");
         }
         let once = [
-            Branch::new().then(put("a")).otherwise(put("a")),
-            Branch::new().then(delete("a")).then(delete("a")),
-            Branch::new().then(put("a")).then(Operation::Query(Query::new(KeyRange::all()))),
-            Branch::new().then(Operation::Branch(Branch::new().then(put("a")).otherwise(put("a")))),
+            ConditionalTxn::new().then(put("a")).otherwise(put("a")),
+            ConditionalTxn::new().then(delete("a")).then(delete("a")),
+            ConditionalTxn::new().then(put("a")).then(Operation::Query(Query::new(KeyRange::all()))),
+            ConditionalTxn::new().then(Operation::Nested(ConditionalTxn::new().then(put("a")).otherwise(put("a")))),
         ];
         for branch in once {
             assert_eq!(branch.check(), Ok(()), "{branch:?}");
@@ -164,51 +170,60 @@ mod tests {
     }
 
     #[test]
-    fn what_is_beyond_a_limit_is_refused_with_the_limit() {
-        let many = (0..MAX_OPERATIONS).fold(Branch::new(), |branch, _| {
+    fn limit_errors_include_the_limit() {
+        let many = (0..MAX_OPERATIONS).fold(ConditionalTxn::new(), |branch, _| {
             branch.when(&key("a"), Operator::Equal, Target::Version(0)).then(delete("a")).otherwise(delete("a"))
         });
         assert_eq!(many.check(), Ok(()));
         let error = many.otherwise(delete("a")).check().unwrap_err();
-        assert_eq!(error.to_string(), "a transaction of 129 operations is beyond the limit of 128");
-        let large = Branch::new().then(Operation::put(key("a"), Document(vec![b'x'; MAX_TXN].into())));
+        assert_eq!(error.to_string(), "transaction has 129 operations, exceeding the limit of 128");
+        let large = ConditionalTxn::new().then(Operation::put(key("a"), Document(vec![b'x'; MAX_TXN].into())));
         let error = large.check().unwrap_err();
-        assert_eq!(error.to_string(), "a transaction of 1572878 bytes is beyond the limit of 1572864");
+        assert_eq!(error.to_string(), "transaction is 1572878 bytes, exceeding the limit of 1572864");
     }
 
     #[test]
-    fn a_branch_within_counts_as_in_etcd_and_all_together_have_a_limit_too() {
+    fn nested_operations_count_as_in_etcd_with_total_limit() {
         let create = |name: String| {
             let read = Operation::Query(Query::new(KeyRange::key(&key(&name))));
-            Branch::new().when(&key(&name), Operator::Equal, Target::Version(0)).then(put(&name)).otherwise(read)
+            ConditionalTxn::new()
+                .when(&key(&name), Operator::Equal, Target::Version(0))
+                .then(put(&name))
+                .otherwise(read)
         };
         let create_each = |count: usize| {
-            (0..count).fold(Branch::new(), |all, number| all.then(Operation::Branch(create(number.to_string()))))
+            (0..count)
+                .fold(ConditionalTxn::new(), |all, number| all.then(Operation::Nested(create(number.to_string()))))
         };
         assert_eq!(create_each(MAX_OPERATIONS - 1).check(), Ok(()));
-        assert_eq!(create_each(MAX_OPERATIONS).check(), Err(BranchError::Operations(MAX_OPERATIONS + 1)));
-        let hundred = (0..100).fold(Branch::new(), |branch, _| branch.then(delete("a")));
-        let several = |count| Branch { then: vec![Operation::Branch(hundred.clone()); count], ..Branch::new() };
+        assert_eq!(create_each(MAX_OPERATIONS).check(), Err(ConditionalTxnError::Operations(MAX_OPERATIONS + 1)));
+        let hundred = (0..100).fold(ConditionalTxn::new(), |branch, _| branch.then(delete("a")));
+        let several =
+            |count| ConditionalTxn { then: vec![Operation::Nested(hundred.clone()); count], ..ConditionalTxn::new() };
         assert_eq!(several(3).check(), Ok(()));
         let error = several(4).check().unwrap_err();
-        let said = "a transaction of 400 compares and operations in all its branches is beyond the limit of 384";
-        assert_eq!(error.to_string(), said);
-        let empty = vec![Operation::Branch(Branch::new()); 100];
-        let nothing =
-            Branch { then: vec![Operation::Branch(Branch { then: empty, ..Branch::new() }); 4], ..Branch::new() };
-        assert_eq!(nothing.check(), Err(BranchError::Within(400)));
+        let expected = "transaction has 400 compares and operations across all branches, exceeding the limit of 384";
+        assert_eq!(error.to_string(), expected);
+        let empty = vec![Operation::Nested(ConditionalTxn::new()); 100];
+        let nothing = ConditionalTxn {
+            then: vec![Operation::Nested(ConditionalTxn { then: empty, ..ConditionalTxn::new() }); 4],
+            ..ConditionalTxn::new()
+        };
+        assert_eq!(nothing.check(), Err(ConditionalTxnError::TotalOperations(400)));
     }
 
     #[test]
-    fn what_is_nested_too_deeply_is_refused() {
-        let nested = |depth| (1..depth).fold(Branch::new(), |inner, _| Branch::new().then(Operation::Branch(inner)));
+    fn excessive_nesting_is_rejected() {
+        let nested = |depth| {
+            (1..depth).fold(ConditionalTxn::new(), |inner, _| ConditionalTxn::new().then(Operation::Nested(inner)))
+        };
         assert_eq!(nested(MAX_DEPTH).check(), Ok(()));
         let error = nested(MAX_DEPTH + 1).check().unwrap_err();
-        assert_eq!(error.to_string(), "branches are nested at most 8 deep");
+        assert_eq!(error.to_string(), "transaction exceeds the maximum nesting depth of 8");
     }
 
     #[test]
-    fn each_property_of_a_key_is_compared_as_what_it_is() {
+    fn operators_apply_to_every_target() {
         let document = |text: &'static str| Document(Bytes::from_static(text.as_bytes()));
         let row = Row {
             key: key("a"),
@@ -218,7 +233,7 @@ mod tests {
             lease: LeaseId::new(9),
             document: Some(document("m")),
         };
-        // Each with a target that is smaller, the same, and larger.
+        // Each row has a smaller, an equal and a larger target.
         let targets = [
             [2, 3, 4].map(Target::Version),
             [4, 5, 6].map(|revision| Target::Created(Revision(revision))),
@@ -242,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_was_never_written_compares_as_zero_and_has_no_value() {
+    fn absent_key_compares_as_zero_and_has_no_value() {
         let compare = |operator, target| Comparison { range: KeyRange::key(&key("a")), operator, target };
         assert!(compare(Operator::Equal, Target::Version(0)).holds(None));
         assert!(compare(Operator::Less, Target::Lease(LeaseId::new(1))).holds(None));

@@ -1,4 +1,4 @@
-//! What of the log is in memory, and what it makes of a disk that hangs or of entries that are cut off meanwhile.
+//! Tests of the tail cache, stalled disks and truncation during reads.
 
 use std::{ops::Range, time::Duration};
 
@@ -7,31 +7,31 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::{
-    consensus::sync_latency::STALLED,
-    storage::{Batch, Memory, Row},
+    consensus::sync_latency::STALL_THRESHOLD,
+    storage::{Batch, MemoryEngine, Row},
 };
 
-type Happens = Box<dyn FnOnce() + Send>;
+type Hook = Box<dyn FnOnce() + Send>;
 
-/// A disk to which something happens before it is read or synced the next time.
-struct Disturbed {
-    disk: Memory,
-    before: Mutex<Option<Happens>>,
+/// An engine that runs a hook before its next read or sync.
+struct HookedEngine {
+    disk: MemoryEngine,
+    before: Mutex<Option<Hook>>,
 }
 
-impl Disturbed {
-    fn disturb(&self) {
+impl HookedEngine {
+    fn run_hook(&self) {
         let before = self.before.lock().unwrap().take();
-        if let Some(happens) = before {
-            happens();
+        if let Some(hook) = before {
+            hook();
         }
     }
 }
 
-impl Engine for Disturbed {
-    fn view(&self, look: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
-        self.disturb();
-        self.disk.view(look)
+impl Engine for HookedEngine {
+    fn view(&self, visit: &mut dyn FnMut(&dyn View) -> io::Result<()>) -> io::Result<()> {
+        self.run_hook();
+        self.disk.view(visit)
     }
 
     fn write(&self, batch: Batch) -> io::Result<()> {
@@ -47,12 +47,12 @@ impl Engine for Disturbed {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.disturb();
+        self.run_hook();
         self.disk.sync()
     }
 
-    fn settle(&self) -> io::Result<()> {
-        self.disk.settle()
+    fn persist_state(&self) -> io::Result<()> {
+        self.disk.persist_state()
     }
 
     fn trim(&self) -> io::Result<()> {
@@ -71,16 +71,16 @@ impl Engine for Disturbed {
         self.disk.replace(rows, meta)
     }
 
-    fn free(&self) -> io::Result<u64> {
-        self.disk.free()
+    fn free_space(&self) -> io::Result<u64> {
+        self.disk.free_space()
     }
 
     fn close(&self) {
         self.disk.close();
     }
 
-    fn closed(&self) -> bool {
-        self.disk.closed()
+    fn is_closed(&self) -> bool {
+        self.disk.is_closed()
     }
 }
 
@@ -89,77 +89,77 @@ fn id(index: u64) -> LogId {
 }
 
 fn blanks(indexes: Range<u64>) -> impl Iterator<Item = Entry> {
-    indexes.map(|index| record::Entry { id: id(index), body: record::Body::Blank }.restore().unwrap())
+    indexes.map(|index| record::Entry { id: id(index), body: record::Body::Blank }.into_openraft().unwrap())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_at_rest_takes_no_memory_for_its_entries() {
-    let (mut log, writer) = Log::open(Arc::new(Memory::new()), None).unwrap();
-    let resting = async {
+async fn idle_log_releases_cached_entries() {
+    let (mut log, writer) = LogStore::open(Arc::new(MemoryEngine::new()), None).unwrap();
+    let scenario = async {
         log.append(blanks(0..9), IOFlushed::noop()).await.unwrap();
         log.save_committed(Some(id(8).into())).await.unwrap();
         sleep(Duration::from_secs(2)).await;
         assert!(log.tail().entries.is_empty());
-        assert_eq!(log.piece(0, 9).unwrap().len(), 9);
+        assert_eq!(log.read_chunk(0, 9).unwrap().len(), 9);
         log.append(blanks(9..10), IOFlushed::noop()).await.unwrap();
-        assert_eq!(log.piece(0, 10).unwrap().len(), 10);
+        assert_eq!(log.read_chunk(0, 10).unwrap().len(), 10);
     };
     tokio::select! {
-        () = writer => panic!("the writer ended"),
-        () = resting => {}
+        () = writer => panic!("the writer exited"),
+        () = scenario => {}
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_hangs_is_noticed_also_if_it_is_only_noted_how_far_the_log_is_committed() {
-    let engine = Arc::new(Disturbed { disk: Memory::new(), before: Mutex::default() });
-    let (mut log, writer) = Log::open(Arc::clone(&engine) as _, None).unwrap();
-    let noted = async {
+async fn stall_is_detected_while_saving_commit_index() {
+    let engine = Arc::new(HookedEngine { disk: MemoryEngine::new(), before: Mutex::default() });
+    let (mut log, writer) = LogStore::open(Arc::clone(&engine) as _, None).unwrap();
+    let scenario = async {
         log.append(blanks(0..1), IOFlushed::noop()).await.unwrap();
         sleep(Duration::from_millis(500)).await;
         log.save_committed(Some(id(0).into())).await.unwrap();
-        let (delay, (tell, told)) = (log.delay(), std::sync::mpsc::channel());
+        let (delay, (sender, receiver)) = (log.latency(), std::sync::mpsc::channel());
         *engine.before.lock().unwrap() = Some(Box::new(move || {
-            // Time passes with the first poll.
-            let _later = tokio::time::advance(STALLED).now_or_never();
-            tell.send(delay.now()).unwrap();
+            // The first poll advances the clock.
+            let _later = tokio::time::advance(STALL_THRESHOLD).now_or_never();
+            sender.send(delay.estimate()).unwrap();
         }));
         sleep(Duration::from_secs(10)).await;
-        assert!(told.try_recv().unwrap() >= Some(STALLED));
+        assert!(receiver.try_recv().unwrap() >= Some(STALL_THRESHOLD));
     };
     tokio::select! {
-        () = writer => panic!("the writer ended"),
-        () = noted => {}
+        () = writer => panic!("the writer exited"),
+        () = scenario => {}
     }
 }
 
 #[test]
-fn an_entry_is_not_forgotten_because_an_older_one_was_written_in_its_place() {
+fn write_before_truncation_does_not_evict_new_entries() {
     let mut tail = Tail::default();
     blanks(0..9).zip(0..).for_each(|(entry, index)| tail.push(entry, id(index)));
-    let written = tail.reach(tail.last);
+    let written = tail.end_after(tail.last);
     tail.truncate(Some(id(3)));
     blanks(4..9).zip(4..).for_each(|(entry, index)| tail.push(entry, id(index)));
-    tail.written(written, 0);
+    tail.evict_written(written, 0);
     assert_eq!(tail.entries.len(), 9);
 }
 
 #[test]
-fn entries_that_are_cut_off_while_they_are_read_are_no_damage() {
-    let (disk, mut batch) = (Memory::new(), Batch::default());
+fn truncation_during_read_is_not_corruption() {
+    let (disk, mut batch) = (MemoryEngine::new(), Batch::default());
     for index in 0..9 {
-        let row = record::seal(&record::Entry { id: id(index), body: record::Body::Blank }).unwrap();
+        let row = record::encode_checksummed(&record::Entry { id: id(index), body: record::Body::Blank }).unwrap();
         batch.put(Column::RaftLog, columns::log_key(index), row);
     }
     disk.write(batch).unwrap();
-    let engine = Arc::new(Disturbed { disk: disk.clone(), before: Mutex::default() });
-    let (log, _writer) = Log::open(Arc::clone(&engine) as _, None).unwrap();
-    let leads_no_more = log.clone();
+    let engine = Arc::new(HookedEngine { disk: disk.clone(), before: Mutex::default() });
+    let (log, _writer) = LogStore::open(Arc::clone(&engine) as _, None).unwrap();
+    let deposed = log.clone();
     *engine.before.lock().unwrap() = Some(Box::new(move || {
-        leads_no_more.tail().truncate(Some(id(3)));
+        deposed.tail().truncate(Some(id(3)));
         let mut batch = Batch::default();
         batch.delete_range(Column::RaftLog, columns::log_key(4), columns::log_key(u64::MAX));
         disk.write(batch).unwrap();
     }));
-    assert_eq!(log.piece(0, 9).unwrap().len(), 4);
+    assert_eq!(log.read_chunk(0, 9).unwrap().len(), 4);
 }

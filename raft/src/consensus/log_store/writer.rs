@@ -1,11 +1,13 @@
-//! The one writer of the log: jobs go in, one batch and one sync come out for all that have gathered.
+//! The log's single writer, with group commit: all queued jobs share one batch and one sync.
 //!
-//! The sync itself is the window in which jobs gather, so there is no timer. On disk the loop has a thread of its own, in memory it is a
-//! task; the loop is the same. After a disk was slow, what has gathered may be much: it goes in several batches then, each with its sync, as a
-//! batch is in memory twice more while it is written.
+//! Jobs accumulate during the previous sync, so no timer is needed. The same loop runs on a
+//! dedicated thread for disk storage and as a task for in-memory storage. The backlog after a slow
+//! sync is split into several batches with a sync each, because a batch is copied twice more in
+//! memory while it is written.
 //!
-//! Invariant: jobs take effect in the order in which they were queued, and nobody is told that something is durable before it is. The
-//! first error ends the writer: what a failed sync left on the disk is not known, so it is never tried again.
+//! Invariant: jobs take effect in queue order, and none is acknowledged before it is durable. The
+//! first error stops the writer without a retry, because the disk contents after a failed sync are
+//! unknown.
 
 use std::{
     io,
@@ -20,9 +22,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Reach, TAIL, Tail, high_water_mark::Mark};
+use super::{LogEnd, TAIL_CACHE_SIZE, Tail, high_water_mark::HighWaterMark};
 use crate::{
-    consensus::{sync_latency::Delay, type_config::TypeConfig},
+    consensus::{sync_latency::LocalLatency, type_config::TypeConfig},
     record::{self, LogId, Vote},
     storage::{
         Batch, Engine,
@@ -31,70 +33,72 @@ use crate::{
     testing::mutants::{self, Mutant},
 };
 
-/// Jobs that may wait; beyond that, whoever queues waits too.
-pub(super) const QUEUE: usize = 1024;
+/// Capacity of the job queue. A full queue applies backpressure to callers.
+pub(super) const QUEUE_CAPACITY: usize = 1024;
 
-/// A batch takes no more jobs once it has so many bytes.
-const BATCH: usize = 4 << 20;
+/// A batch accepts no more jobs once it reaches this many bytes.
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
-/// While the log moves, it is noted this often how far it has come, in the mark, and how far it is committed: after a power cut both are at
-/// most so old. A log at rest is noted once more, and then nothing is written.
-const NOTE_EVERY: Duration = Duration::from_secs(1);
+/// Interval for saving the high-water mark and the commit index while the log is active, which
+/// bounds how stale they are after a power loss. An idle log saves them once more and then writes
+/// nothing.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the writer is asked to do.
+/// A request to the writer.
 pub(super) enum Job {
-    /// Entries to be written, the last of them, and whom to tell.
+    /// Appends entries. Includes the last log ID and the completion callback.
     Append { rows: Vec<(u64, Bytes)>, last: LogId, done: IOFlushed<TypeConfig> },
-    /// A vote; whoever saved it waits.
+    /// Saves a vote. The caller waits for the result.
     Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
-    /// Cuts off all that follows an entry; `None`: everything.
+    /// Removes all entries after the given one, or all entries for `None`.
     Truncate { after: Option<LogId> },
-    /// Removes everything up to an entry.
+    /// Removes all entries up to and including the given one.
     Purge { upto: LogId },
 }
 
-pub(super) struct Writer {
+pub(super) struct LogWriter {
     pub(super) jobs: mpsc::Receiver<Job>,
     pub(super) engine: Arc<dyn Engine>,
-    pub(super) mark: Option<Mark>,
+    pub(super) mark: Option<HighWaterMark>,
     pub(super) tail: Arc<Mutex<Tail>>,
-    /// How long writing takes.
-    pub(super) delay: Arc<Delay>,
-    /// Up to where the log is durable.
-    pub(super) synced: watch::Sender<Reach>,
-    /// Since when something has not been noted.
-    pub(super) moved: Option<Instant>,
+    /// Tracks the sync latency.
+    pub(super) latency: Arc<LocalLatency>,
+    /// The durable end of the log.
+    pub(super) synced: watch::Sender<LogEnd>,
+    /// Time of the first change since the last checkpoint.
+    pub(super) dirty_since: Option<Instant>,
 }
 
-impl Writer {
-    /// Writes until all who could queue a job are gone, or until the first error.
+impl LogWriter {
+    /// Runs until all senders are dropped or the first error occurs.
     pub(super) async fn run(mut self) {
         if let Err(error) = self.serve().await {
-            tracing::error!(%error, "the log cannot be written: this node cannot go on");
+            tracing::error!(%error, "failed to write the Raft log: this node cannot continue");
             self.jobs.close();
-            let mut refused = Vec::new();
+            let mut pending = Vec::new();
             while let Ok(job) = self.jobs.try_recv() {
-                refused.push(job);
+                pending.push(job);
             }
-            tell(refused, &Err(error));
+            complete_jobs(pending, &Err(error));
         }
     }
 
     async fn serve(&mut self) -> io::Result<()> {
         let mut jobs = Vec::new();
         loop {
-            let due = self.note()?;
-            let queued = self.jobs.recv_many(&mut jobs, QUEUE);
+            let due = self.checkpoint()?;
+            let queued = self.jobs.recv_many(&mut jobs, QUEUE_CAPACITY);
             let more = match due {
                 Some(due) => timeout(due, queued).await.map_or(true, |count| count > 0),
                 None => queued.await > 0,
             };
             if !jobs.is_empty() {
-                if entries(&jobs) > 1 {
-                    // Whoever waits for this core may have more: then it goes with the same sync. Where nobody waits,
-                    // no time passes. One entry goes at once: what comes later gathers while it is synced.
+                if count_entries(&jobs) > 1 {
+                    // Yield, so that a thread waiting for this core can add jobs to the same sync.
+                    // This is free if none is waiting. A single entry is written immediately, and
+                    // later ones accumulate during its sync.
                     std::thread::yield_now();
-                    while jobs.len() < QUEUE
+                    while jobs.len() < QUEUE_CAPACITY
                         && let Ok(job) = self.jobs.try_recv()
                     {
                         jobs.push(job);
@@ -103,75 +107,78 @@ impl Writer {
                 self.commit(std::mem::take(&mut jobs)).await?;
             }
             if !more {
-                return self.mark.as_mut().map_or(Ok(()), Mark::sync);
+                return self.mark.as_mut().map_or(Ok(()), HighWaterMark::sync);
             }
         }
     }
 
-    /// Notes what is due. How long until something is, if anything will be.
-    fn note(&mut self) -> io::Result<Option<Duration>> {
-        let Some(moved) = self.moved else { return Ok(None) };
-        let left = NOTE_EVERY.saturating_sub(moved.elapsed());
+    /// Saves the commit index and the mark if a checkpoint is due. Returns the time until the next
+    /// one, if any.
+    fn checkpoint(&mut self) -> io::Result<Option<Duration>> {
+        let Some(dirty_since) = self.dirty_since else { return Ok(None) };
+        let left = CHECKPOINT_INTERVAL.saturating_sub(dirty_since.elapsed());
         if !left.is_zero() {
             return Ok(Some(left));
         }
         let synced = *self.synced.borrow();
-        // The disk may hang here, too; but how long a note takes says nothing about entries.
-        self.delay.begin();
-        if let Some(committed) = self.committed(synced) {
+        // Track this write to detect a stalled disk, but discard its duration, which is not
+        // representative of appends.
+        self.latency.begin();
+        if let Some(committed) = self.take_unsaved_commit(synced) {
             let mut batch = Batch::default();
             batch.put(Column::LogMeta, b"committed".to_vec(), record::encode(&committed)?);
             self.engine.write(batch)?;
             self.engine.sync()?;
         }
-        self.mark.as_mut().map_or(Ok(()), Mark::sync)?;
-        self.delay.forget();
+        self.mark.as_mut().map_or(Ok(()), HighWaterMark::sync)?;
+        self.latency.discard();
         let more = {
             let mut tail = self.tail();
-            let more = tail.reach(tail.committed) < synced;
+            let more = tail.end_after(tail.committed) < synced;
             if !more {
-                tail.rest(synced);
+                tail.release_memory(synced);
             }
             more
         };
-        self.moved = more.then(Instant::now);
-        Ok(more.then_some(NOTE_EVERY))
+        self.dirty_since = more.then(Instant::now);
+        Ok(more.then_some(CHECKPOINT_INTERVAL))
     }
 
-    /// How far the log is committed, if that is not noted yet and the entry is written: a note about one that is not could be about another
-    /// after a crash.
-    fn committed(&self, written: Reach) -> Option<LogId> {
+    /// Takes the unsaved commit index, if its entry has been written. Otherwise the index could
+    /// refer to a different entry after a crash.
+    fn take_unsaved_commit(&self, written: LogEnd) -> Option<LogId> {
         let mut tail = self.tail();
-        let is_written = tail.reach(tail.unsaved) <= written;
-        tail.unsaved.take_if(|_| is_written)
+        let is_written = tail.end_after(tail.unsaved_commit) <= written;
+        tail.unsaved_commit.take_if(|_| is_written)
     }
 
     async fn commit(&mut self, mut jobs: Vec<Job>) -> io::Result<()> {
-        self.moved.get_or_insert_with(Instant::now);
+        self.dirty_since.get_or_insert_with(Instant::now);
         let mut result = Ok(());
         while result.is_ok() && !jobs.is_empty() {
-            let later = jobs.split_off(fitting(&jobs));
+            let later = jobs.split_off(next_batch_len(&jobs));
             let persisted = self.persist(&jobs).await;
             let all_entries = jobs.iter().all(|job| matches!(job, Job::Append { .. }));
             let jobs = std::mem::replace(&mut jobs, later);
             match persisted {
-                // The mark may say less than the log: nobody waits for it who only waits for entries.
+                // The mark may lag behind the log, so appends are acknowledged without waiting for
+                // it.
                 Ok(last) if all_entries => {
-                    tell(jobs, &Ok(()));
-                    result = self.raise(&[], last);
+                    complete_jobs(jobs, &Ok(()));
+                    result = self.after_sync(&[], last);
                 }
                 persisted => {
-                    result = persisted.and_then(|last| self.raise(&jobs, last));
-                    tell(jobs, &result);
+                    result = persisted.and_then(|last| self.after_sync(&jobs, last));
+                    complete_jobs(jobs, &result);
                 }
             }
         }
-        // Of those that are left, none was written.
-        tell(jobs, &result);
+        // Fail the remaining jobs, none of which was written.
+        complete_jobs(jobs, &result);
         result
     }
 
-    /// One batch, one sync. Returns the last log id, if it moved.
+    /// Writes and syncs one batch. Returns the last log ID if it changed.
     async fn persist(&mut self, jobs: &[Job]) -> io::Result<Option<Option<LogId>>> {
         let (last, written) = self.write(jobs)?;
         if !mutants::is(Mutant::AcknowledgedUnsynced) {
@@ -180,14 +187,14 @@ impl Writer {
                 sleep(delay).await;
             }
             self.engine.sync()?;
-            self.delay.end();
+            self.latency.end();
         }
         self.synced.send_if_modified(|before| std::mem::replace(before, written) != written);
         Ok(last)
     }
 
-    /// Writes one batch. Returns the last log id, if it moves, and up to where the log is written then.
-    fn write(&mut self, jobs: &[Job]) -> io::Result<(Option<Option<LogId>>, Reach)> {
+    /// Writes one batch. Returns the last log ID if it changed, and the new written end of the log.
+    fn write(&mut self, jobs: &[Job]) -> io::Result<(Option<Option<LogId>>, LogEnd)> {
         let mut batch = Batch::default();
         let mut last = None;
         let mut written = *self.synced.borrow();
@@ -204,37 +211,38 @@ impl Writer {
                     batch.put(Column::LogMeta, b"vote".to_vec(), record::encode(vote)?);
                 }
                 Job::Truncate { after } => {
-                    self.lower(*after)?;
+                    self.lower_mark(*after)?;
                     let from = after.map_or(0, |id| id.index + 1);
-                    written = Reach { cuts: written.cuts + 1, next: from };
+                    written = LogEnd { truncations: written.truncations + 1, next: from };
                     if !mutants::is(Mutant::TruncationForgotten) {
                         batch.delete_range(Column::RaftLog, columns::log_key(from), columns::log_key(u64::MAX));
                     }
                     last = Some(*after);
                 }
                 Job::Purge { upto } => {
-                    let marked = self.mark.as_ref().and_then(|mark| mark.level().last);
+                    let marked = self.mark.as_ref().and_then(|mark| mark.contents().last);
                     if marked.is_some_and(|last| last.index <= upto.index) {
-                        // Nothing is left of a log that a snapshot takes the place of, and its last entry may have been of a newer term.
-                        self.lower(Some(*upto))?;
+                        // A snapshot replaces the entire log, whose last entry may have had a newer
+                        // term.
+                        self.lower_mark(Some(*upto))?;
                     }
                     batch.put(Column::LogMeta, b"purged".to_vec(), record::encode(upto)?);
                     batch.delete_range(Column::RaftLog, columns::log_key(0), columns::log_key(upto.index + 1));
                 }
             }
         }
-        if let Some(committed) = self.committed(written) {
+        if let Some(committed) = self.take_unsaved_commit(written) {
             batch.put(Column::LogMeta, b"committed".to_vec(), record::encode(&committed)?);
         }
-        self.delay.begin();
+        self.latency.begin();
         self.engine.write(batch)?;
         Ok((last, written))
     }
 
-    /// Lowers the mark durably, if it says more: before the log does no longer.
-    fn lower(&mut self, last: Option<LogId>) -> io::Result<()> {
+    /// Durably lowers the mark to `last` if it is higher. This must precede the truncation.
+    fn lower_mark(&mut self, last: Option<LogId>) -> io::Result<()> {
         match &mut self.mark {
-            Some(mark) if mark.level().last > last => {
+            Some(mark) if mark.contents().last > last => {
                 mark.set_last(last)?;
                 mark.sync()
             }
@@ -242,8 +250,8 @@ impl Writer {
         }
     }
 
-    /// After the sync: the mark, and what of the tail need no longer be kept.
-    fn raise(&mut self, jobs: &[Job], last: Option<Option<LogId>>) -> io::Result<()> {
+    /// Runs after a sync: raises the mark, releases purged segments and evicts from the tail.
+    fn after_sync(&mut self, jobs: &[Job], last: Option<Option<LogId>>) -> io::Result<()> {
         if let Some(mark) = &mut self.mark {
             for job in jobs {
                 if let Job::Vote { vote, .. } = job {
@@ -253,11 +261,12 @@ impl Writer {
             if let Some(last) = last {
                 mark.set_last(last)?;
             }
-            // What was purged need not be in the log, but the state has it: a store that ends before that has lost something too.
+            // Purged entries may never have been in the log, but the state has them. A store that
+            // ends before them has also lost data.
             let purged =
                 jobs.iter().filter_map(|job| if let Job::Purge { upto } = job { Some(*upto) } else { None }).max();
             if let Some(purged) = purged
-                && mark.level().last.is_none_or(|last| last.index <= purged.index)
+                && mark.contents().last.is_none_or(|last| last.index <= purged.index)
             {
                 mark.set_last(Some(purged))?;
             }
@@ -266,7 +275,7 @@ impl Writer {
             self.engine.trim()?;
         }
         let synced = *self.synced.borrow();
-        self.tail().written(synced, TAIL);
+        self.tail().evict_written(synced, TAIL_CACHE_SIZE);
         Ok(())
     }
 
@@ -275,16 +284,16 @@ impl Writer {
     }
 }
 
-/// How many entries are to be written.
-fn entries(jobs: &[Job]) -> usize {
+/// Counts the entries that the jobs append.
+fn count_entries(jobs: &[Job]) -> usize {
     jobs.iter().map(|job| if let Job::Append { rows, .. } = job { rows.len() } else { 0 }).sum()
 }
 
-/// How many of the jobs go into the next batch: the first one does, whatever its size.
-fn fitting(jobs: &[Job]) -> usize {
+/// Returns how many jobs go into the next batch. The first always does, whatever its size.
+fn next_batch_len(jobs: &[Job]) -> usize {
     let mut bytes = 0;
     let fits = |job: &&Job| {
-        let fits = bytes < BATCH;
+        let fits = bytes < MAX_BATCH_BYTES;
         if let Job::Append { rows, .. } = job {
             bytes += rows.iter().map(|(_, row)| row.len()).sum::<usize>();
         }
@@ -293,17 +302,17 @@ fn fitting(jobs: &[Job]) -> usize {
     jobs.iter().take_while(fits).count()
 }
 
-/// Tells those who wait what became of their jobs, in order.
-fn tell(jobs: Vec<Job>, result: &io::Result<()>) {
+/// Reports the result to each job's caller, in order.
+fn complete_jobs(jobs: Vec<Job>, result: &io::Result<()>) {
     for job in jobs {
-        let told = match result {
+        let outcome = match result {
             Ok(()) => Ok(()),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
         };
         match job {
-            Job::Append { done, .. } => done.io_completed(told),
-            // Whoever saved the vote may be gone; then nobody acts on it.
-            Job::Vote { done, .. } => drop(done.send(told)),
+            Job::Append { done, .. } => done.io_completed(outcome),
+            // The caller may have been dropped, in which case nothing acts on the vote.
+            Job::Vote { done, .. } => drop(done.send(outcome)),
             Job::Truncate { .. } | Job::Purge { .. } => {}
         }
     }

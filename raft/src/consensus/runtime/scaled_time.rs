@@ -1,11 +1,13 @@
-//! Time as openraft reckons with it: at the pace of its store.
+//! Scaled time for openraft, driven by the store's timing profile.
 //!
-//! openraft takes its timing once, when it starts. So it is given the quickest, and every duration that it adds to an instant, or waits for an answer,
-//! is stretched by the pace of that moment: heartbeats, leases and elections slow down together, and nothing is started anew for it. One process may
-//! have many stores, so each task knows whose it is; where none is known, nothing is stretched.
+//! openraft reads its timing configuration only at startup. It is therefore given the fastest
+//! profile, and every duration that it adds to an instant or uses as a timeout is multiplied by the
+//! current profile's factor. Heartbeats, leases and elections slow down together without a restart.
+//! One process can host many stores, so the scale is task-local. Tasks without one use real time.
 //!
-//! Invariant: instants are the real ones. Whatever openraft concludes from their order, as that a majority has answered after a read was asked for,
-//! holds at every pace and across a change of it.
+//! Invariant: instants are never scaled. Anything that openraft infers from their order, such as
+//! that a quorum responded after a read arrived, holds under every profile and across profile
+//! changes.
 
 use std::{
     ops::{Add, AddAssign, Sub, SubAssign},
@@ -13,71 +15,71 @@ use std::{
     time::Duration,
 };
 
-use crate::{config::Timing, consensus::timing_profile::Pace};
+use crate::{config::Timing, consensus::timing_profile::TimingProfile};
 
 tokio::task_local! {
-    static PACER: Option<Arc<Pacer>>;
+    static TIME_SCALER: Option<Arc<TimeScaler>>;
 }
 
-/// Holds the pace of a store, for all that go by it.
+/// The shared current timing profile of a store.
 #[derive(Debug)]
-pub(crate) struct Pacer {
-    /// What openraft was told.
-    pub(crate) quickest: Timing,
-    pace: Mutex<Pace>,
+pub(crate) struct TimeScaler {
+    /// The timing that openraft was configured with.
+    pub(crate) fastest: Timing,
+    profile: Mutex<TimingProfile>,
 }
 
-impl Pacer {
-    /// At the quickest pace.
-    pub(crate) const fn new(quickest: Timing) -> Self {
-        Self { quickest, pace: Mutex::new(Pace::Quick) }
+impl TimeScaler {
+    /// Starts with the fastest profile.
+    pub(crate) const fn new(fastest: Timing) -> Self {
+        Self { fastest, profile: Mutex::new(TimingProfile::Quick) }
     }
 
-    pub(crate) fn pace(&self) -> Pace {
-        *self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn profile(&self) -> TimingProfile {
+        *self.profile.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn set(&self, pace: Pace) {
-        *self.pace.lock().unwrap_or_else(PoisonError::into_inner) = pace;
+    pub(crate) fn set(&self, profile: TimingProfile) {
+        *self.profile.lock().unwrap_or_else(PoisonError::into_inner) = profile;
     }
 
-    /// Heartbeats and elections as they are now.
+    /// Returns the current heartbeat and election timing.
     pub(crate) fn timing(&self) -> Timing {
-        self.quickest.at(self.pace())
+        self.fastest.scaled(self.profile())
     }
 }
 
-/// Has a future go at a pace.
-pub(super) fn paced<F: Future>(pacer: Option<Arc<Pacer>>, future: F) -> impl Future<Output = F::Output> {
-    PACER.scope(pacer, future)
+/// Runs a future with the given time scaler.
+pub(super) fn with_scaler<F: Future>(scaler: Option<Arc<TimeScaler>>, future: F) -> impl Future<Output = F::Output> {
+    TIME_SCALER.scope(scaler, future)
 }
 
-/// What this task goes by.
-pub(super) fn pacer() -> Option<Arc<Pacer>> {
-    PACER.try_with(Clone::clone).ok().flatten()
+/// Returns the current task's time scaler.
+pub(super) fn current_scaler() -> Option<Arc<TimeScaler>> {
+    TIME_SCALER.try_with(Clone::clone).ok().flatten()
 }
 
-/// How long a duration of openraft's really is.
-pub(super) fn stretched(duration: Duration) -> Duration {
-    duration.saturating_mul(stretch())
+/// Converts one of openraft's durations to real time.
+pub(super) fn scaled(duration: Duration) -> Duration {
+    duration.saturating_mul(scale_factor())
 }
 
-fn stretch() -> u32 {
-    PACER.try_with(|pacer| Some(pacer.as_ref()?.pace().stretch())).ok().flatten().unwrap_or(1)
+fn scale_factor() -> u32 {
+    TIME_SCALER.try_with(|scaler| Some(scaler.as_ref()?.profile().scale_factor())).ok().flatten().unwrap_or(1)
 }
 
-/// An instant for openraft.
+/// An instant whose arithmetic uses scaled durations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Instant(tokio::time::Instant);
 
 impl Instant {
-    /// The same, for those who reckon with real durations.
+    /// Returns the underlying instant, for arithmetic with real durations.
     pub(crate) const fn real(self) -> tokio::time::Instant {
         self.0
     }
 
-    /// How long it really is until then.
-    pub(super) fn left(self) -> Duration {
+    /// Returns the real time remaining until this instant.
+    pub(super) fn remaining(self) -> Duration {
         self.0.saturating_duration_since(tokio::time::Instant::now())
     }
 }
@@ -92,7 +94,7 @@ impl Add<Duration> for Instant {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
-        Self(self.0 + stretched(duration))
+        Self(self.0 + scaled(duration))
     }
 }
 
@@ -100,7 +102,7 @@ impl Sub<Duration> for Instant {
     type Output = Self;
 
     fn sub(self, duration: Duration) -> Self {
-        Self(self.0 - stretched(duration))
+        Self(self.0 - scaled(duration))
     }
 }
 
@@ -108,7 +110,7 @@ impl Sub for Instant {
     type Output = Duration;
 
     fn sub(self, earlier: Self) -> Duration {
-        (self.0 - earlier.0) / stretch()
+        (self.0 - earlier.0) / scale_factor()
     }
 }
 
@@ -134,7 +136,7 @@ mod tests {
     const WAIT: Duration = Duration::from_millis(100);
 
     #[tokio::test(start_paused = true)]
-    async fn what_openraft_waits_for_takes_as_long_as_the_pace_of_its_store_says_also_in_what_it_spawns() {
+    async fn waits_scale_with_profile_in_spawned_tasks() {
         let waits = || async {
             let began = Instant::now();
             Runtime::sleep_until(began + WAIT).await;
@@ -142,26 +144,27 @@ mod tests {
             Runtime::timeout_at(Instant::now() + WAIT, std::future::pending::<()>()).await.unwrap_err();
             (began.real().elapsed().as_millis(), began.elapsed().as_millis())
         };
-        let (one, other) = (Arc::new(Pacer::new(Timing::QUICK)), Arc::new(Pacer::new(Timing::QUICK)));
-        let of =
-            |pacer: &Arc<Pacer>| Runtime::scope(1, Arc::clone(pacer), async { Runtime::spawn(waits()).await.unwrap() });
-        one.set(Pace::Careful);
-        assert_eq!(tokio::join!(of(&one), of(&other)), ((1200, 300), (300, 300)));
-        assert_eq!(waits().await, (300, 300), "it is no store's");
+        let (one, other) = (Arc::new(TimeScaler::new(Timing::QUICK)), Arc::new(TimeScaler::new(Timing::QUICK)));
+        let run_with = |scaler: &Arc<TimeScaler>| {
+            Runtime::scope(1, Arc::clone(scaler), async { Runtime::spawn(waits()).await.unwrap() })
+        };
+        one.set(TimingProfile::Careful);
+        assert_eq!(tokio::join!(run_with(&one), run_with(&other)), ((1200, 300), (300, 300)));
+        assert_eq!(waits().await, (300, 300), "time is not scaled outside a store");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_that_has_begun_lasts_longer_from_the_moment_in_which_the_pace_is_slower() {
-        let pacer = Arc::new(Pacer::new(Timing::QUICK));
-        let story = async {
-            let heard = Instant::now();
+    async fn slower_profile_extends_running_lease() {
+        let scaler = Arc::new(TimeScaler::new(Timing::QUICK));
+        let scenario = async {
+            let last_contact = Instant::now();
             tokio::time::advance(WAIT * 3).await;
             let before = Instant::now();
-            assert!(heard + WAIT < before);
-            pacer.set(Pace::Edge);
+            assert!(last_contact + WAIT < before);
+            scaler.set(TimingProfile::Edge);
             assert_eq!(Instant::now(), before);
-            assert!(heard + WAIT > before);
+            assert!(last_contact + WAIT > before);
         };
-        paced(Some(Arc::clone(&pacer)), story).await;
+        with_scaler(Some(Arc::clone(&scaler)), scenario).await;
     }
 }

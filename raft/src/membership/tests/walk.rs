@@ -1,36 +1,37 @@
-//! Walks: nodes fail, return, join, leave and are deleted while the planner takes its steps; then the trouble ends, and it comes to rest.
+//! Random walks: nodes fail, return, join, leave and are deleted while the planner runs. Once the
+//! faults end, it must converge.
 
 use super::*;
 
-/// What happens to a model of a cluster.
+/// An event in the cluster model.
 #[derive(Debug, Clone, Copy)]
 enum Event {
-    /// The leader plans and takes the step.
+    /// The leader plans and executes one step.
     Plan,
     Fail(usize),
     Heal(usize),
     Join(u8),
-    /// A user has a node leave; whether it lives does not matter.
+    /// A user makes a node leave, whether or not it is alive.
     Leave(usize),
-    /// A user deletes a node that does not live.
+    /// A user deletes a dead node.
     Delete(usize),
     Label(usize, bool),
-    /// So many seconds pass.
+    /// Time advances by this many seconds.
     Pass(u16),
 }
 
-/// A cluster, as far as the planner knows clusters.
+/// A model of a cluster, with only what the planner observes.
 #[derive(Debug)]
 struct Model {
     now: u64,
     leader: Option<NodeId>,
-    /// When the leader began.
+    /// The time at which the leader was elected.
     since: u64,
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
-    registered: BTreeMap<NodeId, Registered>,
+    registered: BTreeMap<NodeId, RegisteredNode>,
     leaving: BTreeSet<NodeId>,
-    /// Since when each node lives, or does not.
+    /// Whether each node is alive, and since when.
     alive: BTreeMap<NodeId, (bool, u64)>,
 }
 
@@ -53,7 +54,7 @@ impl Model {
 
     fn join(&mut self, zone: u8) {
         let node = NodeId(self.alive.len() as u128 + 1);
-        self.registered.insert(node, Registered { may_vote: true, zone: format!("z{zone}") });
+        self.registered.insert(node, RegisteredNode { may_vote: true, zone: format!("z{zone}") });
         self.alive.insert(node, (true, self.now));
     }
 
@@ -65,7 +66,7 @@ impl Model {
         set.iter().filter(|node| self.is_alive(**node)).count() * 2 > set.len()
     }
 
-    fn view(&self, leader: NodeId) -> View {
+    fn view(&self, leader: NodeId) -> MembershipView {
         let health = |node: &NodeId| {
             let (alive, since) = self.alive[node];
             let time = Duration::from_secs(self.now - since.max(self.since));
@@ -76,19 +77,19 @@ impl Model {
             (*node, health)
         };
         let members = self.voters.iter().chain(&self.learners).filter(|node| **node != leader);
-        View {
+        MembershipView {
             leader,
             voters: vec![self.voters.clone()],
             learners: self.learners.clone(),
             health: members.map(health).collect(),
             delay: None,
-            room: Room::Enough,
+            disk_space: DiskSpace::Enough,
             registered: self.registered.clone(),
             policy: Policy::default(),
         }
     }
 
-    /// The voters elect, if they can and nobody leads.
+    /// Elects a leader if there is a quorum and no valid leader.
     fn elect(&mut self) {
         let leads = |leader: &NodeId| self.is_alive(*leader) && self.voters.contains(leader);
         if !self.has_majority(&self.voters) {
@@ -99,14 +100,14 @@ impl Model {
         }
     }
 
-    /// Takes the leader's next step; whether there was one.
+    /// Executes the leader's next step. Returns whether anything changed.
     fn plan(&mut self) -> Result<bool, TestCaseError> {
         self.elect();
         let Some(leader) = self.leader else { return Ok(false) };
         let taken = step(&self.view(leader));
         match &taken {
             None => {}
-            Some(Step::Finish) => prop_assert!(false, "nothing was begun"),
+            Some(Step::Finish) => prop_assert!(false, "no voter change was in progress"),
             Some(Step::AddLearner(node)) => prop_assert!(self.learners.insert(*node)),
             Some(Step::SetVoters(next)) => {
                 prop_assert!(next.len() % 2 == 1, "{next:?}");
@@ -127,7 +128,7 @@ impl Model {
                 (self.leader, self.since) = (Some(*to), self.now);
             }
         }
-        // Who has left the voters is gone from the cluster.
+        // A leaving node is deregistered once it is no longer a voter.
         let gone: Vec<_> = self.leaving.iter().copied().filter(|node| !self.voters.contains(node)).collect();
         for node in &gone {
             self.leaving.remove(node);
@@ -136,7 +137,7 @@ impl Model {
         Ok(taken.is_some() || !gone.is_empty())
     }
 
-    fn happen(&mut self, event: Event) -> Result<(), TestCaseError> {
+    fn apply_event(&mut self, event: Event) -> Result<(), TestCaseError> {
         let nodes: Vec<NodeId> = self.registered.keys().copied().collect();
         let pick = |index: usize| nodes.get(index % nodes.len().max(1)).copied();
         match event {
@@ -150,7 +151,7 @@ impl Model {
                     self.alive.insert(node, (alive, self.now));
                 }
             }
-            // One node stays: a cluster without nodes is none.
+            // At least one node must remain in the cluster.
             Event::Leave(index) => {
                 if let Some(node) =
                     pick(index).filter(|node| nodes.len() - self.leaving.len() > 1 || self.leaving.contains(node))
@@ -191,14 +192,14 @@ fn event() -> impl Strategy<Value = Event> {
 
 proptest! {
     #[test]
-    fn whatever_happens_the_voters_stay_odd_and_a_cluster_that_is_well_again_comes_to_rest(
+    fn voters_stay_odd_and_planner_converges_after_faults(
         events in prop::collection::vec(event(), 1..120),
     ) {
         let mut model = Model::new();
         for event in events {
-            model.happen(event)?;
+            model.apply_event(event)?;
         }
-        // Those that were deleted are gone for good, all others return.
+        // Deleted nodes never return. All others recover.
         let registered: Vec<NodeId> = model.registered.keys().copied().collect();
         for node in &registered {
             if !model.is_alive(*node) {
@@ -207,7 +208,7 @@ proptest! {
         }
         model.elect();
         if model.leader.is_none() {
-            // Most voters were deleted while they were dead: only a person can help.
+            // A majority of the voters was deleted while dead. Only manual recovery can help.
             return Ok(());
         }
         let mut steps = 0;
@@ -217,7 +218,7 @@ proptest! {
                 break;
             }
             steps += 1;
-            prop_assert!(steps < 60, "it does not come to rest: {model:?}");
+            prop_assert!(steps < 60, "the planner does not converge: {model:?}");
         }
         let eligible: BTreeSet<_> = model.registered.iter().filter(|(_, node)| node.may_vote).map(|(node, _)| *node).collect();
         prop_assert_eq!(&model.learners | &model.voters, &model.registered.keys().copied().collect() | &model.voters);

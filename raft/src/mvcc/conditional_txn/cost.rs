@@ -1,49 +1,51 @@
-//! How much a transaction that chooses looks at, found out before it is proposed.
+//! Cost check for conditional transactions, run before they are proposed.
 //!
-//! Every node does what is in the log, and what it did once must come to the same when it is done again, or by an older version. So the state
-//! machine refuses nothing because it is much work: the leader does not propose it.
+//! Every node executes each log entry, and the result must be the same on replay and on older
+//! versions. The state machine therefore never rejects a transaction for its cost. The leader
+//! declines to propose it instead.
 //!
-//! Invariant: no more is looked at here than a transaction may look at. One that was done before is let through: it only wants its answer.
+//! Invariant: the check itself scans no more keys than a transaction may. A transaction that has
+//! already run is allowed, because the retry only fetches its outcome.
 
 use std::{cell::Cell, io, ops::ControlFlow};
 
 use bytes::Bytes;
 use quorate_proto::{
     ids::RequestId,
-    kv::conditional_txn::{Branch, MAX_LOOKED_AT, Operation},
+    kv::conditional_txn::{ConditionalTxn, MAX_SCANNED_KEYS, Operation},
 };
 
-use super::{Step, Way};
+use super::{TxnPath, TxnStep};
 use crate::{
-    mvcc::{Applying, Known, Meta, read::Budget},
+    mvcc::{ApplyBatch, DedupIndex, Meta, read::PageBudget},
     storage::{
-        Each, View,
+        RowVisitor, View,
         columns::{self, Column},
     },
 };
 
-/// A view that shows no more keys than a transaction may look at.
-struct Bounded<'a> {
+/// A view that stops scanning at a transaction's key limit.
+struct BoundedView<'a> {
     view: &'a dyn View,
-    /// How many were looked at, with the one that was too many.
+    /// Number of keys scanned, including the one that exceeded the limit.
     seen: Cell<usize>,
 }
 
-impl View for Bounded<'_> {
+impl View for BoundedView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.view.get(column, key)
     }
 
-    fn scan(&self, column: Column, from: &[u8], to: Option<&[u8]>, each: &mut Each<'_>) -> io::Result<()> {
+    fn scan(&self, column: Column, from: &[u8], to: Option<&[u8]>, each: &mut RowVisitor<'_>) -> io::Result<()> {
         let mut last: Vec<u8> = Vec::new();
         self.view.scan(column, from, to, &mut |key, row| {
-            // One that was written often lately has many versions, which are passed over, and is still one.
+            // A recently updated key has many versions, which are skipped, but it counts once.
             let name = columns::version_prefix(key);
             if last != name {
                 name.clone_into(&mut last);
                 self.seen.set(self.seen.get() + 1);
             }
-            if self.seen.get() > MAX_LOOKED_AT { Ok(ControlFlow::Break(())) } else { each(key, row) }
+            if self.seen.get() > MAX_SCANNED_KEYS { Ok(ControlFlow::Break(())) } else { each(key, row) }
         })
     }
 
@@ -51,46 +53,46 @@ impl View for Bounded<'_> {
         self.view.version(key)
     }
 
-    fn sweep(&self, column: Column, each: &mut Each<'_>) -> io::Result<()> {
-        self.view.sweep(column, each)
+    fn scan_verified(&self, column: Column, each: &mut RowVisitor<'_>) -> io::Result<()> {
+        self.view.scan_verified(column, each)
     }
 }
 
-/// Whether a transaction would look at more than it may, as things are.
+/// Returns `true` if a transaction would scan more keys than allowed in the current state.
 ///
 /// # Errors
-/// If the state cannot be read.
-pub(crate) fn looks_at_too_much(view: &dyn View, request: RequestId, branch: &Branch) -> io::Result<bool> {
-    if !asks_for_many(branch) {
+/// Fails if the state cannot be read.
+pub(crate) fn exceeds_scan_limit(view: &dyn View, request: RequestId, branch: &ConditionalTxn) -> io::Result<bool> {
+    if !may_scan(branch) {
         return Ok(false);
     }
-    let (meta, bounded) = (Meta::load(view)?, Bounded { view, seen: Cell::new(0) });
-    let state = Applying::new(&bounded, meta.clone());
-    answer(&state, &state.choose(branch)?, &mut Budget::default())?;
-    Ok(bounded.seen.get() > MAX_LOOKED_AT && !Known::load(view, &meta)?.has(request))
+    let (meta, bounded) = (Meta::load(view)?, BoundedView { view, seen: Cell::new(0) });
+    let state = ApplyBatch::new(&bounded, meta.clone());
+    run_queries(&state, &state.choose_path(branch)?, &mut PageBudget::default())?;
+    Ok(bounded.seen.get() > MAX_SCANNED_KEYS && !DedupIndex::load(view, &meta)?.contains(request))
 }
 
-/// Whether it may look at more than the keys that it names.
-fn asks_for_many(branch: &Branch) -> bool {
-    let asks = |operation: &Operation| match operation {
+/// Returns `true` if the transaction may read more than the keys it names.
+fn may_scan(branch: &ConditionalTxn) -> bool {
+    let scans = |operation: &Operation| match operation {
         Operation::Query(query) => query.at.is_some() || query.range.single().is_none(),
-        Operation::Branch(within) => asks_for_many(within),
-        // How many keys are deleted has a limit of its own.
+        Operation::Nested(nested) => may_scan(nested),
+        // Deletions have their own limit.
         Operation::Put { .. } | Operation::Delete { .. } => false,
     };
     branch.compares.iter().any(|comparison| comparison.range.single().is_none())
-        || branch.then.iter().chain(&branch.otherwise).any(asks)
+        || branch.then.iter().chain(&branch.otherwise).any(scans)
 }
 
-/// Answers the queries on a way.
-fn answer(state: &Applying<'_>, way: &Way<'_>, budget: &mut Budget) -> io::Result<()> {
-    for step in &way.steps {
+/// Runs the queries on a path.
+fn run_queries(state: &ApplyBatch<'_>, path: &TxnPath<'_>, budget: &mut PageBudget) -> io::Result<()> {
+    for step in &path.steps {
         match step {
-            Step::Branch(within) => answer(state, within, budget)?,
-            Step::Do(Operation::Query(query)) if state.refuses(query).is_none() => {
+            TxnStep::Branch(nested) => run_queries(state, nested, budget)?,
+            TxnStep::Operation(Operation::Query(query)) if state.check_query(query).is_none() => {
                 state.page(None, query, budget)?;
             }
-            Step::Do(_) => {}
+            TxnStep::Operation(_) => {}
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Random commands, done by the state machine on both engines and by the model: all must agree on everything that can be asked.
+//! Differential tests: random commands run on the state machine, with both engines, and on the
+//! reference model. All observable results must match.
 
 use std::sync::Arc;
 
@@ -8,16 +9,16 @@ use proptest::{
     test_runner::{RngAlgorithm, TestRng, TestRunner},
 };
 use quorate_proto::kv::{
-    conditional_txn::{Branch, Comparison, Operation as Do, Operator, Target},
+    conditional_txn::{Comparison, ConditionalTxn, Operation as Do, Operator, Target},
     query::{Query, Select},
     range::KeyRange,
     watch::{WatchFrom, WatchSpec},
 };
 
 use super::{reference::Model, *};
-use crate::{integrity::scrub, storage::Disk};
+use crate::{integrity::scrub, storage::DiskEngine};
 
-/// One node's rows, and how many entries it applies at a time.
+/// A node's storage, its apply batch size and its compaction steps per batch.
 struct Node {
     rows: Arc<dyn Engine>,
     group: usize,
@@ -43,7 +44,7 @@ fn some_document() -> impl Strategy<Value = Document> {
     (0_u8..4).prop_map(|digit| Document(Bytes::from(vec![b'0' + digit])))
 }
 
-fn query_of_any() -> impl Strategy<Value = Query> {
+fn any_query() -> impl Strategy<Value = Query> {
     let select = prop_oneof![2 => Just(Select::Rows), 1 => Just(Select::Keys), 1 => Just(Select::Count)];
     (range(), 0_u32..4, proptest::option::of(0_u64..12), select).prop_map(|(range, limit, at, select)| Query {
         range,
@@ -66,18 +67,18 @@ fn comparison() -> impl Strategy<Value = Comparison> {
     (range(), operator, target).prop_map(|(range, operator, target)| Comparison { range, operator, target })
 }
 
-fn branch_of(operation: impl Strategy<Value = Do> + Clone) -> impl Strategy<Value = Branch> {
+fn branch_of(operation: impl Strategy<Value = Do> + Clone) -> impl Strategy<Value = ConditionalTxn> {
     let operations = || proptest::collection::vec(operation.clone(), 0..4);
     (proptest::collection::vec(comparison(), 0..3), operations(), operations())
-        .prop_map(|(compares, then, otherwise)| Branch { compares, then, otherwise })
+        .prop_map(|(compares, then, otherwise)| ConditionalTxn { compares, then, otherwise })
 }
 
-fn branch() -> impl Strategy<Value = Branch> {
+fn branch() -> impl Strategy<Value = ConditionalTxn> {
     let put = (key(), some_document(), proptest::option::weighted(0.4, lease()), any::<bool>())
         .prop_map(|(key, document, lease, previous)| Do::Put { key, document, lease, previous });
     let delete = (range(), any::<bool>()).prop_map(|(range, previous)| Do::Delete { range, previous });
-    let leaf = prop_oneof![4 => put, 1 => delete, 1 => query_of_any().prop_map(Do::Query)].boxed();
-    branch_of(leaf.prop_recursive(2, 8, 3, |within| branch_of(within).prop_map(Do::Branch)).boxed())
+    let leaf = prop_oneof![4 => put, 1 => delete, 1 => any_query().prop_map(Do::Query)].boxed();
+    branch_of(leaf.prop_recursive(2, 8, 3, |nested| branch_of(nested).prop_map(Do::Nested)).boxed())
 }
 
 fn txn() -> impl Strategy<Value = Txn> {
@@ -95,28 +96,28 @@ fn txn() -> impl Strategy<Value = Txn> {
     })
 }
 
-/// Some of them retries: requests are few.
+/// Generates commands from few request IDs, so that some are retries.
 fn command() -> impl Strategy<Value = Command> {
     let request = || (0_u128..40).prop_map(RequestId);
     prop_oneof![
         3 => (request(), txn()).prop_map(|(request, txn)| Command::Apply { request, txn }),
-        4 => (request(), branch()).prop_map(|(request, branch)| Command::Branch { request, branch }),
+        4 => (request(), branch()).prop_map(|(request, branch)| Command::Conditional { request, branch }),
         1 => (request(), 0_u64..12).prop_map(|(request, at)| Command::Compact { request, revision: Revision(at) }),
         2 => (request(), lease()).prop_map(|(request, lease)| Command::Grant { request, lease, ttl_seconds: 60 }),
         1 => (request(), lease()).prop_map(|(request, lease)| Command::Revoke { request, lease, granted: None }),
     ]
 }
 
-fn agree(node: &Node, model: &Model) {
+fn assert_matches_model(node: &Node, model: &Model) {
     let revision = Revision(model.revision());
-    look(&*node.rows, |view| {
+    with_view(&*node.rows, |view| {
         let meta = check(view)?;
         assert_eq!((meta.revision, meta.compacted), (revision, Revision(model.compacted)));
-        let keys = Some(model.present().len() as u64);
-        assert_eq!((meta.keys, scrub::state(view, &mut |_| Ok(()))?), (keys, keys));
+        let keys = Some(model.current().len() as u64);
+        assert_eq!((meta.keys, scrub::verify_state(view, &mut |_| Ok(()))?), (keys, keys));
         for at in (0..=model.revision() + 1).map(|at| Some(Revision(at))).chain([None]) {
-            let asked = Query { at, ..Query::new(KeyRange::all()) };
-            assert_eq!(query(view, &asked)?, model.query(model.present(), &asked), "at {at:?}");
+            let request = Query { at, ..Query::new(KeyRange::all()) };
+            assert_eq!(query(view, &request)?, model.query(model.current(), &request), "at {at:?}");
         }
         let all = WatchSpec::new(KeyRange::all(), WatchFrom::Now);
         for after in 0..=model.revision() {
@@ -133,8 +134,8 @@ fn agree(node: &Node, model: &Model) {
         let granted: Vec<_> = leases(view)?;
         assert_eq!(granted.iter().map(|(lease, _)| *lease).collect::<Vec<_>>(), Vec::from_iter(model.leases.clone()));
         for (lease, row) in granted {
-            let keys = attached(view, lease)?;
-            let expected = model.present().values().filter(|row| row.lease == Some(lease)).map(|row| row.key.clone());
+            let keys = attached_keys(view, lease)?;
+            let expected = model.current().values().filter(|row| row.lease == Some(lease)).map(|row| row.key.clone());
             assert_eq!(keys, expected.collect::<Vec<_>>());
             assert_eq!(row.keys as usize, keys.len());
         }
@@ -143,11 +144,11 @@ fn agree(node: &Node, model: &Model) {
     .unwrap();
 }
 
-/// A few steps of a sweep, or all of it.
-fn sweep_some(node: &Node, steps: usize, operations: usize) {
+/// Runs up to `steps` steps of physical compaction.
+fn compact_steps(node: &Node, steps: usize, operations: usize) {
     let mut from = Vec::new();
     for _ in 0..steps {
-        match look(&*node.rows, |view| sweep(view, &from, operations)).unwrap() {
+        match with_view(&*node.rows, |view| compaction_step(view, &from, operations)).unwrap() {
             Some(step) => {
                 from = step.next;
                 node.rows.apply(step.batch).unwrap();
@@ -157,9 +158,9 @@ fn sweep_some(node: &Node, steps: usize, operations: usize) {
     }
 }
 
-fn rows_of(node: &Node, column: Column) -> usize {
+fn count_rows(node: &Node, column: Column) -> usize {
     let mut count = 0;
-    look(&*node.rows, |view| {
+    with_view(&*node.rows, |view| {
         view.scan(column, &[], None, &mut |_, _| {
             count += 1;
             Ok(ControlFlow::Continue(()))
@@ -169,7 +170,7 @@ fn rows_of(node: &Node, column: Column) -> usize {
     count
 }
 
-fn story(nodes: &[Node], commands: &[Command]) {
+fn run_scenario(nodes: &[Node], commands: &[Command]) {
     let mut model = Model::new();
     let outcomes: Vec<_> = commands.iter().map(|command| model.apply(command)).collect();
     for node in nodes {
@@ -177,27 +178,29 @@ fn story(nodes: &[Node], commands: &[Command]) {
         let (mut index, mut cache) = (0, None);
         for group in commands.chunks(node.group) {
             let from = usize::try_from(index).unwrap();
-            let done = apply(&*node.rows, &mut cache, index, group, ANSWERS);
+            let done = apply(&*node.rows, &mut cache, index, group, MAX_OUTCOMES);
             assert_eq!(done, outcomes[from..from + group.len()]);
             index += group.len() as u64;
             group.iter().for_each(|command| drop(model.apply(command)));
-            sweep_some(node, node.steps, 1);
-            agree(node, &model);
+            compact_steps(node, node.steps, 1);
+            assert_matches_model(node, &model);
         }
-        sweep_some(node, usize::MAX, 3);
-        agree(node, &model);
-        // What is kept: the versions since the oldest revision that can be read, and one for each key that was there then.
+        compact_steps(node, usize::MAX, 3);
+        assert_matches_model(node, &model);
+        // The store retains the versions since the compacted revision, plus one for each key that
+        // existed at that revision.
         let oldest = usize::try_from(model.compacted).unwrap();
         let since: usize = model.updates[oldest..].iter().map(|update| update.events.len()).sum();
-        assert_eq!(rows_of(node, Column::Revisions), since);
-        assert_eq!(rows_of(node, Column::History), since + model.states[oldest].len());
+        assert_eq!(count_rows(node, Column::Revisions), since);
+        assert_eq!(count_rows(node, Column::History), since + model.states[oldest].len());
     }
-    let hash = |node: &Node| look(&*node.rows, |view| Ok(Meta::load(view)?.hash)).unwrap();
+    let hash = |node: &Node| with_view(&*node.rows, |view| Ok(Meta::load(view)?.hash)).unwrap();
     assert!(nodes.windows(2).all(|pair| hash(&pair[0]) == hash(&pair[1])), "the hashes differ");
 }
 
-/// Commands that follow from bytes, for whoever chooses those: each from the next four, so that it can come and go by itself.
-pub(crate) fn chosen_by(bytes: &[u8]) {
+/// Fuzz entry point. Each command is derived from its own four bytes, so the fuzzer can add and
+/// remove commands independently.
+pub(crate) fn run_from_bytes(bytes: &[u8]) {
     if bytes.is_empty() {
         return;
     }
@@ -205,16 +208,16 @@ pub(crate) fn chosen_by(bytes: &[u8]) {
     let chosen = |four: &[u8]| {
         let mut seed = [0; 32];
         seed[..four.len()].copy_from_slice(four);
-        // One that passes bytes through would end in zeros, and draw from most ranges for ever.
+        // A pass-through RNG would end in zeros and make most range samplers loop forever.
         let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed);
         any.new_tree(&mut TestRunner::new_with_rng(ProptestConfig::default(), random)).unwrap().current()
     };
     let commands: Vec<Command> = bytes.chunks(4).take(30).map(chosen).collect();
-    let node = |group, steps| Node { rows: Arc::new(Memory::new()), group, steps };
-    story(&[node(1 + bytes.len() % 5, 0), node(1, 1), node(30, 2)], &commands);
+    let node = |group, steps| Node { rows: Arc::new(MemoryEngine::new()), group, steps };
+    run_scenario(&[node(1 + bytes.len() % 5, 0), node(1, 1), node(30, 2)], &commands);
 }
 
-/// Enough bytes for thirty commands.
+/// Returns seeds that are long enough for thirty commands.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     (0..4_u32).map(|seed| (0..120_u32).map(|at| (at.wrapping_mul(0x9e37_79b9 ^ seed) >> 13) as u8).collect()).collect()
 }
@@ -223,9 +226,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
     #[test]
-    fn in_memory_everything_is_as_the_model_says(commands in proptest::collection::vec(command(), 1..30), group in 1_usize..6) {
-        let node = |group, steps| Node { rows: Arc::new(Memory::new()), group, steps };
-        story(&[node(group, 0), node(1, 1), node(30, 2)], &commands);
+    fn memory_engine_matches_the_model(commands in proptest::collection::vec(command(), 1..30), group in 1_usize..6) {
+        let node = |group, steps| Node { rows: Arc::new(MemoryEngine::new()), group, steps };
+        run_scenario(&[node(group, 0), node(1, 1), node(30, 2)], &commands);
     }
 }
 
@@ -233,9 +236,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 6, ..ProptestConfig::default() })]
 
     #[test]
-    fn on_disk_everything_is_as_the_model_says(commands in proptest::collection::vec(command(), 20..60), group in 1_usize..6) {
+    fn disk_engine_matches_the_model(commands in proptest::collection::vec(command(), 20..60), group in 1_usize..6) {
         let directory = tempfile::tempdir().unwrap();
-        let disk = Node { rows: Arc::new(Disk::open(directory.path()).unwrap()), group, steps: 1 };
-        story(&[disk, Node { rows: Arc::new(Memory::new()), group: 7, steps: 0 }], &commands);
+        let disk = Node { rows: Arc::new(DiskEngine::open(directory.path()).unwrap()), group, steps: 1 };
+        run_scenario(&[disk, Node { rows: Arc::new(MemoryEngine::new()), group: 7, steps: 0 }], &commands);
     }
 }

@@ -1,6 +1,6 @@
-//! etcd's semantics, as plainly as they can be written: every state of the store, kept whole.
+//! Reference model of etcd's semantics, which stores a full copy of the state at every revision.
 //!
-//! Invariant: nothing here is shared with the state machine but the words.
+//! It shares only the API types with the state machine, and no logic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,31 +8,31 @@ use quorate_proto::{
     codec::{self, cap},
     ids::RequestId,
     kv::{
-        conditional_txn::{Branch, Branched, Operation, OperationResult},
+        conditional_txn::{ConditionalTxn, ConditionalTxnResult, Operation, OperationResult},
         key::Key,
         lease::LeaseId,
         query::{Page, Query, Row, Select},
-        txn::{Command, CommandOutcome, CommandRefusal, Document, Revision, Txn, Write},
+        txn::{Command, CommandOutcome, CommandRejection, Document, Revision, Txn, Write},
         watch::{Event, Update},
     },
 };
 
-use crate::mvcc::dedup::MAX_KEPT;
+use crate::mvcc::dedup::MAX_OUTCOME_SIZE;
 
 pub(super) type State = BTreeMap<Key, Row>;
 
-/// Every state there was.
+/// The state at every revision.
 pub(super) struct Model {
-    /// By revision.
+    /// Indexed by revision.
     pub(super) states: Vec<State>,
     pub(super) updates: Vec<Update>,
     pub(super) compacted: u64,
     pub(super) leases: BTreeSet<LeaseId>,
-    answers: BTreeMap<RequestId, CommandOutcome>,
+    outcomes: BTreeMap<RequestId, CommandOutcome>,
 }
 
-/// A transaction on its way.
-struct Run<'a> {
+/// A transaction in progress.
+struct ModelTxn<'a> {
     model: &'a Model,
     now: State,
     touched: Vec<Key>,
@@ -45,7 +45,7 @@ impl Model {
             updates: Vec::new(),
             compacted: 0,
             leases: BTreeSet::new(),
-            answers: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
         }
     }
 
@@ -53,34 +53,34 @@ impl Model {
         self.states.len() as u64 - 1
     }
 
-    pub(super) fn present(&self) -> &State {
+    pub(super) fn current(&self) -> &State {
         self.states.last().unwrap()
     }
 
     pub(super) fn apply(&mut self, command: &Command) -> CommandOutcome {
-        if let Some(answer) = self.answers.get(&command.request()) {
-            return answer.clone();
+        if let Some(response) = self.outcomes.get(&command.request()) {
+            return response.clone();
         }
         let outcome = match command {
             Command::Apply { txn, .. } => self.txn(txn),
-            Command::Branch { branch, .. } => self.branch(branch),
+            Command::Conditional { branch, .. } => self.branch(branch),
             Command::Compact { revision, .. } if revision.0 <= self.compacted => {
-                CommandOutcome::Refused(CommandRefusal::Compacted { oldest: Revision(self.compacted) })
+                CommandOutcome::Rejected(CommandRejection::Compacted { oldest: Revision(self.compacted) })
             }
             Command::Compact { revision, .. } if revision.0 > self.revision() => {
-                let at = Revision(self.revision());
-                CommandOutcome::Refused(CommandRefusal::FutureRevision { asked: *revision, at })
+                let current = Revision(self.revision());
+                CommandOutcome::Rejected(CommandRejection::FutureRevision { requested: *revision, current })
             }
             Command::Compact { revision, .. } => {
                 self.compacted = revision.0;
                 CommandOutcome::Compacted(*revision)
             }
             Command::Grant { lease, .. } if !self.leases.insert(*lease) => {
-                CommandOutcome::Refused(CommandRefusal::LeaseExists(*lease))
+                CommandOutcome::Rejected(CommandRejection::LeaseExists(*lease))
             }
             Command::Grant { .. } => CommandOutcome::Granted,
             Command::Revoke { lease, .. } if !self.leases.remove(lease) => {
-                CommandOutcome::Refused(CommandRefusal::NoSuchLease(*lease))
+                CommandOutcome::Rejected(CommandRejection::NoSuchLease(*lease))
             }
             Command::Revoke { lease, .. } => {
                 let mut run = self.run();
@@ -92,23 +92,25 @@ impl Model {
                 CommandOutcome::Revoked(self.commit(now, touched))
             }
         };
-        let kept = match &outcome {
-            CommandOutcome::Branched(branched) if codec::encode(&outcome, cap::APPEND).unwrap().len() > MAX_KEPT => {
-                CommandOutcome::Branched(Branched { results: None, ..branched.clone() })
+        let stored = match &outcome {
+            CommandOutcome::Conditional(branched)
+                if codec::encode(&outcome, cap::APPEND).unwrap().len() > MAX_OUTCOME_SIZE =>
+            {
+                CommandOutcome::Conditional(ConditionalTxnResult { results: None, ..branched.clone() })
             }
             outcome => outcome.clone(),
         };
-        self.answers.insert(command.request(), kept);
+        self.outcomes.insert(command.request(), stored);
         outcome
     }
 
-    fn run(&self) -> Run<'_> {
-        Run { model: self, now: self.present().clone(), touched: Vec::new() }
+    fn run(&self) -> ModelTxn<'_> {
+        ModelTxn { model: self, now: self.current().clone(), touched: Vec::new() }
     }
 
     fn txn(&mut self, txn: &Txn) -> CommandOutcome {
         for compare in &txn.compares {
-            if self.present().get(&compare.key).map(|row| row.modified) != compare.seen {
+            if self.current().get(&compare.key).map(|row| row.modified) != compare.seen {
                 return CommandOutcome::Stale(compare.key.clone());
             }
         }
@@ -123,20 +125,20 @@ impl Model {
         CommandOutcome::Applied(self.commit(now, touched))
     }
 
-    fn branch(&mut self, branch: &Branch) -> CommandOutcome {
+    fn branch(&mut self, branch: &ConditionalTxn) -> CommandOutcome {
         let mut run = self.run();
         match run.branch(branch) {
             Ok((succeeded, results)) => {
                 let (now, touched) = (run.now, run.touched);
                 let revision = self.commit(now, touched);
-                CommandOutcome::Branched(Branched { revision, succeeded, results: Some(results) })
+                CommandOutcome::Conditional(ConditionalTxnResult { revision, succeeded, results: Some(results) })
             }
-            Err(refusal) => CommandOutcome::Refused(refusal),
+            Err(error) => CommandOutcome::Rejected(error),
         }
     }
 
     fn commit(&mut self, now: State, touched: Vec<Key>) -> Revision {
-        let before = self.present();
+        let before = self.current();
         let revision = Revision(self.revision() + 1);
         let event = |key: Key| Event { now: now.get(&key).cloned(), before: before.get(&key).cloned(), key };
         let events = touched.into_iter().map(event).filter(|event| event.now.is_some() || event.before.is_some());
@@ -149,19 +151,21 @@ impl Model {
         revision
     }
 
-    /// What a query answers, on a present that may be drafted.
-    pub(super) fn query(&self, now: &State, query: &Query) -> Result<Page, CommandRefusal> {
-        let (oldest, at) = (Revision(self.compacted), Revision(self.revision()));
+    /// Executes a query. `now` is the current state, which may include uncommitted writes.
+    pub(super) fn query(&self, now: &State, query: &Query) -> Result<Page, CommandRejection> {
+        let (oldest, current) = (Revision(self.compacted), Revision(self.revision()));
         let state = match query.at {
-            Some(asked) if asked > at => return Err(CommandRefusal::FutureRevision { asked, at }),
-            Some(asked) if asked < oldest => return Err(CommandRefusal::Compacted { oldest }),
-            Some(asked) => &self.states[usize::try_from(asked.0).unwrap()],
+            Some(requested) if requested > current => {
+                return Err(CommandRejection::FutureRevision { requested, current });
+            }
+            Some(requested) if requested < oldest => return Err(CommandRejection::Compacted { oldest }),
+            Some(requested) => &self.states[usize::try_from(requested.0).unwrap()],
             None => now,
         };
         let mut rows: Vec<Row> = state.values().filter(|row| query.range.contains(&row.key)).cloned().collect();
         let count = rows.len();
-        rows.truncate(query.rows() as usize);
-        let page = Page { revision: at, more: rows.len() < count, count: rows.len() as u64, rows };
+        rows.truncate(query.row_limit() as usize);
+        let page = Page { revision: current, more: rows.len() < count, count: rows.len() as u64, rows };
         Ok(match query.select {
             Select::Rows => page,
             Select::Keys => {
@@ -172,7 +176,7 @@ impl Model {
     }
 }
 
-impl Run<'_> {
+impl ModelTxn<'_> {
     fn touch(&mut self, key: &Key) {
         if !self.touched.contains(key) {
             self.touched.push(key.clone());
@@ -200,8 +204,8 @@ impl Run<'_> {
         self.now.remove(key)
     }
 
-    fn branch(&mut self, branch: &Branch) -> Result<(bool, Vec<OperationResult>), CommandRefusal> {
-        let before = self.model.present();
+    fn branch(&mut self, branch: &ConditionalTxn) -> Result<(bool, Vec<OperationResult>), CommandRejection> {
+        let before = self.model.current();
         let succeeded = branch.compares.iter().all(|compare| {
             let rows: Vec<_> = before.values().filter(|row| compare.range.contains(&row.key)).collect();
             if rows.is_empty() { compare.holds(None) } else { rows.into_iter().all(|row| compare.holds(Some(row))) }
@@ -213,7 +217,7 @@ impl Run<'_> {
                     if let Some(lease) = lease
                         && !self.model.leases.contains(lease)
                     {
-                        return Err(CommandRefusal::NoSuchLease(*lease));
+                        return Err(CommandRejection::NoSuchLease(*lease));
                     }
                     OperationResult::Put(self.put(key, document, *lease).filter(|_| *previous))
                 }
@@ -224,9 +228,9 @@ impl Run<'_> {
                     OperationResult::Deleted { count, previous: if *previous { rows } else { Vec::new() } }
                 }
                 Operation::Query(query) => OperationResult::Found(self.model.query(&self.now, query)?),
-                Operation::Branch(branch) => {
+                Operation::Nested(branch) => {
                     let (succeeded, results) = self.branch(branch)?;
-                    OperationResult::Branch { succeeded, results }
+                    OperationResult::Nested { succeeded, results }
                 }
             });
         }

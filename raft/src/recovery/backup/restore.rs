@@ -1,9 +1,11 @@
-//! Makes the store of a new cluster from a backup.
+//! Restores a backup into the store of a new cluster.
 //!
-//! No client of the old cluster trusts the new one, or is trusted by it, until it is given new keys. Who is behind a proxy that gets them does not
-//! notice, and goes on from the revisions that it has seen. They may be newer than the backup, so none of them is used again.
+//! Clients of the old cluster and the new cluster do not trust each other until the clients get new
+//! credentials. A client behind a proxy that receives them notices nothing, and resumes from the
+//! revisions it has seen. Those may be newer than the backup, so they are never reused.
 //!
-//! Invariant: only a directory that holds nothing is written to. What is there after an error is of no use, and to be removed.
+//! Invariant: only an empty directory is written to. After an error, its contents are unusable and
+//! must be removed.
 
 use std::{
     fs,
@@ -14,84 +16,87 @@ use std::{
 use quorate_proto::ids::{ClusterId, NodeId};
 use thiserror::Error;
 
-use super::{Backup, BackupError, Summary};
+use super::{Backup, BackupError, BackupSummary};
 use crate::{
     config::{Config, Timing},
-    consensus::log_store::high_water_mark::Mark,
+    consensus::log_store::high_water_mark::HighWaterMark,
     mvcc,
     record::{LogId, Vote},
     recovery::force_new_cluster,
     snapshot,
-    storage::{Batch, columns::Column, format, look},
-    store::open::{self, OpenError, Opened, Storage},
+    storage::{Batch, columns::Column, format, with_view},
+    store::open::{self, OpenError, OpenedStorage, Storage},
 };
 
-/// Why a backup was not made into a store.
+/// Failure to restore a backup.
 #[derive(Debug, Error)]
 pub enum RestoreError {
-    /// The backup cannot be used.
-    #[error("the backup cannot be used")]
+    /// The backup is invalid or unreadable.
+    #[error("failed to read the backup")]
     Backup(#[from] BackupError),
-    /// There is something already.
+    /// The target directory is not empty.
     #[error("{} is not empty", .0.display())]
-    Occupied(PathBuf),
+    NotEmpty(PathBuf),
     /// The store cannot be written.
-    #[error("the store cannot be made")]
+    #[error("failed to create the store")]
     Store(#[from] OpenError),
 }
 
-/// Makes a store of one node, in a new cluster, whose state is the backup's: the same keys, the same hash. Its revisions go on much later, and all
-/// before is compacted.
+/// Creates the single-node store of a new cluster with the backup's keys and state hash. The
+/// revision is bumped far ahead, and all earlier history is compacted.
 ///
-/// `directory` is made; it may exist if it is empty. Blocks the thread until all is durable.
+/// `directory` is created if necessary and must be empty. Blocks the thread until all data is
+/// durable.
 ///
 /// # Errors
-/// If the backup is damaged, or the directory cannot be used.
+/// Fails if the backup is corrupt or the directory is unusable.
 pub fn restore<R: Read>(
     backup: Backup<R>,
     directory: &Path,
     cluster: ClusterId,
     node: NodeId,
-) -> Result<Summary, RestoreError> {
+) -> Result<BackupSummary, RestoreError> {
     let failed = |source| OpenError::Io { path: directory.to_owned(), source };
     fs::create_dir_all(directory).map_err(failed)?;
     if fs::read_dir(directory).map_err(failed)?.next().is_some() {
-        return Err(RestoreError::Occupied(directory.to_owned()));
+        return Err(RestoreError::NotEmpty(directory.to_owned()));
     }
-    // The timing is of no importance: nothing runs.
+    // The timing is irrelevant, because Raft is not started.
     let config = Config::new(cluster, node, Timing::CAREFUL);
-    let Opened { engine, log, writer, .. } = open::open(&config, Storage::Disk(directory.to_owned()))?;
+    let OpenedStorage { engine, log, writer, .. } = open::open(&config, Storage::Disk(directory.to_owned()))?;
     drop((log, writer));
-    // The state counts as the work of one entry: the second, as founding a cluster takes two.
+    // Attribute the state to the second log entry, because bootstrapping a cluster takes two.
     let (last, vote) = (LogId { term: 1, node, index: 1 }, Vote { term: 1, node, committed: false });
     let mut meta = Batch::default();
     for (name, row) in backup.meta.clone().into_iter().filter(|(name, _)| name != format::ROW) {
         meta.put(Column::StateMeta, name, row);
     }
-    force_new_cluster::rows(&mut meta, node, last, vote).map_err(failed)?;
+    force_new_cluster::force_single_member(&mut meta, node, last, vote).map_err(failed)?;
     let mut meta = Some(meta);
-    let made = backup.rows(|rows, tally| {
+    let result = backup.rows(|rows, tally| {
         let counted = rows.map(|row| {
             let row = row?;
             tally.object(&row)?;
             Ok(row)
         });
-        let mut counted = counted.filter(snapshot::is_kept);
+        let mut counted = counted.filter(snapshot::should_install);
         engine.replace(&mut counted, meta.take().unwrap_or_default())?;
-        // A state that would not open is no backup either. That shows only as long as its past counts.
-        let found = look(&*engine, |view| mvcc::check(view))?;
+        // Verify that the state would open. This must precede the bump, which compacts the history
+        // that the check needs.
+        let found = with_view(&*engine, |view| mvcc::check(view))?;
         let mut later = Batch::default();
-        force_new_cluster::leap(&mut later, node, found.revision)?;
+        force_new_cluster::bump_revision(&mut later, node, found.revision)?;
         engine.write(later)?;
         engine.sync()
     });
     engine.close();
-    let made = made?;
-    // From here on there is something to lose: without its database, this would open as a new store.
-    let marked = Mark::open(&directory.join("mark")).and_then(|mut mark| {
+    let result = result?;
+    // Write the high-water mark, so that a lost database is detected instead of opening as a new
+    // store.
+    let marked = HighWaterMark::open(&directory.join("mark")).and_then(|mut mark| {
         mark.set_last(Some(last))?;
         mark.set_vote(vote)
     });
     marked.map_err(failed)?;
-    Ok(made)
+    Ok(result)
 }

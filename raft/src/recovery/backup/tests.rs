@@ -11,36 +11,36 @@ use quorate_proto::{
 
 use super::*;
 use crate::{
-    Memory,
-    mvcc::{Applying, Cache},
+    MemoryEngine,
+    mvcc::{ApplyBatch, ApplyCache},
     record::{self, Body, Entry, LogId},
-    storage::{Engine as _, format, look},
-    testing::fuzz::files::sealed,
+    storage::{Engine as _, format, with_view},
+    testing::fuzz::files::wrap_as_backup,
 };
 
 const CLUSTER: ClusterId = ClusterId(7);
 
-/// Reads it whole: objects in order and what they came to.
-fn read(file: &[u8]) -> Result<(Vec<(Key, Document)>, Summary), BackupError> {
+/// Reads a whole backup and returns its objects in order, with the summary.
+fn read(file: &[u8]) -> Result<(Vec<(Key, Document)>, BackupSummary), BackupError> {
     let mut objects = Vec::new();
     let summary = Backup::open(file)?.objects(|key, versioned| objects.push((key, versioned.document)))?;
     Ok((objects, summary))
 }
 
-/// A small backup that needs no store.
-fn small() -> Vec<u8> {
-    let memory = Memory::new();
+/// Builds a small backup without a running store.
+fn small_backup() -> Vec<u8> {
+    let memory = MemoryEngine::new();
     let mut meta = Meta::default();
     for number in 1..=5 {
         let key = Key::new("", "configmaps", Some("default"), &number.to_string()).unwrap();
         let txn = Txn::new().put(key, Document(Bytes::from_static(b"{}")));
         let command = record::encode(&Command::Apply { request: RequestId(u128::from(number)), txn }).unwrap();
         let id = LogId { term: 1, node: NodeId(1), index: number };
-        let applied = look(&memory, |view| {
-            let cache = Cache::load(view, &meta)?;
-            let mut applying = Applying::new(view, meta.clone()).with(&cache);
-            applying.apply(&Entry { id, body: Body::Command(command.clone()) })?;
-            applying.finish()
+        let applied = with_view(&memory, |view| {
+            let cache = ApplyCache::load(view, &meta)?;
+            let mut apply_batch = ApplyBatch::new(view, meta.clone()).with_cache(&cache);
+            apply_batch.apply(&Entry { id, body: Body::Command(command.clone()) })?;
+            apply_batch.finish()
         });
         let applied = applied.unwrap();
         meta = applied.meta;
@@ -51,15 +51,15 @@ fn small() -> Vec<u8> {
         file.extend(piece);
         Ok(())
     };
-    look(&memory, |view| write(view, CLUSTER, 0, &mut send)).unwrap();
+    with_view(&memory, |view| write(view, CLUSTER, 0, &mut send)).unwrap();
     file
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_told_apart() {
-    let intact = small();
+fn each_kind_of_corruption_has_its_own_error() {
+    let intact = small_backup();
     assert_eq!(read(&intact).unwrap().1.objects, 5);
-    let told = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
+    let error_of = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
     let changed = |at: usize, to: u8| {
         let mut changed = intact.clone();
         changed[at] = to;
@@ -67,76 +67,83 @@ fn what_is_wrong_with_a_file_is_told_apart() {
     };
     let middle = intact.len() / 2;
     let longer = [intact.as_slice(), b"x"].concat();
-    let said = [
-        told(b""),
-        told(b"{}"),
-        told(&intact[..7]),
-        told(&changed(15, 2)),
-        told(&intact[..middle]),
-        told(&changed(middle, !intact[middle])),
-        told(&changed(16, 0xff)),
-        told(&longer),
+    let messages = [
+        error_of(b""),
+        error_of(b"{}"),
+        error_of(&intact[..7]),
+        error_of(&changed(15, 2)),
+        error_of(&intact[..middle]),
+        error_of(&changed(middle, !intact[middle])),
+        error_of(&changed(16, 0xff)),
+        error_of(&longer),
     ];
     let end = intact.len();
     assert_eq!(
-        said,
+        messages,
         [
-            "it is cut short: it ends after 0 bytes".to_owned(),
-            "it is no backup: it does not begin with `quorate backup`".to_owned(),
-            "it is cut short: it ends after 7 bytes".to_owned(),
-            "it has format version 2, and this binary reads version 1".to_owned(),
-            format!("it is cut short: it ends after {middle} bytes"),
-            format!("it is damaged: the checksum of what ends at byte {} does not fit", end - SUM - BLOCK_HEADER),
-            "it is damaged: the checksum of what ends at byte 24 does not fit".to_owned(),
-            format!("it goes on behind its end, which is at byte {end}"),
+            "the file is cut short: it ends after 0 bytes".to_owned(),
+            "the file is not a backup: it does not start with `quorate backup`".to_owned(),
+            "the file is cut short: it ends after 7 bytes".to_owned(),
+            "the file has format version 2, but this binary reads only version 1".to_owned(),
+            format!("the file is cut short: it ends after {middle} bytes"),
+            format!(
+                "the file is corrupt: checksum mismatch in the data ending at byte {}",
+                end - DIGEST_LEN - BLOCK_HEADER
+            ),
+            "the file is corrupt: checksum mismatch in the data ending at byte 24".to_owned(),
+            format!("the file has trailing data after byte {end}"),
         ]
     );
 }
 
 #[test]
-fn blocks_that_were_left_out_or_exchanged_are_noticed_although_each_is_whole() {
-    let intact = small();
-    let (begin, end) = (MAGIC.len() + 1, intact.len() - SUM - BLOCK_HEADER);
+fn missing_or_duplicated_blocks_are_detected() {
+    let intact = small_backup();
+    let (begin, end) = (MAGIC.len() + 1, intact.len() - DIGEST_LEN - BLOCK_HEADER);
     let without = [&intact[..begin], &intact[end..]].concat();
     let twice = [&intact[..end], &intact[begin..]].concat();
     for file in [without, twice] {
-        assert!(matches!(read(&file), Err(BackupError::Damaged(_) | BackupError::Malformed(_))));
+        assert!(matches!(read(&file), Err(BackupError::Corrupt(_) | BackupError::Malformed(_))));
     }
 }
 
 #[test]
-fn what_another_version_wrote_behind_checksums_that_fit_is_no_fault_of_the_disk() {
-    let intact = small();
-    let mut content = intact[MAGIC.len() + 1 + BLOCK_HEADER..intact.len() - SUM - BLOCK_HEADER].to_vec();
-    // Behind the length of the header is its version.
+fn unknown_record_version_is_not_reported_as_corruption() {
+    let intact = small_backup();
+    let mut content = intact[MAGIC.len() + 1 + BLOCK_HEADER..intact.len() - DIGEST_LEN - BLOCK_HEADER].to_vec();
+    // The version byte follows the header's length.
     content[4] = 9;
-    let said = read(&sealed(&content)).unwrap_err().to_string();
-    assert!(said.starts_with("its checksums fit, but what it holds cannot be: version 9 is not known here"), "{said}");
+    let messages = read(&wrap_as_backup(&content)).unwrap_err().to_string();
+    assert!(
+        messages.starts_with("the file has valid checksums but malformed contents: version 9 is not known here"),
+        "{messages}"
+    );
 }
 
 #[test]
-fn a_backup_says_its_format_and_one_that_a_newer_version_wrote_is_refused_as_such() {
-    // Release 0.1 reads rows up to this format, and must be able to restore what is written here.
+fn backup_records_its_format_and_newer_is_rejected() {
+    // Release 0.1 reads rows up to this format and must be able to restore this backup.
     let row = (format::ROW.to_vec(), record::encode(&3_u32).unwrap());
-    assert!(Backup::open(small().as_slice()).is_ok_and(|backup| backup.meta.contains(&row)));
-    let told = |number: u32| {
-        let origin = Origin { cluster: CLUSTER, revision: Revision(0), hash: 0, taken: 0, build: String::new() };
+    assert!(Backup::open(small_backup().as_slice()).is_ok_and(|backup| backup.meta.contains(&row)));
+    let error_of = |number: u32| {
+        let origin = BackupOrigin { cluster: CLUSTER, revision: Revision(0), hash: 0, taken: 0, build: String::new() };
         let mut meta = Meta::default().rows().unwrap();
         meta.push((format::ROW.to_vec(), record::encode(&number).unwrap()));
         let header = record::encode(&Header::V1(origin, meta)).unwrap();
-        let file = sealed(&[&(header.len() as u32).to_be_bytes()[..], &header].concat());
+        let file = wrap_as_backup(&[&(header.len() as u32).to_be_bytes()[..], &header].concat());
         Backup::open(file.as_slice()).err().map(|error| error.to_string())
     };
-    assert_eq!([1, format::STATE].map(told), [None, None]);
+    assert_eq!([1, format::STATE].map(error_of), [None, None]);
     let newer = format::STATE + 1;
-    let because = format!("its format is {newer}, and this version of quorate reads formats up to {}", format::STATE);
-    assert_eq!(told(newer), Some(format!("a newer version wrote it: {because}")));
+    let because =
+        format!("data format {newer} is not supported: this version of quorate reads formats up to {}", format::STATE);
+    assert_eq!(error_of(newer), Some(format!("the file was written by a newer version: {because}")));
 }
 
-/// Gives out a file by and by, and remembers how much was asked for at once.
-struct Counting<'a>(&'a [u8], usize);
+/// A reader that records the largest single read request.
+struct MaxReadTracker<'a>(&'a [u8], usize);
 
-impl Read for Counting<'_> {
+impl Read for MaxReadTracker<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.1 = self.1.max(buffer.len());
         self.0.read(buffer)
@@ -147,10 +154,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn a_file_that_is_not_what_was_written_is_refused_whatever_was_done_to_it(
+    fn any_modification_is_rejected(
         edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..4_u8), 1..4)
     ) {
-        let intact = small();
+        let intact = small_backup();
         let mut file = intact.clone();
         for (at, byte, edit) in edits {
             let at = at.index(file.len().max(1)).min(file.len());
@@ -162,24 +169,24 @@ proptest! {
                 _ => {}
             }
         }
-        let mut source = Counting(&file, 0);
+        let mut source = MaxReadTracker(&file, 0);
         let result = Backup::open(&mut source).and_then(|backup| backup.objects(|_, _| {}));
         prop_assert_eq!(result.is_ok(), file == intact);
-        prop_assert!(source.1 <= BLOCK, "{} bytes were taken at once", source.1);
+        prop_assert!(source.1 <= BLOCK, "{} bytes were read at once", source.1);
     }
 
     #[test]
-    fn what_no_backup_writes_behind_checksums_that_fit_is_refused_without_a_panic(
+    fn garbage_with_valid_checksums_is_rejected(
         content in prop::collection::vec(any::<u8>(), 0..600),
         header in any::<bool>(),
     ) {
         let mut file = Vec::new();
         let mut send = |piece: Bytes| { file.extend(piece); Ok(()) };
-        let mut sending = Sending { send: &mut send, digest: Context::new(&SHA256) };
-        sending.send([MAGIC.as_slice(), &[VERSION]].concat().into()).unwrap();
+        let mut sink = BackupSink { send: &mut send, digest: Context::new(&SHA256) };
+        sink.send([MAGIC.as_slice(), &[VERSION]].concat().into()).unwrap();
         let mut block = Vec::new();
         if header {
-            let origin = Origin { cluster: CLUSTER, revision: Revision(0), hash: 0, taken: 0, build: String::new() };
+            let origin = BackupOrigin { cluster: CLUSTER, revision: Revision(0), hash: 0, taken: 0, build: String::new() };
             let meta = Meta::default().rows().unwrap();
             let header = record::encode(&Header::V1(origin, meta)).unwrap();
             block.extend((header.len() as u32).to_be_bytes());
@@ -187,20 +194,20 @@ proptest! {
         }
         block.extend(content);
         if !block.is_empty() {
-            sending.push(block.into()).unwrap();
+            sink.push(block.into()).unwrap();
         }
-        sending.send(Bytes::from_static(&[0; BLOCK_HEADER])).unwrap();
-        let sum = Bytes::copy_from_slice(sending.digest.clone().finish().as_ref());
-        sending.send(sum).unwrap();
+        sink.send(Bytes::from_static(&[0; BLOCK_HEADER])).unwrap();
+        let sum = Bytes::copy_from_slice(sink.digest.clone().finish().as_ref());
+        sink.send(sum).unwrap();
         prop_assert!(matches!(read(&file), Err(BackupError::Malformed(_))));
     }
 }
 
 #[test]
-fn a_backup_of_the_first_release_is_read_and_restored() {
+fn golden_backup_of_0_1_restores() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/0.1/backup");
     if std::env::var_os("UPDATE").is_some() && !path.exists() {
-        fs::write(&path, small()).unwrap();
+        fs::write(&path, small_backup()).unwrap();
     }
     let golden = fs::read(path).unwrap();
     let (objects, summary) = read(&golden).unwrap();

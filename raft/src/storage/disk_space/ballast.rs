@@ -1,9 +1,11 @@
-//! Room that a store keeps from everybody on its disk, from itself too: a file that is emptied when the disk is short of room.
+//! Ballast file: reserved disk space that is released when the disk runs low.
 //!
-//! To delete something takes room at first: what stays is written anew before the rest goes. A disk that is full to the last byte would stay so.
+//! Deleting data first needs space, because the live data is rewritten before the rest is
+//! reclaimed. A completely full disk could therefore never recover.
 //!
-//! Invariant: nothing is in the file, and whoever removes it does no harm. An empty one says that its room is missed; without one, as on a disk that
-//! never had that much, nothing is.
+//! Invariant: the file contains no data and is safe to remove. An empty file means that the ballast
+//! was released and must be restored. A missing file, as on a disk that never had enough space,
+//! means that nothing is owed.
 
 use std::{
     fs::{self, File},
@@ -16,7 +18,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 
 use super::RESERVE;
 
-/// The file, in the directory of its store.
+/// Name of the file in the store's directory.
 pub(crate) const FILE: &str = "ballast";
 
 /// The ballast of a store.
@@ -24,75 +26,78 @@ pub(crate) const FILE: &str = "ballast";
 pub(crate) struct Ballast {
     path: PathBuf,
     size: u64,
-    held: Held,
+    state: BallastState,
 }
 
-/// Whether it has its room.
+/// Whether the ballast currently occupies disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Held {
-    Yes,
-    GivenUp,
-    Never,
+enum BallastState {
+    Allocated,
+    Released,
+    NeverAllocated,
 }
 
 impl Ballast {
-    /// Of so many bytes, in the directory of a store; in memory there is none.
+    /// Creates the handle for a ballast of `size` bytes in a store's directory. An in-memory store
+    /// has no ballast.
     pub(crate) fn new(directory: Option<&Path>, size: u64) -> Self {
-        let Some(directory) = directory else { return Self { path: PathBuf::new(), size: 0, held: Held::Never } };
-        let path = directory.join(FILE);
-        let held = match fs::metadata(&path) {
-            // A copy of the directory may have the length without the room.
-            Ok(file) if file.blocks() * 512 >= size => Held::Yes,
-            Ok(_) => Held::GivenUp,
-            Err(_) => Held::Never,
+        let Some(directory) = directory else {
+            return Self { path: PathBuf::new(), size: 0, state: BallastState::NeverAllocated };
         };
-        Self { path, size, held }
+        let path = directory.join(FILE);
+        let state = match fs::metadata(&path) {
+            // In a copy of the directory the file may be sparse.
+            Ok(file) if file.blocks() * 512 >= size => BallastState::Allocated,
+            Ok(_) => BallastState::Released,
+            Err(_) => BallastState::NeverAllocated,
+        };
+        Self { path, size, state }
     }
 
-    /// How many of the bytes that are free are for it.
-    pub(crate) const fn lacks(&self) -> u64 {
-        if matches!(self.held, Held::GivenUp) { self.size } else { 0 }
+    /// Returns the number of free bytes that are owed to the ballast.
+    pub(crate) const fn deficit(&self) -> u64 {
+        if matches!(self.state, BallastState::Released) { self.size } else { 0 }
     }
 
-    /// Takes its room, unless it has that, or too little of what is `free` would be left.
-    pub(crate) fn take(&mut self, free: u64) {
-        if self.size == 0 || self.held == Held::Yes || free < self.size + RESERVE / 4 * 5 {
+    /// Allocates the ballast, unless it is already allocated or too little of `free` would remain.
+    pub(crate) fn allocate(&mut self, free: u64) {
+        if self.size == 0 || self.state == BallastState::Allocated || free < self.size + RESERVE / 4 * 5 {
             return;
         }
-        match hold(&self.path, self.size) {
-            Ok(()) => self.held = Held::Yes,
+        match preallocate(&self.path, self.size) {
+            Ok(()) => self.state = BallastState::Allocated,
             Err(error) => {
-                tracing::warn!(%error, "no room is kept on this disk for when it is full");
+                tracing::warn!(%error, "failed to allocate ballast file; no space is reserved for recovery from a full disk");
                 drop(fs::remove_file(&self.path));
                 self.size = 0;
             }
         }
     }
 
-    /// Gives its room up, if it has any.
-    pub(crate) fn give_up(&mut self) {
-        if self.held == Held::Yes {
-            empty(&self.path);
-            self.held = Held::GivenUp;
+    /// Releases the ballast if it is allocated.
+    pub(crate) fn release(&mut self) {
+        if self.state == BallastState::Allocated {
+            truncate(&self.path);
+            self.state = BallastState::Released;
         }
     }
 }
 
-/// Makes a file that has so many bytes of the disk. None of them is written.
-fn hold(path: &Path, size: u64) -> io::Result<()> {
+/// Creates a file and allocates `size` bytes for it without writing them.
+fn preallocate(path: &Path, size: u64) -> io::Result<()> {
     let size = i64::try_from(size).map_err(io::Error::other)?;
     Ok(fallocate(File::create(path)?, FallocateFlags::empty(), 0, size)?)
 }
 
-/// Gives up the room of the file, if it has any.
-pub(super) fn empty(path: &Path) {
+/// Truncates the file if it exists and is not empty.
+pub(super) fn truncate(path: &Path) {
     let is_empty = fs::metadata(path).is_ok_and(|file| file.len() == 0);
     if is_empty {
         return;
     }
     match File::options().write(true).truncate(true).open(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(%error, path = %path.display(), "what was kept for a full disk cannot be given up");
+            tracing::warn!(%error, path = %path.display(), "failed to release ballast file");
         }
         _ => {}
     }
@@ -105,25 +110,25 @@ mod tests {
     const SIZE: u64 = 1 << 20;
 
     #[test]
-    fn the_next_process_finds_the_room_that_is_kept_and_none_in_a_file_that_has_only_its_length() {
+    fn ballast_survives_restart_and_sparse_file_does_not_count() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(FILE);
         let found = || Ballast::new(Some(directory.path()), SIZE);
         let mut ballast = found();
-        ballast.take(u64::MAX);
+        ballast.allocate(u64::MAX);
         let length = || fs::metadata(&path).unwrap().len();
-        assert_eq!((length(), [ballast.lacks(), found().lacks()]), (SIZE, [0, 0]));
-        ballast.give_up();
+        assert_eq!((length(), [ballast.deficit(), found().deficit()]), (SIZE, [0, 0]));
+        ballast.release();
         assert_eq!(length(), 0);
-        assert_eq!([ballast.lacks(), found().lacks()], [SIZE, SIZE]);
+        assert_eq!([ballast.deficit(), found().deficit()], [SIZE, SIZE]);
         File::create(&path).unwrap().set_len(SIZE).unwrap();
-        assert_eq!(found().lacks(), SIZE);
+        assert_eq!(found().deficit(), SIZE);
     }
 
     #[test]
-    fn a_store_that_is_to_keep_no_room_lacks_none() {
+    fn in_memory_store_has_no_ballast_deficit() {
         let mut none = Ballast::new(None, SIZE);
-        none.take(u64::MAX);
-        assert_eq!(none.lacks(), 0);
+        none.allocate(u64::MAX);
+        assert_eq!(none.deficit(), 0);
     }
 }

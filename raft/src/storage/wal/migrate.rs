@@ -1,6 +1,7 @@
-//! Takes the log out of a database of the first three formats, which had it as a column family.
+//! Migration of the Raft log from a RocksDB column family (formats 1 to 3) to the WAL.
 //!
-//! Invariant: the directory of the log appears whole, by a rename. Once it is there it is the log, whatever the database has.
+//! Invariant: the WAL directory appears atomically, by a rename. Once it exists it is
+//! authoritative, whatever the database contains.
 
 use std::{
     fs::{self, File},
@@ -13,47 +14,48 @@ use std::{
 use bytes::Bytes;
 use rocksdb::BoundColumnFamily;
 
-use super::Journal;
+use super::Wal;
 use crate::{
     record,
     storage::{
         Batch, Op,
         columns::{self, Column},
-        disk::{Db, io_error, remove, rows, synced},
+        disk::{Db, io_error, remove, synced, visit_rows},
         format,
     },
 };
 
-/// What was known about the log, which stood among other rows.
-const KNOWN: [&[u8]; 3] = [b"vote", b"purged", b"committed"];
+/// The log's metadata rows, which these formats stored in `raft_meta`.
+const LOG_META_ROWS: [&[u8]; 3] = [b"vote", b"purged", b"committed"];
 
-/// Entries are moved in pieces of about so many bytes.
-const PIECE: usize = 1 << 20;
+/// Approximate size of the batches in which entries are copied, in bytes.
+const BATCH_SIZE: usize = 1 << 20;
 
-/// Moves the log into a directory of its own, if it is still in the database.
+/// Moves the log to its own directory, if it is still in the database.
 ///
 /// # Errors
-/// If it cannot be read or written. Nothing is lost then.
-pub(crate) fn log_out_of(db: &Db, directory: &Path) -> io::Result<()> {
+/// Fails if the log cannot be read or written. No data is lost in that case.
+pub(crate) fn migrate_log(db: &Db, directory: &Path) -> io::Result<()> {
     let (Some(log), Some(meta)) = (db.cf_handle(Column::RaftLog.name()), db.cf_handle(Column::RaftMeta.name())) else {
         return Ok(());
     };
-    // An older binary makes an empty one where there is none, and only then sees that the database is not for it.
+    // The column family may be an empty one that an older binary created before it rejected the
+    // database.
     if !directory.exists() {
-        let draft = directory.with_extension("draft");
-        remove(&draft)?;
-        // If there is no room for it, an older binary can go on.
-        write(db, &log, &meta, &draft).inspect_err(|_| drop(remove(&draft)))?;
-        claim(db, &meta)?;
-        fs::rename(&draft, directory)?;
+        let staging = directory.with_extension("draft");
+        remove(&staging)?;
+        // If the disk is too full for the copy, an older binary can still use the store.
+        write(db, &log, &meta, &staging).inspect_err(|_| drop(remove(&staging)))?;
+        write_format(db, &meta)?;
+        fs::rename(&staging, directory)?;
         File::open(directory.join(".."))?.sync_all()?;
     }
     drop(log);
     db.drop_cf(Column::RaftLog.name()).map_err(io_error)?;
-    KNOWN.iter().try_for_each(|name| db.delete_cf(&meta, name).map_err(io_error))
+    LOG_META_ROWS.iter().try_for_each(|name| db.delete_cf(&meta, name).map_err(io_error))
 }
 
-/// Writes the log of a database into a directory, durably.
+/// Durably copies the database's log to a WAL in `directory`.
 fn write(
     db: &Db,
     log: &Arc<BoundColumnFamily<'_>>,
@@ -61,30 +63,31 @@ fn write(
     directory: &Path,
 ) -> io::Result<()> {
     let get = |name: &[u8]| db.get_cf(meta, name).map_err(io_error);
-    let journal = Journal::open(directory)?;
-    let mut piece = Batch::default();
-    for name in KNOWN {
+    let wal = Wal::open(directory)?;
+    let mut chunk = Batch::default();
+    for name in LOG_META_ROWS {
         if let Some(row) = get(name)? {
-            piece.put(Column::LogMeta, name.to_vec(), row.into());
+            chunk.put(Column::LogMeta, name.to_vec(), row.into());
         }
     }
     let purged: Option<record::LogId> = get(b"purged")?.map(|row| record::decode(&row)).transpose()?;
     let first = purged.map_or(0, |purged| purged.index + 1);
-    rows(db.raw_iterator_cf(log), &columns::log_key(first), &mut |key, value| {
-        piece.put(Column::RaftLog, key.to_vec(), Bytes::copy_from_slice(value));
-        if piece.size >= PIECE {
-            journal.write(&std::mem::take(&mut piece).ops)?;
+    visit_rows(db.raw_iterator_cf(log), &columns::log_key(first), &mut |key, value| {
+        chunk.put(Column::RaftLog, key.to_vec(), Bytes::copy_from_slice(value));
+        if chunk.size >= BATCH_SIZE {
+            wal.write(&std::mem::take(&mut chunk).ops)?;
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    journal.write(&piece.ops)?;
-    journal.sync()
+    wal.write(&chunk.ops)?;
+    wal.sync()
 }
 
-/// Writes that the database is of the present format: an older binary would take one without its log for an empty one.
-fn claim(db: &Db, meta: &Arc<BoundColumnFamily<'_>>) -> io::Result<()> {
+/// Marks the database with the current format. An older binary would otherwise treat a database
+/// without a log as empty.
+fn write_format(db: &Db, meta: &Arc<BoundColumnFamily<'_>>) -> io::Result<()> {
     let mut batch = Batch::default();
-    format::claim(&mut batch)?;
+    format::write_version(&mut batch)?;
     for op in batch.ops {
         if let Op::Put(_, key, value) = op {
             db.put_cf_opt(meta, key, value, &synced()).map_err(io_error)?;

@@ -1,95 +1,96 @@
-//! What waits, for how long, and what becomes of it when it cannot be written.
+//! Tests of buffering, flush triggers and flush failures.
 
 use super::*;
 use crate::{
     integrity::fault::Fault,
     storage::{
-        Memory, Trouble, look,
-        tests::{appended, keys, put},
+        DiskFault, MemoryEngine,
+        tests::{append_entry, keys, put},
+        with_view,
     },
 };
 
-/// An engine to which one row was applied, and what is below it.
-fn applied_to() -> (Buffered, Memory) {
-    let below = Memory::new();
-    let buffered = Buffered::new(Arc::new(below.clone()), Fence::new());
+/// Returns a buffered engine with one pending row, and the underlying engine.
+fn with_pending_row() -> (BufferedEngine, MemoryEngine) {
+    let inner = MemoryEngine::new();
+    let buffered = BufferedEngine::new(Arc::new(inner.clone()), Fence::new());
     buffered.apply(put(Column::Lease, "a", "1")).unwrap();
-    (buffered, below)
+    (buffered, inner)
 }
 
 #[test]
-fn small_changes_wait_until_there_are_enough_of_them_whatever_the_log_does() {
-    let (buffered, below) = applied_to();
-    buffered.write(appended(1)).unwrap();
+fn small_changes_stay_buffered_across_log_operations() {
+    let (buffered, inner) = with_pending_row();
+    buffered.write(append_entry(1)).unwrap();
     buffered.sync().unwrap();
     buffered.reclaim(Column::RaftLog).unwrap();
     let half = "x".repeat(CAPACITY / 2);
     buffered.apply(put(Column::Lease, "b", &half)).unwrap();
-    assert!(keys(&below, Column::Lease).is_empty());
+    assert!(keys(&inner, Column::Lease).is_empty());
     buffered.apply(put(Column::Lease, "c", &half)).unwrap();
-    assert_eq!(keys(&below, Column::Lease), ["a", "b", "c"]);
+    assert_eq!(keys(&inner, Column::Lease), ["a", "b", "c"]);
 }
 
 #[test]
-fn whatever_else_is_done_to_the_state_comes_after_what_waits() {
-    let deeds: [fn(&Buffered); 6] = [
-        |engine| look(engine, |_| Ok(())).unwrap(),
-        |engine| engine.settle().unwrap(),
+fn state_operations_flush_the_buffer_first() {
+    let operations: [fn(&BufferedEngine); 6] = [
+        |engine| with_view(engine, |_| Ok(())).unwrap(),
+        |engine| engine.persist_state().unwrap(),
         |engine| engine.reclaim(Column::History).unwrap(),
         |engine| engine.write(put(Column::History, "b", "")).unwrap(),
         |engine| engine.apply(put(Column::History, "b", &"x".repeat(CAPACITY))).unwrap(),
-        Buffered::close,
+        BufferedEngine::close,
     ];
-    for (number, deed) in deeds.into_iter().enumerate() {
-        let (buffered, below) = applied_to();
-        deed(&buffered);
-        assert_eq!(keys(&below, Column::Lease), ["a"], "{number}");
+    for (number, operation) in operations.into_iter().enumerate() {
+        let (buffered, inner) = with_pending_row();
+        operation(&buffered);
+        assert_eq!(keys(&inner, Column::Lease), ["a"], "{number}");
     }
 }
 
 #[test]
-fn nothing_waits_for_an_engine_that_is_busy() {
-    let (buffered, below) = applied_to();
-    buffered.settle().unwrap();
-    below.set_trouble(Trouble { delay: Duration::from_secs(1), ..Trouble::default() });
+fn busy_engine_bypasses_the_buffer() {
+    let (buffered, inner) = with_pending_row();
+    buffered.persist_state().unwrap();
+    inner.set_fault(DiskFault { delay: Duration::from_secs(1), ..DiskFault::default() });
     buffered.apply(put(Column::Lease, "b", "1")).unwrap();
-    assert_eq!(keys(&below, Column::Lease), ["a", "b"]);
+    assert_eq!(keys(&inner, Column::Lease), ["a", "b"]);
 }
 
 #[test]
-fn a_store_that_was_fenced_with_a_healthy_disk_keeps_all_that_it_had_applied() {
-    let (buffered, below) = applied_to();
-    buffered.fence.raise(Fault::Ended("agreement has ended".to_owned()));
+fn close_flushes_when_fenced_with_healthy_disk() {
+    let (buffered, inner) = with_pending_row();
+    buffered.fence.raise(Fault::RaftStopped("agreement has ended".to_owned()));
     assert!(buffered.apply(put(Column::Lease, "b", "1")).is_err());
     buffered.close();
-    assert_eq!(keys(&below, Column::Lease), ["a"]);
+    assert_eq!(keys(&inner, Column::Lease), ["a"]);
 }
 
 #[test]
-fn what_was_applied_to_a_state_does_not_end_up_in_the_one_that_replaces_it() {
-    let (buffered, _) = applied_to();
+fn replace_does_not_inherit_buffered_rows() {
+    let (buffered, _) = with_pending_row();
     buffered.replace(&mut std::iter::empty(), Batch::default()).unwrap();
     assert!(keys(&buffered, Column::Lease).is_empty());
 }
 
 #[test]
-fn of_what_a_state_says_about_itself_the_last_word_is_written_and_no_other() {
+fn only_last_value_of_meta_row_is_written() {
     let mut batch = Batch::default();
     for (key, value) in [("applied", "1"), ("membership", "1"), ("applied", "2")] {
         batch.append(put(Column::StateMeta, key, value));
     }
     let mut last = put(Column::StateMeta, "membership", "1");
     last.append(put(Column::StateMeta, "applied", "2"));
-    let written = condensed(batch);
+    let written = coalesce_meta(batch);
     assert_eq!((written.ops, written.size), (last.ops, last.size));
 }
 
 #[test]
-fn nobody_reads_a_state_that_lacks_what_could_not_be_written() {
-    let (buffered, below) = applied_to();
-    below.set_trouble(Trouble { full: true, ..Trouble::default() });
-    assert!(look(&buffered, |_| Ok(())).is_err());
+fn failed_flush_fences_all_reads() {
+    let (buffered, inner) = with_pending_row();
+    inner.set_fault(DiskFault { full: true, ..DiskFault::default() });
+    assert!(with_view(&buffered, |_| Ok(())).is_err());
     assert!(matches!(buffered.fence.fault(), Some(Fault::Full(_))), "{:?}", buffered.fence.fault());
-    below.set_trouble(Trouble::default());
-    assert!(look(&buffered, |_| Ok(())).is_err());
+    inner.set_fault(DiskFault::default());
+    assert!(with_view(&buffered, |_| Ok(())).is_err());
 }

@@ -1,51 +1,53 @@
-//! When a disk that is short of room is given back what was deleted from the state: what stays is written anew for that, all of it (pure).
+//! Defragmentation schedule for a disk that is low on space (pure).
 //!
-//! Invariant: it is written after a deletion that was worth it, a few times, and hardly ever else: a disk may be short of room for days because of
-//! others, and is not to be worn out meanwhile.
+//! Reclaiming the space of deleted data rewrites all live data.
+//!
+//! Invariant: defragmentation runs a few times after a large enough deletion and rarely otherwise.
+//! Other programs may keep a disk nearly full for days, and it must not be worn out in that time.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::WORTH;
+use super::MIN_RECLAIM_BYTES;
 
-/// What was deleted is let go of first, and swept away: before that, nothing is given back.
-const SOON: Duration = Duration::from_secs(10);
+/// Delay after a deletion. Space can be reclaimed only after logical and physical compaction.
+const INITIAL_DELAY: Duration = Duration::from_secs(10);
 
-/// It may have been too early. So it is tried again, ever more seldom, and at least so often.
-const SELDOM: Duration = Duration::from_secs(600);
+/// An attempt may have been too early, so it is repeated with exponential backoff up to this delay.
+const MAX_DELAY: Duration = Duration::from_secs(600);
 
-/// When the state is written anew.
+/// Decides when to defragment the state.
 #[derive(Debug)]
-pub(super) struct Anew {
-    /// How many bytes of values had been replaced or deleted when that was last worth it.
+pub(super) struct DefragSchedule {
+    /// Total bytes of replaced or deleted values when the threshold was last reached.
     outdated: u64,
-    /// So many more are worth it again.
-    worth: u64,
+    /// Additional bytes that trigger the next defragmentation.
+    threshold: u64,
     due: Instant,
-    pause: Duration,
+    delay: Duration,
 }
 
-impl Anew {
-    /// At once, and then as said.
+impl DefragSchedule {
+    /// Creates a schedule whose first attempt is due immediately.
     pub(super) const fn new(now: Instant, outdated: u64) -> Self {
-        Self { outdated, worth: WORTH, due: now, pause: SOON }
+        Self { outdated, threshold: MIN_RECLAIM_BYTES, due: now, delay: INITIAL_DELAY }
     }
 
-    /// Whether it is to be written now that so many bytes are `outdated`.
+    /// Returns whether to defragment now, given the total `outdated` bytes.
     pub(super) fn is_due(&mut self, now: Instant, outdated: u64) -> bool {
-        if outdated >= self.outdated + self.worth {
-            (self.outdated, self.pause) = (outdated, SOON);
-            self.due = self.due.min(now + SOON);
+        if outdated >= self.outdated + self.threshold {
+            (self.outdated, self.delay) = (outdated, INITIAL_DELAY);
+            self.due = self.due.min(now + INITIAL_DELAY);
         }
         now >= self.due
     }
 
-    /// It was tried, and so many bytes were written: none if they would have found no room.
-    pub(super) fn tried(&mut self, now: Instant, written: u64) {
-        self.worth = WORTH.max(written / 4);
-        self.due = now + self.pause;
-        self.pause = SELDOM.min(self.pause * 2);
+    /// Records an attempt that wrote `written` bytes, or zero if there was not enough space.
+    pub(super) fn record_attempt(&mut self, now: Instant, written: u64) {
+        self.threshold = MIN_RECLAIM_BYTES.max(written / 4);
+        self.due = now + self.delay;
+        self.delay = MAX_DELAY.min(self.delay * 2);
     }
 }
 
@@ -56,33 +58,33 @@ mod tests {
     const MEBIBYTE: u64 = 1 << 20;
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_deleted_is_given_back_within_half_a_minute_and_then_tried_ever_more_seldom() {
+    async fn defrag_follows_deletion_then_backs_off() {
         let start = Instant::now();
-        let mut anew = Anew::new(start, 0);
+        let mut schedule = DefragSchedule::new(start, 0);
         let mut written = Vec::new();
         for second in 0..2000 {
             let now = start + Duration::from_secs(second);
-            if anew.is_due(now, if second < 1000 { 0 } else { 30 * MEBIBYTE }) {
+            if schedule.is_due(now, if second < 1000 { 0 } else { 30 * MEBIBYTE }) {
                 written.push(second);
-                anew.tried(now, 50 * MEBIBYTE);
+                schedule.record_attempt(now, 50 * MEBIBYTE);
             }
         }
         assert_eq!(written, [0, 10, 30, 70, 150, 310, 630, 1010, 1020, 1040, 1080, 1160, 1320, 1640]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_that_stays_short_of_room_is_not_worn_out_by_what_is_replaced_all_the_time() {
+    async fn steady_updates_do_not_cause_constant_defrag() {
         let start = Instant::now();
-        let mut anew = Anew::new(start, 0);
+        let mut schedule = DefragSchedule::new(start, 0);
         let mut written = 0;
         for second in 0..3600 {
             let now = start + Duration::from_secs(second);
-            // The reports of a few hundred pods.
-            if anew.is_due(now, second * 60_000) {
+            // About the rate of status updates from a few hundred pods.
+            if schedule.is_due(now, second * 60_000) {
                 written += 1;
-                anew.tried(now, 50 * MEBIBYTE);
+                schedule.record_attempt(now, 50 * MEBIBYTE);
             }
         }
-        assert!(written < 100, "it was written anew {written} times in an hour");
+        assert!(written < 100, "defragmented {written} times in an hour");
     }
 }

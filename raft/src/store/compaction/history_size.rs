@@ -1,35 +1,38 @@
-//! How large the past is, and up to where it goes when that is too much, however new it is (pure).
+//! Size limit for MVCC history, regardless of its age (pure).
 //!
-//! Invariant: it is known roughly, to a sixteenth of what may stay. What was there when the store was opened weighs nothing, and goes first.
+//! Invariant: the size is tracked to within a sixteenth of the limit. History from before the store
+//! was opened counts as zero bytes and is compacted first.
 
 use std::collections::VecDeque;
 
 use quorate_proto::kv::txn::Revision;
 
-/// What the past weighs.
+/// Tracks the size of the history.
 #[derive(Debug)]
-pub(super) struct Excess {
-    /// So many bytes of it may stay.
-    most: u64,
-    /// How many bytes of values had been replaced or deleted, and the newest revision then, oldest first.
-    seen: VecDeque<(u64, Revision)>,
+pub(super) struct HistorySize {
+    /// Size limit in bytes.
+    limit: u64,
+    /// Samples of the total bytes replaced or deleted and the latest revision at that time, oldest
+    /// first.
+    samples: VecDeque<(u64, Revision)>,
 }
 
-impl Excess {
-    pub(super) const fn new(most: u64) -> Self {
-        Self { most, seen: VecDeque::new() }
+impl HistorySize {
+    pub(super) const fn new(limit: u64) -> Self {
+        Self { limit, samples: VecDeque::new() }
     }
 
-    /// Up to which revision the past is to go; `None`: all of it may stay. So many bytes are `outdated` by now, at the newest revision.
-    pub(super) fn upto(&mut self, outdated: u64, revision: Revision) -> Option<Revision> {
+    /// Returns the revision to compact at, or `None` if the history is within the limit. `outdated`
+    /// is the total bytes replaced or deleted as of the latest `revision`.
+    pub(super) fn compaction_target(&mut self, outdated: u64, revision: Revision) -> Option<Revision> {
         let since = |before: u64| outdated.saturating_sub(before);
-        if self.seen.back().is_none_or(|(before, _)| since(*before) > self.most / 16) {
-            self.seen.push_back((outdated, revision));
+        if self.samples.back().is_none_or(|(before, _)| since(*before) > self.limit / 16) {
+            self.samples.push_back((outdated, revision));
         }
-        while self.seen.get(1).is_some_and(|(before, _)| since(*before) > self.most) {
-            self.seen.pop_front();
+        while self.samples.get(1).is_some_and(|(before, _)| since(*before) > self.limit) {
+            self.samples.pop_front();
         }
-        self.seen.front().filter(|(before, _)| since(*before) > self.most).map(|(_, revision)| *revision)
+        self.samples.front().filter(|(before, _)| since(*before) > self.limit).map(|(_, revision)| *revision)
     }
 }
 
@@ -38,22 +41,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_of_the_past_stays_than_may_but_for_a_sixteenth() {
-        let mut excess = Excess::new(1600);
+    fn history_stays_within_a_sixteenth_of_the_limit() {
+        let mut history = HistorySize::new(1600);
         for revision in 1..1000 {
-            // Each of them replaces ten bytes.
-            let upto = excess.upto(revision * 10, Revision(revision)).map_or(0, |upto| upto.0);
-            let stays = revision - upto;
-            assert!(stays <= 172 && (upto == 0 || stays > 160), "{stays} stay at {revision}");
+            // Each revision replaces ten bytes.
+            let upto = history.compaction_target(revision * 10, Revision(revision)).map_or(0, |upto| upto.0);
+            let retained = revision - upto;
+            assert!(retained <= 172 && (upto == 0 || retained > 160), "{retained} revisions retained at {revision}");
         }
-        assert!(excess.seen.len() <= 18);
+        assert!(history.samples.len() <= 18);
     }
 
     #[test]
-    fn what_was_there_before_goes_first() {
-        let mut excess = Excess::new(1600);
-        assert_eq!(excess.upto(0, Revision(5000)), None);
-        assert_eq!(excess.upto(1600, Revision(5001)), None);
-        assert_eq!(excess.upto(1601, Revision(5002)), Some(Revision(5000)));
+    fn preexisting_history_is_compacted_first() {
+        let mut history = HistorySize::new(1600);
+        assert_eq!(history.compaction_target(0, Revision(5000)), None);
+        assert_eq!(history.compaction_target(1600, Revision(5001)), None);
+        assert_eq!(history.compaction_target(1601, Revision(5002)), Some(Revision(5000)));
     }
 }

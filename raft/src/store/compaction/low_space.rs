@@ -1,46 +1,59 @@
-//! What stays of the past while a disk is short of room (pure): of a large one the last seconds, so that whoever watches is told what happened. A
-//! small one stays as long as ever: to let go of it would cut off watches and lists, and give back nothing.
+//! History retention while disk space is low (pure).
 //!
-//! Invariant: once nothing is written any more, all of the past is let go of, and then nothing more is to be done.
+//! A large history is cut to the last few seconds, so that watchers still receive every event. A
+//! small one is retained as usual, because compacting it would break watches and lists without
+//! freeing space.
+//!
+//! Invariant: once writes stop, the entire history is compacted and nothing more is due.
 
 use std::time::Duration;
 
 use quorate_proto::kv::txn::Revision;
 use tokio::time::Instant;
 
-use super::{Due, WORTH};
+use super::{MIN_RECLAIM_BYTES, NextCompaction};
 
-/// Of a past that is large, what is older than this goes, and no more often than this.
-const BRIEF: Duration = Duration::from_secs(5);
+/// Retention time of a large history, and the minimum interval between its compactions.
+const LOW_SPACE_RETENTION: Duration = Duration::from_secs(5);
 
-/// How far the past is to go next.
+/// Schedules compactions while disk space is low.
 #[derive(Debug)]
-pub(super) struct Brief {
-    /// How long a past stays that is small.
+pub(super) struct LowSpacePolicy {
+    /// Retention time of a small history.
     time: Duration,
-    /// The newest revision at a moment, and how many bytes of values had been replaced or deleted by then.
-    noted: Option<(Instant, Revision, u64)>,
-    /// So many had been when the past went last. Before that nobody knows how large it is.
-    gone: Option<u64>,
+    /// The next compaction candidate: its time, its revision, and the total bytes replaced or
+    /// deleted by then.
+    candidate: Option<(Instant, Revision, u64)>,
+    /// Total bytes replaced or deleted at the last compaction. The size of the history is unknown
+    /// before the first one.
+    compacted_bytes: Option<u64>,
 }
 
-impl Brief {
+impl LowSpacePolicy {
     pub(super) const fn new(time: Duration) -> Self {
-        Self { time, noted: None, gone: None }
+        Self { time, candidate: None, compacted_bytes: None }
     }
 
-    /// What is to be done, when the store is at `revision` and has been compacted at `compacted`, and so many bytes are `outdated` by now.
-    pub(super) fn due(&mut self, now: Instant, revision: Revision, compacted: Revision, outdated: u64) -> Due {
-        if let Some((_, _, before)) = self.noted.take_if(|(_, noted, _)| *noted <= compacted) {
-            self.gone = Some(before);
+    /// Returns the next compaction for a store that is at `revision`, is compacted at `compacted`,
+    /// and has `outdated` bytes in total.
+    pub(super) fn due(
+        &mut self,
+        now: Instant,
+        revision: Revision,
+        compacted: Revision,
+        outdated: u64,
+    ) -> NextCompaction {
+        if let Some((_, _, before)) = self.candidate.take_if(|(_, candidate, _)| *candidate <= compacted) {
+            self.compacted_bytes = Some(before);
         }
         if revision <= compacted {
-            return Due::Never;
+            return NextCompaction::Never;
         }
-        let (at, noted, _) = *self.noted.get_or_insert((now, revision, outdated));
-        let is_large = self.gone.is_none_or(|gone| outdated >= gone + WORTH);
-        let until = at + if is_large { BRIEF } else { self.time };
-        if now < until { Due::At(until) } else { Due::Now(noted) }
+        let (at, candidate, _) = *self.candidate.get_or_insert((now, revision, outdated));
+        let is_large =
+            self.compacted_bytes.is_none_or(|compacted_bytes| outdated >= compacted_bytes + MIN_RECLAIM_BYTES);
+        let until = at + if is_large { LOW_SPACE_RETENTION } else { self.time };
+        if now < until { NextCompaction::At(until) } else { NextCompaction::Now(candidate) }
     }
 }
 
@@ -51,36 +64,36 @@ mod tests {
     const TIME: Duration = Duration::from_secs(300);
 
     #[tokio::test(start_paused = true)]
-    async fn all_but_the_last_seconds_goes_and_in_the_end_those_too() {
-        let (mut brief, start) = (Brief::new(TIME), Instant::now());
+    async fn large_history_is_compacted_after_five_seconds() {
+        let (mut policy, start) = (LowSpacePolicy::new(TIME), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
         let mut due = |seconds, revision, compacted| {
-            // Each revision replaces a mebibyte.
-            brief.due(after(seconds), Revision(revision), Revision(compacted), revision << 20)
+            // Each revision replaces 1 MiB.
+            policy.due(after(seconds), Revision(revision), Revision(compacted), revision << 20)
         };
-        assert_eq!(due(0, 100, 40), Due::At(after(5)));
-        assert_eq!(due(3, 130, 40), Due::At(after(5)));
-        assert_eq!(due(5, 150, 40), Due::Now(Revision(100)));
-        assert_eq!(due(6, 150, 100), Due::At(after(11)));
-        assert_eq!(due(11, 150, 100), Due::Now(Revision(150)));
-        assert_eq!(due(12, 150, 150), Due::Never);
-        assert_eq!(due(100, 160, 150), Due::At(after(105)), "what is new stays a while again");
+        assert_eq!(due(0, 100, 40), NextCompaction::At(after(5)));
+        assert_eq!(due(3, 130, 40), NextCompaction::At(after(5)));
+        assert_eq!(due(5, 150, 40), NextCompaction::Now(Revision(100)));
+        assert_eq!(due(6, 150, 100), NextCompaction::At(after(11)));
+        assert_eq!(due(11, 150, 100), NextCompaction::Now(Revision(150)));
+        assert_eq!(due(12, 150, 150), NextCompaction::Never);
+        assert_eq!(due(100, 160, 150), NextCompaction::At(after(105)), "new revisions are retained for a while");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn watches_and_lists_are_not_cut_off_for_a_past_that_takes_hardly_any_room() {
-        let (mut brief, start) = (Brief::new(TIME), Instant::now());
+    async fn small_history_keeps_normal_retention() {
+        let (mut policy, start) = (LowSpacePolicy::new(TIME), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
         let mut due = |seconds, revision, compacted| {
-            // Each revision replaces a kibibyte.
-            brief.due(after(seconds), Revision(revision), Revision(compacted), revision << 10)
+            // Each revision replaces 1 KiB.
+            policy.due(after(seconds), Revision(revision), Revision(compacted), revision << 10)
         };
-        assert_eq!(due(0, 100, 40), Due::At(after(5)), "nobody knows how much there is");
-        assert_eq!(due(5, 100, 40), Due::Now(Revision(100)));
-        assert_eq!(due(6, 101, 100), Due::At(after(306)));
-        assert_eq!(due(305, 3000, 100), Due::At(after(306)));
-        assert_eq!(due(306, 3000, 100), Due::Now(Revision(101)));
-        assert_eq!(due(307, 3000, 101), Due::At(after(607)));
-        assert_eq!(due(310, 6000, 101), Due::At(after(312)), "it has become large");
+        assert_eq!(due(0, 100, 40), NextCompaction::At(after(5)), "the size of the history is unknown");
+        assert_eq!(due(5, 100, 40), NextCompaction::Now(Revision(100)));
+        assert_eq!(due(6, 101, 100), NextCompaction::At(after(306)));
+        assert_eq!(due(305, 3000, 100), NextCompaction::At(after(306)));
+        assert_eq!(due(306, 3000, 100), NextCompaction::Now(Revision(101)));
+        assert_eq!(due(307, 3000, 101), NextCompaction::At(after(607)));
+        assert_eq!(due(310, 6000, 101), NextCompaction::At(after(312)), "the history has become large");
     }
 }

@@ -1,9 +1,10 @@
-//! How long each lease has left: known to the leader alone, in memory.
+//! Lease expiry tracking, held only in the leader's memory.
 //!
-//! Invariant: a lease never ends early. A node that comes to lead gives every lease its full time again, since it cannot know what its
-//! predecessor had promised; whoever keeps a lease alive is believed from the moment of asking, confirmed by a majority after it; and once
-//! a lease is being ended, nobody is told that it lives, not even by a leader that was cut off and is heard again in the same term: what it
-//! had proposed may still be decided.
+//! Invariant: a lease never expires early. A new leader resets every lease to its full TTL, because
+//! it cannot know which renewals its predecessor granted. A keep-alive counts from the time of the
+//! request, and a quorum confirms leadership after that. Once revocation has started, the lease is
+//! never reported as alive, even by a leader that was partitioned and resumes in the same term,
+//! because its proposal may still commit.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,115 +13,119 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     testing::mutants::{self, Mutant},
-    transport::rpc::Left,
+    transport::rpc::LeaseTtl,
     watch::Leases,
 };
 
-/// What the leader remembers of leases.
+/// The leader's table of lease deadlines.
 #[derive(Debug)]
-pub(crate) struct Beats {
-    /// The term that is led; `None` on a node that does not lead.
+pub(crate) struct LeaseExpiry {
+    /// The term in which this node is leader, or `None` if it is not the leader.
     term: Option<u64>,
-    /// The term that was led last.
-    led: Option<u64>,
-    /// As of that term.
-    leases: BTreeMap<LeaseId, Beat>,
-    /// All leases there are.
+    /// The last term in which this node was leader.
+    last_led_term: Option<u64>,
+    /// Deadlines as of that term.
+    leases: BTreeMap<LeaseId, LeaseTimer>,
+    /// All granted leases.
     granted: watch::Receiver<Leases>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Beat {
+struct LeaseTimer {
     granted: u64,
     ttl: Duration,
-    ends: Instant,
-    /// It is being ended.
-    ending: bool,
+    expires_at: Instant,
+    /// Whether revocation has started.
+    revoking: bool,
 }
 
-/// What came of asking for a lease.
+/// The result of a lease lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asked {
-    Left(Left),
-    /// It was never granted, or has ended.
+pub(crate) enum LeaseLookup {
+    Alive(LeaseTtl),
+    /// The lease was never granted or has expired.
     NoLease,
-    /// Only the leader knows.
+    /// This node is not the leader, so it has no deadlines.
     NotLeading,
 }
 
-impl Beats {
+impl LeaseExpiry {
     pub(crate) const fn new(granted: watch::Receiver<Leases>) -> Self {
-        Self { term: None, led: None, leases: BTreeMap::new(), granted }
+        Self { term: None, last_led_term: None, leases: BTreeMap::new(), granted }
     }
 
-    /// Takes note of the term that is led, if any, and of the leases there are.
-    pub(crate) fn note(&mut self, now: Instant, term: Option<u64>) {
-        // That is asked with every beat, and leases may be many: they are looked at only when one was granted or has ended.
+    /// Updates the table with the current leadership term, if any, and the set of granted leases.
+    pub(crate) fn refresh(&mut self, now: Instant, term: Option<u64>) {
+        // This runs on every heartbeat and leases may be numerous, so scan them only after a grant
+        // or a revocation.
         if self.term == term && !self.granted.has_changed().unwrap_or_default() {
             return;
         }
-        let anew = self.term != term;
+        let term_changed = self.term != term;
         self.term = term;
         if term.is_none() {
             return;
         }
-        if anew {
-            let again = self.led == term;
-            self.led = term;
+        if term_changed {
+            let same_term = self.last_led_term == term;
+            self.last_led_term = term;
             if !mutants::is(Mutant::LeaseRemembered) {
-                self.leases.retain(|_, beat| again && beat.ending);
+                self.leases.retain(|_, timer| same_term && timer.revoking);
             }
         }
         let granted = self.granted.borrow_and_update();
-        self.leases.retain(|lease, beat| granted.get(lease).is_some_and(|row| row.granted == beat.granted));
+        self.leases.retain(|lease, timer| granted.get(lease).is_some_and(|row| row.granted == timer.granted));
         for (lease, row) in &*granted {
             let ttl = Duration::from_secs(row.ttl_seconds);
-            let left = if anew && mutants::is(Mutant::AbsentDeleted) { Duration::ZERO } else { ttl };
-            let beat = Beat { granted: row.granted, ttl, ends: now + left, ending: false };
-            self.leases.entry(*lease).or_insert(beat);
+            let left = if term_changed && mutants::is(Mutant::AbsentDeleted) { Duration::ZERO } else { ttl };
+            let timer = LeaseTimer { granted: row.granted, ttl, expires_at: now + left, revoking: false };
+            self.leases.entry(*lease).or_insert(timer);
         }
     }
 
-    /// What a lease has left; kept alive since `asked`, if that is given.
-    pub(crate) fn ask(&mut self, now: Instant, lease: LeaseId, asked: Option<Instant>) -> Asked {
+    /// Returns a lease's remaining TTL. If `requested_at` is given, first renews the lease from
+    /// that time.
+    pub(crate) fn lookup(&mut self, now: Instant, lease: LeaseId, requested_at: Option<Instant>) -> LeaseLookup {
         if self.term.is_none() {
-            return Asked::NotLeading;
+            return LeaseLookup::NotLeading;
         }
         match self.leases.get_mut(&lease) {
-            Some(beat) if !beat.ending => {
-                if let Some(asked) = asked {
-                    let from = if mutants::is(Mutant::LeaseProlonged) { beat.ends } else { asked };
-                    beat.ends = beat.ends.max(from + beat.ttl);
+            Some(timer) if !timer.revoking => {
+                if let Some(requested_at) = requested_at {
+                    let from = if mutants::is(Mutant::LeaseProlonged) { timer.expires_at } else { requested_at };
+                    timer.expires_at = timer.expires_at.max(from + timer.ttl);
                 }
-                let remaining = beat.ends.saturating_duration_since(now);
+                let remaining = timer.expires_at.saturating_duration_since(now);
                 let remaining_millis = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
-                Asked::Left(Left { ttl_seconds: beat.ttl.as_secs(), remaining_millis })
+                LeaseLookup::Alive(LeaseTtl { ttl_seconds: timer.ttl.as_secs(), remaining_millis })
             }
-            _ => Asked::NoLease,
+            _ => LeaseLookup::NoLease,
         }
     }
 
-    /// When the next lease ends.
-    pub(crate) fn next(&self) -> Option<Instant> {
+    /// Returns the earliest lease deadline.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.term?;
-        self.leases.values().map(|beat| beat.ends).min()
+        self.leases.values().map(|timer| timer.expires_at).min()
     }
 
-    /// Begins to end the leases whose time is over, if `term` is still the one that is led: which, and the entries that granted them.
-    pub(crate) fn end(&mut self, now: Instant, term: u64) -> Vec<(LeaseId, u64)> {
+    /// Marks expired leases as being revoked, if this node is still leader in `term`. Returns them
+    /// with the indexes of the entries that granted them.
+    pub(crate) fn begin_revoking(&mut self, now: Instant, term: u64) -> Vec<(LeaseId, u64)> {
         if self.term != Some(term) {
             return Vec::new();
         }
         let now = if mutants::is(Mutant::LeaseByWallClock) { now + Duration::from_secs(3600) } else { now };
-        let over = self.leases.iter_mut().filter(|(_, beat)| beat.ends <= now);
-        over.map(|(lease, beat)| {
-            beat.ending = true;
-            (*lease, beat.granted)
-        })
-        .collect()
+        let expired = self.leases.iter_mut().filter(|(_, timer)| timer.expires_at <= now);
+        expired
+            .map(|(lease, timer)| {
+                timer.revoking = true;
+                (*lease, timer.granted)
+            })
+            .collect()
     }
 
-    /// The term that is led.
+    /// Returns the term in which this node is leader.
     pub(crate) const fn term(&self) -> Option<u64> {
         self.term
     }
@@ -141,94 +146,98 @@ mod tests {
         [(lease(1), LeaseRow { ttl_seconds: 10, granted, keys: 0 })].into()
     }
 
-    /// What a node remembers that knows of one lease, and who tells it of others.
-    fn beats() -> (Beats, watch::Sender<Leases>) {
-        let (told, leases) = watch::channel(granted(7));
-        (Beats::new(leases), told)
+    /// Returns a table with one granted lease, and the sender that updates its set of leases.
+    fn new_expiry() -> (LeaseExpiry, watch::Sender<Leases>) {
+        let (sender, leases) = watch::channel(granted(7));
+        (LeaseExpiry::new(leases), sender)
     }
 
-    fn left(asked: Asked) -> Duration {
-        match asked {
-            Asked::Left(left) => Duration::from_millis(left.remaining_millis),
+    fn remaining_ttl(requested_at: LeaseLookup) -> Duration {
+        match requested_at {
+            LeaseLookup::Alive(left) => Duration::from_millis(left.remaining_millis),
             other => panic!("{other:?}"),
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_that_is_kept_alive_gets_its_full_time_from_when_that_was_asked() {
-        let ((mut beats, _told), start) = (beats(), Instant::now());
-        beats.note(start, Some(1));
-        let asked = start + Duration::from_secs(9);
-        let answered = asked + Duration::from_secs(3);
-        assert_eq!(left(beats.ask(answered, lease(1), Some(asked))), Duration::from_secs(7));
-        assert!(beats.end(asked + TTL - Duration::from_millis(1), 1).is_empty(), "not early");
-        assert_eq!(beats.end(asked + TTL, 1), [(lease(1), 7)]);
+    async fn keep_alive_counts_from_request_time() {
+        let ((mut expiry, _sender), start) = (new_expiry(), Instant::now());
+        expiry.refresh(start, Some(1));
+        let requested_at = start + Duration::from_secs(9);
+        let responded_at = requested_at + Duration::from_secs(3);
+        assert_eq!(remaining_ttl(expiry.lookup(responded_at, lease(1), Some(requested_at))), Duration::from_secs(7));
+        assert!(expiry.begin_revoking(requested_at + TTL - Duration::from_millis(1), 1).is_empty(), "not early");
+        assert_eq!(expiry.begin_revoking(requested_at + TTL, 1), [(lease(1), 7)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_comes_to_lead_gives_every_lease_its_full_time_again() {
-        let ((mut beats, _told), start) = (beats(), Instant::now());
-        beats.note(start, Some(1));
+    async fn new_leader_resets_leases_to_full_ttl() {
+        let ((mut expiry, _sender), start) = (new_expiry(), Instant::now());
+        expiry.refresh(start, Some(1));
         let later = start + TTL;
-        beats.note(later, Some(2));
-        assert!(beats.end(later, 2).is_empty());
-        assert_eq!(beats.next(), Some(later + TTL));
+        expiry.refresh(later, Some(2));
+        assert!(expiry.begin_revoking(later, 2).is_empty());
+        assert_eq!(expiry.next_deadline(), Some(later + TTL));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_does_not_lead_ends_nothing_and_knows_nothing() {
-        let ((mut beats, _told), start) = (beats(), Instant::now());
-        beats.note(start, Some(1));
-        beats.note(start, None);
-        assert_eq!((beats.next(), beats.ask(start, lease(1), None)), (None, Asked::NotLeading));
-        assert!(beats.end(start + TTL, 1).is_empty());
+    async fn follower_neither_expires_nor_reports_leases() {
+        let ((mut expiry, _sender), start) = (new_expiry(), Instant::now());
+        expiry.refresh(start, Some(1));
+        expiry.refresh(start, None);
+        assert_eq!((expiry.next_deadline(), expiry.lookup(start, lease(1), None)), (None, LeaseLookup::NotLeading));
+        assert!(expiry.begin_revoking(start + TTL, 1).is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_told_that_a_lease_lives_which_is_being_ended() {
-        let ((mut beats, _told), start) = (beats(), Instant::now());
-        beats.note(start, Some(1));
-        assert_eq!(beats.end(start + TTL, 1).len(), 1);
-        assert_eq!(beats.ask(start + TTL, lease(1), Some(start + TTL)), Asked::NoLease);
-        assert_eq!(beats.end(start + TTL, 1).len(), 1, "tried again until it has ended");
+    async fn lease_being_revoked_is_not_reported_alive() {
+        let ((mut expiry, _sender), start) = (new_expiry(), Instant::now());
+        expiry.refresh(start, Some(1));
+        assert_eq!(expiry.begin_revoking(start + TTL, 1).len(), 1);
+        assert_eq!(expiry.lookup(start + TTL, lease(1), Some(start + TTL)), LeaseLookup::NoLease);
+        assert_eq!(expiry.begin_revoking(start + TTL, 1).len(), 1, "revocation is retried until it commits");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_that_is_heard_again_in_the_same_term_knows_which_leases_are_being_ended() {
-        let ((mut beats, _told), start) = (beats(), Instant::now());
-        beats.note(start, Some(1));
-        assert_eq!(beats.end(start + TTL, 1).len(), 1);
-        beats.note(start + TTL, None);
-        beats.note(start + TTL, Some(1));
-        assert_eq!(beats.ask(start + TTL, lease(1), Some(start + TTL)), Asked::NoLease);
-        beats.note(start + TTL, Some(2));
+    async fn revocation_survives_partition_in_same_term() {
+        let ((mut expiry, _sender), start) = (new_expiry(), Instant::now());
+        expiry.refresh(start, Some(1));
+        assert_eq!(expiry.begin_revoking(start + TTL, 1).len(), 1);
+        expiry.refresh(start + TTL, None);
+        expiry.refresh(start + TTL, Some(1));
+        assert_eq!(expiry.lookup(start + TTL, lease(1), Some(start + TTL)), LeaseLookup::NoLease);
+        expiry.refresh(start + TTL, Some(2));
         assert_eq!(
-            left(beats.ask(start + TTL, lease(1), None)),
+            remaining_ttl(expiry.lookup(start + TTL, lease(1), None)),
             TTL,
-            "what term 1 proposed was decided before term 2 answers, or never is"
+            "a term 1 proposal either committed before term 2 responds, or never commits"
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_that_was_granted_anew_under_its_old_number_is_another_one() {
-        let ((mut beats, told), start) = (beats(), Instant::now());
-        beats.note(start, Some(1));
-        beats.end(start + TTL, 1);
-        told.send_replace(granted(8));
-        beats.note(start + TTL, Some(1));
-        assert_eq!(left(beats.ask(start + TTL, lease(1), None)), TTL);
+    async fn regranted_lease_id_is_a_new_lease() {
+        let ((mut expiry, sender), start) = (new_expiry(), Instant::now());
+        expiry.refresh(start, Some(1));
+        expiry.begin_revoking(start + TTL, 1);
+        sender.send_replace(granted(8));
+        expiry.refresh(start + TTL, Some(1));
+        assert_eq!(remaining_ttl(expiry.lookup(start + TTL, lease(1), None)), TTL);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn leases_are_looked_at_only_when_somebody_says_that_they_are_others() {
-        let ((mut beats, told), start) = (beats(), Instant::now());
-        beats.note(start, Some(1));
+    async fn leases_are_scanned_only_after_change_notification() {
+        let ((mut expiry, sender), start) = (new_expiry(), Instant::now());
+        expiry.refresh(start, Some(1));
         let row = LeaseRow { ttl_seconds: 10, granted: 8, keys: 0 };
-        told.send_if_modified(|leases| leases.insert(lease(2), row).is_some());
-        beats.note(start, Some(1));
-        assert_eq!(beats.ask(start, lease(2), None), Asked::NoLease, "nobody has said so, and all were looked at");
-        told.send_modify(|_| ());
-        beats.note(start, Some(1));
-        assert_eq!(left(beats.ask(start, lease(2), None)), TTL);
+        sender.send_if_modified(|leases| leases.insert(lease(2), row).is_some());
+        expiry.refresh(start, Some(1));
+        assert_eq!(
+            expiry.lookup(start, lease(2), None),
+            LeaseLookup::NoLease,
+            "leases were scanned without a change notification"
+        );
+        sender.send_modify(|_| ());
+        expiry.refresh(start, Some(1));
+        assert_eq!(remaining_ttl(expiry.lookup(start, lease(2), None)), TTL);
     }
 }

@@ -1,4 +1,4 @@
-//! Frames as they come over a connection, one after the other, of any kind.
+//! Fuzz target for a sequence of wire frames of any message type.
 
 use std::{fs, path::Path};
 
@@ -8,36 +8,36 @@ use quorate_proto::{
         txn::{Command, CommandOutcome},
         watch::Delivery,
     },
-    rpc::{Answer, Request, handshake::Hello, streaming::Input},
+    rpc::{Request, Response, handshake::Hello, streaming::Input},
 };
 
-use super::same;
+use super::check_round_trip;
 use crate::transport::rpc;
 
-/// Where the bytes of everything are that was ever sent.
+/// Directory of the golden encodings of all wire messages.
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/0.1");
 
 pub(super) fn read(mut bytes: &[u8]) {
     while let Some((header, rest)) = bytes.split_first_chunk::<HEADER>() {
         let Ok(length) = codec::length(*header, cap::APPEND) else { return };
-        assert!(length > 0 && length <= cap::APPEND, "{length} bytes would be made room for");
+        assert!(length > 0 && length <= cap::APPEND, "{length} bytes would be allocated");
         let Some((frame, next)) = rest.split_at_checked(length) else { return };
-        same::<Hello>(frame);
-        same::<Request>(frame);
-        same::<Answer>(frame);
-        same::<Input>(frame);
-        same::<Command>(frame);
-        same::<CommandOutcome>(frame);
-        same::<Delivery>(frame);
-        same::<rpc::Request>(frame);
-        same::<rpc::Answer>(frame);
-        same::<rpc::Append>(frame);
-        same::<rpc::Appended>(frame);
+        check_round_trip::<Hello>(frame);
+        check_round_trip::<Request>(frame);
+        check_round_trip::<Response>(frame);
+        check_round_trip::<Input>(frame);
+        check_round_trip::<Command>(frame);
+        check_round_trip::<CommandOutcome>(frame);
+        check_round_trip::<Delivery>(frame);
+        check_round_trip::<rpc::RpcRequest>(frame);
+        check_round_trip::<rpc::RpcResponse>(frame);
+        check_round_trip::<rpc::AppendRequest>(frame);
+        check_round_trip::<rpc::AppendResult>(frame);
         bytes = next;
     }
 }
 
-/// Each line of the golden files, and all of a file together.
+/// Returns a seed for each line of the golden files, and one for each whole file.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for file in ["answer", "branch", "connect", "hello", "log", "query", "request"] {
@@ -49,7 +49,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// The frame of a golden line, `name bytes`.
+/// Builds the frame for a golden line of the form `name bytes`.
 fn frame(line: &str) -> Option<Vec<u8>> {
     let envelope = data_encoding::HEXLOWER.decode(line.split_once(' ')?.1.as_bytes()).ok()?;
     let length = u32::try_from(envelope.len()).ok()?;

@@ -1,9 +1,11 @@
-//! Bits flipped, ends cut off, sectors zeroed and files removed, in every file of a store that was killed or closed.
+//! Corruption matrix: flips bits, truncates, zeroes sectors and removes each file of a killed or
+//! closed store.
 //!
-//! `QUORATE_DAMAGE=20` makes it twenty times as many places in each file.
+//! `QUORATE_DAMAGE=20` tests twenty times as many offsets in each file.
 //!
-//! Invariant: what was acknowledged is all there, or the store says that it is damaged. It is never short, and never new. A file that is only
-//! for others costs it nothing.
+//! Invariant: either all acknowledged data is present or the store reports corruption. It never
+//! opens with data missing or as a new store. A corrupt snapshot file, which exists only for peers,
+//! does not affect it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,18 +25,19 @@ use crate::{
     Config, LogLimits, OpenError, Storage, Store, Timing,
     integrity::scrub,
     mvcc,
-    storage::look,
-    store::open::{self, Opened},
-    tests::fixture::{CLUSTER, document, key, open_with, until},
+    storage::with_view,
+    store::open::{self, OpenedStorage},
+    tests::fixture::{CLUSTER, document, key, open_with, wait_until},
 };
 
 /// Keys and values at each revision.
 type Model = Vec<BTreeMap<String, Document>>;
 
-fn config(life: u64) -> Config {
-    // The log is cut in the first life, and never after it: while files are copied, none may go.
-    let keep = if life == 1 { 4 } else { u64::MAX };
-    let log = LogLimits { keep, ..LogLimits::default() };
+fn config(run: u64) -> Config {
+    // Purge the log only in the first run, because no file may disappear while the directory is
+    // copied.
+    let retained_entries = if run == 1 { 4 } else { u64::MAX };
+    let log = LogLimits { retained_entries, ..LogLimits::default() };
     Config { log, ..Config::new(CLUSTER, NodeId(1), Timing::QUICK) }
 }
 
@@ -55,22 +58,22 @@ async fn write(store: &Store, model: &mut Model, count: u64) {
     }
 }
 
-/// A directory with files of every kind, as a killed process leaves it, and as a closed one does.
+/// Builds a store with files of every kind, in a killed and a cleanly closed variant.
 async fn directories(directory: &Path) -> (BTreeMap<&'static str, PathBuf>, Model) {
     let (live, killed) = (directory.join("live"), directory.join("killed"));
     let mut model = vec![BTreeMap::new()];
-    for life in 1..=3 {
-        let store = open_with(config(life), Storage::Disk(live.clone())).await.unwrap();
+    for run in 1..=3 {
+        let store = open_with(config(run), Storage::Disk(live.clone())).await.unwrap();
         store.initialize().await.unwrap();
         store.status().wait_for(|status| status.leading).await.unwrap();
         write(&store, &mut model, 10).await;
-        match life {
+        match run {
             1 => {
                 store.inner.raft.trigger().snapshot().await.unwrap();
-                until("the log is cut", || async { store.inner.metrics.borrow_watched().purged }).await;
+                wait_until("the log is purged", || async { store.inner.metrics.borrow_watched().purged }).await;
             }
             3 => {
-                // Another node asks for the state.
+                // Write a snapshot file, as if a peer had requested one.
                 store.inner.images.current().unwrap().unwrap().snapshot.file().await.unwrap();
                 copy_tree(&live, &killed);
             }
@@ -81,56 +84,58 @@ async fn directories(directory: &Path) -> (BTreeMap<&'static str, PathBuf>, Mode
     (BTreeMap::from([("closed", live), ("killed", killed)]), model)
 }
 
-/// One case: what is done to which file.
+/// A way of corrupting a file.
 #[derive(Clone, Copy)]
-enum Damage {
+enum Corruption {
     Flip(usize, u8),
     Zero(usize),
-    Cut(usize),
+    Truncate(usize),
     Remove,
 }
 
-/// Cases for a file of a length, always the same ones.
-fn damages(length: usize, more: usize) -> Vec<Damage> {
-    let mut cases = vec![Damage::Remove, Damage::Cut(0)];
-    let places =
+/// Returns deterministic corruption cases for a file of the given length.
+fn corruptions(length: usize, factor: usize) -> Vec<Corruption> {
+    let mut cases = vec![Corruption::Remove, Corruption::Truncate(0)];
+    let offsets =
         |count: usize, salt: usize| (0..count).map(move |step| (step * length / count + salt * step) % length.max(1));
     if length > 0 {
-        cases.extend(places(10 * more, 7).enumerate().map(|(step, at)| Damage::Flip(at, (step % 8) as u8)));
-        cases.extend(places(2 * more, 11).map(Damage::Zero));
-        cases.extend(places(4 * more, 13).skip(1).map(Damage::Cut));
+        cases.extend(offsets(10 * factor, 7).enumerate().map(|(step, at)| Corruption::Flip(at, (step % 8) as u8)));
+        cases.extend(offsets(2 * factor, 11).map(Corruption::Zero));
+        cases.extend(offsets(4 * factor, 13).skip(1).map(Corruption::Truncate));
     }
     cases
 }
 
-fn inflict(path: &Path, damage: Damage) {
+fn corrupt_file(path: &Path, corruption: Corruption) {
     let mut bytes = fs::read(path).unwrap();
-    match damage {
-        Damage::Flip(at, bit) => bytes[at] ^= 1 << bit,
-        Damage::Zero(at) => {
+    match corruption {
+        Corruption::Flip(at, bit) => bytes[at] ^= 1 << bit,
+        Corruption::Zero(at) => {
             let end = (at + 512).min(bytes.len());
             bytes[at..end].fill(0);
         }
-        Damage::Cut(at) => bytes.truncate(at),
-        Damage::Remove => return fs::remove_file(path).unwrap(),
+        Corruption::Truncate(at) => bytes.truncate(at),
+        Corruption::Remove => return fs::remove_file(path).unwrap(),
     }
     fs::write(path, bytes).unwrap();
 }
 
-/// What a store comes to.
+/// An acceptable result of opening a corrupted store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Complete,
-    /// At open, or when it is read.
+    /// The corruption was detected at open or during a read.
     Fenced,
 }
 
-/// What a directory comes to; otherwise what is wrong with that.
+/// Opens and reads a store. Returns a description of the problem if the result is unacceptable.
 async fn verdict(path: &Path, model: &Model) -> Result<Verdict, String> {
     let opened = match open::open(&config(4), Storage::Disk(path.to_path_buf())) {
         Ok(opened) => opened,
-        // A flipped bit may make another version of the one that a file of the log begins with.
-        Err(error) if error.is_damage() || matches!(error, OpenError::Newer { .. }) => return Ok(Verdict::Fenced),
+        // A flipped bit may change the version at the start of a WAL file.
+        Err(error) if error.is_corruption() || matches!(error, OpenError::NewerFormat { .. }) => {
+            return Ok(Verdict::Fenced);
+        }
         Err(error) => return Err(format!("{error:?}")),
     };
     let (engine, fence) = (Arc::clone(&opened.engine), opened.fence.clone());
@@ -139,38 +144,39 @@ async fn verdict(path: &Path, model: &Model) -> Result<Verdict, String> {
     match (read, fence.fault()) {
         (Ok(None), _) => Ok(Verdict::Complete),
         (Ok(Some(wrong)), _) => Err(wrong),
-        (Err(_), Some(fault)) if fault.is_damage() => Ok(Verdict::Fenced),
+        (Err(_), Some(fault)) if fault.is_data_loss() => Ok(Verdict::Fenced),
         (Err(error), fault) => Err(format!("{error:?}, and the fault is {fault:?}")),
     }
 }
 
-/// Reads everything; what is not as it should be, though it can be read.
-async fn read_all(opened: Opened, model: &Model) -> io::Result<Option<String>> {
-    let Opened { engine, vault, mut log, meta, .. } = opened;
-    let (revision, rows) = look(&*engine, |view| mvcc::rows(view, "/"))?;
+/// Reads all data. Returns a description of any data that is readable but wrong.
+async fn read_all(opened: OpenedStorage, model: &Model) -> io::Result<Option<String>> {
+    let OpenedStorage { engine, snapshots, mut log, meta, .. } = opened;
+    let (revision, rows) = with_view(&*engine, |view| mvcc::rows(view, "/"))?;
     let found: BTreeMap<_, _> = rows.into_iter().map(|(key, row)| (key.name().to_owned(), row.document)).collect();
     if usize::try_from(revision.0).ok().and_then(|revision| model.get(revision)) != Some(&found) {
-        return Ok(Some(format!("another state at revision {revision}")));
+        return Ok(Some(format!("state differs from the model at revision {revision}")));
     }
-    look(&*engine, |view| {
-        scrub::state(view, &mut |_| Ok(()))?;
-        scrub::rest(view, &mut |_| Ok(()))
+    with_view(&*engine, |view| {
+        scrub::verify_state(view, &mut |_| Ok(()))?;
+        scrub::verify_other_columns(view, &mut |_| Ok(()))
     })?;
-    if let Some(kept) = vault.current()?
-        && scrub::snapshot(&kept, &mut |_| Ok(())).is_err()
-        && vault.current()?.is_some()
+    if let Some(file) = snapshots.current()?
+        && scrub::verify_snapshot(&file, &mut |_| Ok(())).is_err()
+        && snapshots.current()?.is_some()
     {
-        return Ok(Some("a damaged Raft snapshot is kept".to_owned()));
+        return Ok(Some("a corrupt Raft snapshot was not removed".to_owned()));
     }
     let next = meta.applied.map_or(0, |id| id.index + 1);
     let left = log.try_get_log_entries(next..).await?.len() as u64;
-    // The log has an entry for each revision, and two or so of its own for each life.
+    // The log has one entry per revision, and about two of its own per run.
     let short = revision.0 + left < model.len() as u64 - 1;
-    Ok(short.then(|| format!("acknowledged writes are gone: {revision} and {left} entries")))
+    Ok(short.then(|| format!("acknowledged writes were lost: revision {revision} and {left} unapplied entries")))
 }
 
-/// The kind of a file, by its name; `None` for RocksDB's own log and for locks, which hold nothing.
-fn class(path: &Path) -> Option<&'static str> {
+/// Classifies a file by name. Returns `None` for RocksDB's info log and for lock files, which
+/// contain no data.
+fn file_class(path: &Path) -> Option<&'static str> {
     let name = path.file_name()?.to_str()?;
     let extension = path.extension().and_then(|extension| extension.to_str());
     Some(match (name, extension) {
@@ -198,8 +204,8 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn damage_to_any_file_is_harmless_or_noticed() {
-    let more = std::env::var("QUORATE_DAMAGE").map_or(1, |more| more.parse().unwrap());
+async fn corruption_of_any_file_is_harmless_or_detected() {
+    let factor = std::env::var("QUORATE_DAMAGE").map_or(1, |factor| factor.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
     let (bases, model) = directories(directory.path()).await;
     let target = directory.path().join("damaged");
@@ -207,21 +213,21 @@ async fn damage_to_any_file_is_harmless_or_noticed() {
     let mut table: BTreeMap<(&str, &str), BTreeMap<Verdict, u32>> = BTreeMap::new();
     for (base, source) in &bases {
         copy_tree(source, &target);
-        assert_eq!(verdict(&target, &model).await, Ok(Verdict::Complete), "nothing is wrong with it");
+        assert_eq!(verdict(&target, &model).await, Ok(Verdict::Complete), "an intact store must be complete");
         fs::remove_dir_all(&target).unwrap();
         for file in files(source) {
-            let Some(class) = class(&file) else { continue };
+            let Some(class) = file_class(&file) else { continue };
             let name = file.strip_prefix(source).unwrap();
-            // Zeros at the end are room for what is to come.
+            // Trailing zeros are preallocated space.
             let length = fs::read(&file).unwrap().iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            for damage in damages(length, more) {
+            for corruption in corruptions(length, factor) {
                 copy_tree(source, &target);
-                inflict(&target.join(name), damage);
-                let what = match damage {
-                    Damage::Flip(at, bit) => format!("bit {bit} of byte {at} flipped"),
-                    Damage::Zero(at) => format!("a sector zeroed at {at}"),
-                    Damage::Cut(at) => format!("cut at {at}"),
-                    Damage::Remove => "removed".to_owned(),
+                corrupt_file(&target.join(name), corruption);
+                let what = match corruption {
+                    Corruption::Flip(at, bit) => format!("bit {bit} of byte {at} flipped"),
+                    Corruption::Zero(at) => format!("a sector zeroed at {at}"),
+                    Corruption::Truncate(at) => format!("cut at {at}"),
+                    Corruption::Remove => "removed".to_owned(),
                 };
                 match verdict(&target, &model).await {
                     Ok(verdict) => *table.entry((class, base)).or_default().entry(verdict).or_default() += 1,
@@ -237,9 +243,12 @@ async fn damage_to_any_file_is_harmless_or_noticed() {
     assert!(failed.is_empty(), "neither complete nor fenced:\n{}", failed.join("\n"));
     let classes: BTreeSet<_> = table.keys().map(|(class, _)| *class).collect();
     let all = ["CURRENT", "IDENTITY", "MANIFEST", "OPTIONS", "SST", "WAL", "log", "mark", "snapshot"];
-    assert_eq!(classes, BTreeSet::from(all), "a file of every kind");
+    assert_eq!(classes, BTreeSet::from(all), "every kind of file must be covered");
     let mut for_others = table.iter().filter(|((class, _), _)| *class == "snapshot");
-    assert!(for_others.all(|(_, verdicts)| !verdicts.contains_key(&Verdict::Fenced)), "the state was whole: {table:?}");
+    assert!(
+        for_others.all(|(_, verdicts)| !verdicts.contains_key(&Verdict::Fenced)),
+        "a corrupt snapshot must not fence the store: {table:?}"
+    );
     let fenced: u32 = table.values().filter_map(|verdicts| verdicts.get(&Verdict::Fenced)).sum();
-    assert!(fenced > 100, "damage that nothing notices proves nothing: {table:?}");
+    assert!(fenced > 100, "too few corruptions were detected for the test to be meaningful: {table:?}");
 }

@@ -1,16 +1,16 @@
-//! What becomes of a store that is opened on a disk without room.
+//! Tests for opening a store on a full disk.
 
 use std::io;
 
-use super::{Mounted, put_noise};
+use super::{LoopMount, put_noise};
 use crate::{
     OpenError,
     tests::fixture::{CLUSTER, open_alone},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_finds_no_room_to_open_says_so_and_is_opened_by_the_same_process_once_there_is_some() {
-    let mounted = Mounted::new(256);
+async fn open_fails_on_full_disk_and_succeeds_once_space_is_free() {
+    let mounted = LoopMount::new(256);
     let path = mounted.disk().join("store");
     let store = open_alone(&path, CLUSTER, 1).await.unwrap();
     store.initialize().await.unwrap();
@@ -19,12 +19,12 @@ async fn a_store_that_finds_no_room_to_open_says_so_and_is_opened_by_the_same_pr
     }
     store.shutdown().await;
 
-    mounted.leave(0);
-    let error = open_alone(&path, CLUSTER, 1).await.err().expect("there is no room");
+    mounted.set_free_space(0);
+    let error = open_alone(&path, CLUSTER, 1).await.err().expect("opening must fail on a full disk");
     let full = matches!(&error, OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull);
     assert!(full, "{error:?}");
 
-    mounted.leave(u64::MAX);
+    mounted.set_free_space(u64::MAX);
     let store = open_alone(&path, CLUSTER, 1).await.unwrap();
     assert_eq!(store.rows("/").unwrap().1.len(), 3);
     store.shutdown().await;

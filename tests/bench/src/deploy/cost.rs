@@ -1,64 +1,65 @@
-//! How long an engine itself takes to make and to start containers, from what it logs and tells. Pure.
+//! Time that Docker itself spends creating and starting containers (pure).
 //!
-//! With `debug` an engine logs when a request reaches it; its event tells when that was done.
-//!
-//! Invariant: what an engine does is counted as the engine's only from the request on; looking things up is not.
+//! In `debug` mode, the engine logs when a request arrives. The matching event shows when it
+//! completed. Only the time from the request onwards counts as engine time, and lookups do not
+//! count.
 
 use std::time::Duration;
 
-use quorate_tests::e2e::engines::Event;
+use quorate_tests::e2e::engines::ContainerEvent;
 
-use crate::events::{Moment, moment};
+use crate::events::{UnixTime, unix_time};
 
-/// A container was made, or started.
+/// One container creation or start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Step {
-    /// `container started`
-    pub(crate) what: &'static str,
-    /// When the request reached the engine.
-    pub(crate) asked: Moment,
-    /// When it was done.
-    pub(crate) done: Moment,
+pub(crate) struct EngineStep {
+    /// Description, such as `container started`.
+    pub(crate) label: &'static str,
+    /// Time at which the request reached the engine.
+    pub(crate) requested: UnixTime,
+    /// Time at which the request completed.
+    pub(crate) completed: UnixTime,
 }
 
-/// What the engine did for a workload, in order.
-pub(crate) fn steps(workload: &str, events: &[Event], log: &str) -> Vec<Step> {
-    let requests: Vec<_> = log.lines().filter_map(request).collect();
+/// Returns the engine's steps for a workload, ordered by request time.
+pub(crate) fn steps(workload: &str, events: &[ContainerEvent], log: &str) -> Vec<EngineStep> {
+    let requests: Vec<_> = log.lines().filter_map(parse_request).collect();
     let mut steps: Vec<_> = events
         .iter()
-        .filter(|event| event.is_of(workload))
+        .filter(|event| event.belongs_to(workload))
         .filter_map(|event| {
-            let (what, wanted) = match (event.action.as_str(), event.holder) {
-                ("create", true) => ("holder made", format!("name={}", event.name)),
-                ("create", false) => ("container made", format!("name={}", event.name)),
-                ("start", true) => ("holder started", format!("/containers/{}/start", event.id)),
+            let (label, suffix) = match (event.action.as_str(), event.is_sandbox) {
+                ("create", true) => ("sandbox created", format!("name={}", event.name)),
+                ("create", false) => ("container created", format!("name={}", event.name)),
+                ("start", true) => ("sandbox started", format!("/containers/{}/start", event.id)),
                 ("start", false) => ("container started", format!("/containers/{}/start", event.id)),
                 _ => return None,
             };
-            let is_wanted = |path: &str| path.split(['?', '&']).any(|part| part.ends_with(&wanted));
-            let (asked, _) = requests.iter().find(|(_, path)| is_wanted(path))?;
-            Some(Step { what, asked: *asked, done: event.at })
+            let matches_path = |path: &str| path.split(['?', '&']).any(|part| part.ends_with(&suffix));
+            let (requested, _) = requests.iter().find(|(_, path)| matches_path(path))?;
+            Some(EngineStep { label, requested: *requested, completed: event.at })
         })
         .collect();
-    steps.sort_by_key(|step| step.asked);
+    steps.sort_by_key(|step| step.requested);
     steps
 }
 
-/// The time of all steps together; what is done at once counts once.
-pub(crate) fn together(steps: &[Step]) -> Duration {
+/// Returns the total time of all steps, counting overlaps once.
+pub(crate) fn total_time(steps: &[EngineStep]) -> Duration {
     let (mut all, mut until) = (Duration::ZERO, Duration::ZERO);
     for step in steps {
-        all += step.done.saturating_sub(step.asked.max(until));
-        until = until.max(step.done);
+        all += step.completed.saturating_sub(step.requested.max(until));
+        until = until.max(step.completed);
     }
     all
 }
 
-/// When a request reached the engine, and its path, from a line like `time="2026-…Z" level=debug msg="Calling POST /…"`.
-fn request(line: &str) -> Option<(Moment, &str)> {
+/// Parses the arrival time and path of a request from a line like `time="2026-…Z" level=debug
+/// msg="Calling POST /…"`.
+fn parse_request(line: &str) -> Option<(UnixTime, &str)> {
     let (time, rest) = line.strip_prefix("time=\"")?.split_once('"')?;
     let path = rest.split_once("msg=\"Calling POST ")?.1.strip_suffix('"')?;
-    Some((moment(time.parse().ok()?), path))
+    Some((unix_time(time.parse().ok()?), path))
 }
 
 #[cfg(test)]
@@ -66,14 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_engine_works_from_a_request_to_the_event_that_tells_of_it() {
-        let at = |millis| moment("2026-12-18T16:00:00Z".parse().unwrap()) + Duration::from_millis(millis);
-        let event = |action: &str, at| Event {
+    fn step_spans_from_request_to_event() {
+        let at = |millis| unix_time("2026-12-18T16:00:00Z".parse().unwrap()) + Duration::from_millis(millis);
+        let event = |action: &str, at| ContainerEvent {
             action: action.to_owned(),
             id: "1f".to_owned(),
             name: "quorate_web_web-1".to_owned(),
             owner: "web-1".to_owned(),
-            holder: false,
+            is_sandbox: false,
             at,
         };
         let events = [event("create", at(130)), event("start", at(400))];
@@ -81,10 +82,11 @@ mod tests {
 time="2026-12-18T16:00:00.120000000Z" level=debug msg="container mounted via layerStore"
 time="2026-12-18T16:00:00.150000000Z" level=debug msg="Calling POST /containers/1f/start""#;
         let found = steps("web", &events, log);
-        let step = |what, asked, done| Step { what, asked: at(asked), done: at(done) };
-        assert_eq!(found, [step("container made", 100, 130), step("container started", 150, 400)]);
-        assert_eq!(together(&found), Duration::from_millis(280));
-        assert_eq!(together(&[step("", 0, 100), step("", 50, 80), step("", 90, 120)]), Duration::from_millis(120));
+        let step =
+            |label, requested, completed| EngineStep { label, requested: at(requested), completed: at(completed) };
+        assert_eq!(found, [step("container created", 100, 130), step("container started", 150, 400)]);
+        assert_eq!(total_time(&found), Duration::from_millis(280));
+        assert_eq!(total_time(&[step("", 0, 100), step("", 50, 80), step("", 90, 120)]), Duration::from_millis(120));
         assert_eq!(steps("other", &events, log), []);
     }
 }

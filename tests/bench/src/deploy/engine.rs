@@ -1,15 +1,14 @@
-//! A host's Docker Engine, asked over its socket.
+//! Minimal Docker Engine API client for a host's socket.
 //!
-//! HTTP/1.0 is enough: an answer ends with its connection, and events come one a line.
-//!
-//! Invariant: no answer is waited for without end.
+//! HTTP/1.0 is sufficient: a response ends with its connection, and events arrive one per line.
+//! Every wait for a response has a timeout.
 
 use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use quorate_tests::{e2e::machine::STATE, stores::Failure};
+use quorate_tests::{e2e::machine::DEV_STATE_DIR, stores::BoxError};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -17,46 +16,47 @@ use tokio::{
     time::timeout,
 };
 
-/// How long an engine may take to answer: one that leaves a Swarm ends all of its containers first.
-const ANSWER: Duration = Duration::from_secs(120);
+/// Timeout for a response. An engine that leaves a Swarm stops all of its containers first.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// An engine.
+/// Client for one Docker Engine.
 #[derive(Debug, Clone)]
-pub(crate) struct Engine(PathBuf);
+pub(crate) struct DockerClient(PathBuf);
 
-impl Engine {
-    /// The engine of a host.
-    pub(crate) fn of(host: &str) -> Self {
-        Self(Path::new(STATE).join(host).join("docker.sock"))
+impl DockerClient {
+    /// Returns a client for the engine of `host`.
+    pub(crate) fn for_host(host: &str) -> Self {
+        Self(Path::new(DEV_STATE_DIR).join(host).join("docker.sock"))
     }
 
-    /// Reads something.
-    pub(crate) async fn get(&self, path: &str) -> Result<Value, Failure> {
-        self.ask("GET", path, &Value::Null).await
+    /// Sends a `GET` request.
+    pub(crate) async fn get(&self, path: &str) -> Result<Value, BoxError> {
+        self.call("GET", path, &Value::Null).await
     }
 
-    /// Has something done; `Null` is no body.
-    pub(crate) async fn post(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        self.ask("POST", path, body).await
+    /// Sends a `POST` request. `Null` sends no body.
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> Result<Value, BoxError> {
+        self.call("POST", path, body).await
     }
 
-    async fn ask(&self, method: &str, path: &str, body: &Value) -> Result<Value, Failure> {
-        let answer = async {
-            let (mut stream, mut answer) = (self.request(method, path, body).await?, String::new());
-            stream.read_to_string(&mut answer).await?;
-            Ok::<_, Failure>(answer)
+    async fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value, BoxError> {
+        let response = async {
+            let (mut stream, mut response) = (self.request(method, path, body).await?, String::new());
+            stream.read_to_string(&mut response).await?;
+            Ok::<_, BoxError>(response)
         };
-        let what = || format!("{method} {path} at {}", self.0.display());
-        let answer = timeout(ANSWER, answer).await.map_err(|_| format!("{}: no answer", what()))??;
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+        let describe = || format!("{method} {path} at {}", self.0.display());
+        let response =
+            timeout(RESPONSE_TIMEOUT, response).await.map_err(|_| format!("{}: no response", describe()))??;
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
         if head.split(' ').nth(1).is_none_or(|status| !status.starts_with('2')) {
-            return Err(format!("{}: {} {}", what(), head.lines().next().unwrap_or_default(), body.trim()).into());
+            return Err(format!("{}: {} {}", describe(), head.lines().next().unwrap_or_default(), body.trim()).into());
         }
         Ok(if body.trim().is_empty() { Value::Null } else { serde_json::from_str(body)? })
     }
 
-    /// Sends a request; the answer is still to be read.
-    pub(crate) async fn request(&self, method: &str, path: &str, body: &Value) -> Result<UnixStream, Failure> {
+    /// Sends a request and returns the stream with the unread response.
+    pub(crate) async fn request(&self, method: &str, path: &str, body: &Value) -> Result<UnixStream, BoxError> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let length = body.len();
         let head = format!("{method} {path} HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\n");

@@ -1,6 +1,6 @@
-//! Waits for what happens to containers, as the engines tell it.
+//! Waiting for Docker container events.
 //!
-//! Invariant: when something happened is what its engine says, not when we read it.
+//! Event times are the engine's timestamps, not the time at which the benchmark reads them.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,92 +10,97 @@ use futures_util::{
 };
 use quorate_node::clock::SystemClock;
 use quorate_proto::clock::{Clock as _, Timestamp};
-use quorate_tests::{e2e::engines::Event, stores::Failure};
+use quorate_tests::{e2e::engines::ContainerEvent, stores::BoxError};
 use serde_json::Value;
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, LinesCodec};
 
-use crate::engine::Engine;
+use crate::engine::DockerClient;
 
-/// How long containers may take to run. Swarm needs a minute to notice that its leader is lost.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Time allowed for containers to start. Swarm needs a minute to detect the loss of its leader.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The longest event, in bytes.
-const LONGEST: usize = 1 << 20;
+/// Maximum length of an event, in bytes.
+const MAX_EVENT_BYTES: usize = 1 << 20;
 
-/// A time on the clock of this machine, which is the engines' too.
-pub(crate) type Moment = Duration;
+/// Time since the Unix epoch on this machine's clock, which the engines share.
+pub(crate) type UnixTime = Duration;
 
-/// This moment.
-pub(crate) fn now() -> Moment {
-    moment(SystemClock::start().wall())
+/// Returns the current time.
+pub(crate) fn now() -> UnixTime {
+    unix_time(SystemClock::start().wall())
 }
 
-/// The same on another scale.
-pub(crate) fn moment(time: Timestamp) -> Moment {
+/// Converts a timestamp to a `UnixTime`.
+pub(crate) fn unix_time(time: Timestamp) -> UnixTime {
     Duration::from_nanos(u64::try_from(time.as_nanosecond()).unwrap_or_default())
 }
 
-/// The containers of a workload that run, and since when.
+/// The running containers of a workload, with their start times.
 #[derive(Debug, Default)]
-struct Running(BTreeMap<String, Moment>);
+struct RunningContainers(BTreeMap<String, UnixTime>);
 
-impl Running {
-    fn note(&mut self, event: &Event) {
+impl RunningContainers {
+    fn record(&mut self, event: &ContainerEvent) {
         match event.action.as_str() {
-            "start" if !event.holder => drop(self.0.insert(event.id.clone(), event.at)),
+            "start" if !event.is_sandbox => drop(self.0.insert(event.id.clone(), event.at)),
             "die" => drop(self.0.remove(&event.id)),
             _ => {}
         }
     }
 
-    /// When the last of them was started, if there are so many.
-    fn all(&self, count: usize) -> Option<Moment> {
+    /// Returns the latest start time if at least `count` containers are running.
+    fn last_start(&self, count: usize) -> Option<UnixTime> {
         self.0.values().max().copied().filter(|_| self.0.len() >= count)
     }
 }
 
-/// What happens from now on, on some hosts.
-pub(crate) struct Events {
-    stream: SelectAll<BoxStream<'static, Result<Event, Failure>>>,
-    /// All that was told so far.
-    pub(crate) seen: Vec<Event>,
+/// Merged event stream of several hosts.
+pub(crate) struct EventStream {
+    stream: SelectAll<BoxStream<'static, Result<ContainerEvent, BoxError>>>,
+    /// All events received so far.
+    pub(crate) seen: Vec<ContainerEvent>,
 }
 
-impl Events {
-    /// Begins to listen.
-    pub(crate) async fn of(hosts: &[&str]) -> Result<Self, Failure> {
-        let (begun, mut streams) = (now(), Vec::new());
+impl EventStream {
+    /// Subscribes to the events of `hosts`, starting now.
+    pub(crate) async fn subscribe(hosts: &[&str]) -> Result<Self, BoxError> {
+        let (started, mut streams) = (now(), Vec::new());
         for host in hosts {
-            // What happens before the engine has noted us is told all the same.
-            let path = format!("/events?since={}.{:09}", begun.as_secs(), begun.subsec_nanos());
-            let stream = Engine::of(host).request("GET", &path, &Value::Null).await?;
-            let mut lines = FramedRead::new(stream, LinesCodec::new_with_max_length(LONGEST));
-            while !lines.next().await.ok_or("an engine tells no events")??.is_empty() {}
-            let events = lines.map_err(Failure::from).try_filter_map(async |line| Event::read(&line));
+            // `since` includes events that occur before the engine registers the subscription.
+            let path = format!("/events?since={}.{:09}", started.as_secs(), started.subsec_nanos());
+            let stream = DockerClient::for_host(host).request("GET", &path, &Value::Null).await?;
+            let mut lines = FramedRead::new(stream, LinesCodec::new_with_max_length(MAX_EVENT_BYTES));
+            while !lines.next().await.ok_or("the engine closed the event stream")??.is_empty() {}
+            let events = lines.map_err(BoxError::from).try_filter_map(async |line| ContainerEvent::parse(&line));
             streams.push(events.boxed());
         }
         Ok(Self { stream: select_all(streams), seen: Vec::new() })
     }
 
-    /// Waits until so many containers of a workload run; when the last of them was started.
-    pub(crate) async fn until_run(&mut self, workload: &str, count: usize) -> Result<Moment, Failure> {
-        let mut running = Running::default();
+    /// Waits until `count` containers of a workload are running and returns the latest start time.
+    pub(crate) async fn wait_until_running(&mut self, workload: &str, count: usize) -> Result<UnixTime, BoxError> {
+        let mut running = RunningContainers::default();
         let last = async {
             loop {
-                let event = self.stream.next().await.ok_or("the engines have ended")??;
-                if event.is_of(workload) {
-                    running.note(&event);
+                let event = self.stream.next().await.ok_or("all engines closed their event streams")??;
+                if event.belongs_to(workload) {
+                    running.record(&event);
                 }
                 self.seen.push(event);
-                if let Some(last) = running.all(count) {
-                    return Ok::<_, Failure>(last);
+                if let Some(last) = running.last_start(count) {
+                    return Ok::<_, BoxError>(last);
                 }
             }
         };
-        let last = timeout(PATIENCE, last).await;
-        let late =
-            || format!("{} of {count} containers of {workload} run after {} s", running.0.len(), PATIENCE.as_secs());
+        let last = timeout(START_TIMEOUT, last).await;
+        let late = || {
+            format!(
+                "only {} of {count} containers of {workload} are running after {} s",
+                running.0.len(),
+                START_TIMEOUT.as_secs()
+            )
+        };
         last.map_err(|_| late())?
     }
 }
@@ -104,22 +109,22 @@ impl Events {
 mod tests {
     use super::*;
 
-    /// Something that happened to a container of a pod; `h` holds its network.
-    fn event(action: &str, id: &str, at: u64) -> Event {
+    /// Builds an event for a pod's container. The ID `h` denotes the sandbox.
+    fn event(action: &str, id: &str, at: u64) -> ContainerEvent {
         let [action, id, name, owner] = [action, id, "web", "web-7d9-x2x"].map(str::to_owned);
-        Event { at: Duration::from_nanos(at), action, holder: id == "h", id, name, owner }
+        ContainerEvent { at: Duration::from_nanos(at), action, is_sandbox: id == "h", id, name, owner }
     }
 
     #[test]
-    fn all_run_when_the_last_one_was_started_and_none_has_ended_since() {
-        let mut running = Running::default();
+    fn last_start_counts_only_running_containers() {
+        let mut running = RunningContainers::default();
         for happened in [event("start", "h", 1), event("create", "a", 2), event("start", "a", 3)] {
-            running.note(&happened);
+            running.record(&happened);
         }
-        assert_eq!((running.all(1), running.all(2)), (Some(Duration::from_nanos(3)), None));
+        assert_eq!((running.last_start(1), running.last_start(2)), (Some(Duration::from_nanos(3)), None));
         for happened in [event("die", "a", 4), event("start", "b", 6), event("start", "c", 5)] {
-            running.note(&happened);
+            running.record(&happened);
         }
-        assert_eq!((running.all(2), running.all(3)), (Some(Duration::from_nanos(6)), None));
+        assert_eq!((running.last_start(2), running.last_start(3)), (Some(Duration::from_nanos(6)), None));
     }
 }

@@ -1,13 +1,17 @@
-//! Quorate beside Docker Swarm: the same hosts, engines, image and requests, in turns, and one table of what came of it.
+//! Deployment benchmark: Quorate against Docker Swarm.
+//!
+//! Both use the same hosts, engines, image and requests. The results are printed as one table.
 //!
 //! ```text
-//! three hosts of `quorate dev`, each with a Docker Engine ─┬─ our daemons run deployments on them
-//!                                                          └─ the engines form a Swarm, which runs services
+//! three `quorate dev` hosts, each with a Docker Engine ─┬─ Quorate daemons run Deployments
+//!                                                       └─ the engines form a Swarm and run services
 //! ```
 //!
-//! `make bench-deploy` runs all of it, `tools/bench-deploy --quick` the short form; `--only NAME,NAME` some of it.
+//! `make bench-deploy` runs the full benchmark, `tools/bench-deploy --quick` a short version, and
+//! `--only NAME,NAME` selected parts.
 //!
-//! Invariant: whatever is compared was measured in turns (ours, Swarm, Swarm, ours, …), and what is told is the median of the pairs' ratios.
+//! Measurements alternate (Quorate, Swarm, Swarm, Quorate, …), and the reported ratio is the median
+//! of the pairs' ratios.
 
 use std::process::ExitCode;
 
@@ -27,73 +31,70 @@ use quorate_bench::measure::{machine, report::Report};
 use quorate_tests::{
     e2e::cluster::HOSTS,
     program,
-    progress::tell,
-    stores::{Failure, quorate as store},
+    progress::print_progress,
+    stores::{BoxError, quorate as store},
 };
 
-use self::host_loss::Lost;
-use engine::Engine;
-use hosts::Hosts;
+use self::host_loss::VictimRole;
+use engine::DockerClient;
+use hosts::DevHosts;
 use plan::Plan;
 
-const USAGE: &str = "usage: bench-deploy [--quick] [--only NAME,NAME...] [--pairs N] [--replicas N]
+const USAGE: &str = "usage: bench-deploy [--quick] [--only NAME,NAME...] [--pairs N] [--replicas N]\n--quick        Run for at most 5 minutes instead of 40\n--only         Run only these parts: idle, one, many, follower, leader\n--pairs        Set the number of measurement pairs\n--replicas     Set the number of replicas for `many`";
 
-  --quick        at most 5 minutes instead of 40
-  --only         some of: idle, one, many, follower, leader
-  --pairs        so many pairs of legs
-  --replicas     how many replicas are many";
-
-fn asked(mut words: impl Iterator<Item = String>) -> Result<Plan, String> {
+fn parse_args(mut args: impl Iterator<Item = String>) -> Result<Plan, String> {
     let mut plan = Plan::full();
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
+    while let Some(word) = args.next() {
+        let mut value = || args.next().ok_or(format!("{word} needs a value"));
         let number = |text: String| text.parse::<u32>().map_err(|error| format!("`{text}`: {error}"));
         match word.as_str() {
             "--quick" => plan = Plan { parts: plan.parts, ..Plan::quick() },
-            "--only" => plan.parts.choose(&value()?)?,
+            "--only" => plan.parts.select(&value()?)?,
             "--pairs" => {
                 plan.pairs = number(value()?)?.max(1);
-                plan.leaders = plan.pairs;
+                plan.leader_loss_pairs = plan.pairs;
             }
             "--replicas" => plan.replicas = number(value()?)?.max(1) as usize,
-            other => return Err(format!("`{other}` is no option")),
+            other => return Err(format!("unknown option `{other}`")),
         }
     }
     Ok(plan)
 }
 
 fn main() -> ExitCode {
-    program::run(asked(std::env::args().skip(1)), USAGE, "the benchmark", async |plan| run(plan).await.map(|()| true))
+    program::run(parse_args(std::env::args().skip(1)), USAGE, "the benchmark", async |plan| {
+        run(plan).await.map(|()| true)
+    })
 }
 
-async fn run(plan: &Plan) -> Result<(), Failure> {
+async fn run(plan: &Plan) -> Result<(), BoxError> {
     let mut report = Report::against("Swarm");
-    let hosts = Hosts::up().await?;
-    tell(&describe().await?);
-    for part in plan.parts.chosen() {
-        tell(&format!("── {part}"));
+    let hosts = DevHosts::up().await?;
+    print_progress(&describe().await?);
+    for part in plan.parts.selected() {
+        print_progress(&format!("── {part}"));
         match part {
             "idle" => idle::compare(&hosts, plan, &mut report).await?,
             "one" => start::one(&hosts, plan, &mut report).await?,
             "many" => start::many(&hosts, plan, &mut report).await?,
-            "follower" => host_loss::compare(&hosts, plan.pairs, Lost::Follower, &mut report).await?,
-            "leader" => host_loss::compare(&hosts, plan.leaders, Lost::Leader, &mut report).await?,
+            "follower" => host_loss::compare(&hosts, plan.pairs, VictimRole::Follower, &mut report).await?,
+            "leader" => host_loss::compare(&hosts, plan.leader_loss_pairs, VictimRole::Leader, &mut report).await?,
             _ => {}
         }
-        tell(&report.end_part());
+        print_progress(&report.end_part());
     }
-    tell("── all of it");
-    tell(&report.table());
+    print_progress("── summary");
+    print_progress(&report.table());
     Ok(())
 }
 
-/// What is compared, and on what.
-async fn describe() -> Result<String, Failure> {
+/// Describes the compared versions and the machine.
+async fn describe() -> Result<String, BoxError> {
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
-    let engine = Engine::of(HOSTS[0]).get("/version").await?;
+    let engine = DockerClient::for_host(HOSTS[0]).get("/version").await?;
     let text = |name: &str| engine[name].as_str().unwrap_or("?").to_owned();
     Ok(format!(
-        "{} against Swarm of Docker {}, {cpus} cores, Linux {}, load {:.2}",
+        "{} against Docker Swarm {}, {cpus} cores, Linux {}, load {:.2}",
         store::version()?,
         text("Version"),
         text("KernelVersion"),

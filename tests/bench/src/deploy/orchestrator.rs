@@ -1,63 +1,64 @@
-//! Either side, by the same words.
+//! Common interface to Quorate and Swarm.
 //!
-//! Invariant: while one side is there, the other has no containers, and Swarm is not there at all.
+//! Invariant: while one orchestrator is active, the other has no containers. The Swarm exists only
+//! while it is measured.
 
-use quorate_tests::stores::Failure;
+use quorate_tests::stores::BoxError;
 
-use crate::{hosts::Hosts, quorate::Ours, swarm::Swarm};
+use crate::{hosts::DevHosts, quorate::QuorateDriver, swarm::Swarm};
 
-/// What runs containers on the hosts now.
-pub(crate) enum Side<'h> {
-    Ours(Ours<'h>),
+/// The orchestrator that currently runs containers on the hosts.
+pub(crate) enum Orchestrator<'h> {
+    Quorate(QuorateDriver<'h>),
     Swarm(Swarm),
 }
 
-impl<'h> Side<'h> {
-    /// Ours is 0, Swarm is 1.
-    pub(crate) async fn begin(side: usize, hosts: &'h Hosts) -> Result<Self, Failure> {
+impl<'h> Orchestrator<'h> {
+    /// Sets up an orchestrator: Quorate for `side` 0, Swarm for 1.
+    pub(crate) async fn set_up(side: usize, hosts: &'h DevHosts) -> Result<Self, BoxError> {
         Ok(match side {
-            0 => Self::Ours(Ours::connect(hosts).await?),
+            0 => Self::Quorate(QuorateDriver::connect(hosts).await?),
             _ => Self::Swarm(Swarm::form(hosts).await?),
         })
     }
 
     pub(crate) const fn name(&self) -> &'static str {
         match self {
-            Self::Ours(_) => "ours ",
+            Self::Quorate(_) => "ours ",
             Self::Swarm(_) => "Swarm",
         }
     }
 
-    /// Asks for so many replicas; done when that is agreed on, long before they run.
-    pub(crate) async fn run(&self, name: &str, replicas: usize) -> Result<(), Failure> {
+    /// Requests `replicas` replicas. Returns once the request is committed, long before they run.
+    pub(crate) async fn deploy(&self, name: &str, replicas: usize) -> Result<(), BoxError> {
         match self {
-            Self::Ours(ours) => ours.run(name, replicas).await,
-            Self::Swarm(swarm) => swarm.run(name, replicas).await,
+            Self::Quorate(ours) => ours.deploy(name, replicas).await,
+            Self::Swarm(swarm) => swarm.deploy(name, replicas).await,
         }
     }
 
-    /// The host that leads.
-    pub(crate) async fn leader(&self) -> Result<&'static str, Failure> {
+    /// Returns the leader's host.
+    pub(crate) async fn leader(&self) -> Result<&'static str, BoxError> {
         match self {
-            Self::Ours(ours) => ours.leader().await,
+            Self::Quorate(ours) => ours.leader().await,
             Self::Swarm(swarm) => swarm.leader().await,
         }
     }
 
-    /// Lets new replicas on these hosts only; those that run stay.
-    pub(crate) async fn admit(&self, hosts: &[&str]) -> Result<(), Failure> {
+    /// Restricts new replicas to `hosts`. Running replicas are unaffected.
+    pub(crate) async fn schedule_only_on(&self, hosts: &[&str]) -> Result<(), BoxError> {
         match self {
-            Self::Ours(ours) => ours.admit(hosts).await,
-            Self::Swarm(swarm) => swarm.admit(hosts).await,
+            Self::Quorate(ours) => ours.schedule_only_on(hosts).await,
+            Self::Swarm(swarm) => swarm.schedule_only_on(hosts).await,
         }
     }
 
-    /// Removes all that this side has, and waits until it is gone.
-    pub(crate) async fn end(self, hosts: &Hosts) -> Result<(), Failure> {
+    /// Removes all workloads and waits until their containers are deleted.
+    pub(crate) async fn tear_down(self, hosts: &DevHosts) -> Result<(), BoxError> {
         match self {
-            Self::Ours(ours) => ours.leave().await?,
-            Self::Swarm(swarm) => swarm.leave().await?,
+            Self::Quorate(ours) => ours.tear_down().await?,
+            Self::Swarm(swarm) => swarm.tear_down().await?,
         }
-        hosts.empty().await
+        hosts.wait_until_empty().await
     }
 }

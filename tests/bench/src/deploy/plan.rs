@@ -1,36 +1,50 @@
-//! What is measured, and how often. Pure.
+//! Benchmark plan: the parts to run and their repetition counts (pure).
 //!
-//! Invariant: both sides get the same of everything.
+//! Both orchestrators use the same plan.
 
 use std::time::Duration;
 
-use quorate_bench::measure::parts::Parts;
+use quorate_bench::measure::parts::PartSelection;
 
-/// All parts, in the order in which they are measured.
+/// All parts, in execution order.
 const PARTS: [&str; 5] = ["idle", "one", "many", "follower", "leader"];
 
-/// How much is measured.
+/// Sizes and repetition counts of the benchmark.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
-    pub(crate) parts: Parts,
-    /// Pairs of legs.
+    pub(crate) parts: PartSelection,
+    /// Number of measurement pairs.
     pub(crate) pairs: u32,
-    /// Pairs of lost leaders: Swarm takes a minute to get over one.
-    pub(crate) leaders: u32,
-    /// How many replicas `many` are.
+    /// Number of pairs for leader loss, from which Swarm takes a minute to recover.
+    pub(crate) leader_loss_pairs: u32,
+    /// Number of replicas in the `many` part.
     pub(crate) replicas: usize,
-    /// How often one replica is started in a leg.
-    pub(crate) ones: u32,
-    /// How long nothing happens before memory is looked at.
+    /// Number of single-replica starts per run.
+    pub(crate) single_starts: u32,
+    /// Idle time before memory is sampled.
     pub(crate) idle: Duration,
 }
 
 impl Plan {
     pub(crate) const fn full() -> Self {
-        Self { parts: Parts::of(&PARTS), pairs: 5, leaders: 3, replicas: 100, ones: 10, idle: Duration::from_secs(30) }
+        Self {
+            parts: PartSelection::new(&PARTS),
+            pairs: 5,
+            leader_loss_pairs: 3,
+            replicas: 100,
+            single_starts: 10,
+            idle: Duration::from_secs(30),
+        }
     }
 
     pub(crate) const fn quick() -> Self {
-        Self { parts: Parts::of(&PARTS), pairs: 1, leaders: 1, replicas: 30, ones: 5, idle: Duration::from_secs(5) }
+        Self {
+            parts: PartSelection::new(&PARTS),
+            pairs: 1,
+            leader_loss_pairs: 1,
+            replicas: 30,
+            single_starts: 5,
+            idle: Duration::from_secs(5),
+        }
     }
 }

@@ -1,30 +1,30 @@
-//! Quorate on the hosts.
+//! Quorate driver for the deployment benchmark.
 //!
-//! Invariant: its pods are those of the same image, without anything that Swarm's replicas do not have, too.
+//! Its pods run the same image as Swarm's replicas and use no feature that those lack.
 
 use quorate_proto::kv::txn::Document;
 use quorate_tests::{
     e2e::cluster::HOSTS,
-    stores::{Failure, quic::Connection, quorate},
+    stores::{BoxError, quic::Connection, quorate},
 };
 use serde_json::{Value, json};
 
-use crate::hosts::Hosts;
+use crate::hosts::DevHosts;
 
-/// A connection to the first host, as a user has it, and the command line.
-pub(crate) struct Ours<'h> {
-    hosts: &'h Hosts,
+/// Drives Quorate through a user connection to the first host and through the CLI.
+pub(crate) struct QuorateDriver<'h> {
+    hosts: &'h DevHosts,
     connection: Connection,
 }
 
-impl<'h> Ours<'h> {
-    pub(crate) async fn connect(hosts: &'h Hosts) -> Result<Self, Failure> {
+impl<'h> QuorateDriver<'h> {
+    pub(crate) async fn connect(hosts: &'h DevHosts) -> Result<Self, BoxError> {
         let user = quorate::user(hosts.directory(), "dev")?;
         Ok(Self { hosts, connection: Connection::open("10.99.0.1:7443", &user).await? })
     }
 
-    /// `quorate apply` of a deployment; done when it is agreed on.
-    pub(crate) async fn run(&self, name: &str, replicas: usize) -> Result<(), Failure> {
+    /// Applies a Deployment, like `quorate apply`. Returns once it is committed.
+    pub(crate) async fn deploy(&self, name: &str, replicas: usize) -> Result<(), BoxError> {
         let labels = json!({"app": name});
         let deployment = json!({
             "apiVersion": "apps/v1",
@@ -45,15 +45,15 @@ impl<'h> Ours<'h> {
         self.connection.apply(Document(serde_json::to_vec(&deployment)?.into())).await
     }
 
-    /// The host whose daemon leads.
-    pub(crate) async fn leader(&self) -> Result<&'static str, Failure> {
+    /// Returns the host whose daemon is the leader.
+    pub(crate) async fn leader(&self) -> Result<&'static str, BoxError> {
         let status: Value = serde_json::from_str(&self.hosts.quorate("status -o json").await?)?;
         let leader = HOSTS.into_iter().find(|host| status["leader"] == **host);
-        leader.ok_or_else(|| format!("nobody leads: {status}").into())
+        leader.ok_or_else(|| format!("the cluster has no leader: {status}").into())
     }
 
-    /// Lets new pods on these hosts only; those that run stay.
-    pub(crate) async fn admit(&self, hosts: &[&str]) -> Result<(), Failure> {
+    /// Cordons all hosts except `hosts`. Running pods are unaffected.
+    pub(crate) async fn schedule_only_on(&self, hosts: &[&str]) -> Result<(), BoxError> {
         for host in HOSTS {
             let verb = if hosts.contains(&host) { "uncordon" } else { "cordon" };
             self.hosts.quorate(&format!("{verb} {host}")).await?;
@@ -61,8 +61,8 @@ impl<'h> Ours<'h> {
         Ok(())
     }
 
-    /// Deletes all deployments.
-    pub(crate) async fn leave(self) -> Result<(), Failure> {
+    /// Deletes all Deployments.
+    pub(crate) async fn tear_down(self) -> Result<(), BoxError> {
         let names = self.hosts.quorate("get deployments -o name").await?;
         let names: Vec<_> = names.lines().filter_map(|line| Some(line.split_once('/')?.1)).collect();
         match names.is_empty() {

@@ -1,78 +1,81 @@
-//! Docker Swarm on the engines of the hosts, as shipped: all three are managers.
+//! Docker Swarm driver, with default settings and all three hosts as managers.
 //!
-//! This kernel may have no IPVS, without which Swarm's service addresses do not work. So services go by names (`dnsrr`) on an overlay network,
-//! where each replica has an address of its own.
+//! The kernel may lack IPVS, which Swarm's virtual service IPs require. Services therefore use DNS
+//! round robin (`dnsrr`) on an overlay network, where each replica has its own address.
 //!
-//! Invariant: a Swarm is made for a leg and left after it.
+//! A Swarm is formed for each run and dissolved afterwards.
 
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use quorate_tests::{e2e::cluster::HOSTS, stores::Failure};
+use quorate_tests::{e2e::cluster::HOSTS, stores::BoxError};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::{engine::Engine, events::Events, hosts::Hosts};
+use crate::{engine::DockerClient, events::EventStream, hosts::DevHosts};
 
-/// The network of all services. It keeps clear of the hosts', and of our pods'.
+/// The overlay network of all services. Its subnet overlaps neither the host network nor the pod
+/// network.
 const NETWORK: &str = "bench";
 const SUBNET: &str = "10.50.0.0/22";
 
-/// A service with a replica on each host, which keeps the network there: no measured replica has to wait for it to be made.
-const KEEPER: &str = "keeper";
+/// A global service that keeps the network present on every host, so that no measured replica waits
+/// for its creation.
+const ANCHOR_SERVICE: &str = "keeper";
 
-/// How long nodes may take to be ready.
-const READY: Duration = Duration::from_secs(60);
+/// Time allowed for the nodes to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A Swarm.
+/// A running Swarm.
 pub(crate) struct Swarm {
     image: String,
 }
 
-/// An engine as a member.
+/// A Swarm node.
 struct Member {
     id: String,
     version: u64,
     host: &'static str,
-    leads: bool,
+    is_leader: bool,
     ready: bool,
 }
 
 impl Swarm {
-    /// Makes it: `docker swarm init` on the first host, `docker swarm join` as a manager on the others.
-    pub(crate) async fn form(hosts: &Hosts) -> Result<Self, Failure> {
+    /// Forms the Swarm: `docker swarm init` on the first host, and `docker swarm join` as a manager
+    /// on the others.
+    pub(crate) async fn form(hosts: &DevHosts) -> Result<Self, BoxError> {
         let [first, others @ ..] = HOSTS;
         let listen = |host: &str| json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": address(host)});
-        Engine::of(first).post("/swarm/init", &listen(first)).await?;
-        let token = Engine::of(first).get("/swarm").await?["JoinTokens"]["Manager"].take();
+        DockerClient::for_host(first).post("/swarm/init", &listen(first)).await?;
+        let token = DockerClient::for_host(first).get("/swarm").await?["JoinTokens"]["Manager"].take();
         for host in others {
             let mut join = listen(host);
             join["RemoteAddrs"] = json!([format!("{}:2377", address(first))]);
             join["JoinToken"].clone_from(&token);
-            Engine::of(host).post("/swarm/join", &join).await?;
+            DockerClient::for_host(host).post("/swarm/join", &join).await?;
         }
         let swarm = Self { image: hosts.image.clone() };
-        let begun = Instant::now();
+        let started = Instant::now();
         while swarm.members().await?.iter().filter(|member| member.ready).count() < HOSTS.len() {
-            if begun.elapsed() > READY {
-                return Err(format!("not all nodes of the Swarm are ready after {} s", READY.as_secs()).into());
+            if started.elapsed() > READY_TIMEOUT {
+                return Err(format!("not all Swarm nodes are ready after {} s", READY_TIMEOUT.as_secs()).into());
             }
             sleep(Duration::from_millis(100)).await;
         }
         let network = json!({"Name": NETWORK, "Driver": "overlay", "IPAM": {"Config": [{"Subnet": SUBNET}]}});
-        Engine::of(first).post("/networks/create", &network).await?;
-        let mut events = Events::of(&HOSTS).await?;
-        swarm.create(KEEPER, &json!({"Global": {}})).await?;
-        events.until_run(KEEPER, HOSTS.len()).await?;
+        DockerClient::for_host(first).post("/networks/create", &network).await?;
+        let mut events = EventStream::subscribe(&HOSTS).await?;
+        swarm.create(ANCHOR_SERVICE, &json!({"Global": {}})).await?;
+        events.wait_until_running(ANCHOR_SERVICE, HOSTS.len()).await?;
         Ok(swarm)
     }
 
-    /// `docker service create --replicas N`; done when it is agreed on.
-    pub(crate) async fn run(&self, name: &str, replicas: usize) -> Result<(), Failure> {
+    /// Runs `docker service create --replicas N`. Returns once the service is committed.
+    pub(crate) async fn deploy(&self, name: &str, replicas: usize) -> Result<(), BoxError> {
         self.create(name, &json!({"Replicated": {"Replicas": replicas}})).await
     }
 
-    async fn create(&self, name: &str, mode: &Value) -> Result<(), Failure> {
+    async fn create(&self, name: &str, mode: &Value) -> Result<(), BoxError> {
         let service = json!({
             "Name": name,
             "TaskTemplate": {
@@ -82,51 +85,52 @@ impl Swarm {
             "Mode": mode,
             "EndpointSpec": {"Mode": "dnsrr"},
         });
-        Engine::of(HOSTS[0]).post("/services/create", &service).await.map(drop)
+        DockerClient::for_host(HOSTS[0]).post("/services/create", &service).await.map(drop)
     }
 
-    /// The host whose engine leads.
-    pub(crate) async fn leader(&self) -> Result<&'static str, Failure> {
-        let leader = self.members().await?.into_iter().find(|member| member.leads);
+    /// Returns the host whose engine is the leader.
+    pub(crate) async fn leader(&self) -> Result<&'static str, BoxError> {
+        let leader = self.members().await?.into_iter().find(|member| member.is_leader);
         Ok(leader.ok_or("the Swarm has no leader")?.host)
     }
 
-    /// Lets new replicas on these hosts only; those that run stay.
-    pub(crate) async fn admit(&self, hosts: &[&str]) -> Result<(), Failure> {
+    /// Restricts new replicas to `hosts`. Running replicas are unaffected.
+    pub(crate) async fn schedule_only_on(&self, hosts: &[&str]) -> Result<(), BoxError> {
         for Member { id, version, host, .. } in self.members().await? {
             let availability = if hosts.contains(&host) { "active" } else { "pause" };
             let spec = json!({"Role": "manager", "Availability": availability});
-            Engine::of(HOSTS[0]).post(&format!("/nodes/{id}/update?version={version}"), &spec).await?;
+            DockerClient::for_host(HOSTS[0]).post(&format!("/nodes/{id}/update?version={version}"), &spec).await?;
         }
         Ok(())
     }
 
-    async fn members(&self) -> Result<Vec<Member>, Failure> {
-        let nodes = Engine::of(HOSTS[0]).get("/nodes").await?;
+    async fn members(&self) -> Result<Vec<Member>, BoxError> {
+        let nodes = DockerClient::for_host(HOSTS[0]).get("/nodes").await?;
         let member = |node: &Value| {
             let host = HOSTS.into_iter().find(|host| node["Description"]["Hostname"] == **host)?;
             Some(Member {
                 id: node["ID"].as_str()?.to_owned(),
                 version: node["Version"]["Index"].as_u64()?,
                 host,
-                leads: node["ManagerStatus"]["Leader"] == true,
+                is_leader: node["ManagerStatus"]["Leader"] == true,
                 ready: node["Status"]["State"] == "ready",
             })
         };
         Ok(nodes.as_array().into_iter().flatten().filter_map(member).collect())
     }
 
-    /// `docker swarm leave --force` on every host. The engines remove its containers, but not those that ended with their host.
-    pub(crate) async fn leave(self) -> Result<(), Failure> {
+    /// Runs `docker swarm leave --force` on every host. That does not remove the containers that
+    /// died with their host, so those are pruned.
+    pub(crate) async fn tear_down(self) -> Result<(), BoxError> {
         let leaving = HOSTS.map(async |host| {
-            Engine::of(host).post("/swarm/leave?force=1", &Value::Null).await?;
-            Engine::of(host).post("/containers/prune", &Value::Null).await
+            DockerClient::for_host(host).post("/swarm/leave?force=1", &Value::Null).await?;
+            DockerClient::for_host(host).post("/containers/prune", &Value::Null).await
         });
         try_join_all(leaving).await.map(drop)
     }
 }
 
-/// `10.99.0.2` for `n2`.
+/// Returns a host's address, such as `10.99.0.2` for `n2`.
 fn address(host: &str) -> String {
     format!("10.99.0.{}", host.trim_start_matches('n'))
 }

@@ -1,80 +1,80 @@
-//! What the kernel counts: CPU, memory and bytes of processes, and how busy the machine is.
+//! Kernel counters: CPU, memory and disk writes of processes, and the load on the machine.
 //!
-//! Invariant: what is counted of a side is counted of all its processes; the client's own share is kept apart.
+//! A side's counters cover all of its processes. The client's own usage is counted separately.
 
 use std::{fs, io::Write as _, path::Path, process::Command, time::Duration};
 
-use quorate_tests::stores::Failure;
+use quorate_tests::stores::BoxError;
 use tokio::time::Instant;
 
-/// Ticks of `/proc/PID/stat` in a second, on every Linux.
-const TICKS: u64 = 100;
+/// Clock ticks per second in `/proc/PID/stat`, on every Linux.
+const TICKS_PER_SECOND: u64 = 100;
 
-/// Syncs of a probe of the disk, and bytes of each.
-const SYNCS: usize = 200;
-const SIZE: usize = 4096;
+/// Number of syncs in a disk probe. Each covers `PROBE_WRITE_BYTES` bytes.
+const PROBE_SYNCS: usize = 200;
+const PROBE_WRITE_BYTES: usize = 4096;
 
-/// What processes have used so far.
+/// Cumulative resource usage of a set of processes.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Used {
-    /// Time on cores, of all threads.
+pub struct ProcessUsage {
+    /// CPU time of all threads.
     pub cpu: Duration,
-    /// Bytes that went to a disk, or will.
+    /// Bytes written to storage or queued for writeback.
     pub written: u64,
 }
 
-/// What the machine as a whole has done so far.
+/// A sample of the whole machine's cumulative CPU time.
 #[derive(Debug, Clone, Copy)]
-pub struct Machine {
+pub struct MachineSample {
     busy: Duration,
     at: Instant,
 }
 
-/// CPU of processes, and of all their children that have ended.
+/// Returns the CPU time of the processes and of their reaped children.
 ///
 /// # Errors
-/// If the kernel does not say; what has ended since is not there any more.
-pub fn used_by_all(pids: &[u32]) -> Result<Duration, Failure> {
+/// If `/proc` cannot be read. Processes that have exited are skipped.
+pub fn cpu_with_children(pids: &[u32]) -> Result<Duration, BoxError> {
     let mut ticks = 0;
     for pid in pids {
         match fs::read_to_string(format!("/proc/{pid}/stat")) {
-            Ok(stat) => ticks += times(&stat).sum::<u64>(),
+            Ok(stat) => ticks += cpu_ticks(&stat).sum::<u64>(),
             Err(error) if matches!(error.raw_os_error(), Some(2 | 3)) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(Duration::from_millis(ticks * 1000 / TICKS))
+    Ok(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }
 
-/// Ticks in user and system mode, then those of children that have ended.
-fn times(stat: &str) -> impl Iterator<Item = u64> {
-    // The name in brackets may hold spaces: behind it, these are the fields 12 to 15.
+/// Returns the user and system ticks of a process, followed by those of its reaped children.
+fn cpu_ticks(stat: &str) -> impl Iterator<Item = u64> {
+    // The name in parentheses may contain spaces. Counted from after it, these are fields 12 to 15.
     let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(4);
     fields.filter_map(|field| field.parse().ok())
 }
 
-/// CPU and bytes of processes together.
+/// Returns the combined CPU time and written bytes of the processes.
 ///
 /// # Errors
-/// If one of them has ended.
-pub fn used(pids: &[u32]) -> Result<Used, Failure> {
-    let mut used = Used::default();
+/// If one of them has exited.
+pub fn process_usage(pids: &[u32]) -> Result<ProcessUsage, BoxError> {
+    let mut usage = ProcessUsage::default();
     for pid in pids {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        let ticks: u64 = times(&stat).take(2).sum();
-        used.cpu += Duration::from_millis(ticks * 1000 / TICKS);
+        let ticks: u64 = cpu_ticks(&stat).take(2).sum();
+        usage.cpu += Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND);
         let io = fs::read_to_string(format!("/proc/{pid}/io"))?;
         let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-        used.written += written.and_then(|bytes| bytes.parse::<u64>().ok()).unwrap_or(0);
+        usage.written += written.and_then(|bytes| bytes.parse::<u64>().ok()).unwrap_or(0);
     }
-    Ok(used)
+    Ok(usage)
 }
 
-/// Resident memory of the largest of some processes, in bytes.
+/// Returns the largest resident memory among the processes, in bytes.
 ///
 /// # Errors
-/// If one of them has ended.
-pub fn resident(pids: &[u32]) -> Result<u64, Failure> {
+/// If one of them has exited.
+pub fn resident(pids: &[u32]) -> Result<u64, BoxError> {
     let mut largest = 0;
     for pid in pids {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -85,26 +85,27 @@ pub fn resident(pids: &[u32]) -> Result<u64, Failure> {
     Ok(largest)
 }
 
-/// What the whole machine has done until now.
+/// Samples the whole machine's CPU time.
 ///
 /// # Errors
-/// If the kernel does not say.
-pub fn machine() -> Result<Machine, Failure> {
+/// If `/proc/stat` cannot be read.
+pub fn sample_machine() -> Result<MachineSample, BoxError> {
     let stat = fs::read_to_string("/proc/stat")?;
     let line = stat.lines().next().unwrap_or_default();
-    // user, nice, system; idle and waiting; then interrupts and what other guests took.
+    // Count user, nice, system, interrupt and steal time. Skip idle, iowait and guest time.
     let ticks: Vec<u64> = line.split_whitespace().skip(1).filter_map(|field| field.parse().ok()).collect();
-    let busy: u64 = ticks.iter().enumerate().filter(|(place, _)| !matches!(place, 3 | 4 | 8..)).map(|(_, t)| t).sum();
-    Ok(Machine { busy: Duration::from_millis(busy * 1000 / TICKS), at: Instant::now() })
+    let busy: u64 = ticks.iter().enumerate().filter(|(column, _)| !matches!(column, 3 | 4 | 8..)).map(|(_, t)| t).sum();
+    Ok(MachineSample { busy: Duration::from_millis(busy * 1000 / TICKS_PER_SECOND), at: Instant::now() })
 }
 
-impl Machine {
-    /// Which part of the machine others used since then, if we used `ours` of it: 0 to 1.
+impl MachineSample {
+    /// Returns the fraction of the machine (0 to 1) that other processes used since this sample,
+    /// given the benchmark's own CPU time `ours`.
     ///
     /// # Errors
-    /// If the kernel does not say.
-    pub fn foreign(&self, ours: Duration) -> Result<f64, Failure> {
-        let now = machine()?;
+    /// If `/proc/stat` cannot be read.
+    pub fn background_load(&self, ours: Duration) -> Result<f64, BoxError> {
+        let now = sample_machine()?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
         let all = now.at.duration_since(self.at).as_secs_f64() * cores;
         let busy = now.busy.saturating_sub(self.busy).saturating_sub(ours);
@@ -112,41 +113,42 @@ impl Machine {
     }
 }
 
-/// The load average of the last minute.
+/// Returns the one-minute load average.
 #[must_use]
 pub fn load() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(f64::NAN)
 }
 
-/// How long the median of some syncs takes on the disk of a directory.
+/// Measures the median `fdatasync` latency of the disk that holds `directory`.
 ///
 /// # Errors
-/// If nothing can be written there.
-pub fn sync(directory: &Path) -> Result<Duration, Failure> {
+/// If the directory is not writable.
+pub fn fsync_latency(directory: &Path) -> Result<Duration, BoxError> {
     let mut file = tempfile::tempfile_in(directory)?;
-    file.write_all(&vec![0; SYNCS * SIZE])?;
+    file.write_all(&vec![0; PROBE_SYNCS * PROBE_WRITE_BYTES])?;
     file.sync_all()?;
     std::io::Seek::rewind(&mut file)?;
-    let mut took = Vec::with_capacity(SYNCS);
-    for _ in 0..SYNCS {
+    let mut took = Vec::with_capacity(PROBE_SYNCS);
+    for _ in 0..PROBE_SYNCS {
         let began = Instant::now();
-        file.write_all(&[0x5a; SIZE])?;
+        file.write_all(&[0x5a; PROBE_WRITE_BYTES])?;
         file.sync_data()?;
         took.push(began.elapsed());
     }
     took.sort_unstable();
-    Ok(took[SYNCS / 2])
+    Ok(took[PROBE_SYNCS / 2])
 }
 
-/// Counts the syncs of processes while something goes on; `None` where perf or its right is missing.
+/// Counts the `fsync` and `fdatasync` calls of processes with `perf`. Holds `None` if `perf` cannot
+/// be started.
 #[derive(Debug)]
-pub struct Syncs(Option<std::process::Child>);
+pub struct SyncCounter(Option<std::process::Child>);
 
-impl Syncs {
-    /// Begins to count.
+impl SyncCounter {
+    /// Starts counting.
     #[must_use]
-    pub fn of(pids: &[u32]) -> Self {
+    pub fn start(pids: &[u32]) -> Self {
         let pids: Vec<String> = pids.iter().map(ToString::to_string).collect();
         let mut command = Command::new("perf");
         command.args(["stat", "-x", ",", "-e", "syscalls:sys_enter_fdatasync,syscalls:sys_enter_fsync", "-p"]);
@@ -154,7 +156,7 @@ impl Syncs {
         Self(command.stderr(std::process::Stdio::piped()).spawn().ok())
     }
 
-    /// How many there were.
+    /// Stops and returns the count, or `None` if `perf` is missing or lacks permission.
     #[must_use]
     pub fn count(self) -> Option<u64> {
         let child = self.0?;

@@ -1,29 +1,29 @@
-//! The parts of a benchmark, and which of them were asked for. Pure.
+//! Selection of benchmark parts (pure).
 //!
-//! Invariant: what is measured is measured in the benchmark's own order.
+//! Invariant: the selected parts run in the benchmark's own order.
 
-/// The parts of a benchmark.
+/// The parts of a benchmark and the selection among them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parts {
+pub struct PartSelection {
     all: &'static [&'static str],
-    /// Some of them only; all if it is empty.
+    /// The selected parts. Empty selects all.
     only: Vec<String>,
 }
 
-impl Parts {
-    /// All of these, in the order in which they are measured.
+impl PartSelection {
+    /// Selects all of the given parts, which are listed in execution order.
     #[must_use]
-    pub const fn of(all: &'static [&'static str]) -> Self {
+    pub const fn new(all: &'static [&'static str]) -> Self {
         Self { all, only: Vec::new() }
     }
 
-    /// Leaves only those of these names, which have commas in between.
+    /// Restricts the selection to the comma-separated `names`.
     ///
     /// # Errors
-    /// If there is no such part.
-    pub fn choose(&mut self, names: &str) -> Result<(), String> {
+    /// If a name is unknown.
+    pub fn select(&mut self, names: &str) -> Result<(), String> {
         match names.split(',').find(|name| !self.all.contains(name)) {
-            Some(name) => Err(format!("`{name}` is no part of the benchmark")),
+            Some(name) => Err(format!("unknown benchmark part `{name}`")),
             None => {
                 self.only = names.split(',').map(str::to_owned).collect();
                 Ok(())
@@ -31,11 +31,11 @@ impl Parts {
         }
     }
 
-    /// What is to be measured, in order.
+    /// Returns the selected parts in execution order.
     #[must_use]
-    pub fn chosen(&self) -> Vec<&'static str> {
-        let wanted = |part: &&str| self.only.is_empty() || self.only.iter().any(|name| name == part);
-        self.all.iter().copied().filter(wanted).collect()
+    pub fn selected(&self) -> Vec<&'static str> {
+        let is_selected = |part: &&str| self.only.is_empty() || self.only.iter().any(|name| name == part);
+        self.all.iter().copied().filter(is_selected).collect()
     }
 }
 
@@ -44,12 +44,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_parts_come_in_the_usual_order_and_no_others_than_there_are() {
-        let mut parts = Parts::of(&["idle", "puts", "gets"]);
-        assert_eq!(parts.chosen(), ["idle", "puts", "gets"]);
-        parts.choose("gets,idle").unwrap();
-        assert_eq!(parts.chosen(), ["idle", "gets"]);
-        assert_eq!(parts.choose("gets,sets").unwrap_err(), "`sets` is no part of the benchmark");
-        assert_eq!(parts.chosen(), ["idle", "gets"]);
+    fn selection_preserves_order_and_rejects_unknown_parts() {
+        let mut parts = PartSelection::new(&["idle", "puts", "gets"]);
+        assert_eq!(parts.selected(), ["idle", "puts", "gets"]);
+        parts.select("gets,idle").unwrap();
+        assert_eq!(parts.selected(), ["idle", "gets"]);
+        assert_eq!(parts.select("gets,sets").unwrap_err(), "unknown benchmark part `sets`");
+        assert_eq!(parts.selected(), ["idle", "gets"]);
     }
 }

@@ -1,45 +1,46 @@
-//! What was measured, as one table: ours, the peer's, the ratio, and whether the target is met.
+//! Benchmark result table: Quorate's value, the reference's value, their ratio, and whether the
+//! target is met.
 //!
-//! Invariant: a ratio is the median of the pairs' ratios, never the ratio of medians.
+//! Invariant: a ratio is the median of the pairs' ratios, never the ratio of the medians.
 
 use std::fmt::Write as _;
 
-/// Values that were measured in pairs: ours, the peer's. What only one side has is no number (`NAN`) on the other.
+/// Paired measurements of Quorate and the reference. A value that one side lacks is `NAN`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Pairs(Vec<(f64, f64)>);
 
-/// What a ratio should be.
+/// Target for a measurement.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Limit {
-    /// Nothing is asked of it.
+pub enum Target {
+    /// No target.
     None,
-    /// So much of the peer's, or more.
+    /// Minimum ratio to the reference.
     AtLeast(f64),
-    /// So much of the peer's, or less.
+    /// Maximum ratio to the reference.
     AtMost(f64),
-    /// Of our value, not the ratio.
+    /// Maximum for Quorate's absolute value.
     OursAtMost(f64),
 }
 
-/// All that was measured.
+/// All results of a benchmark.
 #[derive(Debug)]
 pub struct Report {
     peer: &'static str,
     lines: Vec<Line>,
-    /// So many lines are of parts that have ended.
-    ended: usize,
+    /// Number of lines that belong to completed parts.
+    completed_lines: usize,
 }
 
 #[derive(Debug)]
 struct Line {
     part: String,
-    what: String,
+    metric: String,
     pairs: Pairs,
-    limit: Limit,
+    target: Target,
 }
 
 impl Pairs {
-    /// Adds what came of a pair of legs.
+    /// Adds the results of one pair of runs.
     pub fn push(&mut self, ours: f64, peer: f64) {
         self.0.push((ours, peer));
     }
@@ -75,9 +76,9 @@ impl Pairs {
     }
 }
 
-impl Limit {
-    /// Whether it holds; `None` without a limit.
-    fn holds(self, pairs: &Pairs) -> Option<bool> {
+impl Target {
+    /// Returns whether the target is met, or `None` if there is no target.
+    fn is_met(self, pairs: &Pairs) -> Option<bool> {
         match self {
             Self::None => None,
             Self::AtLeast(least) => Some(pairs.ratio() >= least),
@@ -97,33 +98,34 @@ impl Limit {
 }
 
 impl Report {
-    /// Nothing yet; the peer's name stands above its values.
+    /// Creates an empty report. `peer` is the heading of the reference's column.
     #[must_use]
     pub const fn against(peer: &'static str) -> Self {
-        Self { peer, lines: Vec::new(), ended: 0 }
+        Self { peer, lines: Vec::new(), completed_lines: 0 }
     }
 
-    /// Adds a line, if anything was measured for it.
-    pub fn add(&mut self, part: &str, what: &str, pairs: &Pairs, limit: Limit) {
+    /// Adds a line, unless `pairs` is empty.
+    pub fn add(&mut self, part: &str, metric: &str, pairs: &Pairs, target: Target) {
         if !pairs.0.is_empty() {
-            let (part, what) = (part.to_owned(), what.to_owned());
-            self.lines.push(Line { part, what, pairs: pairs.clone(), limit });
+            let (part, metric) = (part.to_owned(), metric.to_owned());
+            self.lines.push(Line { part, metric, pairs: pairs.clone(), target });
         }
     }
 
-    /// Ends a part, and gives its table: what is told at once is not lost if the run is cut short.
+    /// Ends the current part and returns its table. Printing it immediately preserves the results
+    /// if the run is interrupted.
     pub fn end_part(&mut self) -> String {
-        let begun = std::mem::replace(&mut self.ended, self.lines.len());
-        self.table_of(&self.lines[begun..])
+        let start = std::mem::replace(&mut self.completed_lines, self.lines.len());
+        self.render(&self.lines[start..])
     }
 
-    /// All of it.
+    /// Renders the table of all parts.
     #[must_use]
     pub fn table(&self) -> String {
-        self.table_of(&self.lines)
+        self.render(&self.lines)
     }
 
-    fn table_of(&self, lines: &[Line]) -> String {
+    fn render(&self, lines: &[Line]) -> String {
         let mut text = String::new();
         let mut part = "";
         for line in lines {
@@ -139,7 +141,7 @@ impl Report {
                 (ratio, (low, high)) if ratio.is_finite() => (format!("{ratio:.2}×"), format!("{low:.2}–{high:.2}")),
                 _ => (String::new(), String::new()),
             };
-            let met = match line.limit.holds(&line.pairs) {
+            let met = match line.target.is_met(&line.pairs) {
                 Some(true) => "met",
                 Some(false) => "NOT MET",
                 None => "",
@@ -147,18 +149,18 @@ impl Report {
             let _ = writeln!(
                 text,
                 "  {:<32}{:>12}{:>12}{ratio:>9}  {range:<15}{:<8}{met}",
-                line.what,
-                shown(line.pairs.ours()),
-                shown(line.pairs.peer()),
-                line.limit.text(),
+                line.metric,
+                format_value(line.pairs.ours()),
+                format_value(line.pairs.peer()),
+                line.target.text(),
             );
         }
         text
     }
 }
 
-/// A number with as many digits as it has meaning; a dash for what was not measured.
-fn shown(value: f64) -> String {
+/// Formats a value with a precision that suits its magnitude, or a dash if it was not measured.
+fn format_value(value: f64) -> String {
     match value.abs() {
         none if none.is_nan() => "–".to_owned(),
         large if large >= 100.0 => format!("{value:.0}"),
@@ -172,35 +174,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_of_the_pairs_ratios_decides_whether_a_target_is_met() {
+    fn target_is_checked_against_median_ratio() {
         let mut pairs = Pairs::default();
         for (ours, peer) in [(300.0, 100.0), (30.0, 10.0), (100.0, 100.0)] {
             pairs.push(ours, peer);
         }
         assert_eq!((pairs.ratio(), pairs.range()), (3.0, (1.0, 3.0)));
-        assert_eq!(Limit::AtLeast(3.0).holds(&pairs), Some(true));
-        assert_eq!(Limit::AtMost(2.9).holds(&pairs), Some(false));
-        assert_eq!(Limit::OursAtMost(100.0).holds(&pairs), Some(true));
-        assert_eq!(Limit::None.holds(&pairs), None);
+        assert_eq!(Target::AtLeast(3.0).is_met(&pairs), Some(true));
+        assert_eq!(Target::AtMost(2.9).is_met(&pairs), Some(false));
+        assert_eq!(Target::OursAtMost(100.0).is_met(&pairs), Some(true));
+        assert_eq!(Target::None.is_met(&pairs), None);
     }
 
     #[test]
-    fn a_table_says_what_was_measured_and_which_targets_are_missed() {
+    fn table_shows_measurements_and_missed_targets() {
         let (mut report, mut pairs) = (Report::against("etcd"), Pairs::default());
         pairs.push(1234.5, 1000.0);
-        report.add("puts", "operations/s", &pairs, Limit::AtLeast(2.0));
-        report.add("puts", "nothing", &Pairs::default(), Limit::None);
+        report.add("puts", "operations/s", &pairs, Target::AtLeast(2.0));
+        report.add("puts", "nothing", &Pairs::default(), Target::None);
         let table = report.table();
         assert!(table.contains("operations/s") && table.contains("1.23×") && table.contains("NOT MET"), "{table}");
         assert!(!table.contains("nothing"));
     }
 
     #[test]
-    fn a_part_that_ends_tells_its_own_lines_and_the_whole_table_has_all() {
+    fn part_tables_concatenate_to_full_table() {
         let (mut report, mut pairs) = (Report::against("etcd"), Pairs::default());
         pairs.push(1.0, 1.0);
         let parts = ["puts", "gets"].map(|part| {
-            report.add(part, "operations/s", &pairs, Limit::None);
+            report.add(part, "operations/s", &pairs, Target::None);
             report.end_part()
         });
         assert!(parts[1].contains("gets") && !parts[1].contains("puts"), "{parts:?}");
@@ -208,10 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn what_only_we_have_is_held_against_its_target_all_the_same() {
+    fn absolute_target_applies_without_reference_value() {
         let (mut report, mut pairs) = (Report::against("etcd"), Pairs::default());
         pairs.push(50.0, f64::NAN);
-        report.add("one replica", "ms", &pairs, Limit::OursAtMost(60.0));
+        report.add("one replica", "ms", &pairs, Target::OursAtMost(60.0));
         let table = report.table();
         assert!(table.contains("50.0") && table.contains('–') && table.contains("≤ 60"), "{table}");
         assert!(!table.contains("NaN") && !table.contains("NOT MET"), "{table}");

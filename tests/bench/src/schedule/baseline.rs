@@ -1,11 +1,13 @@
-//! The floor under every scheduler that looks at all nodes: plain arrays, a full scan to filter and to score for each pod, nothing else. No
-//! labels, no company, no objects, and nothing is written.
+//! Baseline for any scheduler that considers all nodes: a filter-and-score scan over plain arrays
+//! for each pod.
 //!
-//! Invariant: no node gets more than it has.
+//! It has no labels, affinity or API objects, and writes nothing.
+//!
+//! Invariant: no node is overcommitted.
 
 use crate::workload::Request;
 
-/// A node as an array has it.
+/// A node's resources.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Capacity {
     pub(crate) cpu: u64,
@@ -13,7 +15,7 @@ pub(crate) struct Capacity {
     pub(crate) pods: u64,
 }
 
-/// Places pods one after the other, each on the emptiest node it fits on; how many found one.
+/// Places each pod on the least loaded node that fits. Returns the number of pods placed.
 pub(crate) fn place(nodes: &[Capacity], requests: &[Request]) -> usize {
     let mut free = nodes.to_vec();
     let mut placed = 0;

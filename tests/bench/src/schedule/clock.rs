@@ -1,12 +1,12 @@
-//! The time a part of the benchmark takes: that of the one core it has, whatever else the machine does meanwhile.
+//! A stopwatch for thread CPU time, which is unaffected by other load on the machine.
 //!
-//! Invariant: nothing that is measured reads it.
+//! The code under measurement never reads this clock.
 
 use std::time::Duration;
 
 use nix::time::ClockId;
 
-/// Runs from its making on, while this thread does.
+/// Measures the CPU time that the current thread has used since `start`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stopwatch(Duration);
 
@@ -15,18 +15,18 @@ impl Stopwatch {
         Self(now())
     }
 
-    /// How long it has run.
+    /// Returns the elapsed CPU time.
     pub(crate) fn elapsed(self) -> Duration {
         now().saturating_sub(self.0)
     }
 
-    /// How long it has run, in seconds.
+    /// Returns the elapsed CPU time in seconds.
     pub(crate) fn seconds(self) -> f64 {
         self.elapsed().as_secs_f64()
     }
 }
 
-/// What this thread has had of a core. Linux has this clock, always.
+/// Returns the current thread's CPU time. This clock is always available on Linux.
 fn now() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from).unwrap_or_default()
 }

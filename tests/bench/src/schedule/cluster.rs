@@ -1,6 +1,6 @@
-//! A cluster in memory: it commits what the scheduler decides as the store does, one transaction after the other.
+//! An in-memory cluster that commits the scheduler's transactions sequentially, as the store does.
 //!
-//! Invariant: nobody else writes, so that every binding is taken.
+//! There are no other writers, so every binding succeeds.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +8,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use quorate_control::{Decision, Moment, Scheduler};
+use quorate_control::{Decision, ReconcileContext, Scheduler};
 use quorate_objects::{
     kinds::{Kind, NODES, PODS},
     meta::quantity::Quantity,
@@ -24,11 +24,11 @@ use serde_json::Value;
 
 use crate::workload::Workload;
 
-/// Numbers that differ, and are the same in every run.
+/// A deterministic source of distinct numbers.
 #[derive(Default)]
-struct Counter(AtomicU64);
+struct CountingRandom(AtomicU64);
 
-impl Random for Counter {
+impl Random for CountingRandom {
     fn fill(&self, buffer: &mut [u8]) {
         for chunk in buffer.chunks_mut(8) {
             let number = self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes();
@@ -37,16 +37,16 @@ impl Random for Counter {
     }
 }
 
-/// The objects, and who decides about them.
+/// The cluster's objects and its scheduler.
 #[derive(Default)]
 pub(crate) struct Cluster {
     objects: Snapshot,
     scheduler: Scheduler,
-    random: Counter,
+    random: CountingRandom,
 }
 
 impl Cluster {
-    /// All nodes and no pods.
+    /// Creates a cluster with all nodes and no pods.
     pub(crate) fn new(workload: &Workload) -> Result<Self, String> {
         let mut cluster = Self::default();
         for number in 0..workload.nodes {
@@ -55,7 +55,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Makes these pods.
+    /// Creates the pods with the given numbers.
     pub(crate) fn create(&mut self, workload: &Workload, pods: Range<usize>) -> Result<(), String> {
         for number in pods {
             self.put(&PODS, workload.pod(number))?;
@@ -70,27 +70,27 @@ impl Cluster {
     }
 
     fn commit(&mut self, txn: &Txn) -> Result<(), String> {
-        self.objects.commit(txn).map(drop).map_err(|key| format!("{key} is not as it was seen"))
+        self.objects.commit(txn).map(drop).map_err(|key| format!("transaction conflict on {key}"))
     }
 
-    /// What the scheduler decides now.
+    /// Runs one scheduling pass.
     pub(crate) fn decide(&mut self) -> Decision {
-        let moment = Moment { now: Instant::default(), wall: Timestamp::UNIX_EPOCH, random: &self.random };
-        self.scheduler.decide(&self.objects, &moment)
+        let context = ReconcileContext { now: Instant::default(), wall: Timestamp::UNIX_EPOCH, random: &self.random };
+        self.scheduler.decide(&self.objects, &context)
     }
 
-    /// Commits a decision; how many pods it bound.
-    pub(crate) fn carry_out(&mut self, decision: &Decision) -> Result<usize, String> {
+    /// Commits a decision and returns the number of pods bound.
+    pub(crate) fn commit_decision(&mut self, decision: &Decision) -> Result<usize, String> {
         if let Some((key, reason)) = decision.reasons.first_key_value() {
-            return Err(format!("{key} waits: {reason}"));
+            return Err(format!("{key} is pending: {reason}"));
         }
         decision.operations.iter().try_for_each(|txn| self.commit(txn))?;
         Ok(decision.operations.len())
     }
 
-    /// Whether all pods have a node, and no node more than it has.
+    /// Checks that all pods are bound and that no node is overcommitted.
     pub(crate) fn check(&self, pods: usize) -> Result<(), String> {
-        let mut taken: BTreeMap<&str, [i64; 2]> = BTreeMap::new();
+        let mut requested: BTreeMap<&str, [i64; 2]> = BTreeMap::new();
         let amount = |object: &Object, path: &[&str]| {
             object.text(path).and_then(|text| text.parse::<Quantity>().ok()).unwrap_or(Quantity::ZERO)
         };
@@ -98,7 +98,7 @@ impl Cluster {
         let mut count = 0;
         for (pod, node) in bound {
             let containers = pod.object.items(&["spec", "containers"]).iter();
-            let [cpu, memory] = taken.entry(node).or_default();
+            let [cpu, memory] = requested.entry(node).or_default();
             for container in containers {
                 let request = |name: &str| {
                     let text = container.pointer(&format!("/resources/requests/{name}")).and_then(Value::as_str);
@@ -109,13 +109,15 @@ impl Cluster {
             }
             count += 1;
         }
-        for (name, [cpu, memory]) in taken {
-            let Some(node) = self.objects.find(&NODES, None, name) else { return Err(format!("there is no {name}")) };
-            let has = |resource: &str| amount(&node.object, &["status", "allocatable", resource]);
-            if cpu > has("cpu").millis() || memory > has("memory").units() {
-                return Err(format!("{name} got more than it has"));
+        for (name, [cpu, memory]) in requested {
+            let Some(node) = self.objects.find(&NODES, None, name) else {
+                return Err(format!("node {name} does not exist"));
+            };
+            let allocatable = |resource: &str| amount(&node.object, &["status", "allocatable", resource]);
+            if cpu > allocatable("cpu").millis() || memory > allocatable("memory").units() {
+                return Err(format!("node {name} is overcommitted"));
             }
         }
-        if count == pods { Ok(()) } else { Err(format!("{count} of {pods} pods have a node")) }
+        if count == pods { Ok(()) } else { Err(format!("only {count} of {pods} pods are bound")) }
     }
 }

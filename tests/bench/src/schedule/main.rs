@@ -1,15 +1,16 @@
-//! How quickly pods get their nodes: the leader's own scheduler on simulated clusters, beside a program that does nothing but filter and
-//! score every node for every pod.
+//! Scheduler benchmark: the production scheduler on simulated clusters, compared with a minimal
+//! filter-and-score baseline.
 //!
 //! ```text
-//! 100,000 pods that wait  ── Scheduler::decide ── transactions ── a store in memory ── the next state ─┐
-//!                                   └─────────────────────────────────────────────────────────────────┘
+//! 100,000 pending pods  ── scheduler ── transactions ── in-memory store ── next state ─┐
+//!                              └───────────────────────────────────────────────────────┘
 //! ```
 //!
-//! `make bench-schedule` runs it: all on one thread, without agreement, disks or agents. What the store in memory takes (a leader has it on
-//! other cores) is told apart, and is part of the time from arriving to bound.
+//! Run it with `make bench-schedule`. It uses one thread and no consensus, disks or agents. The
+//! in-memory store, which a real leader runs on other cores, is timed separately but counts towards
+//! the latency from arrival to binding.
 //!
-//! Invariant: a run in which a node got more than it has, or a pod found no node, is no result.
+//! A run fails if a node is overcommitted or a pod remains unscheduled.
 
 use std::{
     env,
@@ -27,22 +28,19 @@ use clock::Stopwatch;
 use cluster::Cluster;
 use workload::{Request, Workload};
 
-/// As in the daemon.
+/// The same allocator as the daemon's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: bench-schedule [--pods N] [NODES...]
+const USAGE: &str = "usage: bench-schedule [--pods N] [NODES...]\n\n  NODES     cluster sizes to simulate (default: 100, 1000 and 5000)\n  --pods    number of pods (default: 100000)";
 
-  NODES     simulate so many nodes: 100, 1000 and 5000 if nothing is said
-  --pods    so many pods: 100000 if nothing is said";
-
-/// What was asked for.
-struct Asked {
+/// Command-line options.
+struct Options {
     nodes: Vec<usize>,
     pods: usize,
 }
 
-fn asked(mut words: impl Iterator<Item = String>) -> Result<Asked, String> {
+fn parse_options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
     let (mut nodes, mut pods) = (Vec::new(), 100_000);
     let number = |text: &str| text.parse::<usize>().map_err(|error| format!("`{text}`: {error}"));
     while let Some(word) = words.next() {
@@ -55,36 +53,36 @@ fn asked(mut words: impl Iterator<Item = String>) -> Result<Asked, String> {
     if nodes.is_empty() {
         nodes = vec![100, 1000, 5000];
     }
-    Ok(Asked { nodes, pods })
+    Ok(Options { nodes, pods })
 }
 
 fn main() -> ExitCode {
-    let asked = match asked(env::args().skip(1)) {
-        Ok(asked) => asked,
+    let options = match parse_options(env::args().skip(1)) {
+        Ok(options) => options,
         Err(error) => {
-            tell(&format!("{error}\n{USAGE}"));
+            print_line(&format!("{error}\n{USAGE}"));
             return ExitCode::from(2);
         }
     };
-    for nodes in asked.nodes {
-        if let Err(error) = compare(nodes, asked.pods) {
-            tell(&format!("error: this is no result\n  because: {error}"));
+    for nodes in options.nodes {
+        if let Err(error) = compare(nodes, options.pods) {
+            print_line(&format!("error: the benchmark run is invalid\n  because: {error}"));
             return ExitCode::FAILURE;
         }
     }
     ExitCode::SUCCESS
 }
 
-/// Measures one size of cluster, and tells it.
+/// Measures one cluster size and prints the results.
 fn compare(nodes: usize, pods: usize) -> Result<(), String> {
     let workload = Workload::new(nodes, pods);
-    tell(&format!("{nodes} nodes, {pods} pods"));
+    print_line(&format!("{nodes} nodes, {pods} pods"));
 
     let requests: Vec<Request> = (0..pods).map(|number| workload.request(number)).collect();
     let watch = Stopwatch::start();
     let placed = baseline::place(&workload.capacities(), &requests);
-    let floor = per_second(placed, watch.seconds());
-    tell(&format!("  every node for every pod  {floor:>9.0} placements/s, constraints left out"));
+    let baseline = per_second(placed, watch.seconds());
+    print_line(&format!("  full-scan baseline        {baseline:>9.0} placements/s, without constraints"));
 
     let mut cluster = Cluster::new(&workload)?;
     let watch = Stopwatch::start();
@@ -92,9 +90,9 @@ fn compare(nodes: usize, pods: usize) -> Result<(), String> {
     let (created, mut deciding, mut storing) = (watch.seconds(), 0.0, 0.0);
     let watch = Stopwatch::start();
     let first = cluster.decide();
-    tell(&format!("  the first look            {:>9.0} ms for an index of everything", watch.seconds() * 1000.0));
+    print_line(&format!("  first pass                {:>9.0} ms to build the indexes", watch.seconds() * 1000.0));
     let watch = Stopwatch::start();
-    let mut bound = cluster.carry_out(&first)?;
+    let mut bound = cluster.commit_decision(&first)?;
     storing += watch.seconds();
     let before = bound;
     loop {
@@ -105,18 +103,21 @@ fn compare(nodes: usize, pods: usize) -> Result<(), String> {
             break;
         }
         let watch = Stopwatch::start();
-        bound += cluster.carry_out(&decision)?;
+        bound += cluster.commit_decision(&decision)?;
         storing += watch.seconds();
     }
     let rate = per_second(bound - before, deciding);
-    tell(&format!("  the scheduler             {rate:>9.0} placements/s, {:.2} of the above", rate / floor));
-    tell(&format!(
-        "  the store in memory       {:>9.0} bindings/s, {:.0} new pods/s",
+    print_line(&format!(
+        "  scheduler                 {rate:>9.0} placements/s, {:.2} of the baseline",
+        rate / baseline
+    ));
+    print_line(&format!(
+        "  in-memory store           {:>9.0} bindings/s, {:.0} new pods/s",
         per_second(bound, storing),
         per_second(pods, created)
     ));
     cluster.check(pods)?;
-    tell(&format!("  {}", arrival::measure(&workload)?));
+    print_line(&format!("  {}", arrival::measure(&workload)?));
     Ok(())
 }
 
@@ -125,8 +126,8 @@ fn per_second(count: usize, seconds: f64) -> f64 {
     count as f64 / seconds
 }
 
-fn tell(text: &str) {
+fn print_line(text: &str) {
     let mut out = io::stdout().lock();
-    // Whoever closed the pipe wants to hear no more.
+    // Ignore write errors, such as a closed pipe.
     writeln!(out, "{text}").and_then(|()| out.flush()).unwrap_or_default();
 }

@@ -1,29 +1,30 @@
-//! What runs on a busy cluster: apps of all sizes, most of them plain, a third with wishes about nodes or company.
+//! Synthetic workload of a busy cluster: apps of various sizes, a third of them with placement
+//! constraints.
 //!
-//! Invariant: the same numbers make the same cluster, and there is room for all.
+//! Invariant: the workload is deterministic, and the nodes have capacity for all pods.
 
 use serde_json::{Value, json};
 
 use crate::baseline::Capacity;
 
-/// Pods of one app.
+/// Pods per app.
 const REPLICAS: usize = 50;
-/// Apps of one namespace.
-const APPS: usize = 20;
+/// Apps per namespace.
+const APPS_PER_NAMESPACE: usize = 20;
 
-/// How many images a node has: as many as it tells of.
-const IMAGES: usize = 50;
-/// Of so many apps, the first ones, a fifth of all nodes have the image.
-const COMMON: usize = 250;
+/// Images per node: the maximum that a node reports.
+const IMAGES_PER_NODE: usize = 50;
+/// Number of apps, counted from the first, whose image is present on a fifth of the nodes.
+const COMMON_APPS: usize = 250;
 
-/// So many nodes, so many pods.
+/// The numbers of nodes and pods.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Workload {
     pub(crate) nodes: usize,
     pub(crate) pods: usize,
 }
 
-/// What a pod asks for: thousandths of a CPU, and bytes.
+/// A pod's resource requests, in millicores and bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request {
     pub(crate) cpu: u64,
@@ -35,18 +36,20 @@ impl Workload {
         Self { nodes, pods }
     }
 
-    /// What a node has: half of them twice as much as the others. All of it is about one and a half times what all pods ask for.
+    /// Returns a node's capacity. Half of the nodes are twice as large as the rest. The total is
+    /// about 1.5 times the requests of all pods.
     fn capacity(&self, node: usize) -> Capacity {
         let pods = (self.pods as u64 / self.nodes as u64 + 1) * (1 + node as u64 % 2);
         Capacity { cpu: pods * 250, memory: pods * (400 << 20), pods: pods * 2 }
     }
 
-    /// What all nodes have.
+    /// Returns the capacities of all nodes.
     pub(crate) fn capacities(&self) -> Vec<Capacity> {
         (0..self.nodes).map(|node| self.capacity(node)).collect()
     }
 
-    /// A node: in one of three zones, every fourth with a quick disk, every fiftieth kept for databases.
+    /// Builds a node in one of three zones. Every fourth has an SSD, and every fiftieth is tainted
+    /// for databases.
     pub(crate) fn node(&self, number: usize) -> Value {
         let name = format!("node-{number:04}");
         let capacity = self.capacity(number);
@@ -65,8 +68,8 @@ impl Workload {
                     "pods": capacity.pods.to_string(),
                 },
                 "conditions": [{"type": "Ready", "status": "True"}],
-                "images": (0..IMAGES).map(|image| json!({
-                    "names": [image_of((number + image * 7) % COMMON)],
+                "images": (0..IMAGES_PER_NODE).map(|image| json!({
+                    "names": [image_of((number + image * 7) % COMMON_APPS)],
                     "sizeBytes": (800 - image * 10) << 20,
                 })).collect::<Vec<_>>(),
             },
@@ -77,22 +80,22 @@ impl Workload {
         node
     }
 
-    /// What a pod asks for.
+    /// Returns a pod's resource requests.
     pub(crate) const fn request(&self, pod: usize) -> Request {
         let app = self.app(pod) as u64;
         Request { cpu: 50 + app % 5 * 50, memory: (64 + app % 7 * 64) << 20 }
     }
 
-    /// Pods come ten at a time from an app, as its controller makes them.
+    /// Returns a pod's app. Pods arrive in batches of ten per app, as from a controller.
     const fn app(&self, pod: usize) -> usize {
         let apps = self.pods.div_ceil(REPLICAS);
         pod / 10 % apps
     }
 
-    /// A pod as its controller makes it.
+    /// Builds a pod as a ReplicaSet controller would.
     pub(crate) fn pod(&self, number: usize) -> Value {
         let app = self.app(number);
-        let (name, namespace) = (format!("app-{app}"), format!("team-{}", app / APPS));
+        let (name, namespace) = (format!("app-{app}"), format!("team-{}", app / APPS_PER_NAMESPACE));
         let Request { cpu, memory } = self.request(number);
         let mut spec = json!({
             "containers": [{
@@ -109,8 +112,8 @@ impl Workload {
             "restartPolicy": "Always",
             "terminationGracePeriodSeconds": 30,
         });
-        if let (Value::Object(spec), Value::Object(wishes)) = (&mut spec, wishes(app, &name)) {
-            spec.extend(wishes);
+        if let (Value::Object(spec), Value::Object(extra)) = (&mut spec, placement_constraints(app, &name)) {
+            spec.extend(extra);
         }
         json!({
             "apiVersion": "v1", "kind": "Pod",
@@ -135,8 +138,8 @@ fn image_of(app: usize) -> String {
     format!("registry.example.com/app-{app}:1.4.2")
 }
 
-/// What an app wishes beside room: one in three wishes something.
-fn wishes(app: usize, name: &str) -> Value {
+/// Returns an app's placement constraints. One app in three has any.
+fn placement_constraints(app: usize, name: &str) -> Value {
     const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
     const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
     let own = json!({"matchLabels": {"app": name}});

@@ -1,47 +1,48 @@
-//! Kills everything under load, starts it again, and looks for every write that was acknowledged.
+//! Durability audit: kills all nodes under load, restarts them, and checks every acknowledged
+//! write.
 //!
-//! Invariant: every write has a key of its own, so that none that is lost is hidden by a later one.
+//! Each write uses a unique key, so that a later write cannot mask a lost one.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_tests::stores::{Failure, cluster::Cluster, session::key};
+use quorate_tests::stores::{BoxError, cluster::StoreCluster, session::key};
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    cluster::Both,
-    report::{Limit, Pairs, Report},
-    tell,
+    cluster::ClusterPair,
+    print_progress,
+    report::{Pairs, Report, Target},
 };
 
 const CLIENTS: u64 = 64;
 const CONNECTIONS: usize = 8;
 
-/// No client writes so often.
-const MOST: u64 = 1_000_000;
+/// Upper bound on the number of writes per client.
+const MAX_WRITES_PER_CLIENT: u64 = 1_000_000;
 
-/// How all keys of [`own`] begin.
+/// The prefix of all keys from [`write_key`].
 const PREFIX: &str = "/kv/audit/_/";
 
-/// How long clients write before everything is killed.
-const LOAD: Duration = Duration::from_secs(3);
+/// Time under load before the nodes are killed.
+const LOAD_DURATION: Duration = Duration::from_secs(3);
 
-/// Audits both sides.
-pub(crate) async fn both(both: &mut Both, report: &mut Report) -> Result<(), Failure> {
+/// Audits both clusters.
+pub(crate) async fn audit_both(clusters: &mut ClusterPair, report: &mut Report) -> Result<(), BoxError> {
     let mut lost = Pairs::default();
-    let [ours, etcd] = [audit(&mut both.ours).await?, audit(&mut both.etcd).await?];
+    let [ours, etcd] = [audit(&mut clusters.ours).await?, audit(&mut clusters.etcd).await?];
     lost.push(ours, etcd);
-    report.add("killed under load", "acknowledged writes lost", &lost, Limit::OursAtMost(0.0));
+    report.add("killed under load", "acknowledged writes lost", &lost, Target::OursAtMost(0.0));
     Ok(())
 }
 
-/// The key of a client's write, which is also its value.
-fn own(client: u64, number: u64) -> String {
-    key("audit", client * MOST + number)
+/// Returns the key of a client's write, which is also its value.
+fn write_key(client: u64, number: u64) -> String {
+    key("audit", client * MAX_WRITES_PER_CLIENT + number)
 }
 
-async fn audit(cluster: &mut Cluster) -> Result<f64, Failure> {
-    cluster.ready().await?;
+async fn audit(cluster: &mut StoreCluster) -> Result<f64, BoxError> {
+    cluster.wait_until_ready().await?;
     let sessions = cluster.sessions(&[0, 1, 2], CONNECTIONS).await?;
     let tasks = TaskTracker::new();
     let mut clients = Vec::new();
@@ -50,8 +51,8 @@ async fn audit(cluster: &mut Cluster) -> Result<f64, Failure> {
         clients.push(tasks.spawn(async move {
             let mut acknowledged = 0_u64;
             loop {
-                let key = own(client, acknowledged);
-                // It ends with the first write that is not acknowledged: its outcome is not known.
+                let key = write_key(client, acknowledged);
+                // Stop at the first unacknowledged write, whose outcome is unknown.
                 if session.put(&key, key.as_bytes()).await.is_err() {
                     return acknowledged;
                 }
@@ -59,7 +60,7 @@ async fn audit(cluster: &mut Cluster) -> Result<f64, Failure> {
             }
         }));
     }
-    sleep(LOAD).await;
+    sleep(LOAD_DURATION).await;
     cluster.kill_all()?;
     drop(sessions);
     let mut acknowledged = Vec::new();
@@ -67,17 +68,17 @@ async fn audit(cluster: &mut Cluster) -> Result<f64, Failure> {
         acknowledged.push(client.await?);
     }
     (0..3).try_for_each(|node| cluster.restart(node))?;
-    cluster.ready().await?;
+    cluster.wait_until_ready().await?;
     let rows = cluster.session(0).await?.rows(PREFIX, false, None).await?.rows;
-    let sound = rows.iter().filter(|(key, now)| now.document.0 == key.as_str().as_bytes());
-    let found: BTreeSet<&str> = sound.map(|(key, _)| key.as_str()).collect();
+    let intact = rows.iter().filter(|(key, now)| now.document.0 == key.as_str().as_bytes());
+    let found: BTreeSet<&str> = intact.map(|(key, _)| key.as_str()).collect();
     let (mut lost, mut all) = (0_u32, 0);
     for (client, count) in (0..CLIENTS).zip(acknowledged) {
         all += count;
         for number in 0..count {
-            lost += u32::from(!found.contains(own(client, number).as_str()));
+            lost += u32::from(!found.contains(write_key(client, number).as_str()));
         }
     }
-    tell(&format!("   {}  {all} acknowledged, {lost} lost", cluster.name()));
+    print_progress(&format!("   {}  {all} acknowledged, {lost} lost", cluster.name()));
     Ok(f64::from(lost))
 }

@@ -1,14 +1,14 @@
-//! A leader that dies, and one that is stopped in order: for how long no write is acknowledged.
+//! Failover benchmark: write unavailability after the leader is killed or stopped gracefully.
 //!
-//! Invariant: two clients write all the time, each to a node that is not the leader, with a deadline for each write; what counts is the
-//! longest time in which neither had an answer.
+//! Two clients write continuously, each to a follower and with a timeout per write. The result is
+//! the longest interval in which neither received an acknowledgement.
 
 use std::time::Duration;
 
-use quorate_bench::measure::turns;
+use quorate_bench::measure::run_order;
 use quorate_tests::stores::{
-    Failure,
-    cluster::Cluster,
+    BoxError,
+    cluster::StoreCluster,
     session::{Session, key},
 };
 use tokio::{
@@ -18,43 +18,49 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    cluster::Both,
-    plan::Plan,
-    report::{Limit, Pairs, Report},
-    tell,
+    cluster::ClusterPair,
+    plan::BenchPlan,
+    print_progress,
+    report::{Pairs, Report, Target},
 };
 
-/// How long a client waits for an answer before it asks again.
-const DEADLINE: Duration = Duration::from_millis(200);
+/// Time after which a client abandons a write and sends the next.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// After an error.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Delay after a failed write.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// How long clients write before the leader goes, and after it is gone and the longest time without an answer has ended.
-const BEFORE: Duration = Duration::from_secs(1);
-const AFTER: Duration = Duration::from_secs(1);
+/// Write time before the leader is removed, and after both its removal and the end of the longest
+/// gap.
+const LOAD_BEFORE: Duration = Duration::from_secs(1);
+const LOAD_AFTER: Duration = Duration::from_secs(1);
 
-/// A cluster that takes no write for so long has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The run fails if the cluster accepts no write for this long.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a cluster that is whole again is left alone.
-const SETTLE: Duration = Duration::from_secs(1);
+/// Idle time after the old leader has rejoined.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// What happens to the leader.
+/// How the leader is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum How {
+pub(crate) enum LeaderFault {
     Killed,
     Stopped,
 }
 
-pub(crate) async fn compare(both: &mut Both, plan: &Plan, how: How, report: &mut Report) -> Result<(), Failure> {
+pub(crate) async fn compare(
+    clusters: &mut ClusterPair,
+    plan: &BenchPlan,
+    fault: LeaderFault,
+    report: &mut Report,
+) -> Result<(), BoxError> {
     let mut gaps = [Vec::new(), Vec::new()];
     for run in 0..plan.kills {
-        for side in turns(run) {
-            let cluster = if side == 0 { &mut both.ours } else { &mut both.etcd };
-            // At any moment between two heartbeats.
-            let gap = gap(cluster, how, Duration::from_millis(u64::from(run * 37 % 100))).await?;
-            tell(&format!("   {}  {gap:.0} ms", cluster.name()));
+        for side in run_order(run) {
+            let cluster = if side == 0 { &mut clusters.ours } else { &mut clusters.etcd };
+            // Vary the phase relative to the heartbeat interval.
+            let gap = measure_gap(cluster, fault, Duration::from_millis(u64::from(run * 37 % 100))).await?;
+            print_progress(&format!("   {}  {gap:.0} ms", cluster.name()));
             gaps[side].push(gap);
         }
     }
@@ -68,29 +74,29 @@ pub(crate) async fn compare(both: &mut Both, plan: &Plan, how: How, report: &mut
         pairs.push(ours, etcd);
         pairs
     };
-    match how {
-        How::Killed => {
-            report.add("leader killed: no write for", "p50, ms", &pairs(0.5), Limit::AtMost(0.6));
-            report.add("leader killed: no write for", "longest, ms", &pairs(1.0), Limit::AtMost(0.6));
+    match fault {
+        LeaderFault::Killed => {
+            report.add("leader killed: no write for", "p50, ms", &pairs(0.5), Target::AtMost(0.6));
+            report.add("leader killed: no write for", "longest, ms", &pairs(1.0), Target::AtMost(0.6));
         }
-        How::Stopped => {
-            report.add("leader stopped: no write for", "p50, ms", &pairs(0.5), Limit::None);
-            report.add("leader stopped: no write for", "longest, ms", &pairs(1.0), Limit::OursAtMost(150.0));
+        LeaderFault::Stopped => {
+            report.add("leader stopped: no write for", "p50, ms", &pairs(0.5), Target::None);
+            report.add("leader stopped: no write for", "longest, ms", &pairs(1.0), Target::OursAtMost(150.0));
         }
     }
     Ok(())
 }
 
-/// The times of acknowledgements, as far as they matter.
-struct Acks {
+/// Tracks the longest gap between acknowledgements.
+struct AckTracker {
     last: Instant,
     longest: Duration,
-    /// When the longest time without one ended.
+    /// The end of the longest gap.
     resumed: Instant,
 }
 
-impl Acks {
-    fn note(&mut self, now: Instant) {
+impl AckTracker {
+    fn record(&mut self, now: Instant) {
         if now - self.last > self.longest {
             (self.longest, self.resumed) = (now - self.last, now);
         }
@@ -98,46 +104,52 @@ impl Acks {
     }
 }
 
-/// The longest time without an acknowledged write when the leader goes, in milliseconds.
-async fn gap(cluster: &mut Cluster, how: How, phase: Duration) -> Result<f64, Failure> {
-    let leader = cluster.ready().await?;
-    let began = Instant::now();
-    let (note, mut acks) = watch::channel(Acks { last: began, longest: Duration::ZERO, resumed: began });
+/// Removes the leader and returns the longest gap between acknowledged writes, in milliseconds.
+async fn measure_gap(cluster: &mut StoreCluster, fault: LeaderFault, phase: Duration) -> Result<f64, BoxError> {
+    let leader = cluster.wait_until_ready().await?;
+    let started = Instant::now();
+    let (ack_sender, mut acks) =
+        watch::channel(AckTracker { last: started, longest: Duration::ZERO, resumed: started });
     let clients = TaskTracker::new();
     for node in (0..3).filter(|node| *node != leader) {
-        clients.spawn(write(cluster.session(node).await?, note.clone()));
+        clients.spawn(write(cluster.session(node).await?, ack_sender.clone()));
     }
-    sleep(BEFORE + phase).await;
-    match how {
-        How::Killed => cluster.kill(leader)?,
-        How::Stopped => {
+    sleep(LOAD_BEFORE + phase).await;
+    match fault {
+        LeaderFault::Killed => cluster.kill(leader)?,
+        LeaderFault::Stopped => {
             if let Some(mut process) = cluster.terminate(leader)? {
-                process.ended().await?;
+                process.wait().await?;
             }
         }
     }
     let gone = Instant::now();
-    let longest = match timeout(PATIENCE, acks.wait_for(|acks| acks.last >= acks.resumed.max(gone) + AFTER)).await {
-        Ok(acks) => acks?.longest,
-        Err(_) => return Err(format!("{} took no write for {} s", cluster.name(), PATIENCE.as_secs()).into()),
-    };
+    let longest =
+        match timeout(RECOVERY_TIMEOUT, acks.wait_for(|acks| acks.last >= acks.resumed.max(gone) + LOAD_AFTER)).await {
+            Ok(acks) => acks?.longest,
+            Err(_) => {
+                return Err(
+                    format!("{} accepted no writes for {} s", cluster.name(), RECOVERY_TIMEOUT.as_secs()).into()
+                );
+            }
+        };
     drop(acks);
     clients.close();
     clients.wait().await;
     cluster.restart(leader)?;
-    cluster.ready().await?;
-    sleep(SETTLE).await;
+    cluster.wait_until_ready().await?;
+    sleep(SETTLE_TIME).await;
     Ok(longest.as_secs_f64() * 1e3)
 }
 
-/// Writes for as long as anybody wants to know when that is acknowledged.
-async fn write(session: Session, acks: watch::Sender<Acks>) {
+/// Writes continuously until the receiver of `acks` is dropped.
+async fn write(session: Session, acks: watch::Sender<AckTracker>) {
     for number in (0..100).cycle().take_while(|_| !acks.is_closed()) {
         let key = key("failover", number);
-        if matches!(timeout(DEADLINE, session.put(&key, &[b'f'; 64])).await, Ok(Ok(()))) {
-            acks.send_modify(|acks| acks.note(Instant::now()));
+        if matches!(timeout(WRITE_TIMEOUT, session.put(&key, &[b'f'; 64])).await, Ok(Ok(()))) {
+            acks.send_modify(|acks| acks.record(Instant::now()));
         } else {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

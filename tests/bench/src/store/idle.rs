@@ -1,23 +1,23 @@
-//! What is used when nothing is asked, what many puts leave in memory, and how long a node takes to start.
+//! Idle resource usage, memory after many puts, and node startup time.
 //!
-//! Invariant: a node counts as started when it answers a linearizable read, not before.
+//! A node counts as started once it serves a linearizable read.
 
 use std::{path::Path, time::Duration};
 
-use quorate_bench::measure::turns;
+use quorate_bench::measure::run_order;
 use quorate_proto::{
     codec::cap,
     kv::{
-        query::{Query, Read},
+        query::{Query, ReadConsistency},
         range::KeyRange,
     },
     rpc::{
-        Answer, Request,
-        kv::{PREFIX, StoreRequest},
+        Request, Response,
+        kv::{KvRequest, PREFIX},
     },
 };
 use quorate_tests::stores::{
-    Failure, etcd, grpc,
+    BoxError, etcd, grpc,
     process::Process,
     quic, quorate,
     session::{Session, key},
@@ -28,30 +28,30 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{BUCKET, Both},
+    cluster::{BUCKET, ClusterPair},
     load,
-    machine::{resident, used},
-    plan::{Load, Mix, Plan},
-    report::{Limit, Pairs, Report},
-    tell,
+    machine::{process_usage, resident},
+    plan::{BenchPlan, Load, Mix},
+    print_progress,
+    report::{Pairs, Report, Target},
 };
 
-/// Bytes of a mebibyte.
+/// Bytes per mebibyte.
 const MEBIBYTE: f64 = (1 << 20) as f64;
 
-/// So many keys a node that starts has.
-const STARTED_WITH: u64 = 10_000;
+/// Number of keys in the store when startup is timed.
+const STARTUP_KEYS: u64 = 10_000;
 
-/// How long a start may take.
-const START: Duration = Duration::from_secs(30);
+/// Timeout for a node to start.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) async fn idle(both: &Both, plan: &Plan, report: &mut Report) -> Result<(), Failure> {
+pub(crate) async fn idle(clusters: &ClusterPair, plan: &BenchPlan, report: &mut Report) -> Result<(), BoxError> {
     sleep(Duration::from_secs(3)).await;
     let [mut written, mut cpu, mut memory] = std::array::from_fn(|_| Pairs::default());
-    let [ours, etcd] = both.sides().map(|cluster| cluster.pids());
-    let before = [used(&ours)?, used(&etcd)?];
+    let [ours, etcd] = clusters.sides().map(|cluster| cluster.pids());
+    let before = [process_usage(&ours)?, process_usage(&etcd)?];
     sleep(plan.idle).await;
-    let after = [used(&ours)?, used(&etcd)?];
+    let after = [process_usage(&ours)?, process_usage(&etcd)?];
     let minutes = plan.idle.as_secs_f64() / 60.0;
     let [bytes, busy] = [0, 1].map(|what| {
         [0, 1].map(|side| match what {
@@ -62,40 +62,40 @@ pub(crate) async fn idle(both: &Both, plan: &Plan, report: &mut Report) -> Resul
     written.push(bytes[0], bytes[1]);
     cpu.push(busy[0], busy[1]);
     memory.push(resident(&ours)? as f64 / MEBIBYTE, resident(&etcd)? as f64 / MEBIBYTE);
-    report.add("idle", "bytes to disk in 60 s, all nodes", &written, Limit::OursAtMost(0.0));
-    report.add("idle", "CPU of all nodes, % of a core", &cpu, Limit::None);
-    report.add("idle", "largest resident memory, MiB", &memory, Limit::OursAtMost(60.0));
+    report.add("idle", "bytes to disk in 60 s, all nodes", &written, Target::OursAtMost(0.0));
+    report.add("idle", "CPU of all nodes, % of a core", &cpu, Target::None);
+    report.add("idle", "largest resident memory, MiB", &memory, Target::OursAtMost(60.0));
     Ok(())
 }
 
-pub(crate) async fn memory(both: &Both, plan: &Plan, report: &mut Report) -> Result<(), Failure> {
+pub(crate) async fn memory(clusters: &ClusterPair, plan: &BenchPlan, report: &mut Report) -> Result<(), BoxError> {
     let load = Load { mix: Mix::Puts, connections: 64, clients: 512, value: 256 };
     let mut left = [0.0; 2];
-    for (side, cluster) in both.sides().into_iter().enumerate() {
+    for (side, cluster) in clusters.sides().into_iter().enumerate() {
         let mut done = 0.0;
         while done < plan.puts as f64 {
-            let leg = load::leg(cluster, &load, plan).await?;
-            done += leg.rate * (plan.leg + plan.warm).as_secs_f64();
+            let trial = load::run_trial(cluster, &load, plan).await?;
+            done += trial.rate * (plan.trial_duration + plan.warmup).as_secs_f64();
         }
         left[side] = resident(&cluster.pids())? as f64 / MEBIBYTE;
-        tell(&format!("   {}  {:.0} MiB after {done:.0} puts", cluster.name(), left[side]));
+        print_progress(&format!("   {}  {:.0} MiB after {done:.0} puts", cluster.name(), left[side]));
     }
     let mut pairs = Pairs::default();
     pairs.push(left[0], left[1]);
-    report.add(&format!("after {} puts", plan.puts), "largest resident memory, MiB", &pairs, Limit::AtMost(0.7));
+    report.add(&format!("after {} puts", plan.puts), "largest resident memory, MiB", &pairs, Target::AtMost(0.7));
     Ok(())
 }
 
-/// One node alone, with some thousand keys: from exec to the first linearizable read.
-pub(crate) async fn start(directory: &Path, plan: &Plan, report: &mut Report) -> Result<(), Failure> {
-    let mut alone = [
-        Alone::Ours { directory: directory.join("ours-alone"), port: quorate::ports::<1>()?[0] },
-        Alone::Etcd { directory: directory.join("etcd-alone"), ports: etcd::ports()? },
+/// Measures the time from exec to the first linearizable read, for a single node with 10,000 keys.
+pub(crate) async fn start(directory: &Path, plan: &BenchPlan, report: &mut Report) -> Result<(), BoxError> {
+    let mut nodes = [
+        SingleNode::Ours { directory: directory.join("ours-alone"), port: quorate::free_ports::<1>()?[0] },
+        SingleNode::Etcd { directory: directory.join("etcd-alone"), ports: etcd::free_ports()? },
     ];
-    for side in &mut alone {
+    for side in &mut nodes {
         let (process, _) = side.start().await?;
         let session = side.session().await?;
-        for number in 0..STARTED_WITH {
+        for number in 0..STARTUP_KEYS {
             session.put(&key(BUCKET, number), &[b'x'; 256]).await?;
         }
         stop(process).await?;
@@ -103,64 +103,65 @@ pub(crate) async fn start(directory: &Path, plan: &Plan, report: &mut Report) ->
     let mut pairs = Pairs::default();
     for run in 0..plan.starts {
         let mut took = [f64::NAN; 2];
-        for side in turns(run) {
-            let (process, time) = alone[side].start().await?;
+        for side in run_order(run) {
+            let (process, time) = nodes[side].start().await?;
             took[side] = time.as_secs_f64() * 1e3;
             stop(process).await?;
         }
-        tell(&format!("   ours {:.0} ms, etcd {:.0} ms", took[0], took[1]));
+        print_progress(&format!("   ours {:.0} ms, etcd {:.0} ms", took[0], took[1]));
         pairs.push(took[0], took[1]);
     }
-    report.add("one node with 10,000 keys", "started → ready, ms", &pairs, Limit::AtMost(0.7));
+    report.add("one node with 10,000 keys", "started → ready, ms", &pairs, Target::AtMost(0.7));
     Ok(())
 }
 
-async fn stop(mut process: Process) -> Result<(), Failure> {
+async fn stop(mut process: Process) -> Result<(), BoxError> {
     process.terminate()?;
-    process.ended().await.map(drop)
+    process.wait().await.map(drop)
 }
 
-/// A cluster of one.
-enum Alone {
+/// A single-node cluster.
+enum SingleNode {
     Ours { directory: std::path::PathBuf, port: u16 },
     Etcd { directory: std::path::PathBuf, ports: [u16; 2] },
 }
 
-impl Alone {
-    /// Starts it, and waits until it reads; how long that took.
-    async fn start(&self) -> Result<(Process, Duration), Failure> {
+impl SingleNode {
+    /// Starts the node and waits until it serves a read. Also returns the elapsed time.
+    async fn start(&self) -> Result<(Process, Duration), BoxError> {
         let mut command = match self {
             Self::Ours { directory, port } => {
                 std::fs::create_dir_all(directory)?;
-                quorate::daemon(directory, "n0", *port, None, &quorate::Launch::default())?
+                quorate::daemon(directory, "n0", *port, None, &quorate::LaunchOptions::default())?
             }
             Self::Etcd { directory, ports: [client, peer] } => {
-                let mut command = etcd::alone(directory, *client, *peer);
+                let mut command = etcd::single_member(directory, *client, *peer);
                 command.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
                 command
             }
         };
-        let began = Instant::now();
+        let started = Instant::now();
         let process = Process::start(&mut command)?;
         while self.read().await.is_err() {
-            if began.elapsed() > START {
-                return Err(format!("a node did not start within {} s", START.as_secs()).into());
+            if started.elapsed() > START_TIMEOUT {
+                return Err(format!("a node did not start within {} s", START_TIMEOUT.as_secs()).into());
             }
             sleep(Duration::from_millis(2)).await;
         }
-        Ok((process, began.elapsed()))
+        Ok((process, started.elapsed()))
     }
 
-    /// Reads; both sides by a socket that says at once that nobody listens.
-    async fn read(&self) -> Result<(), Failure> {
+    /// Performs one read. Both stores are probed over a socket type that fails immediately if
+    /// nothing is listening.
+    async fn read(&self) -> Result<(), BoxError> {
         match self {
             Self::Ours { directory, .. } => {
                 let mut socket = UnixStream::connect(directory.join("n0/api.sock")).await?;
                 let query = Query::new(KeyRange::prefix(PREFIX)?).limit(1);
-                let request = Request::Store(StoreRequest::Query { read: Read::Linearizable, query });
+                let request = Request::Store(KvRequest::Query { read: ReadConsistency::Linearizable, query });
                 quorate_mesh::quic::frame::write(&mut socket, &request, cap::API).await?;
-                match quorate_mesh::quic::frame::expect::<Answer>(&mut socket, cap::API).await? {
-                    Answer::Store(_) => Ok(()),
+                match quorate_mesh::quic::frame::expect::<Response>(&mut socket, cap::API).await? {
+                    Response::Store(_) => Ok(()),
                     other => Err(format!("{other:?}").into()),
                 }
             }
@@ -168,11 +169,11 @@ impl Alone {
         }
     }
 
-    async fn session(&self) -> Result<Session, Failure> {
+    async fn session(&self) -> Result<Session, BoxError> {
         Ok(match self {
             Self::Ours { directory, port } => {
                 let user = quorate::user(directory, "default")?;
-                Session::Ours(quic::Connection::open(&format!("127.0.0.1:{port}"), &user).await?.into())
+                Session::Quorate(quic::Connection::open(&format!("127.0.0.1:{port}"), &user).await?.into())
             }
             Self::Etcd { ports: [client, _], .. } => {
                 Session::Etcd(grpc::Connection::open(&format!("127.0.0.1:{client}")).await?)

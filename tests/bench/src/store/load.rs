@@ -1,6 +1,7 @@
-//! The closed loop: so many clients over so many connections, each asking again as soon as it is answered.
+//! Closed-loop load generator: each client sends its next request as soon as it has a response.
 //!
-//! Invariant: only what is answered after the warm-up and before the end of a leg is counted, of both sides.
+//! For both stores, only requests that start after the warm-up and finish before the end of the
+//! trial are counted.
 
 use std::{
     sync::{
@@ -10,50 +11,50 @@ use std::{
     time::Duration,
 };
 
-use quorate_bench::measure::turns;
+use quorate_bench::measure::run_order;
 use quorate_tests::stores::{
-    Failure,
-    cluster::Cluster,
+    BoxError,
+    cluster::StoreCluster,
     session::{Session, key},
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    cluster::{BUCKET, Both, KEYS, READ},
-    machine::{self, Syncs},
-    plan::{Load, Mix, Plan},
-    report::{Limit, Pairs, Report},
-    tell,
+    cluster::{BUCKET, ClusterPair, KEY_COUNT, READ_KEY_COUNT},
+    machine::{self, SyncCounter},
+    plan::{BenchPlan, Load, Mix},
+    print_progress,
+    report::{Pairs, Report, Target},
 };
 
-/// Between two legs: what one side left behind is not to be counted as the other's.
-const SETTLE: Duration = Duration::from_secs(1);
+/// Idle time between trials, so that one store's background work is not attributed to the other.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// After a failure a client waits so long.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Delay after a failed request.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// How long every answer took, in microseconds.
+/// Request latencies in microseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies(Vec<u32>);
 
-/// What came of a leg.
+/// The measurements of one trial.
 #[derive(Debug)]
-pub(crate) struct Leg {
-    /// Operations a second.
+pub(crate) struct TrialResult {
+    /// Operations per second.
     pub(crate) rate: f64,
     pub(crate) latencies: Latencies,
-    /// CPU of all servers, and of the client, for an operation.
+    /// CPU time per operation, of all servers and of the client.
     pub(crate) server_cpu: Duration,
     pub(crate) client_cpu: Duration,
-    /// Bytes to disk, and syncs, of all servers for an operation.
+    /// Bytes written to disk and syncs per operation, summed over all servers.
     pub(crate) written: f64,
     pub(crate) syncs: Option<f64>,
     pub(crate) failed: u64,
 }
 
 impl Latencies {
-    pub(crate) fn note(&mut self, took: Duration) {
+    pub(crate) fn record(&mut self, took: Duration) {
         self.0.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
     }
 
@@ -65,25 +66,26 @@ impl Latencies {
         self.0.len()
     }
 
-    /// In milliseconds; the part is from 0 to 1.
-    pub(crate) fn quantile(&mut self, part: f64) -> f64 {
+    /// Returns the quantile `fraction` (0 to 1) in milliseconds.
+    pub(crate) fn quantile(&mut self, fraction: f64) -> f64 {
         self.0.sort_unstable();
-        let index = (self.0.len() as f64 * part) as usize;
+        let index = (self.0.len() as f64 * fraction) as usize;
         let found = self.0.get(index.min(self.0.len().saturating_sub(1)));
         found.map_or(f64::NAN, |micros| f64::from(*micros) / 1e3)
     }
 }
 
-/// One leg on one side.
-pub(crate) async fn leg(cluster: &Cluster, load: &Load, plan: &Plan) -> Result<Leg, Failure> {
-    // A single client asks the leader, on both sides; many are spread over all nodes, unless it is to be seen what one gives by itself.
+/// Runs one trial against one cluster.
+pub(crate) async fn run_trial(cluster: &StoreCluster, load: &Load, plan: &BenchPlan) -> Result<TrialResult, BoxError> {
+    // A single client uses the leader. Stale reads use one follower, to measure a single node.
+    // Other workloads are spread over all nodes.
     let nodes = match load.mix {
-        Mix::StaleGets => vec![(cluster.ready().await? + 1) % 3],
-        _ if load.connections == 1 => vec![cluster.ready().await?],
+        Mix::StaleGets => vec![(cluster.wait_until_ready().await? + 1) % 3],
+        _ if load.connections == 1 => vec![cluster.wait_until_ready().await?],
         _ => vec![0, 1, 2],
     };
     let sessions = cluster.sessions(&nodes, load.connections).await?;
-    let (begin, end) = (Instant::now() + plan.warm, Instant::now() + plan.warm + plan.leg);
+    let (begin, end) = (Instant::now() + plan.warmup, Instant::now() + plan.warmup + plan.trial_duration);
     let (counter, tasks) = (Arc::new(AtomicU64::new(0)), TaskTracker::new());
     let value: Arc<[u8]> = vec![b'x'; load.value].into();
     let mut clients = Vec::with_capacity(load.clients);
@@ -94,11 +96,12 @@ pub(crate) async fn leg(cluster: &Cluster, load: &Load, plan: &Plan) -> Result<L
     }
     sleep(begin.saturating_duration_since(Instant::now())).await;
     let pids = cluster.pids();
-    let (before, own, machine) = (machine::used(&pids)?, machine::used(&[std::process::id()])?, machine::machine()?);
-    let syncs = Syncs::of(&pids);
+    let (before, own, machine) =
+        (machine::process_usage(&pids)?, machine::process_usage(&[std::process::id()])?, machine::sample_machine()?);
+    let syncs = SyncCounter::start(&pids);
     sleep(end.saturating_duration_since(Instant::now())).await;
     let syncs = syncs.count();
-    let (after, own_after) = (machine::used(&pids)?, machine::used(&[std::process::id()])?);
+    let (after, own_after) = (machine::process_usage(&pids)?, machine::process_usage(&[std::process::id()])?);
     let (mut latencies, mut failed) = (Latencies::default(), 0);
     for client in clients {
         let (theirs, failures) = client.await?;
@@ -107,8 +110,8 @@ pub(crate) async fn leg(cluster: &Cluster, load: &Load, plan: &Plan) -> Result<L
     }
     let count = latencies.len().max(1) as f64;
     let (cpu, own_cpu) = (after.cpu.saturating_sub(before.cpu), own_after.cpu.saturating_sub(own.cpu));
-    let rate = latencies.len() as f64 / plan.leg.as_secs_f64();
-    let mut leg = Leg {
+    let rate = latencies.len() as f64 / plan.trial_duration.as_secs_f64();
+    let mut trial = TrialResult {
         rate,
         server_cpu: cpu.div_f64(count),
         client_cpu: own_cpu.div_f64(count),
@@ -117,23 +120,24 @@ pub(crate) async fn leg(cluster: &Cluster, load: &Load, plan: &Plan) -> Result<L
         latencies,
         failed,
     };
-    log(cluster.name(), &mut leg, machine.foreign(cpu + own_cpu)?);
-    if leg.latencies.len() == 0 {
-        return Err(format!("{} has done nothing of what it was asked for", cluster.name()).into());
+    log(cluster.name(), &mut trial, machine.background_load(cpu + own_cpu)?);
+    if trial.latencies.len() == 0 {
+        return Err(format!("{} completed no operations", cluster.name()).into());
     }
-    Ok(leg)
+    Ok(trial)
 }
 
-fn log(side: &str, leg: &mut Leg, foreign: f64) {
-    let syncs = leg.syncs.map_or_else(|| "?".to_owned(), |syncs| format!("{syncs:.3}"));
-    let failed = if leg.failed > 0 { format!(", {} failed", leg.failed) } else { String::new() };
-    tell(&format!(
-        "   {side}  {:>8.0}/s  p50 {:>6.2} ms  server {:>6.1} µs  client {:>5.1} µs  {:>7.0} B  {syncs} syncs  others used {:.0} %, load {:.1}{failed}",
-        leg.rate,
-        leg.latencies.quantile(0.5),
-        leg.server_cpu.as_secs_f64() * 1e6,
-        leg.client_cpu.as_secs_f64() * 1e6,
-        leg.written,
+fn log(side: &str, trial: &mut TrialResult, foreign: f64) {
+    let syncs = trial.syncs.map_or_else(|| "?".to_owned(), |syncs| format!("{syncs:.3}"));
+    let failed = if trial.failed > 0 { format!(", {} failed", trial.failed) } else { String::new() };
+    print_progress(&format!(
+        "   {side}  {:>8.0}/s  p50 {:>6.2} ms  server {:>6.1} µs  client {:>5.1} µs  {:>7.0} B  {syncs} syncs  \
+         others used {:.0} %, load {:.1}{failed}",
+        trial.rate,
+        trial.latencies.quantile(0.5),
+        trial.server_cpu.as_secs_f64() * 1e6,
+        trial.client_cpu.as_secs_f64() * 1e6,
+        trial.written,
         foreign * 100.0,
         machine::load(),
     ));
@@ -149,8 +153,8 @@ async fn loop_until(
 ) -> (Latencies, u64) {
     let (mut latencies, mut failed) = (Latencies::default(), 0);
     loop {
-        let began = Instant::now();
-        if began >= end {
+        let started = Instant::now();
+        if started >= end {
             return (latencies, failed);
         }
         let number = counter.fetch_add(1, Ordering::Relaxed);
@@ -160,35 +164,40 @@ async fn loop_until(
             Mix::Gets | Mix::StaleGets => false,
         };
         let done = if puts {
-            // Spread over all keys, as a counter alone would not be.
-            session.put(&key(BUCKET, number.wrapping_mul(7919) % KEYS), &value).await
+            // Scatter the writes over the key space instead of writing sequentially.
+            session.put(&key(BUCKET, number.wrapping_mul(7919) % KEY_COUNT), &value).await
         } else {
-            session.get(&key(BUCKET, number % READ), mix == Mix::StaleGets).await.map(drop)
+            session.get(&key(BUCKET, number % READ_KEY_COUNT), mix == Mix::StaleGets).await.map(drop)
         };
         let now = Instant::now();
         match done {
-            Ok(()) if began >= begin && now <= end => latencies.note(now - began),
+            Ok(()) if started >= begin && now <= end => latencies.record(now - started),
             Ok(()) => {}
             Err(_) => {
                 failed += 1;
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// Pairs of legs, ours first in one pair, etcd in the next.
-pub(crate) async fn compare(both: &Both, plan: &Plan, load: &Load, report: &mut Report) -> Result<(), Failure> {
-    tell(&format!("   {}", load.name()));
+/// Runs pairs of trials, alternating which store goes first.
+pub(crate) async fn compare(
+    clusters: &ClusterPair,
+    plan: &BenchPlan,
+    load: &Load,
+    report: &mut Report,
+) -> Result<(), BoxError> {
+    print_progress(&format!("   {}", load.name()));
     let [mut rate, mut p50, mut p99, mut cpu, mut client, mut written, mut syncs] =
         std::array::from_fn(|_| Pairs::default());
     for pair in 0..plan.pairs {
-        let mut legs = [None, None];
-        for side in turns(pair) {
-            sleep(SETTLE).await;
-            legs[side] = Some(leg(both.sides()[side], load, plan).await?);
+        let mut trials = [None, None];
+        for side in run_order(pair) {
+            sleep(SETTLE_TIME).await;
+            trials[side] = Some(run_trial(clusters.sides()[side], load, plan).await?);
         }
-        let [Some(mut ours), Some(mut etcd)] = legs else { continue };
+        let [Some(mut ours), Some(mut etcd)] = trials else { continue };
         rate.push(ours.rate, etcd.rate);
         p50.push(ours.latencies.quantile(0.5), etcd.latencies.quantile(0.5));
         p99.push(ours.latencies.quantile(0.99), etcd.latencies.quantile(0.99));
@@ -204,22 +213,22 @@ pub(crate) async fn compare(both: &Both, plan: &Plan, load: &Load, report: &mut 
     let many = load.clients > 1;
     let small = load.value == 256;
     let (faster, quicker) = match load.mix {
-        Mix::Puts if many && small => (Limit::AtLeast(2.0), None),
-        Mix::Puts if small => (Limit::None, Some(0.6)),
-        Mix::Gets | Mix::StaleGets => (Limit::AtLeast(3.0), None),
-        Mix::Puts | Mix::Mixed => (Limit::None, None),
+        Mix::Puts if many && small => (Target::AtLeast(2.0), None),
+        Mix::Puts if small => (Target::None, Some(0.6)),
+        Mix::Gets | Mix::StaleGets => (Target::AtLeast(3.0), None),
+        Mix::Puts | Mix::Mixed => (Target::None, None),
     };
     let puts = load.mix == Mix::Puts;
     report.add(&name, "operations/s", &rate, faster);
-    report.add(&name, "p50, ms", &p50, quicker.map_or(Limit::None, Limit::AtMost));
-    report.add(&name, "p99, ms", &p99, Limit::None);
-    let halved = if puts && small { Limit::AtMost(0.5) } else { Limit::None };
+    report.add(&name, "p50, ms", &p50, quicker.map_or(Target::None, Target::AtMost));
+    report.add(&name, "p99, ms", &p99, Target::None);
+    let halved = if puts && small { Target::AtMost(0.5) } else { Target::None };
     report.add(&name, "servers' CPU, µs each", &cpu, halved);
-    report.add(&name, "client's CPU, µs each", &client, Limit::None);
+    report.add(&name, "client's CPU, µs each", &client, Target::None);
     if puts {
-        let less = if small { Limit::AtMost(0.7) } else { Limit::None };
+        let less = if small { Target::AtMost(0.7) } else { Target::None };
         report.add(&name, "bytes to disk each", &written, less);
-        report.add(&name, "syncs each", &syncs, Limit::None);
+        report.add(&name, "syncs each", &syncs, Target::None);
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The store against etcd: the same load, client, keys, values and disk for both, in turns, and one table of what came of it.
+//! Store benchmark against etcd, with the same workload, client, keys, values and disk.
 //!
 //! ```text
 //! three quorate daemons (release, simulated pods)  ─┐
@@ -6,10 +6,11 @@
 //! three etcd members (Debian's, its defaults)      ─┘
 //! ```
 //!
-//! `make bench-store` runs all of it, `tools/bench-store --quick` the short form; `--only NAME,NAME` some of it.
+//! `make bench-store` runs everything. `tools/bench-store --quick` runs the short form, and
+//! `--only NAME,NAME` selects parts. The results are printed as one table.
 //!
-//! Invariant: whatever is compared was measured in turns (ours, etcd, etcd, ours, …), and what is told is the median of the pairs' ratios.
-//! Only while nothing is asked, and while the machine is busy with something else, both are looked at at once.
+//! Trials alternate (Quorate, etcd, etcd, Quorate, …), and the reported figure is the median of the
+//! per-pair ratios. Only the idle and soak parts measure both stores at the same time.
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
@@ -26,75 +27,76 @@ use quorate_bench::measure::{
     machine,
     report::{self, Report},
 };
-use quorate_tests::{program, progress::tell, stores::Failure};
+use quorate_tests::{program, progress::print_progress, stores::BoxError};
 
-use cluster::Both;
-use plan::Plan;
+use cluster::ClusterPair;
+use plan::BenchPlan;
 
-const USAGE: &str = "usage: bench-store [--quick] [--only NAME,NAME...] [--pairs N] [--seconds N] [--directory DIR]
+const USAGE: &str = "usage: bench-store [--quick] [--only NAME,NAME...] [--pairs N] [--seconds N] [--directory DIR]\n\n  --quick        run for a few minutes instead of 45\n  --only         run only these parts: idle, kill, stop, puts, mixed, gets, watch, memory, soak, large, start, audit\n  --pairs        number of trial pairs\n  --seconds      duration of each trial\n  --directory    data directory of both stores, on the disk to measure";
 
-  --quick        a few minutes instead of three quarters of an hour
-  --only         some of: idle, kill, stop, puts, mixed, gets, watch, memory, soak, large, start, audit
-  --pairs        so many pairs of legs
-  --seconds      a leg lasts so long
-  --directory    where both sides keep their data: the disk that is measured";
-
-/// What was asked for.
-struct Asked {
-    plan: Plan,
+/// Command-line options.
+struct Options {
+    plan: BenchPlan,
     directory: PathBuf,
 }
 
-fn asked(mut words: impl Iterator<Item = String>) -> Result<Asked, String> {
-    let (mut plan, mut directory) = (Plan::full(), PathBuf::from("/var/tmp"));
+fn parse_options(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
+    let (mut plan, mut directory) = (BenchPlan::full(), PathBuf::from("/var/tmp"));
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or(format!("{word} needs a value"));
         let number = |text: String| text.parse::<u32>().map_err(|error| format!("`{text}`: {error}"));
         match word.as_str() {
-            "--quick" => plan = Plan { parts: plan.parts, ..Plan::quick() },
-            "--only" => plan.parts.choose(&value()?)?,
+            "--quick" => plan = BenchPlan { parts: plan.parts, ..BenchPlan::quick() },
+            "--only" => plan.parts.select(&value()?)?,
             "--pairs" => plan.pairs = number(value()?)?.max(1),
-            "--seconds" => plan.leg = Duration::from_secs(number(value()?)?.max(1).into()),
+            "--seconds" => plan.trial_duration = Duration::from_secs(number(value()?)?.max(1).into()),
             "--directory" => directory = value()?.into(),
-            other => return Err(format!("`{other}` is no option")),
+            other => return Err(format!("unknown option `{other}`")),
         }
     }
-    Ok(Asked { plan, directory })
+    Ok(Options { plan, directory })
 }
 
 fn main() -> ExitCode {
-    program::run(asked(std::env::args().skip(1)), USAGE, "the benchmark", async |asked| run(asked).await.map(|()| true))
+    program::run(parse_options(std::env::args().skip(1)), USAGE, "the benchmark", async |options| {
+        run(options).await.map(|()| true)
+    })
 }
 
-async fn run(asked: &Asked) -> Result<(), Failure> {
-    let directory = tempfile::Builder::new().prefix("bench-store-").tempdir_in(&asked.directory)?;
+async fn run(options: &Options) -> Result<(), BoxError> {
+    let directory = tempfile::Builder::new().prefix("bench-store-").tempdir_in(&options.directory)?;
     let mut report = Report::against("etcd");
-    let mut both = Both::start(directory.path()).await?;
-    tell(&both.describe()?);
-    for part in asked.plan.parts.chosen() {
-        tell(&format!("── {part}"));
-        measure(part, &mut both, &asked.plan, &mut report).await?;
-        tell(&report.end_part());
+    let mut clusters = ClusterPair::start(directory.path()).await?;
+    print_progress(&clusters.describe()?);
+    for part in options.plan.parts.selected() {
+        print_progress(&format!("── {part}"));
+        measure(part, &mut clusters, &options.plan, &mut report).await?;
+        print_progress(&report.end_part());
     }
-    both.stop().await?;
-    tell("── all of it");
-    tell(&report.table());
+    clusters.stop().await?;
+    print_progress("── summary");
+    print_progress(&report.table());
     Ok(())
 }
 
-async fn measure(part: &str, both: &mut Both, plan: &Plan, report: &mut Report) -> Result<(), Failure> {
+async fn measure(
+    part: &str,
+    clusters: &mut ClusterPair,
+    plan: &BenchPlan,
+    report: &mut Report,
+) -> Result<(), BoxError> {
     match part {
-        "idle" => idle::idle(both, plan, report).await?,
-        "kill" => failover::compare(both, plan, failover::How::Killed, report).await?,
-        "stop" => failover::compare(both, plan, failover::How::Stopped, report).await?,
-        "watch" => watch::compare(both, plan, report).await?,
-        "memory" => idle::memory(both, plan, report).await?,
-        "soak" => soak::compare(both, plan, report).await?,
-        "start" => idle::start(&both.directory, plan, report).await?,
-        "audit" => audit::both(both, report).await?,
+        "idle" => idle::idle(clusters, plan, report).await?,
+        "kill" => failover::compare(clusters, plan, failover::LeaderFault::Killed, report).await?,
+        "stop" => failover::compare(clusters, plan, failover::LeaderFault::Stopped, report).await?,
+        "watch" => watch::compare(clusters, plan, report).await?,
+        "memory" => idle::memory(clusters, plan, report).await?,
+        "soak" => soak::compare(clusters, plan, report).await?,
+        "start" => idle::start(&clusters.directory, plan, report).await?,
+        "audit" => audit::audit_both(clusters, report).await?,
         _ => {
             for load in plan.loads(part) {
-                load::compare(both, plan, &load, report).await?;
+                load::compare(clusters, plan, &load, report).await?;
             }
         }
     }

@@ -1,74 +1,75 @@
-//! What is measured, how often and for how long. Pure.
+//! Benchmark plan: the parts, repetitions and durations (pure).
 //!
-//! Invariant: both sides get the same of everything.
+//! Both stores get identical parameters.
 
 use std::time::Duration;
 
-use quorate_bench::measure::parts::Parts;
+use quorate_bench::measure::parts::PartSelection;
 
-/// All parts, in the order in which they are measured. etcd keeps all that was ever written, and reads it at every start: so leaders come and go
-/// before there is much, and large values come when memory has been looked at.
+/// All parts, in execution order. etcd retains its entire history and reads it at every start, so
+/// the failover parts run while there is little data. Large values are written only after memory
+/// has been measured.
 const PARTS: [&str; 12] =
     ["idle", "kill", "stop", "puts", "mixed", "gets", "watch", "memory", "soak", "large", "start", "audit"];
 
-/// Over how many connections how many clients put.
-const PUTTING: [(usize, usize); 4] = [(1, 1), (8, 64), (64, 512), (100, 1000)];
+/// The (connections, clients) combinations of the put workloads.
+const PUT_CONCURRENCY: [(usize, usize); 4] = [(1, 1), (8, 64), (64, 512), (100, 1000)];
 
-/// How much is measured.
+/// The parameters of a benchmark run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Plan {
-    pub(crate) parts: Parts,
-    /// Whether it is the short form.
+pub(crate) struct BenchPlan {
+    pub(crate) parts: PartSelection,
+    /// Whether this is the short form.
     pub(crate) quick: bool,
-    /// Pairs of legs.
+    /// Number of trial pairs.
     pub(crate) pairs: u32,
-    /// How long a leg lasts.
-    pub(crate) leg: Duration,
-    /// What of a leg's beginning does not count.
-    pub(crate) warm: Duration,
-    /// How long nothing is asked, to see what is written all the same.
+    /// Measured duration of a trial.
+    pub(crate) trial_duration: Duration,
+    /// Unmeasured warm-up before each trial.
+    pub(crate) warmup: Duration,
+    /// Duration of the idle measurement.
     pub(crate) idle: Duration,
-    /// Puts before the memory is looked at.
+    /// Number of puts before memory is measured.
     pub(crate) puts: u64,
-    /// How often a leader is killed, and stopped.
+    /// Number of times that the leader is killed, and that it is stopped.
     pub(crate) kills: u32,
-    /// For how long the machine is busy with something else while it is looked at who leads.
+    /// Duration of the soak test, which counts leader changes under CPU and disk contention.
     pub(crate) soak: Duration,
-    /// How often a node is started.
+    /// Number of node starts that are timed.
     pub(crate) starts: u32,
 }
 
-/// What clients do in a leg.
+/// The operation mix of a trial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mix {
     /// Puts only.
     Puts,
-    /// Nine gets, one put.
+    /// 90% gets and 10% puts.
     Mixed,
     /// Linearizable gets.
     Gets,
-    /// Gets that may be stale, of a follower.
+    /// Stale gets from a follower.
     StaleGets,
 }
 
-/// A load.
+/// A workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Load {
     pub(crate) mix: Mix,
     pub(crate) connections: usize,
     pub(crate) clients: usize,
-    /// Bytes of a value.
+    /// Value size in bytes.
     pub(crate) value: usize,
 }
 
-impl Plan {
+impl BenchPlan {
     pub(crate) const fn full() -> Self {
         Self {
-            parts: Parts::of(&PARTS),
+            parts: PartSelection::new(&PARTS),
             quick: false,
             pairs: 5,
-            leg: Duration::from_secs(6),
-            warm: Duration::from_secs(1),
+            trial_duration: Duration::from_secs(6),
+            warmup: Duration::from_secs(1),
             idle: Duration::from_secs(60),
             puts: 1_000_000,
             kills: 30,
@@ -79,11 +80,11 @@ impl Plan {
 
     pub(crate) const fn quick() -> Self {
         Self {
-            parts: Parts::of(&PARTS),
+            parts: PartSelection::new(&PARTS),
             quick: true,
             pairs: 2,
-            leg: Duration::from_secs(3),
-            warm: Duration::from_millis(500),
+            trial_duration: Duration::from_secs(3),
+            warmup: Duration::from_millis(500),
             idle: Duration::from_secs(10),
             puts: 100_000,
             kills: 3,
@@ -92,10 +93,11 @@ impl Plan {
         }
     }
 
-    /// The loads of a part.
+    /// Returns the workloads of a part.
     pub(crate) fn loads(&self, part: &str) -> Vec<Load> {
         let load = |mix, connections, clients, value| Load { mix, connections, clients, value };
-        let puts = |value| PUTTING.map(|(connections, clients)| load(Mix::Puts, connections, clients, value)).to_vec();
+        let puts =
+            |value| PUT_CONCURRENCY.map(|(connections, clients)| load(Mix::Puts, connections, clients, value)).to_vec();
         match part {
             "puts" => puts(256),
             "large" if self.quick => puts(4096).into_iter().filter(|load| [64, 1000].contains(&load.clients)).collect(),
@@ -108,7 +110,7 @@ impl Plan {
 }
 
 impl Load {
-    /// `puts, 64 clients, 256 B`.
+    /// Returns a label such as `puts, 64 clients, 256 B`.
     pub(crate) fn name(&self) -> String {
         let what = match self.mix {
             Mix::Puts => "puts",
@@ -126,9 +128,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_clients_put_large_values_as_small_ones_unless_there_is_little_time() {
-        let clients = |plan: &Plan, part| plan.loads(part).iter().map(|load| load.clients).collect::<Vec<_>>();
-        let (full, quick) = (Plan::full(), Plan::quick());
+    fn large_values_use_all_client_counts_unless_quick() {
+        let clients = |plan: &BenchPlan, part| plan.loads(part).iter().map(|load| load.clients).collect::<Vec<_>>();
+        let (full, quick) = (BenchPlan::full(), BenchPlan::quick());
         assert_eq!([clients(&full, "puts"), clients(&full, "large")], [[1, 64, 512, 1000]; 2]);
         assert_eq!([clients(&quick, "puts"), clients(&quick, "large")], [vec![1, 64, 512, 1000], vec![64, 1000]]);
     }

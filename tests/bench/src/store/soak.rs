@@ -1,6 +1,6 @@
-//! Who leads while the machine has no time: something else takes all cores and the disk, and every change of leader is counted.
+//! Soak test: counts leader changes while other threads saturate all cores and the disk.
 //!
-//! Invariant: both sides are there at once and bear the same: what keeps the one from its heartbeats may keep the other from them, too.
+//! Both clusters run at the same time, so that their heartbeats suffer the same interference.
 
 use std::{
     collections::BTreeSet,
@@ -16,131 +16,131 @@ use std::{
     time::Duration,
 };
 
-use quorate_tests::stores::{Failure, cluster::Door, session::key};
+use quorate_tests::stores::{BoxError, cluster::Connector, session::key};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    cluster::Both,
-    plan::Plan,
-    report::{Limit, Pairs, Report},
-    tell,
+    cluster::ClusterPair,
+    plan::BenchPlan,
+    print_progress,
+    report::{Pairs, Report, Target},
 };
 
-/// Between two questions to a node.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Interval between requests to a node.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// So many blocks of so many bytes are written before they are synced.
-const BLOCKS: usize = 64;
-const BLOCK: usize = 1 << 20;
+/// Number and size of the blocks written between syncs.
+const BLOCKS_PER_SYNC: usize = 64;
+const BLOCK_SIZE: usize = 1 << 20;
 
-pub(crate) async fn compare(both: &Both, plan: &Plan, report: &mut Report) -> Result<(), Failure> {
-    for cluster in both.sides() {
-        cluster.ready().await?;
+pub(crate) async fn compare(clusters: &ClusterPair, plan: &BenchPlan, report: &mut Report) -> Result<(), BoxError> {
+    for cluster in clusters.sides() {
+        cluster.wait_until_ready().await?;
     }
-    let busy = Busy::begin(&both.directory)?;
+    let stress = StressLoad::start(&clusters.directory)?;
     let (tasks, until) = (TaskTracker::new(), Instant::now() + plan.soak);
-    let sides = both
-        .sides()
-        .map(|cluster| [0, 1, 2].map(|node| tasks.spawn(watch(cluster.door(node), key("soak", node as u64), until))));
+    let sides = clusters.sides().map(|cluster| {
+        [0, 1, 2].map(|node| tasks.spawn(watch(cluster.connector(node), key("soak", node as u64), until)))
+    });
     let mut changes = [0.0; 2];
     for (side, nodes) in sides.into_iter().enumerate() {
         let (mut leaders, mut writes) = (0_usize, 0);
         for node in nodes {
-            let seen = node.await?;
-            leaders += seen.terms.len();
-            writes += seen.writes;
+            let stats = node.await?;
+            leaders += stats.terms.len();
+            writes += stats.writes;
         }
-        let name = both.sides()[side].name();
-        let others = leaders.checked_sub(1).ok_or_else(|| format!("nobody was seen to lead {name}"))?;
-        tell(&format!("   {name}  the leader changed {others} times, {writes} writes"));
+        let name = clusters.sides()[side].name();
+        let others = leaders.checked_sub(1).ok_or_else(|| format!("no leader was observed for {name}"))?;
+        print_progress(&format!("   {name}  the leader changed {others} times, {writes} writes"));
         changes[side] = others as f64;
     }
-    busy.end()?;
+    stress.finish()?;
     let mut pairs = Pairs::default();
     pairs.push(changes[0], changes[1]);
     let what = format!("changes of leader in {} s", plan.soak.as_secs());
-    report.add("all cores and the disk busy", &what, &pairs, Limit::OursAtMost(changes[1]));
+    report.add("all cores and the disk busy", &what, &pairs, Target::OursAtMost(changes[1]));
     Ok(())
 }
 
-/// What was seen of a node.
+/// Observations of one node.
 #[derive(Default)]
-struct Seen {
-    /// In which it led.
+struct NodeStats {
+    /// The terms in which it was the leader.
     terms: BTreeSet<u64>,
-    /// Acknowledged by it.
+    /// The number of writes that it acknowledged.
     writes: u64,
 }
 
-/// Watches a node until a time.
-async fn watch(door: Door, key: String, until: Instant) -> Seen {
-    let mut seen = Seen::default();
+/// Monitors a node until the given time.
+async fn watch(endpoint: Connector, key: String, until: Instant) -> NodeStats {
+    let mut stats = NodeStats::default();
     while Instant::now() < until {
-        // Whatever ends it, it goes on over another connection.
-        let _ = timeout_at(until, ask(&door, &key, &mut seen)).await;
-        sleep(PAUSE).await;
+        // Reconnect after any error.
+        let _ = timeout_at(until, poll_node(&endpoint, &key, &mut stats)).await;
+        sleep(POLL_INTERVAL).await;
     }
-    seen
+    stats
 }
 
-/// Has a node say whether it leads, and write, for as long as it answers.
-async fn ask(door: &Door, key: &str, seen: &mut Seen) -> Result<(), Failure> {
-    let session = door.open().await?;
+/// Polls a node's leadership and writes to it until a request fails.
+async fn poll_node(endpoint: &Connector, key: &str, stats: &mut NodeStats) -> Result<(), BoxError> {
+    let session = endpoint.open().await?;
     loop {
-        seen.terms.extend(session.leads_in().await?);
+        stats.terms.extend(session.leader_term().await?);
         session.put(key, &[b's'; 256]).await?;
-        seen.writes += 1;
-        sleep(PAUSE).await;
+        stats.writes += 1;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Takes all cores, and writes to a disk without end, until it is let go of.
-struct Busy {
+/// Saturates all cores and a disk until dropped.
+struct StressLoad {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<io::Result<()>>>,
 }
 
-impl Busy {
-    fn begin(directory: &Path) -> Result<Self, Failure> {
+impl StressLoad {
+    fn start(directory: &Path) -> Result<Self, BoxError> {
         let (mut file, cores) = (tempfile::tempfile_in(directory)?, thread::available_parallelism()?.get());
-        let mut busy = Self { stop: Arc::default(), threads: Vec::with_capacity(cores + 1) };
-        let stop = Arc::clone(&busy.stop);
-        busy.threads.push(thread::spawn(move || write(&mut file, &stop)));
+        let mut stress = Self { stop: Arc::default(), threads: Vec::with_capacity(cores + 1) };
+        let stop = Arc::clone(&stress.stop);
+        stress.threads.push(thread::spawn(move || write(&mut file, &stop)));
         for _ in 0..cores {
-            let stop = Arc::clone(&busy.stop);
-            busy.threads.push(thread::spawn(move || {
+            let stop = Arc::clone(&stress.stop);
+            stress.threads.push(thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     hint::spin_loop();
                 }
                 Ok(())
             }));
         }
-        Ok(busy)
+        Ok(stress)
     }
 
-    /// Ends it, and says if it was not as busy as it was to be.
-    fn end(mut self) -> Result<(), Failure> {
+    /// Stops the load. Fails if a stress thread failed, because the load was then too low.
+    fn finish(mut self) -> Result<(), BoxError> {
         self.stop.store(true, Ordering::Relaxed);
         for thread in std::mem::take(&mut self.threads) {
-            thread.join().map_err(|_| "what was to keep the machine busy has panicked")??;
+            thread.join().map_err(|_| "a stress thread panicked")??;
         }
         Ok(())
     }
 }
 
-impl Drop for Busy {
+impl Drop for StressLoad {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
-/// Writes the same place of a disk again and again.
+/// Overwrites and syncs the same file region until stopped.
 fn write(file: &mut File, stop: &AtomicBool) -> io::Result<()> {
-    let block = vec![0x5a_u8; BLOCK];
+    let block = vec![0x5a_u8; BLOCK_SIZE];
     while !stop.load(Ordering::Relaxed) {
         file.rewind()?;
-        for _ in 0..BLOCKS {
+        for _ in 0..BLOCKS_PER_SYNC {
             file.write_all(&block)?;
         }
         file.sync_data()?;

@@ -1,6 +1,9 @@
-//! A leader whose wall clock jumps, by hours, by years and to 1970, there and back: leases and elections know monotonic time only.
+//! Wall clock jumps on the leader.
 //!
-//! Invariant: the monotonic clock of the node goes on as it did.
+//! The clock jumps by hours, by years or to 1970, and then back. Leases and elections use only
+//! monotonic time and must be unaffected.
+//!
+//! Invariant: the node's monotonic clock does not change.
 
 use std::{
     fs::{self, File},
@@ -14,30 +17,31 @@ use quorate_node::clock::SystemClock;
 use quorate_proto::clock::{Clock as _, rfc3339};
 use tokio::time::sleep;
 
-use super::Done;
+use super::FaultOutcome;
 use crate::{
     chaos::{
-        cluster::World,
-        schedule::{Round, Who, targets},
+        cluster::ChaosCluster,
+        schedule::{FaultTarget, Round, targets},
     },
     stores::{
-        Failure,
-        cluster::Cluster,
-        quorate::{self, Launch},
+        BoxError,
+        cluster::StoreCluster,
+        quorate::{self, LaunchOptions},
     },
 };
 
-/// What has a node go by another wall clock, as a library that is loaded before all others.
+/// C source of the `LD_PRELOAD` library that offsets a process's wall clock.
 const LIBRARY: &str = include_str!("clock.c");
 
-/// In seconds.
+/// One hour, in seconds.
 const HOUR: i64 = 60 * 60;
 const DAY: i64 = 24 * HOUR;
 
-/// The characters of a time up to its seconds.
-const SECONDS: usize = 19;
+/// Length of an RFC 3339 timestamp up to and including the seconds.
+const TIMESTAMP_PREFIX_LEN: usize = 19;
 
-/// Where the clock jumps to: so many seconds from the true time, or to where one stands that has lost its battery.
+/// Clock jumps, as offsets in seconds from the real time. `None` jumps to 1970, like a clock with a
+/// dead battery.
 const JUMPS: [(&str, Option<i64>); 7] = [
     ("+1h", Some(HOUR)),
     ("-1h", Some(-HOUR)),
@@ -48,126 +52,133 @@ const JUMPS: [(&str, Option<i64>); 7] = [
     ("1970", None),
 ];
 
-/// How long it stays there.
-const STAY: Duration = Duration::from_secs(2);
+/// Time that the clock stays at each offset.
+const JUMP_DURATION: Duration = Duration::from_secs(2);
 
-/// Longer than any election: nobody may be kept from writing for so long by a clock.
-const AT_MOST: Duration = Duration::from_secs(5);
+/// Longest write outage that a clock jump may cause. This is longer than any election.
+const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(5);
 
-/// How long a lease lives that is held meanwhile: longer than all of this takes, and not as long as a clock jumps.
-const LEASE: &str = "30m";
+/// TTL of the lease held during the fault: longer than the whole round and shorter than any jump.
+const LEASE_TTL: &str = "30m";
 
-/// So many leaders in a row may be others than the node that is to lead.
-const TRIES: usize = 30;
+/// Maximum number of elections to force before the chosen node must be the leader.
+const MAX_ELECTIONS: usize = 30;
 
-pub(super) async fn strike(world: &mut World, round: &Round) -> Result<Done, Failure> {
-    let Cluster::Ours(cluster) = &world.cluster else {
-        return Err("etcd's members ask the kernel for the time".into());
+pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<FaultOutcome, BoxError> {
+    let StoreCluster::Quorate(cluster) = &world.cluster else {
+        return Err("clock faults do not apply to etcd, which reads the time without libc".into());
     };
     let directory = cluster.directory().to_owned();
-    let clock = WallClock::make(&directory)?;
+    let clock = WallClock::compile(&directory)?;
     clock.set(DAY)?;
-    let node = targets(Who::Follower, world.leader().await?, round.choice).first().copied().unwrap_or(0);
-    let launch = Launch { environment: clock.environment(), ..Launch::default() };
+    let node = targets(FaultTarget::Follower, world.leader().await?, round.choice).first().copied().unwrap_or(0);
+    let launch = LaunchOptions { environment: clock.environment(), ..LaunchOptions::default() };
     let log = directory.join(format!("n{node}.log"));
     world.kill(node)?;
-    let told = fs::read_to_string(&log)?.len();
-    world.start_as(node, &launch)?;
-    world.all_serve().await?;
+    let log_offset = fs::read_to_string(&log)?.len();
+    world.start_with(node, &launch)?;
+    world.wait_until_all_serving().await?;
     let (log, now) = (fs::read_to_string(&log)?, rfc3339(SystemClock::start().wall()));
-    // Both are written so that the later one sorts later.
-    if !log
-        .get(told..)
-        .is_some_and(|log| log.lines().any(|line| line.starts_with('2') && line.get(..SECONDS) > now.get(..SECONDS)))
-    {
-        return Err(format!("n{node} was started with its clock a day ahead and did not notice").into());
+    // RFC 3339 timestamps sort chronologically as strings.
+    if !log.get(log_offset..).is_some_and(|log| {
+        log.lines()
+            .any(|line| line.starts_with('2') && line.get(..TIMESTAMP_PREFIX_LEN) > now.get(..TIMESTAMP_PREFIX_LEN))
+    }) {
+        return Err(
+            format!("n{node} was started with its clock a day ahead, but its log shows no future timestamp").into()
+        );
     }
-    // Leases are the leader's to end.
-    has_lead(world, node).await?;
-    let lease = said(&directory, node, &["lease", "grant", LEASE])?;
+    // The leader is the node that expires leases.
+    force_leader(world, node).await?;
+    let lease = run_kv(&directory, node, &["lease", "grant", LEASE_TTL])?;
     let jumps = [round.choice as usize, (round.choice >> 8) as usize].map(|choice| JUMPS[choice % JUMPS.len()]);
     let mut longest = Duration::ZERO;
     for (jump, ahead) in jumps.into_iter().chain([("+0", Some(0))]) {
-        clock.set(ahead.unwrap_or_else(to_1970))?;
-        let until = world.now() + u64::try_from(STAY.as_micros())?;
+        clock.set(ahead.unwrap_or_else(offset_to_1970))?;
+        let until = world.now() + u64::try_from(JUMP_DURATION.as_micros())?;
         while world.now() < until {
-            world.mark();
-            longest = longest.max(world.back().await?);
+            world.mark_fault();
+            longest = longest.max(world.wait_for_recovery().await?);
         }
-        world.all_serve().await.map_err(|failure| format!("after the clock of n{node} jumped to {jump}: {failure}"))?;
-        sleep(round.phase / 4).await;
+        world
+            .wait_until_all_serving()
+            .await
+            .map_err(|failure| format!("after the clock of n{node} jumped to {jump}: {failure}"))?;
+        sleep(round.delay / 4).await;
     }
-    if longest > AT_MOST {
-        return Err(format!("nothing was written for {longest:?} after the clock of n{node} jumped").into());
+    if longest > MAX_WRITE_OUTAGE {
+        return Err(format!("no write was acknowledged for {longest:?} after the clock of n{node} jumped").into());
     }
-    said(&directory, node, &["lease", "revoke", &lease])
-        .map_err(|failure| format!("a lease did not live on when the clock of n{node} jumped: {failure}"))?;
+    run_kv(&directory, node, &["lease", "revoke", &lease])
+        .map_err(|failure| format!("a lease did not survive the clock jump on n{node}: {failure}"))?;
     world.kill(node)?;
     world.start(node)?;
     let jumps = jumps.map(|(jump, _)| jump).join(", then ");
-    Ok(Done { text: format!("n{node} to {jumps}, and back"), back: Some(longest) })
+    Ok(FaultOutcome { description: format!("n{node} to {jumps}, and back"), recovery_time: Some(longest) })
 }
 
-/// Has a node lead: whoever else does is killed, and started again.
-async fn has_lead(world: &mut World, node: usize) -> Result<(), Failure> {
-    for _ in 0..TRIES {
+/// Makes `node` the leader by killing and restarting every other leader.
+async fn force_leader(world: &mut ChaosCluster, node: usize) -> Result<(), BoxError> {
+    for _ in 0..MAX_ELECTIONS {
         let leader = world.leader().await?;
         if leader == node {
             return Ok(());
         }
         world.kill(leader)?;
         world.start(leader)?;
-        world.all_serve().await?;
+        world.wait_until_all_serving().await?;
     }
-    Err(format!("n{node} never led").into())
+    Err(format!("n{node} never became the leader").into())
 }
 
-/// What `quorate kv` prints that asks a node.
-fn said(directory: &Path, node: usize, words: &[&str]) -> Result<String, Failure> {
+/// Runs `quorate kv` against a node and returns its stdout.
+fn run_kv(directory: &Path, node: usize, args: &[&str]) -> Result<String, BoxError> {
     let socket = format!("unix://{}", directory.join(format!("n{node}/api.sock")).display());
-    let mut command = quorate::command(directory, &Launch::default())?;
-    let output = command.args(["--endpoint", &socket, "kv"]).args(words).output()?;
+    let mut command = quorate::command(directory, &LaunchOptions::default())?;
+    let output = command.args(["--endpoint", &socket, "kv"]).args(args).output()?;
     match output.status.success() {
         true => Ok(String::from_utf8(output.stdout)?.trim().to_owned()),
         false => Err(String::from_utf8_lossy(&output.stderr).into_owned().into()),
     }
 }
 
-/// From the true time to the second day of 1970, in seconds.
-fn to_1970() -> i64 {
+/// Returns the offset in seconds from the real time to 1970-01-02.
+fn offset_to_1970() -> i64 {
     DAY - SystemClock::start().wall().as_second()
 }
 
-/// A wall clock of their own for processes that are started with it.
+/// An adjustable wall clock for the processes that are started with its environment.
 struct WallClock {
     library: PathBuf,
-    /// How many seconds it is ahead. Processes have it mapped, so it is never cut.
-    ahead: PathBuf,
+    /// File that holds the offset in seconds. Processes map it into memory, so it is never
+    /// truncated.
+    offset_file: PathBuf,
 }
 
 impl WallClock {
-    /// Compiles it, in a directory.
-    fn make(directory: &Path) -> Result<Self, Failure> {
-        let [source, library, ahead] = ["clock.c", "clock.so", "clock"].map(|name| directory.join(name));
+    /// Compiles the preload library in `directory`.
+    fn compile(directory: &Path) -> Result<Self, BoxError> {
+        let [source, library, offset_file] = ["clock.c", "clock.so", "clock"].map(|name| directory.join(name));
         fs::write(&source, LIBRARY)?;
         let compiler =
             Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").output();
-        let compiler = compiler.map_err(|error| format!("cc: {error}; tools/install chaos installs it"))?;
+        let compiler =
+            compiler.map_err(|error| format!("failed to run cc: {error}; install it with tools/install chaos"))?;
         match compiler.status.success() {
-            true => Ok(Self { library, ahead }),
+            true => Ok(Self { library, offset_file }),
             false => Err(String::from_utf8_lossy(&compiler.stderr).into_owned().into()),
         }
     }
 
-    /// Has it jump to so many seconds from the true time.
+    /// Sets the offset from the real time, in seconds.
     fn set(&self, ahead: i64) -> std::io::Result<()> {
-        let file = File::options().write(true).create(true).truncate(false).open(&self.ahead)?;
+        let file = File::options().write(true).create(true).truncate(false).open(&self.offset_file)?;
         file.write_all_at(&ahead.to_ne_bytes(), 0)
     }
 
-    /// What a process goes by it with.
+    /// Returns the environment variables that make a process use this clock.
     fn environment(&self) -> Vec<(String, String)> {
-        let variables = [("LD_PRELOAD", &self.library), ("CLOCK_AHEAD", &self.ahead)];
+        let variables = [("LD_PRELOAD", &self.library), ("CLOCK_AHEAD", &self.offset_file)];
         variables.map(|(name, path)| (name.to_owned(), path.display().to_string())).into()
     }
 }
@@ -177,13 +188,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_go_by_the_clock_that_they_are_given_and_ours_start_with_it() {
+    fn preloaded_clock_shifts_time_and_quorate_starts() {
         let directory = tempfile::tempdir().unwrap();
-        let clock = WallClock::make(directory.path()).unwrap();
-        clock.set(to_1970()).unwrap();
+        let clock = WallClock::compile(directory.path()).unwrap();
+        clock.set(offset_to_1970()).unwrap();
         let date = Command::new("date").args(["-u", "+%F"]).envs(clock.environment()).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&date.stdout), "1970-01-02\n");
-        let launch = Launch { environment: clock.environment(), ..Launch::default() };
+        let launch = LaunchOptions { environment: clock.environment(), ..LaunchOptions::default() };
         let ours = quorate::command(directory.path(), &launch).unwrap().arg("--version").output().unwrap();
         assert!(ours.status.success(), "{ours:?}");
     }

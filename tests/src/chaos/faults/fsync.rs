@@ -1,70 +1,74 @@
-//! Syncs that fail: whoever is told so stops, and never tries again, since the kernel takes what was lost for written.
+//! `fsync` failures.
 //!
-//! Invariant: the process ends by itself; what is started again, without the fault, is sound.
+//! A node must exit when a sync fails and must never retry it, because the kernel marks the lost
+//! pages as written.
+//!
+//! Invariant: the process exits by itself, and its data is intact when it restarts without the
+//! fault.
 
 use std::{path::Path, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use super::{Done, named};
+use super::{FaultOutcome, describe_nodes};
 use crate::{
     chaos::{
-        cluster::World,
-        schedule::{Round, Who, targets},
+        cluster::ChaosCluster,
+        schedule::{FaultTarget, Round, targets},
     },
-    stores::{Failure, cluster::Cluster, quorate::Launch},
+    stores::{BoxError, cluster::StoreCluster, quorate::LaunchOptions},
 };
 
-/// Debian's libfiu, loaded into the daemon.
+/// Debian's libfiu libraries, preloaded into the daemon.
 const LIBRARIES: [&str; 2] = ["/usr/lib/fiu/fiu_run_preload.so", "/usr/lib/fiu/fiu_posix_preload.so"];
 
-/// How long a daemon may go on whose syncs fail now and then, while it has to sync.
-const STOP: Duration = Duration::from_secs(60);
+/// Time allowed for a daemon under write load to exit when its syncs fail intermittently.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn strike(world: &mut World, round: &Round) -> Result<Done, Failure> {
-    if matches!(world.cluster, Cluster::Etcd(_)) {
-        return Err("etcd's members ask the kernel for syncs".into());
+pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<FaultOutcome, BoxError> {
+    if matches!(world.cluster, StoreCluster::Etcd(_)) {
+        return Err("fsync faults do not apply to etcd, which syncs without libc".into());
     }
     if let Some(missing) = LIBRARIES.iter().find(|library| !Path::new(library).exists()) {
-        return Err(format!("there is no {missing}: tools/install installs it").into());
+        return Err(format!("{missing} not found: install it with tools/install").into());
     }
     let leader = world.leader().await?;
-    let who = if round.who == Who::Leader { Who::Leader } else { Who::Follower };
-    let node = targets(who, leader, round.choice).first().copied().unwrap_or(leader);
-    // From the first sync on, or now and then.
+    let target = if round.target == FaultTarget::Leader { FaultTarget::Leader } else { FaultTarget::Follower };
+    let node = targets(target, leader, round.choice).first().copied().unwrap_or(leader);
+    // Fail either every sync or a random fraction.
     let probability = ["1", "0.1", "0.01"][(round.choice >> 8) as usize % 3];
     let call = ["fdatasync", "*"][(round.choice >> 16) as usize % 2];
     let fault = format!("enable_random name=posix/io/sync/{call},probability={probability},failinfo=5");
-    let launch = Launch {
+    let launch = LaunchOptions {
         environment: vec![("LD_PRELOAD".to_owned(), LIBRARIES.join(":")), ("FIU_ENABLE".to_owned(), fault)],
-        ..Launch::default()
+        ..LaunchOptions::default()
     };
-    sleep(round.phase).await;
+    sleep(round.delay).await;
     world.kill(node)?;
-    world.start_as(node, &launch)?;
-    let until = Instant::now() + STOP;
+    world.start_with(node, &launch)?;
+    let until = Instant::now() + EXIT_TIMEOUT;
     let status = loop {
-        let process = world.cluster.process(node).ok_or("it was not started")?;
-        if let Some(status) = process.end()? {
+        let process = world.cluster.process(node).ok_or("the node was not started")?;
+        if let Some(status) = process.try_wait()? {
             break status;
         }
         if Instant::now() > until {
-            return Err(format!("n{node} went on for {} s with syncs that fail", STOP.as_secs()).into());
+            return Err(format!("n{node} kept running for {} s although its syncs fail", EXIT_TIMEOUT.as_secs()).into());
         }
         sleep(Duration::from_millis(20)).await;
     };
     if status.success() {
-        return Err(format!("n{node} ended as if all was well when a sync failed").into());
+        return Err(format!("n{node} exited successfully although a sync failed").into());
     }
-    world.nodes.down(node);
-    world.mark();
-    let back = world.back().await?;
+    world.nodes.mark_down(node);
+    world.mark_fault();
+    let recovery_time = world.wait_for_recovery().await?;
     world.start(node)?;
-    Ok(Done {
-        text: format!(
-            "{}, {call} fails with probability {probability}: it ended with {status}",
-            named(&[node], leader)
+    Ok(FaultOutcome {
+        description: format!(
+            "{}, {call} fails with probability {probability}: it exited with {status}",
+            describe_nodes(&[node], leader)
         ),
-        back: Some(back),
+        recovery_time: Some(recovery_time),
     })
 }

@@ -1,50 +1,53 @@
-//! `kill -9` of one node, two or all, at any moment, and now and then of one that has only just been started again. Some are told to stop
-//! instead: that is to lose no more than a kill does.
+//! Process kills.
 //!
-//! Invariant: while a majority lives, writes go on before anybody is started again.
+//! Sends `SIGKILL` to one, two or all nodes at a random time, and sometimes again just after the
+//! restart. Some rounds use a graceful shutdown instead, which must not lose more than a kill does.
+//!
+//! Invariant: while a majority is running, writes resume before any node is restarted.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Done, named};
+use super::{FaultOutcome, describe_nodes};
 use crate::{
     chaos::{
-        cluster::World,
+        cluster::ChaosCluster,
         schedule::{Round, targets},
     },
-    stores::Failure,
+    stores::BoxError,
 };
 
-/// How long a node that is started again may live before it is killed once more, in milliseconds.
-const AGAIN: u64 = 400;
+/// Maximum time between a restart and the second kill, in milliseconds.
+const MAX_SECOND_KILL_DELAY_MILLIS: u64 = 400;
 
-pub(super) async fn strike(world: &mut World, round: &Round) -> Result<Done, Failure> {
+pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<FaultOutcome, BoxError> {
     let leader = world.leader().await?;
-    let nodes = targets(round.who, leader, round.choice);
-    sleep(round.phase).await;
-    world.mark();
-    let in_order = nodes.len() == 1 && round.choice >> 32 & 3 == 0;
+    let nodes = targets(round.target, leader, round.choice);
+    sleep(round.delay).await;
+    world.mark_fault();
+    let graceful = nodes.len() == 1 && round.choice >> 32 & 3 == 0;
     for node in &nodes {
-        if in_order {
+        if graceful {
             world.stop(*node).await?;
         } else {
             world.kill(*node)?;
         }
     }
-    let mut back = None;
+    let mut recovery_time = None;
     if nodes.len() == 1 {
-        back = Some(world.back().await?);
+        recovery_time = Some(world.wait_for_recovery().await?);
     }
-    sleep(round.lasts / 20).await;
+    sleep(round.duration / 20).await;
     for node in &nodes {
         world.start(*node)?;
     }
-    let mut text = named(&nodes, leader);
-    if in_order {
-        text += ", told to stop";
+    let mut description = describe_nodes(&nodes, leader);
+    if graceful {
+        description += ", stopped gracefully";
     }
-    let (again, after) = (round.choice >> 8 & 3, Duration::from_millis((round.choice >> 16) % AGAIN));
+    let (again, after) =
+        (round.choice >> 8 & 3, Duration::from_millis((round.choice >> 16) % MAX_SECOND_KILL_DELAY_MILLIS));
     if again == 0 {
         sleep(after).await;
         for node in &nodes {
@@ -53,10 +56,10 @@ pub(super) async fn strike(world: &mut World, round: &Round) -> Result<Done, Fai
         for node in &nodes {
             world.start(*node)?;
         }
-        text += &format!(", and again after {} ms", after.as_millis());
+        description += &format!(", and again after {} ms", after.as_millis());
     }
-    if back.is_none() {
-        back = Some(world.back().await?);
+    if recovery_time.is_none() {
+        recovery_time = Some(world.wait_for_recovery().await?);
     }
-    Ok(Done { text, back })
+    Ok(FaultOutcome { description, recovery_time })
 }

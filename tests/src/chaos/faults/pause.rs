@@ -1,32 +1,36 @@
-//! Nodes that are stopped for a while and go on as if no time had passed: a leader then must not answer with what it knew.
+//! Process pauses (`SIGSTOP` and `SIGCONT`).
 //!
-//! Invariant: clients ask a stopped node all the same: what it was asked meanwhile, it answers when it goes on.
+//! A paused node resumes as if no time had passed, and a former leader must not serve stale reads.
+//! Clients keep sending requests to a paused node, which responds to them when it resumes.
 
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
 
-use super::{Done, named};
+use super::{FaultOutcome, describe_nodes};
 use crate::{
     chaos::{
-        cluster::World,
-        schedule::{Round, Who, targets},
+        cluster::ChaosCluster,
+        schedule::{FaultTarget, Round, targets},
     },
-    stores::Failure,
+    stores::BoxError,
 };
 
-pub(super) async fn strike(world: &mut World, round: &Round) -> Result<Done, Failure> {
+pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<FaultOutcome, BoxError> {
     let leader = world.leader().await?;
-    let who = if round.who == Who::All { Who::Leader } else { round.who };
-    let nodes = targets(who, leader, round.choice);
-    sleep(round.phase).await;
-    world.mark();
+    let target = if round.target == FaultTarget::All { FaultTarget::Leader } else { round.target };
+    let nodes = targets(target, leader, round.choice);
+    sleep(round.delay).await;
+    world.mark_fault();
     for node in &nodes {
         world.signal(*node, Signal::SIGSTOP)?;
     }
-    sleep(round.lasts).await;
+    sleep(round.duration).await;
     for node in &nodes {
         world.signal(*node, Signal::SIGCONT)?;
     }
-    let back = world.back().await?;
-    Ok(Done { text: format!("{} for {:.1} s", named(&nodes, leader), round.lasts.as_secs_f64()), back: Some(back) })
+    let recovery_time = world.wait_for_recovery().await?;
+    Ok(FaultOutcome {
+        description: format!("{} for {:.1} s", describe_nodes(&nodes, leader), round.duration.as_secs_f64()),
+        recovery_time: Some(recovery_time),
+    })
 }

@@ -1,11 +1,16 @@
-//! What became of leases: none ends before its time, whoever leads, nor long after it; what was attached to it is there, once, until all of it
-//! goes in one revision; and nobody is told that one lives which has ended.
+//! Lease checks.
 //!
-//! When a lease ended is known only by when somebody was first told, so what is said to be too early is: later it cannot have been. Whoever
-//! comes to lead gives every lease its full time again, and while something is wrong perhaps nobody can end one: both excuse what is late.
+//! - A lease does not expire early, regardless of leader changes, and does not expire much too
+//!   late.
+//! - Each key is attached once, and all attached keys are deleted in a single revision.
+//! - An expired lease is never reported as alive.
 //!
-//! Invariant: pure, as the other checks are: no clock that gains or loses a tenth, no change of leader and no fault has a correct store
-//! accused.
+//! The expiry time is known only from the first observation, which is an upper bound, so a report
+//! of early expiry is certain. Late expiry is allowed after a leader change, which resets every
+//! lease to its full TTL, and during faults, which may prevent the revocation.
+//!
+//! Invariant: the check is pure and has no false positives under 10% clock drift, leader changes or
+//! faults.
 
 use std::collections::BTreeSet;
 
@@ -13,158 +18,188 @@ use quorate_proto::kv::{key::Key, txn::Revision, watch::Event};
 
 use super::Updates;
 use crate::store_sim::{
-    TICK,
-    history::{Act, Deed, Held},
+    TICK_MILLIS,
+    history::{LeaseAction, LeaseHistory, LeaseOperation},
 };
 
-/// A second, in ticks, by a clock that gains as much as any does here.
-const SECOND: u64 = 1000 * 10 / 11 / TICK;
+/// Ticks in one second of the fastest simulated clock.
+const FAST_SECOND: u64 = 1000 * 10 / 11 / TICK_MILLIS;
 
-/// The same by one that loses as much.
-const SLOW: u64 = 1000 * 10 / 9 / TICK + 1;
+/// Ticks in one second of the slowest simulated clock.
+const SLOW_SECOND: u64 = 1000 * 10 / 9 / TICK_MILLIS + 1;
 
-/// The longest election of the simulated timing, by that clock.
-const ELECTION: u64 = SLOW * 4 / 5;
+/// Maximum election timeout of the simulated timing profile, in ticks, on the slowest clock.
+const ELECTION_TICKS: u64 = SLOW_SECOND * 4 / 5;
 
-/// What a node says of itself is so many ticks late, at most.
-const LATE: u64 = 10;
+/// Maximum lag of a node's reported status, in ticks.
+const STATUS_LAG_TICKS: u64 = 10;
 
-/// What went on meanwhile, in ticks and in order.
+/// Leader changes and fault periods of a run, in ticks and in chronological order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Meanwhile {
-    /// Between which looks each leader began to lead.
-    pub led: Vec<(u64, u64)>,
-    /// When a node was seen to lead that had not when it was last looked at: one that was elected, or is heard by a majority again.
+pub struct Timeline {
+    /// For each new leader, the two observations between which it was elected.
+    pub elections: Vec<(u64, u64)>,
+    /// Ticks at which a node was newly seen leading, either after an election or after regaining a
+    /// quorum.
     pub leading: Vec<u64>,
-    /// From when until when something was wrong with the network, a host or a disk.
-    pub troubled: Vec<(u64, u64)>,
+    /// Periods in which the network, a host or a disk had a fault.
+    pub fault_periods: Vec<(u64, u64)>,
 }
 
-impl Meanwhile {
-    /// Something is wrong in this tick.
-    pub(in crate::store_sim) fn trouble(&mut self, tick: u64) {
-        match self.troubled.last_mut() {
+impl Timeline {
+    /// Records that a fault is active in this tick.
+    pub(in crate::store_sim) fn record_fault(&mut self, tick: u64) {
+        match self.fault_periods.last_mut() {
             Some((_, until)) if *until + 1 >= tick => *until = tick,
-            _ => self.troubled.push((tick, tick)),
+            _ => self.fault_periods.push((tick, tick)),
         }
     }
 }
 
-/// What is wrong with what became of leases.
+/// Checks the history of every lease.
 #[must_use]
-pub fn leases(held: &[Held], updates: &Updates, meanwhile: &Meanwhile) -> Vec<String> {
-    let mut wrong = Vec::new();
-    for held in held {
-        let mut say = |what: String| wrong.push(format!("lease {}: {what}", held.lease));
-        let ended = ended(held, updates, &mut say);
-        let revoked = held.deeds.iter().find(|deed| deed.what == Act::Revoke).map_or(u64::MAX, |deed| deed.called);
-        // Until then it must have lived, if it was not ended on purpose.
-        let lives =
-            |until: u64| held.deeds.iter().filter_map(|deed| beat(held, deed)).filter(move |beat| *beat <= until);
-        let due = |until: u64| lives(until).map(|beat| due(beat, held.ttl_seconds * SECOND, &meanwhile.led)).max();
-        if let Some((revision, told)) = ended
-            && told < revoked
-            && due(told).is_some_and(|due| told < due)
+pub fn check_leases(history: &[LeaseHistory], updates: &Updates, timeline: &Timeline) -> Vec<String> {
+    let mut violations = Vec::new();
+    for history in history {
+        let mut report = |message: String| violations.push(format!("lease {}: {message}", history.lease));
+        let ended = find_expiry(history, updates, &mut report);
+        let revoked = history
+            .operations
+            .iter()
+            .find(|operation| operation.action == LeaseAction::Revoke)
+            .map_or(u64::MAX, |operation| operation.called);
+        // Renewals up to `until`. Each guarantees a full TTL unless the lease is revoked.
+        let renewals = |until: u64| {
+            history
+                .operations
+                .iter()
+                .filter_map(|operation| renewed_at(history, operation))
+                .filter(move |renewal| *renewal <= until)
+        };
+        let min_expiry = |until: u64| {
+            renewals(until)
+                .map(|renewal| earliest_expiry(renewal, history.ttl_seconds * FAST_SECOND, &timeline.elections))
+                .max()
+        };
+        if let Some((revision, observed)) = ended
+            && observed < revoked
+            && min_expiry(observed).is_some_and(|min_expiry| observed < min_expiry)
         {
-            say(format!(
-                "it ended with revision {revision}, told at tick {told}, and was to live until {:?}",
-                due(told)
+            report(format!(
+                "expired at revision {revision}, observed at tick {observed}, but had to live until {:?}",
+                min_expiry(observed)
             ));
         }
-        if let Some((revision, told)) = ended
-            && let Some(over) = over(held, told, meanwhile).filter(|over| told > *over)
+        if let Some((revision, observed)) = ended
+            && let Some(deadline) = latest_expiry(history, observed, timeline).filter(|deadline| observed > *deadline)
         {
-            say(format!("it ended with revision {revision}, told at tick {told}, and was to end by {over}"));
+            report(format!(
+                "expired at revision {revision}, observed at tick {observed}, but had to expire by {deadline}"
+            ));
         }
-        for deed in &held.deeds {
-            let Some(returned) = deed.returned else { continue };
-            match (deed.alive, ended) {
-                (Some(true), Some((revision, told))) if deed.what == Act::KeepAlive && told < deed.called => {
-                    say(format!("it was said to live at tick {}, and ended with revision {revision}", deed.called));
+        for operation in &history.operations {
+            let Some(returned) = operation.returned else { continue };
+            match (operation.alive, ended) {
+                (Some(true), Some((revision, observed)))
+                    if operation.action == LeaseAction::KeepAlive && observed < operation.called =>
+                {
+                    report(format!(
+                        "reported as alive at tick {} after expiring at revision {revision}",
+                        operation.called
+                    ));
                 }
-                (Some(false), _) if returned < revoked && due(deed.called).is_some_and(|due| returned < due) => {
-                    say(format!("it was said to have ended at tick {returned}, and was to live on"));
+                (Some(false), _)
+                    if returned < revoked
+                        && min_expiry(operation.called).is_some_and(|min_expiry| returned < min_expiry) =>
+                {
+                    report(format!("reported as expired at tick {returned}, before its TTL had elapsed"));
                 }
                 _ => {}
             }
         }
     }
-    wrong
+    violations
 }
 
-/// The revision that ended a lease, and when that was first told; what is wrong with how its keys came and went.
-fn ended(held: &Held, updates: &Updates, say: &mut impl FnMut(String)) -> Option<(Revision, u64)> {
+/// Returns the revision that ended a lease and the tick at which it was first observed. Reports
+/// violations in how its keys were attached and deleted.
+fn find_expiry(history: &LeaseHistory, updates: &Updates, report: &mut impl FnMut(String)) -> Option<(Revision, u64)> {
     let (mut keys, mut ended) = (BTreeSet::<&Key>::new(), None);
     let mut attached = BTreeSet::<&Key>::new();
-    for (revision, (told, update)) in updates {
-        let gone: BTreeSet<&Key> =
+    for (revision, (observed, update)) in updates {
+        let deleted: BTreeSet<&Key> =
             update.events.iter().filter(|event| event.now.is_none()).map(|event| &event.key).collect();
-        if !gone.is_disjoint(&keys) {
-            if gone != keys {
-                say(format!("revision {revision} deleted {gone:?} when it had {keys:?}"));
+        if !deleted.is_disjoint(&keys) {
+            if deleted != keys {
+                report(format!("revision {revision} deleted {deleted:?}, but the attached keys were {keys:?}"));
             }
             keys.clear();
-            ended = Some((*revision, *told));
+            ended = Some((*revision, *observed));
         }
-        let is_attached = |event: &&Event| event.now.as_ref().is_some_and(|row| row.lease == Some(held.lease));
+        let is_attached = |event: &&Event| event.now.as_ref().is_some_and(|row| row.lease == Some(history.lease));
         for event in update.events.iter().filter(is_attached) {
             if let Some((end, _)) = ended {
-                say(format!("{} was attached with revision {revision}, and it had ended with {end}", event.key));
+                report(format!("{} was attached at revision {revision}, after the lease expired at {end}", event.key));
             }
             if !attached.insert(&event.key) {
-                say(format!("{} was attached again with revision {revision}", event.key));
+                report(format!("{} was attached again at revision {revision}", event.key));
             }
             keys.insert(&event.key);
         }
     }
     if !keys.is_empty() {
-        say(format!("nobody keeps it alive, and {keys:?} are there at the end"));
+        report(format!("{keys:?} still exist at the end although keep-alives have stopped"));
     }
-    // Whoever has waited too long asks again, and may be answered both times.
-    let done = held.deeds.iter().filter(|deed| deed.alive == Some(true));
-    let places = done.filter_map(|deed| if let Act::Attach(place) = deed.what { Some(place) } else { None });
-    let told = places.collect::<BTreeSet<_>>().len();
-    if attached.len() < told {
-        say(format!("{told} keys were said to be attached, and only {attached:?} were"));
+    // A client retries after a timeout, and both attempts may get a response.
+    let done = history.operations.iter().filter(|operation| operation.alive == Some(true));
+    let slots =
+        done.filter_map(|operation| if let LeaseAction::Attach(slot) = operation.action { Some(slot) } else { None });
+    let observed = slots.collect::<BTreeSet<_>>().len();
+    if attached.len() < observed {
+        report(format!("{observed} keys were acknowledged as attached, but only {attached:?} were"));
     }
     ended
 }
 
-/// From when on a lease has its full time, because of something that was done with it.
-fn beat(held: &Held, deed: &Deed) -> Option<u64> {
-    match deed.what {
-        Act::KeepAlive => deed.alive.filter(|alive| *alive).map(|_| deed.called),
-        // A grant that was tried again is answered as it was the first time.
-        Act::Grant => deed.alive.and(held.deeds.first()).map(|first| first.called),
-        Act::Attach(_) | Act::Revoke => None,
+/// Returns the tick from which an operation guarantees the lease a full TTL, if it does.
+fn renewed_at(history: &LeaseHistory, operation: &LeaseOperation) -> Option<u64> {
+    match operation.action {
+        LeaseAction::KeepAlive => operation.alive.filter(|alive| *alive).map(|_| operation.called),
+        // A retried grant gets the response of the first attempt.
+        LeaseAction::Grant => operation.alive.and(history.operations.first()).map(|first| first.called),
+        LeaseAction::Attach(_) | LeaseAction::Revoke => None,
     }
 }
 
-/// Until when a lease lives at least: whoever comes to lead before its time is over gives it all of it again.
-fn due(beat: u64, ttl: u64, led: &[(u64, u64)]) -> u64 {
-    let later = led.iter().skip_while(|(_, seen)| *seen <= beat);
-    later.fold(
-        beat + ttl,
-        |due, (since, seen)| {
-            if *seen < due { due.max(since.saturating_sub(LATE) + ttl) } else { due }
-        },
-    )
+/// Returns the earliest legal expiry. A leader that is elected before the expiry resets the TTL.
+fn earliest_expiry(renewal: u64, ttl: u64, elections: &[(u64, u64)]) -> u64 {
+    let later = elections.iter().skip_while(|(_, seen)| *seen <= renewal);
+    later.fold(renewal + ttl, |min_expiry, (since, seen)| {
+        if *seen < min_expiry { min_expiry.max(since.saturating_sub(STATUS_LAG_TICKS) + ttl) } else { min_expiry }
+    })
 }
 
-/// Until when a lease must have ended whose end was told at a tick; `None` if somebody may have kept it alive who was never answered.
-fn over(held: &Held, told: u64, meanwhile: &Meanwhile) -> Option<u64> {
-    let renews = |deed: &&Deed| matches!(deed.what, Act::Grant | Act::KeepAlive) && deed.alive != Some(false);
-    let renewed: Option<Vec<u64>> = held.deeds.iter().filter(renews).map(|deed| deed.returned).collect();
-    let led = meanwhile.leading.iter().copied().filter(|seen| *seen <= told);
-    let mended = meanwhile.troubled.iter().filter(|(since, _)| *since <= told).map(|(_, until)| *until);
-    // One that was said to have ended, since somebody had asked for that, has no time left.
-    let revoked = held.deeds.iter().find(|deed| deed.what == Act::Revoke && deed.alive == Some(false));
-    let (renewed, left) = match revoked.and_then(|deed| deed.returned) {
-        Some(revoked) => (vec![revoked], 0),
-        None => (renewed?, held.ttl_seconds * SLOW),
+/// Returns the latest legal expiry of a lease whose end was observed at tick `observed`. Returns
+/// `None` if a renewal without a response may have extended it.
+fn latest_expiry(history: &LeaseHistory, observed: u64, timeline: &Timeline) -> Option<u64> {
+    let renews = |operation: &&LeaseOperation| {
+        matches!(operation.action, LeaseAction::Grant | LeaseAction::KeepAlive) && operation.alive != Some(false)
     };
-    let last = renewed.into_iter().chain(led).chain(mended).max()?;
-    Some(last + left + 2 * ELECTION + LATE)
+    let renewed: Option<Vec<u64>> =
+        history.operations.iter().filter(renews).map(|operation| operation.returned).collect();
+    let elections = timeline.leading.iter().copied().filter(|seen| *seen <= observed);
+    let healed = timeline.fault_periods.iter().filter(|(since, _)| *since <= observed).map(|(_, until)| *until);
+    // A lease whose revocation was acknowledged has no time left.
+    let revoked = history
+        .operations
+        .iter()
+        .find(|operation| operation.action == LeaseAction::Revoke && operation.alive == Some(false));
+    let (renewed, left) = match revoked.and_then(|operation| operation.returned) {
+        Some(revoked) => (vec![revoked], 0),
+        None => (renewed?, history.ttl_seconds * SLOW_SECOND),
+    };
+    let last = renewed.into_iter().chain(elections).chain(healed).max()?;
+    Some(last + left + 2 * ELECTION_TICKS + STATUS_LAG_TICKS)
 }
 
 #[cfg(test)]
@@ -173,49 +208,49 @@ mod tests {
     use quorate_raft::Timing;
 
     use super::*;
-    use crate::store_sim::client::named;
+    use crate::store_sim::client::client_key;
 
-    /// Two seconds, by the fastest clock.
-    const TTL: u64 = 2 * SECOND;
+    /// Two seconds on the fastest clock.
+    const TTL: u64 = 2 * FAST_SECOND;
 
-    /// What is wrong if these came to lead meanwhile.
-    fn leases(held: &[Held], updates: &Updates, led: &[(u64, u64)]) -> Vec<String> {
-        super::leases(held, updates, &Meanwhile { led: led.to_vec(), ..Meanwhile::default() })
+    /// Runs the check with the given elections and no faults.
+    fn violations_with(history: &[LeaseHistory], updates: &Updates, elections: &[(u64, u64)]) -> Vec<String> {
+        super::check_leases(history, updates, &Timeline { elections: elections.to_vec(), ..Timeline::default() })
     }
 
     fn lease() -> LeaseId {
         LeaseId::new(7).unwrap()
     }
 
-    fn deed(times: (u64, u64), what: Act, alive: bool) -> Deed {
-        Deed { called: times.0, returned: Some(times.1), what, alive: Some(alive) }
+    fn lease_op(times: (u64, u64), message: LeaseAction, alive: bool) -> LeaseOperation {
+        LeaseOperation { called: times.0, returned: Some(times.1), action: message, alive: Some(alive) }
     }
 
-    /// Granted at tick 10, with two keys, kept alive at tick 100.
-    fn held() -> Held {
-        let deeds = vec![
-            deed((10, 12), Act::Grant, true),
-            deed((13, 14), Act::Attach(0), true),
-            deed((15, 16), Act::Attach(1), true),
-            deed((100, 102), Act::KeepAlive, true),
+    /// A lease that is granted at tick 10, gets two keys, and is renewed at tick 100.
+    fn sample_history() -> LeaseHistory {
+        let operations = vec![
+            lease_op((10, 12), LeaseAction::Grant, true),
+            lease_op((13, 14), LeaseAction::Attach(0), true),
+            lease_op((15, 16), LeaseAction::Attach(1), true),
+            lease_op((100, 102), LeaseAction::KeepAlive, true),
         ];
-        Held { lease: lease(), ttl_seconds: 2, deeds }
+        LeaseHistory { lease: lease(), ttl_seconds: 2, operations }
     }
 
-    fn update(revision: u64, told: u64, events: &[(&str, bool)]) -> (Revision, (u64, Update)) {
+    fn update(revision: u64, observed: u64, events: &[(&str, bool)]) -> (Revision, (u64, Update)) {
         let revision = Revision(revision);
-        let event = |(name, there): &(&str, bool)| {
+        let event = |(name, exists): &(&str, bool)| {
             let row = || Row {
-                key: named(name),
+                key: client_key(name),
                 created: revision,
                 modified: revision,
                 version: 1,
                 lease: Some(lease()),
                 document: None,
             };
-            Event { key: named(name), now: there.then(row), before: None }
+            Event { key: client_key(name), now: exists.then(row), before: None }
         };
-        (revision, (told, Update { revision, events: events.iter().map(event).collect() }))
+        (revision, (observed, Update { revision, events: events.iter().map(event).collect() }))
     }
 
     fn updates(ended: u64) -> Updates {
@@ -224,90 +259,119 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_has_its_time_is_not_complained_of() {
-        assert_eq!(leases(&[held()], &updates(100 + TTL), &[(0, 5)]), Vec::<String>::new());
+    fn expiry_after_full_ttl_passes() {
+        assert_eq!(violations_with(&[sample_history()], &updates(100 + TTL), &[(0, 5)]), Vec::<String>::new());
     }
 
     #[test]
-    fn one_that_ends_early_is_noticed_unless_that_was_asked_for() {
-        let said = leases(&[held()], &updates(99 + TTL), &[(0, 5)]);
-        assert!(said.len() == 1 && said[0].contains("it ended with revision 3"), "{said:?}");
-        let mut revoked = held();
-        revoked.deeds.push(deed((110, 120), Act::Revoke, false));
-        assert_eq!(leases(&[revoked], &updates(115), &[(0, 5)]), Vec::<String>::new());
+    fn early_expiry_is_detected_unless_revoked() {
+        let found = violations_with(&[sample_history()], &updates(99 + TTL), &[(0, 5)]);
+        assert!(found.len() == 1 && found[0].contains("expired at revision 3"), "{found:?}");
+        let mut revoked = sample_history();
+        revoked.operations.push(lease_op((110, 120), LeaseAction::Revoke, false));
+        assert_eq!(violations_with(&[revoked], &updates(115), &[(0, 5)]), Vec::<String>::new());
     }
 
     #[test]
-    fn a_new_leader_gives_all_of_its_time_again_or_is_noticed() {
+    fn new_leader_must_reset_ttl() {
         let (since, seen) = (200, 201);
-        let again = since - LATE + TTL;
-        assert_eq!(leases(&[held()], &updates(again), &[(0, 5), (since, seen)]), Vec::<String>::new());
-        assert_eq!(leases(&[held()], &updates(again - 1), &[(0, 5), (since, seen)]).len(), 1);
+        let again = since - STATUS_LAG_TICKS + TTL;
+        assert_eq!(
+            violations_with(&[sample_history()], &updates(again), &[(0, 5), (since, seen)]),
+            Vec::<String>::new()
+        );
+        assert_eq!(violations_with(&[sample_history()], &updates(again - 1), &[(0, 5), (since, seen)]).len(), 1);
         let late = 100 + TTL;
-        assert_eq!(leases(&[held()], &updates(late), &[(0, 5), (late, late + 1)]), Vec::<String>::new(), "it was over");
+        assert_eq!(
+            violations_with(&[sample_history()], &updates(late), &[(0, 5), (late, late + 1)]),
+            Vec::<String>::new(),
+            "the TTL had elapsed before the election"
+        );
     }
 
     #[test]
-    fn one_that_ends_late_is_noticed_unless_a_leader_or_a_fault_excuses_it() {
-        assert_eq!(Timing::SIMULATED.election_max.as_millis(), 800, "an election is four fifths of a second");
-        let over = 102 + 2 * SLOW + 2 * ELECTION + LATE;
-        let said = |ended, meanwhile| super::leases(&[held()], &updates(ended), &meanwhile);
-        assert_eq!(said(over, Meanwhile::default()), Vec::<String>::new());
-        let late = said(over + 1, Meanwhile::default());
-        assert!(late.len() == 1 && late[0].contains("was to end by"), "{late:?}");
-        assert_eq!(said(over + 1, Meanwhile { leading: vec![5, 300], ..Meanwhile::default() }), Vec::<String>::new());
-        let mut troubled = Meanwhile::default();
-        (200..300).for_each(|tick| troubled.trouble(tick));
-        assert_eq!(troubled.troubled, [(200, 299)]);
-        assert_eq!(said(over + 1, troubled), Vec::<String>::new());
-        let mut asked = held();
-        asked.deeds.push(Deed { called: 150, returned: None, what: Act::KeepAlive, alive: None });
-        assert_eq!(leases(&[asked], &updates(over + 1), &[]), Vec::<String>::new(), "it may have been kept alive");
+    fn late_expiry_is_detected_unless_election_or_fault() {
+        assert_eq!(
+            Timing::SIMULATED.election_max.as_millis(),
+            800,
+            "`ELECTION_TICKS` assumes an election timeout of 0.8 s"
+        );
+        let deadline = 102 + 2 * SLOW_SECOND + 2 * ELECTION_TICKS + STATUS_LAG_TICKS;
+        let found = |ended, timeline| super::check_leases(&[sample_history()], &updates(ended), &timeline);
+        assert_eq!(found(deadline, Timeline::default()), Vec::<String>::new());
+        let late = found(deadline + 1, Timeline::default());
+        assert!(late.len() == 1 && late[0].contains("had to expire by"), "{late:?}");
+        assert_eq!(
+            found(deadline + 1, Timeline { leading: vec![5, 300], ..Timeline::default() }),
+            Vec::<String>::new()
+        );
+        let mut faulty = Timeline::default();
+        (200..300).for_each(|tick| faulty.record_fault(tick));
+        assert_eq!(faulty.fault_periods, [(200, 299)]);
+        assert_eq!(found(deadline + 1, faulty), Vec::<String>::new());
+        let mut unresolved = sample_history();
+        unresolved.operations.push(LeaseOperation {
+            called: 150,
+            returned: None,
+            action: LeaseAction::KeepAlive,
+            alive: None,
+        });
+        assert_eq!(
+            violations_with(&[unresolved], &updates(deadline + 1), &[]),
+            Vec::<String>::new(),
+            "the keep-alive may have succeeded"
+        );
     }
 
     #[test]
-    fn one_that_lives_on_after_it_was_said_to_have_ended_on_purpose_is_noticed() {
-        let mut revoked = held();
-        revoked.deeds.push(deed((103, 104), Act::Revoke, false));
-        let over = 104 + 2 * ELECTION + LATE;
-        assert_eq!(leases(std::slice::from_ref(&revoked), &updates(over), &[]), Vec::<String>::new());
-        assert!(leases(&[revoked], &updates(over + 1), &[]).concat().contains("was to end by"));
+    fn lease_that_outlives_its_revocation_is_detected() {
+        let mut revoked = sample_history();
+        revoked.operations.push(lease_op((103, 104), LeaseAction::Revoke, false));
+        let deadline = 104 + 2 * ELECTION_TICKS + STATUS_LAG_TICKS;
+        assert_eq!(violations_with(std::slice::from_ref(&revoked), &updates(deadline), &[]), Vec::<String>::new());
+        assert!(violations_with(&[revoked], &updates(deadline + 1), &[]).concat().contains("had to expire by"));
     }
 
     #[test]
-    fn a_key_that_was_said_to_be_attached_and_was_not_or_twice_is_noticed() {
+    fn lost_or_repeated_attach_is_detected() {
         let ended = 100 + TTL;
-        let mut lost = held();
-        lost.deeds.push(deed((17, 18), Act::Attach(2), true));
-        assert!(leases(&[lost], &updates(ended), &[]).concat().contains("3 keys were said to be attached"));
-        let mut asked_again = held();
-        asked_again.deeds.push(deed((17, 18), Act::Attach(1), true));
-        assert_eq!(leases(&[asked_again], &updates(ended), &[]), Vec::<String>::new());
+        let mut lost = sample_history();
+        lost.operations.push(lease_op((17, 18), LeaseAction::Attach(2), true));
+        assert!(
+            violations_with(&[lost], &updates(ended), &[]).concat().contains("3 keys were acknowledged as attached")
+        );
+        let mut retried = sample_history();
+        retried.operations.push(lease_op((17, 18), LeaseAction::Attach(1), true));
+        assert_eq!(violations_with(&[retried], &updates(ended), &[]), Vec::<String>::new());
         let mut twice = updates(ended);
         twice.extend([update(3, 17, &[("b", true)]), update(4, ended, &[("a", false), ("b", false)])]);
-        assert!(leases(&[held()], &twice, &[]).concat().contains("was attached again with revision 3"));
+        assert!(
+            violations_with(&[sample_history()], &twice, &[]).concat().contains("was attached again at revision 3")
+        );
     }
 
     #[test]
-    fn keys_that_do_not_go_together_or_do_not_go_are_noticed() {
+    fn partial_or_missing_key_deletion_is_detected() {
         let mut apart = updates(100 + TTL);
         apart.extend([update(3, 1000, &[("a", false)]), update(4, 1000, &[("b", false)])]);
-        assert!(leases(&[held()], &apart, &[]).iter().any(|said| said.contains("revision 3 deleted")));
+        assert!(
+            violations_with(&[sample_history()], &apart, &[]).iter().any(|found| found.contains("revision 3 deleted"))
+        );
         let mut left = updates(100 + TTL);
         left.remove(&Revision(3));
-        assert!(leases(&[held()], &left, &[])[0].contains("are there at the end"));
+        assert!(violations_with(&[sample_history()], &left, &[])[0].contains("still exist at the end"));
     }
 
     #[test]
-    fn whoever_is_told_something_else_than_is_so_is_noticed() {
+    fn wrong_keep_alive_response_is_detected() {
         let ended = 100 + TTL;
-        let told = |times, alive| {
-            let mut held = held();
-            held.deeds.push(deed(times, Act::KeepAlive, alive));
-            leases(&[held], &updates(ended), &[]).join("\n")
+        let observed = |times, alive| {
+            let mut history = sample_history();
+            history.operations.push(lease_op(times, LeaseAction::KeepAlive, alive));
+            violations_with(&[history], &updates(ended), &[]).join("\n")
         };
-        assert!(told((ended + 1, ended + 2), true).contains("it was said to live"));
-        assert!(told((110, 120), false).contains("and was to live on"));
-        assert_eq!(told((110, ended), false), "", "it ended while it was asked for");
+        assert!(observed((ended + 1, ended + 2), true).contains("reported as alive"));
+        assert!(observed((110, 120), false).contains("before its TTL had elapsed"));
+        assert_eq!(observed((110, ended), false), "", "the lease expired during the request");
     }
 }

@@ -1,9 +1,12 @@
-//! A second opinion: whether there is any order at all in which what was asked of a key explains what was answered.
+//! Independent per-key linearizability check.
 //!
-//! It knows neither revisions nor what the store decided, only documents and times, and shares no code with the other checks; the search is
-//! `todc-utils`'. It takes long when much is unknown, so it looks only at keys of which little is: samples, beside the check of everything.
+//! It uses only documents and times, not the revision order or the ledger, and shares no code with
+//! the other checks. The search is implemented by `todc-utils`. Its cost grows with the number of
+//! unknown outcomes, so it samples only keys that have few. The revision order check covers all
+//! keys.
 //!
-//! Invariant: what is left out of a key's history could be left out of any order that explains it.
+//! Invariant: an operation is omitted from a key's history only if it could be omitted from any
+//! valid linearization.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,121 +20,130 @@ use quorate_proto::{
 };
 use todc_utils::{Action, History, Specification, WGLChecker};
 
-use crate::store_sim::history::{Freshness, Operation, What, Written};
+use crate::store_sim::history::{ClientAction, Freshness, Operation, WriteResult};
 
-/// A key is looked at if the outcome of no more writes to it is unknown.
-const UNKNOWN: usize = 4;
+/// Keys with more writes of unknown outcome than this are skipped.
+const MAX_UNKNOWN_WRITES: usize = 4;
 
-/// What a key holds, if it is there.
-type Held = Option<Bytes>;
+/// The value of a key, or `None` if it does not exist.
+type RegisterValue = Option<Bytes>;
 
-/// Something that happened to a key, all at once.
+/// An atomic operation on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Step {
-    /// What it held, if somebody saw that.
-    seen: Option<Held>,
-    /// What it holds from then on, if that was changed.
-    now: Option<Held>,
+    /// The value that the operation observed, if any.
+    seen: Option<RegisterValue>,
+    /// The value that the operation wrote, if any.
+    now: Option<RegisterValue>,
 }
 
-/// What a key does: it holds what was written last.
-struct Cell;
+/// Sequential specification of a key: a register that holds the last written value.
+struct Register;
 
-impl Specification for Cell {
-    type State = Held;
+impl Specification for Register {
+    type State = RegisterValue;
     type Operation = Step;
 
-    fn init() -> Held {
+    fn init() -> RegisterValue {
         None
     }
 
-    fn apply(step: &Step, held: &Held) -> (bool, Held) {
-        let fits = step.seen.as_ref().is_none_or(|seen| seen == held);
-        (fits, step.now.clone().unwrap_or_else(|| held.clone()))
+    fn apply(step: &Step, value: &RegisterValue) -> (bool, RegisterValue) {
+        let fits = step.seen.as_ref().is_none_or(|seen| seen == value);
+        (fits, step.now.clone().unwrap_or_else(|| value.clone()))
     }
 }
 
-/// When something was asked for and answered, and what it came to.
-type Timed = (u64, u64, Step);
+/// An operation with its call and return times.
+type TimedStep = (u64, u64, Step);
 
-/// The keys whose answers no order explains.
+/// Reports the keys whose history is not linearizable.
 #[must_use]
-pub fn linear(operations: &[Operation]) -> Vec<String> {
+pub fn check_linearizability(operations: &[Operation]) -> Vec<String> {
     let documents = documents(operations);
     let requests = requests(operations);
-    let keys: BTreeSet<&Key> = requests.values().flat_map(|asked| asked.txn.writes.iter().map(Write::key)).collect();
-    let mut wrong = Vec::new();
+    let keys: BTreeSet<&Key> =
+        requests.values().flat_map(|request_info| request_info.txn.writes.iter().map(Write::key)).collect();
+    let mut violations = Vec::new();
     for key in keys {
         let mut steps = reads(operations, key);
         let mut unknown = Vec::new();
-        for asked in requests.values() {
-            let Some(step) = step(asked.txn, key, &documents) else { continue };
-            match asked.told {
-                Some(told) => steps.push((asked.called, told, step)),
-                // It may come to nothing, and then nothing needs to have been as it was compared.
-                None => unknown.push((asked.called, u64::MAX, Step { seen: None, ..step })),
+        for request_info in requests.values() {
+            let Some(step) = step(request_info.txn, key, &documents) else { continue };
+            match request_info.acknowledged {
+                Some(returned) => steps.push((request_info.called, returned, step)),
+                // The write may never have applied, in which case its compare need not have held.
+                None => unknown.push((request_info.called, u64::MAX, Step { seen: None, ..step })),
             }
         }
-        // A document that nobody ever saw may as well not have been written.
-        let shown: BTreeSet<Held> = steps.iter().filter_map(|(.., step)| step.seen.clone()).collect();
+        // A write whose document was never observed can be treated as not applied.
+        let shown: BTreeSet<RegisterValue> = steps.iter().filter_map(|(.., step)| step.seen.clone()).collect();
         unknown.retain(|(.., step)| matches!(&step.now, Some(now) if now.is_none() || shown.contains(now)));
-        if unknown.len() > UNKNOWN {
+        if unknown.len() > MAX_UNKNOWN_WRITES {
             continue;
         }
         steps.append(&mut unknown);
-        if !steps.is_empty() && !WGLChecker::<Cell>::is_linearizable(history(steps)) {
-            wrong.push(format!("no order explains what clients were told of {key}"));
+        if !steps.is_empty() && !WGLChecker::<Register>::is_linearizable(history(steps)) {
+            violations.push(format!("the history of {key} is not linearizable"));
         }
     }
-    wrong
+    violations
 }
 
-/// A request to write that may have been done.
-struct Asked<'a> {
+/// A write request that may have been applied.
+struct PossibleWrite<'a> {
     txn: &'a Txn,
     called: u64,
-    /// When it was first said that it was done, if that was said.
-    told: Option<u64>,
+    /// Tick of the first acknowledgement, if any.
+    acknowledged: Option<u64>,
 }
 
-/// Every request that was done or may have been, over all its tries.
-fn requests(operations: &[Operation]) -> BTreeMap<RequestId, Asked<'_>> {
-    let mut requests: BTreeMap<RequestId, (Asked<'_>, bool)> = BTreeMap::new();
+/// Returns every request that was or may have been applied, merged over its attempts.
+fn requests(operations: &[Operation]) -> BTreeMap<RequestId, PossibleWrite<'_>> {
+    let mut requests: BTreeMap<RequestId, (PossibleWrite<'_>, bool)> = BTreeMap::new();
     for operation in operations {
-        let What::Write { request, txn, answer } = &operation.what else { continue };
-        let (asked, possible) =
-            requests.entry(*request).or_insert((Asked { txn, called: operation.called, told: None }, false));
-        match answer {
-            Written::Decided(Outcome::Applied(_)) => {
+        let ClientAction::Write { request, txn, response } = &operation.action else { continue };
+        let (request_info, possible) = requests
+            .entry(*request)
+            .or_insert((PossibleWrite { txn, called: operation.called, acknowledged: None }, false));
+        match response {
+            WriteResult::Decided(Outcome::Applied(_)) => {
                 *possible = true;
-                asked.told = asked.told.into_iter().chain(operation.returned).min();
+                request_info.acknowledged = request_info.acknowledged.into_iter().chain(operation.returned).min();
             }
-            Written::Decided(Outcome::Stale(_)) | Written::NotDone => {}
-            Written::Unknown => *possible = true,
+            WriteResult::Decided(Outcome::Stale(_)) | WriteResult::NotApplied => {}
+            WriteResult::Unknown => *possible = true,
         }
     }
-    // One that was stale in the end was never done, whatever its other tries were told.
+    // A request that was finally rejected as stale was never applied, regardless of its other
+    // attempts.
     for operation in operations {
-        if let What::Write { request, answer: Written::Decided(Outcome::Stale(_)), .. } = &operation.what {
+        if let ClientAction::Write { request, response: WriteResult::Decided(Outcome::Stale(_)), .. } =
+            &operation.action
+        {
             requests.remove(request);
         }
     }
-    requests.into_iter().filter(|(_, (_, possible))| *possible).map(|(request, (asked, _))| (request, asked)).collect()
+    requests
+        .into_iter()
+        .filter(|(_, (_, possible))| *possible)
+        .map(|(request, (request_info, _))| (request, request_info))
+        .collect()
 }
 
-/// What keys held at the revisions that clients learnt of.
+/// Returns the documents that clients observed, by key and revision.
 fn documents(operations: &[Operation]) -> BTreeMap<(&Key, Revision), &Bytes> {
     let mut documents = BTreeMap::new();
     for operation in operations {
-        match &operation.what {
-            What::Write { txn, answer: Written::Decided(Outcome::Applied(revision)), .. } => {
+        match &operation.action {
+            ClientAction::Write { txn, response: WriteResult::Decided(Outcome::Applied(revision)), .. } => {
                 for write in &txn.writes {
                     if let Write::Put(key, document) = write {
                         documents.insert((key, *revision), &document.0);
                     }
                 }
             }
-            What::Read { page: Some(page), .. } => {
+            ClientAction::Read { page: Some(page), .. } => {
                 documents.extend(page.rows.iter().map(|(key, now)| ((key, now.modified), &now.document.0)));
             }
             _ => {}
@@ -140,7 +152,7 @@ fn documents(operations: &[Operation]) -> BTreeMap<(&Key, Revision), &Bytes> {
     documents
 }
 
-/// What a transaction does to a key, if anything.
+/// Returns a transaction's operation on `key`, if it has one.
 fn step(txn: &Txn, key: &Key, documents: &BTreeMap<(&Key, Revision), &Bytes>) -> Option<Step> {
     let now = txn.writes.iter().find(|write| write.key() == key).map(|write| match write {
         Write::Put(_, document) => Some(document.0.clone()),
@@ -154,22 +166,23 @@ fn step(txn: &Txn, key: &Key, documents: &BTreeMap<(&Key, Revision), &Bytes>) ->
     (now.is_some() || seen.is_some()).then_some(Step { seen, now })
 }
 
-/// What linearizable reads showed of a key.
-fn reads(operations: &[Operation], key: &Key) -> Vec<Timed> {
-    let read = |operation: &Operation| match &operation.what {
-        What::Read { freshness: Freshness::Linearizable, prefix, page: Some(page) }
+/// Returns the linearizable reads of a key.
+fn reads(operations: &[Operation], key: &Key) -> Vec<TimedStep> {
+    let read = |operation: &Operation| match &operation.action {
+        ClientAction::Read { freshness: Freshness::Linearizable, prefix, page: Some(page) }
             if key.as_str().starts_with(prefix) =>
         {
-            let held = page.rows.iter().find(|(found, _)| found == key).map(|(_, now)| now.document.0.clone());
-            Some((operation.called, operation.returned?, Step { seen: Some(held), now: None }))
+            let value = page.rows.iter().find(|(found, _)| found == key).map(|(_, now)| now.document.0.clone());
+            Some((operation.called, operation.returned?, Step { seen: Some(value), now: None }))
         }
         _ => None,
     };
     operations.iter().filter_map(read).collect()
 }
 
-/// The same as calls and answers in their order. What is of one tick is at the same time: its calls come first.
-fn history(steps: Vec<Timed>) -> History<Step> {
+/// Orders the steps as calls and responses. Events in the same tick are concurrent, so calls sort
+/// first.
+fn history(steps: Vec<TimedStep>) -> History<Step> {
     let mut actions = Vec::with_capacity(steps.len() * 2);
     for (process, (called, returned, step)) in steps.into_iter().enumerate() {
         actions.push(((called, false), (process, Action::Call(step.clone()))));

@@ -1,7 +1,10 @@
-//! Answers to questions about ranges, word for word: which rows there are, as much of them as was asked for, how many, and whether there are more.
-//! And whether what was said to be compacted was let go of.
+//! Range query and compaction checks.
 //!
-//! Invariant: pure; a page is held against the revision that it is of, whenever it was asked for and of whom.
+//! Verifies each page exactly: its rows, the selected fields, the count and the `more` flag. Also
+//! verifies that a revision reported as compacted was in fact compacted.
+//!
+//! Invariant: the check is pure. A page is compared with the state at its own revision, regardless
+//! of when and where it was requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,43 +15,43 @@ use quorate_proto::kv::{
 };
 
 use super::{Updates, within};
-use crate::store_sim::history::{History, Queried, Told};
+use crate::store_sim::history::{History, QueryRecord, WatchMessage};
 
-/// What is wrong with what was answered; all updates are there, from the first on.
+/// Checks range query responses. `updates` must be complete from the first revision.
 #[must_use]
-pub fn pages(queried: &[Queried], updates: &Updates) -> Vec<String> {
-    let mut past = BTreeMap::<&Key, Vec<(Revision, Option<&Row>)>>::new();
+pub fn check_pages(queried: &[QueryRecord], updates: &Updates) -> Vec<String> {
+    let mut history = BTreeMap::<&Key, Vec<(Revision, Option<&Row>)>>::new();
     for (revision, (_, update)) in updates {
         for event in &update.events {
-            past.entry(&event.key).or_default().push((*revision, event.now.as_ref()));
+            history.entry(&event.key).or_default().push((*revision, event.now.as_ref()));
         }
     }
-    let mut wrong = Vec::new();
-    for Queried { query, answer } in queried {
-        match answer {
+    let mut violations = Vec::new();
+    for QueryRecord { query, response } in queried {
+        match response {
             Ok(page) => {
                 let at = query.at.unwrap_or(page.revision);
-                let held = past.values().filter_map(|versions| {
+                let current = history.values().filter_map(|versions| {
                     let upto = versions.partition_point(|(from, _)| *from <= at);
                     versions[..upto].last()?.1
                 });
-                let rows = held.filter(|row| within(&query.range, &row.key)).cloned().collect();
-                let due = due(query, page.revision.max(at), rows);
-                if *page != due {
-                    wrong.push(format!("{query:?} was answered with {page:?}, and this was due: {due:?}"));
+                let rows = current.filter(|row| within(&query.range, &row.key)).cloned().collect();
+                let expected = expected_page(query, page.revision.max(at), rows);
+                if *page != expected {
+                    violations.push(format!("{query:?} returned {page:?}, expected {expected:?}"));
                 }
             }
             Err(oldest) if query.at.is_none_or(|at| at >= *oldest) => {
-                wrong.push(format!("{query:?} was refused, although all from revision {oldest} on can be read"));
+                violations.push(format!("{query:?} was rejected although revisions from {oldest} on are readable"));
             }
             Err(_) => {}
         }
     }
-    wrong
+    violations
 }
 
-/// The page that a question about these rows is to be answered with.
-fn due(query: &Query, revision: Revision, mut rows: Vec<Row>) -> Page {
+/// Returns the expected response to a query that matches `rows`.
+fn expected_page(query: &Query, revision: Revision, mut rows: Vec<Row>) -> Page {
     if query.select == Select::Count {
         return Page { revision, count: rows.len() as u64, ..Page::default() };
     }
@@ -62,16 +65,20 @@ fn due(query: &Query, revision: Revision, mut rows: Vec<Row>) -> Page {
     Page { revision, count: rows.len() as u64, rows, more }
 }
 
-/// What readers and watches were told to be compacted, and nobody had asked to let go of; up to `itself`, the store may have done so by itself.
+/// Reports compaction errors that no compaction request explains. The store may compact
+/// automatically up to `auto_compacted`.
 #[must_use]
-pub fn compacted(history: &History, itself: Revision) -> Vec<String> {
-    let reads = history.queried.iter().filter_map(|queried| queried.answer.as_ref().err());
+pub fn check_compactions(history: &History, auto_compacted: Revision) -> Vec<String> {
+    let reads = history.queries.iter().filter_map(|queried| queried.response.as_ref().err());
     let watches = history.watches.iter().flat_map(|watched| &watched.missed).map(|(_, oldest)| oldest);
-    let told = history.followed.iter().flat_map(|followed| &followed.told);
-    let followed = told.filter_map(|told| if let Told::Compacted(oldest) = told { Some(oldest) } else { None });
-    let said: BTreeSet<&Revision> = reads.chain(watches).chain(followed).collect();
-    let kept = said.into_iter().filter(|oldest| **oldest > itself && !history.let_go.contains(*oldest));
-    kept.map(|oldest| format!("all before revision {oldest} was said to be compacted, which nobody had asked for"))
+    let received = history.range_watches.iter().flat_map(|followed| &followed.messages);
+    let followed = received
+        .filter_map(|received| if let WatchMessage::Compacted(oldest) = received { Some(oldest) } else { None });
+    let reported: BTreeSet<&Revision> = reads.chain(watches).chain(followed).collect();
+    let unexplained =
+        reported.into_iter().filter(|oldest| **oldest > auto_compacted && !history.compactions.contains(*oldest));
+    unexplained
+        .map(|oldest| format!("revisions before {oldest} were reported as compacted, but no client requested that"))
         .collect()
 }
 
@@ -86,15 +93,15 @@ mod tests {
     };
 
     use super::*;
-    use crate::store_sim::{client::named, history::Watched};
+    use crate::store_sim::{client::client_key, history::WatchHistory};
 
     fn row(name: &str, created: u64, modified: u64, version: u64) -> Row {
         let [created, modified] = [created, modified].map(Revision);
         let document = Some(Document(Bytes::from_static(b"\"\"")));
-        Row { key: named(name), created, modified, version, lease: None, document }
+        Row { key: client_key(name), created, modified, version, lease: None, document }
     }
 
-    /// `a` is written, then `b`, then `a` again; `b` is deleted.
+    /// Writes `a`, `b` and `a` again, then deletes `b`.
     fn updates() -> Updates {
         let events = [
             ("a", Some(row("a", 1, 1, 1))),
@@ -103,13 +110,13 @@ mod tests {
             ("b", None),
         ];
         let update = |(revision, (name, now)): (u64, (&str, Option<Row>))| {
-            let (revision, events) = (Revision(revision), vec![Event { key: named(name), now, before: None }]);
+            let (revision, events) = (Revision(revision), vec![Event { key: client_key(name), now, before: None }]);
             (revision, (0, Update { revision, events }))
         };
         (1..).zip(events).map(update).collect()
     }
 
-    /// The rows as of revision 3.
+    /// The rows at revision 3.
     fn rows() -> Vec<Row> {
         vec![row("a", 1, 3, 2), row("b", 2, 2, 1)]
     }
@@ -122,12 +129,12 @@ mod tests {
         Page { revision: Revision(revision), count: rows.len() as u64, rows, more }
     }
 
-    fn said(query: Query, answer: Result<Page, Revision>) -> String {
-        pages(&[Queried { query, answer }], &updates()).join("\n")
+    fn violations_for(query: Query, response: Result<Page, Revision>) -> String {
+        check_pages(&[QueryRecord { query, response }], &updates()).join("\n")
     }
 
     #[test]
-    fn a_page_that_has_what_was_asked_for_is_not_accused() {
+    fn correct_pages_pass() {
         let keys = rows().into_iter().map(|row| Row { document: None, ..row }).collect();
         let right = [
             (all(), page(3, rows(), false)),
@@ -136,42 +143,49 @@ mod tests {
             (all().limit(1), page(3, vec![row("a", 1, 3, 2)], true)),
             (all().limit(2), page(3, rows(), false)),
             (all().at(Revision(2)), page(4, vec![row("a", 1, 1, 1), row("b", 2, 2, 1)], false)),
-            (Query::new(KeyRange::key(&named("b"))), page(3, vec![row("b", 2, 2, 1)], false)),
+            (Query::new(KeyRange::key(&client_key("b"))), page(3, vec![row("b", 2, 2, 1)], false)),
         ];
         for (query, page) in right {
-            assert_eq!(said(query, Ok(page)), "");
+            assert_eq!(violations_for(query, Ok(page)), "");
         }
     }
 
     #[test]
-    fn a_page_that_has_something_else_is_noticed() {
+    fn incorrect_pages_are_detected() {
         let leased = Row { lease: LeaseId::new(7), ..row("b", 2, 2, 1) };
-        let wrong = [
-            ("b is there, too", all(), page(3, vec![row("a", 1, 3, 2)], false)),
-            ("a was written twice", all(), page(3, vec![row("a", 1, 3, 1), row("b", 2, 2, 1)], false)),
-            ("b has no lease", all(), page(3, vec![row("a", 1, 3, 2), leased], false)),
-            ("nothing follows", all(), page(3, rows(), true)),
-            ("b follows", all().limit(1), page(3, vec![row("a", 1, 3, 2)], false)),
-            ("one was wanted", all().limit(1), page(3, rows(), false)),
-            ("documents were not", all().select(Select::Keys), page(3, rows(), false)),
-            ("there are two", all().select(Select::Count), Page { count: 1, ..page(3, Vec::new(), false) }),
-            ("a was that only later", all().at(Revision(2)), page(3, rows(), false)),
-            ("the store had not come so far", all().at(Revision(3)), page(2, rows(), false)),
+        let violations = [
+            ("b is missing", all(), page(3, vec![row("a", 1, 3, 2)], false)),
+            ("wrong version of a", all(), page(3, vec![row("a", 1, 3, 1), row("b", 2, 2, 1)], false)),
+            ("b has a spurious lease", all(), page(3, vec![row("a", 1, 3, 2), leased], false)),
+            ("spurious `more` flag", all(), page(3, rows(), true)),
+            ("missing `more` flag", all().limit(1), page(3, vec![row("a", 1, 3, 2)], false)),
+            ("limit exceeded", all().limit(1), page(3, rows(), false)),
+            ("documents returned for a keys-only query", all().select(Select::Keys), page(3, rows(), false)),
+            ("wrong count", all().select(Select::Count), Page { count: 1, ..page(3, Vec::new(), false) }),
+            ("a is from a later revision", all().at(Revision(2)), page(3, rows(), false)),
+            ("page revision is below the requested one", all().at(Revision(3)), page(2, rows(), false)),
         ];
-        for (what, query, page) in wrong {
-            assert!(said(query, Ok(page)).contains("and this was due"), "{what}");
+        for (case, query, page) in violations {
+            assert!(violations_for(query, Ok(page)).contains(", expected "), "{case}");
         }
     }
 
     #[test]
-    fn a_past_that_is_there_and_said_to_be_compacted_is_noticed() {
-        assert_eq!(said(all().at(Revision(2)), Err(Revision(3))), "");
-        assert!(said(all().at(Revision(3)), Err(Revision(3))).contains("can be read"), "it is the oldest that is kept");
-        let told = |let_go: &[u64], itself| {
-            let watched = Watched { missed: vec![(Revision(1), Revision(3))], ..Watched::default() };
-            let let_go = let_go.iter().copied().map(Revision).collect();
-            compacted(&History { watches: vec![watched], let_go, ..History::default() }, Revision(itself)).len()
+    fn spurious_compaction_error_is_detected() {
+        assert_eq!(violations_for(all().at(Revision(2)), Err(Revision(3))), "");
+        assert!(
+            violations_for(all().at(Revision(3)), Err(Revision(3))).contains("are readable"),
+            "the oldest retained revision must be readable"
+        );
+        let received = |compactions: &[u64], auto_compacted| {
+            let watched = WatchHistory { missed: vec![(Revision(1), Revision(3))], ..WatchHistory::default() };
+            let compactions = compactions.iter().copied().map(Revision).collect();
+            check_compactions(
+                &History { watches: vec![watched], compactions, ..History::default() },
+                Revision(auto_compacted),
+            )
+            .len()
         };
-        assert_eq!([told(&[1, 3], 0), told(&[], 3), told(&[], 2), told(&[2, 4], 0)], [0, 0, 1, 1]);
+        assert_eq!([received(&[1, 3], 0), received(&[], 3), received(&[], 2), received(&[2, 4], 0)], [0, 0, 1, 1]);
     }
 }

@@ -1,4 +1,4 @@
-//! Data directories without room.
+//! Tests with a full data directory.
 
 use std::{
     fs::{self, File},
@@ -13,14 +13,14 @@ use nix::{
 };
 use quorate_proto::join_token::{Secret, Token, TokenId, TokenKind};
 use quorate_tests::e2e::{
-    cluster::{Beside, Cluster, PATIENCE},
+    cluster::{DevCluster, ExtraDaemon, WAIT_TIMEOUT},
     pods,
-    wait::{so, until},
+    wait::{ensure, wait_for},
 };
 
-use super::left_nothing;
+use super::assert_data_dir_empty;
 
-/// A small disk.
+/// A small tmpfs that is unmounted on drop.
 struct Disk(PathBuf);
 
 impl Disk {
@@ -38,7 +38,7 @@ impl Disk {
         self.0.join("ballast")
     }
 
-    /// Fills it to the last byte.
+    /// Fills the disk completely.
     fn fill(&self) {
         let mut file = File::create(self.ballast()).unwrap();
         let error = loop {
@@ -49,7 +49,7 @@ impl Disk {
         assert_eq!(error.raw_os_error(), Some(Errno::ENOSPC as i32), "{error}");
     }
 
-    fn make_room(&self) {
+    fn free_space(&self) {
         fs::remove_file(self.ballast()).unwrap();
     }
 }
@@ -63,74 +63,80 @@ impl Drop for Disk {
     }
 }
 
-fn start(cluster: &Cluster, data: &Path, log: &Path) -> Beside {
-    cluster.daemon_beside(&words("up", data), log)
+fn start(cluster: &DevCluster, data: &Path, log: &Path) -> ExtraDaemon {
+    cluster.spawn_extra_daemon(&daemon_args("up", data), log)
 }
 
-fn words(verb: &str, data: &Path) -> String {
+fn daemon_args(verb: &str, data: &Path) -> String {
     let listen = "--listen 127.0.0.1:7610 --advertise 127.0.0.1:7610";
     format!("{verb} --context small --simulated --name s1 {listen} --data-dir {}", data.display())
 }
 
 #[test]
-fn a_full_data_directory_is_refused_at_the_start_and_nothing_is_left_in_it() {
-    let cluster = Cluster::none();
+fn startup_on_full_disk_fails_and_leaves_no_files() {
+    let cluster = DevCluster::without_hosts();
     let disk = Disk::new(cluster.directory().join("disk"), "1m");
     disk.fill();
-    // Nobody answers there: a token that is good would be spent.
+    // The token points to an unused port. A valid token would be consumed.
     let (id, secret, addresses) = (TokenId([1; 5]), Secret([7; 16]), vec!["127.0.0.1:9".to_owned()]);
     let token = Token { kind: TokenKind::Node, pin: [1; 32], id, secret, addresses };
     for verb in ["up", &format!("join {}", token.reveal())] {
-        let said = cluster.start_in_vain(None, &words(verb, &disk.data()));
-        said.refused(1, &["No space left on device", "room"]);
-        left_nothing(&disk.data());
+        let output = cluster.start_expecting_failure(None, &daemon_args(verb, &disk.data()));
+        output.assert_error(1, &["No space left on device", "room"]);
+        assert_data_dir_empty(&disk.data());
     }
-    cluster.run("get nodes --context small").refused(1, &["there is no context `small`"]);
+    cluster.run("get nodes --context small").assert_error(1, &["there is no context `small`"]);
 }
 
 #[test]
-fn a_disk_that_becomes_full_takes_nothing_new_loses_nothing_and_is_written_again_when_it_has_room() {
-    let cluster = Cluster::none();
+fn full_disk_rejects_writes_and_recovers_without_loss() {
+    let cluster = DevCluster::without_hosts();
     let disk = Disk::new(cluster.directory().join("disk"), "256m");
     let log = cluster.directory().join("small.log");
     let logged = || fs::read_to_string(&log).unwrap();
     let put = |name: &str, bytes: usize| {
         let manifest = pods::config_map(name, "text", &"x".repeat(bytes));
-        cluster.feed("apply --context small --request-timeout 2s -f -", &manifest)
+        cluster.run_with_stdin("apply --context small --request-timeout 2s -f -", &manifest)
     };
     let mut daemon = start(&cluster, &disk.data(), &log);
-    until("a node that is ready", PATIENCE, || {
-        let said = cluster.run("get nodes --context small --request-timeout 1s");
-        so(said.out.contains(" Ready "), format!("{said}\n{}", logged()))
+    wait_for("a ready node", WAIT_TIMEOUT, || {
+        let output = cluster.run("get nodes --context small --request-timeout 1s");
+        ensure(output.stdout.contains(" Ready "), format!("{output}\n{}", logged()))
     });
     disk.fill();
-    until("an alarm", PATIENCE, || {
-        let said = cluster.run("cluster status --context small --request-timeout 1s");
-        so(said.out.lines().any(|line| line.starts_with("Alarm:") && line.contains("the disk of")), said.to_string())
+    wait_for("an alarm", WAIT_TIMEOUT, || {
+        let output = cluster.run("cluster status --context small --request-timeout 1s");
+        ensure(
+            output.stdout.lines().any(|line| line.starts_with("Alarm:") && line.contains("the disk of")),
+            output.to_string(),
+        )
     });
-    // What the log has reserved on the disk already is written still.
+    // Writes still succeed until the WAL's preallocated space is used up.
     let mut acknowledged = Vec::new();
-    let refused = (0..200).find_map(|number| {
+    let rejected = (0..200).find_map(|number| {
         let name = format!("object-{number}");
-        let said = put(&name, 200 << 10);
-        if said.code != Some(0) {
-            return Some(said);
+        let output = put(&name, 200 << 10);
+        if output.code != Some(0) {
+            return Some(output);
         }
         acknowledged.push(name);
         None
     });
-    println!("a full disk took {} more objects of 200 KiB", acknowledged.len());
-    let refused = refused.expect("a full disk takes no more");
-    assert!(matches!(refused.code, Some(1 | 3)), "{refused}");
+    println!("a full disk accepted {} more objects of 200 KiB", acknowledged.len());
+    let rejected = rejected.expect("a full disk must eventually reject writes");
+    assert!(matches!(rejected.code, Some(1 | 3)), "{rejected}");
 
-    disk.make_room();
-    until("writes again, by itself", PATIENCE, || {
-        let said = put("after", 10);
-        so(said.code == Some(0), format!("{said}\n{}", logged()))
+    disk.free_space();
+    wait_for("writes to resume automatically", WAIT_TIMEOUT, || {
+        let output = put("after", 10);
+        ensure(output.code == Some(0), format!("{output}\n{}", logged()))
     });
-    assert!(daemon.ended().is_none(), "it never stopped\n{}", logged());
-    let shown = cluster.done("get configmaps --context small -o name");
+    assert!(daemon.exit_status().is_none(), "the daemon must keep running\n{}", logged());
+    let shown = cluster.run_ok("get configmaps --context small -o name");
     for name in &acknowledged {
-        assert!(shown.lines().any(|line| line == format!("configmap/{name}")), "{name} was acknowledged\n{shown}");
+        assert!(
+            shown.lines().any(|line| line == format!("configmap/{name}")),
+            "acknowledged object {name} is missing\n{shown}"
+        );
     }
 }

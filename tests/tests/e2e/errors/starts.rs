@@ -1,37 +1,39 @@
-//! Daemons that cannot start.
+//! Tests of daemon startup failures.
 
-use quorate_tests::e2e::cluster::Cluster;
+use quorate_tests::e2e::cluster::DevCluster;
 
-use super::{in_vain, left_nothing};
+use super::{assert_data_dir_empty, expect_no_change};
 
 #[test]
-fn a_daemon_whose_port_or_range_is_taken_or_that_finds_no_docker_engine_leaves_nothing() {
-    let cluster = Cluster::up();
+fn failed_startup_leaves_no_state() {
+    let cluster = DevCluster::up();
     cluster.settle();
     let data = cluster.directory().join("vain");
-    let context = cluster.done("context list");
+    let context = cluster.run_ok("context list");
     let start = |verb: &str, rest: &str| {
         let words = format!("{verb} --context vain --data-dir {} --name n9 {rest}", data.display());
-        let said = in_vain(&cluster, || cluster.start_in_vain(Some("n1"), &words));
-        left_nothing(&data);
-        assert_eq!(cluster.done("context list"), context, "no way into a cluster that is not there");
-        said
+        let output = expect_no_change(&cluster, || cluster.start_expecting_failure(Some("n1"), &words));
+        assert_data_dir_empty(&data);
+        assert_eq!(cluster.run_ok("context list"), context, "a failed start must not add a context");
+        output
     };
-    let token = cluster.done("token create");
+    let token = cluster.run_ok("token create");
     let join = format!("join {}", token.trim());
 
     for verb in ["up", &join] {
         let taken = start(verb, "--listen 10.99.0.1:7443 --docker unix:///var/lib/quorate-dev/n1/docker.sock");
-        taken.refused(1, &["10.99.0.1:7443", "--listen"]);
+        taken.assert_error(1, &["10.99.0.1:7443", "--listen"]);
         let engine = start(verb, "--listen 10.99.0.1:7500 --docker unix:///nonexistent/docker.sock");
-        engine.refused(1, &["/nonexistent/docker.sock", "--docker", "--simulated"]);
+        engine.assert_error(1, &["/nonexistent/docker.sock", "--docker", "--simulated"]);
     }
     let range = "--service-range 10.99.0.0/16 --docker unix:///var/lib/quorate-dev/n1/docker.sock";
-    start("up", &format!("--listen 10.99.0.1:7500 {range}")).refused(1, &["10.99.0.0/16 overlaps 10.99.0."]);
+    start("up", &format!("--listen 10.99.0.1:7500 {range}")).assert_error(1, &["10.99.0.0/16 overlaps 10.99.0."]);
     start("up", "--listen 10.99.0.1:7500 --docker tcp://127.0.0.1:2375")
-        .refused(2, &["tcp://127.0.0.1:2375", "unix://"]);
+        .assert_error(2, &["tcp://127.0.0.1:2375", "unix://"]);
 
-    let second = cluster
-        .start_in_vain(Some("n1"), "up --context vain --listen 10.99.0.1:7501 --data-dir /var/lib/quorate-dev/n1/data");
-    second.refused(1, &["/var/lib/quorate-dev/n1/data", "--data-dir"]);
+    let second = cluster.start_expecting_failure(
+        Some("n1"),
+        "up --context vain --listen 10.99.0.1:7501 --data-dir /var/lib/quorate-dev/n1/data",
+    );
+    second.assert_error(1, &["/var/lib/quorate-dev/n1/data", "--data-dir"]);
 }

@@ -1,86 +1,89 @@
-//! Who may not join.
+//! Tests with invalid join tokens.
 
 use std::{fs, time::Duration};
 
 use quorate_proto::join_token::{Secret, Token};
 use quorate_tests::e2e::{
-    cluster::{Cluster, PATIENCE},
-    output::Said,
-    wait::{pass, so, until},
+    cluster::{DevCluster, WAIT_TIMEOUT},
+    output::CommandOutput,
+    wait::{ensure, sleep_for, wait_for},
 };
 
-use super::{in_vain, left_nothing};
+use super::{assert_data_dir_empty, expect_no_change};
 
-/// Where a machine that wants to join listens: this machine, as the hosts see it.
+/// Arguments of the joining node. It listens on this machine's address on the hosts' network.
 const JOINER: &str = "--listen 10.99.0.254:7500 --simulated --name n9";
 
-/// Tries to join with a token, and checks that it changes nothing, neither in the cluster nor at the joiner.
-fn join_in_vain(cluster: &Cluster, token: &str) -> Said {
+/// Attempts to join with a token, and asserts that neither the cluster nor the joining node is
+/// changed.
+fn join_expecting_failure(cluster: &DevCluster, token: &str) -> CommandOutput {
     let data = cluster.directory().join("joiner");
-    let said = in_vain(cluster, || {
-        cluster.start_in_vain(None, &format!("join {token} {JOINER} --data-dir {}", data.display()))
+    let output = expect_no_change(cluster, || {
+        cluster.start_expecting_failure(None, &format!("join {token} {JOINER} --data-dir {}", data.display()))
     });
-    left_nothing(&data);
-    said
+    assert_data_dir_empty(&data);
+    output
 }
 
-fn create(cluster: &Cluster, words: &str) -> (String, Token) {
-    let text = cluster.done(&format!("token create {words}")).trim().to_owned();
+fn create_token(cluster: &DevCluster, words: &str) -> (String, Token) {
+    let text = cluster.run_ok(&format!("token create {words}")).trim().to_owned();
     let token = text.parse().unwrap();
     (text, token)
 }
 
 #[test]
-fn a_token_that_is_wrong_spent_revoked_expired_or_of_another_cluster_lets_nobody_in() {
-    let cluster = Cluster::up();
+fn invalid_used_revoked_expired_or_foreign_token_is_rejected() {
+    let cluster = DevCluster::up();
     cluster.settle();
 
-    let (text, token) = create(&cluster, "");
+    let (text, token) = create_token(&cluster, "");
     let at = text.len() / 2;
     let mistyped = format!("{}{}{}", &text[..at], if &text[at..=at] == "A" { "B" } else { "A" }, &text[at + 1..]);
-    join_in_vain(&cluster, &mistyped).refused(1, &["mistyped", "quorate token create"]);
-    join_in_vain(&cluster, &text[..40]).refused(1, &["token", "quorate token create"]);
+    join_expecting_failure(&cluster, &mistyped).assert_error(1, &["mistyped", "quorate token create"]);
+    join_expecting_failure(&cluster, &text[..40]).assert_error(1, &["token", "quorate token create"]);
     let guessed = Token { secret: Secret([7; 16]), ..token.clone() };
-    join_in_vain(&cluster, &guessed.reveal()).refused(1, &["token"]);
+    join_expecting_failure(&cluster, &guessed.reveal()).assert_error(1, &["token"]);
 
-    let revoked = create(&cluster, "");
-    let _ = cluster.done(&format!("token revoke {}", revoked.1.id));
-    join_in_vain(&cluster, &revoked.0).refused(1, &["token"]);
+    let revoked = create_token(&cluster, "");
+    let _ = cluster.run_ok(&format!("token revoke {}", revoked.1.id));
+    join_expecting_failure(&cluster, &revoked.0).assert_error(1, &["token"]);
 
-    let expired = create(&cluster, "--ttl 1s").0;
-    pass(Duration::from_millis(2000));
-    join_in_vain(&cluster, &expired).refused(1, &["token"]);
+    let expired = create_token(&cluster, "--ttl 1s").0;
+    sleep_for(Duration::from_millis(2000));
+    join_expecting_failure(&cluster, &expired).assert_error(1, &["token"]);
 
-    // Another cluster, beside this one.
+    // Start a second cluster.
     let (data, log) = (cluster.directory().join("other"), cluster.directory().join("other.log"));
     let start = "--simulated --name o1 --listen 127.0.0.1:7600 --advertise 127.0.0.1:7600 --data-dir";
-    let other = cluster.daemon_beside(&format!("up --context other {start} {}", data.display()), &log);
-    until("another cluster", PATIENCE, || {
-        let said = cluster.run("status --context other --request-timeout 1s");
-        so(said.out.contains("Leader:     o1"), said.to_string())
+    let other = cluster.spawn_extra_daemon(&format!("up --context other {start} {}", data.display()), &log);
+    wait_for("another cluster", WAIT_TIMEOUT, || {
+        let output = cluster.run("status --context other --request-timeout 1s");
+        ensure(output.stdout.contains("Leader:     o1"), output.to_string())
     });
-    // Whoever founds a cluster means it from then on.
-    let _ = cluster.done("context use dev");
-    let foreign: Token = cluster.done("token create --context other").trim().parse().unwrap();
+    // Bootstrapping a cluster makes it the current context, so switch back.
+    let _ = cluster.run_ok("context use dev");
+    let foreign: Token = cluster.run_ok("token create --context other").trim().parse().unwrap();
     let misled = Token { addresses: token.addresses, ..foreign };
-    join_in_vain(&cluster, &misled.reveal()).refused(1, &["cluster"]);
+    join_expecting_failure(&cluster, &misled.reveal()).assert_error(1, &["cluster"]);
 
-    // Its node is told to join ours.
+    // Try to join the second cluster's node to the first cluster.
     drop(other);
     let identity = fs::read(data.join("identity.pem")).unwrap();
-    let said = in_vain(&cluster, || cluster.start_in_vain(None, &format!("join {text} {start} {}", data.display())));
-    said.refused(1, &["belongs to a node of cluster", "--fresh"]);
+    let output = expect_no_change(&cluster, || {
+        cluster.start_expecting_failure(None, &format!("join {text} {start} {}", data.display()))
+    });
+    output.assert_error(1, &["belongs to a node of cluster", "--fresh"]);
     assert_eq!(fs::read(data.join("identity.pem")).unwrap(), identity);
 
-    // After all this the token is still good, once.
+    // The original token is still valid, for one use.
     let (data, log) = (cluster.directory().join("n4"), cluster.directory().join("n4.log"));
     let words = format!("join {text} --listen 10.99.0.254:7501 --simulated --name n4 --data-dir {}", data.display());
-    let _joined = cluster.daemon_beside(&words, &log);
-    until("a fourth node that is ready", PATIENCE, || {
-        let said = cluster.run("get nodes");
-        let ready = said.out.lines().any(|line| line.starts_with("n4 ") && line.contains(" Ready "));
-        so(ready, format!("{said}\n{}", fs::read_to_string(&log).unwrap()))
+    let _joined = cluster.spawn_extra_daemon(&words, &log);
+    wait_for("a fourth ready node", WAIT_TIMEOUT, || {
+        let output = cluster.run("get nodes");
+        let ready = output.stdout.lines().any(|line| line.starts_with("n4 ") && line.contains(" Ready "));
+        ensure(ready, format!("{output}\n{}", fs::read_to_string(&log).unwrap()))
     });
     cluster.settle();
-    join_in_vain(&cluster, &text).refused(1, &["token"]);
+    join_expecting_failure(&cluster, &text).assert_error(1, &["token"]);
 }

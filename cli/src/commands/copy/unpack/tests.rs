@@ -9,11 +9,11 @@ use tar::{Builder, Header};
 use super::*;
 use crate::commands::copy::pack::{self, Owner};
 
-/// One entry of an archive: its name as it is written there, what it is, and its content or where it leads.
-type Packed<'a> = (&'a str, EntryType, &'a str);
+/// An archive entry: its raw name, its type, and its contents or link target.
+type TestEntry<'a> = (&'a str, EntryType, &'a str);
 
-/// An archive as a container might send it: no name is looked at.
-fn archive(entries: &[Packed<'_>]) -> Vec<u8> {
+/// Builds an archive without validating names, as a malicious container could.
+fn archive(entries: &[TestEntry<'_>]) -> Vec<u8> {
     let mut archive = Builder::new(Vec::new());
     for (name, kind, text) in entries {
         let mut header = Header::new_gnu();
@@ -31,13 +31,13 @@ fn archive(entries: &[Packed<'_>]) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
-/// Everything below a directory: by path, with its mode, and what is in it or where it leads.
+/// Lists a directory tree: each path with its mode and its contents or link target.
 fn tree(root: &Path) -> String {
-    let (mut waiting, mut found) = (vec![root.to_owned()], BTreeMap::new());
-    while let Some(path) = waiting.pop() {
+    let (mut pending, mut found) = (vec![root.to_owned()], BTreeMap::new());
+    while let Some(path) = pending.pop() {
         let metadata = fs::symlink_metadata(&path).unwrap();
         let shown = if metadata.is_dir() {
-            waiting.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
             String::new()
         } else if metadata.is_symlink() {
             format!("-> {}", fs::read_link(&path).unwrap().display())
@@ -58,7 +58,7 @@ const FILE: EntryType = EntryType::Regular;
 const LINK: EntryType = EntryType::Symlink;
 
 #[test]
-fn what_is_packed_is_unpacked_as_it_was() {
+fn pack_and_unpack_round_trip() {
     let directory = tempfile::tempdir().unwrap();
     let from = directory.path().join("from");
     fs::create_dir_all(from.join("a/closed")).unwrap();
@@ -79,11 +79,11 @@ fn what_is_packed_is_unpacked_as_it_was() {
     }
     let to = directory.path().join("new/to");
     let unpacked = unpack(&packed[..], &to, Some(OsStr::new("from"))).unwrap();
-    assert_eq!((unpacked, tree(&to)), (Unpacked::All { left_out: Vec::new() }, tree(&from)));
+    assert_eq!((unpacked, tree(&to)), (Unpacked::All { skipped: Vec::new() }, tree(&from)));
 }
 
 #[test]
-fn a_file_gets_the_name_that_was_asked_for_whatever_the_archive_calls_it() {
+fn file_name_in_archive_is_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     fs::set_permissions(root, Permissions::from_mode(0o700)).unwrap();
@@ -91,16 +91,16 @@ fn a_file_gets_the_name_that_was_asked_for_whatever_the_archive_calls_it() {
     unpack(&sent[..], root, Some(OsStr::new("report"))).unwrap();
     unpack(&sent[..], &root.join("mine"), Some(OsStr::new("report"))).unwrap();
     assert_eq!(tree(root), ": 700 \nmine: 640 evil\nreport: 640 evil\n");
-    // What is no ordinary file is written into.
+    // A special file is written to, not replaced.
     unpack(&sent[..], Path::new("/dev/null"), Some(OsStr::new("report"))).unwrap();
     assert!(!Path::new("/dev/null").is_file());
 }
 
 #[test]
-fn nothing_that_a_container_sends_is_written_elsewhere() {
+fn malicious_archives_cannot_write_outside_destination() {
     let directory = tempfile::tempdir().unwrap();
     let (root, outside) = (directory.path().join("root"), directory.path().join("outside"));
-    let all: [&[Packed<'_>]; 9] = [
+    let all: [&[TestEntry<'_>]; 9] = [
         &[("d/", DIR, ""), ("d/../../outside/evil", FILE, "x")],
         &[("d/", DIR, ""), ("/outside/evil", FILE, "x")],
         &[("d/", DIR, ""), ("elsewhere/evil", FILE, "x")],
@@ -111,29 +111,29 @@ fn nothing_that_a_container_sends_is_written_elsewhere() {
         &[("d/", DIR, ""), ("d/kept", FILE, "x")],
         &[("d/", DIR, ""), ("d/.", LINK, "/"), ("d/pipe", EntryType::Fifo, ""), ("d/out", LINK, "/etc")],
     ];
-    let mut said = Vec::new();
+    let mut outcomes = Vec::new();
     for entries in all {
         let _ = fs::remove_dir_all(&outside);
         let _ = fs::remove_dir_all(&root);
         fs::create_dir_all(&outside).unwrap();
         fs::create_dir_all(&root).unwrap();
         fs::write(outside.join("mine"), "mine").unwrap();
-        // Links that were here before: what is below the root is not written through them either.
+        // Existing symlinks below the root must not be written through either.
         symlink(&outside, root.join("there")).unwrap();
         symlink(outside.join("mine"), root.join("kept")).unwrap();
         let result = unpack(&archive(entries)[..], &root, Some(OsStr::new("d")));
         assert_eq!(tree(&outside), ": 755 \nmine: 644 mine\n", "{entries:?}");
-        said.push(match result {
-            Ok(Unpacked::All { left_out }) => format!("done; {}", left_out.join("; ")),
+        outcomes.push(match result {
+            Ok(Unpacked::All { skipped }) => format!("done; {}", skipped.join("; ")),
             Ok(other) => format!("{other:?}"),
             Err(error) => error.to_string().replace(&directory.path().display().to_string(), "/DIR"),
         });
     }
-    insta::assert_snapshot!(said.join("\n"));
+    insta::assert_snapshot!(outcomes.join("\n"));
 }
 
 #[test]
-fn links_may_lead_about_what_was_copied_and_not_out_of_it() {
+fn symlinks_must_resolve_inside_destination() {
     for (link, target, stays) in [
         ("a", "b", true),
         ("a/b", "../c", true),
@@ -141,7 +141,7 @@ fn links_may_lead_about_what_was_copied_and_not_out_of_it() {
         ("a", "../c", false),
         ("a/b", "../../c", false),
         ("a", "/etc", false),
-        // `b` may be a link itself, and what is above it elsewhere.
+        // `b` may be a symlink, in which case `b/..` is a different directory.
         ("a", "b/../c", false),
     ] {
         assert_eq!(stays_inside(Path::new(link), Path::new(target)), stays, "{link} -> {target}");
@@ -149,13 +149,13 @@ fn links_may_lead_about_what_was_copied_and_not_out_of_it() {
 }
 
 #[test]
-fn what_is_cut_short_leaves_no_part_of_a_file() {
+fn truncated_archive_leaves_no_partial_file() {
     let directory = tempfile::tempdir().unwrap();
     let sent = archive(&[("d/", DIR, ""), ("d/one", FILE, &"1".repeat(1000)), ("d/two", FILE, &"2".repeat(1000))]);
     let to = directory.path().join("to");
-    // Within the second file.
+    // Truncate inside the second file.
     let error = unpack(&sent[..512 + 512 + 1024 + 512 + 700], &to, None).unwrap_err();
-    assert!(error.to_string().contains("cut short") || error.kind() == io::ErrorKind::UnexpectedEof, "{error}");
+    assert!(error.to_string().contains("truncated") || error.kind() == io::ErrorKind::UnexpectedEof, "{error}");
     let names: Vec<_> = fs::read_dir(&to).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names, ["one"]);
 }

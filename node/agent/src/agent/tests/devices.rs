@@ -1,35 +1,36 @@
-//! Devices that a vendor describes, in real containers.
+//! Tests of CDI device allocation.
 
 use super::*;
 
-/// Two devices, each `/dev/null` under a name of its own.
+/// A CDI spec with two devices, each backed by `/dev/null`.
 const FAKE: &str = r#"{"cdiVersion": "0.6.0", "kind": "vendor.com/fake", "devices": [
     {"name": "a", "containerEdits": {"deviceNodes": [{"path": "/dev/fake-a", "hostPath": "/dev/null"}]}},
     {"name": "b", "containerEdits": {"deviceNodes": [{"path": "/dev/fake-b", "hostPath": "/dev/null"}]}}
 ]}"#;
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_a_device_gets_it_although_its_driver_came_after_the_daemon() {
+async fn waiting_pod_gets_device_that_appears_later() {
     let sim = sim();
     let limits = json!({"limits": {"vendor.com/fake": "1"}});
     sim.store.pod("early", json!({"containers": [{"name": "c", "image": "web:1", "resources": limits}]}));
     let waits = "waits for 1 of vendor.com/fake: this node has none";
-    let why = |store: &Store| store.status("early").is_some_and(|status| status.to_string().contains(waits));
-    sim.store.until("it says what it waits for", why).await;
+    let why = |store: &FakeStore| store.status("early").is_some_and(|status| status.to_string().contains(waits));
+    sim.store.until("the missing device is reported", why).await;
     sim.runtime.set_devices(vec!["vendor.com/fake=a".to_owned()]);
     sim.store.until_ready("early").await;
     sim.running.stop().await;
 }
 
 #[tokio::test]
-async fn a_real_container_gets_devices_of_its_own_and_the_next_waits_until_one_is_free() {
-    let engine = Engine::start().await;
+async fn on_docker_devices_are_allocated_exclusively() {
+    let engine = TestEngine::start().await;
     std::fs::create_dir(engine.config.dir.join("cdi")).unwrap();
     std::fs::write(engine.config.dir.join("cdi/fake.json"), FAKE).unwrap();
-    let (clock, store) = (Arc::new(TestClock::new()), Store::new());
-    let running = Running::start(Arc::<Docker>::clone(&engine.runtime), &store, clock);
-    // Ready with exactly one of the two.
-    let script = "set -- /dev/fake-*; [ $# = 1 ] && [ -c $1 ] && echo x > $1 && echo > /well; trap 'exit 0' TERM; while :; do busybox sleep 0.1; done";
+    let (clock, store) = (Arc::new(TestClock::new()), FakeStore::new());
+    let running = RunningAgent::start(Arc::<Docker>::clone(&engine.runtime), &store, clock);
+    // The pod becomes ready only if it has exactly one of the two devices.
+    let script = "set -- /dev/fake-*; [ $# = 1 ] && [ -c $1 ] && echo x > $1 && echo > /well; trap 'exit 0' TERM; \
+        while :; do busybox sleep 0.1; done";
     let pod = json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "c", "image": engine.image,
         "command": ["/bin/sh", "-c", script], "resources": {"limits": {"vendor.com/fake": "1"}},
         "readinessProbe": {"exec": {"command": ["/bin/busybox", "test", "-e", "/well"]}, "periodSeconds": 1, "timeoutSeconds": 10}}]});
@@ -39,8 +40,8 @@ async fn a_real_container_gets_devices_of_its_own_and_the_next_waits_until_one_i
     }
     store.pod("waits", pod);
     let waits = "waits for 1 of vendor.com/fake: others have them";
-    let why = |store: &Store| store.status("waits").is_some_and(|status| status.to_string().contains(waits));
-    store.until("it says what it waits for", why).await;
+    let why = |store: &FakeStore| store.status("waits").is_some_and(|status| status.to_string().contains(waits));
+    store.until("the missing device is reported", why).await;
     store.delete("has-one", 1);
     store.until_ready("waits").await;
     running.stop().await;

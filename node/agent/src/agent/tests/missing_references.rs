@@ -1,4 +1,6 @@
-//! What a pod is made from: it waits for what is missing, and not a moment longer.
+//! Tests of pods that reference a missing ConfigMap, Secret or image.
+//!
+//! A pod waits for the missing object and starts as soon as it exists.
 
 use serde_json::Value;
 
@@ -8,26 +10,28 @@ fn object(kind: &str, name: &str, data: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "data": data})
 }
 
-fn message(store: &Store, pod: &str) -> String {
+fn message(store: &FakeStore, pod: &str) -> String {
     let status = store.status(pod).unwrap_or_default();
     status["containerStatuses"][0]["state"]["waiting"]["message"].as_str().unwrap_or_default().to_owned()
 }
 
-/// How long it takes from now until a pod is ready.
-async fn ready_after(store: &Store, pod: &str) -> Duration {
+/// Returns the time from now until the pod is ready.
+async fn ready_after(store: &FakeStore, pod: &str) -> Duration {
     let begin = tokio::time::Instant::now();
     store.until_ready(pod).await;
     begin.elapsed()
 }
 
-/// A start takes 0.3 s; every pause after a failure is longer than this.
-const AT_ONCE: Duration = Duration::from_secs(1);
+/// Upper bound for a start without backoff. A start takes 0.3 s, and every backoff exceeds this
+/// bound.
+const WITHOUT_BACKOFF: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_says_what_it_lacks_and_starts_at_once_when_that_appears() {
-    let of = |field: &str, value: Value| json!({"containers": [{"name": "web", "image": "web:1", field: value}]});
+async fn pod_reports_missing_reference_and_starts_once_it_exists() {
+    let spec_with =
+        |field: &str, value: Value| json!({"containers": [{"name": "web", "image": "web:1", field: value}]});
     let volume = |source: Value| {
-        let mut spec = of("volumeMounts", json!([{"name": "settings", "mountPath": "/etc/web"}]));
+        let mut spec = spec_with("volumeMounts", json!([{"name": "settings", "mountPath": "/etc/web"}]));
         spec["volumes"] = json!([source]);
         spec
     };
@@ -35,9 +39,10 @@ async fn a_pod_says_what_it_lacks_and_starts_at_once_when_that_appears() {
     let volume_of_secret = volume(json!({"name": "settings", "secret": {"secretName": "keys"}}));
     let item = json!({"name": "settings", "items": [{"key": "new", "path": "new"}]});
     let volume_of_key = volume(json!({"name": "settings", "configMap": item}));
-    let all = of("envFrom", json!([{"configMapRef": {"name": "settings"}}]));
-    let key =
-        |field: &str, name: &str| of("env", json!([{"name": "X", "valueFrom": {field: {"name": name, "key": "new"}}}]));
+    let all = spec_with("envFrom", json!([{"configMapRef": {"name": "settings"}}]));
+    let key = |field: &str, name: &str| {
+        spec_with("env", json!([{"name": "X", "valueFrom": {field: {"name": name, "key": "new"}}}]))
+    };
     let map = |data: Value| object("ConfigMap", "settings", &data);
     let secret = |data: Value| object("Secret", "keys", &data);
     let (old, new) = (json!({"old": "MQ=="}), json!({"new": "MQ=="}));
@@ -63,52 +68,52 @@ async fn a_pod_says_what_it_lacks_and_starts_at_once_when_that_appears() {
             "couldn't find key new in Secret shop/keys; add it, or set `optional: true`".to_owned(),
         ),
     ];
-    for (spec, before, after, lacks) in cases {
+    for (spec, before, after, expected_message) in cases {
         let sim = sim();
         before.into_iter().for_each(|object| sim.store.put(object));
         sim.store.pod("web", spec);
-        sim.store.until(&lacks, |store| message(store, "web") == lacks).await;
-        assert_eq!(waiting(&sim.store, "web"), "CreateContainerConfigError");
+        sim.store.until(&expected_message, |store| message(store, "web") == expected_message).await;
+        assert_eq!(waiting_reason(&sim.store, "web"), "CreateContainerConfigError");
         assert_eq!(sim.store.status("web").unwrap()["phase"], "Pending");
-        let reason = if lacks.starts_with("MountVolume") { "FailedMount " } else { "Failed Error: " };
-        let event = format!("{reason}{lacks}");
-        sim.store.until("an event says so", |store| store.events().contains(&event)).await;
+        let reason = if expected_message.starts_with("MountVolume") { "FailedMount " } else { "Failed Error: " };
+        let event = format!("{reason}{expected_message}");
+        sim.store.until("the event is recorded", |store| store.events().contains(&event)).await;
         tokio::time::sleep(Duration::from_secs(30)).await;
         sim.store.put(after);
         let took = ready_after(&sim.store, "web").await;
-        assert!(took < AT_ONCE, "{took:?} after what it lacked: {lacks}");
+        assert!(took < WITHOUT_BACKOFF, "took {took:?} to start after resolving: {expected_message}");
         sim.running.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_image_nobody_has_is_asked_for_again_and_again_ever_more_slowly() {
+async fn missing_image_is_retried_with_backoff() {
     let sim = sim();
-    sim.runtime.lack("web:1", false);
+    sim.runtime.set_image_missing("web:1", false);
     sim.store.pod("web", web());
-    sim.store.until("the first try failed", |store| waiting(store, "web") == "ErrImagePull").await;
-    sim.store.until("the second failed", |store| waiting(store, "web") == "ImagePullBackOff").await;
-    sim.runtime.lack("web:1", true);
+    sim.store.until("the first pull fails", |store| waiting_reason(store, "web") == "ErrImagePull").await;
+    sim.store.until("the second pull fails", |store| waiting_reason(store, "web") == "ImagePullBackOff").await;
+    sim.runtime.set_image_missing("web:1", true);
     let took = ready_after(&sim.store, "web").await;
-    assert!(took > Duration::from_secs(15), "nothing the pod names changed, and it was tried again after {took:?}");
+    assert!(took > Duration::from_secs(15), "retried after only {took:?} although no referenced object changed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_image_is_asked_for_at_once_when_its_name_or_the_secret_for_its_registry_was_put_right() {
+async fn fixing_image_name_or_pull_secret_resets_backoff() {
     let sim = sim();
     let (refused, corrected) = ("registry.example.com/web:1", "web:2");
-    sim.runtime.lack(refused, false);
+    sim.runtime.set_image_missing(refused, false);
     let spec = |image: &str| json!({"imagePullSecrets": [{"name": "registry"}], "containers": [{"name": "web", "image": image}]});
     for name in ["secret", "image"] {
         sim.store.pod(name, spec(refused));
-        sim.store.until("it failed twice", |store| waiting(store, name) == "ImagePullBackOff").await;
+        sim.store.until("the pull fails twice", |store| waiting_reason(store, name) == "ImagePullBackOff").await;
     }
     sim.store.pod("image", spec(corrected));
     let took = ready_after(&sim.store, "image").await;
-    assert!(took < AT_ONCE, "{took:?} after its image was corrected");
+    assert!(took < WITHOUT_BACKOFF, "took {took:?} to start after the image was corrected");
 
-    sim.runtime.lack(refused, true);
+    sim.runtime.set_image_missing(refused, true);
     sim.store.put(object("Secret", "registry", &json!({".dockerconfigjson": "e30="})));
     let took = ready_after(&sim.store, "secret").await;
-    assert!(took < AT_ONCE, "{took:?} after its secret appeared");
+    assert!(took < WITHOUT_BACKOFF, "took {took:?} to start after the Secret was created");
 }

@@ -1,4 +1,4 @@
-//! Real containers that are asked over gRPC how they are.
+//! Tests of gRPC probes against real containers.
 
 use tokio::net::TcpListener;
 
@@ -6,11 +6,11 @@ use super::*;
 use crate::runtime::docker::tests::serve_cart;
 
 #[tokio::test]
-async fn on_docker_a_pod_is_ready_when_it_says_over_grpc_that_it_serves_what_it_is_asked_for() {
-    let engine = Engine::start().await;
-    let store = Store::new();
-    let running = on(&engine, &store);
-    // The image speaks no gRPC: its container passes on what it is asked, and the answer.
+async fn on_docker_grpc_readiness_probe_checks_service() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
+    // The image has no gRPC server, so the container relays the probe to one in the test.
     let gateway = engine.config.pod_range.hosts().next().unwrap();
     let listener = TcpListener::bind((gateway, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -23,8 +23,9 @@ async fn on_docker_a_pod_is_ready_when_it_says_over_grpc_that_it_serves_what_it_
         json!({"terminationGracePeriodSeconds": 1, "containers": [container]})
     };
     store.pod("till", pod("till"));
-    let why = "Unhealthy Readiness probe failed: error: health rpc probe failed: the call ended with status 5: unknown service";
-    store.until("it says why it is not ready", |store| store.events().iter().any(|event| event == why)).await;
+    let why = "Unhealthy Readiness probe failed: error: health rpc probe failed: the call ended with status 5: \
+        unknown service";
+    store.until("the probe failure is reported", |store| store.events().iter().any(|event| event == why)).await;
     store.pod("cart", pod("cart"));
     store.until_ready("cart").await;
     assert_eq!(condition(&store.status("till").unwrap(), "Ready"), "False");

@@ -1,36 +1,44 @@
-//! Whom containers run as, and whose their files are.
+//! Tests of security contexts: container users, volume ownership, capabilities and profiles.
 
 use super::*;
 
-fn message(store: &Store, pod: &str) -> String {
+fn message(store: &FakeStore, pod: &str) -> String {
     let status = store.status(pod).unwrap_or_default();
     status["containerStatuses"][0]["state"]["waiting"]["message"].as_str().unwrap_or_default().to_owned()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_container_that_must_not_be_root_starts_only_if_its_image_is_somebody_else() {
+async fn run_as_non_root_rejects_only_root_containers() {
     let sim = sim();
-    sim.runtime.behave("safe:1", Behaviour { user: "65532:65532".into(), ..Behaviour::default() });
+    sim.runtime.set_behaviour("safe:1", Behaviour { user: "65532:65532".into(), ..Behaviour::default() });
     let spec = |image: &str, user: Option<u32>| json!({"securityContext": {"runAsNonRoot": true, "runAsUser": user}, "containers": [{"name": "web", "image": image}]});
     sim.store.pod("root", spec("web:1", None));
-    sim.store.until("it says why", |store| waiting(store, "root") == "CreateContainerConfigError").await;
-    let why =
-        "container has runAsNonRoot and image will run as root: set `runAsUser` to the number of a user other than 0";
-    assert_eq!(message(&sim.store, "root"), why);
-    sim.store.until("an event says so", |store| store.events().contains(&format!("Failed Error: {why}"))).await;
+    sim.store
+        .until("the pod reports CreateContainerConfigError", |store| {
+            waiting_reason(store, "root") == "CreateContainerConfigError"
+        })
+        .await;
+    let expected_message =
+        "container has runAsNonRoot and image will run as root: set `runAsUser` to a non-zero numeric user ID";
+    assert_eq!(message(&sim.store, "root"), expected_message);
+    sim.store
+        .until("the Failed event is recorded", |store| {
+            store.events().contains(&format!("Failed Error: {expected_message}"))
+        })
+        .await;
     for (name, image, user) in [("safe", "safe:1", None), ("told", "web:1", Some(1000))] {
         sim.store.pod(name, spec(image, user));
         sim.store.until_ready(name).await;
     }
-    assert_eq!(waiting(&sim.store, "root"), "CreateContainerConfigError");
+    assert_eq!(waiting_reason(&sim.store, "root"), "CreateContainerConfigError");
     sim.running.stop().await;
 }
 
 #[tokio::test]
-async fn on_docker_whoever_a_container_runs_as_can_use_the_volumes_of_its_group() {
-    let engine = Engine::start().await;
-    let store = Store::new();
-    let running = on(&engine, &store);
+async fn on_docker_fs_group_grants_access_to_volumes() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
     store.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "site", "namespace": "shop"}, "data": {"greeting": "good day"}}));
     store.put(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys", "namespace": "shop"}, "data": {"token": "czNjcjN0"}}));
     let sources = json!([
@@ -59,29 +67,29 @@ async fn on_docker_whoever_a_container_runs_as_can_use_the_volumes_of_its_group(
         }),
     );
     store.until_ready("web").await;
-    let said = async || text(&running.agent, &logs("web", "web")).await;
+    let output = async || log_text(&running.agent, &logs("web", "web")).await;
     let mut parts = running.agent.logs(&Logs { follow: true, ..logs("web", "web") }).await.unwrap();
-    while !said().await.ends_with("1000:2000\n") {
+    while !output().await.ends_with("1000:2000\n") {
         parts.next().await.unwrap().unwrap();
     }
-    assert_eq!(said().await, "good day\ns3cr3tweb64\n1000:2000\n");
+    assert_eq!(output().await, "good day\ns3cr3tweb64\n1000:2000\n");
     store.delete("web", 20);
     let rest: Vec<_> = parts.map(|part| part.unwrap().to_vec()).collect().await;
-    assert!(rest.concat().ends_with(b"quit\n"), "it was stopped by the signal that it asked for");
-    store.until("it is gone", |store| store.status("web").is_none()).await;
+    assert!(rest.concat().ends_with(b"quit\n"), "the container should receive its stopSignal");
+    store.until("the pod is deleted", |store| store.status("web").is_none()).await;
     running.stop().await;
 }
 
 #[tokio::test]
-async fn on_docker_a_container_may_do_what_its_pod_says_and_no_more() {
-    let engine = Engine::start().await;
-    let store = Store::new();
-    let running = on(&engine, &store);
+async fn on_docker_security_context_is_enforced() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
     let pod = |script: &str, context: serde_json::Value| {
         let command = ["/bin/sh", "-c", script];
         json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": engine.image, "command": command, "securityContext": context}]})
     };
-    let phase = |store: &Store, pod: &str| store.status(pod).unwrap_or_default()["phase"].clone();
+    let phase = |store: &FakeStore, pod: &str| store.status(pod).unwrap_or_default()["phase"].clone();
     let own = std::process::id();
 
     let script = format!(
@@ -91,41 +99,41 @@ async fn on_docker_a_container_may_do_what_its_pod_says_and_no_more() {
     let only_the_network = json!({"capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN"]}, "readOnlyRootFilesystem": true,
         "allowPrivilegeEscalation": false});
     store.pod("confined", pod(&script, only_the_network));
-    // As `kubectl debug node/n1` makes it.
+    // Same settings as the pod that `kubectl debug node/n1` creates.
     let memory = std::fs::read_link("/proc/self/ns/ipc").unwrap();
     let script =
         format!("[ -d /proc/{own} ] && [ \"$(busybox readlink /proc/self/ns/ipc)\" = '{}' ]", memory.display());
-    let mut among_all = pod(&script, json!({}));
-    (among_all["hostPID"], among_all["hostIPC"]) = (json!(true), json!(true));
-    store.pod("among-all", among_all);
-    // Only there it is no mount of its own, which cannot be written to.
+    let mut host_namespaces = pod(&script, json!({}));
+    (host_namespaces["hostPID"], host_namespaces["hostIPC"]) = (json!(true), json!(true));
+    store.pod("among-all", host_namespaces);
+    // `/proc/sys` is a separate read-only mount unless the container is privileged.
     store.pod("privileged", pod("! busybox grep -q ' /proc/sys ' /proc/mounts", json!({"privileged": true})));
 
     for name in ["confined", "among-all"] {
-        store.until("it has ended well", |store| phase(store, name) == "Succeeded").await;
+        store.until("the pod succeeds", |store| phase(store, name) == "Succeeded").await;
     }
-    let said = "CapEff: 0000000000001000\nNoNewPrivs: 1\nits root cannot be written to\nit is alone\n";
-    assert_eq!(text(&running.agent, &logs("confined", "c")).await, said);
+    let output = "CapEff: 0000000000001000\nNoNewPrivs: 1\nits root cannot be written to\nit is alone\n";
+    assert_eq!(log_text(&running.agent, &logs("confined", "c")).await, output);
 
-    // An engine that may not do everything itself may refuse to start what is to.
-    let ended = |store: &Store| {
+    // An engine that runs with restricted privileges may fail to start a privileged container.
+    let ended = |store: &FakeStore| {
         store.status("privileged").unwrap_or_default()["containerStatuses"][0]["state"]["terminated"].clone()
     };
-    store.until("it has ended, or is refused", |store| ended(store).is_object()).await;
+    store.until("the container exits or fails to start", |store| ended(store).is_object()).await;
     let (ended, is_confined) = (ended(&store), engine.oom_score(-1000) > -1000);
     assert!(ended["exitCode"] == 0 || is_confined && ended["reason"] == "ContainerCannotRun", "{ended}");
     let listed = engine.runtime.list().await.unwrap();
-    let made = listed.iter().find(|seen| seen.pod.name == "privileged" && seen.role != Role::Holder).unwrap();
-    let host = engine.client().await.inspect_container(&made.id, None).await.unwrap().host_config.unwrap();
+    let created = listed.iter().find(|seen| seen.pod.name == "privileged" && seen.role != Role::Sandbox).unwrap();
+    let host = engine.client().await.inspect_container(&created.id, None).await.unwrap().host_config.unwrap();
     assert_eq!(host.privileged, Some(true));
     running.stop().await;
 }
 
 #[tokio::test]
-async fn on_docker_a_container_is_confined_as_by_docker_itself_by_a_profile_of_its_node_or_by_nobody() {
-    let engine = Engine::start().await;
-    let store = Store::new();
-    let running = on(&engine, &store);
+async fn on_docker_seccomp_and_apparmor_profiles_apply() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
     let no_directories = json!({"defaultAction": "SCMP_ACT_ALLOW",
         "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}]});
     std::fs::create_dir_all(engine.config.seccomp.join("shop")).unwrap();
@@ -135,37 +143,42 @@ async fn on_docker_a_container_is_confined_as_by_docker_itself_by_a_profile_of_i
         let container = json!({"name": "c", "image": engine.image, "command": ["/bin/sh", "-c", script]});
         json!({"restartPolicy": "Never", "securityContext": context, "containers": [container]})
     };
-    let has_ended = |store: &Store, pod: &str| store.status(pod).unwrap_or_default()["phase"] == "Succeeded";
+    let has_ended = |store: &FakeStore, pod: &str| store.status(pod).unwrap_or_default()["phase"] == "Succeeded";
 
     let profiles = [
         ("plain", "RuntimeDefault", None),
         ("free", "Unconfined", None),
         ("own", "Localhost", Some("shop/no-directories.json")),
     ];
-    let script = "busybox grep -E 'CapEff|Seccomp_filters' /proc/self/status; busybox mkdir /new 2> /dev/null; [ -d /new ] && echo made; exit 0";
-    let mut said = Vec::new();
+    let script = "busybox grep -E 'CapEff|Seccomp_filters' /proc/self/status; busybox mkdir /new 2> /dev/null; [ -d \
+        /new ] && echo made; exit 0";
+    let mut output = Vec::new();
     for (name, kind, profile) in profiles {
         store.pod(name, pod(script, "seccompProfile", kind, profile));
-        store.until("it has ended", |store| has_ended(store, name)).await;
-        said.push(text(&running.agent, &logs(name, "c")).await);
+        store.until("the pod succeeds", |store| has_ended(store, name)).await;
+        output.push(log_text(&running.agent, &logs(name, "c")).await);
     }
-    // The engine itself may be behind some.
-    let filters = |said: &String| -> u32 {
-        said.lines().find_map(|line| line.strip_prefix("Seccomp_filters:")).unwrap().trim().parse().unwrap()
+    // The engine itself may run under seccomp filters, so compare the counts.
+    let filters = |output: &String| -> u32 {
+        output.lines().find_map(|line| line.strip_prefix("Seccomp_filters:")).unwrap().trim().parse().unwrap()
     };
-    let [plain, free, own] = &said[..] else { panic!("{said:?}") };
-    assert!(plain.starts_with("CapEff:\t00000000a80425fb\n"), "the capabilities that Docker gives: {plain}");
-    assert!(filters(plain) > filters(free) && filters(own) > filters(free), "{said:?}");
-    assert_eq!([plain, free, own].map(|said| said.ends_with("made\n")), [true, true, false], "{said:?}");
+    let [plain, free, own] = &output[..] else { panic!("{output:?}") };
+    assert!(plain.starts_with("CapEff:\t00000000a80425fb\n"), "expected Docker's default capabilities: {plain}");
+    assert!(filters(plain) > filters(free) && filters(own) > filters(free), "{output:?}");
+    assert_eq!([plain, free, own].map(|output| output.ends_with("made\n")), [true, true, false], "{output:?}");
 
     store.pod("lost", pod(script, "seccompProfile", "Localhost", Some("none.json")));
-    store.until("it does not start", |store| message(store, "lost").contains("none.json was not read: No such")).await;
+    store
+        .until("the pod reports the missing profile", |store| message(store, "lost").contains("none.json: No such"))
+        .await;
 
     store.pod("armoured", pod("busybox cat /proc/self/attr/current", "appArmorProfile", "RuntimeDefault", None));
-    let refused = |store: &Store| message(store, "armoured") == "Cannot enforce AppArmor: this node has none";
-    store.until("it has ended, or is refused", |store| has_ended(store, "armoured") || refused(store)).await;
+    let refused = |store: &FakeStore| {
+        message(store, "armoured") == "Cannot enforce AppArmor: AppArmor is not enabled on the host"
+    };
+    store.until("the pod succeeds or is rejected", |store| has_ended(store, "armoured") || refused(store)).await;
     if !refused(&store) {
-        assert_eq!(text(&running.agent, &logs("armoured", "c")).await.trim(), "docker-default (enforce)");
+        assert_eq!(log_text(&running.agent, &logs("armoured", "c")).await.trim(), "docker-default (enforce)");
     }
     running.stop().await;
 }

@@ -1,34 +1,36 @@
-//! Which pods of this node have to wait for the more that they ask for while they run (pure).
+//! Deferral of in-place pod resizes that do not fit on the node (pure).
 //!
-//! The API gives pods no more than there is. But another pod may be bound to the node in the same moment, and then there is too little for
-//! both: the one that runs goes on with what it has, and says so as in the kubelet (`PodResizePending`, `Deferred`), until there is room.
+//! The API server admits only resizes that fit, but another pod may be bound to the node
+//! concurrently and take the capacity. The running pod then keeps its current resources and, as in
+//! the kubelet, reports `PodResizePending` with reason `Deferred` until capacity is free.
 //!
-//! Invariant: who asks for no more than it has never waits; what several ask for at once is given only as far as there is room for all.
+//! Invariant: a resize that increases no request is never deferred. Concurrent resizes are granted
+//! only as far as they fit together.
 
 use std::collections::BTreeMap;
 
-use quorate_objects::{kinds::NODES, pod::node_capacity::Room, snapshot::Snapshot};
+use quorate_objects::{kinds::NODES, pod::node_capacity::NodeCapacity, snapshot::Snapshot};
 
 use crate::pod::BoundPod;
 
-/// The pods that wait, by uid, and why.
-pub(crate) fn of<'a>(
+/// Returns the pods whose resize is deferred, by UID, each with the reason.
+pub(crate) fn deferred_resizes<'a>(
     node: &str,
     snapshot: &Snapshot,
     pods: impl Iterator<Item = &'a BoundPod> + Clone,
 ) -> BTreeMap<String, String> {
-    let pods = pods.filter(|pod| !pod.ended());
-    let asking = pods.clone().filter_map(|pod| Some((pod, &pod.before.as_ref()?.asks)));
-    let Some(node) = snapshot.find(&NODES, None, node).filter(|_| asking.clone().next().is_some()) else {
+    let pods = pods.filter(|pod| !pod.is_finished());
+    let resizing = pods.clone().filter_map(|pod| Some((pod, &pod.pre_resize.as_ref()?.requests)));
+    let Some(node) = snapshot.find(&NODES, None, node).filter(|_| resizing.clone().next().is_some()) else {
         return BTreeMap::new();
     };
-    let mut room = Room::of(&node.object);
-    pods.for_each(|pod| room.take(pod.before.as_ref().map_or(&pod.asks, |before| &before.asks)));
-    let lacking = asking.filter_map(|(pod, had)| {
-        let lack = room.give(had, &pod.asks).err()?;
-        Some((pod.reference.uid.clone(), lack.to_string()))
+    let mut capacity = NodeCapacity::from_node(&node.object);
+    pods.for_each(|pod| capacity.allocate(pod.pre_resize.as_ref().map_or(&pod.requests, |before| &before.requests)));
+    let deferred = resizing.filter_map(|(pod, current)| {
+        let shortfall = capacity.resize(current, &pod.requests).err()?;
+        Some((pod.reference.uid.clone(), shortfall.to_string()))
     });
-    lacking.collect()
+    deferred.collect()
 }
 
 #[cfg(test)]
@@ -40,13 +42,15 @@ mod tests {
     use super::*;
     use crate::pod::tests::with_metadata;
 
-    /// A pod that asks for so much memory, and was told to have so much.
-    fn pod(name: &str, asks: &str, has: Option<&str>) -> BoundPod {
+    /// Returns a pod whose spec requests `requested` memory and whose status reports `allocated`.
+    fn pod(name: &str, requested: &str, allocated: Option<&str>) -> BoundPod {
         let resources = |memory: &str| json!({"requests": {"memory": memory}, "limits": {"memory": memory}});
-        let spec = json!({"containers": [{"name": "a", "image": "i", "resources": resources(asks)}]});
-        let status =
-            has.map_or(json!({}), |has| json!({"containerStatuses": [{"name": "a", "resources": resources(has)}]}));
-        BoundPod::read(&with_metadata(name, spec, &json!({}), &status), "n1").unwrap()
+        let spec = json!({"containers": [{"name": "a", "image": "i", "resources": resources(requested)}]});
+        let status = allocated.map_or(
+            json!({}),
+            |allocated| json!({"containerStatuses": [{"name": "a", "resources": resources(allocated)}]}),
+        );
+        BoundPod::from_stored(&with_metadata(name, spec, &json!({}), &status), "n1").unwrap()
     }
 
     fn node(memory: &str) -> Snapshot {
@@ -59,28 +63,32 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_waits_for_more_while_one_that_was_bound_in_the_same_moment_has_it() {
+    fn resize_is_deferred_while_new_pod_holds_capacity() {
         let grown = pod("grown", "3Gi", Some("1Gi"));
         let bound = pod("bound", "2Gi", None);
-        let waits = of("n1", &node("4Gi"), [&grown, &bound].into_iter());
+        let waits = deferred_resizes("n1", &node("4Gi"), [&grown, &bound].into_iter());
         let why = "it asks for 2Gi more memory, and node n1 has 1Gi left".to_owned();
         assert_eq!(waits, BTreeMap::from([("uid-grown".to_owned(), why)]));
-        let had = grown.deferred("");
-        let limits = had.spec.containers[0].resources.as_ref().unwrap().limits.as_ref().unwrap();
-        assert_eq!(limits["memory"].0, "1Gi", "it goes on with what it has");
-        assert_eq!(of("n1", &node("4Gi"), [&grown].into_iter()), BTreeMap::new(), "the other one is gone");
+        let current = grown.with_deferred_resize("");
+        let limits = current.spec.containers[0].resources.as_ref().unwrap().limits.as_ref().unwrap();
+        assert_eq!(limits["memory"].0, "1Gi", "the pod should keep its current limit");
+        assert_eq!(
+            deferred_resizes("n1", &node("4Gi"), [&grown].into_iter()),
+            BTreeMap::new(),
+            "the resize should fit once the other pod is deleted"
+        );
     }
 
     #[test]
-    fn of_two_that_ask_for_the_last_room_one_gets_it() {
+    fn only_one_of_two_competing_resizes_is_granted() {
         let pods = ["a", "b"].map(|name| pod(name, "2Gi", Some("1Gi")));
-        let waits = of("n1", &node("3Gi"), pods.iter());
+        let waits = deferred_resizes("n1", &node("3Gi"), pods.iter());
         assert_eq!(waits.into_keys().collect::<Vec<_>>(), ["uid-b"]);
     }
 
     #[test]
-    fn who_asks_for_less_never_waits() {
+    fn shrinking_is_never_deferred() {
         let pods = [pod("a", "1Gi", Some("2Gi")), pod("b", "4Gi", None)];
-        assert_eq!(of("n1", &node("2Gi"), pods.iter()), BTreeMap::new());
+        assert_eq!(deferred_resizes("n1", &node("2Gi"), pods.iter()), BTreeMap::new());
     }
 }

@@ -1,9 +1,10 @@
-//! The devices of this machine, and how a container gets one.
+//! Device discovery and injection into containers.
 //!
-//! Vendors describe theirs in files (see `cdi`). An engine that reads these itself is told the names; for any other, what the files say is
-//! put into what containers are made from, where that can be. NVIDIA's GPUs are known without a file, too.
+//! Vendors describe devices in CDI spec files. An engine with native CDI support receives only the
+//! device names. For other engines, the agent applies the container edits itself where possible.
+//! NVIDIA GPUs are also discovered without a spec file.
 //!
-//! Invariant: a device that no container could be given is not offered, and its node says why.
+//! Invariant: a device that cannot be injected is not advertised, and the node reports the reason.
 
 pub(crate) mod nvidia;
 
@@ -16,126 +17,130 @@ use std::{
 
 use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, Mount, MountType};
 
-use super::volume::present;
+use super::volume::if_exists;
 use crate::{
-    device::cdi::{self, Edits, Spec, kind},
+    device::cdi::{self, CdiSpec, ContainerEdits, kind},
     runtime::RuntimeError,
 };
 
-/// The most bytes of a file that describes devices.
-const MAX_FILE: u64 = 1 << 20;
-/// The most files of a directory that are read.
-const MOST_FILES: usize = 64;
+/// Maximum size of a CDI spec file in bytes.
+const MAX_SPEC_BYTES: u64 = 1 << 20;
+/// Maximum number of spec files read per directory.
+const MAX_SPEC_FILES: usize = 64;
 
-/// How a container gets a device.
+/// The mechanism that injects a device into a container.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Way {
-    /// By the engine's driver for NVIDIA's GPUs.
+pub(super) enum Injection {
+    /// The engine's NVIDIA device driver.
     Nvidia,
-    /// By the engine, which reads the vendor's file.
+    /// The engine's native CDI support.
     Engine,
-    /// By what it is made from.
-    Edits(Edits),
+    /// Container edits applied by the agent.
+    Edits(ContainerEdits),
 }
 
 /// The devices of a machine.
 #[derive(Debug, Default)]
 pub(super) struct Devices {
-    /// Those that containers can be given, by `kind=name`.
-    pub(super) offered: BTreeMap<String, Way>,
-    /// Why no container is given any of a kind.
+    /// Allocatable devices, by `kind=name`.
+    pub(super) offered: BTreeMap<String, Injection>,
+    /// The reason why a device kind is not allocatable.
     pub(super) withheld: BTreeMap<String, String>,
-    /// What is wrong with what describes them.
-    wrong: BTreeSet<String>,
+    /// Errors found in the spec files.
+    errors: BTreeSet<String>,
 }
 
 impl Devices {
-    /// Takes what was found now. Somebody looks again and again: what is wrong is said once.
-    pub(super) fn renew(&mut self, found: Self) {
-        for why in found.faults().difference(&self.faults()) {
+    /// Replaces the devices with a new discovery result. Discovery is periodic, so only new
+    /// problems are logged.
+    pub(super) fn update(&mut self, found: Self) {
+        for why in found.problems().difference(&self.problems()) {
             tracing::warn!("{why}");
         }
         *self = found;
     }
 
-    fn faults(&self) -> BTreeSet<String> {
-        let withheld = self.withheld.iter().map(|(kind, why)| format!("containers get no {kind}: {why}"));
-        withheld.chain(self.wrong.iter().cloned()).collect()
+    fn problems(&self) -> BTreeSet<String> {
+        let withheld =
+            self.withheld.iter().map(|(kind, why)| format!("{kind} devices are unavailable to containers: {why}"));
+        withheld.chain(self.errors.iter().cloned()).collect()
     }
 }
 
-/// Looks for devices. `engine`: where the engine looks for files itself, if it does.
-pub(super) fn all(directories: &[PathBuf], engine: &[String]) -> Devices {
+/// Discovers devices. `engine` lists the engine's CDI directories if it has native support.
+pub(super) fn discover(directories: &[PathBuf], engine: &[String]) -> Devices {
     let by_engine = !engine.is_empty();
     let directories = if by_engine { engine.iter().map(PathBuf::from).collect() } else { directories.to_vec() };
-    let (mut offered, mut withheld, mut wrong) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-    for (name, edits) in cdi::devices(directories.iter().map(|directory| specs(directory, &mut wrong)).collect()) {
-        match edits.beyond_us() {
-            _ if by_engine => _ = offered.insert(name, Way::Engine),
-            None => _ = offered.insert(name, Way::Edits(edits)),
-            Some(lacks) => {
-                let why = format!("their containers need `{lacks}`, which Docker can do from 28.3 on");
+    let (mut offered, mut withheld, mut errors) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+    for (name, edits) in cdi::devices(directories.iter().map(|directory| specs(directory, &mut errors)).collect()) {
+        match edits.unsupported_feature() {
+            _ if by_engine => _ = offered.insert(name, Injection::Engine),
+            None => _ = offered.insert(name, Injection::Edits(edits)),
+            Some(feature) => {
+                let why = format!("the devices need `{feature}`, which requires Docker 28.3 or later");
                 withheld.insert(kind(&name).to_owned(), why);
             }
         }
     }
     if !offered.keys().any(|device| kind(device) == nvidia::KIND) {
-        match nvidia::all() {
-            Ok(gpus) => offered.extend(gpus.into_iter().map(|id| (format!("{}={id}", nvidia::KIND), Way::Nvidia))),
+        match nvidia::discover() {
+            Ok(gpus) => {
+                offered.extend(gpus.into_iter().map(|id| (format!("{}={id}", nvidia::KIND), Injection::Nvidia)))
+            }
             Err(why) => _ = withheld.insert(nvidia::KIND.to_owned(), why),
         }
     }
     withheld.retain(|of, _| !offered.keys().any(|device| kind(device) == of));
-    Devices { offered, withheld, wrong }
+    Devices { offered, withheld, errors }
 }
 
-/// What the files of a directory announce; those that are wrong are left out, and it is told why.
-fn specs(directory: &Path, wrong: &mut BTreeSet<String>) -> Vec<Spec> {
+/// Reads the spec files in a directory. Invalid files are skipped and recorded in `errors`.
+fn specs(directory: &Path, errors: &mut BTreeSet<String>) -> Vec<CdiSpec> {
     let listed = || -> io::Result<Vec<PathBuf>> {
-        let entries = present(fs::read_dir(directory))?.into_iter().flatten();
+        let entries = if_exists(fs::read_dir(directory))?.into_iter().flatten();
         let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "json" || extension == "yaml"));
         paths.sort();
         Ok(paths)
     };
     let paths = listed().unwrap_or_else(|error| {
-        wrong.insert(format!("descriptions of devices were not read: {}: {error}", directory.display()));
+        errors.insert(format!("failed to list CDI specs in {}: {error}", directory.display()));
         Vec::new()
     });
-    if paths.len() > MOST_FILES {
+    if paths.len() > MAX_SPEC_FILES {
         let directory = directory.display();
-        wrong.insert(format!("only the first {MOST_FILES} descriptions of devices in {directory} are read"));
+        errors.insert(format!("only the first {MAX_SPEC_FILES} CDI specs in {directory} are read"));
     }
     let read = |path: PathBuf| {
-        let left_out = |why| _ = wrong.insert(format!("a description of devices is left out: {why}"));
+        let left_out = |why| _ = errors.insert(format!("skipping invalid CDI spec: {why}"));
         read(&path).map_err(left_out).ok()
     };
-    paths.into_iter().take(MOST_FILES).filter_map(read).collect()
+    paths.into_iter().take(MAX_SPEC_FILES).filter_map(read).collect()
 }
 
-fn read(path: &Path) -> Result<Spec, String> {
+fn read(path: &Path) -> Result<CdiSpec, String> {
     let (mut text, name) = (String::new(), path.display().to_string());
     let file = File::open(path).map_err(|error| format!("{name}: {error}"))?;
-    file.take(MAX_FILE + 1).read_to_string(&mut text).map_err(|error| format!("{name}: {error}"))?;
-    if text.len() as u64 > MAX_FILE {
-        return Err(format!("{name}: it has more than {MAX_FILE} bytes"));
+    file.take(MAX_SPEC_BYTES + 1).read_to_string(&mut text).map_err(|error| format!("{name}: {error}"))?;
+    if text.len() as u64 > MAX_SPEC_BYTES {
+        return Err(format!("{name}: file exceeds {MAX_SPEC_BYTES} bytes"));
     }
-    cdi::read(&text, &name)
+    cdi::parse_spec(&text, &name)
 }
 
-/// Has a container get its devices.
-pub(super) fn give(
+/// Adds the named devices to a container's create request.
+pub(super) fn inject(
     body: &mut ContainerCreateBody,
     names: &[String],
-    known: &BTreeMap<String, Way>,
+    known: &BTreeMap<String, Injection>,
 ) -> Result<(), RuntimeError> {
-    let (mut nvidia, mut engine, mut edits) = (Vec::new(), Vec::new(), Edits::default());
+    let (mut nvidia, mut engine, mut edits) = (Vec::new(), Vec::new(), ContainerEdits::default());
     for name in names {
         match known.get(name) {
-            Some(Way::Nvidia) => nvidia.extend(name.split_once('=').map(|(_, id)| id.to_owned())),
-            Some(Way::Engine) => engine.push(name.clone()),
-            Some(Way::Edits(more)) => edits.add(more),
-            None => return Err(RuntimeError::Refused(format!("this node has no device {name} any more"))),
+            Some(Injection::Nvidia) => nvidia.extend(name.split_once('=').map(|(_, id)| id.to_owned())),
+            Some(Injection::Engine) => engine.push(name.clone()),
+            Some(Injection::Edits(more)) => edits.merge(more),
+            None => return Err(RuntimeError::Rejected(format!("device {name} is no longer present on this node"))),
         }
     }
     let host = body.host_config.get_or_insert_with(HostConfig::default);
@@ -162,7 +167,7 @@ pub(super) fn give(
     host.devices = Some(nodes.collect()).filter(|nodes: &Vec<_>| !nodes.is_empty());
     for mount in &edits.mounts {
         let mounts = host.mounts.get_or_insert_default();
-        // What the pod mounts there, it has there.
+        // The pod's own mounts take precedence.
         if !mounts.iter().any(|other| other.target.as_ref() == Some(&mount.container_path)) {
             mounts.push(Mount {
                 typ: Some(MountType::BIND),
@@ -188,33 +193,36 @@ mod tests {
 
     use super::*;
 
-    fn made(names: &[&str], known: &BTreeMap<String, Way>) -> Value {
+    fn injected_body(names: &[&str], known: &BTreeMap<String, Injection>) -> Value {
         let mut body =
             ContainerCreateBody { env: Some(vec!["A=1".to_owned(), "AT=here".to_owned()]), ..Default::default() };
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-        give(&mut body, &names, known).unwrap();
+        inject(&mut body, &names, known).unwrap();
         serde_json::to_value(body).unwrap()
     }
 
     #[test]
-    fn a_container_asks_for_the_devices_that_it_was_given_and_no_others() {
-        let known =
-            [("nvidia.com/gpu=GPU-1", Way::Nvidia), ("nvidia.com/gpu=GPU-3", Way::Nvidia), ("a.b/c=x", Way::Engine)];
-        let known = known.map(|(name, way)| (name.to_owned(), way)).into();
+    fn only_allocated_devices_are_requested() {
+        let known = [
+            ("nvidia.com/gpu=GPU-1", Injection::Nvidia),
+            ("nvidia.com/gpu=GPU-3", Injection::Nvidia),
+            ("a.b/c=x", Injection::Engine),
+        ];
+        let known = known.map(|(name, injection)| (name.to_owned(), injection)).into();
         assert_eq!(
-            made(&["nvidia.com/gpu=GPU-1", "nvidia.com/gpu=GPU-3", "a.b/c=x"], &known)["HostConfig"]["DeviceRequests"],
+            injected_body(&["nvidia.com/gpu=GPU-1", "nvidia.com/gpu=GPU-3", "a.b/c=x"], &known)["HostConfig"]["DeviceRequests"],
             json!([
                 {"Driver": "nvidia", "DeviceIDs": ["GPU-1", "GPU-3"], "Capabilities": [["gpu"]]},
                 {"Driver": "cdi", "DeviceIDs": ["a.b/c=x"]},
             ])
         );
-        assert!(made(&[], &known)["HostConfig"]["DeviceRequests"].is_null());
-        let error = give(&mut ContainerCreateBody::default(), &["a.b/c=y".to_owned()], &known).unwrap_err();
-        assert_eq!(error.to_string(), "this node has no device a.b/c=y any more");
+        assert!(injected_body(&[], &known)["HostConfig"]["DeviceRequests"].is_null());
+        let error = inject(&mut ContainerCreateBody::default(), &["a.b/c=y".to_owned()], &known).unwrap_err();
+        assert_eq!(error.to_string(), "device a.b/c=y is no longer present on this node");
     }
 
     #[test]
-    fn an_engine_that_reads_no_files_is_told_what_they_say_if_it_can_do_that() {
+    fn agent_applies_edits_when_engine_lacks_cdi() {
         let dir = tempfile::tempdir().unwrap();
         let write = |file: &str, kind: &str, more: Value| {
             let mut edits = json!({"env": ["AT=/dev"], "mounts": [{"hostPath": "/usr/lib", "containerPath": "/lib", "options": ["ro"]}]});
@@ -228,23 +236,23 @@ mod tests {
         fs::write(dir.path().join("wrong.json"), "{").unwrap();
         let directories = [dir.path().to_owned(), dir.path().join("none")];
 
-        let Devices { offered: known, withheld, wrong } = all(&directories, &[]);
-        assert_eq!(wrong.len(), 1, "{wrong:?}");
+        let Devices { offered: known, withheld, errors } = discover(&directories, &[]);
+        assert_eq!(errors.len(), 1, "{errors:?}");
         assert_eq!(known.keys().collect::<Vec<_>>(), ["a.b/c=x", "a.b/c=y"]);
-        assert_eq!(withheld["a.b/d"], "their containers need `hooks`, which Docker can do from 28.3 on");
-        let made = made(&["a.b/c=x", "a.b/c=y"], &known);
-        assert_eq!(made["Env"], json!(["A=1", "AT=/dev"]));
+        assert_eq!(withheld["a.b/d"], "the devices need `hooks`, which requires Docker 28.3 or later");
+        let created = injected_body(&["a.b/c=x", "a.b/c=y"], &known);
+        assert_eq!(created["Env"], json!(["A=1", "AT=/dev"]));
         assert_eq!(
-            made["HostConfig"]["Devices"],
+            created["HostConfig"]["Devices"],
             json!(["x", "y"].map(|name| json!({"PathOnHost": "/dev/null", "PathInContainer": format!("/dev/{name}"), "CgroupPermissions": "rwm"})))
         );
         assert_eq!(
-            made["HostConfig"]["Mounts"],
+            created["HostConfig"]["Mounts"],
             json!([{"Type": "bind", "Source": "/usr/lib", "Target": "/lib", "ReadOnly": true}])
         );
 
-        let by_engine = all(&[], &[dir.path().display().to_string()]);
+        let by_engine = discover(&[], &[dir.path().display().to_string()]);
         assert_eq!((by_engine.offered.len(), by_engine.withheld.get("a.b/d")), (4, None));
-        assert!(by_engine.offered.values().all(|way| *way == Way::Engine));
+        assert!(by_engine.offered.values().all(|injection| *injection == Injection::Engine));
     }
 }

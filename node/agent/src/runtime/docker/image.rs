@@ -1,6 +1,7 @@
-//! Images of the engine: fetched, taken in, handed out, removed.
+//! Docker image operations: pull, import, export and removal.
 //!
-//! Invariant: the only names that an engine gets from here are those a registry was asked for, and our marks.
+//! Invariant: this module creates only the tags that were pulled from a registry and this cluster's
+//! ownership tags.
 
 pub(crate) mod ownership_tag;
 mod pull_progress;
@@ -22,28 +23,33 @@ use tokio_util::{
     task::TaskTracker,
 };
 
-use self::pull_progress::Layers;
+use self::pull_progress::LayerTracker;
 use super::{
-    Docker, LOOK_UP, MAKE, chain, client::upload_stream, container::convert, timeout, unless_gone, volume::disk_usage,
+    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, client::upload_stream, container::convert, error_chain, ignore_not_found,
+    timeout, volume::disk_usage,
 };
 use crate::{
-    image::archive::{self, Packed},
-    runtime::{Archive, Credentials, Disk, Fetched, Held, Image, MARKS, RuntimeError},
+    image::archive::{self, ArchivedImage},
+    runtime::{
+        Archive, Credentials, DiskSpace, Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, RuntimeError,
+    },
 };
 
-/// How long an engine may take to take in an archive: as long as a slow line needs. Who sends it is given up much earlier.
-const TAKE_IN: Duration = Duration::from_secs(24 * 3600);
-/// Where containerd keeps what it has, unless it is told otherwise.
-pub(super) const CONTAINERD: &str = "/var/lib/containerd";
+/// Timeout for an image import or export, sized for slow links. A stalled sender times out much
+/// earlier.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// The default root directory of containerd.
+pub(super) const CONTAINERD_ROOT: &str = "/var/lib/containerd";
 
 impl Docker {
-    /// What the engine tells of an image by a name or an id; also by one that it does not know it by.
+    /// Inspects an image by name or ID, including an alternative ID recorded in an ownership tag.
     async fn inspect_image(&self, reference: &str) -> Result<Option<ImageInspect>, RuntimeError> {
         let alias = reference.starts_with("sha256:").then(|| ownership_tag::alias(self.config.cluster, reference));
         for reference in [reference].into_iter().chain(alias.as_deref()) {
-            let look_up =
-                self.call("looking for an image", LOOK_UP, async |client| client.inspect_image(reference).await).await;
-            match look_up {
+            let result = self
+                .call("inspecting an image", QUERY_TIMEOUT, async |client| client.inspect_image(reference).await)
+                .await;
+            match result {
                 Err(RuntimeError::NotFound(_)) => {}
                 found => return found.map(Some),
             }
@@ -57,12 +63,12 @@ impl Docker {
             let name: ImageName = name.parse().ok()?;
             Some((name.registry().to_owned(), name.repository().to_owned()))
         };
-        let wanted = repository(reference);
+        let requested = repository(reference);
         let mut sources = found.repo_digests.unwrap_or_default().into_iter();
         Ok(Some(Image {
             id: found.id.unwrap_or_default(),
             size: found.size.and_then(|size| u64::try_from(size).ok()).unwrap_or_default(),
-            source: sources.find(|source| wanted.is_some() && repository(source) == wanted),
+            source: sources.find(|source| requested.is_some() && repository(source) == requested),
             architecture: found.architecture.unwrap_or_default(),
         }))
     }
@@ -71,146 +77,162 @@ impl Docker {
         &self,
         reference: &str,
         credentials: &[Credentials],
-        fetched: &watch::Sender<Fetched>,
+        progress_sender: &watch::Sender<PullProgress>,
     ) -> Result<Image, RuntimeError> {
-        let before = self.held_images().await?;
-        let by_containerd = self.info_of_images().await.is_ok_and(|info| disk_usage::is_containerds(&info));
-        let mut refused = None;
+        let before = self.list_local_images().await?;
+        let by_containerd = self.storage_info().await.is_ok_and(|info| disk_usage::uses_containerd_store(&info));
+        let mut first_error = None;
         for credentials in credentials.iter().map(Some).chain([None]) {
-            match self.pull_with(reference, credentials, fetched, Layers::new(by_containerd)).await {
+            match self.pull_with(reference, credentials, progress_sender, LayerTracker::new(by_containerd)).await {
                 Ok(()) => {
-                    self.mark(before, reference).await?;
-                    let missing = || RuntimeError::NotFound(format!("{reference} was fetched and is not there"));
+                    self.tag_as_owned(before, reference).await?;
+                    let missing =
+                        || RuntimeError::NotFound(format!("image {reference} is missing after a successful pull"));
                     return self.find_image(reference).await?.ok_or_else(missing);
                 }
-                // Whoever is told of layers was let in: what went wrong then would come all over again with the next secret.
-                Err(error) if fetched.borrow().layers > 0 => return Err(error),
-                Err(error) => refused = refused.or(Some(error)),
+                // Layer progress means that authentication succeeded, so other credentials would
+                // fail in the same way.
+                Err(error) if progress_sender.borrow().layers > 0 => return Err(error),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        Err(refused.unwrap_or_else(|| RuntimeError::NotFound(reference.to_owned())))
+        Err(first_error.unwrap_or_else(|| RuntimeError::NotFound(reference.to_owned())))
     }
 
     async fn pull_with(
         &self,
         reference: &str,
         credentials: Option<&Credentials>,
-        fetched: &watch::Sender<Fetched>,
-        mut layers: Layers,
+        progress_sender: &watch::Sender<PullProgress>,
+        mut layers: LayerTracker,
     ) -> Result<(), RuntimeError> {
         let options = CreateImageOptionsBuilder::new().from_image(&convert::tagged(reference)).build();
         let client = self.client().await?;
         let mut progress = client.create_image(Some(options), None, credentials.map(convert::login)).boxed();
         loop {
-            let patience = layers.patience();
-            match tokio::time::timeout(patience, progress.next()).await {
-                Ok(Some(Ok(step))) => _ = fetched.send_replace(layers.take(&step)),
-                Ok(Some(Err(error))) => return Err(self.error(&error, "fetching an image")),
+            let idle_timeout = layers.idle_timeout();
+            match tokio::time::timeout(idle_timeout, progress.next()).await {
+                Ok(Some(Ok(step))) => _ = progress_sender.send_replace(layers.update(&step)),
+                Ok(Some(Err(error))) => return Err(self.map_error(&error, "pulling an image")),
                 Ok(None) => return Ok(()),
-                Err(_) => return Err(timeout(&format!("fetching the next part of {reference}"), patience)),
+                Err(_) => return Err(timeout(&format!("waiting for pull progress of {reference}"), idle_timeout)),
             }
         }
     }
 
-    /// Marks an image that was fetched as ours, unless it was there before as somebody else's. Also if nobody waits any more, and however busy the
-    /// engine is: nobody would know later whose it is.
-    async fn mark(&self, before: Vec<Held>, name: &str) -> Result<(), RuntimeError> {
-        let client = self.client().await?.with_timeout(MAKE);
+    /// Adds the ownership tag to a pulled image, unless it already existed and was not owned by
+    /// this cluster.
+    ///
+    /// This runs in a separate task with a long timeout. It must survive cancellation and a busy
+    /// engine, because ownership cannot be determined later.
+    async fn tag_as_owned(&self, before: Vec<LocalImage>, name: &str) -> Result<(), RuntimeError> {
+        let client = self.client().await?.with_timeout(OPERATION_TIMEOUT);
         let (cluster, name) = (self.config.cluster, name.to_owned());
-        let marking = TaskTracker::new().spawn(async move {
+        let tagging = TaskTracker::new().spawn(async move {
             let id = client.inspect_image(&name).await?.id.unwrap_or_default();
-            let Some(tag) = ownership_tag::due(&before, cluster, &name, &id) else { return Ok(()) };
-            client.tag_image(&id, Some(TagImageOptionsBuilder::new().repo(MARKS).tag(&tag).build())).await
+            let Some(tag) = ownership_tag::tag_to_add(&before, cluster, &name, &id) else { return Ok(()) };
+            client
+                .tag_image(&id, Some(TagImageOptionsBuilder::new().repo(OWNERSHIP_TAG_REPOSITORY).tag(&tag).build()))
+                .await
         });
-        match marking.await {
-            Ok(marked) => marked.map_err(|error| self.error(&error, "marking an image")),
-            Err(error) => Err(RuntimeError::Refused(format!("the image was not marked: {error}"))),
+        match tagging.await {
+            Ok(marked) => marked.map_err(|error| self.map_error(&error, "tagging an image")),
+            Err(error) => Err(RuntimeError::Rejected(format!("failed to add the ownership tag to the image: {error}"))),
         }
     }
 
     pub(super) async fn export_image(&self, id: &str) -> Result<Archive, RuntimeError> {
         let found = self.inspect_image(id).await?.unwrap_or_default();
         let own = found.id.unwrap_or_default();
-        // Whoever asks by another id checks that. Only containerd's store keeps what shows it: there, images have their own id as a digest, too.
-        let is_shown = own == id || found.repo_digests.iter().flatten().any(|digest| digest.ends_with(&own));
-        if own.is_empty() || !is_shown {
-            return Err(RuntimeError::NotFound(format!("there is no image {id}")));
+        // The receiver verifies the requested ID. For an alternative ID, only the containerd store
+        // exports the data needed for that. It is recognised by listing the image's own ID as a
+        // digest.
+        let is_verifiable = own == id || found.repo_digests.iter().flatten().any(|digest| digest.ends_with(&own));
+        if own.is_empty() || !is_verifiable {
+            return Err(RuntimeError::NotFound(format!("image {id} not found")));
         }
-        let archive = self.client().await?.with_timeout(TAKE_IN).export_image(&own);
-        Ok(archive.map(|piece| piece.map_err(|error| RuntimeError::Refused(chain(&error)))).boxed())
+        let archive = self.client().await?.with_timeout(TRANSFER_TIMEOUT).export_image(&own);
+        Ok(archive.map(|piece| piece.map_err(|error| RuntimeError::Rejected(error_chain(&error)))).boxed())
     }
 
-    pub(super) async fn import_archive(&self, archive: Archive) -> Result<Vec<Packed>, RuntimeError> {
-        // By the archive itself: an engine that has all of it goes on although nobody waits any more, and nobody would know later whose it is.
+    pub(super) async fn import_archive(&self, archive: Archive) -> Result<Vec<ArchivedImage>, RuntimeError> {
+        // Put the ownership tags into the archive. The engine completes an import even if the
+        // caller is cancelled, and ownership cannot be determined later.
         let cluster = self.config.cluster;
         let mark = move |id: &str| ownership_tag::alias(cluster, id);
         let (writer, stripped) = upload_stream::pipe();
         let incoming = SyncIoBridge::new(StreamReader::new(archive.map_err(io::Error::other)));
-        let stripping = tokio::task::spawn_blocking(move || archive::strip(incoming, writer, mark));
-        let client = self.client().await?.with_timeout(TAKE_IN);
+        let stripping = tokio::task::spawn_blocking(move || archive::strip_tags(incoming, writer, mark));
+        let client = self.client().await?.with_timeout(TRANSFER_TIMEOUT);
         let options = ImportImageOptionsBuilder::new().quiet(true).build();
         let mut progress = client.import_image_stream(options, stripped, None).boxed();
-        let mut taken = Ok(());
+        let mut load_result = Ok(());
         while let Some(step) = progress.next().await {
-            taken = taken.and(step.map(drop).map_err(|error| self.error(&error, "taking in images")));
+            load_result = load_result.and(step.map(drop).map_err(|error| self.map_error(&error, "importing images")));
         }
-        // An engine that gave up no longer listens. What is wrong with the archive says more than what the engine made of it.
+        // Drop the request so that the writer unblocks if the engine failed. An archive error takes
+        // precedence because it is more specific than the engine's.
         drop(progress);
-        let refuse = |error: &dyn std::error::Error| RuntimeError::Refused(format!("the archive: {}", chain(error)));
-        let packed = match stripping.await.map_err(|error| refuse(&error))? {
-            Err(archive::ArchiveError::Broken(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
-                return Err(taken.err().unwrap_or_else(|| refuse(&error)));
-            }
-            packed => packed.map_err(|error| refuse(&error))?,
+        let invalid_archive = |error: &dyn std::error::Error| {
+            RuntimeError::Rejected(format!("invalid image archive: {}", error_chain(error)))
         };
-        taken?;
-        for image in &packed {
+        let imported = match stripping.await.map_err(|error| invalid_archive(&error))? {
+            Err(archive::ArchiveError::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+                return Err(load_result.err().unwrap_or_else(|| invalid_archive(&error)));
+            }
+            imported => imported.map_err(|error| invalid_archive(&error))?,
+        };
+        load_result?;
+        for image in &imported {
             if self.inspect_image(&image.id).await?.is_none() {
-                let because = "the engine has taken in the archive, and does not have it".to_owned();
-                return Err(RuntimeError::Machine { what: image.id.clone(), because });
+                let because = "the engine accepted the archive but does not have this image".to_owned();
+                return Err(RuntimeError::Host { what: image.id.clone(), because });
             }
         }
-        Ok(packed)
+        Ok(imported)
     }
 
-    pub(super) async fn held_images(&self) -> Result<Vec<Held>, RuntimeError> {
+    pub(super) async fn list_local_images(&self) -> Result<Vec<LocalImage>, RuntimeError> {
         let containers = || Some(ListContainersOptionsBuilder::new().all(true).build());
-        let containers =
-            self.call("listing containers", LOOK_UP, async |client| client.list_containers(containers()).await).await?;
+        let containers = self
+            .call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(containers()).await)
+            .await?;
         let used: BTreeSet<String> = containers.into_iter().filter_map(|container| container.image_id).collect();
         let options = || Some(ListImagesOptionsBuilder::new().digests(true).build());
-        let images = self.call("listing images", LOOK_UP, async |client| client.list_images(options()).await).await?;
-        let held = images.into_iter().map(|image| {
+        let images =
+            self.call("listing images", QUERY_TIMEOUT, async |client| client.list_images(options()).await).await?;
+        let local = images.into_iter().map(|image| {
             let (used, size) = (used.contains(&image.id), u64::try_from(image.size).unwrap_or_default());
-            let held = ownership_tag::held(image.id, &image.repo_tags, &image.repo_digests, used, self.config.cluster);
-            Held { size, ..held }
+            let local =
+                ownership_tag::local_image(image.id, &image.repo_tags, &image.repo_digests, used, self.config.cluster);
+            LocalImage { size, ..local }
         });
-        Ok(held.collect())
+        Ok(local.collect())
     }
 
-    /// Takes one name after the other; with the last one, the engine removes the image.
-    pub(super) async fn discard_image(&self, image: &Held) -> Result<(), RuntimeError> {
+    /// Removes the image's names one by one. The engine deletes the image with the last one.
+    pub(super) async fn untag_image(&self, image: &LocalImage) -> Result<(), RuntimeError> {
         for name in &image.names {
             let removed = self
-                .call("removing an image", MAKE, async |client| {
+                .call("removing an image", OPERATION_TIMEOUT, async |client| {
                     client.remove_image(name, None::<RemoveImageOptions>, None).await.map(drop)
                 })
                 .await;
-            unless_gone(removed)?;
+            ignore_not_found(removed)?;
         }
         Ok(())
     }
 
-    async fn info_of_images(&self) -> Result<SystemInfo, RuntimeError> {
-        self.call("asking where images are", LOOK_UP, async |client| client.info().await).await
+    async fn storage_info(&self) -> Result<SystemInfo, RuntimeError> {
+        self.call("querying the image storage location", QUERY_TIMEOUT, async |client| client.info().await).await
     }
 
-    pub(super) async fn image_disk(&self) -> Result<Disk, RuntimeError> {
-        let info = self.info_of_images().await?;
+    pub(super) async fn image_disk(&self) -> Result<DiskSpace, RuntimeError> {
+        let info = self.storage_info().await?;
         super::blocking(move || {
-            let images = disk_usage::of_images(&info, Path::new(CONTAINERD));
-            disk_usage::at(&images).map_err(|error| RuntimeError::Machine {
-                what: format!("how full the disk of {} is cannot be told", images.display()),
+            let images = disk_usage::image_dir(&info, Path::new(CONTAINERD_ROOT));
+            disk_usage::space_at(&images).map_err(|error| RuntimeError::Host {
+                what: format!("failed to read the disk usage of {}", images.display()),
                 because: error.to_string(),
             })
         })

@@ -1,6 +1,7 @@
-//! What is left of the machine: its memory, and the disks that pods, logs and images fill.
+//! Available memory of the node, and free space on the disks that hold pods, logs and images.
 //!
-//! Invariant: a disk is told once, whatever is on it; a directory of the engine that cannot be seen from here tells of none.
+//! Invariant: each disk is reported once. Engine directories that the agent cannot access are
+//! skipped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,33 +14,36 @@ use bollard::models::SystemInfo;
 use procfs::{Current as _, Meminfo};
 
 use super::volume::disk_usage;
-use crate::runtime::Spare;
+use crate::runtime::AvailableResources;
 
-/// Where an engine writes what is of its containers, and its images.
-pub(super) fn filled_by(engine: &SystemInfo, machines: &Path) -> BTreeSet<PathBuf> {
+/// Returns the directories in which the engine stores containers and images.
+pub(super) fn engine_data_dirs(engine: &SystemInfo, system_containerd: &Path) -> BTreeSet<PathBuf> {
     let root = engine.docker_root_dir.iter().map(PathBuf::from);
-    root.chain([disk_usage::of_images(engine, machines)]).collect()
+    root.chain([disk_usage::image_dir(engine, system_containerd)]).collect()
 }
 
-/// What is left now, where pods have their volumes in one directory and the engine fills others. `None` as long as it is not known which: a disk
-/// that is left out would be taken for one that has room again.
-pub(super) fn now(pods: &Path, engine: &BTreeSet<PathBuf>) -> Option<Spare> {
+/// Returns the available resources, given the pod volume directory and the engine's directories.
+///
+/// Returns `None` while the engine's directories are unknown, because an omitted disk would look as
+/// if it had recovered.
+pub(super) fn measure(pods: &Path, engine: &BTreeSet<PathBuf>) -> Option<AvailableResources> {
     if engine.is_empty() {
         return None;
     }
-    // Ours may not be there before the first pod; it is told by its name all the same.
+    // The pod directory may not exist before the first pod. Measure its nearest ancestor but report
+    // its own path.
     let ours = pods.ancestors().find(|dir| dir.exists()).map(|dir| (pods, dir));
     let theirs = engine.iter().map(|dir| (dir.as_path(), dir.as_path()));
     let (mut seen, mut disks) = (BTreeSet::new(), BTreeMap::new());
     for (name, dir) in ours.into_iter().chain(theirs) {
-        if let (Ok(metadata), Ok(disk)) = (fs::metadata(dir), disk_usage::at(dir))
+        if let (Ok(metadata), Ok(disk)) = (fs::metadata(dir), disk_usage::space_at(dir))
             && seen.insert(metadata.dev())
         {
             disks.insert(name.display().to_string(), disk);
         }
     }
     let memory = Meminfo::current().ok().and_then(|memory| memory.mem_available);
-    Some(Spare { memory, disks })
+    Some(AvailableResources { memory, disks })
 }
 
 #[cfg(test)]
@@ -47,22 +51,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_disk_is_told_once_and_by_the_pods_also_before_there_are_any() {
+    fn shared_disk_is_reported_once_under_pod_dir() {
         let dir = tempfile::tempdir().unwrap();
         let pods = dir.path().join("pods");
         let root = dir.path().display().to_string();
         let engine = SystemInfo { docker_root_dir: Some(root), ..SystemInfo::default() };
-        let mut filled = filled_by(&engine, Path::new("/nowhere"));
+        let mut filled = engine_data_dirs(&engine, Path::new("/nowhere"));
         assert_eq!(filled, BTreeSet::from([dir.path().to_owned()]));
         filled.insert("/nowhere/docker".into());
-        let spare = now(&pods, &filled).unwrap();
-        assert_eq!(spare.disks.keys().collect::<Vec<_>>(), [&pods.display().to_string()]);
-        assert!(spare.disks.values().all(|disk| disk.free > 0) && spare.memory > Some(0), "{spare:?}");
+        let available = measure(&pods, &filled).unwrap();
+        assert_eq!(available.disks.keys().collect::<Vec<_>>(), [&pods.display().to_string()]);
+        assert!(available.disks.values().all(|disk| disk.free > 0) && available.memory > Some(0), "{available:?}");
     }
 
     #[test]
-    fn nothing_is_said_of_disks_before_the_engine_told_which_it_fills() {
+    fn nothing_is_reported_before_engine_dirs_are_known() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(now(dir.path(), &BTreeSet::new()), None);
+        assert_eq!(measure(dir.path(), &BTreeSet::new()), None);
     }
 }

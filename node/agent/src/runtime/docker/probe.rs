@@ -1,38 +1,39 @@
-//! Asks a container over the network how it is: over HTTP, over TCP, over gRPC.
+//! Network probes over HTTP, TCP and gRPC.
 //!
-//! Invariant: an answer comes within the timeout, and no more than a little of what the container says is kept.
+//! Invariant: a result is returned within the timeout, and only a small part of the container's
+//! response is retained.
 
 use std::{net::Ipv4Addr, time::Duration};
 
 use tokio::net::TcpStream;
 
-use crate::probe::{Answer, Check, tls::Tls};
+use crate::probe::{ProbeHandler, ProbeResult, tls::Tls};
 
 pub(crate) mod exec;
 mod grpc;
 mod http;
 
-/// Asks over the network.
-pub(super) async fn ask(address: Ipv4Addr, check: &Check, timeout: Duration, tls: &dyn Tls) -> Answer {
-    let whom = |host: &Option<String>| host.clone().unwrap_or_else(|| address.to_string());
-    let asked = async {
+/// Runs a network probe.
+pub(super) async fn run(address: Ipv4Addr, check: &ProbeHandler, timeout: Duration, tls: &dyn Tls) -> ProbeResult {
+    let target = |host: &Option<String>| host.clone().unwrap_or_else(|| address.to_string());
+    let attempt = async {
         match check {
-            Check::Http { tls: encrypted, host, port, path, headers, any_status } => {
+            ProbeHandler::Http { tls: encrypted, host, port, path, headers, any_status } => {
                 let scheme = if *encrypted { "https" } else { "http" };
-                http::get(&format!("{scheme}://{}:{port}{path}", whom(host)), headers, *any_status, tls).await
+                http::get(&format!("{scheme}://{}:{port}{path}", target(host)), headers, *any_status, tls).await
             }
-            Check::Tcp { host, port } => connect(&whom(host), *port).await.map(|_| None),
-            Check::Grpc { port, service } => {
+            ProbeHandler::Tcp { host, port } => connect(&target(host), *port).await.map(|_| None),
+            ProbeHandler::Grpc { port, service } => {
                 let stream = connect(&address.to_string(), *port).await?;
-                grpc::ask(stream, &format!("{address}:{port}"), service).await.map(|()| None)
+                grpc::check_health(stream, &format!("{address}:{port}"), service).await.map(|()| None)
             }
-            Check::Unsupported(why) => Err(why.clone()),
-            Check::Exec { .. } => Err("a command runs in the container, not over the network".to_owned()),
+            ProbeHandler::Unsupported(why) => Err(why.clone()),
+            ProbeHandler::Exec { .. } => Err("an exec probe cannot run over the network".to_owned()),
         }
     };
-    tokio::time::timeout(timeout, asked)
+    tokio::time::timeout(timeout, attempt)
         .await
-        .unwrap_or_else(|_| Err(format!("no answer within {} s", timeout.as_secs())))
+        .unwrap_or_else(|_| Err(format!("probe timed out after {} s", timeout.as_secs())))
 }
 
 async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
@@ -48,7 +49,7 @@ mod tests {
     use tokio_util::task::TaskTracker;
 
     use super::*;
-    use crate::runtime::docker::tests::{Plain, serve_cart};
+    use crate::runtime::docker::tests::{FakeTls, serve_cart};
 
     const WAIT: Duration = Duration::from_secs(60);
 
@@ -59,32 +60,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_is_asked_over_grpc_after_the_service_that_is_named() {
+    async fn grpc_probe_queries_named_service() {
         let (listener, port) = listen().await;
         let server = TaskTracker::new().spawn(serve_cart(listener));
-        let check = |service: &str| Check::Grpc { port, service: service.into() };
-        assert_eq!(ask(Ipv4Addr::LOCALHOST, &check("cart"), WAIT, &Plain).await, Ok(None));
-        let why = ask(Ipv4Addr::LOCALHOST, &check("till"), WAIT, &Plain).await.unwrap_err();
+        let check = |service: &str| ProbeHandler::Grpc { port, service: service.into() };
+        assert_eq!(run(Ipv4Addr::LOCALHOST, &check("cart"), WAIT, &FakeTls).await, Ok(None));
+        let why = run(Ipv4Addr::LOCALHOST, &check("till"), WAIT, &FakeTls).await.unwrap_err();
         assert_eq!(why, "error: health rpc probe failed: the call ended with status 5: unknown service");
         server.abort();
     }
 
     #[tokio::test]
-    async fn a_server_is_asked_over_tls_if_its_probe_says_so() {
+    async fn https_probe_uses_tls() {
         let (listener, port) = listen().await;
         let server = TaskTracker::new().spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let mut asked = [0; 16];
-                stream.read_exact(&mut asked).await.unwrap();
-                let status = if &asked == b"TLS GET /healthz" { "204 No Content" } else { "400 Bad Request" };
+                let mut attempt = [0; 16];
+                stream.read_exact(&mut attempt).await.unwrap();
+                let status = if &attempt == b"TLS GET /healthz" { "204 No Content" } else { "400 Bad Request" };
                 stream.write_all(format!("HTTP/1.1 {status}\r\n\r\n").as_bytes()).await.unwrap();
             }
         });
-        let get =
-            |tls| Check::Http { tls, host: None, port, path: "/healthz".into(), headers: vec![], any_status: false };
-        assert_eq!(ask(Ipv4Addr::LOCALHOST, &get(true), WAIT, &Plain).await, Ok(None));
-        let why = ask(Ipv4Addr::LOCALHOST, &get(false), WAIT, &Plain).await.unwrap_err();
+        let get = |tls| ProbeHandler::Http {
+            tls,
+            host: None,
+            port,
+            path: "/healthz".into(),
+            headers: vec![],
+            any_status: false,
+        };
+        assert_eq!(run(Ipv4Addr::LOCALHOST, &get(true), WAIT, &FakeTls).await, Ok(None));
+        let why = run(Ipv4Addr::LOCALHOST, &get(false), WAIT, &FakeTls).await.unwrap_err();
         assert_eq!(why, "HTTP probe failed with statuscode: 400");
         server.abort();
     }

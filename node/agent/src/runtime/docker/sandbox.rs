@@ -1,12 +1,15 @@
-//! Starts holders: gives each an address, and waits until the pod's network is there.
+//! Pod sandbox startup: address allocation and waiting for the pod network.
 //!
-//! A holder makes its network itself (`node/agent/holder/network.rs`): the engine would take longer for that than for all else that a
-//! pod needs. Where an engine does not let it, the engine makes the network. Since the engine does not see who uses the pods' bridge, one more
-//! container, the anchor, uses it for all.
+//! The sandbox sets up its own network (`node/agent/pause/network.rs`), because the engine takes
+//! longer for that than for the rest of a pod's startup. If the engine forbids this, the engine
+//! sets up the network instead. The engine cannot see that such sandboxes use the bridge, so one
+//! extra container, the anchor, stays attached to it on their behalf.
 //!
-//! Which addresses are taken is read from the engine, and again whenever somebody else may have taken one since. Those that we gave are known.
+//! The addresses in use are read from the engine, and again whenever another client may have taken
+//! one. Addresses allocated by this process are tracked in memory.
 //!
-//! Invariant: no container joins a holder that has not said that its network is ready: until then it would be in the node's.
+//! Invariant: no container joins a sandbox before that reports its network as ready. Until then,
+//! the container would be in the host network.
 
 mod etc_hosts;
 mod resolv_conf;
@@ -35,88 +38,89 @@ use procfs::process::{Process, all_processes};
 use tokio::time::Instant;
 
 use super::{
-    Docker, LOOK_UP, MAKE, blocking,
+    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, blocking,
     container::{
-        cache::Moment,
-        convert::{self, Network},
+        cache::Observation,
+        convert::{self, SandboxNetwork},
         stats,
     },
     lock, timeout, volume,
 };
-use crate::runtime::{HolderSpec, LogLines, Runtime as _, RuntimeError, ipam, name};
+use crate::runtime::{LogOptions, Runtime as _, RuntimeError, SandboxSpec, ipam, name};
 
-/// What a holder says when its network is there; anything else is why it is not.
+/// The line that a sandbox prints once its network is ready. Any other output is an error message.
 const READY: &str = "ready";
 
-/// What is remembered of holders while this process runs.
+/// In-memory state for starting sandboxes.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
-    /// Whoever chooses an address, or looks whether any is in use, holds the lock.
-    given: tokio::sync::Mutex<Given>,
-    /// Addresses of holders that are being made: the engine may not show these yet.
-    making: Mutex<BTreeSet<Ipv4Addr>>,
-    /// The engine lets no holder make its network.
-    refused: AtomicBool,
-    /// The id of the holder's image.
+pub(super) struct SandboxState {
+    /// Locked while allocating an address or checking whether any is in use.
+    addresses: tokio::sync::Mutex<AddressPool>,
+    /// Addresses of sandboxes that are being created, which the engine may not list yet.
+    reserved: Mutex<BTreeSet<Ipv4Addr>>,
+    /// Set once the engine is known to forbid sandboxes from setting up their own network.
+    use_engine_network: AtomicBool,
+    /// ID of the sandbox image.
     pub(super) image: Mutex<Option<String>>,
-    anchoring: tokio::sync::Mutex<()>,
+    anchor_lock: tokio::sync::Mutex<()>,
 }
 
-/// Which addresses were given.
+/// State of the address allocator.
 #[derive(Debug, Default)]
-struct Given {
+struct AddressPool {
     last: Option<Ipv4Addr>,
-    /// When the engine was asked which are taken.
-    asked: Option<Moment>,
-    /// Those that were, and all that were given since: some of them may be free again.
+    /// When the addresses in use were last queried from the engine.
+    queried: Option<Observation>,
+    /// The addresses in use at that time plus all allocated since. Some may be free again.
     taken: BTreeSet<Ipv4Addr>,
 }
 
-/// An address that nobody else is given while this is kept.
-struct Reserved<'a> {
+/// Guard that reserves an address until it is dropped.
+struct AddressReservation<'a> {
     address: Ipv4Addr,
-    making: &'a Mutex<BTreeSet<Ipv4Addr>>,
+    reserved: &'a Mutex<BTreeSet<Ipv4Addr>>,
 }
 
-impl Drop for Reserved<'_> {
+impl Drop for AddressReservation<'_> {
     fn drop(&mut self) {
-        lock(self.making).remove(&self.address);
+        lock(self.reserved).remove(&self.address);
     }
 }
 
 impl Docker {
-    /// Starts a holder; when this returns, the pod's containers may join it.
-    pub(super) async fn hold(&self, holder: &HolderSpec) -> Result<(), RuntimeError> {
-        let mut holder = holder.clone();
-        if let Some(dns) = holder.dns.as_mut().filter(|dns| dns.as_node) {
-            resolv_conf::add_nodes(dns, &of_node(resolv_conf::FILE).await?, holder.host_network);
+    /// Starts a sandbox. When this returns, the pod's containers may join it.
+    pub(super) async fn launch_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
+        let mut sandbox = sandbox.clone();
+        if let Some(dns) = sandbox.dns.as_mut().filter(|dns| dns.inherit_from_node) {
+            resolv_conf::merge_node_config(dns, &read_node_file(resolv_conf::FILE).await?, sandbox.host_network);
         }
-        if let Some(dns) = holder.dns.as_mut().filter(|dns| dns.searches_of_node) {
-            resolv_conf::add_searches(dns, &of_node(resolv_conf::FILE).await?);
+        if let Some(dns) = sandbox.dns.as_mut().filter(|dns| dns.append_node_searches) {
+            resolv_conf::add_searches(dns, &read_node_file(resolv_conf::FILE).await?);
         }
-        if holder.host_network && !holder.hosts.is_empty() {
-            // The engine gives the node's names only to pods that have none of their own.
-            let node = of_node(etc_hosts::FILE).await?;
-            holder.hosts.splice(..0, etc_hosts::entries(&node));
+        if sandbox.host_network && !sandbox.hosts.is_empty() {
+            // The engine copies the node's hosts entries only for pods that specify none.
+            let node = read_node_file(etc_hosts::FILE).await?;
+            sandbox.hosts.splice(..0, etc_hosts::entries(&node));
         }
-        let holder = &holder;
-        if holder.host_network {
-            return self.hold_in(holder, Network::Host).await;
+        let sandbox = &sandbox;
+        if sandbox.host_network {
+            return self.launch_sandbox_in(sandbox, SandboxNetwork::Host).await;
         }
         let reserved = self.reserve().await?;
         let address = reserved.address;
-        // The node's own name servers may be on its loopback, where only the engine's resolver reaches them.
-        let as_node = holder.dns.as_ref().is_none_or(|dns| dns.servers.is_empty());
-        if as_node || self.holders.refused.load(Ordering::Relaxed) {
-            return self.hold_in(holder, Network::Engine(address)).await;
+        // The node's nameservers may be on its loopback, which only the engine's resolver can
+        // reach.
+        let uses_node_dns = sandbox.dns.as_ref().is_none_or(|dns| dns.servers.is_empty());
+        if uses_node_dns || self.sandboxes.use_engine_network.load(Ordering::Relaxed) {
+            return self.launch_sandbox_in(sandbox, SandboxNetwork::Engine(address)).await;
         }
-        match self.hold_in(holder, Network::Own(address)).await {
-            Err(RuntimeError::Refused(because)) => {
-                if self.hold_in(holder, Network::Engine(address)).await.is_err() {
-                    return Err(RuntimeError::Refused(because));
+        match self.launch_sandbox_in(sandbox, SandboxNetwork::Own(address)).await {
+            Err(RuntimeError::Rejected(because)) => {
+                if self.launch_sandbox_in(sandbox, SandboxNetwork::Engine(address)).await.is_err() {
+                    return Err(RuntimeError::Rejected(because));
                 }
-                if !self.holders.refused.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(%because, "pods start more slowly: the Docker Engine has to make their networks");
+                if !self.sandboxes.use_engine_network.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(%because, "falling back to Docker Engine network setup; pods will start more slowly");
                 }
                 Ok(())
             }
@@ -124,145 +128,153 @@ impl Docker {
         }
     }
 
-    async fn hold_in(&self, holder: &HolderSpec, network: Network) -> Result<(), RuntimeError> {
-        let body = self.of_holder(convert::holder(holder, network, &self.config, self.oom_floor));
-        let id = self.make(&name("POD", &holder.pod, holder.attempt), body).await?;
+    async fn launch_sandbox_in(&self, sandbox: &SandboxSpec, network: SandboxNetwork) -> Result<(), RuntimeError> {
+        let body = self.with_sandbox_image(convert::sandbox_body(sandbox, network, &self.config, self.oom_floor));
+        let id = self.create_or_replace(&name("POD", &sandbox.pod, sandbox.attempt), body).await?;
         let started = async {
             self.run_container(&id).await?;
             match network {
-                Network::Own(_) => self.wait_until_ready(&id).await,
-                Network::Host | Network::Engine(_) => Ok(()),
+                SandboxNetwork::Own(_) => self.wait_until_ready(&id).await,
+                SandboxNetwork::Host | SandboxNetwork::Engine(_) => Ok(()),
             }
         };
         let started = started.await;
-        if matches!((&started, network), (Err(RuntimeError::Refused(_)), Network::Own(_))) {
-            // Another one may be made in its place.
+        if matches!((&started, network), (Err(RuntimeError::Rejected(_)), SandboxNetwork::Own(_))) {
+            // Free the name for the fallback attempt.
             self.remove_container(&id).await?;
         }
         started
     }
 
-    /// A container of the holder's image. By its id: the engine reads an image that was named from its disk whenever it lists the container.
-    fn of_holder(&self, body: ContainerCreateBody) -> ContainerCreateBody {
-        let image = lock(&self.holders.image).clone().unwrap_or_else(setup::holder_image);
+    /// Sets the sandbox image on a create request. Uses the image ID, because the engine reads a
+    /// named image from disk every time it lists the container.
+    fn with_sandbox_image(&self, body: ContainerCreateBody) -> ContainerCreateBody {
+        let image = lock(&self.sandboxes.image).clone().unwrap_or_else(setup::sandbox_image);
         ContainerCreateBody { image: Some(image), ..body }
     }
 
     async fn wait_until_ready(&self, id: &str) -> Result<(), RuntimeError> {
-        match self.said(id, true).await?.as_str() {
+        match self.first_log_line(id, true).await?.as_str() {
             READY => Ok(()),
-            "" => Err(RuntimeError::Refused("the holder ended without a word".to_owned())),
-            why => Err(RuntimeError::Refused(format!("the pod's network was not made: {why}"))),
+            "" => Err(RuntimeError::Rejected("the pod sandbox exited without output".to_owned())),
+            why => Err(RuntimeError::Rejected(format!("failed to set up the pod network: {why}"))),
         }
     }
 
-    /// Whether a pod's containers may join: a holder that makes its network is in the node's until that is there.
+    /// Returns whether containers may join this sandbox. A sandbox that sets up its own network is
+    /// in the host network until that is done.
     pub(super) async fn may_be_joined(&self, inspected: &ContainerInspectResponse) -> Result<bool, RuntimeError> {
-        if !convert::makes_network(inspected) || has_given_up(inspected) {
+        if !convert::sets_up_own_network(inspected) || has_dropped_capabilities(inspected) {
             return Ok(true);
         }
-        match self.said(inspected.id.as_deref().unwrap_or_default(), false).await {
-            Ok(said) => Ok(said == READY),
-            // It was removed since.
+        match self.first_log_line(inspected.id.as_deref().unwrap_or_default(), false).await {
+            Ok(line) => Ok(line == READY),
+            // The sandbox has been removed.
             Err(RuntimeError::NotFound(_)) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// The first line that a holder wrote; `wait`: that it will write.
-    async fn said(&self, id: &str, wait: bool) -> Result<String, RuntimeError> {
+    /// Returns the first line of a sandbox's output. With `wait`, waits for it.
+    async fn first_log_line(&self, id: &str, wait: bool) -> Result<String, RuntimeError> {
         let read = async {
-            let mut parts = self.logs(id, &LogLines { follow: wait, ..LogLines::default() }).await?;
+            let mut parts = self.logs(id, &LogOptions { follow: wait, ..LogOptions::default() }).await?;
             let first = parts.next().await.transpose()?.unwrap_or_default();
             Ok(String::from_utf8_lossy(&first).trim().to_owned())
         };
-        let late = |_| timeout("making a pod's network", LOOK_UP);
-        tokio::time::timeout(LOOK_UP, read).await.map_err(late)?
+        let late = |_| timeout("setting up the pod network", QUERY_TIMEOUT);
+        tokio::time::timeout(QUERY_TIMEOUT, read).await.map_err(late)?
     }
 
-    /// Chooses an address that nobody has, and that nobody else is given until the engine shows whose it is.
-    async fn reserve(&self) -> Result<Reserved<'_>, RuntimeError> {
-        let mut given = self.holders.given.lock().await;
-        // Before the engine is asked: what is made meanwhile is in one of both.
-        let mut taken = lock(&self.holders.making).clone();
-        taken.extend(by_engine(&self.pods_network().await?));
-        let asked = given.asked.filter(|asked| lock(&self.view).was_told_since(*asked, Instant::now()));
-        let next = || ipam::next(self.config.pod_range, given.last, &(&given.taken | &taken));
-        let chosen = match asked.and_then(|_| next().ok()) {
+    /// Allocates a free address and reserves it until the engine lists its owner.
+    async fn reserve(&self) -> Result<AddressReservation<'_>, RuntimeError> {
+        let mut pool = self.sandboxes.addresses.lock().await;
+        // Read this before querying the engine, so that a concurrently created sandbox appears in
+        // at least one of the two.
+        let mut taken = lock(&self.sandboxes.reserved).clone();
+        taken.extend(engine_assigned_addresses(&self.inspect_pod_network().await?));
+        let queried = pool.queried.filter(|queried| lock(&self.cache).events_complete_since(*queried, Instant::now()));
+        let next = || ipam::next_free(self.config.pod_range, pool.last, &(&pool.taken | &taken));
+        let chosen = match queried.and_then(|_| next().ok()) {
             Some(chosen) => chosen,
-            None => self.ask_for_free(&mut given, taken).await?,
+            None => self.refresh_and_allocate(&mut pool, taken).await?,
         };
-        given.last = Some(chosen);
-        given.taken.insert(chosen);
-        lock(&self.holders.making).insert(chosen);
-        Ok(Reserved { address: chosen, making: &self.holders.making })
+        pool.last = Some(chosen);
+        pool.taken.insert(chosen);
+        lock(&self.sandboxes.reserved).insert(chosen);
+        Ok(AddressReservation { address: chosen, reserved: &self.sandboxes.reserved })
     }
 
-    /// Asks the engine which addresses are taken, beside those that are known to be, and chooses another one.
-    async fn ask_for_free(&self, given: &mut Given, mut taken: BTreeSet<Ipv4Addr>) -> Result<Ipv4Addr, RuntimeError> {
-        let asked = lock(&self.view).moment(Instant::now());
-        let holders = self.addressed().await?;
-        taken.extend(holders.iter().filter(|holder| !has_ended(holder)).filter_map(address_of));
-        // A process that begins goes on where the last one ended.
-        let newest = || holders.first().and_then(address_of);
-        let chosen = ipam::next(self.config.pod_range, given.last.or_else(newest), &taken)?;
-        (given.asked, given.taken) = (Some(asked), taken);
+    /// Queries the addresses in use, adds `taken`, and chooses a free one.
+    async fn refresh_and_allocate(
+        &self,
+        pool: &mut AddressPool,
+        mut taken: BTreeSet<Ipv4Addr>,
+    ) -> Result<Ipv4Addr, RuntimeError> {
+        let queried = lock(&self.cache).tick(Instant::now());
+        let sandboxes = self.list_sandboxes().await?;
+        taken.extend(sandboxes.iter().filter(|sandbox| !has_exited(sandbox)).filter_map(address_of));
+        // After a restart, continue from the newest sandbox's address.
+        let newest = || sandboxes.first().and_then(address_of);
+        let chosen = ipam::next_free(self.config.pod_range, pool.last.or_else(newest), &taken)?;
+        (pool.queried, pool.taken) = (Some(queried), taken);
         Ok(chosen)
     }
 
-    async fn pods_network(&self) -> Result<NetworkInspect, RuntimeError> {
+    async fn inspect_pod_network(&self) -> Result<NetworkInspect, RuntimeError> {
         let name = &self.config.network;
-        self.call("looking who uses the pods' network", LOOK_UP, async |client| {
+        self.call("inspecting the pod network", QUERY_TIMEOUT, async |client| {
             client.inspect_network(name, None::<InspectNetworkOptions>).await
         })
         .await
     }
 
-    /// All holders that were given an address here, the newest first; also those of other clusters, which may use the same network.
-    async fn addressed(&self) -> Result<Vec<ContainerSummary>, RuntimeError> {
-        self.addressed_in(&[self.config.pod_range]).await
+    /// Lists the sandboxes with an address in this node's range, newest first. Includes other
+    /// clusters, which may share the network.
+    async fn list_sandboxes(&self) -> Result<Vec<ContainerSummary>, RuntimeError> {
+        self.list_sandboxes_in(&[self.config.pod_range]).await
     }
 
-    /// Whether a pod still has an address of one of these ranges, whichever cluster's it is.
+    /// Returns whether a pod of any cluster still has an address in one of these ranges.
     pub(super) async fn any_runs_in(&self, ranges: &[Ipv4Net]) -> Result<bool, RuntimeError> {
-        Ok(!self.addressed_in(ranges).await?.iter().all(has_ended))
+        Ok(!self.list_sandboxes_in(ranges).await?.iter().all(has_exited))
     }
 
-    async fn addressed_in(&self, ranges: &[Ipv4Net]) -> Result<Vec<ContainerSummary>, RuntimeError> {
+    async fn list_sandboxes_in(&self, ranges: &[Ipv4Net]) -> Result<Vec<ContainerSummary>, RuntimeError> {
         let filters = HashMap::from([("label", vec![convert::ADDRESS.to_owned()])]);
         let options = || ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        let look_up = self.call("looking which addresses are taken", LOOK_UP, async |client| {
-            client.list_containers(Some(options())).await
-        });
-        let mut holders = look_up.await?;
+        let listing = self
+            .call("listing pod addresses", QUERY_TIMEOUT, async |client| client.list_containers(Some(options())).await);
+        let mut sandboxes = listing.await?;
         let is_in = |address: Ipv4Addr| ranges.iter().any(|range| range.contains(&address));
-        holders.retain(|holder| address_of(holder).is_some_and(is_in));
-        Ok(holders)
+        sandboxes.retain(|sandbox| address_of(sandbox).is_some_and(is_in));
+        Ok(sandboxes)
     }
 
     fn anchor_name(&self) -> String {
         format!("{}_anchor", self.config.network)
     }
 
-    /// Sees to it that the engine knows the pods' network is in use: `docker network prune` would take away the bridge beneath all pods. Whether
-    /// that was done.
+    /// Ensures that the anchor is running, and returns whether that succeeded. Without it,
+    /// `docker network prune` would remove the bridge of all pods.
     ///
-    /// It takes the engine as long as a whole pod, since it makes the network: so it is done when no pod waits for the engine.
-    pub(super) async fn anchor(&self) -> bool {
-        if self.holders.refused.load(Ordering::Relaxed) {
+    /// The engine sets up the anchor's network, which takes as long as starting a pod. This is
+    /// therefore called when no pod is waiting for the engine.
+    pub(super) async fn ensure_anchor(&self) -> bool {
+        if self.sandboxes.use_engine_network.load(Ordering::Relaxed) {
             return true;
         }
-        let made = self.make_anchor().await;
-        if let Err(error) = &made {
-            tracing::warn!(%error, "`docker network prune` would cut off the pods of this node");
+        let result = self.create_anchor().await;
+        if let Err(error) = &result {
+            tracing::warn!(%error, "failed to start the network anchor; `docker network prune` would disconnect this node's pods");
         }
-        made.is_ok()
+        result.is_ok()
     }
 
-    async fn make_anchor(&self) -> Result<(), RuntimeError> {
-        let _alone = self.holders.anchoring.lock().await;
-        if self.addressed().await?.iter().all(has_ended) {
-            // None does, or not yet.
+    async fn create_anchor(&self) -> Result<(), RuntimeError> {
+        let _guard = self.sandboxes.anchor_lock.lock().await;
+        if self.list_sandboxes().await?.iter().all(has_exited) {
+            // No pod uses the network.
             return Ok(());
         }
         let name = self.anchor_name();
@@ -274,102 +286,104 @@ impl Docker {
             Err(error) => return Err(error),
         }
         let reserved = self.reserve().await?;
-        let body = self.of_holder(convert::anchor(&self.config, reserved.address, self.oom_floor));
-        let id = self.make(&name, body).await?;
+        let body = self.with_sandbox_image(convert::anchor_body(&self.config, reserved.address, self.oom_floor));
+        let id = self.create_or_replace(&name, body).await?;
         self.run_container(&id).await?;
         drop(reserved);
-        // The pods that it was made for may have ended meanwhile.
-        self.release().await
+        // The last pod may have exited in the meantime.
+        self.release_network().await
     }
 
-    /// Lets go of the pods' network after the last pod.
-    pub(super) async fn release(&self) -> Result<(), RuntimeError> {
-        let _given = self.holders.given.lock().await;
-        let is_used = !lock(&self.holders.making).is_empty() || lock(&self.view).has_address();
-        if is_used || !self.addressed().await?.iter().all(has_ended) {
+    /// Removes the anchor if no pod uses the network any more.
+    pub(super) async fn release_network(&self) -> Result<(), RuntimeError> {
+        let _pool = self.sandboxes.addresses.lock().await;
+        let is_used = !lock(&self.sandboxes.reserved).is_empty() || lock(&self.cache).has_address();
+        if is_used || !self.list_sandboxes().await?.iter().all(has_exited) {
             return Ok(());
         }
         self.remove_anchor().await
     }
 
-    /// Has nobody use the pods' network for pods that there are no more.
+    /// Removes the anchor, so that it no longer keeps the pod network in use.
     pub(super) async fn remove_anchor(&self) -> Result<(), RuntimeError> {
         self.remove_container(&self.anchor_name()).await
     }
 
     pub(super) async fn run_container(&self, id: &str) -> Result<(), RuntimeError> {
-        // Whoever has it started looks at it then, and need not be told.
+        // Suppress the start event, because the caller relists afterwards.
         lock(&self.starting).insert(id.to_owned());
-        let started =
-            self.call("starting a container", MAKE, async |client| client.start_container(id, None).await).await;
+        let started = self
+            .call("starting a container", OPERATION_TIMEOUT, async |client| client.start_container(id, None).await)
+            .await;
         if started.is_err() {
             lock(&self.starting).remove(id);
         }
-        lock(&self.view).change(id);
-        // The list of the engine goes on to show it as one that nobody has started.
-        if matches!(started, Err(RuntimeError::Refused(_)))
+        lock(&self.cache).invalidate(id);
+        // After a failed start, the engine's list still shows the container as merely created.
+        if matches!(started, Err(RuntimeError::Rejected(_)))
             && let Ok(inspected) = self.inspect(id).await
             && convert::never_ran(&inspected)
         {
-            lock(&self.view).learn(id, self.known(&inspected));
+            lock(&self.cache).store_out_of_band(id, self.cache_entry(&inspected));
         }
         started
     }
 
-    /// Whether a container is a holder that has just been started here, and has not said that its network is ready.
-    pub(super) fn is_beginning(&self, listed: &ContainerSummary) -> bool {
-        let begins = |address: Ipv4Addr| lock(&self.holders.making).contains(&address);
-        listed.state == Some(ContainerSummaryStateEnum::RUNNING) && address_of(listed).is_some_and(begins)
+    /// Returns whether the container is a sandbox that this process has just started and whose
+    /// network is not ready yet.
+    pub(super) fn is_sandbox_starting(&self, listed: &ContainerSummary) -> bool {
+        let is_reserved = |address: Ipv4Addr| lock(&self.sandboxes.reserved).contains(&address);
+        listed.state == Some(ContainerSummaryStateEnum::RUNNING) && address_of(listed).is_some_and(is_reserved)
     }
 }
 
-/// What the node says in a file about how it resolves names; empty if there is none.
-async fn of_node(file: &'static str) -> Result<String, RuntimeError> {
+/// Reads one of the node's name resolution files. Returns an empty string if it does not exist.
+async fn read_node_file(file: &'static str) -> Result<String, RuntimeError> {
     blocking(move || {
-        text(Path::new(file))
-            .map_err(|error| RuntimeError::Machine { what: format!("{file} was not read"), because: error.to_string() })
+        read_lossy(Path::new(file))
+            .map_err(|error| RuntimeError::Host { what: format!("failed to read {file}"), because: error.to_string() })
     })
     .await
 }
 
-/// What is in a file that people write by hand, maybe in another encoding: no pod is to wait until somebody corrects a comment.
-fn text(file: &Path) -> io::Result<String> {
-    let written = volume::present(fs::read(file))?.unwrap_or_default();
+/// Reads a hand-edited file lossily, so that a comment in another encoding does not block pods.
+fn read_lossy(file: &Path) -> io::Result<String> {
+    let written = volume::if_exists(fs::read(file))?.unwrap_or_default();
     Ok(String::from_utf8_lossy(&written).into_owned())
 }
 
-/// Whether a holder has given up its capabilities, which is the last thing it does before it says `ready`. What it said may be gone:
-/// people empty logs to make room.
-fn has_given_up(holder: &ContainerInspectResponse) -> bool {
-    let pid = holder.state.as_ref().and_then(|state| i32::try_from(state.pid?).ok());
+/// Returns whether a sandbox has dropped its capabilities, its last step before printing `ready`.
+/// The log alone is unreliable, because operators truncate logs to free space.
+fn has_dropped_capabilities(sandbox: &ContainerInspectResponse) -> bool {
+    let pid = sandbox.state.as_ref().and_then(|state| i32::try_from(state.pid?).ok());
     let process = pid.and_then(|pid| Process::new(pid).ok());
-    // Its number may be another's by now.
-    process.zip(holder.id.as_ref()).is_some_and(|(process, id)| {
-        stats::is_of(&process, id).unwrap_or(false) && process.status().is_ok_and(|status| status.capprm == 0)
+    // The PID may have been reused.
+    process.zip(sandbox.id.as_ref()).is_some_and(|(process, id)| {
+        stats::belongs_to(&process, id).unwrap_or(false) && process.status().is_ok_and(|status| status.capprm == 0)
     })
 }
 
-/// Whether a holder has not given up its capabilities, by its processes: nothing else tells of one that the engine does not inspect. Blocks while it
-/// reads `/proc`.
+/// Returns whether a sandbox's processes still have capabilities. This is the only indication when
+/// the engine cannot inspect it. Blocks while reading `/proc`.
 pub(super) fn has_capabilities(id: &str) -> bool {
     let can = |process: &Process| process.status().is_ok_and(|status| status.capprm != 0);
     let mut processes = all_processes().into_iter().flatten().flatten();
-    processes.any(|process| stats::is_of(&process, id).unwrap_or(false) && can(&process))
+    processes.any(|process| stats::belongs_to(&process, id).unwrap_or(false) && can(&process))
 }
 
-/// The addresses that the engine itself gave to containers in a network.
-fn by_engine(network: &NetworkInspect) -> impl Iterator<Item = Ipv4Addr> {
+/// Returns the addresses that the engine itself assigned in a network.
+fn engine_assigned_addresses(network: &NetworkInspect) -> impl Iterator<Item = Ipv4Addr> {
     let containers = network.containers.iter().flatten();
     containers.filter_map(|(_, container)| container.ipv4_address.as_ref()?.split('/').next()?.parse().ok())
 }
 
-fn address_of(holder: &ContainerSummary) -> Option<Ipv4Addr> {
-    holder.labels.as_ref()?.get(convert::ADDRESS)?.parse().ok()
+fn address_of(sandbox: &ContainerSummary) -> Option<Ipv4Addr> {
+    sandbox.labels.as_ref()?.get(convert::ADDRESS)?.parse().ok()
 }
 
-/// Whether it holds no network any more.
-fn has_ended(holder: &ContainerSummary) -> bool {
-    matches!(holder.state, Some(ContainerSummaryStateEnum::EXITED | ContainerSummaryStateEnum::DEAD))
+/// Returns whether the sandbox has exited and so holds no network.
+fn has_exited(sandbox: &ContainerSummary) -> bool {
+    matches!(sandbox.state, Some(ContainerSummaryStateEnum::EXITED | ContainerSummaryStateEnum::DEAD))
 }
 
 #[cfg(test)]
@@ -377,10 +391,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_names_are_known_also_where_a_comment_is_not_in_utf_8() {
+    fn hosts_file_with_non_utf8_comment_is_parsed() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), b"127.0.1.1 n1 # caf\xe9\n").unwrap();
-        let node = text(file.path()).unwrap();
+        let node = read_lossy(file.path()).unwrap();
         assert_eq!(etc_hosts::entries(&node).collect::<Vec<_>>(), [("n1".to_owned(), "127.0.1.1".to_owned())]);
     }
 }

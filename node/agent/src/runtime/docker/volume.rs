@@ -1,11 +1,14 @@
-//! A pod's volumes on the node's disk, or in its memory: `<dir>/pods/<uid>/<volume>`; and persistent ones, which outlive their pods:
-//! `<dir>/volumes/<name>`. Parts of them that containers see are in `subpath`.
+//! Pod volumes on the node's disk or in tmpfs, and persistent volumes.
 //!
-//! Files are written beside those that are read and swapped by renaming one link, as Kubernetes does: a container sees all of the old
-//! ones or all of the new ones.
+//! A pod's own volumes are at `<dir>/pods/<uid>/<volume>`, and persistent ones at
+//! `<dir>/volumes/<name>`. Subpath mounts are handled in `subpath`.
 //!
-//! Invariant: what is secret is written to memory only; with a pod nothing outside of its own directory is removed, and a persistent volume
-//! only by its name. One that is gone is never taken for one that is new.
+//! As in Kubernetes, files are written to a new directory and published by renaming one symbolic
+//! link, so a container sees each update atomically.
+//!
+//! Invariant: secrets are written only to tmpfs. Removing a pod deletes nothing outside its own
+//! directory, and a persistent volume is removed only by name. A missing persistent volume is never
+//! recreated as an empty one.
 
 pub(crate) mod disk_usage;
 pub(crate) mod fs_group;
@@ -22,39 +25,41 @@ use std::{
 
 use nix::mount::MsFlags;
 
-use self::fs_group::{May, Root};
-use crate::runtime::{File, Group, RuntimeError, Volume, VolumeSource};
+use self::fs_group::{GroupAccess, RemappedRoot};
+use crate::runtime::{File, FsGroup, RuntimeError, Volume, VolumeSource};
 
-/// The link that is swapped.
+/// The symbolic link to the current version of the files.
 const DATA: &str = "..data";
-/// What the mark of a persistent volume begins with that was given to its pod's group; the volume's name in the pod follows.
-const GIVEN: &str = ".given-";
-/// The most bytes that secrets of one volume take in memory: a projected one may gather many, and has each twice while they change.
+/// Prefix of the marker file which records that `fsGroup` was applied to a persistent volume. The
+/// volume's name in the pod follows.
+const FS_GROUP_MARKER_PREFIX: &str = ".given-";
+/// Size of a secret volume's tmpfs. A projected volume may combine many secrets and holds each
+/// twice during an update.
 const SECRET_SIZE: u64 = 64 << 20;
 
-/// Makes a pod's volumes, or brings their files up to date. What is made belongs to `root`.
+/// Creates a pod's volumes or updates their files. New files belong to `root`.
 pub(super) fn mount(
     dir: &Path,
     uid: &str,
     volumes: &[Volume],
-    root: Root,
+    root: RemappedRoot,
 ) -> Result<BTreeMap<String, String>, RuntimeError> {
     let (mut paths, mut failed) = (BTreeMap::new(), None);
     for volume in volumes {
-        let made = match &volume.source {
+        let result = match &volume.source {
             VolumeSource::Persistent { volume: name } => persistent(dir, name, root).and_then(|path| {
-                give_once(&pod_dir(dir, uid)?, volume, &path)?;
+                apply_fs_group_once(&pod_dir(dir, uid)?, volume, &path)?;
                 Ok(path)
             }),
-            _ => pod_dir(dir, uid).and_then(|pod| make(&pod, volume, root)),
+            _ => pod_dir(dir, uid).and_then(|pod| set_up(&pod, volume, root)),
         };
-        let made = made.map_err(|error| RuntimeError::Machine {
+        let result = result.map_err(|error| RuntimeError::Host {
             what: format!("MountVolume.SetUp failed for volume {:?} ", volume.name),
             because: error.to_string(),
         });
-        match made {
+        match result {
             Ok(path) => drop(paths.insert(volume.name.clone(), path.to_string_lossy().into_owned())),
-            // The files of the others are brought up to date all the same: a device of the node may be away for long.
+            // Still update the other volumes, because a host device may be missing for a long time.
             Err(error) => failed = failed.or(Some(error)),
         }
     }
@@ -65,10 +70,10 @@ pub(super) fn mount(
 pub(super) fn unmount(dir: &Path, uid: &str) -> Result<(), RuntimeError> {
     let clear = || {
         subpath::unmount(dir, uid)?;
-        submounts::remove_around(&pod_dir(dir, uid)?)
+        submounts::unmount_and_remove(&pod_dir(dir, uid)?)
     };
-    clear().map_err(|error: io::Error| RuntimeError::Machine {
-        what: format!("the volumes of pod {uid} were not removed"),
+    clear().map_err(|error: io::Error| RuntimeError::Host {
+        what: format!("failed to remove the volumes of pod {uid}"),
         because: error.to_string(),
     })
 }
@@ -76,26 +81,26 @@ pub(super) fn unmount(dir: &Path, uid: &str) -> Result<(), RuntimeError> {
 /// Removes a persistent volume and all that is in it.
 pub(super) fn remove(dir: &Path, name: &str) -> Result<(), RuntimeError> {
     let clear = || {
-        submounts::remove_around(&volumes_dir(dir).join(component(name)?))?;
-        present(fs::remove_file(note(dir, name))).map(drop)
+        submounts::unmount_and_remove(&volumes_dir(dir).join(component(name)?))?;
+        if_exists(fs::remove_file(created_marker(dir, name))).map(drop)
     };
-    clear().map_err(|error: io::Error| RuntimeError::Machine {
-        what: format!("persistent volume {name} was not removed"),
+    clear().map_err(|error: io::Error| RuntimeError::Host {
+        what: format!("failed to remove persistent volume {name}"),
         because: error.to_string(),
     })
 }
 
-/// The uids of pods that have volumes.
+/// Returns the UIDs of the pods that have volumes.
 pub(super) fn mounted(dir: &Path) -> Result<Vec<String>, RuntimeError> {
     let read = || {
         let mut uids = BTreeSet::new();
-        for entry in present(fs::read_dir(dir.join("pods")))?.into_iter().flatten() {
+        for entry in if_exists(fs::read_dir(dir.join("pods")))?.into_iter().flatten() {
             uids.extend(entry?.file_name().into_string().ok());
         }
         Ok(uids.into_iter().collect())
     };
-    read().map_err(|error: io::Error| RuntimeError::Machine {
-        what: "the volumes of earlier pods were not found".to_owned(),
+    read().map_err(|error: io::Error| RuntimeError::Host {
+        what: "failed to list existing pod volumes".to_owned(),
         because: error.to_string(),
     })
 }
@@ -108,59 +113,62 @@ fn volumes_dir(dir: &Path) -> PathBuf {
     dir.join("volumes")
 }
 
-/// Says that a persistent volume was made. It is not beside that, since people give volumes a disk of their own.
-fn note(dir: &Path, name: &str) -> PathBuf {
+/// Returns the marker which records that a persistent volume was created. It is stored apart,
+/// because operators may mount a separate disk for the volumes.
+fn created_marker(dir: &Path, name: &str) -> PathBuf {
     dir.join("made").join(name)
 }
 
-/// A persistent volume, made if there never was one.
-fn persistent(dir: &Path, name: &str, root: Root) -> io::Result<PathBuf> {
+/// Returns a persistent volume's directory, creating it if it never existed.
+fn persistent(dir: &Path, name: &str, root: RemappedRoot) -> io::Result<PathBuf> {
     let volumes = volumes_dir(dir);
     let path = volumes.join(component(name)?);
-    let note = note(dir, name);
+    let marker = created_marker(dir, name);
     if !path.is_dir() {
-        if note.exists() {
-            // A database that found nothing would begin anew, and be taken for the one with the data.
-            let hint = "mount its disk, or make the directory to begin without its data";
-            return Err(io::Error::other(format!("{} is gone: {hint}", path.display())));
+        if marker.exists() {
+            // A database would initialise an empty directory and be mistaken for the one with the
+            // data.
+            let hint = "mount its disk, or create the directory to start without its data";
+            return Err(io::Error::other(format!("{} is missing: {hint}", path.display())));
         }
         directory(&path, 0o777)?;
-        root.own(&path)?;
-        // What a pod syncs in it must be found again after a loss of power.
+        root.assign_owner(&path)?;
+        // Sync the parents, so that data which a pod fsyncs is reachable after a power loss.
         for parent in [&volumes, dir] {
             fs::File::open(parent)?.sync_all()?;
         }
     }
-    // Of one that an earlier version made, nothing says so yet.
-    if !note.exists() {
+    // Volumes created by earlier releases have no marker yet.
+    if !marker.exists() {
         fs::create_dir_all(dir.join("made"))?;
-        fs::File::create(note)?;
+        fs::File::create(marker)?;
     }
     Ok(path)
 }
 
-/// Gives a persistent volume to the group of a pod that gets it: once, since its containers may change what they were given.
-fn give_once(pod: &Path, volume: &Volume, path: &Path) -> io::Result<()> {
+/// Applies `fsGroup` to a persistent volume once per pod, because its containers may change
+/// ownership afterwards.
+fn apply_fs_group_once(pod: &Path, volume: &Volume, path: &Path) -> io::Result<()> {
     let Some(group) = volume.group else { return Ok(()) };
-    let given = pod.join(format!("{GIVEN}{}", component(&volume.name)?));
-    if !given.exists() {
-        fs_group::give(path, group, May::Write)?;
+    let applied = pod.join(format!("{FS_GROUP_MARKER_PREFIX}{}", component(&volume.name)?));
+    if !applied.exists() {
+        fs_group::apply(path, group, GroupAccess::Write)?;
         fs::create_dir_all(pod)?;
-        fs::File::create(given)?;
+        fs::File::create(applied)?;
     }
     Ok(())
 }
 
-/// A name that stays where it is put.
+/// Checks that a name is a single path component that does not start with a dot.
 pub(super) fn component(name: &str) -> io::Result<&str> {
     if name.is_empty() || name.starts_with('.') || name.contains('/') {
-        return Err(io::Error::other(format!("`{name}` is no name of a directory")));
+        return Err(io::Error::other(format!("`{name}` is not a valid directory name")));
     }
     Ok(name)
 }
 
-/// What is not there is nothing.
-pub(super) fn present<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+/// Converts `NotFound` to `None`.
+pub(super) fn if_exists<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -168,29 +176,32 @@ pub(super) fn present<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn make(pod: &Path, volume: &Volume, root: Root) -> io::Result<PathBuf> {
+fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf> {
     let path = pod.join(component(&volume.name)?);
     match &volume.source {
-        VolumeSource::Host { path, kind } => return host(Path::new(path), kind),
-        VolumeSource::Persistent { .. } => return Err(io::Error::other("it is not the pod's own")),
+        VolumeSource::Host { path, kind } => return check_host_path(Path::new(path), kind),
+        VolumeSource::Persistent { .. } => {
+            return Err(io::Error::other("a persistent volume cannot be created in the pod directory"));
+        }
         VolumeSource::Empty { memory: true, size } => {
             let (mode, group) = volume.group.map_or((0o777, None), |group| (0o2777, Some(group.id)));
-            in_memory(&path, *size, mode, group, root)?;
+            mount_tmpfs(&path, *size, mode, group, root)?;
         }
-        // Once it is made, its containers say who may use it: it appears as a whole, and is left alone.
+        // The directory is created atomically and never touched again, because containers may
+        // change its permissions.
         VolumeSource::Empty { memory: false, .. } if path.exists() => {}
         VolumeSource::Empty { memory: false, .. } => {
             let new = pod.join(format!(".new-{}", volume.name));
             directory(&new, 0o777)?;
-            root.own(&new)?;
+            root.assign_owner(&new)?;
             if let Some(group) = volume.group {
-                fs_group::give(&new, group, May::Write)?;
+                fs_group::apply(&new, group, GroupAccess::Write)?;
             }
             fs::rename(new, &path)?;
         }
         VolumeSource::Files { files, secret } => {
             if *secret {
-                in_memory(&path, Some(SECRET_SIZE), 0o755, None, root)?;
+                mount_tmpfs(&path, Some(SECRET_SIZE), 0o755, None, root)?;
             } else {
                 directory(&path, 0o755)?;
             }
@@ -208,8 +219,8 @@ fn directory(path: &Path, mode: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a directory in memory, which belongs to a group. One that is there stays as it is.
-fn in_memory(path: &Path, size: Option<u64>, mode: u32, group: Option<u32>, root: Root) -> io::Result<()> {
+/// Mounts a tmpfs owned by `group`, unless one is already mounted.
+fn mount_tmpfs(path: &Path, size: Option<u64>, mode: u32, group: Option<u32>, root: RemappedRoot) -> io::Result<()> {
     fs::create_dir_all(path)?;
     if !is_mount(path)? {
         let size = size.map_or_else(String::new, |size| format!(",size={size}"));
@@ -217,25 +228,25 @@ fn in_memory(path: &Path, size: Option<u64>, mode: u32, group: Option<u32>, root
         let options = format!("mode={mode:o}{size}{group}");
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         nix::mount::mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options.as_str()))?;
-        root.own(path)?;
+        root.assign_owner(path)?;
     }
     Ok(())
 }
 
-/// Whether a directory is another file system than the one it is in.
+/// Returns whether a directory is on a different file system than its parent.
 pub(super) fn is_mount(path: &Path) -> io::Result<bool> {
-    let (Some(own), Some(parent)) = (present(fs::symlink_metadata(path))?, path.parent()) else { return Ok(false) };
+    let (Some(own), Some(parent)) = (if_exists(fs::symlink_metadata(path))?, path.parent()) else { return Ok(false) };
     Ok(own.is_dir() && own.dev() != fs::metadata(parent)?.dev())
 }
 
-/// Writes files so that they appear all at once.
-fn write(volume: &Path, files: &BTreeMap<String, File>, group: Option<Group>, root: Root) -> io::Result<()> {
+/// Writes the files so that they all appear atomically.
+fn write(volume: &Path, files: &BTreeMap<String, File>, group: Option<FsGroup>, root: RemappedRoot) -> io::Result<()> {
     let version = format!("..{:08x}", fingerprint(files));
     let new = volume.join(&version);
-    let current = present(fs::read_link(volume.join(DATA)))?;
-    if current.as_deref() != Some(Path::new(&version)) || !holds(&new, files) {
-        // A version that was cut off in the middle is begun again.
-        present(fs::remove_dir_all(&new))?;
+    let current = if_exists(fs::read_link(volume.join(DATA)))?;
+    if current.as_deref() != Some(Path::new(&version)) || !is_intact(&new, files) {
+        // Discard a partially written version.
+        if_exists(fs::remove_dir_all(&new))?;
         fs::create_dir(&new)?;
         fs::set_permissions(&new, fs::Permissions::from_mode(0o755))?;
         for (name, file) in files {
@@ -245,22 +256,23 @@ fn write(volume: &Path, files: &BTreeMap<String, File>, group: Option<Group>, ro
             }
             fs::write(&path, &file.content)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(file.mode))?;
-            root.own(&path)?;
+            root.assign_owner(&path)?;
         }
         if let Some(group) = group {
-            fs_group::give(&new, group, May::Read)?;
+            fs_group::apply(&new, group, GroupAccess::Read)?;
         }
         let next = volume.join("..data_next");
-        present(fs::remove_file(&next))?;
+        if_exists(fs::remove_file(&next))?;
         symlink(&version, &next)?;
         fs::rename(&next, volume.join(DATA))?;
     }
 
-    // Also where nothing is new: whoever made the links last may have been killed, or had no room for them.
+    // Check the links even if nothing changed, because a crash or a full disk may have interrupted
+    // the last attempt.
     let names: BTreeSet<&str> = files.keys().filter_map(|name| name.split('/').next()).collect();
     for name in &names {
         let link = volume.join(name);
-        if present(fs::symlink_metadata(&link))?.is_none() {
+        if if_exists(fs::symlink_metadata(&link))?.is_none() {
             symlink(Path::new(DATA).join(name), &link)?;
         }
     }
@@ -276,8 +288,9 @@ fn write(volume: &Path, files: &BTreeMap<String, File>, group: Option<Group>, ro
     Ok(())
 }
 
-/// Whether a version has in it what was written. After a loss of power, its files may be there and empty.
-fn holds(version: &Path, files: &BTreeMap<String, File>) -> bool {
+/// Returns whether a version directory has the expected contents. After a power loss, files may
+/// exist but be empty.
+fn is_intact(version: &Path, files: &BTreeMap<String, File>) -> bool {
     files.iter().all(|(name, file)| fs::read(version.join(name)).is_ok_and(|content| file.content == content))
 }
 
@@ -293,9 +306,9 @@ fn fingerprint(files: &BTreeMap<String, File>) -> u32 {
     hasher.finalize()
 }
 
-/// A path of the node, if it is what the pod says it is. The kinds are Kubernetes'.
-fn host(path: &Path, kind: &str) -> io::Result<PathBuf> {
-    let found = present(fs::metadata(path))?;
+/// Checks a host path against its Kubernetes `hostPath` type, and creates it if the type allows.
+fn check_host_path(path: &Path, kind: &str) -> io::Result<PathBuf> {
+    let found = if_exists(fs::metadata(path))?;
     let right = match kind {
         "" | "DirectoryOrCreate" if found.is_none() => {
             fs::create_dir_all(path)?;
@@ -329,7 +342,7 @@ mod tests {
     use super::*;
 
     fn mount(dir: &Path, uid: &str, volumes: &[Volume]) -> Result<BTreeMap<String, String>, RuntimeError> {
-        super::mount(dir, uid, volumes, Root::default())
+        super::mount(dir, uid, volumes, RemappedRoot::default())
     }
 
     fn files(list: &[(&str, &str)]) -> VolumeSource {
@@ -344,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_brought_up_to_date_although_another_volume_of_the_pod_is_away() {
+    fn files_are_updated_when_another_volume_fails() {
         let dir = tempfile::tempdir().unwrap();
         let device = dir.path().join("device");
         fs::write(&device, "").unwrap();
@@ -361,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn files_change_all_at_once_and_what_is_gone_goes() {
+    fn update_is_atomic_and_removes_old_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = mounted_at(dir.path(), files(&[("a", "1"), ("sub/b", "2")]));
         assert_eq!(fs::read_to_string(path.join("sub/b")).unwrap(), "2");
@@ -375,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_files_are_left_alone() {
+    fn unchanged_files_are_not_rewritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = mounted_at(dir.path(), files(&[("a", "1")]));
         let before = fs::metadata(path.join("a")).unwrap().ino();
@@ -384,23 +397,23 @@ mod tests {
     }
 
     #[test]
-    fn files_are_whole_after_a_kill_a_full_disk_or_a_loss_of_power() {
+    fn files_are_repaired_after_interrupted_write() {
         let dir = tempfile::tempdir().unwrap();
         let mount = || mounted_at(dir.path(), files(&[("a", "1"), ("b", "2")]));
         let path = mount();
         let read = || ["a", "b"].map(|name| fs::read_to_string(path.join(name)).unwrap_or_default());
-        // It did not come to the last link.
+        // Simulate a crash before the last link was created.
         fs::remove_file(path.join("b")).unwrap();
         mount();
         assert_eq!(read(), ["1", "2"]);
-        // The names were on the disk, and what is in the files was not yet.
+        // Simulate a power loss that persisted the names but not the contents.
         fs::write(path.join("a"), "").unwrap();
         mount();
         assert_eq!(read(), ["1", "2"]);
     }
 
     #[test]
-    fn a_pods_volumes_go_with_it_and_a_path_of_the_node_stays() {
+    fn unmount_removes_own_volumes_but_not_host_paths() {
         let dir = tempfile::tempdir().unwrap();
         let host = dir.path().join("host");
         fs::create_dir(&host).unwrap();
@@ -410,7 +423,7 @@ mod tests {
             Volume {
                 name: "host".into(),
                 source: VolumeSource::Host { path: host.display().to_string(), kind: "Directory".into() },
-                group: Some(Group { id: 4321, always: true }),
+                group: Some(FsGroup { id: 4321, always: true }),
             },
         ];
         let paths = mount(dir.path(), "uid-1", &volumes).unwrap();
@@ -423,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mounted_in_a_volume_is_no_part_of_it_and_stays_when_it_goes() {
+    fn nested_mount_contents_survive_volume_removal() {
         let dir = tempfile::tempdir().unwrap();
         let share = dir.path().join("share");
         fs::create_dir(&share).unwrap();
@@ -431,10 +444,10 @@ mod tests {
         let own = mounted_at(dir.path(), VolumeSource::Empty { memory: false, size: None });
         let lasting = mounted_at(dir.path(), VolumeSource::Persistent { volume: "rows".into() });
         for volume in [&own, &lasting] {
-            let place = volume.join("my share");
-            fs::create_dir(&place).unwrap();
-            nix::mount::mount(Some(&share), &place, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
-            assert!(place.join("kept").exists());
+            let mount_point = volume.join("my share");
+            fs::create_dir(&mount_point).unwrap();
+            nix::mount::mount(Some(&share), &mount_point, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+            assert!(mount_point.join("kept").exists());
         }
         unmount(dir.path(), "uid-1").unwrap();
         remove(dir.path(), "rows").unwrap();
@@ -442,40 +455,44 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_directory_belongs_to_its_pods_group_and_stays_as_its_containers_have_it() {
+    fn empty_dir_gets_fs_group_and_keeps_changed_modes() {
         let dir = tempfile::tempdir().unwrap();
         for memory in [false, true] {
-            let made = || {
+            let result = || {
                 let source = VolumeSource::Empty { memory, size: None };
-                let volume = Volume { name: "data".into(), source, group: Some(Group { id: 4321, always: true }) };
+                let volume = Volume { name: "data".into(), source, group: Some(FsGroup { id: 4321, always: true }) };
                 PathBuf::from(&mount(dir.path(), "uid-1", &[volume]).unwrap()["data"])
             };
-            let seen = |path: &Path| {
+            let gid_and_mode = |path: &Path| {
                 let metadata = fs::metadata(path).unwrap();
                 (metadata.gid(), metadata.permissions().mode() & 0o7777)
             };
-            let data = made();
-            assert_eq!(seen(&data), (4321, 0o2777));
+            let data = result();
+            assert_eq!(gid_and_mode(&data), (4321, 0o2777));
             let key = data.join("key");
             fs::write(&key, "secret").unwrap();
             for (path, mode) in [(&key, 0o600), (&data, 0o700)] {
                 fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
             }
-            made();
-            assert_eq!((seen(&data).1, seen(&key).1), (0o700, 0o600), "a config map of its pod has changed");
+            result();
+            assert_eq!(
+                (gid_and_mode(&data).1, gid_and_mode(&key).1),
+                (0o700, 0o600),
+                "a remount should not reset the modes"
+            );
             unmount(dir.path(), "uid-1").unwrap();
         }
     }
 
     #[test]
-    fn where_containers_have_users_of_their_own_volumes_belong_to_their_root_and_to_their_groups() {
+    fn userns_remap_shifts_volume_owner_and_group() {
         let dir = tempfile::tempdir().unwrap();
         let engine = |option: &str| SystemInfo {
             docker_root_dir: Some("/var/lib/docker/100000.200000".into()),
             security_options: Some(vec!["name=seccomp,profile=default".into(), option.into()]),
             ..SystemInfo::default()
         };
-        let root = Root::of(&engine("name=userns"));
+        let root = RemappedRoot::from_engine_info(&engine("name=userns"));
         let secret = VolumeSource::Files {
             files: [("key".to_owned(), File { content: "".into(), mode: 0o400 })].into(),
             secret: true,
@@ -483,27 +500,31 @@ mod tests {
         let [memory, disk] = [true, false].map(|memory| VolumeSource::Empty { memory, size: None });
         let kept = VolumeSource::Persistent { volume: "kept".into() };
         let sources = [("secret", secret), ("memory", memory), ("disk", disk), ("kept", kept)];
-        for (group, expected) in [(None, 200_000), (Some(Group { id: 4321, always: true }), 204_321)] {
+        for (group, expected) in [(None, 200_000), (Some(FsGroup { id: 4321, always: true }), 204_321)] {
             let volumes =
-                sources.clone().map(|(name, source)| root.on_node(&Volume { name: name.into(), source, group }));
+                sources.clone().map(|(name, source)| root.remap_volume(&Volume { name: name.into(), source, group }));
             let uid = format!("uid-{expected}");
-            let made = super::mount(dir.path(), &uid, &volumes, root).unwrap();
+            let result = super::mount(dir.path(), &uid, &volumes, root).unwrap();
             let owners = |path: PathBuf| {
                 let metadata = fs::metadata(path).unwrap();
                 (metadata.uid(), metadata.gid())
             };
-            assert_eq!(owners(Path::new(&made["secret"]).join("key")), (100_000, expected));
+            assert_eq!(owners(Path::new(&result["secret"]).join("key")), (100_000, expected));
             for name in ["memory", "disk", "kept"] {
-                assert_eq!(owners(PathBuf::from(&made[name])), (100_000, expected), "{name}");
+                assert_eq!(owners(PathBuf::from(&result[name])), (100_000, expected), "{name}");
             }
             unmount(dir.path(), &uid).unwrap();
         }
-        let plain = Volume { name: "data".into(), source: files(&[]), group: Some(Group { id: 1, always: true }) };
-        assert_eq!(Root::of(&engine("name=cgroupns")).on_node(&plain), plain, "other engines have the node's users");
+        let plain = Volume { name: "data".into(), source: files(&[]), group: Some(FsGroup { id: 1, always: true }) };
+        assert_eq!(
+            RemappedRoot::from_engine_info(&engine("name=cgroupns")).remap_volume(&plain),
+            plain,
+            "IDs should not be shifted without userns-remap"
+        );
     }
 
     #[test]
-    fn a_persistent_volume_outlives_its_pods_and_goes_only_by_its_name() {
+    fn persistent_volume_outlives_pods() {
         let dir = tempfile::tempdir().unwrap();
         let volume = |name: &str| Volume {
             name: "data".into(),
@@ -524,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn a_persistent_volume_whose_disk_is_not_there_is_waited_for_and_not_made_anew() {
+    fn missing_persistent_volume_is_not_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let mounted = || {
             let source = VolumeSource::Persistent { volume: "kept".into() };
@@ -533,22 +554,22 @@ mod tests {
         mounted().unwrap();
         fs::remove_dir_all(dir.path().join("made")).unwrap();
         mounted().unwrap();
-        let (place, disk) = (dir.path().join("volumes"), dir.path().join("disk"));
-        fs::rename(&place, &disk).unwrap();
+        let (mount_point, disk) = (dir.path().join("volumes"), dir.path().join("disk"));
+        fs::rename(&mount_point, &disk).unwrap();
         let error = mounted().unwrap_err().to_string();
-        assert!(error.contains("volumes/kept is gone: mount its disk"), "{error}");
-        fs::rename(&disk, &place).unwrap();
+        assert!(error.contains("volumes/kept is missing: mount its disk"), "{error}");
+        fs::rename(&disk, &mount_point).unwrap();
         mounted().unwrap();
         remove(dir.path(), "kept").unwrap();
         mounted().unwrap();
     }
 
     #[test]
-    fn each_pod_gives_a_persistent_volume_to_its_group_once_and_all_of_it_unless_told_otherwise() {
+    fn fs_group_is_applied_once_per_pod_per_policy() {
         let dir = tempfile::tempdir().unwrap();
         let mounted_by = |uid: &str, always: bool| {
             let source = VolumeSource::Persistent { volume: "kept".into() };
-            let volume = Volume { name: "data".into(), source, group: Some(Group { id: 4321, always }) };
+            let volume = Volume { name: "data".into(), source, group: Some(FsGroup { id: 4321, always }) };
             PathBuf::from(&mount(dir.path(), uid, &[volume]).unwrap()["data"])
         };
         let file = mounted_by("uid-1", true).join("key");
@@ -556,9 +577,9 @@ mod tests {
         fs::write(&file, "").unwrap();
         std::os::unix::fs::chown(&file, None, Some(1)).unwrap();
         mounted_by("uid-1", true);
-        assert_eq!(group(), 1, "its containers may run, and have their reasons");
+        assert_eq!(group(), 1, "fsGroup should not be reapplied for the same pod");
         mounted_by("uid-2", false);
-        assert_eq!(group(), 1, "the volume belongs to the group");
+        assert_eq!(group(), 1, "OnRootMismatch should skip a volume whose root matches");
         mounted_by("uid-3", true);
         assert_eq!(group(), 4321);
         unmount(dir.path(), "uid-3").unwrap();
@@ -566,16 +587,16 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_the_node_must_be_what_the_pod_says_it_is() {
+    fn host_path_type_is_checked() {
         let dir = tempfile::tempdir().unwrap();
-        let error = host(&dir.path().join("no"), "Directory").unwrap_err();
+        let error = check_host_path(&dir.path().join("no"), "Directory").unwrap_err();
         assert!(error.to_string().ends_with("no is not a Directory"), "{error}");
-        assert!(host(&dir.path().join("made"), "DirectoryOrCreate").unwrap().is_dir());
-        assert!(host(&dir.path().join("made"), "Socket").is_err());
+        assert!(check_host_path(&dir.path().join("made"), "DirectoryOrCreate").unwrap().is_dir());
+        assert!(check_host_path(&dir.path().join("made"), "Socket").is_err());
     }
 
     #[test]
-    fn a_name_that_leads_elsewhere_is_refused() {
+    fn path_traversal_in_uid_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         for uid in ["", "..", "a/b"] {
             assert!(mount(dir.path(), uid, &[Volume { name: "v".into(), source: files(&[]), group: None }]).is_err());

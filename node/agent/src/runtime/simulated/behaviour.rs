@@ -1,46 +1,48 @@
-//! What simulated containers do, by their image.
+//! Behaviour of simulated containers, configured per image.
 //!
-//! Invariant: a container of which nothing is said starts soon, is well, and runs until it is stopped.
+//! By default, a container starts quickly, passes its probes and runs until it is stopped.
 
 use std::time::Duration;
 
-use crate::probe::{Answer, Check};
+use crate::probe::{ProbeHandler, ProbeResult};
 
-/// What containers do.
+/// The behaviour of the containers of one image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Behaviour {
-    /// How long a start takes.
+    /// Time needed to start.
     pub start: Duration,
-    /// After running so long it ends with this code; `None`: it runs until it is stopped.
+    /// Run time and exit code. `None` runs until stopped.
     pub exits: Option<(Duration, i32)>,
-    /// Every probe fails, and says why.
-    pub unwell: Option<String>,
-    /// How long it takes to end when it is asked to; if that is longer than its grace period, it is killed.
+    /// If set, every probe fails with this message.
+    pub probe_failure: Option<String>,
+    /// Time needed to stop. The container is killed if this exceeds its grace period.
     pub stop: Duration,
-    /// What it writes when it starts.
-    pub writes: String,
-    /// What it leaves as its last words.
-    pub says: String,
-    /// What commands that are run in it end with, those of probes, too.
-    pub commands: i32,
-    /// Whom its image runs as; empty: root.
+    /// Log output written at start.
+    pub log_output: String,
+    /// The termination message.
+    pub termination_message: String,
+    /// Exit code of exec commands, including probes.
+    pub exec_exit_code: i32,
+    /// The image's user. Empty means root.
     pub user: String,
-    /// How many bytes of the disk it takes.
-    pub fills: u64,
-    /// How much of the CPU it uses, in thousandths of a core.
+    /// Disk usage in bytes.
+    pub disk_usage: u64,
+    /// CPU usage in millicores.
     pub cpu: u32,
-    /// How much memory it holds, in bytes. If that is more than it may, it is killed.
+    /// Memory usage in bytes. The container is killed if this exceeds its limit.
     pub memory: u64,
-    /// The port on which it listens, and says back what it hears.
+    /// The port on which the container runs an echo server.
     pub listens: Option<u16>,
 }
 
 impl Behaviour {
-    /// What it answers while it runs.
-    pub(super) fn answer(&self, check: &Check) -> Answer {
-        match (check, &self.unwell) {
-            (Check::Unsupported(why), _) | (_, Some(why)) => Err(why.clone()),
-            (Check::Exec { .. }, None) if self.commands != 0 => Err(format!("exit code {}: ", self.commands)),
+    /// Returns the result of a probe while the container runs.
+    pub(super) fn probe_result(&self, check: &ProbeHandler) -> ProbeResult {
+        match (check, &self.probe_failure) {
+            (ProbeHandler::Unsupported(why), _) | (_, Some(why)) => Err(why.clone()),
+            (ProbeHandler::Exec { .. }, None) if self.exec_exit_code != 0 => {
+                Err(format!("exit code {}: ", self.exec_exit_code))
+            }
             _ => Ok(None),
         }
     }
@@ -51,13 +53,13 @@ impl Default for Behaviour {
         Self {
             start: Duration::from_millis(300),
             exits: None,
-            unwell: None,
+            probe_failure: None,
             stop: Duration::from_millis(100),
-            writes: String::new(),
-            says: String::new(),
-            commands: 0,
+            log_output: String::new(),
+            termination_message: String::new(),
+            exec_exit_code: 0,
             user: String::new(),
-            fills: 0,
+            disk_usage: 0,
             cpu: 1,
             memory: 4 << 20,
             listens: None,

@@ -1,22 +1,24 @@
-//! What a simulated machine is told: what its containers do, what registries have, and what goes wrong.
+//! Configuration and fault injection for a simulated machine: container behaviour, registries and
+//! failures.
 //!
-//! Invariant: whatever is not told goes well.
+//! By default, every operation succeeds.
 
 use std::time::Duration;
 
 use super::{Behaviour, Simulated};
-use crate::runtime::Spare;
+use crate::runtime::AvailableResources;
 
 impl Simulated {
-    /// Sets what containers of an image do from their next start on, and whether those that run are well and what they use.
-    pub fn behave(&self, image: &str, behaviour: Behaviour) {
+    /// Sets the behaviour of an image's containers from their next start. Probe results and
+    /// resource usage also change for running ones.
+    pub fn set_behaviour(&self, image: &str, behaviour: Behaviour) {
         let now = self.clock.now();
         let mut rows = self.rows();
-        for row in rows.containers.values_mut().filter(|row| row.shown.image == image) {
-            row.used = (now, row.cpu(now));
-            row.behaviour.unwell.clone_from(&behaviour.unwell);
+        for row in rows.containers.values_mut().filter(|row| row.observed.image == image) {
+            row.cpu_baseline = (now, row.cpu(now));
+            row.behaviour.probe_failure.clone_from(&behaviour.probe_failure);
             (row.behaviour.cpu, row.behaviour.memory) = (behaviour.cpu, behaviour.memory);
-            row.behaviour.fills = behaviour.fills;
+            row.behaviour.disk_usage = behaviour.disk_usage;
             if row.kill_if_too_large(now) {
                 self.changed();
             }
@@ -24,9 +26,9 @@ impl Simulated {
         rows.behaviours.insert(image.to_owned(), behaviour);
     }
 
-    /// Removes an image from the machine; a registry has it or not.
-    pub fn lack(&self, image: &str, in_registry: bool) {
-        self.rows().images.lack(image, in_registry);
+    /// Removes an image from the machine and sets whether a registry has it.
+    pub fn set_image_missing(&self, image: &str, in_registry: bool) {
+        self.rows().images.set_missing(image, in_registry);
     }
 
     /// Moves a name in its registry to another version of the image.
@@ -34,44 +36,45 @@ impl Simulated {
         self.rows().images.publish(image, version);
     }
 
-    /// Cuts the machine off from all registries, or heals that.
-    pub fn set_registries(&self, answer: bool) {
-        self.rows().images.cut_off = !answer;
+    /// Sets whether registries are reachable.
+    pub fn set_registries_reachable(&self, reachable: bool) {
+        self.rows().images.registries_down = !reachable;
     }
 
-    /// Says which GPUs and other devices the machine has, as `kind=name`. A node looks at that now and then.
+    /// Sets the machine's GPUs and other devices, as `kind=name`. The agent picks them up
+    /// periodically.
     pub fn set_devices(&self, devices: Vec<String>) {
         self.rows().devices = devices;
     }
 
-    /// Says how long it takes to fetch an image.
-    pub fn set_pulls(&self, take: Duration) {
-        self.rows().images.takes = take;
+    /// Sets the duration of an image pull.
+    pub fn set_pull_time(&self, take: Duration) {
+        self.rows().images.pull_time = take;
     }
 
-    /// Says how long it takes to remove a persistent volume.
-    pub fn set_removals(&self, take: Duration) {
-        self.rows().removals = take;
+    /// Sets the time needed to remove a persistent volume.
+    pub fn set_removal_time(&self, take: Duration) {
+        self.rows().removal_time = take;
     }
 
-    /// Says how many bytes the disk holds that images are on; each takes 100 MiB.
+    /// Sets the size of the image disk in bytes. Each image uses 100 MiB.
     pub fn set_disk(&self, size: u64) {
         self.rows().images.set_disk(size);
     }
 
-    /// Says what the machine has to spare, whatever runs on it.
-    pub fn set_spare(&self, spare: Spare) {
-        self.rows().spare = Some(spare);
+    /// Overrides the machine's available resources.
+    pub fn set_available_resources(&self, available: AvailableResources) {
+        self.rows().available = Some(available);
     }
 
-    /// Makes the runtime answer nothing, or answer again; containers go on meanwhile.
-    pub fn set_absent(&self, absent: bool) {
-        self.rows().absent = absent;
+    /// Starts or ends a runtime outage. Containers keep running during it.
+    pub fn set_unavailable(&self, unavailable: bool) {
+        self.rows().unavailable = unavailable;
         self.changed();
     }
 
-    /// Has it fail so many times to do what no pod needs.
-    pub fn set_unsettled(&self, times: u64) {
-        self.rows().unsettled = times;
+    /// Makes the next `times` housekeeping runs fail.
+    pub fn fail_housekeeping(&self, times: u64) {
+        self.rows().housekeeping_failures = times;
     }
 }

@@ -1,6 +1,6 @@
-//! The files of a simulated container: those that were copied there, and no others.
+//! File system of a simulated container, which holds only the files copied into it.
 //!
-//! Invariant: all of them are in memory, and go with their container.
+//! The files are kept in memory and dropped with the container.
 
 use std::{
     collections::BTreeMap,
@@ -12,32 +12,32 @@ use tar::{Archive, Builder, EntryType, Header};
 
 use crate::runtime::RuntimeError;
 
-/// A file or directory: its head in an archive, and what is in it.
+/// A file or directory as its tar header and content.
 type File = (Header, Vec<u8>);
 
-/// Files and directories by their paths.
+/// Files and directories by path.
 #[derive(Default)]
-pub(super) struct Files(BTreeMap<PathBuf, File>);
+pub(super) struct SimFiles(BTreeMap<PathBuf, File>);
 
-impl Files {
-    /// A file, or a directory with all that is in it, as an archive.
+impl SimFiles {
+    /// Archives a file, or a directory recursively.
     pub(super) fn pack(&self, path: &str) -> Result<Vec<u8>, RuntimeError> {
         let path = below(Path::new("/"), Path::new(path));
         if !self.0.contains_key(&path) {
             return Err(missing(&path));
         }
         let above = path.parent().unwrap_or(&path);
-        let found = self.0.range(path.clone()..).take_while(|(place, _)| place.starts_with(&path));
+        let found = self.0.range(path.clone()..).take_while(|(entry_path, _)| entry_path.starts_with(&path));
         let mut archive = Builder::new(Vec::new());
-        for (place, (header, content)) in found {
-            let name = Path::new(".").join(place.strip_prefix(above).unwrap_or(place));
-            // Nothing that is written to memory fails.
+        for (entry_path, (header, content)) in found {
+            let name = Path::new(".").join(entry_path.strip_prefix(above).unwrap_or(entry_path));
+            // Writing to memory cannot fail.
             archive.append_data(&mut header.clone(), name, content.as_slice()).unwrap_or_default();
         }
         Ok(archive.into_inner().unwrap_or_default())
     }
 
-    /// Puts the entries of an archive into a directory.
+    /// Extracts an archive into a directory.
     pub(super) fn unpack(&mut self, path: &str, archive: &[u8]) -> Result<(), RuntimeError> {
         let path = below(Path::new("/"), Path::new(path));
         let is_directory = self.0.get(&path).is_some_and(|(header, _)| header.entry_type().is_dir());
@@ -45,30 +45,30 @@ impl Files {
             return Err(missing(&path));
         }
         let read = entries(&path, archive);
-        for (place, file) in read.map_err(|error| RuntimeError::Refused(format!("the archive: {error}")))? {
-            for above in place.ancestors().skip(1) {
+        for (entry_path, file) in read.map_err(|error| RuntimeError::Rejected(format!("invalid archive: {error}")))? {
+            for above in entry_path.ancestors().skip(1) {
                 self.0.entry(above.to_owned()).or_insert_with(directory);
             }
-            self.0.insert(place, file);
+            self.0.insert(entry_path, file);
         }
         Ok(())
     }
 }
 
-/// What is in an archive, by where it belongs if that is put into a directory.
+/// Returns an archive's entries with their paths under `directory`.
 fn entries(directory: &Path, archive: &[u8]) -> io::Result<Vec<(PathBuf, File)>> {
     let mut entries = Vec::new();
     for entry in Archive::new(archive).entries()? {
         let mut entry = entry?;
-        let place = below(directory, &entry.path()?);
+        let entry_path = below(directory, &entry.path()?);
         let (header, mut content) = (entry.header().clone(), Vec::new());
         entry.read_to_end(&mut content)?;
-        entries.push((place, (header, content)));
+        entries.push((entry_path, (header, content)));
     }
     Ok(entries)
 }
 
-/// A path in a directory, whatever it says of ways out of that.
+/// Joins a path to a directory, ignoring `..` and root components.
 fn below(directory: &Path, path: &Path) -> PathBuf {
     let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
     names.fold(directory.to_owned(), |path, name| path.join(name))
@@ -83,5 +83,5 @@ fn directory() -> File {
 }
 
 fn missing(path: &Path) -> RuntimeError {
-    RuntimeError::NotFound(format!("the pod is simulated, and has nothing at {}", path.display()))
+    RuntimeError::NotFound(format!("{} not found in the simulated pod", path.display()))
 }

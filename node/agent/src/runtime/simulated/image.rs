@@ -1,6 +1,7 @@
-//! The images of a simulated machine: each is a text, and its id the digest of that.
+//! Images of a simulated machine. Each image is a string, and its ID is the digest of that string.
 //!
-//! Invariant: whatever was not said to be missing is here as soon as somebody asks for it, and the same on every machine.
+//! Invariant: an image that is not configured as missing is present on first lookup, with the same
+//! ID on every machine.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,48 +12,49 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    image::archive::{self, Packed},
-    runtime::{Disk, Held, Image, RuntimeError},
+    image::archive::{self, ArchivedImage},
+    runtime::{DiskSpace, Image, LocalImage, RuntimeError},
 };
 
-/// What an image takes, in bytes.
+/// Size of every image in bytes.
 pub(super) const SIZE: u64 = 100 << 20;
-/// The largest archive that is taken in, in bytes: all of it is in memory meanwhile.
+/// Maximum size of an imported archive in bytes, because it is buffered in memory.
 pub(super) const MAX_ARCHIVE: usize = 256 << 20;
-/// What a disk holds if nothing else is said.
+/// Default size of the image disk.
 const DISK: u64 = 1 << 40;
 
-/// An image as `docker save` writes it on the machine where it was made, which is none of these.
+/// Returns an image as `docker save` would export it on a build machine outside the simulation.
 #[must_use]
 pub fn save(image: &str) -> Vec<u8> {
     archive::pack(&[(image, &[image])], b"")
 }
 
-/// What machines an image is for, if it came from a real one; the others run on all that are simulated.
+/// Returns the architecture of an image from a real machine. Simulated images have none and run
+/// anywhere.
 fn architecture(content: &str) -> String {
     let configuration: Value = serde_json::from_str(content).unwrap_or_default();
     configuration["architecture"].as_str().unwrap_or_default().to_owned()
 }
 
 #[derive(Default)]
-pub(super) struct Images {
-    /// Names of images that are not here, and whether a registry has them.
+pub(super) struct SimImages {
+    /// Names of the images that are missing locally, and whether a registry has each.
     missing: BTreeMap<String, bool>,
-    /// What registries have under a name, if it moved.
+    /// The registry's version of each name that has moved.
     published: BTreeMap<String, String>,
-    /// What names mean here: ids.
+    /// Local names and their image IDs.
     names: BTreeMap<String, String>,
-    /// By id.
+    /// Image contents by ID.
     contents: BTreeMap<String, String>,
-    /// No registry answers.
-    pub(super) cut_off: bool,
+    /// Whether all registries are unreachable.
+    pub(super) registries_down: bool,
     disk: Option<u64>,
-    /// How long it takes to fetch one.
-    pub(super) takes: Duration,
+    /// Time needed for a pull.
+    pub(super) pull_time: Duration,
 }
 
-impl Images {
-    pub(super) fn lack(&mut self, name: &str, in_registry: bool) {
+impl SimImages {
+    pub(super) fn set_missing(&mut self, name: &str, in_registry: bool) {
         self.missing.insert(name.to_owned(), in_registry);
         self.names.remove(name);
     }
@@ -65,7 +67,7 @@ impl Images {
         self.disk = Some(size);
     }
 
-    fn hold(&mut self, content: String) -> String {
+    fn insert(&mut self, content: String) -> String {
         let id = archive::id(content.as_bytes());
         self.contents.insert(id.clone(), content);
         id
@@ -79,7 +81,7 @@ impl Images {
         } else if let Some(id) = self.names.get(reference) {
             id.clone()
         } else {
-            let id = self.hold(reference.to_owned());
+            let id = self.insert(reference.to_owned());
             self.names.insert(reference.to_owned(), id.clone());
             id
         };
@@ -87,66 +89,73 @@ impl Images {
         Some(Image { id, size: SIZE, source: None, architecture })
     }
 
-    /// The name that an image was made for: what containers do is told by that.
+    /// Returns the name that an image was created for, which selects its `Behaviour`.
     pub(super) fn origin<'a>(&'a self, reference: &'a str) -> &'a str {
         let content = self.contents.get(reference).map_or(reference, String::as_str);
         content.split(' ').next().unwrap_or_default()
     }
 
     pub(super) fn pull(&mut self, reference: &str) -> Result<Image, RuntimeError> {
-        if self.cut_off {
-            return Err(RuntimeError::Refused("dial tcp: lookup registry.example: no such host".to_owned()));
+        if self.registries_down {
+            return Err(RuntimeError::Rejected("dial tcp: lookup registry.example: no such host".to_owned()));
         }
         if self.missing.get(reference) == Some(&false) {
-            return Err(RuntimeError::Refused(format!("manifest for {reference} not found: manifest unknown")));
+            return Err(RuntimeError::Rejected(format!("manifest for {reference} not found: manifest unknown")));
         }
         if self.missing.contains_key(reference) {
-            self.has_room()?;
+            self.check_space()?;
         }
         self.missing.remove(reference);
         if let Some(version) = self.published.get(reference) {
-            let id = self.hold(format!("{reference} {version}"));
+            let id = self.insert(format!("{reference} {version}"));
             self.names.insert(reference.to_owned(), id);
         }
         self.find(reference).ok_or_else(|| RuntimeError::NotFound(reference.to_owned()))
     }
 
     pub(super) fn export(&self, id: &str) -> Result<Vec<u8>, RuntimeError> {
-        let content = self.contents.get(id).ok_or_else(|| RuntimeError::NotFound(format!("there is no image {id}")))?;
+        let content = self.contents.get(id).ok_or_else(|| RuntimeError::NotFound(format!("image {id} not found")))?;
         Ok(archive::pack(&[(content, &[])], b""))
     }
 
-    fn has_room(&self) -> Result<(), RuntimeError> {
-        let full = || RuntimeError::Refused("write layer.tar: no space left on device".to_owned());
+    fn check_space(&self) -> Result<(), RuntimeError> {
+        let full = || RuntimeError::Rejected("write layer.tar: no space left on device".to_owned());
         (self.disk().free >= SIZE).then_some(()).ok_or_else(full)
     }
 
-    pub(super) fn import(&mut self, archive: &[u8]) -> Result<Vec<Packed>, RuntimeError> {
-        self.has_room()?;
-        let refuse = |error: &dyn std::fmt::Display| RuntimeError::Refused(format!("the archive: {error}"));
-        let packed = archive::strip(archive, std::io::sink(), str::to_owned).map_err(|error| refuse(&error))?;
-        let ids: BTreeSet<&str> = packed.iter().map(|image| image.id.as_str()).collect();
-        for entry in tar::Archive::new(archive).entries().map_err(|error| refuse(&error))? {
+    pub(super) fn import(&mut self, archive: &[u8]) -> Result<Vec<ArchivedImage>, RuntimeError> {
+        self.check_space()?;
+        let invalid_archive =
+            |error: &dyn std::fmt::Display| RuntimeError::Rejected(format!("invalid image archive: {error}"));
+        let imported =
+            archive::strip_tags(archive, std::io::sink(), str::to_owned).map_err(|error| invalid_archive(&error))?;
+        let ids: BTreeSet<&str> = imported.iter().map(|image| image.id.as_str()).collect();
+        for entry in tar::Archive::new(archive).entries().map_err(|error| invalid_archive(&error))? {
             let mut content = Vec::new();
-            entry.and_then(|mut entry| entry.read_to_end(&mut content)).map_err(|error| refuse(&error))?;
-            // Configurations are texts; layers are not kept.
+            entry.and_then(|mut entry| entry.read_to_end(&mut content)).map_err(|error| invalid_archive(&error))?;
+            // Configs are text. Layers are discarded.
             if let Ok(content) = String::from_utf8(content)
                 && ids.contains(archive::id(content.as_bytes()).as_str())
             {
-                self.hold(content);
+                self.insert(content);
             }
         }
-        Ok(packed)
+        Ok(imported)
     }
 
-    pub(super) fn held(&self, used: &BTreeSet<String>) -> Vec<Held> {
+    pub(super) fn list(&self, used: &BTreeSet<String>) -> Vec<LocalImage> {
         let names = |id: &str| self.names.iter().filter(|(_, of)| *of == id).map(|(name, _)| name.clone()).collect();
-        let held =
-            |id: &String| Held { id: id.clone(), names: names(id), size: SIZE, ours: true, used: used.contains(id) };
-        self.contents.keys().map(held).collect()
+        let to_local = |id: &String| LocalImage {
+            id: id.clone(),
+            names: names(id),
+            size: SIZE,
+            owned: true,
+            in_use: used.contains(id),
+        };
+        self.contents.keys().map(to_local).collect()
     }
 
-    pub(super) fn discard(&mut self, image: &Held) {
+    pub(super) fn remove(&mut self, image: &LocalImage) {
         self.contents.remove(&image.id);
         for name in &image.names {
             self.names.remove(name);
@@ -154,8 +163,8 @@ impl Images {
         }
     }
 
-    pub(super) fn disk(&self) -> Disk {
+    pub(super) fn disk(&self) -> DiskSpace {
         let size = self.disk.unwrap_or(DISK);
-        Disk { size, free: size.saturating_sub(SIZE * self.contents.len() as u64) }
+        DiskSpace { size, free: size.saturating_sub(SIZE * self.contents.len() as u64) }
     }
 }

@@ -1,6 +1,6 @@
-//! Processes that run nothing: they say so, and then say back what they hear.
+//! Simulated processes, which print a notice and then echo their input.
 //!
-//! Invariant: a process ends at the latest with its container.
+//! Invariant: a process never outlives its container.
 
 use bytes::Bytes;
 use futures_util::{
@@ -13,38 +13,38 @@ use tokio_util::io::ReaderStream;
 
 use crate::runtime::{Output, Port, Process, ProcessId, RuntimeError};
 
-/// What is said first, so that nobody takes it for more than it is.
-const NOTICE: &str = "this pod is simulated: no command runs, what is typed comes back\n";
+/// Printed first, so that users do not mistake the process for a real one.
+const NOTICE: &str = "this pod is simulated: no command is run and input is echoed\n";
 
-/// How much may be on its way back.
-const ROOM: usize = 64 << 10;
+/// Size of the echo buffer.
+const ECHO_BUFFER: usize = 64 << 10;
 
-/// What a process does after it has said what it is.
-pub(super) enum Then {
-    /// It says back what it hears.
+/// The behaviour of a process after the notice.
+pub(super) enum ProcessMode {
+    /// Echo the input.
     Echo,
-    /// It does nothing for as long as the container runs.
+    /// Idle while the container runs.
     Wait,
-    /// It ends.
-    End,
+    /// Exit immediately.
+    Exit,
 }
 
-/// A process of a container that runs until `ended`; a command ends with a code.
-pub(super) fn process(id: ProcessId, then: &Then, code: Option<i32>, ended: BoxFuture<'static, ()>) -> Process {
-    let (stdin, heard) = tokio::io::duplex(ROOM);
-    let said: BoxStream<'static, Result<Output, RuntimeError>> = match then {
-        Then::Echo => ReaderStream::new(heard)
-            .map(|bytes| bytes.map(Output::Stdout).map_err(|error| RuntimeError::Refused(error.to_string())))
+/// Creates a process that runs until `ended` completes. An exec command then reports `code`.
+pub(super) fn process(id: ProcessId, mode: &ProcessMode, code: Option<i32>, ended: BoxFuture<'static, ()>) -> Process {
+    let (stdin, input) = tokio::io::duplex(ECHO_BUFFER);
+    let echoed: BoxStream<'static, Result<Output, RuntimeError>> = match mode {
+        ProcessMode::Echo => ReaderStream::new(input)
+            .map(|bytes| bytes.map(Output::Stdout).map_err(|error| RuntimeError::Rejected(error.to_string())))
             .boxed(),
-        Then::Wait => stream::pending().boxed(),
-        Then::End => stream::empty().boxed(),
+        ProcessMode::Wait => stream::pending().boxed(),
+        ProcessMode::Exit => stream::empty().boxed(),
     };
     let notice = stream::iter([Ok(Output::Stderr(Bytes::from_static(NOTICE.as_bytes())))]);
     let exited = stream::iter(code.map(|code| Ok(Output::Exited(code))));
-    Process { id, stdin: Box::new(stdin), output: notice.chain(said).take_until(ended).chain(exited).boxed() }
+    Process { id, stdin: Box::new(stdin), output: notice.chain(echoed).take_until(ended).chain(exited).boxed() }
 }
 
-/// A connection to a port, which says back what it hears.
+/// Returns a connection to an echo server.
 pub(super) fn port() -> Port {
-    Box::new(SimplexStream::new_unsplit(ROOM))
+    Box::new(SimplexStream::new_unsplit(ECHO_BUFFER))
 }

@@ -1,34 +1,34 @@
-//! What to do about what an engine says of a container that it does not make or start (pure).
+//! Hints for the engine's container create and start errors (pure).
 //!
-//! Invariant: the engine's own words come first, and stay as they are.
+//! The hint is appended, and the engine's message is left unchanged.
 
 use crate::runtime::RuntimeError;
 
-const COMMAND: &str = "name a program in `command` that its image has";
-const MEMORY: &str = "raise its memory limit";
+const COMMAND: &str = "set `command` to an executable that exists in the image";
+const MEMORY: &str = "increase the container's memory limit";
 
-/// What to do, by what is said, whatever its capitals are.
-const ADVICE: [(&[&str], &str); 10] = [
-    (&["exec: \"", "permission denied"], "make that program executable in its image, or name another one in `command`"),
+/// Hints by the lowercase substrings that the error must contain.
+const HINTS: [(&[&str], &str); 10] = [
+    (&["exec: \"", "permission denied"], "make the file executable in the image, or set `command` to another one"),
     (&["exec: \"", "no such file or directory"], COMMAND),
     (&["executable file not found"], COMMAND),
     (&["no command specified"], COMMAND),
-    (&["chdir to cwd"], "name a directory in `workingDir` that its user may enter"),
-    (&["in passwd file"], "set `runAsUser` to the number of a user"),
-    (&["mount a directory onto a file"], "name the file itself in `subPath`, or a directory in `mountPath`"),
+    (&["chdir to cwd"], "set `workingDir` to a directory that the container's user can access"),
+    (&["in passwd file"], "set `runAsUser` to a numeric user ID"),
+    (&["mount a directory onto a file"], "set `subPath` to the file, or `mountPath` to a directory"),
     (&["minimum memory limit"], MEMORY),
     (&["oom-killed"], MEMORY),
-    (&["no space left on device"], "make room on this node's disk"),
+    (&["no space left on device"], "free up disk space on this node"),
 ];
 
-/// An error, with what to do about it if that is known.
-pub(super) fn advised(error: RuntimeError) -> RuntimeError {
-    let RuntimeError::Refused(said) = error else { return error };
-    let lower = said.to_lowercase();
-    let known = ADVICE.iter().find(|(parts, _)| parts.iter().all(|part| lower.contains(*part)));
-    RuntimeError::Refused(match known {
-        Some((_, advice)) => format!("{said}; {advice}"),
-        None => said,
+/// Appends a hint to an error if one matches.
+pub(super) fn with_hint(error: RuntimeError) -> RuntimeError {
+    let RuntimeError::Rejected(message) = error else { return error };
+    let lower = message.to_lowercase();
+    let known = HINTS.iter().find(|(parts, _)| parts.iter().all(|part| lower.contains(*part)));
+    RuntimeError::Rejected(match known {
+        Some((_, hint)) => format!("{message}; {hint}"),
+        None => message,
     })
 }
 
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_that_failed_says_what_to_do() {
+    fn known_errors_get_a_hint() {
         let create = "OCI runtime create failed: runc create failed: unable to start container process: ";
         let cases = [
             (format!("{create}exec: \"serve\": executable file not found in $PATH: unknown"), COMMAND),
@@ -46,18 +46,18 @@ mod tests {
             ("Minimum memory limit allowed is 6MB".to_owned(), MEMORY),
             ("No command specified".to_owned(), COMMAND),
         ];
-        for (said, advice) in cases {
-            let expected = RuntimeError::Refused(format!("{said}; {advice}"));
-            assert_eq!(advised(RuntimeError::Refused(said)), expected);
+        for (message, hint) in cases {
+            let expected = RuntimeError::Rejected(format!("{message}; {hint}"));
+            assert_eq!(with_hint(RuntimeError::Rejected(message)), expected);
         }
     }
 
     #[test]
-    fn what_nobody_knows_of_stays_as_it_is() {
+    fn unknown_errors_are_unchanged() {
         let errors =
-            [RuntimeError::Refused("something new".into()), RuntimeError::NotFound("no command specified".into())];
+            [RuntimeError::Rejected("something new".into()), RuntimeError::NotFound("no command specified".into())];
         for error in errors {
-            assert_eq!(advised(error.clone()), error);
+            assert_eq!(with_hint(error.clone()), error);
         }
     }
 }

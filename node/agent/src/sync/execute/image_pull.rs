@@ -1,9 +1,7 @@
-//! Sees to it that the image of a container is here, and tells so in Kubernetes' words.
+//! Image pulls for containers, with Kubernetes' events.
 //!
-//! What the cluster agreed on is taken by its id, wherever it is: here, in its registry, on another node. Only what it has not agreed on
-//! is taken by its name.
-//!
-//! Invariant: a pull that failed says what to do about it.
+//! An image that is pinned for the pod's template is obtained by ID: locally, from its registry or
+//! from another node. Only an unpinned image is resolved by name. Known pull errors get a hint.
 
 use std::{
     sync::{
@@ -20,299 +18,317 @@ use tokio::{
 };
 
 use crate::{
-    image::NO_ROOM,
-    pod::runtime_spec::{PullPolicy, Wanted},
-    runtime::{ContainerSpec, Fetched, Image, PodRef, RuntimeError},
+    image::NO_SPACE_MESSAGE,
+    pod::runtime_spec::{ImageSource, PullPolicy},
+    runtime::{ContainerSpec, Image, PodRef, PullProgress, RuntimeError},
     status::event::Event,
     sync::{
         backoff::go_duration,
-        execute::{Failure, Hands},
+        execute::{ActionError, ActionExecutor},
     },
 };
 
-/// What to do about what registries and engines say, by a part of it.
-const ADVICE: [(&str, &str); 16] = [
-    ("manifest unknown", "check the name and the tag"),
-    ("not found", "check the name and the tag"),
-    ("no basic auth", "name a secret for the registry in `imagePullSecrets`"),
+/// Hints by a substring of the registry's or engine's error.
+const HINTS: [(&str, &str); 16] = [
+    ("manifest unknown", "check the image name and tag"),
+    ("not found", "check the image name and tag"),
+    ("no basic auth", "add a secret for the registry to `imagePullSecrets`"),
     ("unauthorized", "check the secret for the registry in `imagePullSecrets`"),
-    ("denied", "check the name, and the secret for the registry in `imagePullSecrets`"),
-    ("HTTP response to HTTPS", "name the registry in `insecure-registries` of this node's Docker Engine"),
-    ("certificate", "put the registry's CA under /etc/docker/certs.d of this node"),
-    (NO_ROOM, "make room on this node's disk"),
-    ("connection refused", UNREACHABLE),
-    ("no such host", UNREACHABLE),
-    ("took longer", UNREACHABLE),
-    ("dial tcp", UNREACHABLE),
-    ("Client.Timeout", UNREACHABLE),
-    ("handshake timeout", UNREACHABLE),
-    ("i/o timeout", UNREACHABLE),
-    ("deadline exceeded", UNREACHABLE),
+    ("denied", "check the image name and the secret for the registry in `imagePullSecrets`"),
+    ("HTTP response to HTTPS", "add the registry to `insecure-registries` in this node's Docker Engine configuration"),
+    ("certificate", "install the registry's CA certificate under /etc/docker/certs.d on this node"),
+    (NO_SPACE_MESSAGE, "free up disk space on this node"),
+    ("connection refused", UNREACHABLE_HINT),
+    ("no such host", UNREACHABLE_HINT),
+    ("took longer", UNREACHABLE_HINT),
+    ("dial tcp", UNREACHABLE_HINT),
+    ("Client.Timeout", UNREACHABLE_HINT),
+    ("handshake timeout", UNREACHABLE_HINT),
+    ("i/o timeout", UNREACHABLE_HINT),
+    ("deadline exceeded", UNREACHABLE_HINT),
 ];
-const UNREACHABLE: &str =
-    "make the registry reachable from this node, or give the cluster the image with `quorate image load`";
-/// What to do about an image that was not pulled although it is here, as when it was built on this node.
-const HERE: &str = "if you mean the image of that name that this node has, set `imagePullPolicy: IfNotPresent`, or give it to all nodes with \
-                    `quorate image load`";
+const UNREACHABLE_HINT: &str =
+    "make the registry reachable from this node, or import the image with `quorate image load`";
+/// Hint for a failed pull of an image that exists locally, for example because it was built on this
+/// node.
+const LOCAL_IMAGE_HINT: &str = "to use the local image with this name, set `imagePullPolicy: IfNotPresent`, or \
+    distribute it to all nodes with `quorate image load`";
 
-/// When it is told how far a pull is. Each such message is an event of its own, so the next one takes twice as long, up to [`SELDOM`].
-const FIRST: Duration = Duration::from_secs(30);
-const SELDOM: Duration = Duration::from_secs(300);
+/// Delay before the first progress event of a pull. Each report is a separate event, so the
+/// interval doubles up to [`MAX_PROGRESS_INTERVAL`].
+const INITIAL_PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(300);
 
-/// A container whose image is to be here.
+/// A request to make a container's image available on this node.
 #[derive(Clone, Copy)]
-pub(crate) struct Order<'a> {
+pub(crate) struct ImageRequest<'a> {
     pub(crate) pod: &'a PodRef,
     pub(crate) container: &'a ContainerSpec,
-    pub(crate) wanted: &'a Wanted,
-    /// Which part of the pod events are about.
+    pub(crate) source: &'a ImageSource,
+    /// The `fieldPath` of the events.
     pub(crate) field: &'a str,
 }
 
-/// A pull that may go on while this is held.
-struct Turn<'a> {
-    /// When it began to wait.
-    begun: Instant,
-    permitted: Instant,
+/// Permission to run one pull, held for its duration.
+struct PullPermit<'a> {
+    /// Time at which the wait for the permit started.
+    queued_at: Instant,
+    granted_at: Instant,
     _permit: Option<SemaphorePermit<'a>>,
 }
 
-impl Hands {
-    /// Sees to it that the image is here; returns its id.
-    pub(super) async fn fetch(&self, order: Order<'_>) -> Result<String, Failure> {
-        let Order { pod, container, wanted, field } = order;
+impl ActionExecutor {
+    /// Ensures that the image is on this node and returns its ID.
+    pub(super) async fn ensure_image(&self, request: ImageRequest<'_>) -> Result<String, ActionError> {
+        let ImageRequest { pod, container, source: image_source, field } = request;
         let name = &container.image;
         if let Err(error) = name.parse::<ImageName>() {
-            let message =
-                format!("{name:?} names no image: {error}; write it like `web:1` or `registry.example.com/team/web:1`");
-            let event = Event::warning("InspectFailed", message.clone()).of(field);
-            return Err(Failure::new("InvalidImageName", RuntimeError::Refused(message), event));
+            let message = format!(
+                "invalid image name {name:?}: {error}; use a name such as `web:1` or \
+                 `registry.example.com/team/web:1`"
+            );
+            let event = Event::warning("InspectFailed", message.clone()).with_field_path(field);
+            return Err(ActionError::new("InvalidImageName", RuntimeError::Rejected(message), event));
         }
-        let image = match &wanted.agreed {
-            Some(agreed) => self.get(order, agreed).await?,
-            None => self.resolve(order).await?,
+        let image = match &image_source.pinned {
+            Some(pinned) => self.get_pinned(request, pinned).await?,
+            None => self.resolve_by_name(request).await?,
         };
-        self.images.found(&image.id);
-        if !wanted.open {
+        self.images.record_present(&image.id);
+        if !image_source.needs_pinning {
             return Ok(image.id);
         }
         let own = TemplateImage { name: name.clone(), id: image.id, source: image.source };
-        let agreed = self.images.agree(pod, &container.name, own.clone()).await;
-        if agreed.id == own.id {
+        let pinned = self.images.pin_image(pod, &container.name, own.clone()).await;
+        if pinned.id == own.id {
             return Ok(own.id);
         }
-        let image = self.get(order, &agreed).await?;
-        self.images.found(&image.id);
+        let image = self.get_pinned(request, &pinned).await?;
+        self.images.record_present(&image.id);
         Ok(image.id)
     }
 
-    /// Takes what the image's name means: here, or in its registry.
-    async fn resolve(&self, order: Order<'_>) -> Result<Image, Failure> {
-        let name = &order.container.image;
-        if order.wanted.policy != PullPolicy::Always
-            && let Some(image) = self.runtime.image(name).await.map_err(Failure::quiet)?
+    /// Resolves the image by name, locally or from its registry.
+    async fn resolve_by_name(&self, request: ImageRequest<'_>) -> Result<Image, ActionError> {
+        let name = &request.container.image;
+        if request.source.policy != PullPolicy::Always
+            && let Some(image) = self.runtime.image(name).await.map_err(ActionError::without_event)?
         {
-            self.present(order).await;
+            self.record_present(request).await;
             return Ok(image);
         }
-        let turn = self.turn(order).await?;
-        match self.pull(order, name).await {
+        let pull_permit = self.acquire_pull_permit(request).await?;
+        match self.pull(request, name).await {
             Ok(image) => {
-                self.pulled(order, &image, "", &turn).await;
+                self.record_pulled(request, &image, "", &pull_permit).await;
                 Ok(image)
             }
-            Err(error) => match self.last(order, &error).await? {
+            Err(error) => match self.previous_image(request, &error).await? {
                 Some(image) => Ok(image),
                 None => {
-                    let is_here = matches!(self.runtime.image(name).await, Ok(Some(_)));
-                    Err(failed(order, error, is_here))
+                    let exists_locally = matches!(self.runtime.image(name).await, Ok(Some(_)));
+                    Err(pull_failure(request, error, exists_locally))
                 }
             },
         }
     }
 
-    /// What the container was made from last, if its registry does not answer: a node that comes back alone starts its pods from its own disk.
-    async fn last(&self, order: Order<'_>, error: &RuntimeError) -> Result<Option<Image>, Failure> {
-        let Some(id) = order.wanted.last.as_ref().filter(|_| is_unreachable(error)) else { return Ok(None) };
-        let name = &order.container.image;
-        // By its name it is found with its source, unless that means another one by now.
+    /// Returns the container's previous image if the registry is unreachable. This lets an isolated
+    /// node restart its pods from its own disk.
+    async fn previous_image(
+        &self,
+        request: ImageRequest<'_>,
+        error: &RuntimeError,
+    ) -> Result<Option<Image>, ActionError> {
+        let Some(id) = request.source.last.as_ref().filter(|_| is_unreachable(error)) else { return Ok(None) };
+        let name = &request.container.image;
+        // Try the name first, because that lookup includes the registry digest. It is used only if
+        // the name still refers to the same image.
         for reference in [name, id] {
-            let found = self.runtime.image(reference).await.map_err(Failure::quiet)?;
+            let found = self.runtime.image(reference).await.map_err(ActionError::without_event)?;
             if let Some(image) = found.filter(|image| reference == id || image.id == *id) {
                 let message =
-                    format!("Failed to pull image {name:?}: {error}; taking the one that the container had before");
-                self.tell(order.pod, Event::warning("Failed", message).of(order.field)).await;
-                self.present(order).await;
+                    format!("Failed to pull image {name:?}: {error}; falling back to the container's previous image");
+                self.record_event(request.pod, Event::warning("Failed", message).with_field_path(request.field)).await;
+                self.record_present(request).await;
                 return Ok(Some(image));
             }
         }
         Ok(None)
     }
 
-    /// Takes what the cluster agreed on.
-    async fn get(&self, order: Order<'_>, agreed: &TemplateImage) -> Result<Image, Failure> {
-        // The name first: mostly it means here what was agreed on.
-        // By its id it may be found where this engine has another one for it, and by its registry's digest also where this machine has.
-        for reference in [&order.container.image, &agreed.id].into_iter().chain(&agreed.source) {
-            let same = agreed.source.as_ref() == Some(reference) || agreed.id == *reference;
-            let found = self.runtime.image(reference).await.map_err(Failure::quiet)?;
-            if let Some(image) = found.filter(|image| same || image.id == agreed.id) {
-                self.present(order).await;
+    /// Obtains a pinned image.
+    async fn get_pinned(&self, request: ImageRequest<'_>, pinned: &TemplateImage) -> Result<Image, ActionError> {
+        // Try the name first, because it usually refers to the pinned image. The ID also finds an
+        // image for which this engine reports another ID, and the registry digest also finds one
+        // that has another ID on this platform.
+        for reference in [&request.container.image, &pinned.id].into_iter().chain(&pinned.source) {
+            let same = pinned.source.as_ref() == Some(reference) || pinned.id == *reference;
+            let found = self.runtime.image(reference).await.map_err(ActionError::without_event)?;
+            if let Some(image) = found.filter(|image| same || image.id == pinned.id) {
+                self.record_present(request).await;
                 return Ok(image);
             }
         }
-        let turn = self.turn(order).await?;
-        let mut refused = None;
-        if let Some(source) = &agreed.source {
-            match self.pull(order, source).await {
+        let pull_permit = self.acquire_pull_permit(request).await?;
+        let mut pull_error = None;
+        if let Some(source) = &pinned.source {
+            match self.pull(request, source).await {
                 Ok(image) => {
-                    self.pulled(order, &image, "", &turn).await;
+                    self.record_pulled(request, &image, "", &pull_permit).await;
                     return Ok(image);
                 }
-                Err(error) => refused = Some(error),
+                Err(error) => pull_error = Some(error),
             }
         }
         let arrived = Arc::new(AtomicU64::new(0));
-        let fetched = || Fetched { bytes: arrived.load(Ordering::Relaxed), ..Fetched::default() };
-        match self.watched(order, self.images.from_peers(&agreed.id, &arrived), fetched).await {
+        let fetched = || PullProgress { bytes: arrived.load(Ordering::Relaxed), ..PullProgress::default() };
+        match self.with_progress_events(request, self.images.fetch_from_peers(&pinned.id, &arrived), fetched).await {
             Ok((image, node)) => {
                 let from = node.map_or_else(String::new, |node| format!(" from node {node}"));
-                self.pulled(order, &image, &from, &turn).await;
+                self.record_pulled(request, &image, &from, &pull_permit).await;
                 Ok(image)
             }
-            Err(missing) => Err(failed(order, not_given(order, agreed, refused, &missing), false)),
+            Err(missing) => {
+                Err(pull_failure(request, pinned_image_error(request, pinned, pull_error, &missing), false))
+            }
         }
     }
 
-    async fn pull(&self, order: Order<'_>, reference: &str) -> Result<Image, RuntimeError> {
-        let fetched = watch::Sender::new(Fetched::default());
-        let pull = self.images.pull(reference, &order.wanted.pull.credentials, &fetched);
-        self.watched(order, pull, || *fetched.borrow()).await
+    async fn pull(&self, request: ImageRequest<'_>, reference: &str) -> Result<Image, RuntimeError> {
+        let fetched = watch::Sender::new(PullProgress::default());
+        let pull = self.images.pull(reference, &request.source.pull.credentials, &fetched);
+        self.with_progress_events(request, pull, || *fetched.borrow()).await
     }
 
-    /// Fetches an image, and tells now and then how far that is.
-    async fn watched<T>(
+    /// Awaits an image transfer and emits periodic progress events.
+    async fn with_progress_events<T>(
         &self,
-        order: Order<'_>,
+        request: ImageRequest<'_>,
         fetching: impl Future<Output = T>,
-        fetched: impl Fn() -> Fetched,
+        fetched: impl Fn() -> PullProgress,
     ) -> T {
         tokio::pin!(fetching);
-        let mut pause = FIRST;
+        let mut interval = INITIAL_PROGRESS_INTERVAL;
         loop {
             tokio::select! {
                 done = &mut fetching => return done,
-                () = sleep(pause) => {}
+                () = sleep(interval) => {}
             }
-            let message = format!("Pulling image {:?}: {}", order.container.image, so_far(fetched()));
-            self.tell(order.pod, Event::normal("Pulling", message).of(order.field)).await;
-            pause = (pause * 2).min(SELDOM);
+            let message = format!("Pulling image {:?}: {}", request.container.image, format_progress(fetched()));
+            self.record_event(request.pod, Event::normal("Pulling", message).with_field_path(request.field)).await;
+            interval = (interval * 2).min(MAX_PROGRESS_INTERVAL);
         }
     }
 
-    async fn present(&self, order: Order<'_>) {
-        let message = format!("Container image {:?} already present on machine", order.container.image);
-        self.tell(order.pod, Event::normal("Pulled", message).of(order.field)).await;
+    async fn record_present(&self, request: ImageRequest<'_>) {
+        let message = format!("Container image {:?} already present on machine", request.container.image);
+        self.record_event(request.pod, Event::normal("Pulled", message).with_field_path(request.field)).await;
     }
 
-    /// Waits until the image may be pulled, if its pod allows that.
-    async fn turn(&self, order: Order<'_>) -> Result<Turn<'_>, Failure> {
-        if order.wanted.policy == PullPolicy::Never {
-            return Err(never(order));
+    /// Waits for a pull permit. Fails if the pull policy is `Never`.
+    async fn acquire_pull_permit(&self, request: ImageRequest<'_>) -> Result<PullPermit<'_>, ActionError> {
+        if request.source.policy == PullPolicy::Never {
+            return Err(never_pull_error(request));
         }
-        self.pulling(order).await;
-        let begun = Instant::now();
+        self.record_pulling(request).await;
+        let queued_at = Instant::now();
         let permit = self.pulls.acquire().await.ok();
-        Ok(Turn { begun, permitted: Instant::now(), _permit: permit })
+        Ok(PullPermit { queued_at, granted_at: Instant::now(), _permit: permit })
     }
 
-    async fn pulling(&self, order: Order<'_>) {
-        let message = format!("Pulling image {:?}", order.container.image);
-        self.tell(order.pod, Event::normal("Pulling", message).of(order.field)).await;
-        if !order.wanted.pull.useless.is_empty() {
-            let useless = order.wanted.pull.useless.join("; ");
-            let message = format!("Unable to retrieve some image pull secrets: {useless}; pulling may not succeed");
-            self.tell(order.pod, Event::warning("FailedToRetrieveImagePullSecret", message)).await;
+    async fn record_pulling(&self, request: ImageRequest<'_>) {
+        let message = format!("Pulling image {:?}", request.container.image);
+        self.record_event(request.pod, Event::normal("Pulling", message).with_field_path(request.field)).await;
+        if !request.source.pull.warnings.is_empty() {
+            let unusable = request.source.pull.warnings.join("; ");
+            let message = format!("Unable to retrieve some image pull secrets: {unusable}; pulling may not succeed");
+            self.record_event(request.pod, Event::warning("FailedToRetrieveImagePullSecret", message)).await;
         }
     }
 
-    async fn pulled(&self, order: Order<'_>, image: &Image, from: &str, turn: &Turn<'_>) {
+    async fn record_pulled(&self, request: ImageRequest<'_>, image: &Image, from: &str, pull_permit: &PullPermit<'_>) {
         let message = format!(
             "Successfully pulled image {:?}{from} in {} ({} including waiting). Image size: {} bytes.",
-            order.container.image,
-            go_duration(turn.permitted.elapsed()),
-            go_duration(turn.begun.elapsed()),
+            request.container.image,
+            go_duration(pull_permit.granted_at.elapsed()),
+            go_duration(pull_permit.queued_at.elapsed()),
             image.size
         );
-        self.tell(order.pod, Event::normal("Pulled", message).of(order.field)).await;
+        self.record_event(request.pod, Event::normal("Pulled", message).with_field_path(request.field)).await;
     }
 }
 
-fn so_far(Fetched { bytes, layers, here }: Fetched) -> String {
-    let of_layers = if layers > 0 { format!(", {here} of {layers} layers") } else { String::new() };
+fn format_progress(PullProgress { bytes, layers, complete }: PullProgress) -> String {
+    let of_layers = if layers > 0 { format!(", {complete} of {layers} layers") } else { String::new() };
     format!("{} MiB so far{of_layers}", bytes >> 20)
 }
 
-fn never(order: Order<'_>) -> Failure {
-    let name = &order.container.image;
+fn never_pull_error(request: ImageRequest<'_>) -> ActionError {
+    let name = &request.container.image;
     let message = format!(
-        "Container image {name:?} is not present with pull policy of Never; bring it with `quorate image load`, or allow pulls"
+        "Container image {name:?} is not present with pull policy of Never; import it with `quorate image load`, or \
+         change `imagePullPolicy`"
     );
-    let event = Event::warning("ErrImageNeverPull", message.clone()).of(order.field);
-    Failure::new("ErrImageNeverPull", RuntimeError::Refused(message), event)
+    let event = Event::warning("ErrImageNeverPull", message.clone()).with_field_path(request.field);
+    ActionError::new("ErrImageNeverPull", RuntimeError::Rejected(message), event)
 }
 
-/// `is_here`: this node has an image of that name.
-fn failed(order: Order<'_>, error: RuntimeError, is_here: bool) -> Failure {
+/// Builds the `ErrImagePull` error. `exists_locally` is whether this node has an image with that
+/// name.
+fn pull_failure(request: ImageRequest<'_>, error: RuntimeError, exists_locally: bool) -> ActionError {
     let error = match error {
-        // Nobody answers: that is the engine's trouble, not the image's.
-        RuntimeError::Absent { .. } => error,
-        error => RuntimeError::Refused(advised(&error.to_string(), &order.wanted.pull.useless, is_here)),
+        // An unresponsive engine is a runtime failure, not an image error.
+        RuntimeError::Unavailable { .. } => error,
+        error => RuntimeError::Rejected(with_hints(&error.to_string(), &request.source.pull.warnings, exists_locally)),
     };
-    let event = Event::warning("Failed", format!("Failed to pull image {:?}: {error}", order.container.image));
-    Failure::new("ErrImagePull", error, event.of(order.field))
+    let event = Event::warning("Failed", format!("Failed to pull image {:?}: {error}", request.container.image));
+    ActionError::new("ErrImagePull", error, event.with_field_path(request.field))
 }
 
-/// Why neither the registry nor another node gave what the cluster agreed on.
-fn not_given(
-    order: Order<'_>,
-    agreed: &TemplateImage,
-    refused: Option<RuntimeError>,
+/// Builds the error for a pinned image that neither the registry nor another node provided.
+fn pinned_image_error(
+    request: ImageRequest<'_>,
+    pinned: &TemplateImage,
+    pull_error: Option<RuntimeError>,
     missing: &RuntimeError,
 ) -> RuntimeError {
-    let unfit = matches!(missing, RuntimeError::Unfit { .. });
-    match refused {
-        // Whoever sees it run elsewhere wonders why this node does not take it from there.
-        Some(refused) if unfit => RuntimeError::Refused(format!("{refused}; {missing}")),
-        Some(refused) => refused,
+    let unfit = matches!(missing, RuntimeError::ArchitectureMismatch { .. });
+    match pull_error {
+        // Also explain why the copy on other nodes is unusable, because the user may see the image
+        // running there.
+        Some(pull_error) if unfit => RuntimeError::Rejected(format!("{pull_error}; {missing}")),
+        Some(pull_error) => pull_error,
         None => {
-            let advice = if unfit {
-                "keep its pods on machines that it is for, or have a registry give it for all"
+            let hint = if unfit {
+                "schedule the pods on nodes with a matching architecture, or publish a multi-architecture image to \
+                 a registry"
             } else {
-                "load it again with `quorate image load`"
+                "import it again with `quorate image load`"
             };
-            let name = &order.container.image;
-            RuntimeError::NotFound(format!("the cluster knows {name:?} as {}, and {missing}; {advice}", agreed.id))
+            let name = &request.container.image;
+            RuntimeError::NotFound(format!("image {name:?} is pinned to {}, but {missing}; {hint}", pinned.id))
         }
     }
 }
 
-/// Whether nobody answered for a registry. One that refuses has a reason, and an engine that is away is another matter.
+/// Returns whether the registry was unreachable. A rejection by the registry or an unresponsive
+/// engine does not count.
 fn is_unreachable(error: &RuntimeError) -> bool {
     let text = error.to_string();
-    let is_said = ADVICE.iter().any(|(part, advice)| *advice == UNREACHABLE && text.contains(part));
-    is_said && !matches!(error, RuntimeError::Absent { .. })
+    let is_match = HINTS.iter().any(|(part, hint)| *hint == UNREACHABLE_HINT && text.contains(part));
+    is_match && !matches!(error, RuntimeError::Unavailable { .. })
 }
 
-/// What went wrong, and what to do about it.
-fn advised(error: &str, useless: &[String], is_here: bool) -> String {
-    let advice = ADVICE.iter().find(|(part, _)| error.contains(part)).map(|(_, advice)| *advice);
-    let advice = match advice {
-        Some(advice) if is_here => vec![HERE.to_owned(), format!("otherwise {advice}")],
-        None if is_here => vec![HERE.to_owned()],
-        advice => advice.into_iter().map(str::to_owned).collect(),
+/// Appends the unusable pull secrets and the matching hints to a pull error.
+fn with_hints(error: &str, unusable: &[String], exists_locally: bool) -> String {
+    let hint = HINTS.iter().find(|(part, _)| error.contains(part)).map(|(_, hint)| *hint);
+    let hint = match hint {
+        Some(hint) if exists_locally => vec![LOCAL_IMAGE_HINT.to_owned(), format!("otherwise {hint}")],
+        None if exists_locally => vec![LOCAL_IMAGE_HINT.to_owned()],
+        hint => hint.into_iter().map(str::to_owned).collect(),
     };
-    let parts = [error.to_owned()].into_iter().chain(useless.iter().cloned()).chain(advice);
+    let parts = [error.to_owned()].into_iter().chain(unusable.iter().cloned()).chain(hint);
     parts.collect::<Vec<_>>().join("; ")
 }
 
@@ -321,30 +337,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pull_that_failed_says_what_to_do() {
+    fn pull_error_gets_a_hint() {
         let unknown = "manifest for r.example/web:9 not found: manifest unknown: manifest unknown";
-        assert_eq!(advised(unknown, &[], false), format!("{unknown}; check the name and the tag"));
+        assert_eq!(with_hints(unknown, &[], false), format!("{unknown}; check the image name and tag"));
         let denied = "Get \"https://r.example/v2/\": no basic auth credentials";
         assert_eq!(
-            advised(denied, &["there is no secret `registry`".to_owned()], false),
-            format!("{denied}; there is no secret `registry`; name a secret for the registry in `imagePullSecrets`")
+            with_hints(denied, &["there is no secret `registry`".to_owned()], false),
+            format!("{denied}; there is no secret `registry`; add a secret for the registry to `imagePullSecrets`")
         );
-        assert_eq!(advised("something new", &[], false), "something new");
+        assert_eq!(with_hints("something new", &[], false), "something new");
     }
 
     #[test]
-    fn whoever_built_an_image_on_the_node_is_told_how_to_use_it() {
+    fn locally_built_image_gets_a_hint() {
         let denied = "pull access denied for shop-web, repository does not exist or may require 'docker login'";
-        let built = "if you mean the image of that name that this node has, set `imagePullPolicy: IfNotPresent`, or give it to all nodes \
-                     with `quorate image load`";
-        let secret = "check the name, and the secret for the registry in `imagePullSecrets`";
-        assert_eq!(advised(denied, &[], true), format!("{denied}; {built}; otherwise {secret}"));
-        assert_eq!(advised("something new", &[], true), format!("something new; {built}"));
+        let built = "to use the local image with this name, set `imagePullPolicy: IfNotPresent`, or distribute it \
+            to all nodes with `quorate image load`";
+        let secret = "check the image name and the secret for the registry in `imagePullSecrets`";
+        assert_eq!(with_hints(denied, &[], true), format!("{denied}; {built}; otherwise {secret}"));
+        assert_eq!(with_hints("something new", &[], true), format!("something new; {built}"));
     }
 
     #[test]
-    fn a_registry_that_refuses_is_not_taken_for_one_that_is_out_of_reach() {
-        let is_unreachable = |why: &str| is_unreachable(&RuntimeError::Refused(why.to_owned()));
+    fn registry_rejection_is_not_unreachable() {
+        let is_unreachable = |why: &str| is_unreachable(&RuntimeError::Rejected(why.to_owned()));
         let get = "Get \"https://registry-1.docker.io/v2/\": ";
         for why in [
             "dial tcp: lookup registry-1.docker.io on 127.0.0.53:53: server misbehaving",
@@ -359,12 +375,15 @@ mod tests {
             assert!(!is_unreachable(&format!("{get}{why}")), "{why}");
         }
         let (runtime, because) = ("the Docker Engine".to_owned(), "connection refused".to_owned());
-        assert!(!super::is_unreachable(&RuntimeError::Absent { runtime, because, hint: String::new() }));
+        assert!(!super::is_unreachable(&RuntimeError::Unavailable { runtime, because, hint: String::new() }));
     }
 
     #[test]
-    fn it_is_told_how_far_a_pull_is() {
-        assert_eq!(so_far(Fetched { bytes: 412 << 20, layers: 7, here: 3 }), "412 MiB so far, 3 of 7 layers");
-        assert_eq!(so_far(Fetched { bytes: 412 << 20, ..Fetched::default() }), "412 MiB so far");
+    fn formats_pull_progress() {
+        assert_eq!(
+            format_progress(PullProgress { bytes: 412 << 20, layers: 7, complete: 3 }),
+            "412 MiB so far, 3 of 7 layers"
+        );
+        assert_eq!(format_progress(PullProgress { bytes: 412 << 20, ..PullProgress::default() }), "412 MiB so far");
     }
 }

@@ -1,78 +1,95 @@
-//! What to do with a pod that is over here: deleted, ended, or not bound to this node any more (pure).
+//! Planning for pods that are deleted, finished or no longer bound to this node (pure).
 //!
-//! Invariant: containers are asked to stop before anything of the pod is removed, its holder goes with the last of them, and its volumes
-//! go after that. However many of them have to wait for others, the pod ends within its grace period and a little.
+//! Invariant: containers are stopped before anything is removed. The sandbox is removed with the
+//! last container, and the volumes after that. The pod terminates within its grace period plus a
+//! small margin, however many containers stop in sequence.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{Action, Context, POD, PodPlan};
+use super::{Action, Context, POD_SLOT, PodPlan};
 use crate::{
-    pod::{BoundPod, LEAST_GRACE, Stage, lifecycle_hook},
+    pod::{BoundPod, MIN_GRACE, Stage, lifecycle_hook},
     runtime::{Container, Role},
-    sync::pod_state::PodMemory,
+    sync::pod_state::PodState,
 };
 
-/// Why containers stop whose pod is over; the name of the container follows.
-const WHY: &str = "Stopping container";
+/// Message of the `Killing` event. The container name is appended.
+const STOP_MESSAGE: &str = "Stopping container";
 
-/// What to do with containers whose pod is not known here any more.
-pub(crate) fn orphan(seen: &[&Container], memory: &PodMemory, context: Context<'_>) -> PodPlan {
-    let mut plan = PodPlan { over: true, ..PodPlan::default() };
-    for container in running(seen) {
-        plan.act(context, kill(container, container.grace, "The pod is not bound to this node any more"));
+/// Plans the cleanup of containers whose pod is no longer bound to this node.
+pub(crate) fn plan_orphan(observed: &[&Container], memory: &PodState, context: Context<'_>) -> PodPlan {
+    let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
+    for container in running(observed) {
+        plan.push_action(
+            context,
+            stop_without_hook(container, container.grace, "The pod is no longer bound to this node"),
+        );
     }
-    remove_all(seen, memory, context, &mut plan);
+    remove_all(observed, memory, context, &mut plan);
     plan
 }
 
-/// A pod that is to be deleted: its containers are asked to stop, then everything of it is removed.
-pub(super) fn delete(bound: &BoundPod, seen: &[&Container], memory: &PodMemory, context: Context<'_>) -> PodPlan {
-    let mut plan = PodPlan { over: true, ..PodPlan::default() };
+/// Plans a deleted pod: drains its endpoint, stops its containers and then removes everything.
+pub(super) fn plan_deletion(
+    bound: &BoundPod,
+    observed: &[&Container],
+    memory: &PodState,
+    context: Context<'_>,
+) -> PodPlan {
+    let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
     let since = memory.deleting.unwrap_or(context.now);
-    let open = memory.got_connections(bound);
-    let drain = if open { context.config.drain.min(bound.grace() / 2) } else { Duration::ZERO };
-    let drained = memory.withdrawn || context.now >= since + drain;
-    if !drained && seen.iter().any(|container| container.is_running()) {
+    let had_traffic = memory.was_receiving_traffic(bound);
+    let drain = if had_traffic { context.config.drain.min(bound.grace() / 2) } else { Duration::ZERO };
+    let drained = memory.drained || context.now >= since + drain;
+    if !drained && observed.iter().any(|container| container.is_running()) {
         plan.wake(since + drain);
         return plan;
     }
-    // What passed before it was given less is no part of that.
-    let waited = memory.stopping.unwrap_or(context.now).since(memory.hurried.unwrap_or(since));
+    // Time that passed before the grace period was shortened does not count against it.
+    let waited = memory.stopping.unwrap_or(context.now).since(memory.grace_shortened_at.unwrap_or(since));
     let grace = bound.grace().saturating_sub(waited.min(drain));
-    stop_in_order(bound, seen, memory, grace, WHY, context, &mut plan);
-    remove_all(seen, memory, context, &mut plan);
+    stop_in_order(bound, observed, memory, grace, STOP_MESSAGE, context, &mut plan);
+    remove_all(observed, memory, context, &mut plan);
     plan
 }
 
-/// A pod that ended, or is to: what still runs is stopped. Once that it ended is known to all, its network is given up, and then the room its
-/// volumes take; its containers stay, for their logs, unless it was evicted for the room they take, and as long as the disk has room
-/// ([`crate::room`]).
-pub(super) fn end(bound: &BoundPod, seen: &[&Container], memory: &PodMemory, context: Context<'_>) -> PodPlan {
-    let mut plan = PodPlan { over: true, ..PodPlan::default() };
-    let grace = memory.ending.as_ref().and_then(|ending| ending.grace).unwrap_or_else(|| bound.grace());
-    stop_in_order(bound, seen, memory, grace, WHY, context, &mut plan);
-    // While something is done for a pod, its status does not say why it ended: until that is stored, nothing is done.
-    if running(seen).next().is_some() || !context.busy.is_empty() || !bound.ended() {
+/// Plans a pod that has finished or is being terminated by the agent.
+///
+/// Running containers are stopped. Once the terminal phase is stored, the sandbox is removed and
+/// then the volumes. The containers are kept for their logs until garbage collection
+/// ([`crate::room`]) needs the space, unless the pod was evicted for its disk usage.
+pub(super) fn plan_termination(
+    bound: &BoundPod,
+    observed: &[&Container],
+    memory: &PodState,
+    context: Context<'_>,
+) -> PodPlan {
+    let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
+    let grace = memory.termination.as_ref().and_then(|ending| ending.grace).unwrap_or_else(|| bound.grace());
+    stop_in_order(bound, observed, memory, grace, STOP_MESSAGE, context, &mut plan);
+    // The status omits the termination reason while an action is in flight, so start none until
+    // that reason is stored.
+    if running(observed).next().is_some() || !context.busy.is_empty() || !bound.is_finished() {
         return plan;
     }
     let evicted = bound.status.get("reason").and_then(Value::as_str) == Some("Evicted");
-    for container in seen.iter().filter(|container| evicted || container.role == Role::Holder) {
-        plan.act(context, Action::Remove { id: container.id.clone() });
+    for container in observed.iter().filter(|container| evicted || container.role == Role::Sandbox) {
+        plan.push_action(context, Action::Remove { id: container.id.clone() });
     }
     if plan.actions.is_empty() && !memory.unmounted {
-        plan.act(context, Action::Unmount);
+        plan.push_action(context, Action::Unmount);
     }
     plan
 }
 
-/// Stops what runs: the pod's own containers, then its sidecars one by one, the last one first. All share one grace period; when that is
-/// over, none waits for its turn any more.
+/// Stops the app containers, then the sidecars one at a time in reverse order. All share one grace
+/// period. When it expires, the remaining containers are stopped concurrently.
 pub(super) fn stop_in_order(
     bound: &BoundPod,
-    seen: &[&Container],
-    memory: &PodMemory,
+    observed: &[&Container],
+    memory: &PodState,
     grace: Duration,
     why: &str,
     context: Context<'_>,
@@ -84,64 +101,64 @@ pub(super) fn stop_in_order(
     let left = until.since(context.now);
     let sidecars = bound.containers().filter(|(_, stage)| *stage == Stage::Sidecar);
     let sidecars: Vec<&str> = sidecars.map(|(container, _)| container.name.as_str()).collect();
-    let turn = |container: &Container| match &container.role {
+    let stop_order = |container: &Container| match &container.role {
         Role::Container { name, .. } => sidecars.iter().rev().position(|of| of == name).map_or(0, |before| before + 1),
-        Role::Holder => 0,
+        Role::Sandbox => 0,
     };
-    let next = running(seen).map(turn).min();
-    for container in running(seen) {
-        if left.is_zero() || Some(turn(container)) == next {
-            let left = left.max(LEAST_GRACE.min(grace));
-            plan.act(context, stop(bound, seen, container, left, why, context));
+    let next = running(observed).map(stop_order).min();
+    for container in running(observed) {
+        if left.is_zero() || Some(stop_order(container)) == next {
+            let left = left.max(MIN_GRACE.min(grace));
+            plan.push_action(context, stop_with_hook(bound, observed, container, left, why, context));
         } else {
             plan.wake(until);
         }
     }
 }
 
-fn running<'a>(seen: &[&'a Container]) -> impl Iterator<Item = &'a Container> {
-    seen.iter().copied().filter(|container| container.is_at_work())
+fn running<'a>(observed: &[&'a Container]) -> impl Iterator<Item = &'a Container> {
+    observed.iter().copied().filter(|container| container.is_running_workload())
 }
 
-fn remove_all(seen: &[&Container], memory: &PodMemory, context: Context<'_>, plan: &mut PodPlan) {
-    if running(seen).next().is_some() || !context.busy.is_empty() {
+fn remove_all(observed: &[&Container], memory: &PodState, context: Context<'_>, plan: &mut PodPlan) {
+    if running(observed).next().is_some() || !context.busy.is_empty() {
         return;
     }
-    for container in seen {
-        plan.act(context, Action::Remove { id: container.id.clone() });
+    for container in observed {
+        plan.push_action(context, Action::Remove { id: container.id.clone() });
     }
-    if seen.is_empty() {
+    if observed.is_empty() {
         if memory.unmounted {
-            plan.gone = true;
+            plan.cleaned_up = true;
         } else {
-            plan.act(context, Action::Unmount);
+            plan.push_action(context, Action::Unmount);
         }
     }
 }
 
-/// Stops a container of a pod that is known, after its hook.
-pub(super) fn stop(
+/// Returns the action that stops a container of a known pod, including its `preStop` hook.
+pub(super) fn stop_with_hook(
     bound: &BoundPod,
-    seen: &[&Container],
+    observed: &[&Container],
     container: &Container,
     grace: Duration,
     why: &str,
     context: Context<'_>,
 ) -> Action {
-    let mut action = kill(container, grace, why);
+    let mut action = stop_without_hook(container, grace, why);
     if let Action::Stop { name, call, .. } = &mut action {
-        let written = bound.containers().find(|(of, _)| of.name == *name);
-        let hook = written.and_then(|(container, _)| lifecycle_hook::pre_stop(container));
-        *call = hook.and_then(|hook| super::call(bound, seen, hook, context));
+        let declared = bound.containers().find(|(of, _)| of.name == *name);
+        let hook = declared.and_then(|(container, _)| lifecycle_hook::pre_stop(container));
+        *call = hook.and_then(|hook| super::hook_call(bound, observed, hook, context));
     }
     action
 }
 
-/// Stops a container of which nothing is known but what its runtime says.
-fn kill(container: &Container, grace: Duration, why: &str) -> Action {
+/// Returns the action that stops a container without consulting the pod spec.
+fn stop_without_hook(container: &Container, grace: Duration, why: &str) -> Action {
     let name = match &container.role {
         Role::Container { name, .. } => name.clone(),
-        Role::Holder => POD.to_owned(),
+        Role::Sandbox => POD_SLOT.to_owned(),
     };
     Action::Stop { name, id: container.id.clone(), grace, why: why.to_owned(), call: None }
 }

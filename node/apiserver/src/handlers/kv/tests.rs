@@ -6,10 +6,10 @@ use quorate_proto::{
     error::Reason,
     ids::RequestId,
     kv::{
-        conditional_txn::{Branch, MAX_WITHIN},
+        conditional_txn::{ConditionalTxn, MAX_TOTAL_OPERATIONS},
         key::{Key, MAX_KEY},
         lease::MAX_LEASE_KEYS,
-        query::{Page, Query, Read},
+        query::{Page, Query, ReadConsistency},
         range::KeyRange,
         txn::{Command, Document, MAX_TXN, Revision},
         watch::{WatchFrom, WatchSpec},
@@ -18,18 +18,18 @@ use quorate_proto::{
 };
 
 use super::*;
-use crate::backend::Deliveries;
+use crate::backend::DeliveryStream;
 
-/// A store that answers the same to whatever it is asked.
-struct Same {
-    query: Result<Page, Unread>,
+/// A store that returns canned responses.
+struct StubStore {
+    query: Result<Page, QueryError>,
     outcome: CommandOutcome,
-    deliveries: Vec<Result<Bytes, Ended>>,
+    deliveries: Vec<Result<Bytes, WatchEnd>>,
     lease: Option<Lease>,
     leases: Vec<LeaseId>,
 }
 
-impl Default for Same {
+impl Default for StubStore {
     fn default() -> Self {
         let (query, outcome) = (Ok(Page::default()), CommandOutcome::Granted);
         Self { query, outcome, deliveries: Vec::new(), lease: None, leases: Vec::new() }
@@ -37,125 +37,127 @@ impl Default for Same {
 }
 
 #[async_trait]
-impl KeyValue for Same {
-    async fn query(&self, _read: Read, _query: &Query) -> Result<Page, Unread> {
+impl KeyValue for StubStore {
+    async fn query(&self, _read: ReadConsistency, _query: &Query) -> Result<Page, QueryError> {
         self.query.clone()
     }
 
-    async fn execute(&self, _command: Command) -> Result<CommandOutcome, Refusal> {
+    async fn execute(&self, _command: Command) -> Result<CommandOutcome, ApiError> {
         Ok(self.outcome.clone())
     }
 
-    async fn watch(&self, spec: WatchSpec) -> Result<(Revision, Deliveries), Ended> {
+    async fn watch(&self, spec: WatchSpec) -> Result<(Revision, DeliveryStream), WatchEnd> {
         match spec.from {
-            WatchFrom::After(Revision(0)) => Err(Ended::Compacted { oldest: Revision(5) }),
+            WatchFrom::After(Revision(0)) => Err(WatchEnd::Compacted { oldest: Revision(5) }),
             _ => Ok((Revision(9), stream::iter(self.deliveries.clone()).boxed())),
         }
     }
 
-    async fn keep_alive(&self, _lease: LeaseId) -> Result<Option<Duration>, Refusal> {
+    async fn keep_alive(&self, _lease: LeaseId) -> Result<Option<Duration>, ApiError> {
         Ok(Some(Duration::from_secs(7)))
     }
 
-    async fn lease(&self, _lease: LeaseId) -> Result<Option<Lease>, Refusal> {
+    async fn lease(&self, _lease: LeaseId) -> Result<Option<Lease>, ApiError> {
         Ok(self.lease.clone())
     }
 
-    async fn leases(&self) -> Result<Vec<LeaseId>, Refusal> {
+    async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {
         Ok(self.leases.clone())
     }
 }
 
-async fn ask(store: &Same, request: StoreRequest) -> Vec<Answer> {
-    match answers(store, request).await {
-        Ok(answers) => answers.collect().await,
-        Err(refusal) => vec![Answer::Refused(refusal)],
+async fn call(store: &StubStore, request: KvRequest) -> Vec<Response> {
+    match handle(store, request).await {
+        Ok(responses) => responses.collect().await,
+        Err(error) => vec![Response::Error(error)],
     }
 }
 
-fn query() -> StoreRequest {
-    StoreRequest::Query { read: Read::Stale, query: Query::new(KeyRange::prefix("/kv/").unwrap()) }
+fn query() -> KvRequest {
+    KvRequest::Query { read: ReadConsistency::Stale, query: Query::new(KeyRange::prefix("/kv/").unwrap()) }
 }
 
-fn watch(after: u64) -> StoreRequest {
-    StoreRequest::Watch(WatchSpec::new(KeyRange::prefix("/kv/").unwrap(), WatchFrom::After(Revision(after))))
-}
-
-#[tokio::test]
-async fn a_query_that_cannot_be_answered_says_which_of_three_reasons_it_is() {
-    let answer = async |query| ask(&Same { query, ..Same::default() }, self::query()).await;
-    let compacted = answer(Err(Unread::Compacted { oldest: Revision(5) })).await;
-    assert_eq!(compacted, [Answer::Store(StoreAnswer::Compacted { oldest: Revision(5) })]);
-    let (asked, at) = (Revision(9), Revision(5));
-    let future = answer(Err(Unread::FutureRevision { asked, at })).await;
-    assert_eq!(future, [Answer::Store(StoreAnswer::FutureRevision { asked, at })]);
-    let refusal = Refusal::new(Reason::Unavailable, "nothing was read", "no quorum");
-    assert_eq!(answer(Err(Unread::Refused(refusal.clone()))).await, [Answer::Refused(refusal)]);
+fn watch(after: u64) -> KvRequest {
+    KvRequest::Watch(WatchSpec::new(KeyRange::prefix("/kv/").unwrap(), WatchFrom::After(Revision(after))))
 }
 
 #[tokio::test]
-async fn a_transaction_that_has_found_too_much_for_an_answer_is_said_to_be_done() {
+async fn query_errors_map_to_distinct_responses() {
+    let response = async |query| call(&StubStore { query, ..StubStore::default() }, self::query()).await;
+    let compacted = response(Err(QueryError::Compacted { oldest: Revision(5) })).await;
+    assert_eq!(compacted, [Response::Store(KvResponse::Compacted { oldest: Revision(5) })]);
+    let (requested, current) = (Revision(9), Revision(5));
+    let future = response(Err(QueryError::FutureRevision { requested, current })).await;
+    assert_eq!(future, [Response::Store(KvResponse::FutureRevision { requested, current })]);
+    let error = ApiError::new(Reason::Unavailable, "nothing was read", "no quorum");
+    assert_eq!(response(Err(QueryError::Other(error.clone()))).await, [Response::Error(error)]);
+}
+
+#[tokio::test]
+async fn oversized_txn_results_are_dropped_but_txn_succeeds() {
     let revision = Revision(7);
     let row =
         |key: Key, document| Row { key, created: revision, modified: revision, version: 1, lease: None, document };
-    // What was there before: one that is as large as can be, and then only keys.
+    // The previous rows: one of maximum size, followed by keys only.
     let large = row(Key::new("kv", "b", None, "n").unwrap(), Some(Document(vec![b'x'; MAX_TXN - 100].into())));
     let longest = Key::new("kv", "b", None, &"n".repeat(MAX_KEY - 10)).unwrap();
     let found = async |others: usize| {
         let rows = std::iter::once(large.clone()).chain(std::iter::repeat_n(row(longest.clone(), None), others));
         let results = Some(rows.map(|row| OperationResult::Put(Some(row))).collect());
-        let outcome = CommandOutcome::Branched(Branched { revision, succeeded: true, results });
-        let command = Command::Branch { request: RequestId(1), branch: Branch::new() };
-        let answers = ask(&Same { outcome, ..Same::default() }, StoreRequest::Execute(command)).await;
-        assert!(codec::frame(&answers[0], cap::API).is_ok(), "it is answered");
-        match &answers[..] {
-            [Answer::Store(StoreAnswer::Outcome(CommandOutcome::Branched(branched)))] => branched.results.is_some(),
+        let outcome = CommandOutcome::Conditional(ConditionalTxnResult { revision, succeeded: true, results });
+        let command = Command::Conditional { request: RequestId(1), branch: ConditionalTxn::new() };
+        let responses = call(&StubStore { outcome, ..StubStore::default() }, KvRequest::Execute(command)).await;
+        assert!(codec::frame(&responses[0], cap::API).is_ok(), "the response must fit in a frame");
+        match &responses[..] {
+            [Response::Store(KvResponse::Outcome(CommandOutcome::Conditional(branched)))] => branched.results.is_some(),
             other => panic!("{} answers", other.len()),
         }
     };
-    assert_eq!([found(0).await, found(MAX_WITHIN).await], [true, false]);
+    assert_eq!([found(0).await, found(MAX_TOTAL_OPERATIONS).await], [true, false]);
 }
 
 #[tokio::test]
-async fn a_watch_says_where_it_begins_and_how_it_ends() {
+async fn watch_reports_start_revision_and_end_reason() {
     let after = Revision(11);
-    let end = Ended::Cancelled { after, because: "the node is stopping".to_owned() };
-    let store = Same { deliveries: vec![Ok(Bytes::from_static(b"x")), Err(end)], ..Same::default() };
+    let end = WatchEnd::Cancelled { after, because: "the node is stopping".to_owned() };
+    let store = StubStore { deliveries: vec![Ok(Bytes::from_static(b"x")), Err(end)], ..StubStore::default() };
     let expected = [
-        StoreAnswer::Watching(Revision(9)),
-        StoreAnswer::Watched { bytes: Bytes::from_static(b"x"), more: false },
-        StoreAnswer::Cancelled { after, because: "the node is stopping".to_owned() },
+        KvResponse::WatchCreated(Revision(9)),
+        KvResponse::WatchChunk { bytes: Bytes::from_static(b"x"), more: false },
+        KvResponse::Cancelled { after, because: "the node is stopping".to_owned() },
     ];
-    assert_eq!(ask(&store, watch(9)).await, expected.map(Answer::Store));
-    assert_eq!(ask(&store, watch(0)).await, [Answer::Store(StoreAnswer::Compacted { oldest: Revision(5) })]);
+    assert_eq!(call(&store, watch(9)).await, expected.map(Response::Store));
+    assert_eq!(call(&store, watch(0)).await, [Response::Store(KvResponse::Compacted { oldest: Revision(5) })]);
 }
 
 #[tokio::test]
-async fn a_delivery_that_fits_no_frame_comes_in_pieces_that_do() {
-    let whole: Bytes = (0..cap::APPEND).map(|at| (at % 251) as u8).collect();
-    let store = Same { deliveries: vec![Ok(whole.clone()), Ok(Bytes::from_static(b"next"))], ..Same::default() };
+async fn large_delivery_is_split_into_frames() {
+    let payload: Bytes = (0..cap::APPEND).map(|at| (at % 251) as u8).collect();
+    let store =
+        StubStore { deliveries: vec![Ok(payload.clone()), Ok(Bytes::from_static(b"next"))], ..StubStore::default() };
     let (mut joined, mut deliveries) = (Vec::new(), Vec::new());
-    for answer in ask(&store, watch(9)).await {
-        assert!(codec::frame(&answer, cap::API).is_ok());
-        if let Answer::Store(StoreAnswer::Watched { bytes, more }) = answer {
+    for response in call(&store, watch(9)).await {
+        assert!(codec::frame(&response, cap::API).is_ok());
+        if let Response::Store(KvResponse::WatchChunk { bytes, more }) = response {
             joined.extend_from_slice(&bytes);
             if !more {
                 deliveries.push(std::mem::take(&mut joined));
             }
         }
     }
-    assert_eq!(deliveries, [whole.to_vec(), b"next".to_vec()]);
+    assert_eq!(deliveries, [payload.to_vec(), b"next".to_vec()]);
 }
 
 #[tokio::test]
-async fn a_lease_is_shown_without_what_is_the_clusters_and_says_if_there_is_more() {
+async fn lease_hides_internal_keys_and_reports_truncation() {
     let id = LeaseId::new(7).unwrap();
     let lease = |keys| Some(Lease { id, ttl_seconds: 9, remaining_millis: 100, keys });
     let asked = async |keys| {
-        let answers = ask(&Same { lease: lease(keys), ..Same::default() }, StoreRequest::TimeToLive(id)).await;
-        match answers.as_slice() {
-            [answer @ Answer::Store(StoreAnswer::Lease { lease: Some(lease), more })] => {
-                assert!(codec::frame(answer, cap::API).is_ok());
+        let responses =
+            call(&StubStore { lease: lease(keys), ..StubStore::default() }, KvRequest::TimeToLive(id)).await;
+        match responses.as_slice() {
+            [response @ Response::Store(KvResponse::Lease { lease: Some(lease), more })] => {
+                assert!(codec::frame(response, cap::API).is_ok());
                 (lease.keys.len(), *more)
             }
             other => panic!("{other:?}"),
@@ -166,19 +168,19 @@ async fn a_lease_is_shown_without_what_is_the_clusters_and_says_if_there_is_more
     assert_eq!(asked(vec![event, own(1)]).await, (1, false));
     let (count, more) = asked((0..MAX_LEASE_KEYS).map(own).collect()).await;
     assert!(more && count > 1000, "{count}");
-    let none = ask(&Same::default(), StoreRequest::TimeToLive(id)).await;
-    assert_eq!(none, [Answer::Store(StoreAnswer::Lease { lease: None, more: false })]);
-    let kept = ask(&Same::default(), StoreRequest::KeepAlive(id)).await;
-    assert_eq!(kept, [Answer::Store(StoreAnswer::Kept(Some(7)))]);
+    let none = call(&StubStore::default(), KvRequest::TimeToLive(id)).await;
+    assert_eq!(none, [Response::Store(KvResponse::Lease { lease: None, more: false })]);
+    let kept = call(&StubStore::default(), KvRequest::KeepAlive(id)).await;
+    assert_eq!(kept, [Response::Store(KvResponse::Renewed(Some(7)))]);
 }
 
 #[tokio::test]
-async fn leases_are_listed_without_the_clusters_and_as_many_as_an_answer_holds() {
+async fn lease_list_hides_internal_leases_and_is_truncated() {
     let asked = async |leases| {
-        let answers = ask(&Same { leases, ..Same::default() }, StoreRequest::Leases).await;
-        match answers.as_slice() {
-            [answer @ Answer::Store(StoreAnswer::Leases { leases, more })] => {
-                assert!(codec::frame(answer, cap::API).is_ok());
+        let responses = call(&StubStore { leases, ..StubStore::default() }, KvRequest::Leases).await;
+        match responses.as_slice() {
+            [response @ Response::Store(KvResponse::Leases { leases, more })] => {
+                assert!(codec::frame(response, cap::API).is_ok());
                 (leases.len(), *more)
             }
             other => panic!("{other:?}"),

@@ -1,6 +1,8 @@
-//! The newest versions of objects that watches have met: each is read once, and written as it is shown once, for all who watch on this node.
+//! Cache of recent object versions, so that each is decoded and encoded once for all watches on
+//! this node.
 //!
-//! Invariant: a key has one version in a revision, so what is remembered is never out of date, and whatever is forgotten is only read again.
+//! Invariant: a key has one version per revision, so entries never become stale. Eviction only
+//! causes a repeated decode.
 
 use std::{
     collections::BTreeMap,
@@ -13,74 +15,77 @@ use quorate_proto::kv::{
     txn::{Document, Revision, Versioned},
 };
 
-/// So many bytes of documents are remembered, and the newest in any case: whoever is a little behind the others still finds them.
-const WEIGHT: usize = 256 << 10;
+/// Capacity in bytes of documents, which also serves watches that lag slightly. The newest entry is
+/// retained regardless of its size.
+const CAPACITY: usize = 256 << 10;
 
-/// See the module. Clones share them.
+/// The version cache. Clones share the entries.
 #[derive(Clone, Default)]
-pub(crate) struct Versions(Arc<Mutex<Newest>>);
+pub(crate) struct VersionCache(Arc<Mutex<CacheEntries>>);
 
 #[derive(Default)]
-struct Newest {
-    /// Each with the bytes of its document.
-    versions: BTreeMap<Place, (Arc<Version>, usize)>,
+struct CacheEntries {
+    /// Each version with the size of its document.
+    versions: BTreeMap<VersionKey, (Arc<ObjectVersion>, usize)>,
     bytes: usize,
 }
 
-/// Which version it is; the oldest first.
+/// Cache key, ordered oldest first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct VersionKey {
     revision: Revision,
     key: Key,
-    /// Whether it is how the object was before, for those to whom it is gone with this revision.
-    gone: bool,
+    /// Whether this is the object's previous state, for watches that see a deletion at this
+    /// revision.
+    deleted: bool,
 }
 
-/// An object as a revision has left it.
-pub(super) struct Version {
+/// An object at one revision.
+pub(super) struct ObjectVersion {
     pub(super) stored: Arc<Stored>,
-    shown: OnceLock<Document>,
+    encoded: OnceLock<Document>,
 }
 
-impl Versions {
-    /// What the store holds under a key, as an object.
-    pub(super) fn read(&self, key: &Key, versioned: &Versioned) -> Result<Arc<Version>, SnapshotError> {
-        // Held while the first one reads it: the others would only do the same.
-        let mut newest = self.newest();
-        let place = Place { revision: versioned.modified, key: key.clone(), gone: false };
-        if let Some(version) = newest.find(&place) {
+impl VersionCache {
+    /// Decodes a stored value, or returns the cached version.
+    pub(super) fn read(&self, key: &Key, versioned: &Versioned) -> Result<Arc<ObjectVersion>, SnapshotError> {
+        // Hold the lock while decoding, because other watches would only repeat the work.
+        let mut entries = self.lock();
+        let version_key = VersionKey { revision: versioned.modified, key: key.clone(), deleted: false };
+        if let Some(version) = entries.find(&version_key) {
             return Ok(version);
         }
-        let version = Version::of(Arc::new(Stored::new(key.clone(), versioned)?));
-        Ok(newest.keep(place, version, versioned.document.0.len()))
+        let version = ObjectVersion::new(Arc::new(Stored::new(key.clone(), versioned)?));
+        Ok(entries.insert(version_key, version, versioned.document.0.len()))
     }
 
-    /// An object as it was last, with the revision that has deleted it or taken it out of a selection.
-    pub(super) fn gone(&self, last: &Stored, revision: Revision) -> Arc<Version> {
-        let mut newest = self.newest();
-        let place = Place { revision, key: last.key.clone(), gone: true };
-        newest.find(&place).unwrap_or_else(|| {
-            let version = Version::of(Arc::new(Stored { modified: revision, ..last.clone() }));
-            let bytes = version.shown().0.len();
-            newest.keep(place, version, bytes)
+    /// Returns an object's last state, with the revision that deleted it or removed it from a
+    /// selection.
+    pub(super) fn deleted(&self, last: &Stored, revision: Revision) -> Arc<ObjectVersion> {
+        let mut entries = self.lock();
+        let version_key = VersionKey { revision, key: last.key.clone(), deleted: true };
+        entries.find(&version_key).unwrap_or_else(|| {
+            let version = ObjectVersion::new(Arc::new(Stored { modified: revision, ..last.clone() }));
+            let bytes = version.document().0.len();
+            entries.insert(version_key, version, bytes)
         })
     }
 
-    fn newest(&self) -> MutexGuard<'_, Newest> {
+    fn lock(&self) -> MutexGuard<'_, CacheEntries> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Newest {
-    fn find(&self, place: &Place) -> Option<Arc<Version>> {
-        self.versions.get(place).map(|(version, _)| Arc::clone(version))
+impl CacheEntries {
+    fn find(&self, version_key: &VersionKey) -> Option<Arc<ObjectVersion>> {
+        self.versions.get(version_key).map(|(version, _)| Arc::clone(version))
     }
 
-    fn keep(&mut self, place: Place, version: Version, bytes: usize) -> Arc<Version> {
+    fn insert(&mut self, version_key: VersionKey, version: ObjectVersion, bytes: usize) -> Arc<ObjectVersion> {
         let version = Arc::new(version);
-        self.versions.insert(place, (Arc::clone(&version), bytes));
+        self.versions.insert(version_key, (Arc::clone(&version), bytes));
         self.bytes += bytes;
-        while self.bytes > WEIGHT
+        while self.bytes > CAPACITY
             && self.versions.len() > 1
             && let Some((_, (_, bytes))) = self.versions.pop_first()
         {
@@ -90,15 +95,15 @@ impl Newest {
     }
 }
 
-impl Version {
-    /// For one watch alone.
-    pub(super) const fn of(stored: Arc<Stored>) -> Self {
-        Self { stored, shown: OnceLock::new() }
+impl ObjectVersion {
+    /// Creates an uncached version for a single watch.
+    pub(super) const fn new(stored: Arc<Stored>) -> Self {
+        Self { stored, encoded: OnceLock::new() }
     }
 
-    /// Its document, with `resourceVersion`.
-    pub(super) fn shown(&self) -> Document {
-        self.shown.get_or_init(|| self.stored.shown().to_document()).clone()
+    /// Returns the encoded document, including `resourceVersion`.
+    pub(super) fn document(&self) -> Document {
+        self.encoded.get_or_init(|| self.stored.to_served_object().to_document()).clone()
     }
 }
 
@@ -110,17 +115,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_newest_are_remembered_and_the_very_newest_however_large_it_is() {
-        let (versions, key) = (Versions::default(), CONFIGMAPS.key(None, "large").unwrap());
-        let is_remembered = |revision, bytes: usize| {
+    fn evicts_oldest_and_always_retains_newest() {
+        let (versions, key) = (VersionCache::default(), CONFIGMAPS.key(None, "large").unwrap());
+        let is_cached = |revision, bytes: usize| {
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "large"}, "data": {"x": "x".repeat(bytes)}});
             let document = Document(object.to_string().into());
             let versioned = Versioned { document, created: Revision(1), modified: Revision(revision) };
             let [first, again] = [(); 2].map(|()| versions.read(&key, &versioned).unwrap());
             Arc::ptr_eq(&first, &again)
         };
-        assert!(is_remembered(2, 10) && is_remembered(1, 10));
-        assert!(is_remembered(3, 2 * WEIGHT) && !is_remembered(2, 10));
-        assert!(is_remembered(4, 10) && is_remembered(2, 10), "the large one has gone");
+        assert!(is_cached(2, 10) && is_cached(1, 10));
+        assert!(is_cached(3, 2 * CAPACITY) && !is_cached(2, 10));
+        assert!(is_cached(4, 10) && is_cached(2, 10), "the large entry was evicted");
     }
 }

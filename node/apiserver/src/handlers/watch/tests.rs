@@ -5,18 +5,18 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_proto::kv::{
-    query::Read,
+    query::ReadConsistency,
     txn::{Revision, Txn},
 };
 use serde_json::json;
 
 use super::*;
 use crate::{
-    backend::Desired,
-    testing::{Memory, Still, World},
+    backend::ObjectStore,
+    testing::{FixedClock, MemoryStore, TestCluster},
 };
 
-/// One step of the world: a config map gets a label's value, or goes; several steps in one transaction.
+/// One transaction: each entry sets a config map's label or deletes the config map.
 type Step = Vec<(u8, Option<u8>)>;
 
 fn txn(step: &Step) -> Txn {
@@ -36,37 +36,37 @@ fn txn(step: &Step) -> Txn {
             None => txn.delete(key),
         };
     }
-    // Something that is none of the watch's business.
+    // Add a write that the watch must ignore.
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default"}});
     txn.put(PODS.key(None, "p").unwrap(), Object::from_value(pod).unwrap().to_document())
 }
 
-fn selection(labels: &str, shape: Shape) -> Selection {
+fn selection(labels: &str, format: OutputFormat) -> Selection {
     Selection {
         kind: "cm".into(),
         namespace: None,
         labels: labels.into(),
         fields: String::new(),
-        shape,
-        read: Read::Stale,
+        format,
+        read: ReadConsistency::Stale,
     }
 }
 
-/// A watch that shares its events with no other.
-fn of(selection: &Selection) -> Watch {
-    Watch::new(selection, Arc::new(Still), Versions::default()).unwrap()
+/// Creates a watch with its own version cache.
+fn new_watch(selection: &Selection) -> ObjectWatch {
+    ObjectWatch::new(selection, Arc::new(FixedClock), VersionCache::default()).unwrap()
 }
 
-async fn watch(memory: &Arc<Memory>, selection: &Selection) -> BoxStream<'static, Answer> {
-    let snapshot = memory.snapshot(Read::Stale).await.unwrap();
-    let changes = memory.changes(snapshot.revision(), Read::Stale);
-    of(selection).answers(&snapshot, changes).boxed()
+async fn watch(memory: &Arc<MemoryStore>, selection: &Selection) -> BoxStream<'static, Response> {
+    let snapshot = memory.snapshot(ReadConsistency::Stale).await.unwrap();
+    let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
+    new_watch(selection).without_bookmarks(&snapshot, changes).boxed()
 }
 
-fn selected(memory: &Memory) -> BTreeMap<String, String> {
-    let now = memory.now();
+fn selected(memory: &MemoryStore) -> BTreeMap<String, String> {
+    let now = memory.current();
     let selected = now.list(&CONFIGMAPS).filter(|stored| stored.object.label("app") == Some("1"));
-    selected.map(|stored| (stored.object.name().to_owned(), stored.shown().to_string())).collect()
+    selected.map(|stored| (stored.object.name().to_owned(), stored.to_served_object().to_string())).collect()
 }
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -75,30 +75,30 @@ fn runtime() -> tokio::runtime::Runtime {
 
 proptest! {
     #[test]
-    fn what_a_watch_tells_adds_up_to_what_is_selected_at_every_revision(
+    fn events_add_up_to_selection_at_every_revision(
         before in prop::collection::vec(prop::collection::vec((0_u8..4, prop::option::of(0_u8..3)), 1..3), 0..4),
         after in prop::collection::vec(prop::collection::vec((0_u8..4, prop::option::of(0_u8..3)), 1..3), 1..12),
     ) {
         runtime().block_on(async move {
-            let memory = Memory::new(World::new().snapshot);
+            let memory = MemoryStore::new(TestCluster::new().snapshot);
             for step in &before {
                 memory.commit(&txn(step));
             }
-            let mut told = watch(&memory, &selection("app=1", Shape::Objects)).await;
-            let mut states = vec![(memory.now().revision(), selected(&memory))];
+            let mut events = watch(&memory, &selection("app=1", OutputFormat::Objects)).await;
+            let mut states = vec![(memory.current().revision(), selected(&memory))];
             for step in &after {
                 memory.commit(&txn(step));
-                states.push((memory.now().revision(), selected(&memory)));
+                states.push((memory.current().revision(), selected(&memory)));
             }
-            // An object that is selected at the end tells that all before it was told.
+            // A final selected object marks the end of the events.
             memory.commit(&txn(&vec![(9, Some(1))]));
             let mut present: BTreeMap<String, String> = BTreeMap::new();
             let mut last = Revision(0);
             loop {
-                let Some(Answer::Event { kind, object }) = told.next().await else { panic!("the watch ended") };
+                let Some(Response::Event { kind, object }) = events.next().await else { panic!("the watch ended") };
                 let object = Object::from_document(&object).unwrap();
                 let revision = Revision(object.text(&["metadata", "resourceVersion"]).unwrap().parse().unwrap());
-                // Up to here, everything that happened before this revision was told.
+                // All events before this revision have been delivered by now.
                 let reached = states.iter().rev().find(|(at, _)| *at < revision && *at >= last);
                 if let Some((_, state)) = reached.filter(|(at, _)| *at >= states[0].0) {
                     assert_eq!(&present, state, "before {revision}");
@@ -120,15 +120,16 @@ proptest! {
     }
 }
 
-/// The events up to the one that adds `c9`, applied to what was selected before; each must fit what is there.
-async fn follow(
-    mut told: BoxStream<'static, Answer>,
+/// Applies events to `present` until `c9` is added, and checks that each is consistent with the
+/// current state.
+async fn apply_events(
+    mut events: BoxStream<'static, Response>,
     mut present: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     loop {
-        let (kind, object) = match told.next().await {
-            Some(Answer::Event { kind, object }) => (kind, Object::from_document(&object).unwrap()),
-            Some(Answer::Bookmark(_)) => continue,
+        let (kind, object) = match events.next().await {
+            Some(Response::Event { kind, object }) => (kind, Object::from_document(&object).unwrap()),
+            Some(Response::Bookmark(_)) => continue,
             other => panic!("{other:?}"),
         };
         let name = object.name().to_owned();
@@ -145,77 +146,77 @@ async fn follow(
 
 proptest! {
     #[test]
-    fn a_watch_that_is_resumed_from_any_revision_tells_what_has_changed_since_and_nothing_else(
+    fn resumed_watch_sends_exactly_the_later_changes(
         steps in prop::collection::vec(prop::collection::vec((0_u8..4, prop::option::of(0_u8..3)), 1..3), 1..12),
         later in prop::collection::vec(prop::collection::vec((0_u8..4, prop::option::of(0_u8..3)), 1..3), 0..4),
     ) {
         runtime().block_on(async move {
-            let memory = Memory::new(World::new().snapshot);
+            let memory = MemoryStore::new(TestCluster::new().snapshot);
             let mut states = Vec::new();
             for step in &steps {
                 memory.commit(&txn(step));
-                states.push((memory.now().revision(), selected(&memory)));
+                states.push((memory.current().revision(), selected(&memory)));
             }
-            let snapshot = memory.now();
+            let snapshot = memory.current();
             let resume = |after| {
-                let changes = memory.changes(after, Read::Stale);
-                of(&selection("app=1", Shape::Objects)).resumed(&snapshot, after, changes, memory.clone()).boxed()
+                let changes = memory.changes(after, ReadConsistency::Stale);
+                new_watch(&selection("app=1", OutputFormat::Objects)).resume(&snapshot, after, changes, memory.clone()).boxed()
             };
             let watches: Vec<_> = states.into_iter().map(|(revision, state)| (resume(revision), state)).collect();
             for step in &later {
                 memory.commit(&txn(step));
             }
             memory.commit(&txn(&vec![(9, Some(1))]));
-            for (told, state) in watches {
-                assert_eq!(follow(told, state).await, selected(&memory));
+            for (events, state) in watches {
+                assert_eq!(apply_events(events, state).await, selected(&memory));
             }
         });
     }
 }
 
 #[test]
-fn bookmarks_say_from_where_a_watch_can_be_resumed() {
+fn bookmarks_mark_resume_points() {
     runtime().block_on(async {
-        let memory = Memory::new(World::new().snapshot);
+        let memory = MemoryStore::new(TestCluster::new().snapshot);
         memory.commit(&txn(&vec![(1, Some(1)), (2, Some(1))]));
-        let snapshot = memory.now();
-        let selection = selection("", Shape::Objects);
-        let changes = memory.changes(snapshot.revision(), Read::Stale);
-        let mut told = of(&selection).resumable(&snapshot, changes).boxed();
-        let mut next = async || match told.next().await {
-            Some(Answer::Event { object, .. }) => Err(Object::from_document(&object).unwrap().name().to_owned()),
-            Some(Answer::Bookmark(revision)) => Ok(revision),
+        let snapshot = memory.current();
+        let selection = selection("", OutputFormat::Objects);
+        let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
+        let mut events = new_watch(&selection).resumable(&snapshot, changes).boxed();
+        let mut next = async || match events.next().await {
+            Some(Response::Event { object, .. }) => Err(Object::from_document(&object).unwrap().name().to_owned()),
+            Some(Response::Bookmark(revision)) => Ok(revision),
             other => panic!("{other:?}"),
         };
-        let begun = snapshot.revision();
-        assert_eq!([next().await, next().await, next().await], [Err("c1".into()), Err("c2".into()), Ok(begun)]);
+        let start = snapshot.revision();
+        assert_eq!([next().await, next().await, next().await], [Err("c1".into()), Err("c2".into()), Ok(start)]);
 
-        // What one revision changed comes before its bookmark.
+        // A revision's events precede its bookmark.
         memory.commit(&txn(&vec![(1, None), (3, Some(1))]));
-        let after = memory.now().revision();
+        let after = memory.current().revision();
         assert_eq!([next().await, next().await, next().await], [Err("c1".into()), Err("c3".into()), Ok(after)]);
 
-        // What is none of its business is passed over, but not without end.
-        for _ in 0..BOOKMARK_EVERY {
+        // Irrelevant revisions are skipped, but eventually produce a bookmark.
+        for _ in 0..BOOKMARK_INTERVAL {
             memory.commit(&txn(&vec![]));
         }
-        assert_eq!(next().await, Ok(memory.now().revision()));
+        assert_eq!(next().await, Ok(memory.current().revision()));
 
-        let changes = memory.changes(after, Read::Stale);
-        let mut again = of(&selection).resumed(&memory.now(), after, changes, memory.clone()).boxed();
-        assert_eq!(again.next().await, Some(Answer::Bookmark(after)), "it says at once that it is heard");
+        let changes = memory.changes(after, ReadConsistency::Stale);
+        let mut again = new_watch(&selection).resume(&memory.current(), after, changes, memory.clone()).boxed();
+        assert_eq!(again.next().await, Some(Response::Bookmark(after)), "a resumed watch starts with a bookmark");
     });
 }
 
 #[test]
-fn a_watch_as_a_table_begins_with_its_headings() {
+fn table_watch_starts_with_header() {
     runtime().block_on(async {
-        let memory = Memory::new(World::new().snapshot);
+        let memory = MemoryStore::new(TestCluster::new().snapshot);
         memory.commit(&txn(&vec![(1, Some(1))]));
-        let mut told = watch(&memory, &selection("", Shape::Table)).await;
+        let mut events = watch(&memory, &selection("", OutputFormat::Table)).await;
         memory.commit(&txn(&vec![(1, None)]));
-        let mut next = async || match told.next().await {
-            Some(Answer::Table(table)) => (table.columns.len(), table.rows.into_iter().map(|row| row.name).collect()),
+        let mut next = async || match events.next().await {
+            Some(Response::Table(table)) => (table.columns.len(), table.rows.into_iter().map(|row| row.name).collect()),
             other => panic!("{other:?}"),
         };
         assert_eq!(next().await, (3, vec![]));
@@ -225,16 +226,16 @@ fn a_watch_as_a_table_begins_with_its_headings() {
 }
 
 #[test]
-fn a_watch_that_asks_for_both_is_told_the_row_of_an_object_before_what_happened_to_it() {
+fn combined_format_sends_row_before_event() {
     runtime().block_on(async {
-        let memory = Memory::new(World::new().snapshot);
+        let memory = MemoryStore::new(TestCluster::new().snapshot);
         memory.commit(&txn(&vec![(1, Some(1))]));
-        let mut told = watch(&memory, &selection("", Shape::Both)).await;
+        let mut events = watch(&memory, &selection("", OutputFormat::Both)).await;
         memory.commit(&txn(&vec![(1, None)]));
-        assert!(matches!(told.next().await, Some(Answer::Table(table)) if table.columns.len() == 3));
+        assert!(matches!(events.next().await, Some(Response::Table(table)) if table.columns.len() == 3));
         for expected in [EventKind::Added, EventKind::Deleted] {
-            let Some(Answer::Table(table)) = told.next().await else { panic!("no row") };
-            let Some(Answer::Event { kind, object }) = told.next().await else { panic!("no event") };
+            let Some(Response::Table(table)) = events.next().await else { panic!("no row") };
+            let Some(Response::Event { kind, object }) = events.next().await else { panic!("no event") };
             let object = Object::from_document(&object).unwrap();
             assert_eq!((kind, table.rows[0].name.as_str(), object.name()), (expected, "c1", "c1"));
         }
@@ -242,35 +243,39 @@ fn a_watch_that_asks_for_both_is_told_the_row_of_an_object_before_what_happened_
 }
 
 #[test]
-fn a_watch_that_cannot_go_on_says_why_and_ends() {
+fn failed_watch_ends_with_error() {
     runtime().block_on(async {
-        let snapshot = World::new().snapshot;
-        let compacted = Refusal::new(Reason::Expired, "the watch ended", "revision 1 is no longer kept");
+        let snapshot = TestCluster::new().snapshot;
+        let compacted = ApiError::new(Reason::Expired, "the watch ended", "revision 1 is no longer kept");
         for (changes, reason) in [(vec![Err(compacted)], Reason::Expired), (vec![], Reason::Unavailable)] {
-            let told = of(&selection("", Shape::Objects)).answers(&snapshot, stream::iter(changes).boxed());
-            let told: Vec<_> = told.collect().await;
-            assert!(matches!(&told[..], [Answer::Refused(refusal)] if refusal.reason == reason), "{told:?}");
+            let events = new_watch(&selection("", OutputFormat::Objects))
+                .without_bookmarks(&snapshot, stream::iter(changes).boxed());
+            let events: Vec<_> = events.collect().await;
+            assert!(matches!(&events[..], [Response::Error(error)] if error.reason == reason), "{events:?}");
         }
     });
 }
 
 #[test]
-fn ten_thousand_watches_share_one_document_of_each_event_and_each_is_told_its_own() {
+fn ten_thousand_watches_share_encoded_events() {
     runtime().block_on(async {
-        let (memory, versions) = (Memory::new(World::new().snapshot), Versions::default());
+        let (memory, versions) = (MemoryStore::new(TestCluster::new().snapshot), VersionCache::default());
         let begin = |labels| {
-            let (selection, snapshot) = (selection(labels, Shape::Objects), memory.now());
-            let changes = memory.changes(snapshot.revision(), Read::Stale);
-            Watch::new(&selection, Arc::new(Still), versions.clone()).unwrap().answers(&snapshot, changes).boxed()
+            let (selection, snapshot) = (selection(labels, OutputFormat::Objects), memory.current());
+            let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
+            ObjectWatch::new(&selection, Arc::new(FixedClock), versions.clone())
+                .unwrap()
+                .without_bookmarks(&snapshot, changes)
+                .boxed()
         };
         let mut labelled: Vec<_> = (0..5000).map(|_| begin("app=1")).collect();
         let mut all: Vec<_> = (0..5000).map(|_| begin("")).collect();
         memory.commit(&txn(&vec![(1, Some(1))]));
         memory.commit(&txn(&vec![(1, Some(2))]));
-        let next = async |watches: &mut [BoxStream<'static, Answer>], expected: EventKind, label: &str| {
+        let next = async |watches: &mut [BoxStream<'static, Response>], expected: EventKind, label: &str| {
             let mut documents = Vec::new();
             for watch in watches {
-                let Some(Answer::Event { kind, object }) = watch.next().await else { panic!("no event") };
+                let Some(Response::Event { kind, object }) = watch.next().await else { panic!("no event") };
                 assert_eq!(kind, expected);
                 documents.push(object);
             }

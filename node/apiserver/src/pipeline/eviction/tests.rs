@@ -2,7 +2,7 @@ use quorate_proto::rpc::ChangeKind;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::testing::{World, budget, reference};
+use crate::testing::{TestCluster, budget, reference};
 
 fn pod(name: &str, ready: bool) -> Value {
     json!({
@@ -13,9 +13,9 @@ fn pod(name: &str, ready: bool) -> Value {
     })
 }
 
-/// A budget that needs two healthy pods, and these pods.
-fn shop(pods: &[(&str, bool)]) -> World {
-    let mut world = World::new();
+/// Creates a budget that requires two healthy pods, and the given pods.
+fn world_with_budget(pods: &[(&str, bool)]) -> TestCluster {
+    let mut world = TestCluster::new();
     world.apply(&budget("web")).unwrap();
     for (name, ready) in pods {
         world.put(pod(name, *ready));
@@ -23,71 +23,70 @@ fn shop(pods: &[(&str, bool)]) -> World {
     world
 }
 
-fn evict(world: &mut World, name: &str) -> Result<Plan, Refusal> {
+fn evict(world: &mut TestCluster, name: &str) -> Result<WritePlan, ApiError> {
     world.run(|snapshot, moment| plan(&reference("pod", name), None, snapshot, moment))
 }
 
-fn allowed(world: &World) -> Option<i64> {
+fn allowed(world: &TestCluster) -> Option<i64> {
     world.get("pdb", "web").unwrap().at(&["status", "disruptionsAllowed"]).and_then(Value::as_i64)
 }
 
 #[test]
-fn pods_go_until_the_budget_forbids_it() {
-    let mut world = shop(&[("a", true), ("b", true), ("c", true)]);
+fn eviction_succeeds_until_budget_is_exhausted() {
+    let mut world = world_with_budget(&[("a", true), ("b", true), ("c", true)]);
     let plan = evict(&mut world, "a").unwrap();
     assert_eq!((plan.change, allowed(&world)), (ChangeKind::Deleted, Some(0)));
     let evicted = world.get("pod", "a").unwrap();
     assert!(evicted.deletion_timestamp().is_some());
     assert_eq!(evicted.condition("DisruptionTarget").unwrap()["reason"], "EvictionByEvictionAPI");
-    assert_eq!(evict(&mut world, "a").unwrap().change, ChangeKind::Deleted, "it goes already");
-    let refusal = evict(&mut world, "b").unwrap_err();
-    assert_eq!(refusal.reason, Reason::TooManyRequests);
+    assert_eq!(evict(&mut world, "a").unwrap().change, ChangeKind::Deleted, "the pod is already terminating");
+    let error = evict(&mut world, "b").unwrap_err();
+    assert_eq!(error.reason, Reason::TooManyRequests);
     assert_eq!(
-        refusal.to_string(),
-        "error: pod/b was not evicted\n  because: the disruption budget `web` needs 2 healthy pods and has 2 currently\n  \
-         hint: try again when others are ready; `quorate get pdb web` shows how many may go"
+        error.to_string(),
+        "error: pod/b was not evicted\n  because: the disruption budget `web` needs 2 healthy pods and has 2 currently\n  hint: retry when more pods are ready; `quorate get pdb web` shows the allowed disruptions"
     );
     world.put(pod("d", true));
     evict(&mut world, "b").unwrap();
 }
 
 #[test]
-fn of_two_evictions_at_once_only_one_takes_the_last_pod_that_may_go() {
-    let mut world = shop(&[("a", true), ("b", true), ("c", true)]);
+fn concurrent_evictions_cannot_exceed_budget() {
+    let mut world = world_with_budget(&[("a", true), ("b", true), ("c", true)]);
     let plans = ["a", "b"].map(|name| {
-        world.try_out(|snapshot, moment| plan(&reference("pod", name), None, snapshot, moment)).unwrap().txn
+        world.dry_run(|snapshot, moment| plan(&reference("pod", name), None, snapshot, moment)).unwrap().txn
     });
     let done = plans.map(|txn| world.snapshot.commit(&txn).is_ok());
     assert_eq!(done, [true, false]);
-    // Also if the budget's numbers come out as they were: its status lags behind.
+    // This also holds if the budget's status lags and its numbers end up unchanged.
     world.put(pod("d", true));
     let plans = ["b", "c"].map(|name| {
-        world.try_out(|snapshot, moment| plan(&reference("pod", name), None, snapshot, moment)).unwrap().txn
+        world.dry_run(|snapshot, moment| plan(&reference("pod", name), None, snapshot, moment)).unwrap().txn
     });
     assert_eq!(plans.map(|txn| world.snapshot.commit(&txn).is_ok()), [true, false]);
 }
 
 #[test]
-fn a_pod_that_is_not_healthy_takes_nothing_from_a_budget_that_is_kept() {
-    let mut world = shop(&[("a", true), ("b", true), ("sick", false)]);
+fn unhealthy_pod_is_evictable_while_budget_is_met() {
+    let mut world = world_with_budget(&[("a", true), ("b", true), ("sick", false)]);
     evict(&mut world, "sick").unwrap();
-    let mut world = shop(&[("a", true), ("sick", false)]);
-    assert_eq!(evict(&mut world, "sick").unwrap_err().reason, Reason::TooManyRequests, "it may be on its way up");
+    let mut world = world_with_budget(&[("a", true), ("sick", false)]);
+    assert_eq!(evict(&mut world, "sick").unwrap_err().reason, Reason::TooManyRequests, "the pod may be starting");
     world.patch("pdb", "web", &json!({"spec": {"unhealthyPodEvictionPolicy": "AlwaysAllow"}})).unwrap();
     evict(&mut world, "sick").unwrap();
     assert!(evict(&mut world, "a").is_err());
 }
 
 #[test]
-fn what_has_not_begun_or_has_ended_goes_in_any_case() {
-    let mut world = shop(&[("a", true)]);
+fn pending_and_finished_pods_are_always_evictable() {
+    let mut world = world_with_budget(&[("a", true)]);
     for phase in ["Pending", "Succeeded", "Failed"] {
         let mut other = pod("b", false);
         other["status"]["phase"] = phase.into();
         world.put(other);
         evict(&mut world, "b").unwrap();
     }
-    let refusal = world.try_out(|snapshot, moment| plan(&reference("pdb", "web"), None, snapshot, moment)).unwrap_err();
-    assert_eq!(refusal.because, "a poddisruptionbudget does not run on a node");
+    let error = world.dry_run(|snapshot, moment| plan(&reference("pdb", "web"), None, snapshot, moment)).unwrap_err();
+    assert_eq!(error.because, "a poddisruptionbudget does not run on a node");
     assert_eq!(evict(&mut world, "nobody").unwrap_err().what, "pod/nobody was not evicted");
 }

@@ -1,29 +1,29 @@
-//! Defaults follow what a manifest says: what they once filled in stands against no later change.
+//! Tests that stored defaults never block a later change to the manifest.
 
 use quorate_proto::rpc::ChangeKind;
 use serde_json::{Value, json};
 
-use crate::testing::{World, cronjob, daemonset, deployment, pod, service};
+use crate::testing::{TestCluster, cronjob, daemonset, deployment, pod, service};
 
 fn limited_to(memory: &str) -> Value {
     json!({"limits": {"memory": memory}})
 }
 
 #[test]
-fn a_limit_goes_up_and_down_where_no_request_was_named() {
-    let mut world = World::new();
+fn template_limit_without_request_can_be_raised_and_lowered() {
+    let mut world = TestCluster::new();
     for memory in ["128Mi", "64Mi", "256Mi"] {
         let mut manifest = deployment("web");
         manifest["spec"]["template"]["spec"]["containers"][0]["resources"] = limited_to(memory);
         let stored = world.apply(&manifest).unwrap().object;
         let container = &stored.items(&["spec", "template", "spec", "containers"])[0];
-        assert_eq!(container["resources"], limited_to(memory), "what its pods ask for is said when they are made");
+        assert_eq!(container["resources"], limited_to(memory), "requests are defaulted on pods, not on templates");
     }
 }
 
 #[test]
-fn a_pod_asks_for_its_limits_and_stays_as_it_is_when_it_is_sent_again() {
-    let mut world = World::new();
+fn pod_requests_default_to_limits_idempotently() {
+    let mut world = TestCluster::new();
     let mut manifest = pod("p");
     manifest["spec"]["containers"][0]["resources"] = limited_to("64Mi");
     let stored = world.create(&manifest).unwrap().object;
@@ -32,22 +32,22 @@ fn a_pod_asks_for_its_limits_and_stays_as_it_is_when_it_is_sent_again() {
 }
 
 #[test]
-fn a_daemon_set_can_be_told_to_wait_until_its_pods_are_deleted_and_to_go_on() {
-    let mut world = World::new();
-    let strategy = |world: &mut World, manifest: &Value| {
+fn daemon_set_can_switch_between_update_strategies() {
+    let mut world = TestCluster::new();
+    let strategy = |world: &mut TestCluster, manifest: &Value| {
         let stored = world.apply(manifest).unwrap().object;
         stored.at(&["spec", "updateStrategy"]).cloned().unwrap()
     };
     let rolling = strategy(&mut world, &daemonset("agent"));
-    let mut waits = daemonset("agent");
-    waits["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
-    assert_eq!(strategy(&mut world, &waits), json!({"type": "OnDelete"}));
+    let mut on_delete = daemonset("agent");
+    on_delete["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
+    assert_eq!(strategy(&mut world, &on_delete), json!({"type": "OnDelete"}));
     assert_eq!(strategy(&mut world, &daemonset("agent")), rolling);
 }
 
 #[test]
-fn a_cron_job_that_is_there_can_be_told_to_put_up_with_pods_that_others_end() {
-    let mut world = World::new();
+fn existing_cron_job_can_gain_pod_failure_policy() {
+    let mut world = TestCluster::new();
     let mut manifest = cronjob("nightly");
     world.apply(&manifest).unwrap();
     let rules = json!([{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]}]);
@@ -58,8 +58,8 @@ fn a_cron_job_that_is_there_can_be_told_to_put_up_with_pods_that_others_end() {
 }
 
 #[test]
-fn an_empty_text_or_a_zero_is_as_good_as_none_where_it_means_nothing() {
-    let mut world = World::new();
+fn empty_strings_and_zeros_are_defaulted() {
+    let mut world = TestCluster::new();
     let ports = json!([{"containerPort": 80, "name": "", "protocol": ""}]);
     let probe = json!({"httpGet": {"port": 80, "path": ""}, "periodSeconds": 0, "timeoutSeconds": 5});
     let container = json!({"name": "web", "image": "web:1", "imagePullPolicy": "", "terminationMessagePath": "", "ports": ports, "livenessProbe": probe});
@@ -86,8 +86,8 @@ fn an_empty_text_or_a_zero_is_as_good_as_none_where_it_means_nothing() {
 }
 
 #[test]
-fn a_node_port_that_is_left_to_the_cluster_stays_when_the_service_changes() {
-    let mut world = World::new();
+fn allocated_node_port_survives_service_update() {
+    let mut world = TestCluster::new();
     let mut manifest = service("web");
     manifest["spec"]["type"] = json!("NodePort");
     manifest["spec"]["ports"][0]["nodePort"] = json!(0);
@@ -106,8 +106,8 @@ fn a_node_port_that_is_left_to_the_cluster_stays_when_the_service_changes() {
 }
 
 #[test]
-fn a_node_port_stays_with_its_port_also_under_another_number() {
-    let mut world = World::new();
+fn node_port_follows_port_name_across_renumbering() {
+    let mut world = TestCluster::new();
     let mut manifest = service("web");
     manifest["spec"]["type"] = json!("NodePort");
     let mut given = |ports: Value| {

@@ -1,16 +1,16 @@
-//! Who applied which fields, as server-side apply notes it.
+//! Tests for the `managedFields` entries of server-side apply.
 
 use super::*;
 
 #[test]
-fn who_applied_what_gets_a_time_once_and_outlives_changes_by_others() {
-    let mut world = World::new();
+fn managed_fields_are_timestamped_once_and_preserved() {
+    let mut world = TestCluster::new();
     let mut expected = json!({"manager": "helm", "operation": "Apply", "apiVersion": "v1", "fieldsV1": {"f:data": {}}});
     let mut manifest = config_map("c", &json!({"a": "1"}));
     manifest["metadata"]["managedFields"] = json!([expected, {"manager": "elsewhere", "operation": "Update"}]);
     world.create(&manifest).unwrap();
     expected["time"] = json!("2027-01-15T08:00:00Z");
-    let managed = |world: &World| world.get("cm", "c").unwrap().items(&["metadata", "managedFields"]).to_vec();
+    let managed = |world: &TestCluster| world.get("cm", "c").unwrap().items(&["metadata", "managedFields"]).to_vec();
     assert_eq!(managed(&world), [expected.clone()]);
 
     manifest["metadata"]["managedFields"] = json!([{"manager": "forged", "operation": "Apply", "fieldsV1": {}}]);

@@ -1,13 +1,13 @@
-//! Service accounts, and pods that run as them.
+//! Admission tests for service accounts and the pods that use them.
 
 use quorate_proto::rpc::ChangeKind;
 use serde_json::json;
 
-use crate::testing::{World, pod};
+use crate::testing::{TestCluster, pod};
 
 #[test]
-fn a_pod_names_an_account_that_is_there_and_keeps_what_it_has_from_it() {
-    let mut world = World::new();
+fn pod_needs_existing_account_and_inherits_pull_secrets() {
+    let mut world = TestCluster::new();
     let mut manifest = pod("web");
     manifest["spec"]["serviceAccount"] = json!("shop");
     assert_eq!(
@@ -19,18 +19,21 @@ fn a_pod_names_an_account_that_is_there_and_keeps_what_it_has_from_it() {
         "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "shop"}, "imagePullSecrets": [{"name": "registry"}],
     });
     world.apply(&account).unwrap();
-    let made = world.create(&manifest).unwrap().object;
-    assert_eq!(made.text(&["spec", "serviceAccountName"]), Some("shop"), "that is its name now");
-    assert_eq!(made.items(&["spec", "imagePullSecrets"]), [json!({"name": "registry"})]);
+    let created = world.create(&manifest).unwrap().object;
+    assert_eq!(created.text(&["spec", "serviceAccountName"]), Some("shop"), "the deprecated field is copied");
+    assert_eq!(created.items(&["spec", "imagePullSecrets"]), [json!({"name": "registry"})]);
     assert_eq!(world.replace(&manifest).unwrap().change, ChangeKind::Unchanged);
 }
 
 #[test]
-fn who_gives_the_account_of_all_pods_a_secret_by_a_patch_as_in_kubernetes_is_told_to_apply_it() {
-    let mut world = World::new();
+fn patching_missing_default_account_suggests_apply() {
+    let mut world = TestCluster::new();
     let patch = json!({"imagePullSecrets": [{"name": "registry"}]});
-    let refusal = world.patch("serviceaccount", "default", &patch).unwrap_err();
-    assert_eq!(refusal.hint.as_deref(), Some("pods run as it all the same; apply it to give it `imagePullSecrets`"));
+    let error = world.patch("serviceaccount", "default", &patch).unwrap_err();
+    assert_eq!(
+        error.hint.as_deref(),
+        Some("pods use this account even though it is not stored; apply it to add `imagePullSecrets`")
+    );
     world
         .apply(&json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}, "imagePullSecrets": [{"name": "registry"}]}))
         .unwrap();

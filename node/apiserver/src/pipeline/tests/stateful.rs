@@ -1,9 +1,9 @@
-//! Stateful sets, claims and volumes: what is filled in, and what is refused.
+//! Defaulting and validation tests for stateful sets, claims and volumes.
 
 use insta::assert_snapshot;
 use serde_json::{Value, json};
 
-use crate::testing::{World, deployment};
+use crate::testing::{TestCluster, deployment};
 
 fn claim(name: &str) -> Value {
     json!({
@@ -29,8 +29,8 @@ fn volume() -> Value {
 }
 
 #[test]
-fn a_stateful_set_gets_the_defaults_it_has_in_kubernetes_and_stays_as_it_is_when_applied_again() {
-    let mut world = World::new();
+fn stateful_set_defaults_match_kubernetes_and_are_stable() {
+    let mut world = TestCluster::new();
     let stored = world.apply(&set("db")).unwrap().object;
     let spec = |field: &str| stored.at(&["spec", field]).cloned().unwrap();
     assert_eq!(spec("podManagementPolicy"), "OrderedReady");
@@ -43,12 +43,12 @@ fn a_stateful_set_gets_the_defaults_it_has_in_kubernetes_and_stays_as_it_is_when
 }
 
 #[test]
-fn of_a_volume_users_change_what_becomes_of_it_and_give_it_up() {
-    let mut world = World::new();
+fn volume_allows_only_reclaim_policy_and_claim_changes() {
+    let mut world = TestCluster::new();
     world.put(volume());
-    let wish =
+    let changes =
         json!({"spec": {"capacity": {"storage": "9Gi"}, "persistentVolumeReclaimPolicy": "Retain", "claimRef": null}});
-    let changed = world.patch("pv", "v", &wish).unwrap().object;
+    let changed = world.patch("pv", "v", &changes).unwrap().object;
     assert_eq!(
         changed.at(&["spec"]),
         Some(&json!({"capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": "Retain"}))
@@ -56,8 +56,8 @@ fn of_a_volume_users_change_what_becomes_of_it_and_give_it_up() {
 }
 
 #[test]
-fn a_claim_that_is_there_may_ask_for_more_room() {
-    let mut world = World::new();
+fn existing_claim_can_be_expanded() {
+    let mut world = TestCluster::new();
     world.apply(&claim("data")).unwrap();
     let larger = json!({"spec": {"resources": {"requests": {"storage": "20Gi"}}}});
     let changed = world.patch("pvc", "data", &larger).unwrap().object;
@@ -65,14 +65,14 @@ fn a_claim_that_is_there_may_ask_for_more_room() {
 }
 
 #[test]
-fn what_cannot_be_kept_is_refused_with_what_to_write_instead() {
+fn unsupported_storage_specs_are_rejected_with_hints() {
     let applied = |mut manifest: Value, path: &str, value: Value| {
         let (parent, field) = path.rsplit_once('/').unwrap();
         manifest.pointer_mut(parent).unwrap()[field] = value;
-        World::new().apply(&manifest).unwrap_err().to_string()
+        TestCluster::new().apply(&manifest).unwrap_err().to_string()
     };
     let class = || json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "c"}, "provisioner": "quorate.dev/local"});
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     world.apply(&set("db")).unwrap();
     world.apply(&claim("data")).unwrap();
     world.put(volume());
@@ -105,19 +105,18 @@ fn what_cannot_be_kept_is_refused_with_what_to_write_instead() {
 }
 
 #[test]
-fn a_node_that_has_data_does_not_leave() {
-    let mut world = World::new();
+fn node_with_volume_data_cannot_leave() {
+    let mut world = TestCluster::new();
     world.put(crate::testing::node("n2", quorate_proto::ids::NodeId(2), "True"));
-    let mut kept = volume();
-    kept["metadata"]["annotations"] = json!({"quorate.dev/node-uid": "node-n1"});
-    world.put(kept);
-    let leave = |world: &mut World, node: &str| {
-        world.run(|snapshot, moment| crate::pipeline::node_leave::plan(node, snapshot, moment))
+    let mut local_volume = volume();
+    local_volume["metadata"]["annotations"] = json!({"quorate.dev/node-uid": "node-n1"});
+    world.put(local_volume);
+    let leave = |world: &mut TestCluster, node: &str| {
+        world.run(|snapshot, context| crate::pipeline::node_leave::plan(node, snapshot, context))
     };
     assert_eq!(
         leave(&mut world, "n1").unwrap_err().to_string(),
-        "error: node/n1 was not asked to leave\n  because: it has the data of persistent volume v, which would be lost\n  \
-         hint: `quorate cordon` it, then delete the claims of these volumes and the pods that use them"
+        "error: node/n1 was not marked as leaving\n  because: it holds the data of persistent volume v, which would be lost\n  hint: run `quorate cordon` on the node, then delete the claims of these volumes and the pods that use them"
     );
     leave(&mut world, "n2").unwrap();
 }

@@ -1,4 +1,4 @@
-//! The cells of jobs and cron jobs.
+//! Table columns for jobs and cron jobs.
 
 use quorate_objects::{meta::age, object::Object};
 use quorate_proto::clock::Timestamp;
@@ -6,17 +6,17 @@ use serde_json::Value;
 
 use super::NONE;
 
-/// How a job is, in a word.
+/// Returns a job's one-word status.
 pub(super) fn job_status(job: &Object) -> &'static str {
-    let said = |conditions: &[&'static str]| conditions.iter().copied().find(|condition| job.is_true(condition));
-    match said(&["Complete", "Failed"]) {
+    let first_true = |conditions: &[&'static str]| conditions.iter().copied().find(|condition| job.is_true(condition));
+    match first_true(&["Complete", "Failed"]) {
         Some(done) => done,
         None if job.is_terminating() => "Terminating",
-        None => said(&["Suspended", "FailureTarget", "SuccessCriteriaMet"]).unwrap_or("Running"),
+        None => first_true(&["Suspended", "FailureTarget", "SuccessCriteriaMet"]).unwrap_or("Running"),
     }
 }
 
-/// How many of a job's completions are done.
+/// Formats a job's succeeded and desired completions.
 pub(super) fn job_completions(job: &Object) -> String {
     let number = |path: &[&str]| job.at(path).and_then(Value::as_i64);
     let succeeded = number(&["status", "succeeded"]).unwrap_or_default();
@@ -27,13 +27,13 @@ pub(super) fn job_completions(job: &Object) -> String {
     }
 }
 
-/// How long a job took, or has taken so far.
+/// Formats a job's duration, up to now if it is still running.
 pub(super) fn job_duration(job: &Object, now: Timestamp) -> String {
     let end = job.text(&["status", "completionTime"]).and_then(|time| time.parse().ok()).unwrap_or(now);
     job.text(&["status", "startTime"]).map_or_else(String::new, |start| age::since(start, end))
 }
 
-/// Whether a cron job is suspended.
+/// Formats whether a cron job is suspended.
 pub(super) fn cronjob_suspend(cron: &Object) -> &'static str {
     match cron.at(&["spec", "suspend"]).and_then(Value::as_bool) {
         Some(true) => "True",
@@ -42,12 +42,12 @@ pub(super) fn cronjob_suspend(cron: &Object) -> &'static str {
     }
 }
 
-/// How many runs of a cron job are at work.
+/// Counts a cron job's active jobs.
 pub(super) fn cronjob_active(cron: &Object) -> usize {
     cron.items(&["status", "active"]).len()
 }
 
-/// How long ago a cron job was last run.
+/// Formats the time since a cron job was last scheduled.
 pub(super) fn cronjob_last_schedule(cron: &Object, now: Timestamp) -> String {
     cron.text(&["status", "lastScheduleTime"]).map_or_else(|| NONE.to_owned(), |time| age::since(time, now))
 }

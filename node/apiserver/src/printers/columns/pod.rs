@@ -1,8 +1,10 @@
-//! The cells of pods: how many containers are ready, the one word that says how the pod is, how often it was restarted.
+//! Table columns for pods: `READY`, `STATUS` and `RESTARTS`.
 //!
-//! Sidecars count among the containers. As long as something comes before the pod's own containers, only that is told of.
+//! Sidecars count as containers. While the pod is initializing, only the init containers are
+//! reported.
 //!
-//! Invariant: `kubectl get pods` has the same words from Kubernetes' own API server (`printPod` in the source that `cell.rs` names).
+//! Invariant: the output matches that of the Kubernetes API server (`printPod` in
+//! `pkg/printers/internalversion/printers.go`).
 
 use quorate_objects::{
     k8s::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod},
@@ -11,27 +13,27 @@ use quorate_objects::{
 };
 use quorate_proto::clock::Timestamp;
 
-/// The reason of a container that waits for those before it: it says nothing that they do not.
+/// Waiting reason of a container that is blocked on earlier ones. It adds no information.
 const INITIALIZING: &str = "PodInitializing";
 
-/// A pod, looked at once.
-pub(super) struct Seen<'a> {
+/// A pod, parsed once for all of its columns.
+pub(super) struct PodColumns<'a> {
     object: &'a Object,
     pod: Pod,
-    /// Which of the init containers is not done yet.
-    preparing: Option<usize>,
+    /// Index of the first init container that has not completed.
+    pending_init: Option<usize>,
 }
 
-impl<'a> Seen<'a> {
-    /// Reads a pod; one that cannot be read has nothing to show.
-    pub(super) fn of(object: &'a Object) -> Self {
-        let mut seen = Self { object, pod: object.view().unwrap_or_default(), preparing: None };
+impl<'a> PodColumns<'a> {
+    /// Parses a pod. An invalid pod is treated as empty.
+    pub(super) fn new(object: &'a Object) -> Self {
+        let mut columns = Self { object, pod: object.view().unwrap_or_default(), pending_init: None };
         let is_done = |status: &ContainerStatus| {
-            ended(status).is_some_and(|ended| ended.exit_code == 0)
-                || status.started == Some(true) && seen.is_sidecar(status)
+            terminated(status).is_some_and(|termination| termination.exit_code == 0)
+                || status.started == Some(true) && columns.is_sidecar(status)
         };
-        seen.preparing = seen.init().iter().position(|status| !is_done(status));
-        seen
+        columns.pending_init = columns.init().iter().position(|status| !is_done(status));
+        columns
     }
 
     fn init(&self) -> &[ContainerStatus] {
@@ -46,7 +48,7 @@ impl<'a> Seen<'a> {
         self.pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default()
     }
 
-    /// The init containers that go on beside the pod's own.
+    /// Returns the init containers that keep running alongside the main containers.
     fn sidecars(&self) -> impl Iterator<Item = &Container> {
         self.init_containers().iter().filter(|container| container.restart_policy.as_deref() == Some("Always"))
     }
@@ -55,25 +57,27 @@ impl<'a> Seen<'a> {
         self.sidecars().any(|sidecar| sidecar.name == status.name)
     }
 
-    /// Whether the pod's own containers are what matters: all before them is done, or was done once.
-    fn has_begun(&self) -> bool {
-        self.preparing.is_none() || self.object.is_true("Initialized")
+    /// Returns whether initialization is complete or has completed before.
+    fn is_initialized(&self) -> bool {
+        self.pending_init.is_none() || self.object.is_true("Initialized")
     }
 
-    /// The pod's own containers that are ready.
+    /// Counts the main containers that are running and ready.
     fn running(&self) -> usize {
         let runs = |status: &&ContainerStatus| {
-            status.ready && said(status).is_none() && status.state.as_ref().is_some_and(|state| state.running.is_some())
+            status.ready
+                && not_running_reason(status).is_none()
+                && status.state.as_ref().is_some_and(|state| state.running.is_some())
         };
-        if self.has_begun() { self.main().iter().filter(runs).count() } else { 0 }
+        if self.is_initialized() { self.main().iter().filter(runs).count() } else { 0 }
     }
 
     /// `READY`: `1/2`.
     pub(super) fn ready(&self) -> String {
-        let done = &self.init()[..self.preparing.unwrap_or(self.init().len())];
-        let beside = done.iter().filter(|status| status.ready && ended(status).is_none()).count();
+        let done = &self.init()[..self.pending_init.unwrap_or(self.init().len())];
+        let ready_sidecars = done.iter().filter(|status| status.ready && terminated(status).is_none()).count();
         let own = self.pod.spec.as_ref().map_or(0, |spec| spec.containers.len());
-        format!("{}/{}", beside + self.running(), self.sidecars().count() + own)
+        format!("{}/{}", ready_sidecars + self.running(), self.sidecars().count() + own)
     }
 
     /// `STATUS`.
@@ -90,21 +94,27 @@ impl<'a> Seen<'a> {
         }
         let gated = self.object.condition("PodScheduled").and_then(|scheduled| scheduled["reason"].as_str());
         let gated = gated.filter(|reason| *reason == "SchedulingGated");
-        let prepares = self.preparing.map(|index| {
-            let why = said(&self.init()[index]).filter(|why| why != INITIALIZING);
+        let prepares = self.pending_init.map(|index| {
+            let why = not_running_reason(&self.init()[index]).filter(|why| why != INITIALIZING);
             format!("Init:{}", why.unwrap_or_else(|| format!("{index}/{}", self.init_containers().len())))
         });
         let before = prepares.unwrap_or_else(|| gated.or(reason).or(phase).unwrap_or("Unknown").to_owned());
-        if !self.has_begun() {
+        if !self.is_initialized() {
             return before;
         }
-        let status = self.main().iter().find_map(said).unwrap_or(before);
+        let status = self.main().iter().find_map(not_running_reason).unwrap_or(before);
         if status != "Completed" {
             return status;
         }
-        // One has ended well: the others tell more.
+        // One container has completed, so derive the status from the others.
         let runs = self.running() > 0;
-        let failed = || self.main().iter().filter_map(ended).find(|ended| ended.exit_code != 0).map(ended_as);
+        let failed = || {
+            self.main()
+                .iter()
+                .filter_map(terminated)
+                .find(|termination| termination.exit_code != 0)
+                .map(termination_reason)
+        };
         match (runs, self.object.is_true("Ready")) {
             (true, true) => "Running".to_owned(),
             (true, false) => failed().unwrap_or_else(|| "NotReady".to_owned()),
@@ -114,11 +124,11 @@ impl<'a> Seen<'a> {
 
     /// `RESTARTS`: `2 (5m ago)`.
     pub(super) fn restarts(&self, now: Timestamp) -> String {
-        let begun = self.has_begun();
-        let reached = self.preparing.map_or(self.init().len(), |index| index + 1);
-        // How often a pod was prepared says nothing of how it runs.
-        let init = self.init()[..reached].iter().filter(|status| !begun || self.is_sidecar(status));
-        let all: Vec<_> = init.chain(self.main().iter().filter(|_| begun)).collect();
+        let initialized = self.is_initialized();
+        let reached = self.pending_init.map_or(self.init().len(), |index| index + 1);
+        // Once the pod is initialized, restarts of regular init containers no longer count.
+        let init = self.init()[..reached].iter().filter(|status| !initialized || self.is_sidecar(status));
+        let all: Vec<_> = init.chain(self.main().iter().filter(|_| initialized)).collect();
         let count: i32 = all.iter().map(|status| status.restart_count).sum();
         let ends =
             all.iter().filter_map(|status| status.last_state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
@@ -129,20 +139,20 @@ impl<'a> Seen<'a> {
     }
 }
 
-fn ended(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+fn terminated(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     status.state.as_ref()?.terminated.as_ref()
 }
 
-/// Why a container does not run.
-fn said(status: &ContainerStatus) -> Option<String> {
+/// Returns the reason why a container is waiting or has terminated.
+fn not_running_reason(status: &ContainerStatus) -> Option<String> {
     let waiting = status.state.as_ref().and_then(|state| state.waiting.as_ref()?.reason.clone());
-    waiting.filter(|reason| !reason.is_empty()).or_else(|| ended(status).map(ended_as))
+    waiting.filter(|reason| !reason.is_empty()).or_else(|| terminated(status).map(termination_reason))
 }
 
-fn ended_as(ended: &ContainerStateTerminated) -> String {
-    let reason = ended.reason.clone().filter(|reason| !reason.is_empty());
-    reason.unwrap_or_else(|| match ended.signal {
-        None | Some(0) => format!("ExitCode:{}", ended.exit_code),
+fn termination_reason(termination: &ContainerStateTerminated) -> String {
+    let reason = termination.reason.clone().filter(|reason| !reason.is_empty());
+    reason.unwrap_or_else(|| match termination.signal {
+        None | Some(0) => format!("ExitCode:{}", termination.exit_code),
         Some(signal) => format!("Signal:{signal}"),
     })
 }

@@ -1,8 +1,9 @@
-//! The cells of resource quotas.
+//! Table columns for resource quotas.
 
 use quorate_objects::object::Object;
 
-/// How much is used of each bound, `pods: 3/10, requests.cpu: 1/2`: of limits, or of everything else.
+/// Formats usage against the hard limits, such as `pods: 3/10, requests.cpu: 1/2`. `limits` selects
+/// the `limits.*` resources or all others.
 pub(super) fn bounds(quota: &Object, limits: bool) -> String {
     let used = quota.strings(&["status", "used"]);
     let hard = quota.strings(&["status", "hard"]);

@@ -1,15 +1,15 @@
-//! The cells of persistent volumes, their claims and their classes.
+//! Table columns for persistent volumes, claims and storage classes.
 
 use quorate_objects::{object::Object, persistent_volume::DEFAULT_CLASS};
 use serde_json::Value;
 
-/// The name of a class, and whether claims get it that name none.
+/// Formats a storage class name and marks the default class.
 pub(super) fn class_name(class: &Object) -> String {
     let default = class.annotation(DEFAULT_CLASS) == Some("true");
     format!("{}{}", class.name(), if default { " (default)" } else { "" })
 }
 
-/// Who may use a volume at once, in Kubernetes' short words.
+/// Formats access modes with the Kubernetes abbreviations.
 pub(super) fn access_modes(object: &Object, part: &str) -> String {
     let modes = object.items(&[part, "accessModes"]).iter();
     let short = modes.filter_map(Value::as_str).map(|mode| match mode {
@@ -22,7 +22,7 @@ pub(super) fn access_modes(object: &Object, part: &str) -> String {
     short.collect::<Vec<_>>().join(",")
 }
 
-/// How a claim or a volume is, in a word.
+/// Returns the one-word status of a claim or volume.
 pub(super) fn status(object: &Object) -> &str {
     match object.deletion_timestamp() {
         Some(_) => "Terminating",
@@ -30,7 +30,7 @@ pub(super) fn status(object: &Object) -> &str {
     }
 }
 
-/// Who holds a volume.
+/// Formats the claim that is bound to a volume.
 pub(super) fn claim(volume: &Object) -> String {
     let text = |field: &str| volume.text(&["spec", "claimRef", field]);
     text("name").map_or_else(String::new, |name| format!("{}/{name}", text("namespace").unwrap_or_default()))

@@ -1,78 +1,83 @@
-//! As much of the OpenAPI documents as `kubectl` makes use of: which objects can be patched, that patches can be tried out, and what
-//! `kubectl explain` shows.
+//! The subset of OpenAPI that `kubectl` uses: patchable kinds, dry-run support and the schemas for
+//! `kubectl explain`.
 //!
-//! Up to 1.28 it applies nothing without the second version, which it reads as protobuf; since 1.27 it looks at the third, too. Only that has the
-//! types of fields: by those of the second, older ones would look for mistakes themselves, and find what is none here.
+//! Up to 1.28, `kubectl apply` requires OpenAPI v2, which it reads as protobuf. Since 1.27 it also
+//! reads v3. Only the v3 documents have field types. With v2 schemas, older clients would validate
+//! locally and reject manifests that are valid here.
 //!
-//! Invariant: a path is listed for every kind that can be patched. What a patch looks like is not said: else `kubectl apply` would merge lists as
-//! the schemas say, which do not name their keys.
+//! The patch format is deliberately omitted. Otherwise `kubectl apply` would merge lists by these
+//! schemas, which have no merge keys.
+//!
+//! Invariant: every patchable kind has a path.
 
 use std::collections::BTreeSet;
 
 use quorate_objects::{
     kinds::{Access, Kind},
-    meta::version_conversion::{self, OLDER},
+    meta::version_conversion::{self, OLDER_VERSIONS},
     schema,
 };
 use serde_json::{Map, Value, json};
 
-use crate::rest::{discovery::kinds, route::Version};
+use crate::rest::{discovery::kinds, route::GroupVersion};
 
-/// The content type of the second version, with a dot where `kubectl` itself asks with an `@`: 1.20 cannot read that in an answer.
+/// Content type of the v2 document. It has a dot where `kubectl` requests an `@`, because 1.20
+/// cannot parse that in a response.
 pub(crate) const V2: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// Says which kind an operation is about.
-const KIND: &str = "x-kubernetes-group-version-kind";
+/// Extension that names the kind of an operation.
+const GVK_EXTENSION: &str = "x-kubernetes-group-version-kind";
 
-/// What `kubectl` looks for before it sends it.
+/// Query parameters that `kubectl` looks up before it sends them.
 const PARAMETERS: [&str; 2] = ["dryRun", "fieldValidation"];
 
-/// The second version: a `Document` of `github.com/google/gnostic/openapiv2/OpenAPIv2.proto`.
+/// Builds the v2 document: a `Document` of `github.com/google/gnostic/openapiv2/OpenAPIv2.proto`.
 pub(crate) fn v2() -> Vec<u8> {
     let info = [field(1, b"Quorate"), field(2, b"1")].concat();
     let paths: Vec<u8> = version_conversion::kinds()
-        .filter(|kind| is_patched(kind))
+        .filter(|kind| is_patchable(kind))
         .flat_map(|kind| {
             let parameters = PARAMETERS.iter().flat_map(|name| {
                 let query = [field(2, b"query"), field(4, name.as_bytes())].concat();
                 // ParametersItem.parameter, Parameter.non_body_parameter, NonBodyParameter.query_parameter_sub_schema
                 field(8, &field(1, &field(2, &field(3, &query))))
             });
-            let about = [field(1, KIND.as_bytes()), field(2, &field(2, about(kind).to_string().as_bytes()))].concat();
-            let patch: Vec<u8> = parameters.chain(field(13, &about)).collect();
+            let extension =
+                [field(1, GVK_EXTENSION.as_bytes()), field(2, &field(2, gvk(kind).to_string().as_bytes()))].concat();
+            let patch: Vec<u8> = parameters.chain(field(13, &extension)).collect();
             field(2, &[field(1, path(kind).as_bytes()), field(2, &field(8, &patch))].concat())
         })
         .collect();
     [field(1, b"2.0"), field(2, &info), field(8, &paths)].concat()
 }
 
-/// The third version: where each group's document is.
-pub(crate) fn v3(versions: BTreeSet<Version>) -> Value {
-    let paths = versions.into_iter().map(|Version { group, version }| {
+/// Builds the v3 index, which links to the document of each group version.
+pub(crate) fn v3(versions: BTreeSet<GroupVersion>) -> Value {
+    let paths = versions.into_iter().map(|GroupVersion { group, version }| {
         let path = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
-        let place = json!({"serverRelativeURL": format!("/openapi/v3/{path}")});
-        (path, place)
+        let location = json!({"serverRelativeURL": format!("/openapi/v3/{path}")});
+        (path, location)
     });
     json!({"paths": paths.collect::<Map<_, _>>()})
 }
 
-/// The document of a group.
-pub(crate) fn v3_of(version: Version) -> Value {
+/// Builds the v3 document of a group version.
+pub(crate) fn v3_document(version: GroupVersion) -> Value {
     let parameters: Vec<_> = PARAMETERS.iter().map(|name| json!({"name": name, "in": "query"})).collect();
     let paths = kinds(version).map(|kind| {
-        let mut operations = json!({"get": {"responses": {}, KIND: about(kind)}});
-        if let (Value::Object(operations), true) = (&mut operations, is_patched(kind)) {
-            let patch = json!({"parameters": parameters, "responses": {}, KIND: about(kind)});
+        let mut operations = json!({"get": {"responses": {}, GVK_EXTENSION: gvk(kind)}});
+        if let (Value::Object(operations), true) = (&mut operations, is_patchable(kind)) {
+            let patch = json!({"parameters": parameters, "responses": {}, GVK_EXTENSION: gvk(kind)});
             operations.insert("patch".to_owned(), patch);
         }
         (path(kind), operations)
     });
-    // Of older versions there are no types: not all have the fields of the newest.
-    let newest = || kinds(version).filter(|kind| !OLDER.contains(kind));
+    // Older API versions get no schemas, because their fields may differ from the newest version's.
+    let newest = || kinds(version).filter(|kind| !OLDER_VERSIONS.contains(kind));
     let mut schemas = schema::definitions(newest());
     for kind in newest() {
         if let Some(Value::Object(schema)) = schemas.get_mut(kind.kind) {
-            schema.insert(KIND.to_owned(), json!([about(kind)]));
+            schema.insert(GVK_EXTENSION.to_owned(), json!([gvk(kind)]));
         }
     }
     let info = json!({"title": "Quorate", "version": "1"});
@@ -80,11 +85,11 @@ pub(crate) fn v3_of(version: Version) -> Value {
     json!({"openapi": "3.0.0", "info": info, "paths": paths, "components": {"schemas": schemas}})
 }
 
-fn is_patched(kind: &Kind) -> bool {
-    matches!(kind.access, Access::Full | Access::Adopted)
+fn is_patchable(kind: &Kind) -> bool {
+    matches!(kind.access, Access::Full | Access::NoCreate)
 }
 
-fn about(kind: &Kind) -> Value {
+fn gvk(kind: &Kind) -> Value {
     json!({"group": kind.group, "version": kind.version, "kind": kind.kind})
 }
 
@@ -94,7 +99,7 @@ fn path(kind: &Kind) -> String {
     format!("/{root}/{}/{namespace}{}/{{name}}", kind.version, kind.plural)
 }
 
-/// A field of a protobuf message that has a length: a text, or a message. Its number is below 16.
+/// Encodes a length-delimited protobuf field. `number` must be below 16.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     let mut field = vec![(number << 3) | 2];
     let mut length = bytes.len();
@@ -112,40 +117,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_version_begins_as_kubectl_reads_it_and_names_what_can_be_tried_out() {
+    fn v2_document_has_header_and_patchable_paths() {
         let document = v2();
         assert!(document.starts_with(b"\x0a\x032.0\x12\x0c\x0a\x07Quorate\x12\x011\x42"), "version, info, paths");
         let text = String::from_utf8_lossy(&document);
         assert!(text.contains("/apis/apps/v1/namespaces/{namespace}/deployments/{name}"));
         assert!(text.contains(r#"{"group":"apps","kind":"Deployment","version":"v1"}"#));
-        assert!(!text.contains("/events/"), "only the cluster writes them");
+        assert!(!text.contains("/events/"), "events are read-only");
     }
 
     #[test]
-    fn a_length_of_more_than_seven_bits_is_written_in_several_bytes() {
+    fn field_length_is_encoded_as_varint() {
         assert_eq!(field(1, &[0; 300])[..3], [0x0a, 0xac, 0x02]);
         assert_eq!(field(8, b"a"), [0x42, 1, b'a']);
     }
 
     #[test]
-    fn the_third_version_says_of_each_kind_that_a_patch_can_be_tried_out() {
-        let apps = Version { group: "apps", version: "v1" };
-        let places = v3([apps].into());
-        assert_eq!(places["paths"]["apis/apps/v1"]["serverRelativeURL"], "/openapi/v3/apis/apps/v1");
-        let patch = &v3_of(apps)["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
-        assert_eq!((&patch["parameters"][0]["name"], &patch[KIND]["kind"]), (&json!("dryRun"), &json!("Deployment")));
-        assert_eq!(patch.get("requestBody"), None, "kubectl apply merges lists by the types it knows itself");
+    fn v3_document_advertises_dry_run_for_patches() {
+        let apps = GroupVersion { group: "apps", version: "v1" };
+        let index = v3([apps].into());
+        assert_eq!(index["paths"]["apis/apps/v1"]["serverRelativeURL"], "/openapi/v3/apis/apps/v1");
+        let patch = &v3_document(apps)["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
+        assert_eq!(
+            (&patch["parameters"][0]["name"], &patch[GVK_EXTENSION]["kind"]),
+            (&json!("dryRun"), &json!("Deployment"))
+        );
+        assert_eq!(patch.get("requestBody"), None, "kubectl apply must merge lists by its built-in types");
     }
 
     #[test]
-    fn kubectl_explain_finds_the_type_of_a_kind_by_what_its_path_is_about() {
-        let core = v3_of(Version { group: "", version: "v1" });
+    fn v3_schemas_match_the_gvk_of_their_paths() {
+        let core = v3_document(GroupVersion { group: "", version: "v1" });
         for (path, kind) in [
             ("/api/v1/namespaces/{namespace}/pods/{name}", "Pod"),
             ("/api/v1/namespaces/{namespace}/events/{name}", "Event"),
         ] {
             let schema = &core["components"]["schemas"][kind];
-            assert_eq!(schema[KIND], json!([core["paths"][path]["get"][KIND]]), "{kind}");
+            assert_eq!(schema[GVK_EXTENSION], json!([core["paths"][path]["get"][GVK_EXTENSION]]), "{kind}");
             assert_eq!(schema["properties"]["kind"]["type"], "string");
         }
     }

@@ -1,25 +1,26 @@
 use super::*;
 
-/// What `kubectl create deployment web --image=nginx --port=80 --replicas=0` sends, without its [`MAGIC`].
+/// Request body of `kubectl create deployment web --image=nginx --port=80
+/// --replicas=0`, without the [`MAGIC`] prefix.
 const DEPLOYMENT: &[u8] = b"\n\x15\n\x07apps/v1\x12\nDeployment\x12\xb8\x01\n\x1f\n\x03web\x12\0\x1a\0\"\0*\x002\x008\
     \0B\0Z\n\n\x03app\x12\x03web\x12\x86\x01\x08\0\x12\x0c\n\n\n\x03app\x12\x03web\x1al\n\x1c\n\0\x12\0\x1a\0\"\0*\
     \x002\x008\0B\0Z\n\n\x03app\x12\x03web\x12L\x12.\n\x05nginx\x12\x05nginx*\x002\n\n\0\x10\0\x18P\"\0*\0B\0j\0r\0\
     \x80\x01\0\x88\x01\0\x90\x01\0\xa2\x01\0\x1a\x002\0B\0J\0R\0X\0`\0h\0\x82\x01\0\x8a\x01\0\x9a\x01\0\xc2\x01\0\"\
     \x02\n\0(\x008\0\x1a\x0c\x08\0\x10\0\x18\0 \0(\x008\0\x1a\0\"\0";
 
-/// A field of up to 127 bytes, with a number below 16.
-fn field(number: u8, held: &[u8]) -> Vec<u8> {
-    [[(number << 3) | 2, held.len() as u8].as_slice(), held].concat()
+/// Encodes a length-delimited field of up to 127 bytes. The field number must be below 16.
+fn field(number: u8, payload: &[u8]) -> Vec<u8> {
+    [[(number << 3) | 2, payload.len() as u8].as_slice(), payload].concat()
 }
 
-/// A body with these fields.
+/// Encodes a request body of the given kind from its fields.
 fn body(kind: &str, fields: &[Vec<u8>]) -> Vec<u8> {
-    let about = [field(1, b"v1"), field(2, kind.as_bytes())].concat();
-    [field(1, &about), field(2, &fields.concat())].concat()
+    let type_meta = [field(1, b"v1"), field(2, kind.as_bytes())].concat();
+    [field(1, &type_meta), field(2, &fields.concat())].concat()
 }
 
 #[test]
-fn a_deployment_is_read_as_kubectl_was_told_to_make_it() {
+fn decodes_kubectl_create_deployment() {
     let labels = json!({"app": "web"});
     let container = json!({"name": "nginx", "image": "nginx", "ports": [{"containerPort": 80}]});
     let expected = json!({
@@ -29,11 +30,11 @@ fn a_deployment_is_read_as_kubectl_was_told_to_make_it() {
             "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}},
         },
     });
-    assert_eq!(read(DEPLOYMENT), Ok(expected));
+    assert_eq!(decode(DEPLOYMENT), Ok(expected));
 }
 
 #[test]
-fn zeros_that_somebody_wrote_stay_and_those_of_the_format_go() {
+fn keeps_explicit_zeros_and_drops_default_zeros() {
     let sent: [(&str, &[u8], Value); 5] = [
         (
             "secret generic s --from-literal=password=hunter2 --from-literal=empty=",
@@ -81,14 +82,14 @@ fn zeros_that_somebody_wrote_stay_and_those_of_the_format_go() {
         ),
     ];
     for (command, body, expected) in sent {
-        let mut object = read(body).unwrap();
+        let mut object = decode(body).unwrap();
         object.as_object_mut().unwrap().retain(|name, _| name != "apiVersion" && name != "kind");
         assert_eq!(object, expected, "kubectl create {command}");
     }
 }
 
 #[test]
-fn a_pod_has_its_volumes_probes_and_times_where_json_has_them() {
+fn decodes_pod_volumes_probes_and_timestamps() {
     let metadata = [field(1, b"web"), field(8, b"\x08\x3c\x10\0")].concat();
     let volume = [field(1, b"data"), field(2, &field(2, b""))].concat();
     let probe = field(1, &field(2, &field(2, b"\x08\x01\x1a\x04http")));
@@ -102,66 +103,66 @@ fn a_pod_has_its_volumes_probes_and_times_where_json_has_them() {
             "containers": [{"name": "web", "livenessProbe": {"httpGet": {"port": "http"}}}],
         },
     });
-    assert_eq!(read(&pod), Ok(expected));
+    assert_eq!(decode(&pod), Ok(expected));
 }
 
 #[test]
-fn an_older_version_is_read_by_its_own_fields() {
-    // kubectl autoscale deployment web --min=1 --max=3 --cpu-percent=50, of 1.32
+fn decodes_older_version_with_its_own_schema() {
+    // Sent by kubectl 1.32: `kubectl autoscale deployment web --min=1 --max=3 --cpu-percent=50`.
     let body = b"\n)\n\x0eautoscaling/v1\x12\x17HorizontalPodAutoscaler\x12?\n\x13\n\x03web\x12\0\x1a\0\"\0*\x002\x008\
         \0B\0\x12\"\n\x1a\n\nDeployment\x12\x03web\x1a\x07apps/v1\x10\x01\x18\x03 2\x1a\x04\x18\0 \0\x1a\0\"\0";
     let target = json!({"kind": "Deployment", "name": "web", "apiVersion": "apps/v1"});
     let expected = json!({
         "scaleTargetRef": target, "minReplicas": 1, "maxReplicas": 3, "targetCPUUtilizationPercentage": 50,
     });
-    assert_eq!(read(body).unwrap()["spec"], expected);
+    assert_eq!(decode(body).unwrap()["spec"], expected);
 }
 
 #[test]
-fn to_delete_at_once_and_to_scale_to_nothing_are_zeros_that_count() {
-    let options = read(&body("DeleteOptions", &[b"\x08\0".to_vec(), field(4, b"Background")])).unwrap();
+fn keeps_zero_grace_period_and_zero_replicas() {
+    let options = decode(&body("DeleteOptions", &[b"\x08\0".to_vec(), field(4, b"Background")])).unwrap();
     assert_eq!(options["gracePeriodSeconds"], 0);
     assert_eq!(options["propagationPolicy"], "Background");
-    let scale = read(&body("Scale", &[field(2, b"\x08\0")])).unwrap();
+    let scale = decode(&body("Scale", &[field(2, b"\x08\0")])).unwrap();
     assert_eq!(scale["spec"], json!({"replicas": 0}));
 }
 
 #[test]
-fn what_a_newer_client_says_is_refused_unless_it_says_nothing() {
-    let namespace = |news: &[u8]| read(&body("Namespace", &[field(1, &field(1, b"shop")), news.to_vec()]));
+fn rejects_unknown_field_unless_zero() {
+    let namespace = |extra: &[u8]| decode(&body("Namespace", &[field(1, &field(1, b"shop")), extra.to_vec()]));
     assert_eq!(namespace(&field(9, b"")), namespace(b""));
     assert_eq!(namespace(b"\x48\0"), namespace(b""));
-    let refusal = namespace(&field(9, b"new")).unwrap_err().refusal;
-    assert_eq!(refusal.because, "its body has field 9 of Namespace, which is newer than this cluster");
-    assert!(read(&body("Gizmo", &[])).unwrap_err().refusal.because.starts_with("`Gizmo` is no kind"));
+    let error = namespace(&field(9, b"new")).unwrap_err().error;
+    assert_eq!(error.because, "its body has field 9 of Namespace, which is newer than this cluster");
+    assert!(decode(&body("Gizmo", &[])).unwrap_err().error.because.starts_with("`Gizmo` is no kind"));
 }
 
 #[test]
-fn a_body_that_is_cut_off_or_damaged_harms_nobody() {
-    assert!(read(&DEPLOYMENT[..DEPLOYMENT.len() - 20]).is_err());
+fn truncated_or_corrupt_body_does_not_panic() {
+    assert!(decode(&DEPLOYMENT[..DEPLOYMENT.len() - 20]).is_err());
     for end in 0..DEPLOYMENT.len() {
-        let _whatever = read(&DEPLOYMENT[..end]);
+        let _result = decode(&DEPLOYMENT[..end]);
     }
     for (at, bit) in (0..DEPLOYMENT.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
-        let mut damaged = DEPLOYMENT.to_vec();
-        damaged[at] ^= 1 << bit;
-        let _whatever = read(&damaged);
+        let mut corrupt = DEPLOYMENT.to_vec();
+        corrupt[at] ^= 1 << bit;
+        let _result = decode(&corrupt);
     }
 }
 
-/// The fields of a type as JSON has them, each with its type.
+/// Returns the JSON field names of a type, each with its type.
 fn fields(name: &str) -> BTreeMap<&'static str, String> {
     let fields = TYPES.get(name).into_iter().flat_map(BTreeMap::values);
     fields
         .flat_map(|field| match &field.type_ {
-            Type::Object(inner) if field.name == "-" => self::fields(inner),
+            FieldType::Object(inner) if field.name == "-" => self::fields(inner),
             type_ => BTreeMap::from([(field.name, type_.to_string())]),
         })
         .collect()
 }
 
 #[test]
-fn every_field_of_every_kind_can_be_sent() {
+fn protobuf_table_covers_every_schema_field() {
     let (mut name, mut known) = ("", BTreeMap::new());
     let mut missing = Vec::new();
     for line in
@@ -172,33 +173,33 @@ fn every_field_of_every_kind_can_be_sent() {
             continue;
         };
         let (field, rest) = line.split_once(' ').unwrap();
-        // What an object is stands beside it.
-        let is_beside = ["apiVersion", "kind"].contains(&field) && known.contains_key("metadata");
-        if !is_beside && known.get(field).map(String::as_str) != rest.split(' ').next() {
+        // `apiVersion` and `kind` are sent in the envelope, not in the object.
+        let is_in_envelope = ["apiVersion", "kind"].contains(&field) && known.contains_key("metadata");
+        if !is_in_envelope && known.get(field).map(String::as_str) != rest.split(' ').next() {
             missing.push(format!("{name}.{field}"));
         }
     }
-    assert!(known.len() > 1, "the table of the schema was not read");
-    assert!(missing.is_empty(), "run tools/schema/protobuf with a `kubectl` that knows {missing:?}");
+    assert!(known.len() > 1, "failed to parse the schema table");
+    assert!(missing.is_empty(), "run tools/schema/protobuf with a `kubectl` that supports {missing:?}");
 }
 
 #[test]
-fn no_type_contains_itself() {
-    fn look(name: &'static str, within: &mut Vec<&'static str>) {
+fn no_type_is_recursive() {
+    fn visit(name: &'static str, within: &mut Vec<&'static str>) {
         assert!(!within.contains(&name), "{name} is in {within:?}");
         within.push(name);
         for field in TYPES[name].values() {
             let mut type_ = &field.type_;
-            while let Type::List(inner) | Type::Map(inner) = type_ {
+            while let FieldType::List(inner) | FieldType::Map(inner) = type_ {
                 type_ = inner;
             }
-            if let Type::Object(inner) = type_ {
-                look(inner, within);
+            if let FieldType::Object(inner) = type_ {
+                visit(inner, within);
             }
         }
         within.pop();
     }
     for name in TYPES.keys() {
-        look(name, &mut Vec::new());
+        visit(name, &mut Vec::new());
     }
 }

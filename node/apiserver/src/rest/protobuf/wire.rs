@@ -1,20 +1,21 @@
-//! Protobuf as it is sent: fields, each with its number and what it holds (protobuf.dev/programming-guides/encoding).
+//! Protobuf wire format decoder.
 //!
-//! Invariant: nothing is read beyond the end of a message, and nothing is copied.
+//! Splits a message into numbered fields (protobuf.dev/programming-guides/encoding). The decoder
+//! does not copy and never reads past the end of a message.
 
-/// What a field holds.
+/// The undecoded value of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sent<'a> {
-    /// A whole number, or 0 and 1 for false and true.
+pub(super) enum WireValue<'a> {
+    /// An integer, or a boolean encoded as 0 or 1.
     Number(i64),
-    /// A text, bytes, or a message.
+    /// A string, bytes or a nested message.
     Bytes(&'a [u8]),
-    /// A number of four or eight bytes: no field that is known is one.
+    /// A four- or eight-byte number. No known field uses this wire type.
     Fixed,
 }
 
-impl<'a> Sent<'a> {
-    /// The number; 0 if nothing was sent.
+impl<'a> WireValue<'a> {
+    /// Returns the integer value, or 0 if the field is absent.
     pub(super) const fn number(self) -> Option<i64> {
         match self {
             Self::Number(number) => Some(number),
@@ -34,43 +35,44 @@ impl<'a> Sent<'a> {
         str::from_utf8(self.bytes()?).ok()
     }
 
-    /// Whether it says no more than if it had not been sent.
+    /// Returns whether the value is the default, which is equivalent to an absent field.
     pub(super) const fn is_zero(self) -> bool {
         matches!(self, Self::Number(0) | Self::Bytes([]))
     }
 }
 
-/// Takes the next field off a message: its number, and what it holds. `None` if it is not whole.
-pub(super) fn take<'a>(message: &mut &'a [u8]) -> Option<(u64, Sent<'a>)> {
+/// Consumes the next field of a message and returns its number and value. Returns `None` if the
+/// field is truncated or malformed.
+pub(super) fn take_field<'a>(message: &mut &'a [u8]) -> Option<(u64, WireValue<'a>)> {
     let tag = varint(message)?;
-    let sent = match tag & 7 {
-        0 => Sent::Number(varint(message)?.cast_signed()),
-        1 => message.split_off(..8).map(|_| Sent::Fixed)?,
+    let value = match tag & 7 {
+        0 => WireValue::Number(varint(message)?.cast_signed()),
+        1 => message.split_off(..8).map(|_| WireValue::Fixed)?,
         2 => {
             let length = usize::try_from(varint(message)?).ok()?;
-            Sent::Bytes(message.split_off(..length)?)
+            WireValue::Bytes(message.split_off(..length)?)
         }
-        5 => message.split_off(..4).map(|_| Sent::Fixed)?,
+        5 => message.split_off(..4).map(|_| WireValue::Fixed)?,
         _ => return None,
     };
-    Some((tag >> 3, sent))
+    Some((tag >> 3, value))
 }
 
-/// What the fields 1, 2 and 3 of a message hold.
-pub(super) fn parts(mut message: &[u8]) -> Option<[Sent<'_>; 3]> {
-    let [mut first, mut second, mut third] = [Sent::Bytes(&[]); 3];
+/// Returns the values of fields 1, 2 and 3 of a message.
+pub(super) fn first_three_fields(mut message: &[u8]) -> Option<[WireValue<'_>; 3]> {
+    let [mut first, mut second, mut third] = [WireValue::Bytes(&[]); 3];
     while !message.is_empty() {
-        match take(&mut message)? {
-            (1, sent) => first = sent,
-            (2, sent) => second = sent,
-            (3, sent) => third = sent,
+        match take_field(&mut message)? {
+            (1, value) => first = value,
+            (2, value) => second = value,
+            (3, value) => third = value,
             _ => {}
         }
     }
     Some([first, second, third])
 }
 
-/// A number of seven bits a byte, the lowest first.
+/// Decodes a varint: seven bits per byte, least significant group first.
 fn varint(message: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {

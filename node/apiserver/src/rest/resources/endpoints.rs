@@ -1,8 +1,8 @@
-//! Who is behind each service, as `Endpoints` and as endpoint slices: `kubectl describe service` shows that.
+//! `Endpoints` and `EndpointSlice` resources, as shown by `kubectl describe service`.
 //!
-//! They are kept nowhere, but worked out of services and pods; whoever watches them has these followed.
+//! They are not stored, but derived from services and pods. A watch on them watches those sources.
 //!
-//! Invariant: these are the endpoints that names and connections follow, and nobody can write them.
+//! Invariant: they are read-only, and match the endpoints that DNS and the proxy use.
 
 mod watch;
 
@@ -16,9 +16,9 @@ use quorate_objects::{
 };
 use serde_json::{Value, json};
 
-pub(crate) use self::watch::Listed;
+pub(crate) use self::watch::LastEndpointsList;
 
-/// The endpoints of services.
+/// The `Endpoints` kind.
 pub(crate) const ENDPOINTS: Kind = Kind {
     group: "",
     version: "v1",
@@ -27,11 +27,11 @@ pub(crate) const ENDPOINTS: Kind = Kind {
     singular: "endpoints",
     short: &["ep"],
     namespaced: true,
-    access: Access::Observed,
+    access: Access::ReadOnly,
     columns: &[],
 };
 
-/// The same, in slices.
+/// The `EndpointSlice` kind.
 pub(crate) const ENDPOINTSLICES: Kind = Kind {
     group: "discovery.k8s.io",
     kind: "EndpointSlice",
@@ -41,32 +41,32 @@ pub(crate) const ENDPOINTSLICES: Kind = Kind {
     ..ENDPOINTS
 };
 
-/// By which label endpoint slices are found.
+/// Label that links an endpoint slice to its service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
-/// An object, and the addresses in it that get connections.
-struct Item {
+/// An endpoints object and its ready addresses.
+struct EndpointsItem {
     object: Object,
-    reached: Vec<String>,
+    ready_addresses: Vec<String>,
 }
 
-impl Item {
-    /// An object of a kind; `None` if it has no name.
-    fn new(kind: &Kind, mut object: Value, reached: Vec<String>) -> Option<Self> {
+impl EndpointsItem {
+    /// Creates an item of `kind`. Returns `None` if the object has no name.
+    fn new(kind: &Kind, mut object: Value, ready_addresses: Vec<String>) -> Option<Self> {
         object["apiVersion"] = kind.api_version().into();
         object["kind"] = kind.kind.into();
-        Some(Self { object: Object::from_value(object).ok()?, reached })
+        Some(Self { object: Object::from_value(object).ok()?, ready_addresses })
     }
 }
 
-/// Endpoints of a service with the same port, which is missing if the service has none.
-struct Group<'a> {
+/// A service's endpoints that share a port. `port` is `None` if the service has no ports.
+struct PortGroup<'a> {
     port: Option<(&'a str, Protocol, u16)>,
     endpoints: Vec<&'a Endpoint>,
 }
 
-/// The endpoints of all services with a selector: others have none.
-fn items(kind: &Kind, services: &[ServiceEndpoints], state: &Snapshot) -> Vec<Item> {
+/// Builds the objects for all services with a selector. Other services have no endpoints.
+fn items(kind: &Kind, services: &[ServiceEndpoints], state: &Snapshot) -> Vec<EndpointsItem> {
     let mut items = Vec::new();
     for service in services {
         let Some(stored) = state.find(&SERVICES, Some(&service.namespace), &service.name) else { continue };
@@ -75,43 +75,43 @@ fn items(kind: &Kind, services: &[ServiceEndpoints], state: &Snapshot) -> Vec<It
         }
         let mut labels = stored.object.labels();
         let groups = groups(service);
-        let mut add = |name: &str, labels: &BTreeMap<&str, &str>, mut object: Value, reached: Vec<String>| {
+        let mut add = |name: &str, labels: &BTreeMap<&str, &str>, mut object: Value, ready_addresses: Vec<String>| {
             object["metadata"] = json!({
                 "name": name, "namespace": service.namespace, "labels": labels,
                 "creationTimestamp": stored.object.creation_timestamp(),
             });
-            items.extend(Item::new(kind, object, reached));
+            items.extend(EndpointsItem::new(kind, object, ready_addresses));
         };
         if kind == &ENDPOINTS {
             let subsets: Value = groups.iter().map(|group| subset(service, group)).collect();
-            let reached = groups.iter().flat_map(|group| reached(service, group)).collect();
-            add(&service.name, &labels, json!({"subsets": subsets}), reached);
+            let ready_addresses = groups.iter().flat_map(|group| format_ready_addresses(service, group)).collect();
+            add(&service.name, &labels, json!({"subsets": subsets}), ready_addresses);
             continue;
         }
         labels.insert(SERVICE_NAME, &service.name);
         for (index, group) in groups.iter().enumerate() {
-            let endpoints: Value = group.endpoints.iter().map(|endpoint| in_slice(service, endpoint)).collect();
+            let endpoints: Value = group.endpoints.iter().map(|endpoint| slice_endpoint(service, endpoint)).collect();
             let slice = json!({"addressType": "IPv4", "ports": ports(group), "endpoints": endpoints});
-            add(&format!("{}-{index}", service.name), &labels, slice, reached(service, group));
+            add(&format!("{}-{index}", service.name), &labels, slice, format_ready_addresses(service, group));
         }
     }
     items
 }
 
-fn groups(service: &ServiceEndpoints) -> Vec<Group<'_>> {
+fn groups(service: &ServiceEndpoints) -> Vec<PortGroup<'_>> {
     if service.ports.is_empty() {
-        return vec![Group { port: None, endpoints: service.pods.iter().collect() }];
+        return vec![PortGroup { port: None, endpoints: service.pods.iter().collect() }];
     }
     let mut groups = Vec::new();
     for port in &service.ports {
-        // A named port may be another one in each pod.
+        // A named port may have a different number in each pod.
         let mut numbers = BTreeMap::<u16, Vec<&Endpoint>>::new();
         for pod in &port.endpoints {
             numbers.entry(pod.port).or_default().push(&pod.endpoint);
         }
         let name = port.name.as_deref().unwrap_or_default();
         for (number, endpoints) in numbers {
-            groups.push(Group { port: Some((name, port.protocol, number)), endpoints });
+            groups.push(PortGroup { port: Some((name, port.protocol, number)), endpoints });
         }
     }
     groups
@@ -121,7 +121,7 @@ const fn is_ready(service: &ServiceEndpoints, endpoint: &Endpoint) -> bool {
     endpoint.ready || service.publish_not_ready
 }
 
-fn ports(group: &Group<'_>) -> Value {
+fn ports(group: &PortGroup<'_>) -> Value {
     let port = group.port.iter().map(|(name, protocol, number)| {
         let protocol = if *protocol == Protocol::Udp { "UDP" } else { "TCP" };
         json!({"name": name, "protocol": protocol, "port": number})
@@ -133,7 +133,7 @@ fn pod(service: &ServiceEndpoints, endpoint: &Endpoint) -> Value {
     json!({"kind": "Pod", "namespace": service.namespace, "name": endpoint.pod})
 }
 
-fn subset(service: &ServiceEndpoints, group: &Group<'_>) -> Value {
+fn subset(service: &ServiceEndpoints, group: &PortGroup<'_>) -> Value {
     let addresses = |ready: bool| -> Value {
         let endpoints = group.endpoints.iter().filter(|endpoint| is_ready(service, endpoint) == ready);
         let address = endpoints.map(|endpoint| {
@@ -145,9 +145,9 @@ fn subset(service: &ServiceEndpoints, group: &Group<'_>) -> Value {
     json!({"addresses": addresses(true), "notReadyAddresses": addresses(false), "ports": ports(group)})
 }
 
-fn in_slice(service: &ServiceEndpoints, endpoint: &Endpoint) -> Value {
+fn slice_endpoint(service: &ServiceEndpoints, endpoint: &Endpoint) -> Value {
     let conditions = json!({
-        "ready": is_ready(service, endpoint), "serving": endpoint.ready, "terminating": endpoint.leaving,
+        "ready": is_ready(service, endpoint), "serving": endpoint.ready, "terminating": endpoint.terminating,
     });
     json!({
         "addresses": [endpoint.address.to_string()], "conditions": conditions, "nodeName": endpoint.node,
@@ -155,7 +155,7 @@ fn in_slice(service: &ServiceEndpoints, endpoint: &Endpoint) -> Value {
     })
 }
 
-fn reached(service: &ServiceEndpoints, group: &Group<'_>) -> Vec<String> {
+fn format_ready_addresses(service: &ServiceEndpoints, group: &PortGroup<'_>) -> Vec<String> {
     let ready = group.endpoints.iter().filter(|endpoint| is_ready(service, endpoint));
     let text = ready.map(|endpoint| match group.port {
         Some((_, _, number)) => format!("{}:{number}", endpoint.address),
@@ -185,23 +185,24 @@ mod tests {
         let mut snapshot = Snapshot::default();
         for value in [web, alone, pod("a", 5, "True"), pod("b", 6, "False")] {
             let object = Object::from_value(value).unwrap();
-            let key = Kind::of("v1", object.kind()).unwrap().key(object.namespace(), object.name()).unwrap();
+            let key =
+                Kind::from_type_meta("v1", object.kind()).unwrap().key(object.namespace(), object.name()).unwrap();
             snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
         }
         snapshot
     }
 
-    fn only(kind: &Kind) -> Item {
+    fn only(kind: &Kind) -> EndpointsItem {
         let state = snapshot();
         let mut items = items(kind, &derive(&state), &state);
-        assert_eq!(items.len(), 1, "a service without a selector has none");
+        assert_eq!(items.len(), 1, "a service without a selector has no endpoints");
         items.remove(0)
     }
 
     #[test]
-    fn kubectl_describe_service_finds_the_ready_pods_in_slices_and_older_ones_in_endpoints() {
-        let Item { object, reached } = only(&ENDPOINTSLICES);
-        assert_eq!(reached, ["10.214.1.5:8080"]);
+    fn endpoints_and_slices_distinguish_ready_pods() {
+        let EndpointsItem { object, ready_addresses } = only(&ENDPOINTSLICES);
+        assert_eq!(ready_addresses, ["10.214.1.5:8080"]);
         let slice = object.into_value();
         assert_eq!(slice["apiVersion"], "discovery.k8s.io/v1");
         assert_eq!(slice["metadata"]["labels"][SERVICE_NAME], "web");

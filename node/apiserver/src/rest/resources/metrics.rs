@@ -1,8 +1,7 @@
-//! What pods and nodes use, as `metrics.k8s.io` has it: `kubectl top` and dashboards show that.
+//! Resource metrics API (`metrics.k8s.io`), used by `kubectl top` and dashboards.
 //!
-//! Nodes only count; what is used is the difference between two readings a second apart, as in `quorate top`.
-//!
-//! Invariant: what was not measured is left out, never shown as idle.
+//! Nodes only expose counters. Usage is the difference between two samples taken one second apart,
+//! as in `quorate top`. A pod or node that could not be measured is omitted, not reported as idle.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,84 +13,88 @@ use hyper::StatusCode;
 use quorate_objects::kinds::{Kind, NODES};
 use quorate_proto::{
     clock::rfc3339,
-    error::{Reason, Refusal},
-    kv::query::Read,
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
     rpc::{
-        Answer, Request, Shape,
-        metrics::{Meter, Reading, Used},
+        OutputFormat, Request, Response,
+        metrics::{ContainerUsage, Meter, MetricsSample},
     },
 };
 use serde_json::{Value, json};
 
 use crate::rest::{
-    handler::{Gateway, not_found},
+    handler::{RestHandler, not_found},
     query::Query,
     response::{self, Reply},
     route::Target,
-    status::{Failure, Why, cut},
+    status::{HttpError, HttpErrorKind, truncate},
     verbs::get::selection,
 };
 
-/// The group, and its version.
-const API: &str = "metrics.k8s.io/v1beta1";
+/// The API group and version.
+const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
-/// How far the readings are apart.
-const APART: Duration = Duration::from_secs(1);
+/// Time between the two samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What containers use now.
+/// The current resource usage of containers.
 struct Measurement {
-    used: Vec<Used>,
-    /// The nodes that told it.
+    used: Vec<ContainerUsage>,
+    /// The nodes that returned both samples.
     nodes: BTreeSet<String>,
 }
 
-impl Gateway {
-    /// What the pods or nodes use that a request selects.
-    pub(crate) async fn usage(&self, target: &Target, query: &Query) -> Result<Reply, Failure> {
+impl RestHandler {
+    /// Returns the metrics of the pods or nodes that a request selects.
+    pub(crate) async fn usage(&self, target: &Target, query: &Query) -> Result<Reply, HttpError> {
         if query.flag("watch") {
-            let because = "what is used is measured when somebody asks, and nobody is told when it changes";
-            return Err(Failure::new(Why::Method, because, "ask again"));
+            let because = "watch is not supported for metrics, because usage is measured on request";
+            return Err(HttpError::new(HttpErrorKind::MethodNotAllowed, because, "poll with get or list instead"));
         }
-        let mut selection = selection(target, query, Shape::Objects, Read::Linearizable);
+        let mut selection = selection(target, query, OutputFormat::Objects, ReadConsistency::Linearizable);
         if let Some(name) = &target.name {
             selection.fields = format!("metadata.name={name}");
         }
-        let (measurement, objects) = tokio::try_join!(self.measure(), self.known(selection))?;
+        let (measurement, objects) = tokio::try_join!(self.measure(), self.list_metadata(selection))?;
         let mut items = items(target.kind, &objects, &measurement, &rfc3339(self.clock.wall()));
-        let answer = match &target.name {
+        let response = match &target.name {
             None => json!({
-                "kind": format!("{}MetricsList", target.kind.kind), "apiVersion": API, "metadata": {}, "items": items,
+                "kind": format!("{}MetricsList", target.kind.kind), "apiVersion": API_VERSION, "metadata": {}, "items": items,
             }),
             Some(_) if objects.is_empty() => return Err(not_found(target)),
             Some(name) => items.pop().ok_or_else(|| {
-                let what = cut(&format!("the use of {}/{name} was not measured", target.kind.singular));
-                Refusal::new(Reason::NotFound, what, "it has not run for long enough, or its node does not answer")
+                let what = truncate(&format!("no metrics available for {}/{name}", target.kind.singular));
+                ApiError::new(
+                    Reason::NotFound,
+                    what,
+                    "it has not been running long enough, or its node is not responding",
+                )
             })?,
         };
-        Ok(response::json(StatusCode::OK, &answer))
+        Ok(response::json(StatusCode::OK, &response))
     }
 
-    async fn measure(&self) -> Result<Measurement, Failure> {
+    async fn measure(&self) -> Result<Measurement, HttpError> {
         let mut meter = Meter::default();
         let readings = self.readings().await?;
-        let before = told(&readings);
-        meter.read(readings);
-        tokio::time::sleep(APART).await;
+        let before = sampled_nodes(&readings);
+        meter.record(readings);
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
         let readings = self.readings().await?;
-        let nodes = told(&readings).intersection(&before).map(|(node, _)| node.clone()).collect();
-        Ok(Measurement { used: meter.read(readings), nodes })
+        let nodes = sampled_nodes(&readings).intersection(&before).map(|(node, _)| node.clone()).collect();
+        Ok(Measurement { used: meter.record(readings), nodes })
     }
 
-    async fn readings(&self) -> Result<Vec<Reading>, Failure> {
-        let (first, rest) = self.ask(&Request::Usage { forwarded: false }).await?;
-        let mut answers = stream::iter([first]).chain(rest);
+    async fn readings(&self) -> Result<Vec<MetricsSample>, HttpError> {
+        let (first, rest) = self.call(&Request::Usage { forwarded: false }).await?;
+        let mut responses = stream::iter([first]).chain(rest);
         let mut readings = Vec::new();
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Answer::Usage(reading) => {
-                    readings.push(serde_json::from_slice(&reading.0).map_err(|_| Failure::unexpected())?);
+        while let Some(response) = responses.next().await {
+            match response {
+                Response::Usage(reading) => {
+                    readings.push(serde_json::from_slice(&reading.0).map_err(|_| HttpError::unexpected())?);
                 }
-                Answer::Refused(refusal) => return Err(refusal.into()),
+                Response::Error(error) => return Err(error.into()),
                 _ => {}
             }
         }
@@ -99,33 +102,34 @@ impl Gateway {
     }
 }
 
-/// The nodes that could tell, each with the start of its daemon: readings of two starts are not compared.
-fn told(readings: &[Reading]) -> BTreeSet<(String, u64)> {
-    let told = readings.iter().filter(|reading| reading.problem.is_none());
-    told.map(|reading| (reading.node.clone(), reading.incarnation)).collect()
+/// Returns the nodes that sampled successfully, each with its daemon incarnation. Samples from
+/// different incarnations are not comparable.
+fn sampled_nodes(readings: &[MetricsSample]) -> BTreeSet<(String, u64)> {
+    let sampled = readings.iter().filter(|reading| reading.problem.is_none());
+    sampled.map(|reading| (reading.node.clone(), reading.incarnation)).collect()
 }
 
-/// What each of these pods or nodes uses, by their metadata.
+/// Builds the metrics item of each pod or node, given its metadata.
 fn items(kind: &Kind, objects: &[Value], measurement: &Measurement, now: &str) -> Vec<Value> {
     let is_node = kind == &NODES;
-    let mut shares = BTreeMap::<&str, Vec<&Used>>::new();
+    let mut usages = BTreeMap::<&str, Vec<&ContainerUsage>>::new();
     for used in &measurement.used {
-        shares.entry(if is_node { &used.node } else { &used.pod }).or_default().push(used);
+        usages.entry(if is_node { &used.node } else { &used.pod }).or_default().push(used);
     }
     let item = |metadata: &Value| {
         let text = |field: &str| metadata.get(field).and_then(Value::as_str).unwrap_or_default();
-        let shares = shares.get(text(if is_node { "name" } else { "uid" })).map_or(&[][..], Vec::as_slice);
-        let is_known = if is_node { measurement.nodes.contains(text("name")) } else { !shares.is_empty() };
+        let usages = usages.get(text(if is_node { "name" } else { "uid" })).map_or(&[][..], Vec::as_slice);
+        let is_known = if is_node { measurement.nodes.contains(text("name")) } else { !usages.is_empty() };
         let (what, usage) = if is_node {
-            ("usage", amounts(shares))
+            ("usage", total_usage(usages))
         } else {
-            let container = |used: &&Used| json!({"name": used.container, "usage": amounts(&[*used])});
-            ("containers", shares.iter().map(container).collect())
+            let container = |used: &&ContainerUsage| json!({"name": used.container, "usage": total_usage(&[*used])});
+            ("containers", usages.iter().map(container).collect())
         };
-        let window = shares.iter().map(|used| used.over).max().unwrap_or(APART);
+        let window = usages.iter().map(|used| used.window).max().unwrap_or(SAMPLE_INTERVAL);
         is_known.then(|| {
             json!({
-                "kind": format!("{}Metrics", kind.kind), "apiVersion": API, "metadata": metadata,
+                "kind": format!("{}Metrics", kind.kind), "apiVersion": API_VERSION, "metadata": metadata,
                 "timestamp": now, "window": format!("{}ms", window.as_millis()), what: usage,
             })
         })
@@ -133,9 +137,9 @@ fn items(kind: &Kind, objects: &[Value], measurement: &Measurement, now: &str) -
     objects.iter().filter_map(item).collect()
 }
 
-/// CPU and memory, all together.
-fn amounts(shares: &[&Used]) -> Value {
-    let sum = |amount: fn(&Used) -> i64| shares.iter().map(|used| amount(used)).fold(0, i64::saturating_add);
+/// Sums CPU and memory usage.
+fn total_usage(usages: &[&ContainerUsage]) -> Value {
+    let sum = |amount: fn(&ContainerUsage) -> i64| usages.iter().map(|used| amount(used)).fold(0, i64::saturating_add);
     json!({"cpu": format!("{}m", sum(|used| used.cpu)), "memory": sum(|used| used.memory).to_string()})
 }
 
@@ -145,9 +149,9 @@ mod tests {
 
     use super::*;
 
-    fn used(node: &str, pod: &str, container: &str, cpu: i64) -> Used {
+    fn used(node: &str, pod: &str, container: &str, cpu: i64) -> ContainerUsage {
         let [node, pod, container] = [node, pod, container].map(str::to_owned);
-        Used { node, pod, container, cpu, memory: 64 << 20, over: Duration::from_millis(1004) }
+        ContainerUsage { node, pod, container, cpu, memory: 64 << 20, window: Duration::from_millis(1004) }
     }
 
     fn measurement() -> Measurement {
@@ -156,35 +160,35 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_top_pods_is_told_of_each_container_and_not_of_pods_that_were_not_measured() {
+    fn pod_metrics_list_containers_and_omit_unmeasured_pods() {
         let pods = [("web", "u1"), ("new", "u9")].map(|(name, uid)| json!({"name": name, "uid": uid}));
-        let told = items(&PODS, &pods, &measurement(), "2027-01-15T08:00:00Z");
+        let sampled = items(&PODS, &pods, &measurement(), "2027-01-15T08:00:00Z");
         let container = |name: &str, cpu: &str| json!({"name": name, "usage": {"cpu": cpu, "memory": "67108864"}});
         let expected = json!([{
             "kind": "PodMetrics", "apiVersion": "metrics.k8s.io/v1beta1", "metadata": {"name": "web", "uid": "u1"},
             "timestamp": "2027-01-15T08:00:00Z", "window": "1004ms",
             "containers": [container("app", "250m"), container("log", "5m")],
         }]);
-        assert_eq!(json!(told), expected);
+        assert_eq!(json!(sampled), expected);
     }
 
     #[test]
-    fn kubectl_top_nodes_adds_up_what_a_node_runs_and_takes_no_silent_node_for_an_idle_one() {
+    fn node_metrics_sum_usage_and_omit_unresponsive_nodes() {
         let nodes = ["n1", "idle", "silent"].map(|name| json!({"name": name}));
-        let told = items(&NODES, &nodes, &measurement(), "2027-01-15T08:00:00Z");
-        let shown: Vec<_> = told.iter().map(|node| (&node["metadata"]["name"], &node["usage"]["cpu"])).collect();
+        let sampled = items(&NODES, &nodes, &measurement(), "2027-01-15T08:00:00Z");
+        let shown: Vec<_> = sampled.iter().map(|node| (&node["metadata"]["name"], &node["usage"]["cpu"])).collect();
         assert_eq!(shown, [(&json!("n1"), &json!("255m")), (&json!("idle"), &json!("0m"))]);
     }
 
     #[test]
-    fn a_node_whose_daemon_began_anew_between_two_readings_was_not_measured() {
-        let reading = |incarnation, problem: Option<&str>| Reading {
+    fn node_restarted_between_samples_is_not_measured() {
+        let reading = |incarnation, problem: Option<&str>| MetricsSample {
             node: "n1".to_owned(),
             incarnation,
             problem: problem.map(str::to_owned),
-            ..Reading::default()
+            ..MetricsSample::default()
         };
-        let both = |one, other| told(&[one]).intersection(&told(&[other])).count();
+        let both = |one, other| sampled_nodes(&[one]).intersection(&sampled_nodes(&[other])).count();
         assert_eq!(both(reading(1, None), reading(1, None)), 1);
         assert_eq!(both(reading(1, None), reading(2, None)), 0);
         assert_eq!(both(reading(1, Some("it is still starting")), reading(1, None)), 0);

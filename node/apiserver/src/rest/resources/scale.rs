@@ -1,19 +1,19 @@
-//! The number of replicas of an object, as `autoscaling/v1` has it: `kubectl scale` and autoscalers speak only of that.
+//! The `scale` subresource (`autoscaling/v1`), used by `kubectl scale` and autoscalers.
 //!
-//! Invariant: whatever the object, its scale looks the same.
+//! A `Scale` has the same structure for every scalable kind.
 
 use quorate_objects::{
     k8s::apimachinery::pkg::apis::meta::v1::LabelSelector, meta::selector::Selector, object::Object,
 };
 use serde_json::{Map, Value, json};
 
-use crate::rest::status::Failure;
+use crate::rest::status::HttpError;
 
-/// What a scale has of the object's metadata.
+/// The metadata fields that a `Scale` copies from its object.
 const METADATA: [&str; 5] = ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"];
 
-/// The scale of an object.
-pub(crate) fn of(object: &Object) -> Value {
+/// Builds the `Scale` of an object.
+pub(crate) fn from_object(object: &Object) -> Value {
     let metadata = METADATA.iter().filter_map(|field| {
         let value = object.at(&["metadata", field])?.clone();
         Some(((*field).to_owned(), value))
@@ -22,7 +22,7 @@ pub(crate) fn of(object: &Object) -> Value {
     let replicas = |part: &str| object.at(&[part, "replicas"]).cloned().unwrap_or_else(|| json!(0));
     let labels = object.at(&["spec", "selector"]).cloned();
     let labels = labels.and_then(|labels| serde_json::from_value::<LabelSelector>(labels).ok()).unwrap_or_default();
-    let selector = Selector::of_label_selector(&labels).unwrap_or_default();
+    let selector = Selector::from_label_selector(&labels).unwrap_or_default();
     json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata,
         "spec": {"replicas": replicas("spec")},
@@ -30,15 +30,17 @@ pub(crate) fn of(object: &Object) -> Value {
     })
 }
 
-/// The merge patch that gives an object the replicas of a scale; with the scale's `resourceVersion`, only if the object was last written then.
-/// Programs in Go leave out a 0 of a `whole` scale.
-pub(crate) fn patch(scale: &Value, whole: bool) -> Result<Value, Failure> {
-    let named = scale.pointer("/spec/replicas").map_or_else(|| whole.then_some(0), Value::as_u64);
-    let Some(replicas) = named else {
-        return Err(Failure::bad("`spec.replicas` of the scale is missing, or no number of replicas"));
+/// Builds the merge patch that sets an object's replica count from a `Scale`. If the `Scale` has a
+/// `resourceVersion`, the patch uses it as a precondition.
+///
+/// If `is_complete` is set, a missing count means 0, because Go clients omit zero values.
+pub(crate) fn patch(scale: &Value, is_complete: bool) -> Result<Value, HttpError> {
+    let requested = scale.pointer("/spec/replicas").map_or_else(|| is_complete.then_some(0), Value::as_u64);
+    let Some(replicas) = requested else {
+        return Err(HttpError::bad_request("`spec.replicas` of the Scale is missing or is not a non-negative integer"));
     };
-    let seen = scale.pointer("/metadata/resourceVersion");
-    Ok(json!({"metadata": {"resourceVersion": seen}, "spec": {"replicas": replicas}}))
+    let resource_version = scale.pointer("/metadata/resourceVersion");
+    Ok(json!({"metadata": {"resourceVersion": resource_version}, "spec": {"replicas": replicas}}))
 }
 
 #[cfg(test)]
@@ -46,14 +48,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_autoscaler_finds_the_pods_of_a_deployment_by_its_scale() {
+    fn scale_exposes_replicas_and_selector() {
         let object = Object::from_value(json!({
             "apiVersion": "apps/v1", "kind": "Deployment",
             "metadata": {"name": "web", "namespace": "shop", "labels": {"x": "1"}, "resourceVersion": "7"},
             "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "web"}}},
             "status": {"replicas": 2},
         }));
-        let scale = of(&object.unwrap());
+        let scale = from_object(&object.unwrap());
         assert_eq!(scale["metadata"], json!({"name": "web", "namespace": "shop", "resourceVersion": "7"}));
         assert_eq!(scale["spec"], json!({"replicas": 3}));
         assert_eq!(scale["status"], json!({"replicas": 2, "selector": "app=web"}));
@@ -64,9 +66,9 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_scales_to_none_by_a_scale_that_names_no_number() {
+    fn complete_scale_without_replicas_means_zero() {
         assert_eq!(patch(&json!({"spec": {}}), true).unwrap()["spec"], json!({"replicas": 0}));
-        assert!(patch(&json!({"spec": {}}), false).is_err(), "a patch says what it changes");
+        assert!(patch(&json!({"spec": {}}), false).is_err(), "a patch must specify the replica count");
         assert!(patch(&json!({"spec": {"replicas": "many"}}), true).is_err());
     }
 }

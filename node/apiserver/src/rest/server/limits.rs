@@ -1,6 +1,7 @@
-//! How large a request may be, and how long it may take to come.
+//! Size, memory and time limits for HTTP requests.
 //!
-//! Invariant: what is beyond a limit is refused with the limit, before memory is taken for it.
+//! Invariant: a request that exceeds a limit is rejected with that limit, before memory is
+//! allocated for it.
 
 use std::{ops::Deref, time::Duration};
 
@@ -11,37 +12,40 @@ use hyper::{
     body::{Body as _, Incoming},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::MAX_TXN,
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::rest::status::{Failure, Why};
+use crate::rest::status::{HttpError, HttpErrorKind};
 
-/// The largest head of a request, in bytes: twice the longest selector, and what programs add.
+/// Maximum size of the path and headers in bytes: twice the longest selector, plus what clients
+/// add.
 const MAX_HEAD: usize = 48 << 10;
 
-/// From so many bytes on, a body is a large one.
-const LARGE: usize = 64 << 10;
+/// Bodies of at least this many bytes count as large.
+const LARGE_BODY_SIZE: usize = 64 << 10;
 
-/// Of large ones, so many are worked on at a time, whoever sent them: what is read from JSON may take a hundred times as much memory.
-static LARGE_ONES: Semaphore = Semaphore::const_new(4);
+/// Limits the number of large bodies processed concurrently across all clients. Parsed JSON can
+/// take 100 times the size of its text.
+static LARGE_BODY_SLOTS: Semaphore = Semaphore::const_new(4);
 
-/// What large ones take of the memory together, in bytes, also while they wait for their turn. Others wait in their connections until there is room.
-const ROOM: usize = 32 << 20;
+/// Memory budget for all large bodies in bytes, including those waiting for a slot. Further bodies
+/// stay unread in their connections until memory is free.
+const MEMORY_BUDGET: usize = 32 << 20;
 
-static ROOM_LEFT: Semaphore = Semaphore::const_new(ROOM);
+static MEMORY_PERMITS: Semaphore = Semaphore::const_new(MEMORY_BUDGET);
 
-/// How long a body may take to come.
-const BODY: Duration = Duration::from_secs(60);
+/// Timeout for receiving a body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A body, which has its room until this is dropped.
-pub(crate) struct Body {
+/// A request body that holds its share of the memory budget until it is dropped.
+pub(crate) struct RequestBody {
     bytes: Bytes,
-    _room: Option<SemaphorePermit<'static>>,
+    _permit: Option<SemaphorePermit<'static>>,
 }
 
-impl Deref for Body {
+impl Deref for RequestBody {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -49,52 +53,55 @@ impl Deref for Body {
     }
 }
 
-/// Refuses a head that is too large.
-pub(crate) fn head(uri: &Uri, headers: &HeaderMap) -> Result<(), Failure> {
+/// Rejects a request whose path and headers are too large.
+pub(crate) fn check_head(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
     let fields: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     let size = uri.path_and_query().map_or(0, |text| text.as_str().len()) + fields;
     if size <= MAX_HEAD {
         return Ok(());
     }
-    let because = format!("path and headers have {size} bytes, the limit is {MAX_HEAD} (48 KiB)");
-    Err(Failure::new(Why::Head, because, "select by fewer labels"))
+    let because = format!("the path and headers are {size} bytes, the limit is {MAX_HEAD} (48 KiB)");
+    Err(HttpError::new(HttpErrorKind::HeadersTooLarge, because, "use a shorter label selector"))
 }
 
-/// Waits until it is the turn of a body. Most have no need to wait.
-pub(crate) async fn turn(body: &[u8]) -> Option<SemaphorePermit<'static>> {
-    if body.len() < LARGE {
+/// Waits for a processing slot. Small bodies need none.
+pub(crate) async fn acquire_slot(body: &[u8]) -> Option<SemaphorePermit<'static>> {
+    if body.len() < LARGE_BODY_SIZE {
         return None;
     }
-    // It is never closed.
-    LARGE_ONES.acquire().await.ok()
+    // The semaphore is never closed.
+    LARGE_BODY_SLOTS.acquire().await.ok()
 }
 
-/// Waits until there is room for a body of so many bytes. Most need none.
-async fn room(size: usize) -> Option<SemaphorePermit<'static>> {
-    if size < LARGE {
+/// Waits until the memory budget has `size` bytes free. Small bodies need no permit.
+async fn reserve_memory(size: usize) -> Option<SemaphorePermit<'static>> {
+    if size < LARGE_BODY_SIZE {
         return None;
     }
-    // It is never closed.
-    ROOM_LEFT.acquire_many(u32::try_from(size).ok()?).await.ok()
+    // The semaphore is never closed.
+    MEMORY_PERMITS.acquire_many(u32::try_from(size).ok()?).await.ok()
 }
 
-/// Reads a body, once there is room for it.
-pub(crate) async fn body(body: Incoming) -> Result<Body, Failure> {
+/// Reads a body once memory is available for it.
+pub(crate) async fn read_body(body: Incoming) -> Result<RequestBody, HttpError> {
     let too_large = || {
-        let because = format!("its body is beyond the limit of {MAX_TXN} bytes (1.5 MiB)");
-        Failure::from(Refusal::new(Reason::TooLarge, "the request was not done", because))
+        let because = format!("the request body exceeds the limit of {MAX_TXN} bytes (1.5 MiB)");
+        HttpError::from(ApiError::new(Reason::TooLarge, "request rejected", because))
     };
     if body.size_hint().lower() > MAX_TXN as u64 {
         return Err(too_large());
     }
-    // Of one that does not say how long it is, the most is expected.
+    // Reserve the maximum for a body of unknown length.
     let size = body.size_hint().upper().and_then(|size| usize::try_from(size).ok());
-    let room = room(size.unwrap_or(MAX_TXN)).await;
-    match tokio::time::timeout(BODY, Limited::new(body, MAX_TXN).collect()).await {
-        Ok(Ok(body)) => Ok(Body { bytes: body.to_bytes(), _room: room }),
+    let permit = reserve_memory(size.unwrap_or(MAX_TXN)).await;
+    match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, MAX_TXN).collect()).await {
+        Ok(Ok(body)) => Ok(RequestBody { bytes: body.to_bytes(), _permit: permit }),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(error)) => Err(Failure::bad(format!("its body broke off: {error}"))),
-        Err(_) => Err(Failure::bad(format!("its body did not come within {} s", BODY.as_secs()))),
+        Ok(Err(error)) => Err(HttpError::bad_request(format!("failed to read the request body: {error}"))),
+        Err(_) => Err(HttpError::bad_request(format!(
+            "the request body was not received within {} s",
+            BODY_TIMEOUT.as_secs()
+        ))),
     }
 }
 
@@ -105,23 +112,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_large_bodies_are_worked_on_at_a_time_and_small_ones_never_wait() {
-        let large = vec![0; LARGE];
-        let mut turns: Vec<_> = (0..4).map(|_| turn(&large).now_or_never()).collect();
-        assert!(turns.iter().all(Option::is_some));
-        assert!(turn(&large).now_or_never().is_none());
-        assert!(turn(&large[1..]).now_or_never().is_some());
-        turns.pop();
-        assert!(turn(&large).now_or_never().is_some());
+    fn large_bodies_share_four_slots_and_small_ones_bypass() {
+        let large = vec![0; LARGE_BODY_SIZE];
+        let mut slots: Vec<_> = (0..4).map(|_| acquire_slot(&large).now_or_never()).collect();
+        assert!(slots.iter().all(Option::is_some));
+        assert!(acquire_slot(&large).now_or_never().is_none());
+        assert!(acquire_slot(&large[1..]).now_or_never().is_some());
+        slots.pop();
+        assert!(acquire_slot(&large).now_or_never().is_some());
     }
 
     #[test]
-    fn large_bodies_wait_for_room_before_they_are_read_and_small_ones_need_none() {
-        let mut rooms: Vec<_> = (0..ROOM / MAX_TXN).map(|_| room(MAX_TXN).now_or_never()).collect();
-        assert!(rooms.iter().all(Option::is_some));
-        assert!(room(MAX_TXN).now_or_never().is_none());
-        assert!(room(LARGE - 1).now_or_never().is_some());
-        rooms.pop();
-        assert!(room(MAX_TXN).now_or_never().is_some());
+    fn large_bodies_wait_for_memory_and_small_ones_do_not() {
+        let mut permits: Vec<_> =
+            (0..MEMORY_BUDGET / MAX_TXN).map(|_| reserve_memory(MAX_TXN).now_or_never()).collect();
+        assert!(permits.iter().all(Option::is_some));
+        assert!(reserve_memory(MAX_TXN).now_or_never().is_none());
+        assert!(reserve_memory(LARGE_BODY_SIZE - 1).now_or_never().is_some());
+        permits.pop();
+        assert!(reserve_memory(MAX_TXN).now_or_never().is_some());
     }
 }

@@ -10,11 +10,11 @@ use hyper::{StatusCode, client::conn::http1 as client, header};
 use quorate_objects::kinds::PODS;
 use quorate_proto::{
     clock::{Instant, Timestamp},
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::txn::{Document, Revision},
     rpc::{
         ChangeKind, EventKind, Table, TableColumn, TableRow,
-        metrics::{Counted, Reading},
+        metrics::{ContainerCounters, MetricsSample},
     },
 };
 use serde_json::{Value, json};
@@ -23,52 +23,52 @@ use tokio_util::task::TaskTracker;
 
 use super::*;
 
-/// What kubectl accepts for `kubectl get`.
+/// The `Accept` header of `kubectl get`.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
-type Answers = BoxStream<'static, Answer>;
+type Responses = BoxStream<'static, Response>;
 
-/// What a node answers to a request, by how many it had before.
-type Says = dyn Fn(usize, &Request) -> Answers + Send + Sync;
+/// Produces the responses to a request, given the number of earlier requests.
+type Responder = dyn Fn(usize, &Request) -> Responses + Send + Sync;
 
-/// A node that keeps what it was asked, and answers as a test says.
-struct Node {
-    asked: Mutex<Vec<Request>>,
-    answers: Box<Says>,
+/// A backend that records requests and returns scripted responses.
+struct FakeBackend {
+    requests: Mutex<Vec<Request>>,
+    responder: Box<Responder>,
 }
 
-impl Node {
-    /// `answers` is told how many requests came before.
-    fn new(answers: impl Fn(usize, &Request) -> Answers + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Self { asked: Mutex::default(), answers: Box::new(answers) })
+impl FakeBackend {
+    /// `responses` receives the number of earlier requests.
+    fn new(responses: impl Fn(usize, &Request) -> Responses + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self { requests: Mutex::default(), responder: Box::new(responses) })
     }
 
-    fn asked(&self) -> Vec<Request> {
-        self.asked.lock().unwrap().clone()
+    fn requests(&self) -> Vec<Request> {
+        self.requests.lock().unwrap().clone()
     }
 }
 
-impl Backend for Node {
-    fn handle(&self, user: &str, request: Request) -> Answers {
+impl Backend for FakeBackend {
+    fn handle(&self, user: &str, request: Request) -> Responses {
         assert_eq!(user, "ada");
-        let mut asked = self.asked.lock().unwrap();
-        let answers = (self.answers)(asked.len(), &request);
-        asked.push(request);
-        answers
+        let mut requests = self.requests.lock().unwrap();
+        let responses = (self.responder)(requests.len(), &request);
+        requests.push(request);
+        responses
     }
 
     fn connect(
         &self,
         _: &str,
         connect: Connect,
-        _: BoxStream<'static, Result<Input, Refusal>>,
-        _: mpsc::Sender<Answer>,
+        _: BoxStream<'static, Result<Input, ApiError>>,
+        _: mpsc::Sender<Response>,
     ) -> BoxFuture<'static, ()> {
         panic!("{connect:?}")
     }
 }
 
-/// Numbers that never repeat.
+/// A random source that returns a different value on each call.
 #[derive(Default)]
 struct Counter(AtomicU8);
 
@@ -78,10 +78,10 @@ impl Random for Counter {
     }
 }
 
-/// A clock that stands still.
-pub(crate) struct Noon;
+/// A clock that is fixed at noon.
+pub(crate) struct FixedClock;
 
-impl Clock for Noon {
+impl Clock for FixedClock {
     fn now(&self) -> Instant {
         Instant::default()
     }
@@ -91,18 +91,18 @@ impl Clock for Noon {
     }
 }
 
-/// A connection that is served, and what ends it.
-fn connect(node: &Arc<Node>) -> (tokio::io::DuplexStream, CancellationToken) {
+/// Starts a server. Returns the client end of its connection and its shutdown token.
+fn connect(node: &Arc<FakeBackend>) -> (tokio::io::DuplexStream, CancellationToken) {
     let (client, server) = tokio::io::duplex(64 << 10);
     let (backend, shutdown): (Arc<dyn Backend>, _) = (Arc::clone(node) as _, CancellationToken::new());
-    let (clock, random) = (Arc::new(Noon), Arc::new(Counter::default()));
+    let (clock, random) = (Arc::new(FixedClock), Arc::new(Counter::default()));
     TaskTracker::new().spawn(serve(server, "ada".into(), backend, clock, random, shutdown.clone()));
     (client, shutdown)
 }
 
-/// Sends one request, and reads the whole answer: its code, its warnings, its body.
-async fn ask(
-    node: &Arc<Node>,
+/// Sends one request and returns the status code, warnings and body of the response.
+async fn send(
+    node: &Arc<FakeBackend>,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
@@ -116,11 +116,11 @@ async fn ask(
         request = request.header(*name, *value);
     }
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    let answer = sender.send_request(request.body(Full::new(Bytes::from(body))).unwrap()).await.unwrap();
+    let response = sender.send_request(request.body(Full::new(Bytes::from(body))).unwrap()).await.unwrap();
     let warnings: Vec<_> =
-        answer.headers().get_all(header::WARNING).iter().map(|text| text.to_str().unwrap()).collect();
-    let (code, warnings) = (answer.status().as_u16(), warnings.join("\n"));
-    let text = answer.into_body().collect().await.unwrap().to_bytes();
+        response.headers().get_all(header::WARNING).iter().map(|text| text.to_str().unwrap()).collect();
+    let (code, warnings) = (response.status().as_u16(), warnings.join("\n"));
+    let text = response.into_body().collect().await.unwrap().to_bytes();
     (code, warnings, serde_json::from_slice(&text).unwrap_or_default())
 }
 
@@ -135,111 +135,112 @@ fn document(value: &Value) -> Document {
     Document(Bytes::from(value.to_string()))
 }
 
-fn objects() -> Answer {
-    Answer::Objects { revision: Revision(42), objects: vec![document(&pod())] }
+fn objects() -> Response {
+    Response::Objects { revision: Revision(42), objects: vec![document(&pod())] }
 }
 
-fn told(answers: Vec<Answer>) -> Answers {
-    stream::iter(answers).boxed()
+fn respond(responses: Vec<Response>) -> Responses {
+    stream::iter(responses).boxed()
 }
 
-fn changed(warnings: &[&str]) -> Answers {
+fn changed(warnings: &[&str]) -> Responses {
     let warnings = warnings.iter().map(|&warning| warning.to_owned()).collect();
-    told(vec![Answer::Changed { change: ChangeKind::Configured, object: document(&pod()), warnings }])
+    respond(vec![Response::Changed { change: ChangeKind::Configured, object: document(&pod()), warnings }])
 }
 
-fn refused(reason: Reason) -> Answers {
-    told(vec![Answer::Refused(Refusal::new(reason, "pod/web was not patched", "of a reason"))])
+fn fail(reason: Reason) -> Responses {
+    respond(vec![Response::Error(ApiError::new(reason, "pod/web was not patched", "of a reason"))])
 }
 
 #[tokio::test]
-async fn kubectl_get_pods_prints_the_table_that_the_node_made() {
-    let node = Node::new(|_, _| {
+async fn get_pods_returns_backend_table() {
+    let node = FakeBackend::new(|_, _| {
         let columns = vec![TableColumn { name: "NAME".into(), wide: false }];
         let rows = vec![TableRow { namespace: "shop".into(), name: "web".into(), cells: vec!["web".into()] }];
-        told(vec![Answer::Table(Table { columns, rows }), objects(), Answer::End])
+        respond(vec![Response::Table(Table { columns, rows }), objects(), Response::End])
     });
     let path = "/api/v1/namespaces/shop/pods?limit=500";
-    let (code, _, table) = ask(&node, "GET", path, &[("accept", TABLE)], &Value::Null).await;
+    let (code, _, table) = send(&node, "GET", path, &[("accept", TABLE)], &Value::Null).await;
     assert_eq!((code, &table["kind"], &table["rows"][0]["cells"]), (200, &json!("Table"), &json!(["web"])));
     assert_eq!(table["rows"][0]["object"]["metadata"]["namespace"], "shop");
 }
 
 #[tokio::test]
-async fn kubectl_get_of_a_pod_that_is_not_there_says_so() {
-    let node = Node::new(|_, _| told(vec![Answer::Table(Table { columns: vec![], rows: vec![] }), Answer::End]));
+async fn get_missing_pod_as_table_returns_not_found() {
+    let node =
+        FakeBackend::new(|_, _| respond(vec![Response::Table(Table { columns: vec![], rows: vec![] }), Response::End]));
     let (code, _, status) =
-        ask(&node, "GET", "/api/v1/namespaces/shop/pods/web", &[("accept", TABLE)], &Value::Null).await;
+        send(&node, "GET", "/api/v1/namespaces/shop/pods/web", &[("accept", TABLE)], &Value::Null).await;
     assert_eq!((code, &status["reason"], &status["details"]["name"]), (404, &json!("NotFound"), &json!("web")));
     assert_eq!(status["message"], "pod/web was not read: there is no pod `web` in namespace `shop`");
 }
 
 #[tokio::test]
-async fn nothing_is_done_for_who_wants_to_act_as_somebody_else() {
-    let node = Node::new(|_, request| panic!("{request:?}"));
+async fn impersonation_is_forbidden() {
+    let node = FakeBackend::new(|_, request| panic!("{request:?}"));
     let bob = [("impersonate-user", "bob")];
-    let (code, _, status) = ask(&node, "DELETE", "/api/v1/namespaces/shop/pods/web", &bob, &Value::Null).await;
+    let (code, _, status) = send(&node, "DELETE", "/api/v1/namespaces/shop/pods/web", &bob, &Value::Null).await;
     assert_eq!((code, &status["reason"]), (403, &json!("Forbidden")));
 }
 
 #[tokio::test]
-async fn kubectl_apply_patches_what_is_there_and_tries_again_if_others_were_quicker() {
-    let node = Node::new(|before, request| match request {
-        Request::Get { .. } => told(vec![objects()]),
-        _ if before < 2 => refused(Reason::Conflict),
+async fn strategic_merge_patch_retries_on_conflict() {
+    let node = FakeBackend::new(|before, request| match request {
+        Request::Get { .. } => respond(vec![objects()]),
+        _ if before < 2 => fail(Reason::Conflict),
         _ => changed(&["`spec.x` does nothing \"yet\""]),
     });
     let patch = json!({"spec": {"containers": [{"name": "a", "image": "a:2"}], "$setElementOrder/containers": [{"name": "a"}]}});
     let strategic = [("content-type", "application/strategic-merge-patch+json")];
     let (code, warnings, object) =
-        ask(&node, "PATCH", "/api/v1/namespaces/shop/pods/web?fieldManager=kubectl", &strategic, &patch).await;
+        send(&node, "PATCH", "/api/v1/namespaces/shop/pods/web?fieldManager=kubectl", &strategic, &patch).await;
     assert_eq!((code, &object["kind"]), (200, &json!("Pod")));
     assert_eq!(warnings, r#"299 - "`spec.x` does nothing \"yet\"""#);
-    let asked = node.asked();
+    let requests = node.requests();
     let [_, Request::Patch { request: first, .. }, _, Request::Patch { request: second, patch, dry_run: false, .. }] =
-        &asked[..]
+        &requests[..]
     else {
-        panic!("{asked:?}")
+        panic!("{requests:?}")
     };
-    assert_ne!(first, second, "another decision, another id");
+    assert_ne!(first, second, "a recomputed patch needs a new request ID");
     let expected =
         json!({"metadata": {"resourceVersion": "7"}, "spec": {"containers": [{"name": "a", "image": "a:2"}]}});
     assert_eq!(serde_json::from_slice::<Value>(&patch.0).unwrap(), expected);
 }
 
 #[tokio::test]
-async fn what_is_applied_server_side_is_created_or_changed() {
+async fn server_side_apply_creates_or_patches() {
     let apply = [("content-type", "application/apply-patch+yaml")];
     let path = "/api/v1/namespaces/shop/pods/web?fieldManager=helm&force=false";
     let manifest = json!({"spec": {"containers": [{"name": "a", "image": "a:2"}]}});
-    let node = Node::new(|before, _| if before == 0 { refused(Reason::NotFound) } else { changed(&[]) });
-    assert_eq!(ask(&node, "PATCH", path, &apply, &manifest).await.0, 201);
-    let [_, Request::Create { object, .. }] = &node.asked()[..] else { panic!("nothing was made") };
+    let node = FakeBackend::new(|before, _| if before == 0 { fail(Reason::NotFound) } else { changed(&[]) });
+    assert_eq!(send(&node, "PATCH", path, &apply, &manifest).await.0, 201);
+    let [_, Request::Create { object, .. }] = &node.requests()[..] else { panic!("expected a create request") };
     let created: Value = serde_json::from_slice(&object.0).unwrap();
     assert_eq!((&created["kind"], &created["metadata"]["name"]), (&json!("Pod"), &json!("web")));
     assert_eq!(created["metadata"]["managedFields"][0]["manager"], "helm");
 
-    let node = Node::new(|before, _| if before == 0 { told(vec![objects()]) } else { changed(&[]) });
-    assert_eq!(ask(&node, "PATCH", path, &apply, &manifest).await.0, 200);
-    let [_, Request::Patch { patch, .. }] = &node.asked()[..] else { panic!("nothing was patched") };
+    let node = FakeBackend::new(|before, _| if before == 0 { respond(vec![objects()]) } else { changed(&[]) });
+    assert_eq!(send(&node, "PATCH", path, &apply, &manifest).await.0, 200);
+    let [_, Request::Patch { patch, .. }] = &node.requests()[..] else { panic!("expected a patch request") };
     let patch: Value = serde_json::from_slice(&patch.0).unwrap();
     assert_eq!((&patch["metadata"]["resourceVersion"], &patch["spec"]), (&json!("7"), &manifest["spec"]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_election_is_waited_for_and_nothing_is_made_twice() {
-    let node = Node::new(|before, _| if before < 3 { refused(Reason::Unavailable) } else { changed(&[]) });
+async fn create_retries_during_election_with_same_request_id() {
+    let node = FakeBackend::new(|before, _| if before < 3 { fail(Reason::Unavailable) } else { changed(&[]) });
     let (code, ..) =
-        ask(&node, "POST", "/api/v1/namespaces/shop/pods", &[], &json!({"metadata": {"name": "web"}})).await;
+        send(&node, "POST", "/api/v1/namespaces/shop/pods", &[], &json!({"metadata": {"name": "web"}})).await;
     assert_eq!(code, 201);
-    let asked = node.asked();
-    assert_eq!(asked.len(), 4);
-    assert!(asked.iter().all(|request| Some(request) == asked.first()), "the same id each time");
+    let requests = node.requests();
+    assert_eq!(requests.len(), 4);
+    assert!(requests.iter().all(|request| Some(request) == requests.first()), "retries must reuse the request ID");
 }
 
 #[tokio::test]
-async fn kubectl_create_sends_protobuf_and_gets_json() {
-    let node = Node::new(|_, _| changed(&[]));
+async fn protobuf_create_returns_json() {
+    let node = FakeBackend::new(|_, _| changed(&[]));
     let (connection, _shutdown) = connect(&node);
     let (mut sender, connection) = client::handshake(TokioIo::new(connection)).await.unwrap();
     TaskTracker::new().spawn(connection);
@@ -249,95 +250,104 @@ async fn kubectl_create_sends_protobuf_and_gets_json() {
     let request = HttpRequest::post("/api/v1/namespaces?fieldManager=kubectl-create&fieldValidation=Strict")
         .header(header::CONTENT_TYPE, "application/vnd.kubernetes.protobuf")
         .body(Full::new(Bytes::from_static(body)));
-    let answer = sender.send_request(request.unwrap()).await.unwrap();
-    assert_eq!(answer.status(), StatusCode::CREATED);
-    assert_eq!(answer.headers()[header::CONTENT_TYPE], "application/json");
-    let [Request::Create { object, .. }] = &node.asked()[..] else { panic!("nothing was made") };
+    let response = sender.send_request(request.unwrap()).await.unwrap();
+    assert_eq!(response.status(), StatusCode::CREATED);
+    assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json");
+    let [Request::Create { object, .. }] = &node.requests()[..] else { panic!("expected a create request") };
     let expected = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
     assert_eq!(serde_json::from_slice::<Value>(&object.0).unwrap(), expected);
 }
 
 #[tokio::test(start_paused = true)]
-async fn kubectl_top_shows_what_a_pod_used_between_two_readings() {
-    let node = Node::new(|before, request| {
+async fn pod_metrics_are_computed_from_two_samples() {
+    let node = FakeBackend::new(|before, request| {
         if matches!(request, Request::List(_)) {
             let pod = json!({"metadata": {"name": "web", "namespace": "shop", "uid": "u1", "annotations": {"a": "b"}}});
-            return told(vec![Answer::Objects { revision: Revision(42), objects: vec![document(&pod)] }, Answer::End]);
+            return respond(vec![
+                Response::Objects { revision: Revision(42), objects: vec![document(&pod)] },
+                Response::End,
+            ]);
         }
         let (id, pod, container) = ("c1".to_owned(), "u1".to_owned(), "app".to_owned());
-        let counted =
-            Counted { id, pod, container, at: before as u64 * 1_000_000, cpu: before as u64 * 250_000, memory: 7 };
-        let reading = Reading { node: "n1".to_owned(), containers: vec![counted], ..Reading::default() };
-        told(vec![Answer::Usage(document(&json!(reading)))])
+        let counted = ContainerCounters {
+            id,
+            pod,
+            container,
+            at: before as u64 * 1_000_000,
+            cpu: before as u64 * 250_000,
+            memory: 7,
+        };
+        let reading = MetricsSample { node: "n1".to_owned(), containers: vec![counted], ..MetricsSample::default() };
+        respond(vec![Response::Usage(document(&json!(reading)))])
     });
     let path = "/apis/metrics.k8s.io/v1beta1/namespaces/shop/pods";
-    let (code, _, list) = ask(&node, "GET", path, &[], &Value::Null).await;
+    let (code, _, list) = send(&node, "GET", path, &[], &Value::Null).await;
     assert_eq!((code, &list["kind"]), (200, &json!("PodMetricsList")));
     let pod = &list["items"][0];
     assert_eq!(pod["metadata"], json!({"name": "web", "namespace": "shop", "uid": "u1"}));
     assert_eq!(pod["containers"], json!([{"name": "app", "usage": {"cpu": "250m", "memory": "7"}}]));
     assert_eq!(pod["timestamp"], "2027-01-15T12:00:00Z");
-    let (code, _, pod) = ask(&node, "GET", &format!("{path}/web"), &[], &Value::Null).await;
+    let (code, _, pod) = send(&node, "GET", &format!("{path}/web"), &[], &Value::Null).await;
     assert_eq!((code, &pod["kind"]), (200, &json!("PodMetrics")));
 }
 
 #[tokio::test]
-async fn kubectl_autoscale_speaks_of_an_older_version_and_the_newest_is_kept() {
-    let node = Node::new(|_, request| {
+async fn create_converts_older_version_to_storage_version() {
+    let node = FakeBackend::new(|_, request| {
         let Request::Create { object, .. } = request else { panic!("{request:?}") };
-        told(vec![Answer::Changed { change: ChangeKind::Created, object: object.clone(), warnings: vec![] }])
+        respond(vec![Response::Changed { change: ChangeKind::Created, object: object.clone(), warnings: vec![] }])
     });
     let spec = json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50});
     let sent = json!({"metadata": {"name": "web"}, "spec": spec});
     let path = "/apis/autoscaling/v1/namespaces/shop/horizontalpodautoscalers";
-    let (code, _, answer) = ask(&node, "POST", path, &[], &sent).await;
-    assert_eq!((code, &answer["apiVersion"], &answer["spec"]), (201, &json!("autoscaling/v1"), &spec));
-    let [Request::Create { object, .. }] = &node.asked()[..] else { panic!("nothing was made") };
-    let kept: Value = serde_json::from_slice(&object.0).unwrap();
-    assert_eq!(kept["apiVersion"], "autoscaling/v2");
-    assert_eq!(kept["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
+    let (code, _, response) = send(&node, "POST", path, &[], &sent).await;
+    assert_eq!((code, &response["apiVersion"], &response["spec"]), (201, &json!("autoscaling/v1"), &spec));
+    let [Request::Create { object, .. }] = &node.requests()[..] else { panic!("expected a create request") };
+    let stored: Value = serde_json::from_slice(&object.0).unwrap();
+    assert_eq!(stored["apiVersion"], "autoscaling/v2");
+    assert_eq!(stored["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
 }
 
 #[tokio::test]
-async fn helm_applies_an_older_version_and_the_newest_is_kept() {
-    let node = Node::new(|_, request| match request {
+async fn apply_converts_older_version_to_storage_version() {
+    let node = FakeBackend::new(|_, request| match request {
         Request::Create { object, .. } => {
-            told(vec![Answer::Changed { change: ChangeKind::Created, object: object.clone(), warnings: vec![] }])
+            respond(vec![Response::Changed { change: ChangeKind::Created, object: object.clone(), warnings: vec![] }])
         }
-        _ => refused(Reason::NotFound),
+        _ => fail(Reason::NotFound),
     });
     let spec = json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50});
     let path = "/apis/autoscaling/v1/namespaces/shop/horizontalpodautoscalers/web?fieldManager=helm";
     let apply = [("content-type", "application/apply-patch+yaml")];
-    let (code, _, answer) = ask(&node, "PATCH", path, &apply, &json!({"spec": spec})).await;
-    assert_eq!((code, &answer["apiVersion"], &answer["spec"]), (201, &json!("autoscaling/v1"), &spec));
-    let [_, Request::Create { object, .. }] = &node.asked()[..] else { panic!("nothing was made") };
-    let kept: Value = serde_json::from_slice(&object.0).unwrap();
-    assert_eq!(kept["apiVersion"], "autoscaling/v2");
-    assert_eq!(kept["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
-    assert_eq!(kept["metadata"]["managedFields"][0]["apiVersion"], "autoscaling/v2");
+    let (code, _, response) = send(&node, "PATCH", path, &apply, &json!({"spec": spec})).await;
+    assert_eq!((code, &response["apiVersion"], &response["spec"]), (201, &json!("autoscaling/v1"), &spec));
+    let [_, Request::Create { object, .. }] = &node.requests()[..] else { panic!("expected a create request") };
+    let stored: Value = serde_json::from_slice(&object.0).unwrap();
+    assert_eq!(stored["apiVersion"], "autoscaling/v2");
+    assert_eq!(stored["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
+    assert_eq!(stored["metadata"]["managedFields"][0]["apiVersion"], "autoscaling/v2");
 }
 
 #[tokio::test]
-async fn a_body_beyond_the_limit_is_refused_before_it_comes() {
-    let node = Node::new(|_, _| told(vec![]));
+async fn oversized_body_is_rejected_by_content_length() {
+    let node = FakeBackend::new(|_, _| respond(vec![]));
     let (mut client, _shutdown) = connect(&node);
     client.write_all(b"POST /api/v1/nodes HTTP/1.1\r\nhost: q\r\ncontent-length: 2000000\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    while !answer.contains("the limit of 1572864 bytes") {
+    let mut response = String::new();
+    while !response.contains("the limit of 1572864 bytes") {
         let mut bytes = [0; 4096];
         let read = client.read(&mut bytes).await.unwrap();
-        assert_ne!(read, 0, "{answer}");
-        answer.push_str(str::from_utf8(&bytes[..read]).unwrap());
+        assert_ne!(read, 0, "{response}");
+        response.push_str(str::from_utf8(&bytes[..read]).unwrap());
     }
-    assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 413"), "{response}");
 }
 
 #[tokio::test]
-async fn a_log_ends_with_the_last_byte_that_was_asked_for_although_the_pod_goes_on() {
-    let node = Node::new(|_, _| {
-        let wrote = ["one\n", "two\n"].map(|line| Answer::Data(Bytes::from_static(line.as_bytes())));
-        stream::iter(wrote).chain(stream::pending()).boxed()
+async fn followed_log_stops_at_limit_bytes() {
+    let node = FakeBackend::new(|_, _| {
+        let lines = ["one\n", "two\n"].map(|line| Response::Data(Bytes::from_static(line.as_bytes())));
+        stream::iter(lines).chain(stream::pending()).boxed()
     });
     let (connection, _shutdown) = connect(&node);
     let (mut sender, connection) = client::handshake(TokioIo::new(connection)).await.unwrap();
@@ -349,10 +359,10 @@ async fn a_log_ends_with_the_last_byte_that_was_asked_for_although_the_pod_goes_
 }
 
 #[tokio::test]
-async fn a_watch_is_told_each_event_at_once_and_ends_when_the_node_stops() {
-    let node = Node::new(|_, _| {
-        let event = Answer::Event { kind: EventKind::Added, object: document(&pod()) };
-        stream::iter([event, Answer::Bookmark(Revision(42))]).chain(stream::pending()).boxed()
+async fn watch_streams_events_and_closes_on_shutdown() {
+    let node = FakeBackend::new(|_, _| {
+        let event = Response::Event { kind: EventKind::Added, object: document(&pod()) };
+        stream::iter([event, Response::Bookmark(Revision(42))]).chain(stream::pending()).boxed()
     });
     let (connection, shutdown) = connect(&node);
     let (mut sender, connection) = client::handshake(TokioIo::new(connection)).await.unwrap();
@@ -362,14 +372,16 @@ async fn a_watch_is_told_each_event_at_once_and_ends_when_the_node_stops() {
     let line = body.frame().await.unwrap().unwrap().into_data().unwrap();
     let event: Value = serde_json::from_slice(&line).unwrap();
     assert_eq!((&event["type"], &event["object"]["metadata"]["name"]), (&json!("ADDED"), &json!("web")));
-    let [Request::WatchFrom { selection, after: None }] = &node.asked()[..] else { panic!("no watch") };
+    let [Request::WatchFrom { selection, after: None }] = &node.requests()[..] else {
+        panic!("expected a watch request")
+    };
     assert_eq!(selection.kind, PODS.qualified());
     shutdown.cancel();
-    assert!(body.frame().await.is_none(), "it ends in order");
+    assert!(body.frame().await.is_none(), "the stream must close cleanly");
 }
 
 #[tokio::test]
-async fn kubectl_get_endpoints_w_is_told_what_changes_after_the_list_and_nothing_twice() {
+async fn endpoints_watch_resumes_from_list_without_duplicates() {
     let service = json!({
         "metadata": {"name": "web", "namespace": "shop"}, "apiVersion": "v1", "kind": "Service",
         "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]},
@@ -382,18 +394,19 @@ async fn kubectl_get_endpoints_w_is_told_what_changes_after_the_list_and_nothing
         }))
     };
     let (service, ready, waiting) = (document(&service), pod("True"), pod("False"));
-    let node = Node::new(move |before, request| {
+    let node = FakeBackend::new(move |before, request| {
         let Request::WatchFrom { selection, after: None } = request else { panic!("{request:?}") };
-        let told = |kind, object: &Document, revision| {
-            [Answer::Event { kind, object: object.clone() }, Answer::Bookmark(Revision(revision))]
+        let events = |kind, object: &Document, revision| {
+            [Response::Event { kind, object: object.clone() }, Response::Bookmark(Revision(revision))]
         };
-        let answers = match (selection.kind.as_str(), before) {
-            ("service", _) => told(EventKind::Added, &service, 7).to_vec(),
-            // The list asks for both, and then the watch.
-            (_, 3) => [told(EventKind::Added, &ready, 8), told(EventKind::Modified, &waiting, 9)].concat(),
-            _ => told(EventKind::Added, &ready, 8).to_vec(),
+        let responses = match (selection.kind.as_str(), before) {
+            ("service", _) => events(EventKind::Added, &service, 7).to_vec(),
+            // The list makes the first two requests (services and pods), and the watch makes the
+            // next two.
+            (_, 3) => [events(EventKind::Added, &ready, 8), events(EventKind::Modified, &waiting, 9)].concat(),
+            _ => events(EventKind::Added, &ready, 8).to_vec(),
         };
-        stream::iter(answers).chain(stream::pending()).boxed()
+        stream::iter(responses).chain(stream::pending()).boxed()
     });
     let (connection, _shutdown) = connect(&node);
     let (mut sender, connection) = client::handshake(TokioIo::new(connection)).await.unwrap();
@@ -412,8 +425,12 @@ async fn kubectl_get_endpoints_w_is_told_what_changes_after_the_list_and_nothing
     assert_eq!((&event["type"], &event["object"]["metadata"]["resourceVersion"]), (&json!("MODIFIED"), &json!("9")));
     assert_eq!(event["object"]["subsets"][0]["notReadyAddresses"][0]["ip"], "10.214.1.5");
 
-    let asked = async |query: &str| ask(&node, "GET", &format!("{path}?{query}"), &[], &Value::Null).await;
-    let (code, _, status) = asked("watch=true&resourceVersion=8").await;
-    assert_eq!((code, &status["reason"]), (410, &json!("Expired")), "who has listed elsewhere has to list anew");
-    assert_eq!(asked("fieldSelector=metadata.name%3Ddb").await.2["items"], json!([]));
+    let requests = async |query: &str| send(&node, "GET", &format!("{path}?{query}"), &[], &Value::Null).await;
+    let (code, _, status) = requests("watch=true&resourceVersion=8").await;
+    assert_eq!(
+        (code, &status["reason"]),
+        (410, &json!("Expired")),
+        "a client that listed on another connection must relist"
+    );
+    assert_eq!(requests("fieldSelector=metadata.name%3Ddb").await.2["items"], json!([]));
 }

@@ -1,6 +1,7 @@
-//! Ends a connection whose client takes nothing of what it asked for: else its answer would stay in memory for as long as the client likes.
+//! Write timeout for client connections.
 //!
-//! Invariant: whoever takes a byte in time is not cut off.
+//! Closes a connection whose client stops reading. Otherwise the client could keep a response in
+//! memory indefinitely. Any progress resets the timeout.
 
 use std::{
     io,
@@ -14,59 +15,60 @@ use tokio::{
     time::Sleep,
 };
 
-/// How long a client may take nothing. People read a log page by page, and look at something else meanwhile.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3600);
+/// Maximum time without write progress. It is long because users page through logs and pause while
+/// doing so.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// A connection that breaks if nothing can be written to it for [`PATIENCE`].
-pub(crate) struct Stalled<C> {
+/// A connection that fails if a write is blocked for [`WRITE_TIMEOUT`].
+pub(crate) struct WriteTimeout<C> {
     connection: C,
-    /// Runs while something waits to be written.
-    end: Option<Pin<Box<Sleep>>>,
+    /// Timer that runs while a write is blocked.
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl<C> Stalled<C> {
+impl<C> WriteTimeout<C> {
     pub(crate) const fn new(connection: C) -> Self {
-        Self { connection, end: None }
+        Self { connection, deadline: None }
     }
 
-    /// The connection, whose client may take its time from now on.
+    /// Returns the underlying connection, without the timeout.
     pub(crate) fn into_inner(self) -> C {
         self.connection
     }
 
-    fn in_time<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn apply_timeout<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if done.is_ready() {
-            self.end = None;
+            self.deadline = None;
             return done;
         }
-        let end = self.end.get_or_insert_with(|| Box::pin(tokio::time::sleep(PATIENCE)));
-        end.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(WRITE_TIMEOUT)));
+        deadline.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
-impl<C: AsyncRead + Unpin> AsyncRead for Stalled<C> {
+impl<C: AsyncRead + Unpin> AsyncRead for WriteTimeout<C> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().connection).poll_read(context, into)
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for Stalled<C> {
+impl<C: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<C> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let done = Pin::new(&mut this.connection).poll_write(context, bytes);
-        this.in_time(context, done)
+        this.apply_timeout(context, done)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let done = Pin::new(&mut this.connection).poll_flush(context);
-        this.in_time(context, done)
+        this.apply_timeout(context, done)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let done = Pin::new(&mut this.connection).poll_shutdown(context);
-        this.in_time(context, done)
+        this.apply_timeout(context, done)
     }
 }
 
@@ -77,12 +79,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_takes_nothing_is_cut_off_and_a_slow_one_is_not() {
+    async fn stalled_client_times_out_but_slow_client_does_not() {
         let (server, mut client) = tokio::io::duplex(1);
-        let mut server = Stalled::new(server);
+        let mut server = WriteTimeout::new(server);
         let slow = async {
             for _ in 0..3 {
-                tokio::time::sleep(PATIENCE / 2).await;
+                tokio::time::sleep(WRITE_TIMEOUT / 2).await;
                 client.read_u8().await.unwrap();
             }
         };

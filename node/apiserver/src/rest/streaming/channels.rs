@@ -1,56 +1,61 @@
-//! Kubernetes' channels in a WebSocket: the first byte of a message says on which one the others are.
+//! Kubernetes channel multiplexing over WebSocket. The first byte of each message is the channel
+//! number.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use quorate_proto::error::Refusal;
+use quorate_proto::error::ApiError;
 
-use super::websocket::{Sent, WebSocket};
+use super::websocket::{WebSocket, WebSocketEvent};
 
-/// What a client says.
+/// A decoded message from the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Spoken {
-    /// Bytes on a channel, some of a message.
-    On(u8, Bytes),
-    /// It goes.
-    Bye,
+pub(super) enum ChannelMessage {
+    /// Part of a message on a channel.
+    Data(u8, Bytes),
+    /// The client closed the connection.
+    Close,
 }
 
-/// The channels of a connection with a client.
+/// The channels of one client connection.
 #[derive(Debug, Default)]
-pub(super) struct Channels {
+pub(super) struct ChannelCodec {
     websocket: WebSocket,
-    /// That of the message that is being read.
+    /// Channel of the message being read.
     channel: Option<u8>,
 }
 
-impl Channels {
-    /// What comes next; `None` if that is not there yet.
-    pub(super) fn next(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<Spoken>, Refusal> {
+impl ChannelCodec {
+    /// Decodes the next message, or returns `None` if more bytes are needed.
+    pub(super) fn next_message(
+        &mut self,
+        from: &mut BytesMut,
+        to: &mut BytesMut,
+    ) -> Result<Option<ChannelMessage>, ApiError> {
         loop {
-            let (begins, mut bytes) = match self.websocket.next(from, to)? {
-                Some(Sent::Piece { begins, bytes }) => (begins, bytes),
-                Some(Sent::Bye) => return Ok(Some(Spoken::Bye)),
+            let (begins, mut bytes) = match self.websocket.next_event(from, to)? {
+                Some(WebSocketEvent::Chunk { begins, bytes }) => (begins, bytes),
+                Some(WebSocketEvent::Close) => return Ok(Some(ChannelMessage::Close)),
                 None => return Ok(None),
             };
             if begins {
                 self.channel = Some(bytes.get_u8());
             }
             if let Some(channel) = self.channel.filter(|_| !bytes.is_empty()) {
-                return Ok(Some(Spoken::On(channel, bytes)));
+                return Ok(Some(ChannelMessage::Data(channel, bytes)));
             }
         }
     }
 
-    /// Says something on a channel.
-    pub(super) fn say(channel: u8, bytes: &[u8], to: &mut BytesMut) {
+    /// Sends bytes on a channel.
+    pub(super) fn send(channel: u8, bytes: &[u8], to: &mut BytesMut) {
         WebSocket::message(&[&[channel], bytes], to);
     }
 
-    /// Asks whether the client is still there.
+    /// Sends a keepalive ping.
     pub(super) fn ping(to: &mut BytesMut) {
         WebSocket::ping(to);
     }
 
-    /// Says that nothing follows.
+    /// Closes the WebSocket.
     pub(super) fn close(&mut self, to: &mut BytesMut) {
         self.websocket.close(to);
     }

@@ -1,17 +1,18 @@
-//! Ports of a pod, as clients of Kubernetes connect with them: beside each connection, a second one says why it failed.
+//! Kubernetes port forwarding. Each data connection is paired with an error stream.
 //!
-//! Invariant: a connection fails alone. But `kubectl` gives up all if it is told why one did, so that is said only of what was never reached.
+//! Connections fail independently. However, `kubectl` aborts all forwarding when it receives an
+//! error message, so one is sent only if the port was never reached.
 
 mod spdy;
 mod websocket;
 
-use quorate_proto::error::Refusal;
+use quorate_proto::error::ApiError;
 use serde_json::Value;
 
-pub(crate) use self::{spdy::OverSpdy, websocket::OverWebSocket};
-use crate::rest::status::Failure;
+pub(crate) use self::{spdy::SpdyPortForward, websocket::WebSocketPortForward};
+use crate::rest::status::HttpError;
 
-/// Why a connection failed, in one line.
-fn told(refusal: Refusal) -> String {
-    Failure::from(refusal).status().get("message").and_then(Value::as_str).unwrap_or_default().to_owned()
+/// Formats an error as a one-line message.
+fn error_message(error: ApiError) -> String {
+    HttpError::from(error).status().get("message").and_then(Value::as_str).unwrap_or_default().to_owned()
 }

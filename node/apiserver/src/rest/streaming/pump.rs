@@ -1,9 +1,11 @@
-//! Carries what a client and pods say to each other, whatever protocol the client speaks.
+//! Protocol-independent data pump between a client and its pod connections.
 //!
-//! Neither side waits for the other: what a client is slow to take holds up the pods, not what it says itself. But what it says goes in the order in
-//! which it comes, so a pod that takes nothing holds up what the same client has to say to others.
+//! The two directions apply backpressure independently: a slow client stalls the pods' output, but
+//! not its own input. Input is delivered in order, so a pod that stops reading blocks the same
+//! client's input to other connections.
 //!
-//! Invariant: what waits in memory is bounded: what came with one read, a frame on the way to each pod, and what fills a buffer for the client.
+//! Invariant: buffering is bounded by one read, one frame per pod connection, and the client's
+//! output buffer.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -14,10 +16,10 @@ use futures_util::{
     stream::{self, BoxStream, FuturesUnordered, SelectAll},
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::{
-        Answer,
-        streaming::{Connect, Input, MAX_DATA, Purpose},
+        Response,
+        streaming::{Connect, Input, MAX_DATA, StreamKind},
     },
 };
 use tokio::{
@@ -27,109 +29,113 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Heard, Pod, Protocol};
+use super::{ClientMessage, PodTarget, StreamProtocol};
 use crate::rest::server::Backend;
 
-/// How many connections with pods a client may have at a time over one of its own.
+/// Maximum number of concurrent pod connections per client connection.
 const MAX_CONNECTIONS: usize = 128;
 
-/// How much is read at once, and how much room there is for it at least.
-const READ: usize = MAX_DATA;
-const ROOM: usize = 4 << 10;
+/// Initial size of the read buffer, and its minimum free space before each read.
+const READ_BUFFER_SIZE: usize = MAX_DATA;
+const MIN_READ_SPACE: usize = 4 << 10;
 
-/// When this much waits for the client, nothing more is taken from pods.
-const FULL: usize = MAX_DATA;
-/// When this much does, nothing more is read from it either: it asks for more than it takes.
-const FLOOD: usize = 4 * FULL;
+/// Output buffer size at which reading from pods pauses.
+const OUTPUT_HIGH_WATER: usize = MAX_DATA;
+/// Output buffer size at which reading from the client also pauses, because it triggers replies
+/// faster than it reads them.
+const OUTPUT_HARD_LIMIT: usize = 4 * OUTPUT_HIGH_WATER;
 
-/// How long nothing may be heard before the client is asked whether it is still there. It would not be noticed otherwise while a pod does not take
-/// what it said last.
-const QUIET: Duration = Duration::from_secs(30);
+/// Idle time before the client is pinged. Without a ping, a disconnect would go unnoticed while a
+/// pod blocks the client's input.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a client may take to go when all is said, and pods to take what it said before it went.
-const GOODBYE: Duration = Duration::from_secs(10);
+/// Time for the client to close after the session ends, and for pods to consume its remaining
+/// input.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The connections with pods that a client has.
-pub(crate) struct Connections {
+/// One client's pod connections.
+pub(crate) struct PodConnections {
     user: Arc<str>,
     backend: Arc<dyn Backend>,
-    pod: Pod,
-    /// Where what the client says goes, by the numbers that it gave the connections.
-    speaking: BTreeMap<u32, mpsc::Sender<Input>>,
-    answers: SelectAll<BoxStream<'static, (u32, Answer)>>,
-    carried: FuturesUnordered<BoxFuture<'static, ()>>,
+    pod: PodTarget,
+    /// Input channels, keyed by the client's connection numbers.
+    inputs: BTreeMap<u32, mpsc::Sender<Input>>,
+    responses: SelectAll<BoxStream<'static, (u32, Response)>>,
+    relays: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
-impl Connections {
-    pub(crate) fn new(user: Arc<str>, backend: Arc<dyn Backend>, pod: Pod) -> Self {
-        let (answers, carried) = (SelectAll::new(), FuturesUnordered::new());
-        Self { user, backend, pod, speaking: BTreeMap::new(), answers, carried }
+impl PodConnections {
+    pub(crate) fn new(user: Arc<str>, backend: Arc<dyn Backend>, pod: PodTarget) -> Self {
+        let (responses, relays) = (SelectAll::new(), FuturesUnordered::new());
+        Self { user, backend, pod, inputs: BTreeMap::new(), responses, relays }
     }
 
-    fn connect(&mut self, number: u32, purpose: Purpose) -> Result<(), Refusal> {
-        let Pod { namespace, name, container } = self.pod.clone();
-        let connect = Connect { namespace, pod: name, container, purpose, asked_by: None };
-        if self.carried.len() >= MAX_CONNECTIONS {
-            let because = format!("this client has {MAX_CONNECTIONS} connections with pods, which is the limit");
-            return Err(Refusal::new(Reason::TooManyRequests, connect.undone(), because).hint("end one of them"));
+    fn connect(&mut self, number: u32, purpose: StreamKind) -> Result<(), ApiError> {
+        let PodTarget { namespace, name, container } = self.pod.clone();
+        let connect = Connect { namespace, pod: name, container, purpose, requested_by: None };
+        if self.relays.len() >= MAX_CONNECTIONS {
+            let because = format!("this client has reached the limit of {MAX_CONNECTIONS} pod connections");
+            return Err(ApiError::new(Reason::TooManyRequests, connect.failure_summary(), because)
+                .hint("close one of the other connections"));
         }
-        let ((speaker, said), (output, answers)) = (mpsc::channel(1), mpsc::channel(1));
-        self.speaking.retain(|_, speaker| !speaker.is_closed());
-        self.speaking.insert(number, speaker);
-        self.answers.push(received(answers).map(move |answer| (number, answer)).boxed());
-        self.carried.push(self.backend.connect(&self.user, connect, received(said).map(Ok).boxed(), output));
+        let ((input_tx, input_rx), (output, responses)) = (mpsc::channel(1), mpsc::channel(1));
+        self.inputs.retain(|_, input_tx| !input_tx.is_closed());
+        self.inputs.insert(number, input_tx);
+        self.responses.push(receiver_stream(responses).map(move |response| (number, response)).boxed());
+        self.relays.push(self.backend.connect(&self.user, connect, receiver_stream(input_rx).map(Ok).boxed(), output));
         Ok(())
     }
 
-    /// Carries to its end what the client said before it went. What is answered to it is not told any more.
+    /// Delivers the client's remaining input and discards the responses.
     async fn finish(&mut self) {
-        self.speaking.clear();
+        self.inputs.clear();
         loop {
             tokio::select! {
-                Some(_) = self.answers.next() => {}
-                Some(()) = self.carried.next() => {}
+                Some(_) = self.responses.next() => {}
+                Some(()) = self.relays.next() => {}
                 else => return,
             }
         }
     }
 }
 
-/// Carries until the client has gone or nothing follows. `early` came with the request for this.
-pub(crate) async fn carry(
+/// Pumps data until the client disconnects or the session finishes. `early` holds the bytes that
+/// arrived with the upgrade request.
+pub(crate) async fn pump(
     client: impl AsyncRead + AsyncWrite,
     early: &[u8],
-    protocol: &mut dyn Protocol,
-    mut pods: Connections,
+    protocol: &mut dyn StreamProtocol,
+    mut pods: PodConnections,
     shutdown: &CancellationToken,
 ) {
     let (mut reader, mut writer) = split(client);
-    let (mut from, mut to) = (BytesMut::with_capacity(READ), BytesMut::new());
+    let (mut from, mut to) = (BytesMut::with_capacity(READ_BUFFER_SIZE), BytesMut::new());
     from.extend_from_slice(early);
     let (mut waiting, mut flushed) = (None, true);
-    let listens = 'speaking: loop {
-        while waiting.is_none() && !protocol.is_over() {
-            match protocol.hear(&mut from, &mut to) {
-                Ok(Some(Heard::Connect(number, purpose))) => {
-                    if let Err(refusal) = pods.connect(number, purpose) {
-                        protocol.tell(number, Answer::Refused(refusal), &mut to);
+    let client_connected = 'speaking: loop {
+        while waiting.is_none() && !protocol.is_finished() {
+            match protocol.decode(&mut from, &mut to) {
+                Ok(Some(ClientMessage::Connect(number, purpose))) => {
+                    if let Err(error) = pods.connect(number, purpose) {
+                        protocol.encode(number, Response::Error(error), &mut to);
                     }
                 }
-                Ok(Some(Heard::Said(number, input))) => waiting = Some((number, input)),
-                Ok(Some(Heard::Left(number))) => drop(pods.speaking.remove(&number)),
-                Ok(Some(Heard::Bye)) => break 'speaking false,
+                Ok(Some(ClientMessage::Input(number, input))) => waiting = Some((number, input)),
+                Ok(Some(ClientMessage::Close(number))) => drop(pods.inputs.remove(&number)),
+                Ok(Some(ClientMessage::Disconnect)) => break 'speaking false,
                 Ok(None) => break,
-                Err(refusal) => {
-                    tracing::debug!(user = %pods.user, because = refusal.because, "a connection with pods was ended");
-                    protocol.end(refusal, &mut to);
+                Err(error) => {
+                    tracing::debug!(user = %pods.user, because = error.because, "closing pod connection after protocol error");
+                    protocol.abort(error, &mut to);
                 }
             }
         }
-        if protocol.is_over() {
+        if protocol.is_finished() {
             break true;
         }
-        from.reserve(ROOM);
+        from.reserve(MIN_READ_SPACE);
         tokio::select! {
-            read = reader.read_buf(&mut from), if waiting.is_none() && to.len() < FLOOD => {
+            read = reader.read_buf(&mut from), if waiting.is_none() && to.len() < OUTPUT_HARD_LIMIT => {
                 if !read.is_ok_and(|size| size > 0) {
                     break false;
                 }
@@ -139,34 +145,35 @@ pub(crate) async fn carry(
                     break false;
                 }
             }
-            () = deliver(&pods.speaking, &mut waiting), if waiting.is_some() => {}
-            Some((number, answer)) = pods.answers.next(), if to.len() < FULL => protocol.tell(number, answer, &mut to),
-            Some(()) = pods.carried.next() => {}
-            () = sleep(QUIET), if to.is_empty() => protocol.ping(&mut to),
+            () = deliver(&pods.inputs, &mut waiting), if waiting.is_some() => {}
+            Some((number, response)) = pods.responses.next(), if to.len() < OUTPUT_HIGH_WATER => protocol.encode(number, response, &mut to),
+            Some(()) = pods.relays.next() => {}
+            () = sleep(PING_INTERVAL), if to.is_empty() => protocol.ping(&mut to),
             () = shutdown.cancelled() => {
-                let because = "the node that carried it stops";
-                let refusal = Refusal::new(Reason::Unavailable, "the connection was ended", because);
-                protocol.end(refusal.hint("ask another node"), &mut to);
+                let because = "the proxying node is shutting down";
+                let error = ApiError::new(Reason::Unavailable, "connection closed", because);
+                protocol.abort(error.hint("try another node"), &mut to);
             }
         }
     };
-    let told = async {
+    let flush_output = async {
         writer.write_all_buf(&mut to).await?;
         writer.flush().await?;
-        // Whoever closes first with something unread may take from the other what is on its way.
-        drop(timeout(GOODBYE, copy(&mut reader, &mut sink())).await);
+        // Drain before closing. Closing with unread data can reset the connection and discard
+        // output in flight.
+        drop(timeout(LINGER_TIMEOUT, copy(&mut reader, &mut sink())).await);
         writer.shutdown().await
     };
-    // Who still listens may take its time.
-    let patience = if listens { Duration::MAX } else { GOODBYE };
-    drop(tokio::join!(timeout(patience, told), timeout(GOODBYE, pods.finish())));
+    // A client that is still connected may read slowly.
+    let flush_timeout = if client_connected { Duration::MAX } else { LINGER_TIMEOUT };
+    drop(tokio::join!(timeout(flush_timeout, flush_output), timeout(LINGER_TIMEOUT, pods.finish())));
 }
 
-fn received<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send + 'static {
+fn receiver_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send + 'static {
     stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) })
 }
 
-/// Writes some of what waits, or sees to it that it leaves. Nothing is lost if this is dropped.
+/// Writes part of the output buffer, or flushes if it is empty. Cancel-safe.
 async fn write(writer: &mut (impl AsyncWrite + Unpin), to: &mut BytesMut, flushed: &mut bool) -> io::Result<()> {
     if to.is_empty() {
         writer.flush().await?;
@@ -180,15 +187,15 @@ async fn write(writer: &mut (impl AsyncWrite + Unpin), to: &mut BytesMut, flushe
     }
 }
 
-/// Hands on what the client said when that connection has taken what came before. Nothing is lost if this is dropped.
-async fn deliver(speaking: &BTreeMap<u32, mpsc::Sender<Input>>, waiting: &mut Option<(u32, Input)>) {
-    let speaker = waiting.as_ref().and_then(|(number, _)| speaking.get(number));
-    let room = match speaker {
-        Some(speaker) => speaker.reserve().await.ok(),
+/// Delivers the pending input once its connection has capacity. Cancel-safe.
+async fn deliver(inputs: &BTreeMap<u32, mpsc::Sender<Input>>, waiting: &mut Option<(u32, Input)>) {
+    let input_tx = waiting.as_ref().and_then(|(number, _)| inputs.get(number));
+    let permit = match input_tx {
+        Some(input_tx) => input_tx.reserve().await.ok(),
         None => None,
     };
-    // Who has ended hears nothing more.
-    if let (Some((_, input)), Some(room)) = (waiting.take(), room) {
-        room.send(input);
+    // Input for a closed connection is discarded.
+    if let (Some((_, input)), Some(permit)) = (waiting.take(), permit) {
+        permit.send(input);
     }
 }

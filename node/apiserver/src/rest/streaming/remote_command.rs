@@ -1,27 +1,30 @@
-//! A process in a container, as clients of Kubernetes speak with it: on channels that have numbers or names, in JSON where it is not about bytes.
+//! The Kubernetes remote command protocol for `exec` and `attach`.
 //!
-//! Invariant: the last that a client is told is how the process ended, so that `kubectl exec` ends with the same code.
+//! It uses numbered or named channels. Terminal sizes and the exit status are JSON.
+//!
+//! Invariant: the last message to the client is the exit status, so that `kubectl exec` exits with
+//! the same code.
 
 mod spdy;
 mod websocket;
 
 use bytes::Bytes;
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     rpc::{
-        Answer,
+        Response,
         streaming::{Input, TerminalSize},
     },
 };
 use serde::Deserialize;
 use serde_json::json;
 
-pub(crate) use self::{spdy::OverSpdy, websocket::OverWebSocket};
-use super::wrong;
-use crate::rest::status::Failure;
+pub(crate) use self::{spdy::SpdyRemoteCommand, websocket::WebSocketRemoteCommand};
+use super::protocol_error;
+use crate::rest::status::HttpError;
 
-/// The number of the one connection that a client has here.
-const ONLY: u32 = 0;
+/// Number of the session's only connection.
+const CONNECTION_ID: u32 = 0;
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -29,57 +32,57 @@ const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 
-/// The most bytes that say how large a terminal is.
-const MAX_SIZE: usize = 256;
+/// Maximum size of a terminal resize message in bytes.
+const MAX_RESIZE_LEN: usize = 256;
 
-/// What a client says of its terminal.
+/// A terminal resize message.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Size {
+struct ResizeMessage {
     width: u16,
     height: u16,
 }
 
-/// Understands what a client says to a process.
+/// Decodes a client's input to a process.
 #[derive(Default)]
-struct Hearing {
-    /// What has come of the size of its terminal.
+struct InputDecoder {
+    /// The partially received resize message.
     size: Vec<u8>,
 }
 
-impl Hearing {
-    /// What bytes on a channel mean; `None` if more have to come.
-    fn hear(&mut self, channel: u8, bytes: Bytes) -> Result<Option<Input>, Refusal> {
+impl InputDecoder {
+    /// Decodes bytes from a channel, or returns `None` if more are needed.
+    fn decode(&mut self, channel: u8, bytes: Bytes) -> Result<Option<Input>, ApiError> {
         match channel {
             STDIN => Ok(Some(Input::Data(bytes))),
             RESIZE => self.resize(&bytes),
-            _ => Err(wrong(format!("the client spoke on channel {channel}, which is not for it to speak on"))),
+            _ => Err(protocol_error(format!("the client wrote to channel {channel}, which is not writable"))),
         }
     }
 
-    fn resize(&mut self, bytes: &[u8]) -> Result<Option<Input>, Refusal> {
+    fn resize(&mut self, bytes: &[u8]) -> Result<Option<Input>, ApiError> {
         self.size.extend_from_slice(bytes);
-        if self.size.len() > MAX_SIZE {
-            return Err(wrong(format!("the size of the client's terminal has more than {MAX_SIZE} bytes")));
+        if self.size.len() > MAX_RESIZE_LEN {
+            return Err(protocol_error(format!("the terminal resize message exceeds {MAX_RESIZE_LEN} bytes")));
         }
         if !self.size.trim_ascii_end().ends_with(b"}") {
             return Ok(None);
         }
-        let size = serde_json::from_slice::<Size>(&self.size)
-            .map_err(|error| wrong(format!("the size of the client's terminal cannot be read: {error}")))?;
+        let size = serde_json::from_slice::<ResizeMessage>(&self.size)
+            .map_err(|error| protocol_error(format!("invalid terminal resize message: {error}")))?;
         self.size.clear();
         Ok(Some(Input::Resize(TerminalSize { columns: size.width, rows: size.height })))
     }
 }
 
-/// What a client is told for an answer: on which channel, what, and whether nothing follows.
-fn told(answer: Answer) -> (u8, Bytes, bool) {
-    let status = match answer {
-        Answer::Data(bytes) => return (STDOUT, bytes, false),
-        Answer::Stderr(bytes) => return (STDERR, bytes, false),
-        Answer::Exited(0) | Answer::End => json!({"metadata": {}, "status": "Success"}),
-        Answer::Exited(code) => {
-            // What does not fit is no code that a process ends with.
+/// Encodes a response as its channel, its payload, and whether it is the last.
+fn encode_output(response: Response) -> (u8, Bytes, bool) {
+    let status = match response {
+        Response::Data(bytes) => return (STDOUT, bytes, false),
+        Response::Stderr(bytes) => return (STDERR, bytes, false),
+        Response::Exited(0) | Response::End => json!({"metadata": {}, "status": "Success"}),
+        Response::Exited(code) => {
+            // A value outside 0 to 255 is not a valid exit code.
             let code = u8::try_from(code).unwrap_or(1).to_string();
             json!({
                 "metadata": {}, "status": "Failure", "reason": "NonZeroExitCode",
@@ -87,8 +90,8 @@ fn told(answer: Answer) -> (u8, Bytes, bool) {
                 "details": {"causes": [{"reason": "ExitCode", "message": code}]},
             })
         }
-        Answer::Refused(refusal) => Failure::from(refusal).status(),
-        _ => Failure::unexpected().status(),
+        Response::Error(error) => HttpError::from(error).status(),
+        _ => HttpError::unexpected().status(),
     };
     (ERROR, status.to_string().into(), true)
 }
@@ -100,29 +103,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubectl_exec_ends_with_the_code_of_the_command() {
-        let status = |answer| {
-            let (channel, text, ends) = told(answer);
+    fn exit_code_is_reported_in_status() {
+        let status = |response| {
+            let (channel, text, ends) = encode_output(response);
             assert_eq!((channel, ends), (ERROR, true));
             serde_json::from_slice::<Value>(&text).unwrap()
         };
-        let failed = status(Answer::Exited(3));
+        let failed = status(Response::Exited(3));
         assert_eq!((&failed["status"], &failed["reason"]), (&json!("Failure"), &json!("NonZeroExitCode")));
         assert_eq!(failed["details"]["causes"], json!([{"reason": "ExitCode", "message": "3"}]));
-        assert_eq!(status(Answer::Exited(0))["status"], "Success");
-        assert_eq!(status(Answer::Exited(-1))["details"]["causes"][0]["message"], "1");
+        assert_eq!(status(Response::Exited(0))["status"], "Success");
+        assert_eq!(status(Response::Exited(-1))["details"]["causes"][0]["message"], "1");
     }
 
     #[test]
-    fn the_size_of_a_terminal_may_come_in_parts_and_is_no_novel() {
-        let mut hearing = Hearing::default();
-        let mut hear = |text: &'static str| hearing.hear(RESIZE, Bytes::from_static(text.as_bytes()));
-        assert_eq!(hear(r#"{"Width":80,"#), Ok(None));
+    fn resize_message_may_be_split_and_is_size_limited() {
+        let mut decoder = InputDecoder::default();
+        let mut feed = |text: &'static str| decoder.decode(RESIZE, Bytes::from_static(text.as_bytes()));
+        assert_eq!(feed(r#"{"Width":80,"#), Ok(None));
         let size = TerminalSize { columns: 80, rows: 24 };
-        assert_eq!(hear("\"Height\":24}\n"), Ok(Some(Input::Resize(size))));
-        assert!(hear("{}").is_err());
-        let mut hearing = Hearing::default();
-        assert!(hearing.hear(RESIZE, vec![b' '; MAX_SIZE + 1].into()).is_err());
-        assert!(hearing.hear(STDOUT, Bytes::from_static(b"x")).is_err());
+        assert_eq!(feed("\"Height\":24}\n"), Ok(Some(Input::Resize(size))));
+        assert!(feed("{}").is_err());
+        let mut decoder = InputDecoder::default();
+        assert!(decoder.decode(RESIZE, vec![b' '; MAX_RESIZE_LEN + 1].into()).is_err());
+        assert!(decoder.decode(STDOUT, Bytes::from_static(b"x")).is_err());
     }
 }

@@ -1,24 +1,25 @@
-//! A protocol whose bytes go in WebSocket messages: SPDY, since `kubectl` 1.31, to come through what knows WebSocket only.
+//! SPDY tunnelled in WebSocket messages, which `kubectl` has used since 1.31 to pass through
+//! proxies that support only WebSocket.
 
 use bytes::BytesMut;
-use quorate_proto::{error::Refusal, rpc::Answer};
+use quorate_proto::{error::ApiError, rpc::Response};
 
 use super::{
-    Heard, Protocol,
-    websocket::{Sent, WebSocket},
+    ClientMessage, StreamProtocol,
+    websocket::{WebSocket, WebSocketEvent},
 };
 
-/// A protocol within messages, whose borders mean nothing.
+/// Runs a protocol inside WebSocket messages, ignoring message boundaries.
 #[derive(Default)]
-pub(super) struct Wrapped<P> {
+pub(super) struct WebSocketTunnel<P> {
     websocket: WebSocket,
     protocol: P,
-    /// What came in messages, and is not understood yet.
+    /// Received payload that the inner protocol has not decoded yet.
     from: BytesMut,
 }
 
-impl<P: Protocol> Wrapped<P> {
-    /// Has the protocol do something, and sends what it writes.
+impl<P: StreamProtocol> WebSocketTunnel<P> {
+    /// Calls the inner protocol and sends its output as one message.
     fn wrap<T>(&mut self, to: &mut BytesMut, with: impl FnOnce(&mut P, &mut BytesMut, &mut BytesMut) -> T) -> T {
         let mut written = BytesMut::new();
         let done = with(&mut self.protocol, &mut self.from, &mut written);
@@ -29,27 +30,27 @@ impl<P: Protocol> Wrapped<P> {
     }
 }
 
-impl<P: Protocol> Protocol for Wrapped<P> {
-    fn hear(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<Heard>, Refusal> {
+impl<P: StreamProtocol> StreamProtocol for WebSocketTunnel<P> {
+    fn decode(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<ClientMessage>, ApiError> {
         loop {
-            let heard = self.wrap(to, |protocol, from, to| protocol.hear(from, to))?;
-            if heard.is_some() {
-                return Ok(heard);
+            let message = self.wrap(to, |protocol, from, to| protocol.decode(from, to))?;
+            if message.is_some() {
+                return Ok(message);
             }
-            match self.websocket.next(from, to)? {
-                Some(Sent::Piece { bytes, .. }) => self.from.extend_from_slice(&bytes),
-                Some(Sent::Bye) => return Ok(Some(Heard::Bye)),
+            match self.websocket.next_event(from, to)? {
+                Some(WebSocketEvent::Chunk { bytes, .. }) => self.from.extend_from_slice(&bytes),
+                Some(WebSocketEvent::Close) => return Ok(Some(ClientMessage::Disconnect)),
                 None => return Ok(None),
             }
         }
     }
 
-    fn tell(&mut self, connection: u32, answer: Answer, to: &mut BytesMut) {
-        self.wrap(to, |protocol, _, to| protocol.tell(connection, answer, to));
+    fn encode(&mut self, connection: u32, response: Response, to: &mut BytesMut) {
+        self.wrap(to, |protocol, _, to| protocol.encode(connection, response, to));
     }
 
-    fn end(&mut self, refusal: Refusal, to: &mut BytesMut) {
-        self.wrap(to, |protocol, _, to| protocol.end(refusal, to));
+    fn abort(&mut self, error: ApiError, to: &mut BytesMut) {
+        self.wrap(to, |protocol, _, to| protocol.abort(error, to));
         self.websocket.close(to);
     }
 
@@ -57,7 +58,7 @@ impl<P: Protocol> Protocol for Wrapped<P> {
         WebSocket::ping(to);
     }
 
-    fn is_over(&self) -> bool {
-        self.protocol.is_over()
+    fn is_finished(&self) -> bool {
+        self.protocol.is_finished()
     }
 }

@@ -1,6 +1,6 @@
-//! How something is to be deleted: Kubernetes' `DeleteOptions`, from the body of a request or from behind its `?`.
+//! Kubernetes `DeleteOptions`, read from the request body or the query string.
 //!
-//! Invariant: an option that is not understood deletes nothing.
+//! Invariant: a request with an invalid or unsupported option deletes nothing.
 
 use quorate_objects::{
     kinds::{
@@ -12,32 +12,35 @@ use quorate_objects::{
 use quorate_proto::rpc::Propagation;
 use serde_json::{Value, json};
 
-use crate::rest::{query::Query, status::Failure};
+use crate::rest::{query::Query, status::HttpError};
 
-/// The kinds of which a deletion answers with the object. Of the others it says only that it was done, and typed clients insist on that.
-const ANSWERED_WHOLE: [&Kind; 7] =
+/// Kinds whose delete response is the object. Other kinds return a `Status`, and typed clients
+/// depend on the difference.
+const RETURNS_OBJECT: [&Kind; 7] =
     [&PODS, &SERVICES, &SERVICEACCOUNTS, &PERSISTENTVOLUMECLAIMS, &PERSISTENTVOLUMES, &RESOURCEQUOTAS, &STORAGECLASSES];
 
-/// How something is to be deleted.
+/// The options of a delete request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Deletion {
-    /// Seconds a pod gets to stop.
+pub(crate) struct DeleteOptions {
+    /// Termination grace period of a pod, in seconds.
     pub(crate) grace_seconds: Option<u32>,
-    /// What becomes of what it owns.
+    /// The propagation policy for dependents.
     pub(crate) propagation: Propagation,
     pub(crate) dry_run: bool,
 }
 
-impl Deletion {
-    /// Reads the options; what the body does not say, the query may.
-    pub(crate) fn read(options: &Value, query: &Query) -> Result<Self, Failure> {
+impl DeleteOptions {
+    /// Parses the options. The body takes precedence over the query.
+    pub(crate) fn parse(options: &Value, query: &Query) -> Result<Self, HttpError> {
         let policy = options.get("propagationPolicy").and_then(Value::as_str);
         let grace_seconds = match options.get("gracePeriodSeconds") {
             None | Some(Value::Null) => query.number("gracePeriodSeconds")?,
             Some(seconds) => match seconds.as_u64().and_then(|seconds| u32::try_from(seconds).ok()) {
                 Some(seconds) => Some(seconds),
                 None => {
-                    return Err(Failure::bad(format!("`gracePeriodSeconds` is a number of seconds, not {seconds}")));
+                    return Err(HttpError::bad_request(format!(
+                        "`gracePeriodSeconds` must be a number of seconds, not {seconds}"
+                    )));
                 }
             },
         };
@@ -48,35 +51,37 @@ impl Deletion {
             "Foreground" => Propagation::Foreground,
             "Orphan" => Propagation::Orphan,
             other => {
-                let because = format!("`propagationPolicy` is Background, Foreground or Orphan, not `{other}`");
-                return Err(Failure::bad(because));
+                let because = format!("`propagationPolicy` must be Background, Foreground or Orphan, not `{other}`");
+                return Err(HttpError::bad_request(because));
             }
         };
         let dry_run = match options.get("dryRun") {
             None | Some(Value::Null) => query.dry_run()?,
             Some(Value::Array(stages)) if stages.is_empty() => query.dry_run()?,
             Some(stages) if *stages == json!(["All"]) => true,
-            Some(other) => return Err(Failure::bad(format!("`dryRun` is [\"All\"] or nothing, not {other}"))),
+            Some(other) => {
+                return Err(HttpError::bad_request(format!("`dryRun` must be [\"All\"] or empty, not {other}")));
+            }
         };
         if options.get("preconditions").is_some_and(|conditions| !conditions.is_null()) {
-            let because = "`preconditions` are not known here: what has the name is deleted";
-            return Err(Failure::bad(because).hint("look at the object before"));
+            let because = "`preconditions` are not supported: objects are deleted by name only";
+            return Err(HttpError::bad_request(because).hint("check the object before deleting it"));
         }
         Ok(Self { grace_seconds, propagation, dry_run })
     }
 }
 
-/// What is answered when an object was deleted.
-pub(crate) fn done(kind: &'static Kind, object: Object) -> Value {
-    if ANSWERED_WHOLE.contains(&kind) {
+/// Builds the response body for a deleted object.
+pub(crate) fn response_body(kind: &'static Kind, object: Object) -> Value {
+    if RETURNS_OBJECT.contains(&kind) {
         return object.into_value();
     }
-    // `kubectl` waits until the object of this uid is gone.
+    // `kubectl` waits until the object with this UID is deleted.
     let details = json!({"name": object.name(), "group": kind.group, "kind": kind.plural, "uid": object.uid()});
     success(&details)
 }
 
-/// Says that something was done.
+/// Builds a successful `Status`.
 pub(crate) fn success(details: &Value) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details})
 }
@@ -93,32 +98,32 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_says_in_the_body_how_and_others_behind_the_path() {
+    fn options_are_read_from_body_or_query() {
         let force = json!({"gracePeriodSeconds": 0, "propagationPolicy": "Background"});
-        let deletion = Deletion::read(&force, &Query::default()).unwrap();
+        let deletion = DeleteOptions::parse(&force, &Query::default()).unwrap();
         assert_eq!((deletion.grace_seconds, deletion.propagation), (Some(0), Propagation::Background));
         let query = Query::parse(Some("gracePeriodSeconds=5&propagationPolicy=Foreground&dryRun=All"));
-        let deletion = Deletion::read(&Value::Null, &query).unwrap();
+        let deletion = DeleteOptions::parse(&Value::Null, &query).unwrap();
         assert_eq!((deletion.grace_seconds, deletion.propagation), (Some(5), Propagation::Foreground));
         assert!(deletion.dry_run);
     }
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn invalid_or_unsupported_options_are_rejected() {
         for options in [
             json!({"propagationPolicy": "Never"}),
             json!({"dryRun": "All"}),
             json!({"gracePeriodSeconds": -1}),
             json!({"preconditions": {"uid": "u-1"}}),
         ] {
-            assert!(Deletion::read(&options, &Query::default()).is_err(), "{options}");
+            assert!(DeleteOptions::parse(&options, &Query::default()).is_err(), "{options}");
         }
     }
 
     #[test]
-    fn clients_that_know_types_get_the_pod_but_only_a_status_for_a_deployment() {
-        assert_eq!(done(&PODS, object("Pod"))["kind"], "Pod");
-        let status = done(&DEPLOYMENTS, object("Deployment"));
+    fn delete_returns_pod_but_status_for_deployment() {
+        assert_eq!(response_body(&PODS, object("Pod"))["kind"], "Pod");
+        let status = response_body(&DEPLOYMENTS, object("Deployment"));
         assert_eq!((&status["status"], &status["details"]["uid"]), (&json!("Success"), &json!("u-1")));
     }
 }

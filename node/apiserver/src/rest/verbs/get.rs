@@ -1,55 +1,56 @@
-//! What a GET asks the node: one object, a list, a watch, or a log.
+//! Parsing of GET requests: get, list, watch and pod logs.
 //!
-//! Invariant: a parameter that would change the answer and is not honoured is refused.
+//! An unsupported parameter that would change the response is rejected, not ignored.
 
 use quorate_proto::{
     clock::Timestamp,
-    kv::{query::Read, txn::Revision},
-    rpc::{Logs, Reference, Request, Selection, Shape},
+    kv::{query::ReadConsistency, txn::Revision},
+    rpc::{Logs, OutputFormat, Reference, Request, Selection},
 };
 
 use crate::rest::{
-    negotiation::Form,
+    negotiation::ResponseFormat,
     query::Query,
-    route::{Part, Target},
-    status::{Failure, Why},
+    route::{Subresource, Target},
+    status::{HttpError, HttpErrorKind},
 };
 
-/// What is to be read.
+/// A parsed GET request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Reading {
-    /// One object.
-    One(Reference, Read),
-    /// The number of replicas of an object.
-    Scale(Reference, Read),
-    /// One object, as a table of one row.
+pub(crate) enum GetRequest {
+    /// A single object.
+    One(Reference, ReadConsistency),
+    /// The `scale` subresource of an object.
+    Scale(Reference, ReadConsistency),
+    /// A single object, as a table with one row.
     Row(Selection),
-    /// Objects.
+    /// A list of objects.
     List(Selection),
-    /// What happens to objects.
+    /// A watch on a collection.
     Watch(Watch),
-    /// What a pod wrote.
+    /// The log of a pod.
     Log(Log),
 }
 
-/// What happens to objects, and how it is told.
+/// The parameters of a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Watch {
     pub(crate) selection: Selection,
-    /// Only what happened after this revision; `None`: what exists first.
+    /// Revision after which events are sent. With `None`, the watch first sends the existing
+    /// objects.
     pub(crate) after: Option<Revision>,
     pub(crate) bookmarks: bool,
-    /// Whether a bookmark is to say that all that exists was told.
-    pub(crate) marks_beginning: bool,
-    /// When it ends by itself.
-    pub(crate) seconds: Option<u32>,
+    /// Whether a bookmark marks the end of the initial events (`sendInitialEvents`).
+    pub(crate) send_initial_events: bool,
+    /// Timeout after which the server closes the watch.
+    pub(crate) timeout_seconds: Option<u32>,
 }
 
-/// What a pod wrote, and how much of it is told.
+/// The parameters of a pod log request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Log {
     pub(crate) request: Request,
-    /// The most bytes.
+    /// Maximum number of bytes to return.
     pub(crate) limit: usize,
 }
 
@@ -59,56 +60,62 @@ impl Watch {
     }
 }
 
-/// What a GET asks for.
-pub(crate) fn reading(target: &Target, query: &Query, form: Form) -> Result<Reading, Failure> {
-    let read = query.read()?;
-    match (target.part, &target.name) {
-        (Part::Log, Some(pod)) => log(target, pod, query).map(Reading::Log),
-        (Part::Scale, Some(_)) => Ok(Reading::Scale(target.reference(), read)),
-        (Part::Whole | Part::Status, Some(name)) if matches!(form, Form::Table(..)) => {
+/// Parses a GET request from its target and query parameters.
+pub(crate) fn parse_get(target: &Target, query: &Query, form: ResponseFormat) -> Result<GetRequest, HttpError> {
+    let read = query.read_consistency()?;
+    match (target.subresource, &target.name) {
+        (Subresource::Log, Some(pod)) => parse_log(target, pod, query).map(GetRequest::Log),
+        (Subresource::Scale, Some(_)) => Ok(GetRequest::Scale(target.reference(), read)),
+        (Subresource::Main | Subresource::Status, Some(name)) if matches!(form, ResponseFormat::Table(..)) => {
             let fields = format!("metadata.name={name}");
-            Ok(Reading::Row(Selection { fields, ..selection(target, query, form.shape(), read) }))
+            Ok(GetRequest::Row(Selection { fields, ..selection(target, query, form.output_format(), read) }))
         }
-        (Part::Whole | Part::Status, Some(_)) => Ok(Reading::One(target.reference(), read)),
-        (Part::Whole, None) if query.flag("watch") => {
-            let marks_beginning = query.flag("sendInitialEvents");
+        (Subresource::Main | Subresource::Status, Some(_)) => Ok(GetRequest::One(target.reference(), read)),
+        (Subresource::Main, None) if query.flag("watch") => {
+            let send_initial_events = query.flag("sendInitialEvents");
             let after = match read {
-                Read::AtLeast(revision) if !marks_beginning => Some(revision),
+                ReadConsistency::AtLeast(revision) if !send_initial_events => Some(revision),
                 _ => None,
             };
             let bookmarks = query.flag("allowWatchBookmarks");
-            // To Kubernetes 0 is no limit: programs say so that want to watch for ever.
-            let seconds = query.number::<u32>("timeoutSeconds")?.filter(|seconds| *seconds > 0);
-            let selection = selection(target, query, form.shape(), read);
-            Ok(Reading::Watch(Watch { selection, after, bookmarks, marks_beginning, seconds }))
+            // In Kubernetes, 0 means no timeout. Clients send it to watch indefinitely.
+            let timeout_seconds = query.number::<u32>("timeoutSeconds")?.filter(|timeout_seconds| *timeout_seconds > 0);
+            let selection = selection(target, query, form.output_format(), read);
+            Ok(GetRequest::Watch(Watch { selection, after, bookmarks, send_initial_events, timeout_seconds }))
         }
-        (Part::Whole, None) => Ok(Reading::List(selection(target, query, form.shape(), read))),
-        _ => Err(Failure::new(Why::Method, "this is not there to be read", "`kubectl api-resources` shows what is")),
+        (Subresource::Main, None) => Ok(GetRequest::List(selection(target, query, form.output_format(), read))),
+        _ => Err(HttpError::new(
+            HttpErrorKind::MethodNotAllowed,
+            "this resource does not support GET",
+            "run `kubectl api-resources` to list the supported resources",
+        )),
     }
 }
 
-/// The objects that a request selects.
-pub(crate) fn selection(target: &Target, query: &Query, shape: Shape, read: Read) -> Selection {
+/// Builds the object selection of a request.
+pub(crate) fn selection(target: &Target, query: &Query, format: OutputFormat, read: ReadConsistency) -> Selection {
     Selection {
         kind: target.kind.qualified(),
         namespace: target.namespace.clone(),
         labels: query.text("labelSelector").to_owned(),
         fields: query.text("fieldSelector").to_owned(),
-        shape,
+        format,
         read,
     }
 }
 
-fn log(target: &Target, pod: &str, query: &Query) -> Result<Log, Failure> {
+fn parse_log(target: &Target, pod: &str, query: &Query) -> Result<Log, HttpError> {
     let since = match query.text("sinceTime") {
         "" => None,
         text => Some(text.parse::<Timestamp>().map_err(|_| {
-            Failure::bad(format!("`sinceTime` is a time, not `{text}`")).hint("write 2027-01-15T08:00:00Z")
+            HttpError::bad_request(format!("`sinceTime` must be an RFC 3339 timestamp, got `{text}`"))
+                .hint("use a value such as 2027-01-15T08:00:00Z")
         })?),
     };
     let since_seconds = query.number("sinceSeconds")?;
     if since.is_some() && since_seconds.is_some() {
-        return Err(Failure::bad("`sinceTime` and `sinceSeconds` both say from when on").hint("leave one out"));
+        return Err(HttpError::bad_request("`sinceTime` and `sinceSeconds` cannot both be specified")
+            .hint("remove one of them"));
     }
     let logs = Logs {
         namespace: target.namespace.clone().unwrap_or_default(),
@@ -129,69 +136,76 @@ fn log(target: &Target, pod: &str, query: &Query) -> Result<Log, Failure> {
 mod tests {
     use super::*;
     use crate::rest::{
-        negotiation::Beside,
-        route::{self, Place},
+        negotiation::IncludeObject,
+        route::{self, Route},
     };
 
-    /// What the node is asked for a path and what stands behind its `?`.
-    fn asked(uri: &str, form: Form) -> Result<Reading, Failure> {
+    /// Parses a GET request for a path with an optional query string.
+    fn parse_uri(uri: &str, form: ResponseFormat) -> Result<GetRequest, HttpError> {
         let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
-        let Some(Place::Objects(target)) = route::find(path) else { panic!("{path}") };
-        reading(&target, &Query::parse(Some(query)), form)
+        let Some(Route::Objects(target)) = route::find(path) else { panic!("{path}") };
+        parse_get(&target, &Query::parse(Some(query)), form)
     }
 
-    fn pods(labels: &str, read: Read) -> Selection {
+    fn pods(labels: &str, read: ReadConsistency) -> Selection {
         Selection {
             kind: "pod".to_owned(),
             namespace: Some("shop".to_owned()),
             labels: labels.to_owned(),
             fields: String::new(),
-            shape: Shape::Objects,
+            format: OutputFormat::Objects,
             read,
         }
     }
 
     const PODS: &str = "/api/v1/namespaces/shop/pods";
-    const TABLE: Form = Form::Table("meta.k8s.io/v1", Beside::Metadata);
+    const TABLE: ResponseFormat = ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Metadata);
 
     #[test]
-    fn kubectl_get_pods_with_a_label_is_a_list_of_rows_and_objects() {
+    fn table_list_with_selector_requests_rows_and_objects() {
         let uri = format!("{PODS}?labelSelector=app%3Dweb%2Ctier+in+%28a%29&limit=500");
-        let selection = Selection { shape: Shape::Both, ..pods("app=web,tier in (a)", Read::Linearizable) };
-        assert_eq!(asked(&uri, TABLE), Ok(Reading::List(selection)));
+        let selection =
+            Selection { format: OutputFormat::Both, ..pods("app=web,tier in (a)", ReadConsistency::Linearizable) };
+        assert_eq!(parse_uri(&uri, TABLE), Ok(GetRequest::List(selection)));
     }
 
     #[test]
-    fn one_object_is_read_by_name_also_as_a_row() {
+    fn get_by_name_reads_object_or_table_row() {
         let web = Reference { kind: "pod".into(), namespace: Some("shop".into()), name: "web".into() };
-        assert_eq!(asked(&format!("{PODS}/web"), Form::Whole), Ok(Reading::One(web, Read::Linearizable)));
-        let Ok(Reading::Row(selection)) = asked(&format!("{PODS}/web"), TABLE) else { panic!("no row") };
+        assert_eq!(
+            parse_uri(&format!("{PODS}/web"), ResponseFormat::Objects),
+            Ok(GetRequest::One(web, ReadConsistency::Linearizable))
+        );
+        let Ok(GetRequest::Row(selection)) = parse_uri(&format!("{PODS}/web"), TABLE) else { panic!("no row") };
         assert_eq!(selection.fields, "metadata.name=web");
     }
 
     #[test]
-    fn a_watch_goes_on_from_the_revision_of_a_list_or_begins_with_what_exists() {
-        let watch = |query: &str| match asked(&format!("{PODS}?watch=1&{query}"), Form::Whole) {
-            Ok(Reading::Watch(watch)) => watch,
+    fn watch_resumes_from_revision_or_sends_initial_state() {
+        let watch = |query: &str| match parse_uri(&format!("{PODS}?watch=1&{query}"), ResponseFormat::Objects) {
+            Ok(GetRequest::Watch(watch)) => watch,
             other => panic!("{other:?}"),
         };
         let informer = watch("resourceVersion=42&allowWatchBookmarks=true&timeoutSeconds=300");
-        assert_eq!((informer.after, informer.bookmarks, informer.seconds), (Some(Revision(42)), true, Some(300)));
+        assert_eq!(
+            (informer.after, informer.bookmarks, informer.timeout_seconds),
+            (Some(Revision(42)), true, Some(300))
+        );
         let streaming = "sendInitialEvents=true&resourceVersion=42&resourceVersionMatch=NotOlderThan";
         let streaming = watch(streaming);
-        assert_eq!((streaming.after, streaming.marks_beginning), (None, true));
-        assert_eq!(streaming.selection, pods("", Read::AtLeast(Revision(42))));
-        assert_eq!(watch("resourceVersion=0").selection.read, Read::Stale);
+        assert_eq!((streaming.after, streaming.send_initial_events), (None, true));
+        assert_eq!(streaming.selection, pods("", ReadConsistency::AtLeast(Revision(42))));
+        assert_eq!(watch("resourceVersion=0").selection.read, ReadConsistency::Stale);
         assert_eq!(watch("").after, None);
-        assert_eq!(watch("timeoutSeconds=0").seconds, None, "it goes on");
+        assert_eq!(watch("timeoutSeconds=0").timeout_seconds, None, "0 means no timeout");
     }
 
     #[test]
-    fn a_log_is_cut_as_kubectl_asks_and_what_cannot_be_done_is_said() {
-        let log = |query: &str| match asked(&format!("{PODS}/web/log?{query}"), Form::Whole) {
-            Ok(Reading::Log(log)) => Ok((log.request, log.limit)),
+    fn log_parameters_are_parsed_and_validated() {
+        let log = |query: &str| match parse_uri(&format!("{PODS}/web/log?{query}"), ResponseFormat::Objects) {
+            Ok(GetRequest::Log(log)) => Ok((log.request, log.limit)),
             Ok(other) => panic!("{other:?}"),
-            Err(failure) => Err(failure.refusal.because),
+            Err(failure) => Err(failure.error.because),
         };
         let logs = Logs {
             namespace: "shop".into(),
@@ -209,8 +223,11 @@ mod tests {
         let since = Request::LogsSince { logs, since: 1_800_000_000 };
         assert_eq!(log(&format!("{query}&sinceTime=2027-01-15T08%3A00%3A00Z&limitBytes=5")), Ok((since, 5)));
 
-        assert_eq!(log("sinceTime=yesterday").unwrap_err(), "`sinceTime` is a time, not `yesterday`");
+        assert_eq!(
+            log("sinceTime=yesterday").unwrap_err(),
+            "`sinceTime` must be an RFC 3339 timestamp, got `yesterday`"
+        );
         assert!(log("sinceTime=2027-01-15T08:00:00Z&sinceSeconds=5").unwrap_err().contains("both"));
-        assert_eq!(log("limitBytes=-1").unwrap_err(), "`limitBytes` is a number, not `-1`");
+        assert_eq!(log("limitBytes=-1").unwrap_err(), "`limitBytes` must be a number, got `-1`");
     }
 }

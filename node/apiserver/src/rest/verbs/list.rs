@@ -1,44 +1,45 @@
-//! The answers to a list → the text of one JSON document, frame by frame: no node holds more of a long list than a frame.
+//! Streams list responses as one JSON document, so that no node buffers more than one frame of a
+//! long list.
 //!
-//! Invariant: what was begun is either ended or broken off with an error; a list is never shorter than it says.
+//! Invariant: a list is either completed or aborted with an error. It is never silently truncated.
 
 use std::{io, mem};
 
 use bytes::Bytes;
 use quorate_objects::kinds::Kind;
-use quorate_proto::rpc::{Answer, TableColumn, TableRow};
+use quorate_proto::rpc::{Response, TableColumn, TableRow};
 
-use crate::rest::negotiation::Form;
+use crate::rest::negotiation::ResponseFormat;
 
-/// A list that is being told.
-pub(crate) struct Listing {
+/// Encodes one list incrementally.
+pub(crate) struct ListEncoder {
     kind: &'static Kind,
-    form: Form,
+    form: ResponseFormat,
     columns: Vec<TableColumn>,
-    /// Those of the objects that come next.
+    /// Rows of the objects in the next frame.
     rows: Vec<TableRow>,
-    /// What stands before the next object: nothing has been told yet, if `None`.
+    /// The separator before the next object, or `None` if nothing has been written yet.
     separator: Option<&'static str>,
 }
 
-impl Listing {
-    pub(crate) const fn new(kind: &'static Kind, form: Form) -> Self {
+impl ListEncoder {
+    pub(crate) const fn new(kind: &'static Kind, form: ResponseFormat) -> Self {
         Self { kind, form, columns: Vec::new(), rows: Vec::new(), separator: None }
     }
 
-    /// How the text goes on.
-    pub(crate) fn next(&mut self, answer: Answer) -> Option<io::Result<Bytes>> {
-        match answer {
-            Answer::Table(table) => {
+    /// Encodes one response as the next part of the document.
+    pub(crate) fn encode(&mut self, response: Response) -> Option<io::Result<Bytes>> {
+        match response {
+            Response::Table(table) => {
                 if !table.columns.is_empty() {
                     self.columns = table.columns;
                 }
                 self.rows = table.rows;
                 None
             }
-            Answer::Objects { revision, objects } => {
+            Response::Objects { revision, objects } => {
                 let mut text = match self.separator {
-                    None => self.form.opening(self.kind, &revision.to_string(), &self.columns).into_bytes(),
+                    None => self.form.list_prefix(self.kind, &revision.to_string(), &self.columns).into_bytes(),
                     Some(_) => Vec::new(),
                 };
                 let mut rows = mem::take(&mut self.rows).into_iter();
@@ -51,8 +52,8 @@ impl Listing {
                 self.separator = Some(separator);
                 Some(Ok(text.into()))
             }
-            Answer::End => Some(Ok(Bytes::from_static(b"]}"))),
-            Answer::Refused(refusal) => Some(Err(io::Error::other(refusal.to_string()))),
+            Response::End => Some(Ok(Bytes::from_static(b"]}"))),
+            Response::Error(error) => Some(Err(io::Error::other(error.to_string()))),
             _ => None,
         }
     }
@@ -62,38 +63,39 @@ impl Listing {
 mod tests {
     use quorate_objects::kinds::DEPLOYMENTS;
     use quorate_proto::{
-        error::{Reason, Refusal},
+        error::{ApiError, Reason},
         kv::txn::{Document, Revision},
     };
     use serde_json::{Value, json};
 
     use super::*;
 
-    fn objects(names: &[&str]) -> Answer {
+    fn objects(names: &[&str]) -> Response {
         let object = |name: &&str| Document(Bytes::from(json!({"metadata": {"name": name}}).to_string()));
-        Answer::Objects { revision: Revision(42), objects: names.iter().map(object).collect() }
+        Response::Objects { revision: Revision(42), objects: names.iter().map(object).collect() }
     }
 
     #[test]
-    fn frames_add_up_to_one_document_with_the_revision_to_watch_from() {
-        for frames in [vec![objects(&["a", "b"]), objects(&["c"]), Answer::End], vec![objects(&[]), Answer::End]] {
-            let mut listing = Listing::new(&DEPLOYMENTS, Form::Whole);
+    fn frames_form_one_document_with_resource_version() {
+        for frames in [vec![objects(&["a", "b"]), objects(&["c"]), Response::End], vec![objects(&[]), Response::End]] {
+            let mut listing = ListEncoder::new(&DEPLOYMENTS, ResponseFormat::Objects);
             let names = if frames.len() == 3 { vec!["a", "b", "c"] } else { vec![] };
-            let chunks = frames.into_iter().filter_map(|frame| listing.next(frame));
+            let chunks = frames.into_iter().filter_map(|frame| listing.encode(frame));
             let text: Vec<u8> = chunks.flat_map(Result::unwrap).collect();
             let list: Value = serde_json::from_slice(&text).unwrap();
             assert_eq!((&list["kind"], &list["apiVersion"]), (&json!("DeploymentList"), &json!("apps/v1")));
             assert_eq!(list["metadata"]["resourceVersion"], "42");
-            let told: Vec<_> = list["items"].as_array().unwrap().iter().map(|item| &item["metadata"]["name"]).collect();
-            assert_eq!(told, names);
+            let listed: Vec<_> =
+                list["items"].as_array().unwrap().iter().map(|item| &item["metadata"]["name"]).collect();
+            assert_eq!(listed, names);
         }
     }
 
     #[test]
-    fn a_list_that_breaks_off_is_an_error_and_no_short_list() {
-        let mut listing = Listing::new(&DEPLOYMENTS, Form::Whole);
-        assert!(matches!(listing.next(objects(&["a"])), Some(Ok(_))));
-        let refusal = Refusal::new(Reason::Unavailable, "nothing more was read", "the node is stopping");
-        assert!(matches!(listing.next(Answer::Refused(refusal)), Some(Err(_))));
+    fn interrupted_list_is_an_error_not_a_short_list() {
+        let mut listing = ListEncoder::new(&DEPLOYMENTS, ResponseFormat::Objects);
+        assert!(matches!(listing.encode(objects(&["a"])), Some(Ok(_))));
+        let error = ApiError::new(Reason::Unavailable, "nothing more was read", "the node is stopping");
+        assert!(matches!(listing.encode(Response::Error(error)), Some(Err(_))));
     }
 }

@@ -1,17 +1,18 @@
-//! Carries out what changes objects: POST, PUT, PATCH and DELETE.
+//! Mutating REST verbs: POST, PUT, PATCH and DELETE.
 //!
-//! Invariant: a change that is tried again on what others made of the object has an id of its own; a question that is asked again has not.
+//! Invariant: a write that is recomputed after a conflict gets a new request ID. A retry of the
+//! same request keeps its ID.
 
 use hyper::{Method, StatusCode};
 use quorate_objects::{
     kinds::{Kind, NAMESPACES},
-    meta::version_conversion::{self, OLDER},
+    meta::version_conversion::{self, OLDER_VERSIONS},
     object::Object,
 };
 use quorate_proto::{
     error::Reason,
-    kv::{query::Read, txn::Document},
-    rpc::{Answer, Reference, Request, Shape},
+    kv::{query::ReadConsistency, txn::Document},
+    rpc::{OutputFormat, Reference, Request, Response},
 };
 use serde_json::{Map, Value, json};
 
@@ -21,126 +22,136 @@ use crate::{
         server_side_apply,
     },
     rest::{
-        handler::Gateway,
+        handler::RestHandler,
         protobuf,
         query::Query,
         resources::scale,
         response::{self, JSON, Reply},
-        route::{Part, Target},
-        status::{Failure, Why},
+        route::{Subresource, Target},
+        status::{HttpError, HttpErrorKind},
         verbs::{
-            delete_options::{self, Deletion},
+            delete_options::{self, DeleteOptions},
             get,
         },
     },
 };
 
-/// How often a patch is made anew because others changed the object meanwhile.
-pub(crate) const TRIES: u32 = 16;
+/// Maximum number of times that a patch is recomputed after a conflict.
+pub(crate) const MAX_PATCH_RETRIES: u32 = 16;
 
-/// What is to be done.
+/// The requested mutation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum Mutation {
     Create,
     Replace,
     Patch(PatchType),
     /// Server-side apply.
     Apply,
-    /// `whole`: by all of a scale, not by what changes in it.
+    /// `full` is true if the body is a complete `Scale` object instead of a patch.
     Scale {
-        whole: bool,
+        full: bool,
     },
     Evict,
     Delete,
-    /// All objects that are selected.
+    /// Deletes all selected objects.
     DeleteAll,
 }
 
-impl Change {
-    /// What a method means for what a path leads to.
-    pub(crate) fn of(method: &Method, target: &Target, content_type: &str) -> Result<Self, Failure> {
-        // Nothing is made or deleted in all namespaces at once.
-        let everywhere = target.kind.namespaced && target.namespace.is_none();
-        match (method.as_str(), target.part, target.name.is_some()) {
-            ("POST", Part::Whole, false) if !everywhere => Ok(Self::Create),
-            ("PUT", Part::Whole, true) => Ok(Self::Replace),
-            ("PATCH", Part::Whole, true) if content_type == server_side_apply::TYPE => Ok(Self::Apply),
-            ("PATCH", Part::Whole, true) => PatchType::of(content_type).map(Self::Patch),
-            ("DELETE", Part::Whole, true) => Ok(Self::Delete),
-            // Programs leave out a name by mistake. As in Kubernetes, that does not delete all namespaces, with all that is in them.
-            ("DELETE", Part::Whole, false) if !everywhere && target.kind != &NAMESPACES => Ok(Self::DeleteAll),
-            ("POST", Part::Eviction, true) => Ok(Self::Evict),
-            ("PUT" | "PATCH", Part::Scale, true) => Ok(Self::Scale { whole: method == Method::PUT }),
-            (_, Part::Status, _) => {
-                let because = "`status` says what is so, and only the cluster writes it";
-                Err(Failure::new(Why::Method, because, "change `spec`; `status` follows"))
+impl Mutation {
+    /// Maps an HTTP method and its target to a mutation.
+    pub(crate) fn from_request(method: &Method, target: &Target, content_type: &str) -> Result<Self, HttpError> {
+        // Objects cannot be created or deleted across all namespaces.
+        let all_namespaces = target.kind.namespaced && target.namespace.is_none();
+        match (method.as_str(), target.subresource, target.name.is_some()) {
+            ("POST", Subresource::Main, false) if !all_namespaces => Ok(Self::Create),
+            ("PUT", Subresource::Main, true) => Ok(Self::Replace),
+            ("PATCH", Subresource::Main, true) if content_type == server_side_apply::APPLY_CONTENT_TYPE => {
+                Ok(Self::Apply)
+            }
+            ("PATCH", Subresource::Main, true) => PatchType::from_content_type(content_type).map(Self::Patch),
+            ("DELETE", Subresource::Main, true) => Ok(Self::Delete),
+            // Programs omit names by mistake. As in Kubernetes, that must not delete all namespaces
+            // and their contents.
+            ("DELETE", Subresource::Main, false) if !all_namespaces && target.kind != &NAMESPACES => {
+                Ok(Self::DeleteAll)
+            }
+            ("POST", Subresource::Eviction, true) => Ok(Self::Evict),
+            ("PUT" | "PATCH", Subresource::Scale, true) => Ok(Self::Scale { full: method == Method::PUT }),
+            (_, Subresource::Status, _) => {
+                let because = "`status` is managed by the cluster and is read-only";
+                Err(HttpError::new(HttpErrorKind::MethodNotAllowed, because, "change `spec` instead"))
             }
             (method, ..) => {
-                let hint = "`kubectl api-resources -o wide` shows what can be done with objects";
-                Err(Failure::new(Why::Method, format!("{method} cannot be done here"), hint))
+                let hint = "`kubectl api-resources -o wide` lists the supported verbs";
+                Err(HttpError::new(
+                    HttpErrorKind::MethodNotAllowed,
+                    format!("{method} is not allowed on this resource"),
+                    hint,
+                ))
             }
         }
     }
 }
 
-impl Gateway {
-    /// Carries out a change.
-    pub(crate) async fn change(
+impl RestHandler {
+    /// Executes a mutation.
+    pub(crate) async fn mutate(
         &self,
-        change: Change,
+        operation: Mutation,
         target: &Target,
         query: &Query,
         body: &[u8],
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, HttpError> {
         let (request, object, dry_run) = (self.random.request_id(), target.reference(), query.dry_run()?);
-        match change {
-            Change::Create => {
-                let object = placed(target, parsed(body)?)?;
+        match operation {
+            Mutation::Create => {
+                let object = with_path_identity(target, parse_body(body)?)?;
                 let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default().to_owned();
-                let object = document(&version_conversion::kept(target.kind, object, None));
+                let object = document(&version_conversion::to_storage_version(target.kind, object, None));
                 let create = Request::Create { request, object, dry_run };
-                let done = self.written(&create).await.map_err(|failure| failure.about(target.kind, &name))?;
+                let done =
+                    self.submit_write(&create).await.map_err(|failure| failure.with_object(target.kind, &name))?;
                 Ok(done.reply(target.kind, StatusCode::CREATED))
             }
-            Change::Replace => {
-                let wanted = placed(target, parsed(body)?)?;
-                let live = match OLDER.contains(target.kind) {
-                    true => Some(parsed(&self.object(object, Read::Linearizable).await?.0)?),
+            Mutation::Replace => {
+                let desired = with_path_identity(target, parse_body(body)?)?;
+                let live = match OLDER_VERSIONS.contains(target.kind) {
+                    true => Some(parse_body(&self.get_object(object, ReadConsistency::Linearizable).await?.0)?),
                     false => None,
                 };
-                let object = document(&version_conversion::kept(target.kind, wanted, live.as_ref()));
-                let done = self.written(&Request::Replace { request, object, dry_run }).await?;
+                let object = document(&version_conversion::to_storage_version(target.kind, desired, live.as_ref()));
+                let done = self.submit_write(&Request::Replace { request, object, dry_run }).await?;
                 Ok(done.reply(target.kind, StatusCode::OK))
             }
-            Change::Patch(patch_type) => {
-                let patch = parsed(body)?;
+            Mutation::Patch(patch_type) => {
+                let patch = parse_body(body)?;
                 Ok(self.patch(patch_type, target, &patch, dry_run).await?.reply(target.kind, StatusCode::OK))
             }
-            Change::Apply => self.apply(target, query, body, dry_run).await,
-            Change::Scale { whole } => {
-                let patch = document(&scale::patch(&parsed(body)?, whole)?);
-                let done = self.written(&Request::Patch { request, object, patch, dry_run }).await?;
-                Ok(response::json(StatusCode::OK, &scale::of(&readable(&done.object)?)))
+            Mutation::Apply => self.apply(target, query, body, dry_run).await,
+            Mutation::Scale { full } => {
+                let patch = document(&scale::patch(&parse_body(body)?, full)?);
+                let done = self.submit_write(&Request::Patch { request, object, patch, dry_run }).await?;
+                Ok(response::json(StatusCode::OK, &scale::from_object(&parse_object(&done.object)?)))
             }
-            Change::Evict => {
-                let eviction = parsed(body)?;
-                let how = Deletion::read(eviction.get("deleteOptions").unwrap_or(&Value::Null), query)?;
+            Mutation::Evict => {
+                let eviction = parse_body(body)?;
+                let options = DeleteOptions::parse(eviction.get("deleteOptions").unwrap_or(&Value::Null), query)?;
                 let details = json!({"name": object.name, "kind": target.kind.plural});
-                let grace_seconds = how.grace_seconds;
-                self.written(&Request::Evict { request, object, grace_seconds, dry_run: how.dry_run }).await?;
+                let grace_seconds = options.grace_seconds;
+                self.submit_write(&Request::Evict { request, object, grace_seconds, dry_run: options.dry_run }).await?;
                 Ok(response::json(StatusCode::CREATED, &delete_options::success(&details)))
             }
-            Change::Delete => {
-                let done = self.delete(object, &Deletion::read(&parsed(body)?, query)?).await?;
-                let answer = delete_options::done(target.kind, readable(&done.object)?);
-                Ok(response::warned(response::json(StatusCode::OK, &answer), &done.warnings))
+            Mutation::Delete => {
+                let done = self.delete(object, &DeleteOptions::parse(&parse_body(body)?, query)?).await?;
+                let response = delete_options::response_body(target.kind, parse_object(&done.object)?);
+                Ok(response::with_warnings(response::json(StatusCode::OK, &response), &done.warnings))
             }
-            Change::DeleteAll => {
-                let how = Deletion::read(&parsed(body)?, query)?;
-                for object in self.selected(target, query).await? {
-                    // Others may be quicker.
-                    if let Err(failure) = self.delete(object, &how).await
-                        && failure.refusal.reason != Reason::NotFound
+            Mutation::DeleteAll => {
+                let options = DeleteOptions::parse(&parse_body(body)?, query)?;
+                for object in self.selected_references(target, query).await? {
+                    // Another client may have deleted the object already.
+                    if let Err(failure) = self.delete(object, &options).await
+                        && failure.error.reason != Reason::NotFound
                     {
                         return Err(failure);
                     }
@@ -150,114 +161,131 @@ impl Gateway {
         }
     }
 
-    pub(crate) async fn written(&self, request: &Request) -> Result<Written, Failure> {
-        match self.ask(request).await?.0 {
-            Answer::Changed { object, warnings, .. } => Ok(Written { object, warnings }),
-            _ => Err(Failure::unexpected()),
+    pub(crate) async fn submit_write(&self, request: &Request) -> Result<WriteResult, HttpError> {
+        match self.call(request).await?.0 {
+            Response::Changed { object, warnings, .. } => Ok(WriteResult { object, warnings }),
+            _ => Err(HttpError::unexpected()),
         }
     }
 
-    /// Applies a patch to the object as it is, and has what it changes written if that is still so.
+    /// Applies a patch to the current object and writes the result if the object is unchanged,
+    /// retrying on conflict.
     async fn patch(
         &self,
         patch_type: PatchType,
         target: &Target,
         patch: &Value,
         dry_run: bool,
-    ) -> Result<Written, Failure> {
+    ) -> Result<WriteResult, HttpError> {
         let mut tries = 0;
         loop {
-            let live = parsed(&self.object(target.reference(), Read::Linearizable).await?.0)?;
-            let wanted =
-                patch_type.applied(target.kind, patch, &version_conversion::told(target.kind, live.clone()))?;
-            let (change, insists) = patch::change(&live, version_conversion::kept(target.kind, wanted, Some(&live)))?;
+            let live = parse_body(&self.get_object(target.reference(), ReadConsistency::Linearizable).await?.0)?;
+            let desired = patch_type.apply(
+                target.kind,
+                patch,
+                &version_conversion::to_served_version(target.kind, live.clone()),
+            )?;
+            let (operation, has_precondition) = patch::conditional_diff(
+                &live,
+                version_conversion::to_storage_version(target.kind, desired, Some(&live)),
+            )?;
             let (request, object) = (self.random.request_id(), target.reference());
-            match self.written(&Request::Patch { request, object, patch: document(&change), dry_run }).await {
-                Err(failure) if failure.refusal.reason == Reason::Conflict && !insists && tries < TRIES => tries += 1,
+            match self.submit_write(&Request::Patch { request, object, patch: document(&operation), dry_run }).await {
+                Err(failure)
+                    if failure.error.reason == Reason::Conflict && !has_precondition && tries < MAX_PATCH_RETRIES =>
+                {
+                    tries += 1
+                }
                 done => return done,
             }
         }
     }
 
-    async fn delete(&self, object: Reference, how: &Deletion) -> Result<Written, Failure> {
-        if how.dry_run {
-            let object = self.object(object, Read::Linearizable).await?;
-            return Ok(Written { object, warnings: Vec::new() });
+    async fn delete(&self, object: Reference, options: &DeleteOptions) -> Result<WriteResult, HttpError> {
+        if options.dry_run {
+            let object = self.get_object(object, ReadConsistency::Linearizable).await?;
+            return Ok(WriteResult { object, warnings: Vec::new() });
         }
-        let Deletion { grace_seconds, propagation, .. } = *how;
+        let DeleteOptions { grace_seconds, propagation, .. } = *options;
         let request = self.random.request_id();
-        self.written(&Request::Delete { request, object, grace_seconds, propagation }).await
+        self.submit_write(&Request::Delete { request, object, grace_seconds, propagation }).await
     }
 
-    /// The names of all objects that a request selects.
-    async fn selected(&self, target: &Target, query: &Query) -> Result<Vec<Reference>, Failure> {
-        let selection = get::selection(target, query, Shape::Objects, Read::Linearizable);
+    /// Returns references to all objects that a request selects.
+    async fn selected_references(&self, target: &Target, query: &Query) -> Result<Vec<Reference>, HttpError> {
+        let selection = get::selection(target, query, OutputFormat::Objects, ReadConsistency::Linearizable);
         let reference = |metadata: &Value| {
             let text = |field: &str| metadata.get(field).and_then(Value::as_str).map(str::to_owned);
             let (kind, name) = (target.kind.qualified(), text("name").unwrap_or_default());
             Reference { kind, namespace: text("namespace"), name }
         };
-        Ok(self.known(selection).await?.iter().map(reference).collect())
+        Ok(self.list_metadata(selection).await?.iter().map(reference).collect())
     }
 }
 
-/// An object as it was written.
-pub(crate) struct Written {
+/// The result of a write.
+pub(crate) struct WriteResult {
     object: Document,
     warnings: Vec<String>,
 }
 
-impl Written {
-    /// Tells of the object as whoever asks for this version of its kind expects it.
+impl WriteResult {
+    /// Builds the response, converted to the requested version of the kind.
     pub(crate) fn reply(self, kind: &Kind, code: StatusCode) -> Reply {
-        response::warned(response::whole(code, JSON, version_conversion::document(kind, self.object).0), &self.warnings)
+        response::with_warnings(
+            response::buffered(code, JSON, version_conversion::convert_document(kind, self.object).0),
+            &self.warnings,
+        )
     }
 }
 
-/// What a body says, whichever way; `null` if there is none.
-pub(crate) fn parsed(body: &[u8]) -> Result<Value, Failure> {
+/// Parses a JSON or protobuf body. An empty body is `null`.
+pub(crate) fn parse_body(body: &[u8]) -> Result<Value, HttpError> {
     if let Some(message) = body.strip_prefix(protobuf::MAGIC) {
-        return protobuf::read(message);
+        return protobuf::decode(message);
     }
     if body.is_empty() {
         return Ok(Value::Null);
     }
-    serde_json::from_slice(body).map_err(|error| Failure::bad(format!("its body is not JSON: {error}")))
+    serde_json::from_slice(body)
+        .map_err(|error| HttpError::bad_request(format!("the request body is not valid JSON: {error}")))
 }
 
 pub(crate) fn document(value: &Value) -> Document {
     Document(value.to_string().into())
 }
 
-/// Takes what the node answered for an object.
-pub(crate) fn readable(document: &Document) -> Result<Object, Failure> {
-    Object::from_document(document).map_err(|_| Failure::unexpected())
+/// Parses an object returned by the request handlers.
+pub(crate) fn parse_object(document: &Document) -> Result<Object, HttpError> {
+    Object::from_document(document).map_err(|_| HttpError::unexpected())
 }
 
-/// Puts an object where the path says: clients that know its type leave out what the path says already.
-pub(crate) fn placed(target: &Target, mut object: Value) -> Result<Value, Failure> {
-    let Value::Object(fields) = &mut object else { return Err(Failure::bad("its body is no object")) };
-    say(fields, "apiVersion", &target.kind.api_version())?;
-    say(fields, "kind", target.kind.kind)?;
+/// Fills in an object's type, namespace and name from the path, because typed clients omit them.
+pub(crate) fn with_path_identity(target: &Target, mut object: Value) -> Result<Value, HttpError> {
+    let Value::Object(fields) = &mut object else {
+        return Err(HttpError::bad_request("the request body is not an object"));
+    };
+    set_from_path(fields, "apiVersion", &target.kind.api_version())?;
+    set_from_path(fields, "kind", target.kind.kind)?;
     let metadata = fields.entry("metadata").or_insert_with(|| json!({}));
-    let Value::Object(metadata) = metadata else { return Err(Failure::bad("`metadata` is no map")) };
+    let Value::Object(metadata) = metadata else { return Err(HttpError::bad_request("`metadata` is not an object")) };
     for (field, value) in [("namespace", &target.namespace), ("name", &target.name)] {
         if let Some(value) = value {
-            say(metadata, field, value)?;
+            set_from_path(metadata, field, value)?;
         }
     }
     Ok(object)
 }
 
-/// Has a field say what the path says, unless it says something else.
-fn say(fields: &mut Map<String, Value>, field: &str, expected: &str) -> Result<(), Failure> {
+/// Sets an empty field to its value from the path. Fails if the field has another value.
+fn set_from_path(fields: &mut Map<String, Value>, field: &str, expected: &str) -> Result<(), HttpError> {
     if fields.get(field).is_none_or(|found| found.is_null() || found == "") {
         fields.insert(field.to_owned(), expected.into());
     }
     match fields.get(field) {
-        Some(found) if found != expected => {
-            Err(Failure::bad(format!("`{field}` is not \"{expected}\" as in its path, but {found}")))
-        }
+        Some(found) if found != expected => Err(HttpError::bad_request(format!(
+            "`{field}` must be \"{expected}\" to match the request path, but is {found}"
+        ))),
         _ => Ok(()),
     }
 }
@@ -267,25 +295,25 @@ mod tests {
     use quorate_objects::kinds::{DEPLOYMENTS, PODS};
 
     use super::*;
-    use crate::rest::route::{self, Place};
+    use crate::rest::route::{self, Route};
 
-    fn change(method: &Method, path: &str, content_type: &str) -> Result<Change, Failure> {
-        let Some(Place::Objects(target)) = route::find(path) else { panic!("{path}") };
-        Change::of(method, &target, content_type)
+    fn mutation_for(method: &Method, path: &str, content_type: &str) -> Result<Mutation, HttpError> {
+        let Some(Route::Objects(target)) = route::find(path) else { panic!("{path}") };
+        Mutation::from_request(method, &target, content_type)
     }
 
     #[test]
-    fn methods_mean_what_they_mean_to_kubernetes() {
+    fn methods_map_to_kubernetes_verbs() {
         let pods = "/api/v1/namespaces/shop/pods";
         let web = format!("{pods}/web");
-        // `kubectl` 1.20 makes secrets and namespaces without saying what its body is.
-        assert_eq!(change(&Method::POST, pods, ""), Ok(Change::Create));
-        assert_eq!(change(&Method::DELETE, pods, "application/json"), Ok(Change::DeleteAll));
-        assert_eq!(change(&Method::DELETE, &web, "application/json"), Ok(Change::Delete));
-        assert_eq!(change(&Method::POST, &format!("{web}/eviction"), "application/json"), Ok(Change::Evict));
+        // `kubectl` 1.20 creates secrets and namespaces without a content type.
+        assert_eq!(mutation_for(&Method::POST, pods, ""), Ok(Mutation::Create));
+        assert_eq!(mutation_for(&Method::DELETE, pods, "application/json"), Ok(Mutation::DeleteAll));
+        assert_eq!(mutation_for(&Method::DELETE, &web, "application/json"), Ok(Mutation::Delete));
+        assert_eq!(mutation_for(&Method::POST, &format!("{web}/eviction"), "application/json"), Ok(Mutation::Evict));
         let strategic = "application/strategic-merge-patch+json";
-        assert_eq!(change(&Method::PATCH, &web, strategic), Ok(Change::Patch(PatchType::Strategic)));
-        assert_eq!(change(&Method::PATCH, &web, "application/apply-patch+yaml"), Ok(Change::Apply));
+        assert_eq!(mutation_for(&Method::PATCH, &web, strategic), Ok(Mutation::Patch(PatchType::Strategic)));
+        assert_eq!(mutation_for(&Method::PATCH, &web, "application/apply-patch+yaml"), Ok(Mutation::Apply));
         let status = format!("{web}/status");
         for (method, path) in [
             (&Method::DELETE, "/api/v1/pods"),
@@ -293,30 +321,34 @@ mod tests {
             (&Method::PUT, pods),
             (&Method::PUT, status.as_str()),
         ] {
-            assert_eq!(change(method, path, "application/json").unwrap_err().code().1, "MethodNotAllowed", "{path}");
+            assert_eq!(
+                mutation_for(method, path, "application/json").unwrap_err().code().1,
+                "MethodNotAllowed",
+                "{path}"
+            );
         }
     }
 
     #[test]
-    fn an_object_gets_what_its_path_says_and_must_not_contradict_it() {
+    fn object_is_completed_from_path_and_must_match_it() {
         let target = |kind, name: Option<&str>| Target {
             kind,
             namespace: Some("shop".to_owned()),
             name: name.map(str::to_owned),
-            part: Part::Whole,
+            subresource: Subresource::Main,
         };
         let typed = json!({"metadata": {"generateName": "web-"}, "spec": {}});
         let expected = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": "web-", "namespace": "shop"}, "spec": {},
         });
-        assert_eq!(placed(&target(&PODS, None), typed), Ok(expected));
+        assert_eq!(with_path_identity(&target(&PODS, None), typed), Ok(expected));
         for wrong in [
             json!({"kind": "Pod"}),
             json!({"metadata": {"namespace": "default"}}),
             json!({"metadata": {"name": "db"}}),
             json!([]),
         ] {
-            assert!(placed(&target(&DEPLOYMENTS, Some("web")), wrong.clone()).is_err(), "{wrong}");
+            assert!(with_path_identity(&target(&DEPLOYMENTS, Some("web")), wrong.clone()).is_err(), "{wrong}");
         }
     }
 }

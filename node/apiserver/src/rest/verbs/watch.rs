@@ -1,87 +1,93 @@
-//! The answers to a watch → lines of JSON, one an event.
+//! Encoding of watch responses as JSON lines, one per event.
 //!
-//! All that one revision changed is told at once: a client goes on from the revision of the last event it saw, and would miss what else that
-//! revision changed. A bookmark is told where no event has its revision.
+//! All events of one revision are flushed together. A client resumes from the revision of the last
+//! event it received and would otherwise miss the remaining events of that revision. A bookmark is
+//! sent for a revision that has no event.
 //!
-//! Invariant: a watch ends after all of a revision, or with an error that is its last event.
+//! Invariant: a watch ends on a revision boundary or with an `ERROR` event.
 
 use std::mem;
 
 use bytes::Bytes;
 use quorate_objects::kinds::Kind;
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     kv::txn::{Document, Revision},
-    rpc::{Answer, EventKind, TableColumn, TableRow},
+    rpc::{EventKind, Response, TableColumn, TableRow},
 };
 use serde_json::{Value, json};
 
 use crate::rest::{
-    negotiation::{self, Form},
-    status::Failure,
+    negotiation::{self, ResponseFormat},
+    status::HttpError,
 };
 
-/// How much of what exists is told at once, in bytes.
-const FULL: usize = 256 << 10;
+/// Buffer size, in bytes, at which initial events are flushed.
+const FLUSH_THRESHOLD: usize = 256 << 10;
 
-/// A watch that is being told.
-pub(crate) struct Watching {
+/// Encodes the events of one watch.
+pub(crate) struct WatchEncoder {
     kind: &'static Kind,
-    form: Form,
-    /// Whether the client wants bookmarks.
+    form: ResponseFormat,
+    /// Whether the client requested bookmarks.
     bookmarks: bool,
-    /// Whether the first of them is to say that all that exists was told (`sendInitialEvents`).
-    marks_beginning: bool,
-    /// Whether what is told now existed before.
-    beginning: bool,
+    /// Whether the first bookmark marks the end of the initial events (`sendInitialEvents`).
+    send_initial_events: bool,
+    /// Whether the initial events are still being sent.
+    in_initial_events: bool,
     columns: Vec<TableColumn>,
-    /// That of the object that comes next.
+    /// The table row of the next event's object.
     row: Option<TableRow>,
-    text: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Watching {
-    pub(crate) const fn new(kind: &'static Kind, form: Form, bookmarks: bool, marks_beginning: bool) -> Self {
+impl WatchEncoder {
+    pub(crate) const fn new(
+        kind: &'static Kind,
+        form: ResponseFormat,
+        bookmarks: bool,
+        send_initial_events: bool,
+    ) -> Self {
         Self {
             kind,
             form,
             bookmarks,
-            marks_beginning,
-            beginning: true,
+            send_initial_events,
+            in_initial_events: true,
             columns: Vec::new(),
             row: None,
-            text: Vec::new(),
+            buffer: Vec::new(),
         }
     }
 
-    /// The next lines, if there is anything to tell.
-    pub(crate) fn next(&mut self, answer: Answer) -> Option<Bytes> {
-        let all = match answer {
-            Answer::Table(table) => {
+    /// Encodes a response. Returns the buffered lines when they are ready to be flushed.
+    pub(crate) fn encode(&mut self, response: Response) -> Option<Bytes> {
+        let flush = match response {
+            Response::Table(table) => {
                 if !table.columns.is_empty() {
                     self.columns = table.columns;
                 }
                 self.row = table.rows.into_iter().next();
                 false
             }
-            Answer::Event { kind, object } => {
+            Response::Event { kind, object } => {
                 self.event(kind, &object);
-                self.beginning && self.text.len() >= FULL
+                self.in_initial_events && self.buffer.len() >= FLUSH_THRESHOLD
             }
-            Answer::Bookmark(revision) => {
-                if self.bookmarks && (self.beginning || self.text.is_empty()) {
+            Response::Bookmark(revision) => {
+                if self.bookmarks && (self.in_initial_events || self.buffer.is_empty()) {
                     self.bookmark(revision);
                 }
-                self.beginning = false;
+                self.in_initial_events = false;
                 true
             }
-            Answer::Refused(refusal) => {
-                self.error(refusal);
+            Response::Error(error) => {
+                self.error(error);
                 true
             }
             _ => false,
         };
-        (all && !self.text.is_empty()).then(|| mem::take(&mut self.text).into())
+        (flush && !self.buffer.is_empty()).then(|| mem::take(&mut self.buffer).into())
     }
 
     fn event(&mut self, kind: EventKind, object: &Document) {
@@ -90,40 +96,42 @@ impl Watching {
             EventKind::Modified => "MODIFIED",
             EventKind::Deleted => "DELETED",
         };
-        let table = matches!(self.form, Form::Table(..));
+        let table = matches!(self.form, ResponseFormat::Table(..));
         let opening = table.then(|| {
             let metadata = negotiation::metadata(object);
             let revision = metadata.get("resourceVersion").and_then(Value::as_str).unwrap_or_default();
-            self.form.opening(self.kind, revision, &self.columns)
+            self.form.list_prefix(self.kind, revision, &self.columns)
         });
-        self.say(&format!("{{\"type\":\"{kind}\",\"object\":{}", opening.unwrap_or_default()));
-        self.form.write(object, self.row.take(), &mut self.text);
-        self.say(if table { "]}}\n" } else { "}\n" });
+        self.write_str(&format!("{{\"type\":\"{kind}\",\"object\":{}", opening.unwrap_or_default()));
+        self.form.write(object, self.row.take(), &mut self.buffer);
+        self.write_str(if table { "]}}\n" } else { "}\n" });
     }
 
-    /// Says that everything up to a revision was told.
+    /// Writes a bookmark, which confirms that all events up to `revision` have been sent.
     fn bookmark(&mut self, revision: Revision) {
-        let annotations = match self.beginning && self.marks_beginning {
+        let annotations = match self.in_initial_events && self.send_initial_events {
             true => json!({"k8s.io/initial-events-end": "true"}),
             false => json!({}),
         };
         let revision = revision.to_string();
         let metadata = json!({"resourceVersion": revision, "creationTimestamp": null, "annotations": annotations});
         let object = match self.form {
-            Form::Whole => json!({"kind": self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata}),
-            Form::Table(version, _) => {
+            ResponseFormat::Objects => {
+                json!({"kind": self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata})
+            }
+            ResponseFormat::Table(version, _) => {
                 json!({"kind": "Table", "apiVersion": version, "metadata": metadata, "columnDefinitions": [], "rows": []})
             }
         };
-        self.say(&format!("{}\n", json!({"type": "BOOKMARK", "object": object})));
+        self.write_str(&format!("{}\n", json!({"type": "BOOKMARK", "object": object})));
     }
 
-    fn error(&mut self, refusal: Refusal) {
-        self.say(&format!("{}\n", json!({"type": "ERROR", "object": Failure::from(refusal).status()})));
+    fn error(&mut self, error: ApiError) {
+        self.write_str(&format!("{}\n", json!({"type": "ERROR", "object": HttpError::from(error).status()})));
     }
 
-    fn say(&mut self, text: &str) {
-        self.text.extend_from_slice(text.as_bytes());
+    fn write_str(&mut self, text: &str) {
+        self.buffer.extend_from_slice(text.as_bytes());
     }
 }
 
@@ -133,16 +141,16 @@ mod tests {
     use quorate_proto::{error::Reason, rpc::Table};
 
     use super::*;
-    use crate::rest::negotiation::Beside;
+    use crate::rest::negotiation::IncludeObject;
 
-    fn event(kind: EventKind, name: &str, revision: &str) -> Answer {
+    fn event(kind: EventKind, name: &str, revision: &str) -> Response {
         let object = json!({"kind": "Pod", "metadata": {"name": name, "resourceVersion": revision}});
-        Answer::Event { kind, object: Document(Bytes::from(object.to_string())) }
+        Response::Event { kind, object: Document(Bytes::from(object.to_string())) }
     }
 
-    /// What a client reads, an item for each time that it is told something: type and name, or revision.
-    fn told(mut watching: Watching, answers: Vec<Answer>) -> Vec<Vec<String>> {
-        let chunks = answers.into_iter().filter_map(|answer| watching.next(answer));
+    /// Returns the flushed chunks. Each event is shown as its type and its name or revision.
+    fn chunks(mut encoder: WatchEncoder, responses: Vec<Response>) -> Vec<Vec<String>> {
+        let chunks = responses.into_iter().filter_map(|response| encoder.encode(response));
         let read = |line: &str| {
             let event: Value = serde_json::from_str(line).unwrap();
             let metadata = &event["object"]["metadata"];
@@ -153,28 +161,28 @@ mod tests {
     }
 
     #[test]
-    fn what_one_revision_changed_is_told_at_once_and_a_bookmark_only_where_nothing_else_says_the_revision() {
-        let answers = || {
+    fn flushes_per_revision_and_omits_redundant_bookmarks() {
+        let responses = || {
             vec![
                 event(EventKind::Added, "old", "3"),
-                Answer::Bookmark(Revision(7)),
+                Response::Bookmark(Revision(7)),
                 event(EventKind::Added, "a", "8"),
                 event(EventKind::Deleted, "b", "8"),
-                Answer::Bookmark(Revision(8)),
-                Answer::Bookmark(Revision(108)),
+                Response::Bookmark(Revision(8)),
+                Response::Bookmark(Revision(108)),
             ]
         };
-        let with = told(Watching::new(&PODS, Form::Whole, true, false), answers());
+        let with = chunks(WatchEncoder::new(&PODS, ResponseFormat::Objects, true, false), responses());
         assert_eq!(with, [vec!["ADDED old", "BOOKMARK 7"], vec!["ADDED a", "DELETED b"], vec!["BOOKMARK 108"]]);
-        let without = told(Watching::new(&PODS, Form::Whole, false, false), answers());
+        let without = chunks(WatchEncoder::new(&PODS, ResponseFormat::Objects, false, false), responses());
         assert_eq!(without, [vec!["ADDED old"], vec!["ADDED a", "DELETED b"]]);
     }
 
     #[test]
-    fn an_informer_learns_when_it_knows_all_that_exists() {
-        let mut watching = Watching::new(&PODS, Form::Whole, true, true);
+    fn first_bookmark_marks_end_of_initial_events() {
+        let mut encoder = WatchEncoder::new(&PODS, ResponseFormat::Objects, true, true);
         for (revision, marked) in [(7, true), (107, false)] {
-            let line = watching.next(Answer::Bookmark(Revision(revision))).unwrap();
+            let line = encoder.encode(Response::Bookmark(Revision(revision))).unwrap();
             let event: Value = serde_json::from_slice(&line).unwrap();
             let annotation = &event["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"];
             assert_eq!(annotation == "true", marked, "{event}");
@@ -182,14 +190,15 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_get_w_is_told_rows_with_their_headings() {
-        let mut watching = Watching::new(&PODS, Form::Table("meta.k8s.io/v1", Beside::Metadata), false, false);
+    fn table_watch_includes_column_definitions() {
+        let mut encoder =
+            WatchEncoder::new(&PODS, ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Metadata), false, false);
         let columns = vec![TableColumn { name: "NAME".to_owned(), wide: false }];
         let row = TableRow { namespace: "shop".to_owned(), name: "web".to_owned(), cells: vec!["web".to_owned()] };
-        assert_eq!(watching.next(Answer::Table(Table { columns, rows: Vec::new() })), None);
-        assert_eq!(watching.next(Answer::Table(Table { columns: Vec::new(), rows: vec![row] })), None);
-        assert_eq!(watching.next(event(EventKind::Modified, "web", "8")), None);
-        let line = watching.next(Answer::Bookmark(Revision(8))).unwrap();
+        assert_eq!(encoder.encode(Response::Table(Table { columns, rows: Vec::new() })), None);
+        assert_eq!(encoder.encode(Response::Table(Table { columns: Vec::new(), rows: vec![row] })), None);
+        assert_eq!(encoder.encode(event(EventKind::Modified, "web", "8")), None);
+        let line = encoder.encode(Response::Bookmark(Revision(8))).unwrap();
         let event: Value = serde_json::from_slice(&line).unwrap();
         let table = &event["object"];
         assert_eq!((&event["type"], &table["metadata"]["resourceVersion"]), (&json!("MODIFIED"), &json!("8")));
@@ -200,10 +209,10 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_from_a_revision_that_is_no_longer_kept_ends_with_what_makes_clients_list_anew() {
-        let mut watching = Watching::new(&PODS, Form::Whole, false, false);
-        let refusal = Refusal::new(Reason::Expired, "the watch ended", "revision 3 is no longer kept");
-        let event: Value = serde_json::from_slice(&watching.next(Answer::Refused(refusal)).unwrap()).unwrap();
+    fn compacted_revision_ends_watch_with_410() {
+        let mut encoder = WatchEncoder::new(&PODS, ResponseFormat::Objects, false, false);
+        let error = ApiError::new(Reason::Expired, "the watch ended", "revision 3 is no longer kept");
+        let event: Value = serde_json::from_slice(&encoder.encode(Response::Error(error)).unwrap()).unwrap();
         assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)));
     }
 }

@@ -1,6 +1,7 @@
-//! How fast a recommendation is followed: what those before it said, what the autoscaler allows within a time, and its bounds.
+//! Autoscaler scaling behaviour: stabilisation windows, rate policies and replica bounds.
 //!
-//! Invariant: for as long as an autoscaler looks back and nothing is known, the number of replicas there is counts as recommended.
+//! If the history does not cover a whole stabilisation window, the current replica count is treated
+//! as one of the window's recommendations.
 
 use std::time::Duration;
 
@@ -8,73 +9,76 @@ use quorate_proto::clock::Instant;
 
 use super::{
     recommendation::Recommendation,
-    spec::{Amount, Rules, Select, Wanted},
-    status::Limited,
+    spec::{Amount, ScalingRules, SelectPolicy, Spec},
+    status::ScalingLimit,
 };
 
-/// The number of replicas after the most careful recommendation within each window: the lowest before there are more, the highest before
-/// there are fewer.
-pub(super) fn stable(now: i64, proposed: i64, past: &[Recommendation], wanted: &Wanted, at: Instant) -> i64 {
+/// Stabilises a proposal: uses the lowest recommendation in the scale-up window and the highest in
+/// the scale-down window.
+pub(super) fn stabilize(current: i64, proposed: i64, history: &[Recommendation], spec: &Spec, at: Instant) -> i64 {
     let proposals = |window: Duration| {
-        let fresh = past.iter().filter(move |earlier| at.since(earlier.at) < window);
-        let known = past.iter().any(|earlier| earlier.outcome.is_ok() && at.since(earlier.at) >= window);
-        let unknown = (!known && !window.is_zero()).then_some(now);
+        let fresh = history.iter().filter(move |earlier| at.since(earlier.at) < window);
+        let known = history.iter().any(|earlier| earlier.outcome.is_ok() && at.since(earlier.at) >= window);
+        let unknown = (!known && !window.is_zero()).then_some(current);
         fresh.filter_map(|earlier| earlier.outcome.as_ref().ok()).map(|earlier| earlier.replicas).chain(unknown)
     };
-    let least = proposals(wanted.up.window).fold(proposed, i64::min);
-    let most = proposals(wanted.down.window).fold(proposed, i64::max);
-    now.clamp(least, most)
+    let lower = proposals(spec.up.window).fold(proposed, i64::min);
+    let upper = proposals(spec.down.window).fold(proposed, i64::max);
+    current.clamp(lower, upper)
 }
 
-/// The number of replicas within what the autoscaler allows, and what it was limited by.
-pub(super) fn limited(
-    now: i64,
+/// Clamps a proposal to the rate policies and replica bounds. Also returns which limit applied.
+pub(super) fn apply_limits(
+    current: i64,
     proposed: i64,
-    past: &[Recommendation],
-    wanted: &Wanted,
+    history: &[Recommendation],
+    spec: &Spec,
     at: Instant,
-) -> (i64, Limited) {
-    if proposed > now {
-        let reachable = reachable(&wanted.up, true, now, past, at).max(now);
-        if proposed > wanted.most.min(reachable) {
-            let by = if wanted.most > reachable { Limited::Rising } else { Limited::TooMany };
-            return (wanted.most.min(reachable), by);
+) -> (i64, ScalingLimit) {
+    if proposed > current {
+        let limit = policy_limit(&spec.up, true, current, history, at).max(current);
+        if proposed > spec.max_replicas.min(limit) {
+            let by = if spec.max_replicas > limit { ScalingLimit::ScaleUpRate } else { ScalingLimit::TooMany };
+            return (spec.max_replicas.min(limit), by);
         }
-    } else if proposed < now {
-        let reachable = reachable(&wanted.down, false, now, past, at).min(now);
-        if proposed < wanted.least.max(reachable) {
-            let by = if wanted.least < reachable { Limited::Falling } else { Limited::TooFew };
-            return (wanted.least.max(reachable), by);
+    } else if proposed < current {
+        let limit = policy_limit(&spec.down, false, current, history, at).min(current);
+        if proposed < spec.min_replicas.max(limit) {
+            let by = if spec.min_replicas < limit { ScalingLimit::ScaleDownRate } else { ScalingLimit::TooFew };
+            return (spec.min_replicas.max(limit), by);
         }
     }
-    (proposed, Limited::No)
+    (proposed, ScalingLimit::WithinRange)
 }
 
-/// How many replicas there may be at the most, or at the least, by the policies of one direction.
-fn reachable(rules: &Rules, up: bool, now: i64, past: &[Recommendation], at: Instant) -> i64 {
+/// Returns the highest (scaling up) or lowest (scaling down) replica count that the policies allow.
+fn policy_limit(rules: &ScalingRules, up: bool, current: i64, history: &[Recommendation], at: Instant) -> i64 {
     let allowed = rules.policies.iter().map(|policy| {
-        let begun = now - changed(policy.period, past, at);
+        let period_start = current - change_in_period(policy.period, history, at);
         match (policy.amount, up) {
-            (Amount::Pods(pods), true) => begun.saturating_add(pods),
-            (Amount::Pods(pods), false) => begun.saturating_sub(pods),
+            (Amount::Pods(pods), true) => period_start.saturating_add(pods),
+            (Amount::Pods(pods), false) => period_start.saturating_sub(pods),
             (Amount::Percent(percent), true) => {
-                (begun.saturating_mul(percent.saturating_add(100)).saturating_add(99)) / 100
+                (period_start.saturating_mul(percent.saturating_add(100)).saturating_add(99)) / 100
             }
-            (Amount::Percent(percent), false) => begun.saturating_mul(100_i64.saturating_sub(percent).max(0)) / 100,
+            (Amount::Percent(percent), false) => {
+                period_start.saturating_mul(100_i64.saturating_sub(percent).max(0)) / 100
+            }
         }
     });
     match (rules.select, up) {
-        (Select::Disabled, _) => None,
-        (Select::Max, true) | (Select::Min, false) => allowed.max(),
-        (Select::Max, false) | (Select::Min, true) => allowed.min(),
+        (SelectPolicy::Disabled, _) => None,
+        (SelectPolicy::Max, true) | (SelectPolicy::Min, false) => allowed.max(),
+        (SelectPolicy::Max, false) | (SelectPolicy::Min, true) => allowed.min(),
     }
-    .unwrap_or(now)
+    .unwrap_or(current)
 }
 
-/// By how many replicas the autoscaler itself changed its target within a time. What somebody else did meanwhile gives it no more leave.
-fn changed(period: Duration, past: &[Recommendation], at: Instant) -> i64 {
-    let within = past.iter().skip_while(|earlier| at.since(earlier.at) >= period);
+/// Returns the net change in replicas that the autoscaler itself made within `period`. Changes by
+/// other clients do not increase its allowance.
+fn change_in_period(period: Duration, history: &[Recommendation], at: Instant) -> i64 {
+    let within = history.iter().skip_while(|earlier| at.since(earlier.at) >= period);
     let steps = within.clone().zip(within.skip(1));
-    let own = steps.filter(|(before, after)| before.scaled != after.scaled);
+    let own = steps.filter(|(before, after)| before.last_scale_time != after.last_scale_time);
     own.map(|(before, after)| after.replicas - before.replicas).sum()
 }

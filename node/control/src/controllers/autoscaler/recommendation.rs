@@ -1,6 +1,7 @@
-//! What each autoscaler would have made of each measurement of late: the leader's memory of them.
+//! Recent autoscaler recommendations, held in the leader's memory.
 //!
-//! Invariant: nothing is remembered for longer than the autoscaler looks back, and nothing of an autoscaler that is gone.
+//! The history is trimmed to the autoscaler's longest window or policy period, and is dropped when
+//! the autoscaler is deleted.
 
 use std::collections::BTreeMap;
 
@@ -12,66 +13,65 @@ use quorate_objects::{
 use quorate_proto::{
     clock::{Instant, Timestamp},
     kv::key::Key,
-    rpc::metrics::Used,
+    rpc::metrics::ContainerUsage,
 };
 
 use super::{
-    replica_calculator::{self, ByPod, Mean},
-    replicas,
-    spec::Wanted,
-    target,
+    replica_calculator::{self, AverageUsage, UsageByPod},
+    replicas, scale_target,
+    spec::Spec,
 };
 use crate::workload::adoption::selector;
 
-/// What was recommended for the autoscalers of late. A new leader has none.
+/// The recent recommendations of each autoscaler. Empty on a new leader.
 #[derive(Debug, Clone, Default)]
 pub struct Recommendations(BTreeMap<Key, Vec<Recommendation>>);
 
-/// What one measurement recommends for one autoscaler.
+/// The recommendation that one sample gives for one autoscaler.
 #[derive(Debug, Clone)]
 pub(super) struct Recommendation {
-    /// When it was measured.
+    /// Time of the sample.
     pub(super) at: Instant,
-    /// How many replicas there were to be then.
+    /// The target's desired replica count at that time.
     pub(super) replicas: i64,
-    /// When the autoscaler itself had last changed that, as its status says.
-    pub(super) scaled: Option<String>,
-    /// What was measured, a value for each metric that could be.
-    pub(super) measured: Vec<Option<Mean>>,
-    /// How many there should be; why that is not known.
+    /// The autoscaler's `status.lastScaleTime` at that time.
+    pub(super) last_scale_time: Option<String>,
+    /// The average of each metric, or `None` if it could not be measured.
+    pub(super) measured: Vec<Option<AverageUsage>>,
+    /// The proposed replica count, or why it could not be computed.
     pub(super) outcome: Result<Proposal, String>,
 }
 
-/// How many replicas there should be.
+/// A proposed replica count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Proposal {
     pub(super) replicas: i64,
-    /// The metric that asks for the most.
+    /// The metric that requires the most replicas.
     pub(super) metric: String,
 }
 
 impl Recommendations {
-    /// Takes in what containers use now.
-    pub fn take(&mut self, objects: &snapshot::Snapshot, used: &[Used], now: Instant, wall: Timestamp) {
-        let mut by_pod = ByPod::new();
+    /// Records a recommendation for each autoscaler from the current container usage.
+    pub fn record(&mut self, objects: &snapshot::Snapshot, used: &[ContainerUsage], now: Instant, wall: Timestamp) {
+        let mut by_pod = UsageByPod::new();
         for used in used {
             by_pod.entry(&used.pod).or_default().push(used);
         }
         let mut before = std::mem::take(&mut self.0);
         for autoscaler in objects.list(&HORIZONTALPODAUTOSCALERS) {
-            let Ok(wanted) = Wanted::of(&autoscaler.object) else { continue };
-            let Some(target) = target(objects, autoscaler, &wanted) else { continue };
-            let mut kept = before.remove(&autoscaler.key).unwrap_or_default();
-            // The newest one that is older tells that all since then is known.
-            let old = kept.iter().take_while(|earlier| now.since(earlier.at) >= wanted.memory()).count();
-            kept.drain(..old.saturating_sub(1));
-            kept.push(recommend(objects, autoscaler, target, &wanted, &by_pod, (now, wall)));
-            self.0.insert(autoscaler.key.clone(), kept);
+            let Ok(spec) = Spec::parse(&autoscaler.object) else { continue };
+            let Some(target) = scale_target(objects, autoscaler, &spec) else { continue };
+            let mut history = before.remove(&autoscaler.key).unwrap_or_default();
+            // Retain the newest expired entry. It shows that the history covers the whole window.
+            let old = history.iter().take_while(|earlier| now.since(earlier.at) >= spec.retention()).count();
+            history.drain(..old.saturating_sub(1));
+            history.push(recommend(objects, autoscaler, target, &spec, &by_pod, (now, wall)));
+            self.0.insert(autoscaler.key.clone(), history);
         }
     }
 
-    /// Those for an autoscaler, the oldest first.
-    pub(super) fn of(&self, autoscaler: &Key) -> &[Recommendation] {
+    /// Returns the recommendations of an autoscaler, oldest first.
+    pub(super) fn history(&self, autoscaler: &Key) -> &[Recommendation] {
         self.0.get(autoscaler).map_or(&[], Vec::as_slice)
     }
 }
@@ -80,27 +80,29 @@ fn recommend(
     objects: &snapshot::Snapshot,
     autoscaler: &Stored,
     target: &Stored,
-    wanted: &Wanted,
-    used: &ByPod<'_>,
+    spec: &Spec,
+    used: &UsageByPod<'_>,
     (at, wall): (Instant, Timestamp),
 ) -> Recommendation {
     let replicas = replicas(target);
-    let scaled = autoscaler.object.text(&["status", "lastScaleTime"]).map(str::to_owned);
+    let last_scale_time = autoscaler.object.text(&["status", "lastScaleTime"]).map(str::to_owned);
     let pods = selector(&target.object).map(|selector| -> Vec<&Object> {
         let pods = objects.list_in(&PODS, target.object.namespace().unwrap_or_default());
         pods.map(|pod| &pod.object).filter(|pod| selector.selects(pod)).collect()
     });
     let pods = match pods {
         Ok(pods) => pods,
-        Err(reason) => return Recommendation { at, replicas, scaled, measured: Vec::new(), outcome: Err(reason) },
+        Err(reason) => {
+            return Recommendation { at, replicas, last_scale_time, measured: Vec::new(), outcome: Err(reason) };
+        }
     };
-    let (mut measured, mut most, mut failed) = (Vec::new(), None::<Proposal>, None);
-    for metric in &wanted.metrics {
+    let (mut measured, mut highest, mut failed) = (Vec::new(), None::<Proposal>, None);
+    for metric in &spec.metrics {
         match replica_calculator::replicas(metric, &pods, used, replicas, wall) {
             Ok((proposed, mean)) => {
                 measured.push(Some(mean));
-                if most.as_ref().is_none_or(|most| proposed > most.replicas) {
-                    most = Some(Proposal { replicas: proposed, metric: metric.told() });
+                if highest.as_ref().is_none_or(|highest| proposed > highest.replicas) {
+                    highest = Some(Proposal { replicas: proposed, metric: metric.description() });
                 }
             }
             Err(reason) => {
@@ -109,11 +111,11 @@ fn recommend(
             }
         }
     }
-    // What could not be measured may need all the pods there are.
-    let outcome = match (most, failed) {
-        (Some(most), None) => Ok(most),
-        (Some(most), Some(_)) if most.replicas >= replicas => Ok(most),
-        (_, failed) => Err(failed.unwrap_or_else(|| "it names no metric".to_owned())),
+    // Do not scale down if a metric failed, because it might require all current pods.
+    let outcome = match (highest, failed) {
+        (Some(highest), None) => Ok(highest),
+        (Some(highest), Some(_)) if highest.replicas >= replicas => Ok(highest),
+        (_, failed) => Err(failed.unwrap_or_else(|| "no metrics are specified".to_owned())),
     };
-    Recommendation { at, replicas, scaled, measured, outcome }
+    Recommendation { at, replicas, last_scale_time, measured, outcome }
 }

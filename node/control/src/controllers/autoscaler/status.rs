@@ -1,53 +1,54 @@
-//! What an autoscaler's status says, in Kubernetes' words.
+//! Autoscaler status and conditions, with Kubernetes' reasons and messages.
 //!
-//! Invariant: what was measured is written only when it moved by more than a tenth of its target: a deployment that idles writes nothing.
+//! `currentMetrics` is written only when a value moves by more than 10% of its target, so an idle
+//! Deployment causes no writes.
 
 use quorate_objects::{meta::quantity::Quantity, object::Object};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
 use super::{
-    replica_calculator::Mean,
-    spec::{Metric, Target, amount},
+    replica_calculator::AverageUsage,
+    spec::{Metric, Target, parse_amount},
 };
 use crate::object::edit::{Condition, set_condition};
 
-/// Whether it can scale.
+/// The state of the `AbleToScale` condition.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Able<'a> {
-    /// There is nothing to scale, and why.
+pub(super) enum AbleToScale<'a> {
+    /// The target was not found. Holds the message.
     NoTarget(&'a str),
-    /// There is something to scale.
-    Target,
-    /// Nothing holds it back.
+    /// The target exists.
+    TargetFound,
+    /// Stabilisation did not change the recommendation.
     Ready,
-    /// A lower recommendation of late holds.
-    HeldDown,
-    /// A higher recommendation of late holds.
-    HeldUp,
-    /// It did, to so many.
+    /// A lower recent recommendation applies.
+    ScaleUpStabilized,
+    /// A higher recent recommendation applies.
+    ScaleDownStabilized,
+    /// The target was scaled to this count.
     Scaled(i64),
 }
 
-/// Whether it knows how many replicas there should be.
+/// The state of the `ScalingActive` condition.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Active<'a> {
-    /// By this metric.
-    By(&'a str),
-    /// The target is scaled to nothing.
+pub(super) enum ScalingActive<'a> {
+    /// The replica count was computed from this metric.
+    ValidMetric(&'a str),
+    /// The target is scaled to zero.
     Disabled,
-    /// It does not, and why.
+    /// The replica count could not be computed. Holds the cause.
     Unknown(&'a str),
 }
 
-/// What keeps the number of replicas from being as recommended.
+/// The limit that keeps the replica count from following the recommendation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Limited {
-    No,
+pub(super) enum ScalingLimit {
+    WithinRange,
     TooMany,
     TooFew,
-    Rising,
-    Falling,
+    ScaleUpRate,
+    ScaleDownRate,
 }
 
 fn set(autoscaler: &mut Object, kind: &str, status: bool, (reason, message): (&str, &str), wall: Timestamp) {
@@ -55,44 +56,46 @@ fn set(autoscaler: &mut Object, kind: &str, status: bool, (reason, message): (&s
     set_condition(autoscaler, Condition { kind, status, reason, message }, wall);
 }
 
-/// Says whether it can scale.
-pub(super) fn able(autoscaler: &mut Object, able: &Able<'_>, wall: Timestamp) {
+/// Sets the `AbleToScale` condition.
+pub(super) fn set_able_to_scale(autoscaler: &mut Object, able: &AbleToScale<'_>, wall: Timestamp) {
     let message;
-    let said = match able {
-        Able::NoTarget(missing) => {
+    let details = match able {
+        AbleToScale::NoTarget(missing) => {
             message = format!("the HPA controller was unable to get the target's current scale: {missing}");
             ("FailedGetScale", message.as_str())
         }
-        Able::Target => ("SucceededGetScale", "the HPA controller was able to get the target's current scale"),
-        Able::Ready => ("ReadyForNewScale", "recommended size matches current size"),
-        Able::HeldDown => (
+        AbleToScale::TargetFound => {
+            ("SucceededGetScale", "the HPA controller was able to get the target's current scale")
+        }
+        AbleToScale::Ready => ("ReadyForNewScale", "recommended size matches current size"),
+        AbleToScale::ScaleUpStabilized => (
             "ScaleUpStabilized",
             "recent recommendations were lower than current one, applying the lowest recent recommendation",
         ),
-        Able::HeldUp => (
+        AbleToScale::ScaleDownStabilized => (
             "ScaleDownStabilized",
             "recent recommendations were higher than current one, applying the highest recent recommendation",
         ),
-        Able::Scaled(replicas) => {
+        AbleToScale::Scaled(replicas) => {
             message = format!("the HPA controller was able to update the target scale to {replicas}");
             ("SucceededRescale", message.as_str())
         }
     };
-    set(autoscaler, "AbleToScale", !matches!(able, Able::NoTarget(_)), said, wall);
+    set(autoscaler, "AbleToScale", !matches!(able, AbleToScale::NoTarget(_)), details, wall);
 }
 
-/// Says whether it knows how many replicas there should be.
-pub(super) fn active(autoscaler: &mut Object, active: &Active<'_>, wall: Timestamp) {
+/// Sets the `ScalingActive` condition.
+pub(super) fn set_scaling_active(autoscaler: &mut Object, active: &ScalingActive<'_>, wall: Timestamp) {
     let (is_active, reason, message) = match active {
-        Active::By(metric) => {
+        ScalingActive::ValidMetric(metric) => {
             let message = format!("the HPA was able to successfully calculate a replica count from {metric}");
             (true, "ValidMetricFound", message)
         }
-        Active::Disabled => {
+        ScalingActive::Disabled => {
             let message = "scaling is disabled since the replica count of the target is zero".to_owned();
             (false, "ScalingDisabled", message)
         }
-        Active::Unknown(why) => {
+        ScalingActive::Unknown(why) => {
             let message = format!("the HPA was unable to compute the replica count: {why}");
             (false, "FailedGetResourceMetric", message)
         }
@@ -100,29 +103,31 @@ pub(super) fn active(autoscaler: &mut Object, active: &Active<'_>, wall: Timesta
     set(autoscaler, "ScalingActive", is_active, (reason, &message), wall);
 }
 
-/// Says what it is limited by.
-pub(super) fn limited(autoscaler: &mut Object, limited: Limited, wall: Timestamp) {
-    let said = match limited {
-        Limited::No => ("DesiredWithinRange", "the desired count is within the acceptable range"),
-        Limited::TooMany => ("TooManyReplicas", "the desired replica count is more than the maximum replica count"),
-        Limited::TooFew => ("TooFewReplicas", "the desired replica count is less than the minimum replica count"),
-        Limited::Rising => {
+/// Sets the `ScalingLimited` condition.
+pub(super) fn set_scaling_limited(autoscaler: &mut Object, limited: ScalingLimit, wall: Timestamp) {
+    let details = match limited {
+        ScalingLimit::WithinRange => ("DesiredWithinRange", "the desired count is within the acceptable range"),
+        ScalingLimit::TooMany => {
+            ("TooManyReplicas", "the desired replica count is more than the maximum replica count")
+        }
+        ScalingLimit::TooFew => ("TooFewReplicas", "the desired replica count is less than the minimum replica count"),
+        ScalingLimit::ScaleUpRate => {
             ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
         }
-        Limited::Falling => {
+        ScalingLimit::ScaleDownRate => {
             ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate")
         }
     };
-    set(autoscaler, "ScalingLimited", limited != Limited::No, said, wall);
+    set(autoscaler, "ScalingLimited", limited != ScalingLimit::WithinRange, details, wall);
 }
 
-/// Says when it last scaled.
-pub(super) fn scaled(autoscaler: &mut Object, wall: Timestamp) {
+/// Sets `lastScaleTime`.
+pub(super) fn set_last_scale_time(autoscaler: &mut Object, wall: Timestamp) {
     autoscaler.set(&["status", "lastScaleTime"], rfc3339(wall));
 }
 
-/// Says how many replicas there are to be.
-pub(super) fn count(autoscaler: &mut Object, replicas: i64) {
+/// Sets the replica counts and `observedGeneration`.
+pub(super) fn set_replicas(autoscaler: &mut Object, replicas: i64) {
     let generation = autoscaler.generation();
     autoscaler.merge(&json!({"status": {
         "observedGeneration": generation,
@@ -131,27 +136,26 @@ pub(super) fn count(autoscaler: &mut Object, replicas: i64) {
     }}));
 }
 
-/// Says what was measured, if it is something else than before.
-pub(super) fn measured(autoscaler: &mut Object, metrics: &[Metric], measured: &[Option<Mean>]) {
+/// Sets `currentMetrics`, unless every value is within the tolerance of the stored one.
+pub(super) fn set_current_metrics(autoscaler: &mut Object, metrics: &[Metric], measured: &[Option<AverageUsage>]) {
     let before = autoscaler.items(&["status", "currentMetrics"]);
     let known: Vec<_> = metrics.iter().zip(measured).filter_map(|(metric, mean)| Some((metric, (*mean)?))).collect();
     let same = before.len() == known.len()
-        && known
-            .iter()
-            .zip(before)
-            .all(|((metric, mean), told)| told_of(metric, told).is_some_and(|told| mean.is_near(told)));
+        && known.iter().zip(before).all(|((metric, mean), reported)| {
+            reported_value(metric, reported).is_some_and(|reported| mean.is_near(reported))
+        });
     if !same {
-        let told: Vec<Value> = known.iter().map(|(metric, mean)| tell(metric, *mean)).collect();
-        autoscaler.set(&["status", "currentMetrics"], told);
+        let reported: Vec<Value> = known.iter().map(|(metric, mean)| metric_status(metric, *mean)).collect();
+        autoscaler.set(&["status", "currentMetrics"], reported);
     }
 }
 
-fn place(metric: &Metric) -> (&'static str, &'static str) {
+fn source_type(metric: &Metric) -> (&'static str, &'static str) {
     if metric.container.is_some() { ("ContainerResource", "containerResource") } else { ("Resource", "resource") }
 }
 
-fn tell(metric: &Metric, mean: Mean) -> Value {
-    let value = Quantity::of(&metric.resource, mean.value);
+fn metric_status(metric: &Metric, mean: AverageUsage) -> Value {
+    let value = Quantity::from_amount(&metric.resource, mean.value);
     let mut current = json!({"averageValue": value.to_string()});
     if let Target::Utilization(_) = metric.target {
         current["averageUtilization"] = mean.current.into();
@@ -160,19 +164,20 @@ fn tell(metric: &Metric, mean: Mean) -> Value {
     if let Some(container) = &metric.container {
         source["container"] = container.as_str().into();
     }
-    let (kind, field) = place(metric);
+    let (kind, field) = source_type(metric);
     json!({"type": kind, field: source})
 }
 
-/// What was told of a metric before, in the unit of its target; `None` if that was another.
-fn told_of(metric: &Metric, told: &Value) -> Option<i64> {
-    let source = told.get(place(metric).1)?;
+/// Returns the value in a stored metric status, in the unit of the target. Returns `None` if the
+/// status belongs to another metric.
+fn reported_value(metric: &Metric, reported: &Value) -> Option<i64> {
+    let source = reported.get(source_type(metric).1)?;
     let text = |field: &str| source.get(field).and_then(Value::as_str);
     if text("name") != Some(&metric.resource) || text("container") != metric.container.as_deref() {
         return None;
     }
     match metric.target {
         Target::Utilization(_) => source.pointer("/current/averageUtilization")?.as_i64(),
-        Target::Value(_) => amount(&metric.resource, source.pointer("/current/averageValue")?.as_str()?).ok(),
+        Target::Value(_) => parse_amount(&metric.resource, source.pointer("/current/averageValue")?.as_str()?).ok(),
     }
 }

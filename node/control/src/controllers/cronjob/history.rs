@@ -1,30 +1,30 @@
-//! The jobs of a cron job: those at work, and those that are done.
+//! The running and finished Jobs of a CronJob.
 //!
-//! Invariant: only jobs that are done are removed for being too many, the oldest first.
+//! The history limits delete only finished Jobs, oldest first.
 
 use quorate_objects::{object::Object, snapshot::Stored};
 use serde_json::{Value, json};
 
-use super::spec::Wanted;
+use super::spec::Spec;
 use crate::object::pod::is_terminating;
 
-/// The most jobs that one decision removes for being too many.
-const CLEAN_UP: usize = 16;
+/// Maximum number of Jobs that one decision deletes to enforce the history limits.
+const MAX_PRUNED_JOBS: usize = 16;
 
-/// The jobs of one cron job, oldest first.
+/// The Jobs of one CronJob, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct History<'a> {
-    /// At work, and not about to be removed.
-    pub(super) at_work: Vec<&'a Stored>,
+pub(super) struct JobHistory<'a> {
+    /// Jobs that are neither finished nor being deleted.
+    pub(super) running: Vec<&'a Stored>,
     successful: Vec<&'a Stored>,
     failed: Vec<&'a Stored>,
-    /// The one that is made by this decision.
-    pub(super) made: Option<Object>,
+    /// The Job that this decision creates.
+    pub(super) created: Option<Object>,
 }
 
-impl<'a> History<'a> {
-    /// Sorts the jobs of a cron job.
-    pub(super) fn of(jobs: &[&'a Stored]) -> Self {
+impl<'a> JobHistory<'a> {
+    /// Groups the Jobs of a CronJob by state.
+    pub(super) fn new(jobs: &[&'a Stored]) -> Self {
         let mut history = Self::default();
         for &job in jobs.iter().filter(|job| !is_terminating(&job.object)) {
             if job.object.is_true("Complete") {
@@ -32,27 +32,27 @@ impl<'a> History<'a> {
             } else if job.object.is_true("Failed") {
                 history.failed.push(job);
             } else {
-                history.at_work.push(job);
+                history.running.push(job);
             }
         }
-        for list in [&mut history.at_work, &mut history.successful, &mut history.failed] {
+        for list in [&mut history.running, &mut history.successful, &mut history.failed] {
             list.sort_by_key(|job| (job.created, job.key.clone()));
         }
         history
     }
 
-    /// Jobs that are done and beyond those that are kept.
-    pub(super) fn beyond(&self, wanted: &Wanted) -> Vec<&'a Stored> {
-        let beyond = |jobs: &[&'a Stored], kept: usize| jobs[..jobs.len().saturating_sub(kept)].to_vec();
-        let mut jobs = beyond(&self.successful, wanted.successful);
-        jobs.extend(beyond(&self.failed, wanted.failed));
-        jobs.truncate(CLEAN_UP);
+    /// Returns the finished Jobs that exceed the history limits.
+    pub(super) fn over_limit(&self, spec: &Spec) -> Vec<&'a Stored> {
+        let excess = |jobs: &[&'a Stored], limit: usize| jobs[..jobs.len().saturating_sub(limit)].to_vec();
+        let mut jobs = excess(&self.successful, spec.successful);
+        jobs.extend(excess(&self.failed, spec.failed));
+        jobs.truncate(MAX_PRUNED_JOBS);
         jobs
     }
 
-    /// The references of those at work, as `status.active` has them.
+    /// Returns references to the running Jobs, for `status.active`.
     pub(super) fn active(&self, namespace: Option<&str>) -> Vec<Value> {
-        let jobs = self.at_work.iter().map(|job| &job.object).chain(&self.made);
+        let jobs = self.running.iter().map(|job| &job.object).chain(&self.created);
         let reference = |job: &Object| {
             json!({
                 "apiVersion": job.api_version(),
@@ -65,9 +65,9 @@ impl<'a> History<'a> {
         jobs.map(reference).collect()
     }
 
-    /// When a job last succeeded, if that is news.
+    /// Returns the latest completion time, if it is newer than `status.lastSuccessfulTime`.
     pub(super) fn last_success(&self, cron: &Object) -> Option<String> {
-        // Times in RFC 3339 with `Z` and whole seconds sort as texts.
+        // RFC 3339 timestamps in UTC with whole seconds sort lexicographically.
         let last = self.successful.iter().filter_map(|job| job.object.text(&["status", "completionTime"])).max()?;
         let known = cron.text(&["status", "lastSuccessfulTime"]).unwrap_or_default();
         (last > known).then(|| last.to_owned())

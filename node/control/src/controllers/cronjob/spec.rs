@@ -1,6 +1,6 @@
-//! What a cron job asks for, read once, with Kubernetes' defaults.
+//! Parsed CronJob spec, with Kubernetes' defaults.
 //!
-//! Invariant: a schedule or a zone that cannot be read is an error with its reason; nothing is run by a guess.
+//! An invalid schedule or time zone is an error, and no Job is created.
 
 use std::time::Duration;
 
@@ -13,57 +13,57 @@ use serde_json::Value;
 
 use crate::object::edit::{number, time};
 
-/// How far the clocks of two nodes may be apart: less than two runs are.
-const AHEAD: Duration = Duration::from_secs(59);
+/// Tolerated clock skew between nodes. It is less than the minimum interval between two runs.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(59);
 
-/// What to do when a run is due while another is at work.
+/// The behaviour when a run is due while another Job is still running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Policy {
+pub(super) enum ConcurrencyPolicy {
     Allow,
     Forbid,
     Replace,
 }
 
-/// A cron job's spec.
+/// A CronJob's spec.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct Spec {
     pub(super) schedule: Schedule,
-    pub(super) policy: Policy,
+    pub(super) policy: ConcurrencyPolicy,
     pub(super) suspended: bool,
-    /// How late a run may begin.
+    /// Maximum delay of a run (`startingDeadlineSeconds`).
     pub(super) deadline: Option<Duration>,
-    /// How many jobs that succeeded are kept.
+    /// Number of successful Jobs to retain.
     pub(super) successful: usize,
-    /// How many jobs that failed are kept.
+    /// Number of failed Jobs to retain.
     pub(super) failed: usize,
 }
 
-impl Wanted {
-    /// Reads a cron job as it is now.
+impl Spec {
+    /// Parses the spec of a CronJob at time `now`.
     ///
     /// # Errors
-    /// In words, if its schedule cannot be read.
-    pub(super) fn of(cron: &Object, now: Timestamp) -> Result<Self, String> {
+    /// Returns a message if the schedule or time zone is invalid.
+    pub(super) fn parse(cron: &Object, now: Timestamp) -> Result<Self, String> {
         let text = |field: &str| cron.text(&["spec", field]);
         let count = |field: &str, missing: i64| {
             usize::try_from(number(cron, &["spec", field]).unwrap_or(missing)).unwrap_or_default()
         };
         let zone = text("timeZone");
         let schedule = Schedule::parse(text("schedule").unwrap_or_default(), zone).map_err(|error| match error {
-            ScheduleError::Zone => format!("its time zone `{}` {error}", zone.unwrap_or_default()),
-            _ => format!("its schedule {error}"),
+            ScheduleError::Zone => format!("time zone `{}` {error}", zone.unwrap_or_default()),
+            _ => format!("schedule {error}"),
         })?;
         let known = [&["status", "lastScheduleTime"], &["metadata", "creationTimestamp"]].map(|path| time(cron, path));
-        // What is yet to come was written by a clock that was wrong, unless it is only a little ahead.
+        // A timestamp further in the future than the tolerated skew came from a wrong clock.
         let ahead = |known: &Timestamp| Duration::try_from(known.duration_since(now)).unwrap_or_default();
-        let from = known.into_iter().flatten().find(|known| ahead(known) <= AHEAD);
+        let from = known.into_iter().flatten().find(|known| ahead(known) <= MAX_CLOCK_SKEW);
         let deadline = number(cron, &["spec", "startingDeadlineSeconds"]);
         Ok(Self {
-            schedule: schedule.counted_from(from.unwrap_or_default()),
+            schedule: schedule.with_origin(from.unwrap_or_default()),
             policy: match text("concurrencyPolicy") {
-                Some("Forbid") => Policy::Forbid,
-                Some("Replace") => Policy::Replace,
-                _ => Policy::Allow,
+                Some("Forbid") => ConcurrencyPolicy::Forbid,
+                Some("Replace") => ConcurrencyPolicy::Replace,
+                _ => ConcurrencyPolicy::Allow,
             },
             suspended: cron.at(&["spec", "suspend"]).and_then(Value::as_bool) == Some(true),
             deadline: deadline.map(|seconds| Duration::from_secs(seconds.max(0).unsigned_abs())),

@@ -1,36 +1,35 @@
-//! How long a pod that failed is waited for before it is replaced: one second, doubling with each failure up to a quarter of an hour.
+//! Exponential backoff for failed daemon pods, from 1 second to 15 minutes.
 //!
-//! The count goes with the pods: each says how many failed before it on its node. It begins anew with another template, and after a pod
-//! that lasted as long as the longest wait.
-//!
-//! Invariant: the wait depends on what is stored alone, so that a new leader waits as long as the last one would have.
+//! Each pod has an annotation with the number of earlier failures on its node. The count resets
+//! when the template changes, or after a pod has run for the maximum delay. The delay depends only
+//! on stored state, so a leader change does not affect it.
 
 use std::time::Duration;
 
 use quorate_objects::snapshot::Stored;
 use quorate_proto::clock::Timestamp;
 
-use super::{new_pod::FAILURES, node_pods::is_updated, spec::Wanted};
+use super::{new_pod::FAILURES, node_pods::is_updated, spec::Spec};
 use crate::object::{
     edit::time,
-    pod::{ended_at, ended_before},
+    pod::{clamped_finish_time, finished_at},
 };
 
-const FIRST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(15 * 60);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(15 * 60);
 
-/// How many will have failed when this one is replaced, and how long to wait for that.
-pub(super) fn after(failed: &Stored, wanted: &Wanted, wall: Timestamp) -> (u32, Duration) {
-    if !is_updated(&failed.object, wanted) {
+/// Returns the failure count for the replacement of a failed pod, and the remaining delay.
+pub(super) fn after_failure(failed: &Stored, spec: &Spec, wall: Timestamp) -> (u32, Duration) {
+    if !is_updated(&failed.object, spec) {
         return (0, Duration::ZERO);
     }
     let created = time(&failed.object, &["metadata", "creationTimestamp"]).unwrap_or(wall);
-    let ended = ended_at(&failed.object).unwrap_or(created);
+    let ended = finished_at(&failed.object).unwrap_or(created);
     let between = |from: Timestamp, to: Timestamp| Duration::try_from(to.duration_since(from)).unwrap_or_default();
     let before = failed.object.annotation(FAILURES).and_then(|count| count.parse::<u32>().ok()).unwrap_or_default();
-    // How long it lasted, its node's clock knows.
-    let began = time(&failed.object, &["status", "startTime"]).unwrap_or(created);
-    let before = if between(began, ended) >= LONGEST { 0 } else { before };
-    let wait = FIRST.saturating_mul(1_u32.checked_shl(before).unwrap_or(u32::MAX)).min(LONGEST);
-    (before.saturating_add(1), wait.saturating_sub(between(ended_before(&failed.object, wall), wall)))
+    // Both timestamps of the run time come from the node's clock.
+    let started = time(&failed.object, &["status", "startTime"]).unwrap_or(created);
+    let before = if between(started, ended) >= MAX_DELAY { 0 } else { before };
+    let wait = INITIAL_DELAY.saturating_mul(1_u32.checked_shl(before).unwrap_or(u32::MAX)).min(MAX_DELAY);
+    (before.saturating_add(1), wait.saturating_sub(between(clamped_finish_time(&failed.object, wall), wall)))
 }

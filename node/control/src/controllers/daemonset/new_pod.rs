@@ -1,14 +1,14 @@
-//! A daemon pod: its template, for one node.
+//! Construction of daemon pods.
 //!
-//! Invariant: a daemon pod tolerates what would keep it off a node that is in trouble, as in Kubernetes (`AddOrUpdateDaemonPodTolerations`),
-//! so that a node that fails does not have its daemons ended and made again.
+//! As in Kubernetes (`AddOrUpdateDaemonPodTolerations`), a daemon pod tolerates the taints of node
+//! conditions, so its pod is not deleted and recreated when a node is unhealthy.
 
 use quorate_objects::object::Object;
 use serde_json::{Value, json};
 
-use super::spec::Wanted;
+use super::spec::Spec;
 use crate::{
-    decision::Moment,
+    decision::ReconcileContext,
     object::{
         node_affinity::pin,
         taint::{
@@ -19,13 +19,19 @@ use crate::{
     workload::{controller_revision::REVISION, pod_template},
 };
 
-/// How many pods failed on this node before this one, one after the other.
+/// Annotation with the number of consecutive pod failures on the node before this pod.
 pub(super) const FAILURES: &str = "quorate.dev/failed-before";
 
-/// A pod of the set for a node.
-pub(super) fn of(set: &Object, wanted: &Wanted, node: &str, failures: u32, moment: &Moment<'_>) -> Option<Object> {
-    let mut pod = pod_template::pod(set, "", moment)?;
-    pod.set(&["metadata", "labels", REVISION], wanted.revision.as_str());
+/// Builds the set's pod for a node.
+pub(super) fn build(
+    set: &Object,
+    spec: &Spec,
+    node: &str,
+    failures: u32,
+    context: &ReconcileContext<'_>,
+) -> Option<Object> {
+    let mut pod = pod_template::pod(set, "", context)?;
+    pod.set(&["metadata", "labels", REVISION], spec.revision.as_str());
     if failures > 0 {
         pod.set(&["metadata", "annotations", FAILURES], failures.to_string());
     }
@@ -34,7 +40,7 @@ pub(super) fn of(set: &Object, wanted: &Wanted, node: &str, failures: u32, momen
     Some(pod)
 }
 
-/// Adds the tolerations of every daemon pod, in the place of those that say the same for a limited time.
+/// Adds the standard daemon tolerations, replacing time-limited tolerations of the same taints.
 pub(super) fn with_daemon_tolerations(pod: &mut Object) {
     let on_host = pod.at(&["spec", "hostNetwork"]).and_then(Value::as_bool) == Some(true);
     let mut tolerations = pod.items(&["spec", "tolerations"]).to_vec();

@@ -1,18 +1,19 @@
-//! One node as a set sees it: what it is to the set, and which of the set's pods are there.
+//! The pods of a DaemonSet, grouped by node.
 //!
-//! Invariant: a pod is made for a node only if none of the set's pods is there, or all that are have failed.
+//! Invariant: a pod is created for a node only if the set has no pod there, or all its pods there
+//! have failed.
 
 use std::collections::BTreeMap;
 
 use quorate_objects::{object::Object, snapshot::Stored};
 
 use super::{
-    Act, backoff,
-    should_run::{self, Place},
-    spec::Wanted,
+    NodeAction, backoff,
+    should_run::{self, Eligibility},
+    spec::Spec,
 };
 use crate::{
-    decision::{Decision, Moment},
+    decision::{Decision, ReconcileContext},
     object::{
         node_affinity::pinned_to,
         pod::{is_active, is_finished, is_terminating, node_name},
@@ -20,99 +21,106 @@ use crate::{
     workload::controller_revision::REVISION,
 };
 
-/// A node, and the set's pods on it.
+/// A node and the set's pods on it.
 #[derive(Debug)]
-pub(super) struct Site<'a> {
+pub(super) struct NodePods<'a> {
     pub(super) node: &'a str,
-    pub(super) place: Place,
+    pub(super) eligibility: Eligibility,
     /// Oldest first.
     pods: Vec<&'a Stored>,
-    /// Whether a pod is made here by this decision.
-    pub(super) made: bool,
-    /// Uids of the pods that are ended here by this decision.
-    pub(super) ended: Vec<&'a str>,
+    /// Whether this decision creates a pod on the node.
+    pub(super) created: bool,
+    /// UIDs of the pods that this decision deletes.
+    pub(super) deleted: Vec<&'a str>,
 }
 
-/// All nodes that are meant or have pods of the set, by name; and the pods whose node is not there and that nobody can end but us: those
-/// that were pinned to it and not yet bound.
-pub(super) fn all<'a>(
+/// Groups a set's pods by node.
+///
+/// Returns the nodes that are eligible or have pods of the set, sorted by name. Also returns the
+/// unbound pods that are pinned to a deleted node, which no other controller removes.
+pub(super) fn group_by_node<'a>(
     nodes: impl Iterator<Item = &'a Object>,
-    wanted: &Wanted,
+    spec: &Spec,
     pods: &[&'a Stored],
-) -> (Vec<Site<'a>>, Vec<&'a Stored>) {
-    let mut sites: BTreeMap<&str, Site<'a>> = nodes
+) -> (Vec<NodePods<'a>>, Vec<&'a Stored>) {
+    let mut by_node: BTreeMap<&str, NodePods<'a>> = nodes
         .map(|node| {
-            let place = should_run::of(node, wanted);
-            (node.name(), Site { node: node.name(), place, pods: Vec::new(), made: false, ended: Vec::new() })
+            let eligibility = should_run::eligibility(node, spec);
+            (
+                node.name(),
+                NodePods { node: node.name(), eligibility, pods: Vec::new(), created: false, deleted: Vec::new() },
+            )
         })
         .collect();
     let mut strays = Vec::new();
     for pod in pods {
         let bound = node_name(&pod.object);
         let Some(node) = bound.or_else(|| pinned_to(&pod.object)) else { continue };
-        match sites.get_mut(node) {
-            Some(site) => site.pods.push(pod),
+        match by_node.get_mut(node) {
+            Some(entry) => entry.pods.push(pod),
             None if bound.is_none() && !is_terminating(&pod.object) => strays.push(*pod),
             None => {}
         }
     }
-    let mut sites: Vec<_> = sites.into_values().collect();
-    sites.retain(|site| site.place == Place::Runs || !site.pods.is_empty());
-    for site in &mut sites {
-        site.pods.sort_by_key(|pod| (pod.created, pod.key.clone()));
+    let mut by_node: Vec<_> = by_node.into_values().collect();
+    by_node.retain(|entry| entry.eligibility == Eligibility::Run || !entry.pods.is_empty());
+    for entry in &mut by_node {
+        entry.pods.sort_by_key(|pod| (pod.created, pod.key.clone()));
     }
-    (sites, strays)
+    (by_node, strays)
 }
 
-/// Whether a pod is of the present template.
-pub(super) fn is_updated(pod: &Object, wanted: &Wanted) -> bool {
-    pod.label(REVISION) == Some(&wanted.revision)
+/// Returns whether a pod has the current template.
+pub(super) fn is_updated(pod: &Object, spec: &Spec) -> bool {
+    pod.label(REVISION) == Some(&spec.revision)
 }
 
-impl<'a> Site<'a> {
-    /// The pod that counts here: the oldest that neither ended nor is asked to, also by this decision.
+impl<'a> NodePods<'a> {
+    /// Returns the node's oldest pod that has not finished and is not being deleted, including by
+    /// this decision.
     pub(super) fn active(&self) -> Option<&'a Stored> {
-        self.pods.iter().copied().find(|pod| is_active(&pod.object) && !self.is_ended(pod))
+        self.pods.iter().copied().find(|pod| is_active(&pod.object) && !self.is_deleted(pod))
     }
 
-    /// Whether the set has any pod here after this decision, even one that ends.
-    pub(super) fn is_taken(&self) -> bool {
-        self.made || self.pods.iter().any(|pod| node_name(&pod.object).is_some() || !self.is_ended(pod))
+    /// Returns whether the set has any pod on the node after this decision, including a terminating
+    /// one.
+    pub(super) fn has_pod(&self) -> bool {
+        self.created || self.pods.iter().any(|pod| node_name(&pod.object).is_some() || !self.is_deleted(pod))
     }
 
-    fn is_ended(&self, pod: &Stored) -> bool {
-        self.ended.contains(&pod.object.uid())
+    fn is_deleted(&self, pod: &Stored) -> bool {
+        self.deleted.contains(&pod.object.uid())
     }
 
-    /// Makes the pod that is missing here, and ends one that is too many.
-    pub(super) fn keep(
+    /// Plans the creation of a missing pod and the deletion of surplus or failed pods.
+    pub(super) fn plan(
         &self,
-        wanted: &Wanted,
-        may_make: bool,
-        moment: &Moment<'_>,
+        spec: &Spec,
+        may_create: bool,
+        context: &ReconcileContext<'_>,
         decision: &mut Decision,
-    ) -> Act<'a> {
-        let waiting = || self.pods.iter().copied().filter(|pod| !is_terminating(&pod.object));
-        if self.place == Place::Never {
-            let mut pods = waiting();
-            return Act { end: [pods.next(), pods.next()], make: None };
+    ) -> NodeAction<'a> {
+        let remaining = || self.pods.iter().copied().filter(|pod| !is_terminating(&pod.object));
+        if self.eligibility == Eligibility::Never {
+            let mut pods = remaining();
+            return NodeAction { delete: [pods.next(), pods.next()], create: None };
         }
         let active = self.active();
-        // The newest knows how many failed before it.
-        let mut failed = waiting().filter(|pod| is_finished(&pod.object)).rev();
-        let extra = waiting().filter(|pod| is_active(&pod.object)).nth(1);
-        if active.is_some() || self.place == Place::Stays {
-            return Act { end: [failed.next(), extra], make: None };
+        // The newest failed pod has the current failure count.
+        let mut failed = remaining().filter(|pod| is_finished(&pod.object)).rev();
+        let extra = remaining().filter(|pod| is_active(&pod.object)).nth(1);
+        if active.is_some() || self.eligibility == Eligibility::KeepExisting {
+            return NodeAction { delete: [failed.next(), extra], create: None };
         }
         let Some(last) = failed.next() else {
-            return Act { end: [None; 2], make: (self.pods.is_empty() && may_make).then_some(0) };
+            return NodeAction { delete: [None; 2], create: (self.pods.is_empty() && may_create).then_some(0) };
         };
-        let (failures, wait) = backoff::after(last, wanted, moment.wall);
-        let ending = self.pods.iter().any(|pod| is_terminating(&pod.object));
+        let (failures, wait) = backoff::after_failure(last, spec, context.wall);
+        let terminating = self.pods.iter().any(|pod| is_terminating(&pod.object));
         if !wait.is_zero() {
-            decision.wake_at(moment.now + wait);
+            decision.wake_at(context.now + wait);
         }
-        let due = wait.is_zero() && !ending && may_make;
-        Act { end: [due.then_some(last), failed.next()], make: due.then_some(failures) }
+        let due = wait.is_zero() && !terminating && may_create;
+        NodeAction { delete: [due.then_some(last), failed.next()], create: due.then_some(failures) }
     }
 }

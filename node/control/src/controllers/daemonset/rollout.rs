@@ -1,50 +1,51 @@
-//! Which old pods a rolling update ends next (`rollingUpdate` without surge in Kubernetes).
+//! DaemonSet rolling update, without surge.
 //!
-//! Invariant: because of a step, at most `maxUnavailable` of the nodes that should run a pod are without an available one. A pod that is
-//! not available anyway is replaced at once.
+//! Invariant: a step never raises the number of eligible nodes without an available pod above
+//! `maxUnavailable`. An old pod that is already unavailable is replaced immediately.
 
 use std::collections::BTreeMap;
 
 use quorate_objects::snapshot::Stored;
 
 use super::{
-    Act,
-    node_pods::{Site, is_updated},
-    should_run::Place,
-    spec::Wanted,
+    NodeAction,
+    node_pods::{NodePods, is_updated},
+    should_run::Eligibility,
+    spec::Spec,
 };
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::pod::available_in,
 };
 
-/// The old pods to end now, by node; `acts` is what is done on nodes anyway. The pods that take their place are made once they are gone.
-pub(super) fn replaced<'a>(
-    sites: &[Site<'a>],
-    acts: &BTreeMap<&'a str, Act<'a>>,
-    wanted: &Wanted,
+/// Returns the old pods to delete now, by node. `actions` holds the changes that are already
+/// planned. Replacements are created once the old pods have terminated.
+pub(super) fn pods_to_replace<'a>(
+    nodes: &[NodePods<'a>],
+    actions: &BTreeMap<&'a str, NodeAction<'a>>,
+    spec: &Spec,
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) -> Vec<(&'a str, &'a Stored)> {
-    let meant: Vec<&Site<'a>> = sites.iter().filter(|site| site.place == Place::Runs).collect();
-    let Some(most) = wanted.most_unavailable(meant.len()) else { return Vec::new() };
-    let (mut unavailable, mut useless, mut useful) = (0, Vec::new(), Vec::new());
-    for site in meant {
-        let Some(pod) = site.active().filter(|_| !acts.contains_key(site.node)) else {
+    let eligible: Vec<&NodePods<'a>> = nodes.iter().filter(|entry| entry.eligibility == Eligibility::Run).collect();
+    let Some(max_unavailable) = spec.max_unavailable(eligible.len()) else { return Vec::new() };
+    let (mut unavailable, mut old_unavailable, mut old_available) = (0, Vec::new(), Vec::new());
+    for entry in eligible {
+        let Some(pod) = entry.active().filter(|_| !actions.contains_key(entry.node)) else {
             unavailable += 1;
             continue;
         };
-        let wait = available_in(pod, wanted.min_ready, snapshot, moment);
+        let wait = available_in(pod, spec.min_ready, snapshot, context);
         let available = wait.is_some_and(|wait| wait.is_zero());
         unavailable += usize::from(!available);
-        if !is_updated(&pod.object, wanted) {
-            if available { &mut useful } else { &mut useless }.push((site.node, pod));
+        if !is_updated(&pod.object, spec) {
+            if available { &mut old_available } else { &mut old_unavailable }.push((entry.node, pod));
         } else if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
-            decision.wake_at(moment.now + wait);
+            decision.wake_at(context.now + wait);
         }
     }
-    useful.truncate(most.saturating_sub(unavailable));
-    useless.extend(useful);
-    useless
+    old_available.truncate(max_unavailable.saturating_sub(unavailable));
+    old_unavailable.extend(old_available);
+    old_unavailable
 }

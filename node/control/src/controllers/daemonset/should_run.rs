@@ -1,37 +1,37 @@
-//! Whether a node is meant for a set's pods (`NodeShouldRunDaemonPod` in Kubernetes).
+//! Node eligibility for daemon pods (`NodeShouldRunDaemonPod` in Kubernetes).
 //!
-//! Invariant: what would make the scheduler or eviction send the pod away is decided by the same taints and tolerations here, so that a
-//! pod is never made only to be ended.
+//! Uses the same taints and tolerations as the scheduler and taint eviction, so the controller
+//! never creates a pod that they would reject or evict.
 
 use quorate_objects::{k8s::api::core::v1::Taint, object::Object};
 
-use super::spec::Wanted;
+use super::spec::Spec;
 use crate::object::taint::{NO_EXECUTE, NO_SCHEDULE, taints, tolerates};
 
-/// What a node is to a set.
+/// Whether a node should run a set's pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
-    /// It should run a pod.
-    Runs,
-    /// It gets none; one that is there stays, for example while the node is lost.
-    Stays,
-    /// It runs none.
+pub(super) enum Eligibility {
+    /// The node should run a pod.
+    Run,
+    /// No pod is created, but an existing pod stays, for example while the node is unreachable.
+    KeepExisting,
+    /// The node must not run a pod.
     Never,
 }
 
-/// What a node is to a set.
-pub(super) fn of(node: &Object, wanted: &Wanted) -> Place {
-    let named = wanted.node.as_ref().is_none_or(|name| name == node.name());
-    if !named || !wanted.affinity.selects(node) || !wanted.affinity.allows(node) {
-        return Place::Never;
+/// Returns whether a node should run a set's pod.
+pub(super) fn eligibility(node: &Object, spec: &Spec) -> Eligibility {
+    let named = spec.node.as_ref().is_none_or(|name| name == node.name());
+    if !named || !spec.affinity.selects(node) || !spec.affinity.allows(node) {
+        return Eligibility::Never;
     }
-    let tolerated = |taint: &Taint| wanted.tolerations.iter().any(|toleration| tolerates(toleration, taint));
+    let tolerated = |taint: &Taint| spec.tolerations.iter().any(|toleration| tolerates(toleration, taint));
     let forbids = |effect: &str| taints(node).iter().any(|taint| taint.effect == effect && !tolerated(taint));
     if forbids(NO_EXECUTE) {
-        Place::Never
+        Eligibility::Never
     } else if forbids(NO_SCHEDULE) {
-        Place::Stays
+        Eligibility::KeepExisting
     } else {
-        Place::Runs
+        Eligibility::Run
     }
 }

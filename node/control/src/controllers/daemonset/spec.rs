@@ -1,6 +1,7 @@
-//! What a daemon set asks for, read once.
+//! Parsed DaemonSet spec.
 //!
-//! Invariant: the revision of a template is the same in every release: another one would replace every pod that runs.
+//! Invariant: the hash of a template is the same in every release. A different hash would replace
+//! every running pod.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use quorate_objects::{
         api::{apps::v1::RollingUpdateDaemonSet, core::v1::Toleration},
         apimachinery::pkg::util::intstr::IntOrString,
     },
-    meta::int_or_percent::{Rounding, most_unavailable},
+    meta::int_or_percent::{Rounding, max_unavailable},
     object::Object,
 };
 use serde_json::{Value, json};
@@ -17,32 +18,33 @@ use serde_json::{Value, json};
 use super::new_pod::with_daemon_tolerations;
 use crate::object::{
     edit::{number, view},
-    node_affinity::Affinity,
+    node_affinity::NodeAffinity,
     taint::tolerations,
 };
 
-/// A daemon set's spec.
+/// A DaemonSet's spec.
 #[derive(Debug)]
-pub(super) struct Wanted {
-    /// Which nodes it means by their labels and names.
-    pub(super) affinity: Affinity,
-    /// The one node its template names, if it does.
+pub(super) struct Spec {
+    /// The template's node selector and node affinity.
+    pub(super) affinity: NodeAffinity,
+    /// The template's `nodeName`, if set.
     pub(super) node: Option<String>,
-    /// What its pods tolerate.
+    /// The pods' tolerations, including the standard daemon tolerations.
     pub(super) tolerations: Vec<Toleration>,
-    /// How many nodes may be without an available pod while it rolls out; `None`: old pods wait until a user deletes them.
+    /// The `maxUnavailable` of a rolling update, or `None` for the `OnDelete` strategy.
     pub(super) unavailable: Option<IntOrString>,
     pub(super) min_ready: Duration,
-    /// Tells pods of this template, with their present settings, from others: `controller-revision-hash`.
+    /// The `controller-revision-hash` that identifies pods with the current template and
+    /// configuration.
     pub(super) revision: String,
 }
 
-impl Wanted {
-    /// Reads a daemon set.
+impl Spec {
+    /// Parses the spec of a DaemonSet.
     ///
     /// # Errors
-    /// In words, if something in it cannot be read.
-    pub(super) fn of(set: &Object) -> Result<Self, String> {
+    /// Returns a message if the spec is malformed.
+    pub(super) fn parse(set: &Object) -> Result<Self, String> {
         let template = set.at(&["spec", "template"]).cloned().unwrap_or_else(|| json!({}));
         let pod = Object::from_value(json!({
             "apiVersion": "v1",
@@ -50,12 +52,12 @@ impl Wanted {
             "metadata": {"name": set.name()},
             "spec": template.get("spec"),
         }))
-        .map_err(|error| format!("its template cannot be read: {error}"))?;
+        .map_err(|error| format!("failed to parse pod template: {error}"))?;
         let mut tolerant = pod.clone();
         with_daemon_tolerations(&mut tolerant);
         let min_ready = number(set, &["spec", "minReadySeconds"]).unwrap_or_default().max(0);
         Ok(Self {
-            affinity: Affinity::of(&pod)?,
+            affinity: NodeAffinity::from_pod(&pod)?,
             node: pod.text(&["spec", "nodeName"]).filter(|node| !node.is_empty()).map(str::to_owned),
             tolerations: tolerations(&tolerant),
             unavailable: unavailable(set)?,
@@ -64,10 +66,10 @@ impl Wanted {
         })
     }
 
-    /// How many of so many nodes may be without an available pod while it rolls out. Percentages are rounded up, and there is always one,
-    /// as in Kubernetes: otherwise nothing could ever be replaced.
-    pub(super) fn most_unavailable(&self, nodes: usize) -> Option<usize> {
-        Some(most_unavailable(self.unavailable.as_ref()?, nodes, Rounding::Up))
+    /// Resolves `maxUnavailable` for the given number of nodes. As in Kubernetes, percentages round
+    /// up, and the minimum is one so that an update can make progress.
+    pub(super) fn max_unavailable(&self, nodes: usize) -> Option<usize> {
+        Some(max_unavailable(self.unavailable.as_ref()?, nodes, Rounding::Up))
     }
 }
 
@@ -76,11 +78,12 @@ fn unavailable(set: &Object) -> Result<Option<IntOrString>, String> {
         return Ok(None);
     }
     let rolling: Option<RollingUpdateDaemonSet> = view(set, &["spec", "updateStrategy", "rollingUpdate"])
-        .map_err(|error| format!("its update strategy cannot be read: {error}"))?;
+        .map_err(|error| format!("failed to parse update strategy: {error}"))?;
     Ok(Some(rolling.unwrap_or_default().max_unavailable.unwrap_or(IntOrString::Int(1))))
 }
 
-/// The revision of a template: FNV-1a, 64 bits, over its canonical JSON, in the letters that Kubernetes uses for names.
+/// Hashes a template with 64-bit FNV-1a over its canonical JSON, encoded in Kubernetes' name
+/// alphabet.
 fn revision(template: &Value) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let hash = template
@@ -95,16 +98,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_revision_of_a_template_is_the_same_in_every_release() {
+    fn template_hash_is_stable_across_releases() {
         let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": "web:1"}]}});
         assert_eq!(revision(&template), "56bd9dc79f87644bd4d8");
     }
 
     #[test]
-    fn percentages_of_nodes_are_rounded_up_and_one_may_always_be_replaced() {
+    fn max_unavailable_rounds_up_and_is_at_least_one() {
         let most = |strategy: Value, nodes: usize| {
             let set = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "web"}, "spec": {"updateStrategy": strategy}});
-            Wanted::of(&Object::from_value(set).unwrap()).unwrap().most_unavailable(nodes)
+            Spec::parse(&Object::from_value(set).unwrap()).unwrap().max_unavailable(nodes)
         };
         let rolling = |value: Value| json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": value}});
         assert_eq!(most(json!({}), 10), Some(1));

@@ -1,22 +1,23 @@
-//! What a daemon set says of itself: on how many nodes it should be, and is.
+//! DaemonSet status.
 //!
-//! Invariant: words and meaning are Kubernetes', which `kubectl rollout status` waits for; the counts are those after the decision they
-//! are written with, so that it is not followed by another that only counts.
+//! The fields have Kubernetes' meaning, which `kubectl rollout status` depends on. The counts
+//! include the effects of the decision that writes them, so no second write is needed to update
+//! them.
 
 use quorate_objects::object::Object;
 use serde_json::json;
 
 use super::{
-    node_pods::{Site, is_updated},
-    should_run::Place,
-    spec::Wanted,
+    node_pods::{NodePods, is_updated},
+    should_run::Eligibility,
+    spec::Spec,
 };
 use crate::{
-    decision::{Decision, Moment, Snapshot},
+    decision::{Decision, ReconcileContext, Snapshot},
     object::pod::{available_in, is_ready},
 };
 
-/// The nodes of a daemon set, counted.
+/// The node counts of a DaemonSet.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counts {
     desired: usize,
@@ -28,47 +29,49 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// Counts nodes as they are after the decision.
-    pub(super) fn of(
-        sites: &[Site<'_>],
-        wanted: &Wanted,
+    /// Counts the nodes as they will be after the decision.
+    pub(super) fn new(
+        nodes: &[NodePods<'_>],
+        spec: &Spec,
         snapshot: &Snapshot<'_>,
-        moment: &Moment<'_>,
+        context: &ReconcileContext<'_>,
         decision: &mut Decision,
     ) -> Self {
         let mut counts = Self::default();
-        for site in sites {
-            if site.place != Place::Runs {
-                counts.misscheduled += usize::from(site.is_taken());
+        for entry in nodes {
+            if entry.eligibility != Eligibility::Run {
+                counts.misscheduled += usize::from(entry.has_pod());
                 continue;
             }
             counts.desired += 1;
-            counts.current += usize::from(site.is_taken());
-            counts.updated += usize::from(site.made);
-            let Some(pod) = site.active() else { continue };
+            counts.current += usize::from(entry.has_pod());
+            counts.updated += usize::from(entry.created);
+            let Some(pod) = entry.active() else { continue };
             counts.ready += usize::from(is_ready(&pod.object));
-            counts.updated += usize::from(is_updated(&pod.object, wanted));
-            match available_in(pod, wanted.min_ready, snapshot, moment) {
+            counts.updated += usize::from(is_updated(&pod.object, spec));
+            match available_in(pod, spec.min_ready, snapshot, context) {
                 Some(wait) if wait.is_zero() => counts.available += 1,
-                Some(wait) => decision.wake_at(moment.now + wait),
+                Some(wait) => decision.wake_at(context.now + wait),
                 None => {}
             }
         }
         counts
     }
 
-    /// What is still to come, in words; `None` if nothing is.
-    pub(super) fn lacking(&self) -> Option<String> {
+    /// Describes why the set has not converged, or returns `None` if it has.
+    pub(super) fn pending_reason(&self) -> Option<String> {
         let Self { desired, updated, available, misscheduled, .. } = *self;
         if updated < desired || available < desired {
-            return Some(format!("{updated} of {desired} nodes have its present pod, {available} an available one"));
+            return Some(format!(
+                "{updated} of {desired} nodes have an updated pod, {available} have an available pod"
+            ));
         }
-        (misscheduled > 0).then(|| format!("{misscheduled} nodes have a pod of it that they are not meant for"))
+        (misscheduled > 0).then(|| format!("{misscheduled} nodes have a misscheduled pod"))
     }
 }
 
-/// The set with its status.
-pub(super) fn with(set: &Object, counts: &Counts) -> Object {
+/// Returns the set with its status updated.
+pub(super) fn updated(set: &Object, counts: &Counts) -> Object {
     let mut changed = set.clone();
     changed.merge(&json!({"status": {
         "desiredNumberScheduled": counts.desired,

@@ -1,6 +1,6 @@
-//! One of a deployment's replica sets: as it is, as it should be, and what its pods do.
+//! The stored state, planned state and pod counts of a Deployment's ReplicaSet.
 //!
-//! Invariant: `before` is what the transaction compares; only `after` is changed.
+//! The transaction compares `before`. Only `after` is modified.
 
 use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 
@@ -8,38 +8,38 @@ use quorate_objects::{
     object::Object,
     pod::is_lost,
     snapshot::Stored,
-    workload::rollout::{MOST, WISHES},
+    workload::rollout::{MAX_REPLICAS, ROLLOUT_OPTIONS},
 };
 use quorate_proto::kv::txn::Revision;
 
-use super::rollout::Size;
+use super::rollout::SetSize;
 use crate::{
-    decision::{Moment, Snapshot},
+    decision::{ReconcileContext, Snapshot},
     object::{
         edit::{number, set_spec},
         pod::{available_in, is_active, is_finished, is_ready},
     },
 };
 
-/// A replica set.
+/// A ReplicaSet during a reconcile.
 #[derive(Debug)]
-pub(super) struct Set<'a> {
+pub(super) struct SetState<'a> {
     pub(super) before: &'a Stored,
     pub(super) after: Cow<'a, Object>,
-    pub(super) size: Size,
+    pub(super) size: SetSize,
     pub(super) ready: i64,
-    /// Pods that have not ended, whether asked to or not.
+    /// Number of unfinished pods, including terminating ones.
     pub(super) alive: usize,
-    /// Those of them whose nodes are not heard.
+    /// Number of unfinished pods on unreachable nodes.
     pub(super) lost: usize,
 }
 
-impl<'a> Set<'a> {
-    pub(super) fn of(
+impl<'a> SetState<'a> {
+    pub(super) fn new(
         set: &'a Stored,
         pods: &BTreeMap<&str, Vec<&Stored>>,
         snapshot: &Snapshot<'_>,
-        moment: &Moment<'_>,
+        context: &ReconcileContext<'_>,
     ) -> Self {
         let object = &set.object;
         let pods = pods.get(object.uid()).map_or(&[][..], Vec::as_slice);
@@ -49,11 +49,11 @@ impl<'a> Set<'a> {
         let count = |counts: &dyn Fn(&Stored) -> bool| {
             i64::try_from(active.iter().filter(|pod| counts(pod)).count()).unwrap_or(i64::MAX)
         };
-        let size = Size {
-            asked: asked(object),
+        let size = SetSize {
+            replicas: spec_replicas(object),
             active: count(&|_| true),
-            available: count(&|pod| available_in(pod, min_ready, snapshot, moment).is_some_and(|wait| wait.is_zero())),
-            most: object.annotation(MOST).and_then(|most| most.parse().ok()),
+            available: count(&|pod| available_in(pod, min_ready, snapshot, context).is_some_and(|wait| wait.is_zero())),
+            max_total: object.annotation(MAX_REPLICAS).and_then(|most| most.parse().ok()),
         };
         let alive = pods.iter().filter(|pod| !is_finished(&pod.object));
         let lost = alive.clone().filter(|pod| is_lost(&pod.object)).count();
@@ -65,36 +65,37 @@ impl<'a> Set<'a> {
         self.before.created
     }
 
-    /// Whether it neither has pods nor is to have any.
+    /// Returns whether the set has no pods and requests none.
     pub(super) const fn is_empty(&self) -> bool {
-        self.size.asked == 0 && self.alive == 0
+        self.size.replicas == 0 && self.alive == 0
     }
 
     pub(super) fn resize(&mut self, replicas: i64) {
-        if replicas != self.size.asked {
+        if replicas != self.size.replicas {
             set_spec(self.after.to_mut(), "replicas", replicas);
         }
     }
 }
 
-/// How many replicas a set is to have.
-pub(super) fn asked(set: &Object) -> i64 {
+/// Returns a set's `spec.replicas`.
+pub(super) fn spec_replicas(set: &Object) -> i64 {
     number(set, &["spec", "replicas"]).unwrap_or(1).max(0)
 }
 
-/// Sets an annotation, if it says something else.
+/// Sets an annotation if its value differs.
 pub(super) fn annotate(object: &mut Cow<'_, Object>, annotation: &str, value: &str) {
     if object.annotation(annotation) != Some(value) {
         object.to_mut().set(&["metadata", "annotations", annotation], value);
     }
 }
 
-/// Has a set say what is asked of its deployment, and nothing that no longer is.
-pub(super) fn copy_wishes(set: &mut Cow<'_, Object>, deployment: &Object) {
-    for wish in WISHES {
-        match deployment.annotation(wish) {
-            Some(value) => annotate(set, wish, value),
-            None if set.annotation(wish).is_some() => set.to_mut().unset(&["metadata", "annotations", wish]),
+/// Mirrors the Deployment's opt-in annotations to a set, removing those that the Deployment no
+/// longer has.
+pub(super) fn copy_opt_in_annotations(set: &mut Cow<'_, Object>, deployment: &Object) {
+    for key in ROLLOUT_OPTIONS {
+        match deployment.annotation(key) {
+            Some(value) => annotate(set, key, value),
+            None if set.annotation(key).is_some() => set.to_mut().unset(&["metadata", "annotations", key]),
             None => {}
         }
     }

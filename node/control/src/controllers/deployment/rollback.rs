@@ -1,10 +1,11 @@
-//! When a deployment runs its last good revision again, by itself: if its user asked for that, and a rollout got nowhere until its deadline.
+//! Automatic rollback of Deployments.
 //!
-//! The pod template stays as its user wrote it, and so does the condition that says what failed. What runs is the replica set of the
-//! newest revision that was once rolled out completely, until the template changes.
+//! Applies to a Deployment that opts in and whose rollout exceeds its progress deadline. The pod
+//! template and the failure condition are left unchanged. The ReplicaSet of the newest fully rolled
+//! out revision runs until the template changes.
 //!
-//! Invariant: a template that failed is not tried again by itself, also when its manifest is applied again or the good revision fails too.
-//! A revision that was rolled out completely has not failed, whatever becomes of its pods.
+//! Invariant: a failed template is not retried automatically, even if its manifest is reapplied or
+//! the good revision fails too. A revision that was once fully rolled out never counts as failed.
 
 use std::borrow::Cow;
 
@@ -14,26 +15,37 @@ use quorate_objects::{
 };
 use quorate_proto::clock::Timestamp;
 
-use super::{replica_set::Set, status::DEADLINE_EXCEEDED};
-use crate::object::edit::{Condition, of_condition, set_condition, unset_condition};
+use super::{replica_set::SetState, status::DEADLINE_EXCEEDED};
+use crate::object::edit::{Condition, condition_field, set_condition, unset_condition};
 
-/// Which of the other sets runs instead of the one that is `wanted`. While the deployment is paused that does not begin, and goes on if it had.
-pub(super) fn instead(deployment: &Object, paused: bool, wanted: &Set<'_>, others: &[Set<'_>]) -> Option<usize> {
-    let asked = deployment.annotation(AUTO_ROLLBACK) == Some("true");
-    let wanted = &wanted.before.object;
-    let is_good = || wanted.annotation(ROLLED_OUT).is_some_and(|good| wanted.annotation(REVISION) == Some(good));
-    // After a pause, pods that are missed count as a rollout that makes no progress.
+/// Returns the index in `others` of the set to run instead of `current`. A rollback does not start
+/// while the Deployment is paused, but one that has started continues.
+pub(super) fn fallback_set(
+    deployment: &Object,
+    paused: bool,
+    current: &SetState<'_>,
+    others: &[SetState<'_>],
+) -> Option<usize> {
+    let enabled = deployment.annotation(AUTO_ROLLBACK) == Some("true");
+    let current = &current.before.object;
+    let is_good = || current.annotation(ROLLED_OUT).is_some_and(|good| current.annotation(REVISION) == Some(good));
+    // After a pause, missing pods can make a completed rollout appear to be stalled.
     let fails =
-        || !paused && of_condition(deployment, "Progressing", "reason") == Some(DEADLINE_EXCEEDED) && !is_good();
-    if !asked || !deployment.is_true(ROLLED_BACK) && !fails() {
+        || !paused && condition_field(deployment, "Progressing", "reason") == Some(DEADLINE_EXCEEDED) && !is_good();
+    if !enabled || !deployment.is_true(ROLLED_BACK) && !fails() {
         return None;
     }
     let good = others.iter().enumerate().filter(|(_, set)| set.before.object.annotation(ROLLED_OUT).is_some());
-    good.max_by_key(|(_, set)| revision(&set.before.object)).map(|(place, _)| place)
+    good.max_by_key(|(_, set)| revision(&set.before.object)).map(|(index, _)| index)
 }
 
-/// Says in the deployment that it runs `good` instead of what it asks for, or that it does not; returns what it says.
-pub(super) fn tell(deployment: &mut Cow<'_, Object>, good: Option<&Set<'_>>, wall: Timestamp) -> Option<String> {
+/// Sets the rollback condition if `good` is running instead of the template, and clears it
+/// otherwise. Returns the condition's message.
+pub(super) fn update_condition(
+    deployment: &mut Cow<'_, Object>,
+    good: Option<&SetState<'_>>,
+    wall: Timestamp,
+) -> Option<String> {
     let Some(good) = good else {
         if deployment.condition(ROLLED_BACK).is_some() {
             unset_condition(deployment.to_mut(), ROLLED_BACK);
@@ -42,7 +54,8 @@ pub(super) fn tell(deployment: &mut Cow<'_, Object>, good: Option<&Set<'_>>, wal
     };
     let [failed, good] = [&**deployment, &good.before.object].map(|object| revision(object).unwrap_or_default());
     let message = format!(
-        "Revision {failed} made no progress before its deadline: revision {good} runs again until the pod template changes."
+        "Revision {failed} exceeded its progress deadline: rolled back to revision {good} until the pod template \
+         changes."
     );
     let condition = Condition { kind: ROLLED_BACK, status: "True", reason: DEADLINE_EXCEEDED, message: &message };
     set_condition(deployment.to_mut(), condition, wall);

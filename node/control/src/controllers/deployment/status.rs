@@ -1,7 +1,7 @@
-//! What a deployment says of itself: its counts, whether it is available, whether it makes progress.
+//! Deployment status: replica counts and the `Available` and `Progressing` conditions.
 //!
-//! Invariant: words and conditions are those of Kubernetes, which `kubectl rollout status` waits for. Nothing changes while nothing moves,
-//! except that a rollout without progress is said to have failed once its deadline is over.
+//! Conditions and messages match Kubernetes', which `kubectl rollout status` depends on. The status
+//! of an idle Deployment changes only when a stalled rollout exceeds its progress deadline.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use quorate_objects::object::Object;
 use quorate_proto::clock::Timestamp;
 use serde_json::json;
 
-use super::spec::Wanted;
+use super::spec::Spec;
 use crate::{
-    controllers::replicaset::FAILURE,
-    decision::{Decision, Moment, Snapshot},
-    object::edit::{Condition, number, of_condition, set_condition, touch_condition, unset_condition},
+    controllers::replicaset::REPLICA_FAILURE,
+    decision::{Decision, ReconcileContext, Snapshot},
+    object::edit::{Condition, condition_field, number, set_condition, touch_condition, unset_condition},
 };
 
-/// Why a rollout is said to have failed.
+/// The `Progressing` reason of a failed rollout.
 pub(super) const DEADLINE_EXCEEDED: &str = "ProgressDeadlineExceeded";
 
-/// The pods of a deployment, counted.
+/// The pod counts of a Deployment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Counts {
     pub(super) replicas: i64,
@@ -29,7 +29,7 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    fn of(deployment: &Object) -> Self {
+    fn from_status(deployment: &Object) -> Self {
         let count = |field: &str| number(deployment, &["status", field]).unwrap_or_default();
         Self {
             replicas: count("replicas"),
@@ -43,7 +43,7 @@ impl Counts {
         self.replicas - self.updated
     }
 
-    /// Whether the rollout is done.
+    /// Returns whether the rollout is complete.
     pub(super) const fn complete(&self, desired: i64) -> bool {
         self.updated == desired && self.replicas == desired && self.available == desired
     }
@@ -56,33 +56,33 @@ impl Counts {
     }
 }
 
-/// The set that is being rolled out.
+/// The state of the set that is being rolled out.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Target<'a> {
-    /// It is made by this decision.
-    Made(&'a str),
-    /// It was there already, and is wanted again.
-    Returned(&'a str),
-    /// It is there.
+pub(super) enum RolloutTarget<'a> {
+    /// This decision creates the set.
+    Created(&'a str),
+    /// An earlier set matches the template again.
+    Reused(&'a str),
+    /// The set exists.
     Found(&'a str),
-    /// It has failed, and another one runs instead.
-    GivenUp,
-    /// It cannot be made, and why.
-    Refused(&'a str),
-    /// It will be made once the rollout may go on.
+    /// The set has failed, and an earlier one runs instead.
+    RolledBack,
+    /// The set cannot be created. Holds the cause.
+    CreateFailed(&'a str),
+    /// The set will be created when the rollout can proceed.
     Missing,
 }
 
-/// Writes the status into the deployment.
+/// Updates the Deployment's status.
 pub(super) fn write(
     deployment: &mut Object,
-    wanted: &Wanted,
+    spec: &Spec,
     counts: &Counts,
-    target: Target<'_>,
-    moment: &Moment<'_>,
+    target: RolloutTarget<'_>,
+    context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) {
-    let before = Counts::of(deployment);
+    let before = Counts::from_status(deployment);
     let generation = deployment.generation();
     deployment.merge(&json!({"status": {
         "observedGeneration": generation,
@@ -90,112 +90,121 @@ pub(super) fn write(
         "updatedReplicas": counts.updated,
         "readyReplicas": counts.ready,
         "availableReplicas": counts.available,
-        "unavailableReplicas": (counts.replicas.max(wanted.bounds.desired) - counts.available).max(0),
+        "unavailableReplicas": (counts.replicas.max(spec.bounds.desired) - counts.available).max(0),
     }}));
-    let available = if counts.available >= wanted.least {
+    let available = if counts.available >= spec.min_available {
         ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
     } else {
         ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
     };
     let (status, reason, message) = available;
-    let changed = set_condition(deployment, Condition { kind: "Available", status, reason, message }, moment.wall);
+    let changed = set_condition(deployment, Condition { kind: "Available", status, reason, message }, context.wall);
     if changed {
-        touch_condition(deployment, "Available", "lastUpdateTime", moment.wall);
+        touch_condition(deployment, "Available", "lastUpdateTime", context.wall);
     }
-    progress(deployment, wanted, counts, &before, target, moment, decision);
+    progress(deployment, spec, counts, &before, target, context, decision);
 }
 
-/// Counts the time without progress from when this leader began, if all machines were off before: a rollout does not fail the moment that they are
-/// back, nor when their clocks are set.
-pub(super) fn count_anew(deployment: &mut Object, snapshot: &Snapshot<'_>, moment: &Moment<'_>) {
-    let reason = of_condition(deployment, "Progressing", "reason").unwrap_or_default();
-    let Some(began) = snapshot.all_began(moment).filter(|_| is_under_way(reason) && reason != DEADLINE_EXCEEDED) else {
+/// Restarts the progress deadline from the leader's start after a cold start of the cluster.
+/// Otherwise downtime or a clock adjustment would fail the rollout immediately.
+pub(super) fn reset_deadline_after_cold_start(
+    deployment: &mut Object,
+    snapshot: &Snapshot<'_>,
+    context: &ReconcileContext<'_>,
+) {
+    let reason = condition_field(deployment, "Progressing", "reason").unwrap_or_default();
+    let Some(began) =
+        snapshot.cold_start_time(context).filter(|_| is_in_progress(reason) && reason != DEADLINE_EXCEEDED)
+    else {
         return;
     };
-    // It has whole seconds, and two clocks are not read at once.
+    // Allow slack, because the timestamp has whole seconds and the two clocks are not read at the
+    // same instant.
     let earliest = began.checked_sub(Duration::from_secs(2)).unwrap_or(began);
     if last_progress(deployment).is_some_and(|last| last < earliest) {
         touch_condition(deployment, "Progressing", "lastUpdateTime", began);
     }
 }
 
-/// Says of the deployment what the first of its sets says that cannot make its pods.
+/// Copies the `ReplicaFailure` condition from the first set that has one.
 pub(super) fn copy_failure<'a>(
     deployment: &mut Object,
     mut sets: impl Iterator<Item = &'a Object>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
 ) {
-    if let Some(set) = sets.find(|set| set.condition(FAILURE).is_some()) {
-        let said = |field: &str| of_condition(set, FAILURE, field).unwrap_or_default();
-        let (status, reason, message) = (said("status"), said("reason"), said("message"));
-        if set_condition(deployment, Condition { kind: FAILURE, status, reason, message }, moment.wall) {
-            touch_condition(deployment, FAILURE, "lastUpdateTime", moment.wall);
+    if let Some(set) = sets.find(|set| set.condition(REPLICA_FAILURE).is_some()) {
+        let get = |field: &str| condition_field(set, REPLICA_FAILURE, field).unwrap_or_default();
+        let (status, reason, message) = (get("status"), get("reason"), get("message"));
+        if set_condition(deployment, Condition { kind: REPLICA_FAILURE, status, reason, message }, context.wall) {
+            touch_condition(deployment, REPLICA_FAILURE, "lastUpdateTime", context.wall);
         }
     } else {
-        unset_condition(deployment, FAILURE);
+        unset_condition(deployment, REPLICA_FAILURE);
     }
 }
 
 fn progress(
     deployment: &mut Object,
-    wanted: &Wanted,
+    spec: &Spec,
     counts: &Counts,
     before: &Counts,
-    target: Target<'_>,
-    moment: &Moment<'_>,
+    target: RolloutTarget<'_>,
+    context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) {
-    let reason_before = of_condition(deployment, "Progressing", "reason").unwrap_or_default();
+    let reason_before = condition_field(deployment, "Progressing", "reason").unwrap_or_default();
     let set = |name: &str, words: &str| format!("ReplicaSet \"{name}\" {words}");
     let timed_out = || format!("Deployment \"{}\" has timed out progressing.", deployment.name());
     let progressed = counts.progressed_since(before);
     let (status, reason, message) = match target {
-        _ if wanted.paused => ("Unknown", "DeploymentPaused", "Deployment is paused".to_owned()),
-        Target::GivenUp if reason_before == DEADLINE_EXCEEDED => return,
-        Target::GivenUp => ("False", DEADLINE_EXCEEDED, timed_out()),
-        Target::Refused(why) => ("False", "ReplicaSetCreateError", format!("Failed to create new replica set: {why}")),
-        Target::Made(name) => ("True", "NewReplicaSetCreated", format!("Created new replica set \"{name}\"")),
-        Target::Returned(name) => ("True", "FoundNewReplicaSet", format!("Found new replica set \"{name}\"")),
+        _ if spec.paused => ("Unknown", "DeploymentPaused", "Deployment is paused".to_owned()),
+        RolloutTarget::RolledBack if reason_before == DEADLINE_EXCEEDED => return,
+        RolloutTarget::RolledBack => ("False", DEADLINE_EXCEEDED, timed_out()),
+        RolloutTarget::CreateFailed(why) => {
+            ("False", "ReplicaSetCreateError", format!("Failed to create new replica set: {why}"))
+        }
+        RolloutTarget::Created(name) => ("True", "NewReplicaSetCreated", format!("Created new replica set \"{name}\"")),
+        RolloutTarget::Reused(name) => ("True", "FoundNewReplicaSet", format!("Found new replica set \"{name}\"")),
         // Once rolled out, a pod that fails does not make it a rollout again.
-        Target::Found(_) if reason_before == "NewReplicaSetAvailable" && counts.old() == 0 => return,
-        Target::Found(name) if counts.complete(wanted.bounds.desired) => {
+        RolloutTarget::Found(_) if reason_before == "NewReplicaSetAvailable" && counts.old() == 0 => return,
+        RolloutTarget::Found(name) if counts.complete(spec.bounds.desired) => {
             ("True", "NewReplicaSetAvailable", set(name, "has successfully progressed."))
         }
-        Target::Found(name) if progressed || !is_under_way(reason_before) => {
+        RolloutTarget::Found(name) if progressed || !is_in_progress(reason_before) => {
             ("True", "ReplicaSetUpdated", set(name, "is progressing."))
         }
-        Target::Missing if progressed || !is_under_way(reason_before) => {
+        RolloutTarget::Missing if progressed || !is_in_progress(reason_before) => {
             ("True", "ReplicaSetUpdated", "Old replica sets are being scaled down.".to_owned())
         }
-        Target::Found(_) | Target::Missing if reason_before == DEADLINE_EXCEEDED => return,
-        Target::Found(_) | Target::Missing => {
+        RolloutTarget::Found(_) | RolloutTarget::Missing if reason_before == DEADLINE_EXCEEDED => return,
+        RolloutTarget::Found(_) | RolloutTarget::Missing => {
             let lasted = last_progress(deployment)
-                .map(|since| Duration::try_from(moment.wall.duration_since(since)).unwrap_or_default());
-            let left = wanted.deadline.saturating_sub(lasted.unwrap_or_default());
+                .map(|since| Duration::try_from(context.wall.duration_since(since)).unwrap_or_default());
+            let left = spec.deadline.saturating_sub(lasted.unwrap_or_default());
             if !left.is_zero() {
-                decision.wake_at(moment.now + left);
+                decision.wake_at(context.now + left);
                 return;
             }
             let message = match target {
-                Target::Found(name) => set(name, "has timed out progressing."),
+                RolloutTarget::Found(name) => set(name, "has timed out progressing."),
                 _ => timed_out(),
             };
             ("False", DEADLINE_EXCEEDED, message)
         }
     };
     let condition = Condition { kind: "Progressing", status, reason, message: &message };
-    if set_condition(deployment, condition, moment.wall) || progressed {
-        touch_condition(deployment, "Progressing", "lastUpdateTime", moment.wall);
+    if set_condition(deployment, condition, context.wall) || progressed {
+        touch_condition(deployment, "Progressing", "lastUpdateTime", context.wall);
     }
     if !matches!(reason, "NewReplicaSetAvailable" | "DeploymentPaused" | DEADLINE_EXCEEDED) {
-        decision.wake_at(moment.now + wanted.deadline);
+        decision.wake_at(context.now + spec.deadline);
     }
 }
 
 fn last_progress(deployment: &Object) -> Option<Timestamp> {
-    of_condition(deployment, "Progressing", "lastUpdateTime")?.parse().ok()
+    condition_field(deployment, "Progressing", "lastUpdateTime")?.parse().ok()
 }
 
-fn is_under_way(reason: &str) -> bool {
+fn is_in_progress(reason: &str) -> bool {
     matches!(reason, "NewReplicaSetCreated" | "FoundNewReplicaSet" | "ReplicaSetUpdated" | DEADLINE_EXCEEDED)
 }

@@ -1,7 +1,7 @@
-//! The replicaset of a pod template: how it is named, made and found again.
+//! Naming, creation and lookup of the ReplicaSet for a pod template.
 //!
-//! Invariant: a set is found by what its template says, never by its name: the hash only tells names apart, so that another way of hashing does
-//! not restart what runs. Of several that say the same, the newest runs, and goes on.
+//! A set is matched by its template, never by its name. The hash only makes names unique, so a
+//! change of the hash function restarts no pods. If several sets match, the newest is used.
 
 use quorate_objects::{
     kinds::REPLICASETS,
@@ -12,38 +12,44 @@ use quorate_objects::{
 use quorate_proto::clock::rfc3339;
 use serde_json::{Value, json};
 
-use super::spec::Wanted;
+use super::spec::Spec;
 use crate::{
-    decision::Moment,
+    decision::ReconcileContext,
     workload::{owner_index::controlled_by, pod_template::free_hash},
 };
 
-/// Whether a set has this template.
-pub(super) fn is_of(set: &Object, template: &Value) -> bool {
+/// Returns whether a set has this template.
+pub(super) fn has_template(set: &Object, template: &Value) -> bool {
     set.at(&["spec", "template"]).is_some_and(|own| is_same_template(own, template))
 }
 
-/// A new set for the deployment's template, without replicas yet; `None` if every name it could have is taken.
-pub(super) fn new_set(objects: &Snapshot, deployment: &Stored, wanted: &Wanted, moment: &Moment<'_>) -> Option<Object> {
+/// Builds a set with zero replicas for the Deployment's template. Returns `None` if all candidate
+/// names are taken.
+pub(super) fn new_set(
+    objects: &Snapshot,
+    deployment: &Stored,
+    spec: &Spec,
+    context: &ReconcileContext<'_>,
+) -> Option<Object> {
     let owner = &deployment.object;
-    let hash = free_hash(objects, &REPLICASETS, owner, &wanted.template)?;
+    let hash = free_hash(objects, &REPLICASETS, owner, &spec.template)?;
     let mut set = Object::from_value(json!({
         "apiVersion": REPLICASETS.api_version(),
         "kind": REPLICASETS.kind,
         "metadata": {
             "name": format!("{}-{hash}", owner.name()),
             "namespace": owner.namespace(),
-            "uid": moment.random.uid(),
-            "creationTimestamp": rfc3339(moment.wall),
+            "uid": context.random.uid(),
+            "creationTimestamp": rfc3339(context.wall),
             "generation": 1,
-            "labels": wanted.template.pointer("/metadata/labels"),
+            "labels": spec.template.pointer("/metadata/labels"),
             "ownerReferences": [controlled_by(owner)],
         },
         "spec": {
             "replicas": 0,
-            "minReadySeconds": wanted.min_ready_seconds,
+            "minReadySeconds": spec.min_ready_seconds,
             "selector": owner.at(&["spec", "selector"]),
-            "template": wanted.template,
+            "template": spec.template,
         },
     }))
     .ok()?;

@@ -1,15 +1,15 @@
-//! What a user of deployments notices.
+//! Deployment controller tests.
 
 use std::time::Duration;
 
-use quorate_objects::workload::rollout::WISHES;
+use quorate_objects::workload::rollout::ROLLOUT_OPTIONS;
 use quorate_proto::kv::key::Key;
 use serde_json::json;
 
 use super::*;
 use crate::{
     object::pod::is_ready,
-    testing::{Cluster, claim, deployment, pod_with},
+    testing::{Cluster, claim, deployment, pod_with_claim},
 };
 
 fn images(cluster: &Cluster) -> Vec<String> {
@@ -30,7 +30,7 @@ fn condition(cluster: &Cluster, kind: &str) -> (String, String) {
 fn sets(cluster: &Cluster) -> Vec<(String, i64)> {
     let mut sets: Vec<_> = cluster.objects.list(&REPLICASETS).collect();
     sets.sort_by_key(|set| revision(&set.object));
-    sets.iter().map(|set| (set.object.annotation(REVISION).unwrap().to_owned(), asked(&set.object))).collect()
+    sets.iter().map(|set| (set.object.annotation(REVISION).unwrap().to_owned(), spec_replicas(&set.object))).collect()
 }
 
 fn update_image(cluster: &mut Cluster, key: &Key, image: &str) {
@@ -38,8 +38,8 @@ fn update_image(cluster: &mut Cluster, key: &Key, image: &str) {
 }
 
 #[test]
-fn a_deployment_runs_its_replicas_and_says_so() {
-    let mut cluster = Cluster::of_nodes(3);
+fn runs_replicas_and_reports_status() {
+    let mut cluster = Cluster::with_nodes(3);
     cluster.apply(deployment("web", 3, "web:1"));
     cluster.run();
     assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Ready"]);
@@ -59,19 +59,19 @@ fn a_deployment_runs_its_replicas_and_says_so() {
 }
 
 #[test]
-fn a_rolling_update_never_has_fewer_available_nor_more_in_all_than_allowed() {
-    let mut cluster = Cluster::of_nodes(3);
+fn rolling_update_respects_surge_and_availability() {
+    let mut cluster = Cluster::with_nodes(3);
     let key = cluster.apply(deployment("web", 3, "web:1"));
     cluster.run();
     update_image(&mut cluster, &key, "web:2");
     let mut steps = 0;
     loop {
         let decision = cluster.decide();
-        let acted = cluster.agents_act();
+        let acted = cluster.step_agents();
         if decision.operations.is_empty() && !acted {
             break;
         }
-        cluster.carry_out(&decision);
+        cluster.execute(&decision);
         let active = cluster.active("web");
         assert!(active.len() <= 4, "{:?}", cluster.show());
         assert!(active.iter().filter(|pod| is_ready(&pod.object)).count() >= 3, "{:?}", cluster.show());
@@ -84,15 +84,15 @@ fn a_rolling_update_never_has_fewer_available_nor_more_in_all_than_allowed() {
 }
 
 #[test]
-fn an_old_database_is_asked_to_end_before_there_is_a_new_one_on_its_data() {
-    let mut cluster = Cluster::of_nodes(2);
+fn old_pod_terminates_before_new_pod_uses_its_claim() {
+    let mut cluster = Cluster::with_nodes(2);
     cluster.apply(quorate_objects::persistent_volume::class());
     cluster.apply(claim("data"));
-    let mut wanted = deployment("web", 1, "web:1");
-    let spec = &mut wanted["spec"]["template"]["spec"];
-    spec["volumes"] = pod_with("web", "data")["spec"]["volumes"].clone();
+    let mut manifest = deployment("web", 1, "web:1");
+    let spec = &mut manifest["spec"]["template"]["spec"];
+    spec["volumes"] = pod_with_claim("web", "data")["spec"]["volumes"].clone();
     spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
-    let key = cluster.apply(wanted);
+    let key = cluster.apply(manifest);
     cluster.run();
     assert_eq!(condition(&cluster, "Available").0, "True");
     cluster.patch(&key, &json!({"spec": {"template": {"metadata": {"annotations": {"version": "2"}}}}}));
@@ -101,19 +101,19 @@ fn an_old_database_is_asked_to_end_before_there_is_a_new_one_on_its_data() {
         if decision.operations.is_empty() {
             break;
         }
-        cluster.carry_out(&decision);
+        cluster.execute(&decision);
         assert!(cluster.active("web").len() < 2, "{:?}", cluster.show());
     }
     assert_eq!(cluster.show(), ["web n1 Terminating", "web n1 Pending"]);
-    assert_eq!(condition(&cluster, "Available").0, "False", "it is away until the new one is ready");
+    assert_eq!(condition(&cluster, "Available").0, "False", "unavailable until the new pod is ready");
     cluster.run();
     assert_eq!((cluster.show(), condition(&cluster, "Available").0), (vec!["web n1 Ready".to_owned()], "True".into()));
 }
 
 #[test]
-fn a_template_rolls_out_also_if_its_sets_are_too_large_to_be_written_together() {
-    let mut cluster = Cluster::of_nodes(2);
-    let mut large = deployment("web", 4, "web:1"); // one more and one less at once
+fn rolls_out_sets_too_large_for_one_transaction() {
+    let mut cluster = Cluster::with_nodes(2);
+    let mut large = deployment("web", 4, "web:1"); // Scales one set up and the other down in the same step.
     large["spec"]["template"]["metadata"]["annotations"] = json!({"notes": "x".repeat(700_000)});
     let key = cluster.apply(large);
     cluster.run();
@@ -124,33 +124,33 @@ fn a_template_rolls_out_also_if_its_sets_are_too_large_to_be_written_together() 
 }
 
 #[test]
-fn a_broken_image_stops_the_rollout_and_is_said_to_have_failed_after_its_deadline() {
-    let mut cluster = Cluster::of_nodes(3);
-    let mut wanted = deployment("web", 3, "web:1");
-    wanted["spec"]["progressDeadlineSeconds"] = 60.into();
-    let key = cluster.apply(wanted);
+fn broken_rollout_stalls_and_exceeds_deadline() {
+    let mut cluster = Cluster::with_nodes(3);
+    let mut manifest = deployment("web", 3, "web:1");
+    manifest["spec"]["progressDeadlineSeconds"] = 60.into();
+    let key = cluster.apply(manifest);
     cluster.run();
     cluster.patch(&key, &json!({"spec": {"template": {"metadata": {"annotations": {"test/broken": "yes"}}}}}));
     let decision = cluster.run();
     assert_eq!(cluster.active("web").len(), 4);
-    assert_eq!(status(&cluster, "availableReplicas"), 3, "what ran runs on");
+    assert_eq!(status(&cluster, "availableReplicas"), 3, "the old pods keep running");
     assert_eq!(decision.reasons[&key], "1 of 3 replicas are updated, 3 available");
     assert_eq!(condition(&cluster, "Progressing"), ("True".into(), "ReplicaSetUpdated".into()));
-    cluster.pass(59);
+    cluster.advance(59);
     assert_eq!(condition(&cluster, "Progressing").0, "True");
-    cluster.pass(2);
+    cluster.advance(2);
     assert_eq!(condition(&cluster, "Progressing"), ("False".into(), "ProgressDeadlineExceeded".into()));
 
     cluster.patch(&key, &json!({"spec": {"template": {"metadata": {"annotations": null}}}}));
     cluster.run();
-    assert_eq!(sets(&cluster), [("2".to_owned(), 0), ("3".to_owned(), 3)], "the first set is back, as revision 3");
+    assert_eq!(sets(&cluster), [("2".to_owned(), 0), ("3".to_owned(), 3)], "the first set is reused as revision 3");
     assert_eq!(cluster.active("web").len(), 3);
     assert_eq!(condition(&cluster, "Progressing"), ("True".into(), "NewReplicaSetAvailable".into()));
 }
 
 #[test]
-fn a_template_that_kubectl_gives_back_gets_its_set_back_whatever_empty_fields_came_with_it() {
-    let mut cluster = Cluster::of_nodes(3);
+fn undo_reuses_set_despite_empty_fields() {
+    let mut cluster = Cluster::with_nodes(3);
     let mut web = deployment("web", 3, "web:1");
     web["spec"]["template"]["spec"]["containers"][0]["stdin"] = false.into();
     let key = cluster.apply(web);
@@ -163,20 +163,20 @@ fn a_template_that_kubectl_gives_back_gets_its_set_back_whatever_empty_fields_ca
     };
     cluster.patch(&key, &undo(json!({})));
     cluster.run();
-    assert_eq!(sets(&cluster), [("2".to_owned(), 0), ("3".to_owned(), 3)], "the first set is back, as revision 3");
+    assert_eq!(sets(&cluster), [("2".to_owned(), 0), ("3".to_owned(), 3)], "the first set is reused as revision 3");
     cluster.patch(&key, &undo(json!({"limits": {"memory": "64Mi"}})));
     cluster.run();
-    assert_eq!(sets(&cluster).len(), 3, "that is another template");
+    assert_eq!(sets(&cluster).len(), 3, "a memory limit makes it a different template");
 }
 
 #[test]
-fn of_two_sets_whose_templates_say_the_same_the_one_that_runs_goes_on() {
-    let mut cluster = Cluster::of_nodes(3);
+fn running_set_wins_among_equal_templates() {
+    let mut cluster = Cluster::with_nodes(3);
     let key = cluster.apply(deployment("web", 3, "web:1"));
     cluster.run();
     update_image(&mut cluster, &key, "web:2");
     cluster.run();
-    // As an earlier version left it, to which these templates were not the same.
+    // Simulate an earlier release, which treated these templates as different.
     let first = cluster.objects.list(&REPLICASETS).find(|set| revision(&set.object) == Some(1)).unwrap().key.clone();
     let container = json!({"name": "web", "image": "web:2", "resources": {}});
     cluster.patch(&first, &json!({"spec": {"template": {"spec": {"containers": [container]}}}}));
@@ -184,13 +184,13 @@ fn of_two_sets_whose_templates_say_the_same_the_one_that_runs_goes_on() {
     assert_eq!(sets(&cluster), [("1".to_owned(), 0), ("2".to_owned(), 3)]);
 }
 
-/// A deployment that wants its last good version back when a new one fails, and whose new version fails.
-fn fails(wanted: impl FnOnce(&mut serde_json::Value)) -> (Cluster, Key) {
-    let mut cluster = Cluster::of_nodes(3);
+/// Creates a Deployment with automatic rollback whose second revision is broken.
+fn failing_rollout(manifest: impl FnOnce(&mut serde_json::Value)) -> (Cluster, Key) {
+    let mut cluster = Cluster::with_nodes(3);
     let mut web = deployment("web", 3, "web:1");
     web["metadata"]["annotations"] = json!({"quorate.dev/auto-rollback": "true"});
     web["spec"]["progressDeadlineSeconds"] = 60.into();
-    wanted(&mut web);
+    manifest(&mut web);
     let key = cluster.apply(web);
     cluster.run();
     cluster.patch(&key, &json!({"spec": {"template": {"metadata": {"annotations": {"test/broken": "yes"}}}}}));
@@ -199,27 +199,27 @@ fn fails(wanted: impl FnOnce(&mut serde_json::Value)) -> (Cluster, Key) {
 }
 
 #[test]
-fn the_last_good_revision_runs_again_after_the_deadline_and_the_reason_stays() {
-    let (mut cluster, key) = fails(|_| {});
-    cluster.pass(59);
+fn auto_rollback_runs_last_good_revision_after_deadline() {
+    let (mut cluster, key) = failing_rollout(|_| {});
+    cluster.advance(59);
     assert_eq!(sets(&cluster), [("1".to_owned(), 3), ("2".to_owned(), 1)]);
     let template = cluster.get(&key).object.at(&["spec"]).cloned();
-    let decision = cluster.pass(2);
+    let decision = cluster.advance(2);
     assert_eq!(sets(&cluster), [("1".to_owned(), 3), ("2".to_owned(), 0)]);
     assert_eq!(cluster.active("web").len(), 3);
     assert_eq!((status(&cluster, "updatedReplicas"), status(&cluster, "availableReplicas")), (0, 3));
     assert_eq!(condition(&cluster, "Progressing"), ("False".into(), "ProgressDeadlineExceeded".into()));
-    let why = "Revision 2 made no progress before its deadline: revision 1 runs again until the pod template changes.";
+    let why = "Revision 2 exceeded its progress deadline: rolled back to revision 1 until the pod template changes.";
     assert_eq!(cluster.deployment("web").condition("RolledBack").unwrap()["message"], why);
     assert_eq!(decision.reasons[&key], why);
-    assert_eq!(cluster.get(&key).object.at(&["spec"]).cloned(), template, "what the user wrote stays");
+    assert_eq!(cluster.get(&key).object.at(&["spec"]).cloned(), template, "the spec must not change");
 
     let before = cluster.get(&key).modified;
-    cluster.pass(200);
-    assert_eq!(cluster.get(&key).modified, before, "it is not tried again");
+    cluster.advance(200);
+    assert_eq!(cluster.get(&key).modified, before, "the failed revision must not be retried");
     cluster.patch(&key, &json!({"spec": {"replicas": 5}}));
     cluster.run();
-    assert_eq!(sets(&cluster), [("1".to_owned(), 5), ("2".to_owned(), 0)], "what runs can be scaled");
+    assert_eq!(sets(&cluster), [("1".to_owned(), 5), ("2".to_owned(), 0)], "the rolled back set can be scaled");
 
     update_image(&mut cluster, &key, "web:3");
     cluster.patch(&key, &json!({"spec": {"template": {"metadata": {"annotations": null}}}}));
@@ -230,28 +230,29 @@ fn the_last_good_revision_runs_again_after_the_deadline_and_the_reason_stays() {
 }
 
 #[test]
-fn a_rollout_has_not_failed_because_all_machines_were_without_power_for_longer_than_its_deadline() {
-    // How many pods of the new version are wanted so many seconds after an hour in which nobody led, or another node did.
-    let wanted = |led_before: Option<&str>, seconds: u64| {
-        let (mut cluster, _) = fails(|_| {});
+fn cold_start_restarts_progress_deadline() {
+    // Returns the size of the new set `seconds` after an hour without a leader, or with another
+    // leader.
+    let manifest = |led_before: Option<&str>, seconds: u64| {
+        let (mut cluster, _) = failing_rollout(|_| {});
         cluster.now = cluster.now + Duration::from_secs(3600);
         cluster.change_leader();
-        cluster.led_before = led_before.map(|leader| (leader.to_owned(), cluster.now));
-        cluster.pass(seconds);
+        cluster.previous_leader = led_before.map(|leader| (leader.to_owned(), cluster.now));
+        cluster.advance(seconds);
         sets(&cluster)[1].1
     };
-    assert_eq!([1, 59, 62].map(|seconds| wanted(None, seconds)), [1, 1, 0]);
-    assert_eq!(wanted(Some("n2"), 1), 0, "it had that hour");
+    assert_eq!([1, 59, 62].map(|seconds| manifest(None, seconds)), [1, 1, 0]);
+    assert_eq!(manifest(Some("n2"), 1), 0, "the hour under another leader counts towards the deadline");
 }
 
 #[test]
-fn a_template_that_failed_is_not_tried_again_because_of_a_pause() {
-    let (mut cluster, key) = fails(|_| {});
-    cluster.pass(61);
+fn pause_does_not_retry_failed_template() {
+    let (mut cluster, key) = failing_rollout(|_| {});
+    cluster.advance(61);
     let failed = ("False".to_owned(), "ProgressDeadlineExceeded".to_owned());
     for (paused, progressing) in [(true, ("Unknown".to_owned(), "DeploymentPaused".to_owned())), (false, failed)] {
         cluster.patch(&key, &json!({"spec": {"paused": paused}}));
-        cluster.pass(100);
+        cluster.advance(100);
         assert_eq!(sets(&cluster), [("1".to_owned(), 3), ("2".to_owned(), 0)]);
         assert!(cluster.deployment("web").is_true("RolledBack"));
         assert_eq!(condition(&cluster, "Progressing"), progressing);
@@ -259,21 +260,21 @@ fn a_template_that_failed_is_not_tried_again_because_of_a_pause() {
 }
 
 #[test]
-fn a_good_revision_that_fails_too_is_the_end_of_it() {
-    let (mut cluster, _) = fails(|_| {});
-    cluster.pass(61);
-    let unwell = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}, "metadata": {"annotations": {"test/broken": ""}}});
+fn no_further_rollback_if_good_revision_fails() {
+    let (mut cluster, _) = failing_rollout(|_| {});
+    cluster.advance(61);
+    let unready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}, "metadata": {"annotations": {"test/broken": ""}}});
     for pod in cluster.active("web").into_iter().map(|pod| pod.key.clone()).collect::<Vec<_>>() {
-        cluster.patch(&pod, &unwell);
+        cluster.patch(&pod, &unready);
     }
-    cluster.pass(200);
+    cluster.advance(200);
     assert_eq!(status(&cluster, "availableReplicas"), 0);
     assert_eq!(sets(&cluster), [("1".to_owned(), 3), ("2".to_owned(), 0)]);
 }
 
 #[test]
-fn a_version_that_was_rolled_out_stays_also_if_it_lacks_a_pod_after_a_pause() {
-    let mut cluster = Cluster::of_nodes(3);
+fn completed_revision_is_not_rolled_back_after_pause() {
+    let mut cluster = Cluster::with_nodes(3);
     let mut web = deployment("web", 3, "web:1");
     web["metadata"]["annotations"] = json!({"quorate.dev/auto-rollback": "true"});
     web["spec"]["progressDeadlineSeconds"] = 60.into();
@@ -282,36 +283,36 @@ fn a_version_that_was_rolled_out_stays_also_if_it_lacks_a_pod_after_a_pause() {
     update_image(&mut cluster, &key, "web:2");
     cluster.run();
     cluster.patch(&key, &json!({"spec": {"paused": true}}));
-    let unwell = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}, "metadata": {"annotations": {"test/broken": ""}}});
+    let unready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}, "metadata": {"annotations": {"test/broken": ""}}});
     let pod = cluster.active("web")[0].key.clone();
-    cluster.patch(&pod, &unwell);
+    cluster.patch(&pod, &unready);
     cluster.run();
     cluster.patch(&key, &json!({"spec": {"paused": false}}));
-    cluster.pass(100);
+    cluster.advance(100);
     assert_eq!(condition(&cluster, "Progressing"), ("False".into(), "ProgressDeadlineExceeded".into()));
     assert_eq!(images(&cluster), ["web:2"; 3]);
 }
 
 #[test]
-fn a_version_that_was_never_good_is_not_gone_back_to() {
-    let (mut cluster, key) = fails(|_| {});
+fn rollback_skips_revisions_that_never_completed() {
+    let (mut cluster, key) = failing_rollout(|_| {});
     cluster.patch(&key, &json!({"spec": {"template": {"metadata": {"annotations": {"test/broken": "still"}}}}}));
     cluster.run();
-    cluster.pass(61);
+    cluster.advance(61);
     assert_eq!(sets(&cluster), [("1".to_owned(), 3), ("2".to_owned(), 0), ("3".to_owned(), 0)]);
 }
 
 #[test]
-fn without_being_asked_for_nothing_goes_back() {
-    let (mut cluster, _) = fails(|web| web["metadata"]["annotations"] = json!({}));
-    cluster.pass(200);
+fn no_rollback_without_opt_in() {
+    let (mut cluster, _) = failing_rollout(|web| web["metadata"]["annotations"] = json!({}));
+    cluster.advance(200);
     assert_eq!(sets(&cluster), [("1".to_owned(), 3), ("2".to_owned(), 1)]);
     assert_eq!(cluster.deployment("web").condition("RolledBack"), None);
 }
 
 #[test]
-fn pods_are_replaced_when_what_configures_them_changes() {
-    let mut cluster = Cluster::of_nodes(2);
+fn config_change_replaces_pods() {
+    let mut cluster = Cluster::with_nodes(2);
     let config = |mode: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}, "data": {"mode": mode}});
     let secret =
         |data: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}, "data": {"key": data}});
@@ -329,11 +330,11 @@ fn pods_are_replaced_when_what_configures_them_changes() {
     let mut before = pods(&cluster);
     cluster.apply(config("slow"));
     cluster.run();
-    assert_eq!(pods(&cluster), before, "nobody asked for it");
+    assert_eq!(pods(&cluster), before, "no restart without the annotation");
     let watch = |on: Option<&str>| json!({"metadata": {"annotations": {"quorate.dev/restart-on-config-change": on}}});
     cluster.patch(&key, &watch(Some("true")));
     cluster.run();
-    assert_eq!(pods(&cluster), before, "asking for it changes nothing yet");
+    assert_eq!(pods(&cluster), before, "adding the annotation must not restart pods");
 
     for (change, restarts) in [
         (config("fast"), true),
@@ -348,7 +349,7 @@ fn pods_are_replaced_when_what_configures_them_changes() {
         assert_eq!((now.len(), now.iter().any(|pod| !before.contains(pod))), (2, restarts), "{name}");
         before = now;
     }
-    assert_eq!(sets(&cluster).len(), 2, "an empty set of the same template is used again: {:?}", sets(&cluster));
+    assert_eq!(sets(&cluster).len(), 2, "an empty set with the same template is reused: {:?}", sets(&cluster));
 
     let revision = cluster.deployment("web").annotation(REVISION).map(str::to_owned);
     cluster.remove(&settings);
@@ -363,17 +364,17 @@ fn pods_are_replaced_when_what_configures_them_changes() {
 }
 
 #[test]
-fn while_a_quota_lets_no_new_set_in_the_old_one_runs_on_and_the_deployment_says_why() {
+fn quota_blocking_new_set_keeps_old_set_running() {
     for strategy in ["RollingUpdate", "Recreate"] {
-        let mut cluster = Cluster::of_nodes(2);
+        let mut cluster = Cluster::with_nodes(2);
         let quota = |sets: &str| {
             let hard = json!({"count/replicasets.apps": sets});
             json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "shop"}, "spec": {"hard": hard}})
         };
         let limits = cluster.apply(quota("1"));
-        let mut wanted = deployment("web", 4, "web:1"); // one may be unavailable meanwhile
-        wanted["spec"]["strategy"] = json!({"type": strategy});
-        let key = cluster.apply(wanted);
+        let mut manifest = deployment("web", 4, "web:1"); // With four replicas, one may be unavailable.
+        manifest["spec"]["strategy"] = json!({"type": strategy});
+        let key = cluster.apply(manifest);
         cluster.run();
         update_image(&mut cluster, &key, "web:2");
         let decision = cluster.run();
@@ -392,8 +393,8 @@ fn while_a_quota_lets_no_new_set_in_the_old_one_runs_on_and_the_deployment_says_
 }
 
 #[test]
-fn a_deployment_whose_set_cannot_make_its_pods_says_so_until_it_can() {
-    let mut cluster = Cluster::of_nodes(1);
+fn copies_replica_failure_condition_from_set() {
+    let mut cluster = Cluster::with_nodes(1);
     let quota = |pods: &str| json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "shop"}, "spec": {"hard": {"pods": pods}}});
     cluster.apply(quota("1"));
     cluster.apply(deployment("web", 2, "web:1"));
@@ -408,51 +409,51 @@ fn a_deployment_whose_set_cannot_make_its_pods_says_so_until_it_can() {
 }
 
 #[test]
-fn recreate_ends_all_old_pods_before_it_starts_new_ones() {
-    let mut cluster = Cluster::of_nodes(2);
-    let mut wanted = deployment("web", 2, "web:1");
-    wanted["spec"]["strategy"] = json!({"type": "Recreate"});
-    let key = cluster.apply(wanted);
+fn recreate_stops_old_pods_before_starting_new() {
+    let mut cluster = Cluster::with_nodes(2);
+    let mut manifest = deployment("web", 2, "web:1");
+    manifest["spec"]["strategy"] = json!({"type": "Recreate"});
+    let key = cluster.apply(manifest);
     cluster.run();
     update_image(&mut cluster, &key, "web:2");
     let decision = cluster.settle();
     assert_eq!(cluster.show(), ["web n1 Terminating", "web n2 Terminating"]);
-    assert_eq!(decision.reasons[&key], "waits for 2 old pods to end before it starts new ones");
+    assert_eq!(decision.reasons[&key], "waiting for 2 old pods to terminate before starting new ones");
     cluster.run();
     assert_eq!(images(&cluster), ["web:2"; 2]);
 }
 
 #[test]
-fn recreate_keeps_the_last_version_running_while_nobody_knows_whether_an_old_pod_has_ended() {
+fn recreate_keeps_old_revision_while_node_is_unreachable() {
     for lost_before in [true, false] {
-        let mut cluster = Cluster::of_nodes(3);
-        let mut wanted = deployment("web", 2, "web:1");
-        wanted["spec"]["strategy"] = json!({"type": "Recreate"});
-        let key = cluster.apply(wanted);
+        let mut cluster = Cluster::with_nodes(3);
+        let mut manifest = deployment("web", 2, "web:1");
+        manifest["spec"]["strategy"] = json!({"type": "Recreate"});
+        let key = cluster.apply(manifest);
         cluster.run();
         if lost_before {
-            cluster.cut = vec!["n2".into()];
-            cluster.pass(60);
+            cluster.partitioned = vec!["n2".into()];
+            cluster.advance(60);
             update_image(&mut cluster, &key, "web:2");
         } else {
             update_image(&mut cluster, &key, "web:2");
             cluster.settle();
-            cluster.cut = vec!["n2".into()];
+            cluster.partitioned = vec!["n2".into()];
         }
-        let decision = cluster.pass(60);
+        let decision = cluster.advance(60);
         assert_eq!(images(&cluster), ["web:1"; 2]);
-        let why =
-            "waits for 1 old pods on nodes that are not heard: the last version runs until these return or are deleted";
+        let why = "waiting for 1 old pods on unreachable nodes: the previous revision runs until the nodes return \
+            or are deleted";
         assert_eq!(decision.reasons[&key], why);
-        cluster.cut.clear();
-        cluster.pass(2);
+        cluster.partitioned.clear();
+        cluster.advance(2);
         assert_eq!(images(&cluster), ["web:2"; 2]);
     }
 }
 
 #[test]
-fn scaling_follows_also_while_a_rollout_is_stuck_and_keeps_the_shares() {
-    let mut cluster = Cluster::of_nodes(4);
+fn stuck_rollout_scales_proportionally() {
+    let mut cluster = Cluster::with_nodes(4);
     let key = cluster.apply(deployment("web", 10, "web:1"));
     cluster.run();
     cluster.patch(&key, &json!({"spec": {"template": {"metadata": {"annotations": {"test/broken": "yes"}}}}}));
@@ -469,8 +470,8 @@ fn scaling_follows_also_while_a_rollout_is_stuck_and_keeps_the_shares() {
 }
 
 #[test]
-fn a_paused_deployment_scales_but_does_not_roll_out() {
-    let mut cluster = Cluster::of_nodes(2);
+fn paused_deployment_scales_without_rolling_out() {
+    let mut cluster = Cluster::with_nodes(2);
     let key = cluster.apply(deployment("web", 2, "web:1"));
     cluster.run();
     cluster.patch(&key, &json!({"spec": {"paused": true, "replicas": 3}}));
@@ -484,8 +485,8 @@ fn a_paused_deployment_scales_but_does_not_roll_out() {
 }
 
 #[test]
-fn a_paused_deployment_that_has_no_pods_gets_those_of_its_last_version() {
-    let mut cluster = Cluster::of_nodes(2);
+fn paused_deployment_scales_last_revision_from_zero() {
+    let mut cluster = Cluster::with_nodes(2);
     let key = cluster.apply(deployment("web", 2, "web:1"));
     cluster.run();
     cluster.patch(&key, &json!({"spec": {"paused": true, "replicas": 0}}));
@@ -503,11 +504,11 @@ fn a_paused_deployment_that_has_no_pods_gets_those_of_its_last_version() {
 }
 
 #[test]
-fn only_so_many_old_sets_are_kept_and_the_cause_of_a_change_stays_with_its_set() {
-    let mut cluster = Cluster::of_nodes(1);
-    let mut wanted = deployment("web", 1, "web:1");
-    wanted["spec"]["revisionHistoryLimit"] = 2.into();
-    let key = cluster.apply(wanted);
+fn prunes_history_and_keeps_change_cause() {
+    let mut cluster = Cluster::with_nodes(1);
+    let mut manifest = deployment("web", 1, "web:1");
+    manifest["spec"]["revisionHistoryLimit"] = 2.into();
+    let key = cluster.apply(manifest);
     for version in 1..=5 {
         cluster.patch(
             &key,
@@ -528,45 +529,45 @@ fn only_so_many_old_sets_are_kept_and_the_cause_of_a_change_stays_with_its_set()
 }
 
 #[test]
-fn all_sets_say_what_is_asked_of_their_deployment_so_that_an_undo_by_kubectl_leaves_it() {
-    let mut cluster = Cluster::of_nodes(2);
+fn opt_in_annotations_are_copied_to_all_sets() {
+    let mut cluster = Cluster::with_nodes(2);
     let key = cluster.apply(deployment("web", 2, "web:1"));
     cluster.run();
     update_image(&mut cluster, &key, "web:2");
     cluster.run();
-    for asked in [Some("true"), Some("false"), None] {
-        let wishes = json!({"quorate.dev/auto-rollback": asked, "quorate.dev/restart-on-config-change": asked});
-        cluster.patch(&key, &json!({"metadata": {"annotations": wishes}}));
+    for value in [Some("true"), Some("false"), None] {
+        let annotations = json!({"quorate.dev/auto-rollback": value, "quorate.dev/restart-on-config-change": value});
+        cluster.patch(&key, &json!({"metadata": {"annotations": annotations}}));
         cluster.run();
         for set in cluster.objects.list(&REPLICASETS) {
-            assert_eq!(WISHES.map(|wish| set.object.annotation(wish)), [asked; 2], "{}", set.object);
+            assert_eq!(ROLLOUT_OPTIONS.map(|name| set.object.annotation(name)), [value; 2], "{}", set.object);
         }
         assert_eq!(sets(&cluster), [("1".to_owned(), 0), ("2".to_owned(), 2)]);
     }
 }
 
 #[test]
-fn two_leaders_on_one_snapshot_take_one_step() {
-    let mut cluster = Cluster::of_nodes(1);
+fn repeated_decision_takes_one_step() {
+    let mut cluster = Cluster::with_nodes(1);
     let key = cluster.apply(deployment("web", 2, "web:1"));
     cluster.run();
     update_image(&mut cluster, &key, "web:2");
     let [ours, theirs] = [(); 2].map(|()| cluster.decide());
-    cluster.carry_out(&ours);
-    assert_eq!(cluster.carry_out(&theirs), theirs.operations.len());
+    cluster.execute(&ours);
+    assert_eq!(cluster.execute(&theirs), theirs.operations.len());
     cluster.run();
     assert_eq!((sets(&cluster).len(), images(&cluster)), (2, vec!["web:2".to_owned(); 2]));
 }
 
 #[test]
-fn a_name_that_is_taken_is_avoided() {
-    let mut cluster = Cluster::of_nodes(1);
+fn avoids_set_name_collision() {
+    let mut cluster = Cluster::with_nodes(1);
     let key = cluster.apply(deployment("web", 1, "web:1"));
     cluster.run();
     let first = cluster.objects.list(&REPLICASETS).next().unwrap().clone();
     cluster.remove(&key);
     cluster.settle();
-    assert_eq!(cluster.objects.list(&REPLICASETS).count(), 0, "its set went with it");
+    assert_eq!(cluster.objects.list(&REPLICASETS).count(), 0, "the set is garbage collected");
     let mut foreign = first.object.clone();
     foreign.set(&["metadata", "ownerReferences"], json!([]));
     foreign.set(&["metadata", "labels"], json!({"app": "other"}));
@@ -579,8 +580,8 @@ fn a_name_that_is_taken_is_avoided() {
 }
 
 #[test]
-fn a_deployment_that_is_made_again_takes_over_the_pods_that_were_to_stay() {
-    let mut cluster = Cluster::of_nodes(2);
+fn recreated_deployment_adopts_orphaned_pods() {
+    let mut cluster = Cluster::with_nodes(2);
     let key = cluster.apply(deployment("web", 2, "web:1"));
     cluster.run();
     let pods = |cluster: &Cluster| -> Vec<Key> { cluster.active("web").iter().map(|pod| pod.key.clone()).collect() };
@@ -595,5 +596,5 @@ fn a_deployment_that_is_made_again_takes_over_the_pods_that_were_to_stay() {
     assert_eq!((pods(&cluster), sets(&cluster)), (before, vec![("1".to_owned(), 2)]));
     update_image(&mut cluster, &key, "web:2");
     cluster.run();
-    assert_eq!(images(&cluster), ["web:2"; 2], "no other version runs beside it");
+    assert_eq!(images(&cluster), ["web:2"; 2], "no old revision is left running");
 }

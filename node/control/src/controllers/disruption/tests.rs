@@ -1,4 +1,4 @@
-//! What a user of disruption budgets notices.
+//! PodDisruptionBudget controller tests.
 
 use quorate_proto::kv::key::Key;
 use serde_json::json;
@@ -12,17 +12,17 @@ fn allowed(cluster: &Cluster, budget: &Key) -> (i64, String) {
 }
 
 #[test]
-fn a_budget_says_how_many_pods_may_go() {
-    let mut cluster = Cluster::of_nodes(3);
+fn reports_allowed_disruptions() {
+    let mut cluster = Cluster::with_nodes(3);
     let budget = cluster
         .apply(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"},
         "spec": {"maxUnavailable": "50%", "selector": {"matchLabels": {"app": "web"}}}}));
     cluster.settle();
-    assert_eq!(allowed(&cluster, &budget), (0, "InsufficientPods".into()), "there is no pod");
+    assert_eq!(allowed(&cluster, &budget), (0, "InsufficientPods".into()), "no pod exists yet");
     let key = cluster.apply(deployment("web", 3, "web:1"));
     cluster.run();
     assert_eq!(allowed(&cluster, &budget), (2, "SufficientPods".into()));
-    cluster.cut = vec!["n3".into()];
+    cluster.partitioned = vec!["n3".into()];
     cluster.now = cluster.now + std::time::Duration::from_secs(1);
     let ready = cluster.active("web")[0].key.clone();
     cluster.patch(&ready, &json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}, "metadata": {"annotations": {"test/broken": ""}}}));
@@ -30,12 +30,12 @@ fn a_budget_says_how_many_pods_may_go() {
     assert_eq!(allowed(&cluster, &budget).0, 1);
     cluster.patch(&key, &json!({"spec": {"replicas": 6}}));
     cluster.settle();
-    assert_eq!(allowed(&cluster, &budget).0, 0, "half of six is more than there are");
+    assert_eq!(allowed(&cluster, &budget).0, 0, "fewer than half of the six replicas are ready");
 }
 
 #[test]
-fn the_pods_of_a_daemon_set_can_be_budgeted() {
-    let mut cluster = Cluster::of_nodes(4);
+fn budget_covers_daemonset_pods() {
+    let mut cluster = Cluster::with_nodes(4);
     cluster.apply(daemonset("web", "web:1"));
     let budget = cluster
         .apply(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"},

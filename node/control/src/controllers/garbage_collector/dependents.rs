@@ -1,7 +1,8 @@
-//! What owners that are being deleted wait for: that what they own has gone first, or belongs to nobody.
+//! Foreground and orphan deletion.
 //!
-//! Invariant: an owner is let go only on a snapshot in which nothing is left to wait for, and only if it is still as it was there. What
-//! comes to belong to it later finds it ending, and is collected with it.
+//! A terminating owner waits until its dependents are deleted or orphaned. Its finalizer is removed
+//! only if the snapshot has no blocking dependent and the owner is unchanged since that snapshot. A
+//! dependent that is created later is garbage collected with the owner.
 
 use std::collections::BTreeMap;
 
@@ -15,20 +16,21 @@ use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
 
 use crate::{
-    decision::{Decision, Moment},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{mark_deleted, update},
-        pod::end,
+        pod::delete_pod,
     },
 };
 
-/// Deals with what is owned by what waits for that.
-pub(super) fn settle(objects: &Snapshot, moment: &Moment<'_>, decision: &mut Decision) {
-    let waits = |owner: &&Stored| {
+/// Deletes or orphans the dependents of owners that have the `foregroundDeletion` or `orphan`
+/// finalizer.
+pub(super) fn propagate_deletion(objects: &Snapshot, context: &ReconcileContext<'_>, decision: &mut Decision) {
+    let is_waiting = |owner: &&Stored| {
         owner.object.is_terminating()
             && owner.object.finalizers().iter().any(|name| [FOREGROUND, ORPHAN].contains(name))
     };
-    let owners: Vec<&Stored> = objects.all().map(AsRef::as_ref).filter(waits).collect();
+    let owners: Vec<&Stored> = objects.all().map(AsRef::as_ref).filter(is_waiting).collect();
     if owners.is_empty() {
         return;
     }
@@ -38,22 +40,22 @@ pub(super) fn settle(objects: &Snapshot, moment: &Moment<'_>, decision: &mut Dec
         let dependents = owned.get(uid).map_or(&[][..], Vec::as_slice);
         let orphans = owner.object.finalizers().contains(&ORPHAN);
         for (dependent, _) in dependents {
-            decision.propose(match PODS.is_at(&dependent.key) {
+            decision.propose(match PODS.matches_key(&dependent.key) {
                 _ if orphans || is_shared(objects, &dependent.object, uid) => {
                     update(Txn::new(), dependent, &without_owner(&dependent.object, uid))
                 }
-                true => end(Txn::new(), dependent, moment.wall),
-                false => update(Txn::new(), dependent, &first_what_it_owns(&dependent.object, moment)),
+                true => delete_pod(Txn::new(), dependent, context.wall),
+                false => update(Txn::new(), dependent, &with_foreground_deletion(&dependent.object, context)),
             });
         }
         match dependents.iter().filter(|(_, blocks)| orphans || *blocks).count() {
-            0 => decision.propose(update(Txn::new(), owner, &released(&owner.object))),
-            left => decision.explain(&owner.key, format!("waits for {left} objects that belong to it")),
+            0 => decision.propose(update(Txn::new(), owner, &without_gc_finalizers(&owner.object))),
+            left => decision.explain(&owner.key, format!("waiting for {left} dependent objects")),
         }
     }
 }
 
-/// All objects by the uids of their owners, each with whether that owner waits for it.
+/// Indexes all objects by owner UID, each with its `blockOwnerDeletion` flag.
 fn by_owner(objects: &Snapshot) -> BTreeMap<&str, Vec<(&Stored, bool)>> {
     let mut owned: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for stored in objects.all() {
@@ -67,20 +69,21 @@ fn by_owner(objects: &Snapshot) -> BTreeMap<&str, Vec<(&Stored, bool)>> {
     owned
 }
 
-/// Deletes an object as its owner is deleted: after what it owns itself.
-fn first_what_it_owns(object: &Object, moment: &Moment<'_>) -> Object {
+/// Marks a dependent for foreground deletion, so that its own dependents are deleted first.
+fn with_foreground_deletion(object: &Object, context: &ReconcileContext<'_>) -> Object {
     let mut leaving = object.clone();
     if !object.is_terminating() {
         leaving.add_finalizer(FOREGROUND);
-        mark_deleted(&mut leaving, moment.wall);
+        mark_deleted(&mut leaving, context.wall);
     }
     leaving
 }
 
-/// Whether an object has another owner that stays, or may: then it only lets go of this one, as in Kubernetes.
+/// Returns whether an object has another owner that is live or of an unknown kind. As in
+/// Kubernetes, such an object only loses its reference to `owner`.
 fn is_shared(objects: &Snapshot, object: &Object, owner: &str) -> bool {
     object.owners().iter().filter(|other| other.uid != owner).any(|other| {
-        let Some(kind) = Kind::of(&other.api_version, &other.kind) else { return true };
+        let Some(kind) = Kind::from_type_meta(&other.api_version, &other.kind) else { return true };
         let found = objects.find(kind, object.namespace(), &other.name).map(|found| &found.object);
         found.is_some_and(|found| found.uid() == other.uid && !found.is_terminating())
     })
@@ -94,7 +97,7 @@ fn without_owner(object: &Object, owner: &str) -> Object {
     freed
 }
 
-fn released(owner: &Object) -> Object {
+fn without_gc_finalizers(owner: &Object) -> Object {
     let mut released = owner.clone();
     released.remove_finalizer(FOREGROUND);
     released.remove_finalizer(ORPHAN);

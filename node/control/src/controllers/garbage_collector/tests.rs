@@ -1,4 +1,4 @@
-//! What is removed, and what is not.
+//! Garbage collector tests.
 
 use quorate_objects::kinds::{CONFIGMAPS, REPLICASETS, SERVICES};
 use serde_json::{Value, json};
@@ -11,8 +11,8 @@ fn config(name: &str, owner: &Value) -> Value {
 }
 
 #[test]
-fn what_a_deployment_owned_goes_with_it_and_pods_go_gracefully() {
-    let mut cluster = Cluster::of_nodes(1);
+fn deleting_deployment_cascades_and_pods_stop_gracefully() {
+    let mut cluster = Cluster::with_nodes(1);
     let key = cluster.apply(deployment("web", 2, "web:1"));
     cluster.run();
     cluster.remove(&key);
@@ -24,8 +24,8 @@ fn what_a_deployment_owned_goes_with_it_and_pods_go_gracefully() {
 }
 
 #[test]
-fn only_an_owner_that_is_known_to_be_gone_counts() {
-    let mut cluster = Cluster::of_nodes(0);
+fn collects_only_when_all_owners_are_known_absent() {
+    let mut cluster = Cluster::with_nodes(0);
     let key = cluster.apply(deployment("web", 0, "web:1"));
     let uid = cluster.get(&key).object.uid().to_owned();
     let owner =
@@ -42,8 +42,8 @@ fn only_an_owner_that_is_known_to_be_gone_counts() {
 }
 
 #[test]
-fn an_owner_keeps_what_names_it_in_its_own_namespace_only() {
-    let mut cluster = Cluster::of_nodes(0);
+fn owner_reference_resolves_only_in_same_namespace() {
+    let mut cluster = Cluster::with_nodes(0);
     let key = cluster.apply(deployment("web", 0, "web:1"));
     let uid = cluster.get(&key).object.uid().to_owned();
     let mut owned = config("a", &json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": uid}));
@@ -57,19 +57,19 @@ fn an_owner_keeps_what_names_it_in_its_own_namespace_only() {
 }
 
 #[test]
-fn a_decision_is_void_if_the_owner_appears_meanwhile() {
-    let mut cluster = Cluster::of_nodes(0);
+fn deletion_is_stale_if_owner_appears() {
+    let mut cluster = Cluster::with_nodes(0);
     let owner = json!({"apiVersion": "v1", "kind": "Service", "name": "web", "uid": "u1"});
     let key = cluster.apply(config("a", &owner));
     let decision = cluster.decide();
     cluster.apply(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "uid": "u1"}}));
-    assert_eq!(cluster.carry_out(&decision), 1);
+    assert_eq!(cluster.execute(&decision), 1);
     assert!(cluster.objects.get(&key).is_some());
 }
 
 #[test]
-fn finalizers_are_waited_for() {
-    let mut cluster = Cluster::of_nodes(0);
+fn waits_for_finalizers() {
+    let mut cluster = Cluster::with_nodes(0);
     let owner = json!({"apiVersion": "v1", "kind": "Service", "name": "web", "uid": "gone"});
     let mut held = config("a", &owner);
     held["metadata"]["finalizers"] = json!(["example.com/wait"]);
@@ -82,8 +82,8 @@ fn finalizers_are_waited_for() {
 }
 
 #[test]
-fn a_pod_whose_node_is_gone_or_that_never_had_one_does_not_end_for_ever() {
-    let mut cluster = Cluster::of_nodes(1);
+fn removes_pods_of_missing_node_and_unbound_deleted_pods() {
+    let mut cluster = Cluster::with_nodes(1);
     let mut lost = pod("lost");
     lost["spec"]["nodeName"] = "n9".into();
     cluster.apply(lost);
@@ -101,8 +101,8 @@ fn a_pod_whose_node_is_gone_or_that_never_had_one_does_not_end_for_ever() {
 }
 
 #[test]
-fn the_address_of_a_service_that_is_gone_is_free_again() {
-    let mut cluster = Cluster::of_nodes(0);
+fn frees_address_of_deleted_service() {
+    let mut cluster = Cluster::with_nodes(0);
     let service = cluster.apply(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}}));
     let uid = cluster.get(&service).object.uid().to_owned();
     let owner = json!({"kind": "Service", "namespace": "default", "name": "web", "uid": uid});
@@ -116,8 +116,8 @@ fn the_address_of_a_service_that_is_gone_is_free_again() {
 }
 
 #[test]
-fn the_pod_range_of_a_node_that_is_gone_is_free_again_also_if_another_machine_has_its_name() {
-    let mut cluster = Cluster::of_nodes(1);
+fn frees_pod_cidr_of_deleted_or_replaced_node() {
+    let mut cluster = Cluster::with_nodes(1);
     let range = |name: &str, node: &str| {
         let owner = json!({"kind": "Node", "name": node});
         json!({"apiVersion": "quorate.dev/v1", "kind": "Address", "metadata": {"name": name}, "spec": {"owner": owner}})
@@ -131,7 +131,7 @@ fn the_pod_range_of_a_node_that_is_gone_is_free_again_also_if_another_machine_ha
     let taken = |cluster: &Cluster| -> Vec<String> {
         cluster.objects.list(&ADDRESSES).map(|found| found.object.name().to_owned()).collect()
     };
-    cluster.apply(range("10.214.1.0-24", "n1")); // which says nothing of its range, and so keeps it
+    cluster.apply(range("10.214.1.0-24", "n1")); // n1 has no `podCIDR`, so its allocation is retained.
     let broken = joins(&mut cluster, 2);
     cluster.settle();
     assert_eq!(taken(&cluster), ["10.214.1.0-24", "10.214.2.0-24"]);
@@ -145,7 +145,7 @@ fn the_pod_range_of_a_node_that_is_gone_is_free_again_also_if_another_machine_ha
     assert_eq!(taken(&cluster), ["10.214.1.0-24"]);
 }
 
-/// Marks an object as the API does when it is deleted with such a propagation.
+/// Marks an object as deleted with a propagation finalizer, as the API server does.
 fn delete_with(cluster: &mut Cluster, key: &quorate_proto::kv::key::Key, finalizer: &str) {
     cluster.patch(
         key,
@@ -155,21 +155,21 @@ fn delete_with(cluster: &mut Cluster, key: &quorate_proto::kv::key::Key, finaliz
 }
 
 #[test]
-fn an_owner_that_waits_for_what_it_owns_goes_last() {
-    let mut cluster = Cluster::of_nodes(1);
+fn foreground_deletion_removes_owner_last() {
+    let mut cluster = Cluster::with_nodes(1);
     let key = cluster.apply(deployment("web", 2, "web:1"));
     cluster.run();
     delete_with(&mut cluster, &key, "foregroundDeletion");
     cluster.settle();
     assert_eq!(cluster.show(), ["web n1 Terminating", "web n1 Terminating"]);
-    assert!(cluster.objects.get(&key).is_some(), "its pods have not ended");
+    assert!(cluster.objects.get(&key).is_some(), "its pods are still terminating");
     cluster.run();
     assert_eq!((cluster.show(), cluster.objects.get(&key)), (Vec::new(), None));
 }
 
 #[test]
-fn what_is_to_stay_belongs_to_nobody_when_its_owner_is_gone() {
-    let mut cluster = Cluster::of_nodes(1);
+fn orphan_deletion_keeps_dependents() {
+    let mut cluster = Cluster::with_nodes(1);
     let key = cluster.apply(deployment("web", 2, "web:1"));
     cluster.run();
     delete_with(&mut cluster, &key, "orphan");

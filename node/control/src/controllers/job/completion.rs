@@ -1,7 +1,10 @@
-//! Whether a job is done, and how: first what it comes to, and when its last pod has ended, that it came to it.
+//! Job completion and failure.
 //!
-//! Invariant: conditions, reasons and messages are those of Kubernetes. What a job comes to is decided once: a job that is about to fail
-//! does not complete after all. While it says `Complete` or `Failed`, none of its pods runs, but for one that a lost node may still have.
+//! A Job first gets `SuccessCriteriaMet` or `FailureTarget`, and gets `Complete` or `Failed` after
+//! its last pod has terminated. Conditions, reasons and messages match Kubernetes'.
+//!
+//! Invariant: the outcome is decided once and never changes. A `Complete` or `Failed` Job has no
+//! running pod, except possibly on an unreachable node.
 
 use std::time::Duration;
 
@@ -10,59 +13,66 @@ use quorate_proto::clock::Timestamp;
 
 use super::{
     failure_policy::{self, Verdict},
-    pod_counts::{Pods, Tally, has_succeeded, restarts},
-    spec::Wanted,
+    pod_counts::{CompletionCounts, JobPods, has_succeeded, restarts},
+    spec::Spec,
 };
-use crate::object::edit::{of_condition, time};
+use crate::object::edit::{condition_field, time};
 
-/// What a job comes to.
+/// The outcome of a Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
     Completed,
     BackoffLimitExceeded,
     DeadlineExceeded,
-    /// A pod failed as none may; how.
+    /// A pod matched a `FailJob` rule. Holds the message.
     PodFailurePolicy(String),
 }
 
 impl Outcome {
-    /// What the job has come to before, if it has.
-    pub(super) fn known(job: &Object) -> Option<Self> {
+    /// Returns the outcome that the Job's conditions already record, if any.
+    pub(super) fn recorded(job: &Object) -> Option<Self> {
         if job.is_true("SuccessCriteriaMet") {
             return Some(Self::Completed);
         }
-        let said = |field: &str| of_condition(job, "FailureTarget", field).filter(|_| job.is_true("FailureTarget"));
-        Some(match said("reason")? {
+        let get = |field: &str| condition_field(job, "FailureTarget", field).filter(|_| job.is_true("FailureTarget"));
+        Some(match get("reason")? {
             "DeadlineExceeded" => Self::DeadlineExceeded,
-            "PodFailurePolicy" => Self::PodFailurePolicy(said("message").unwrap_or_default().to_owned()),
+            "PodFailurePolicy" => Self::PodFailurePolicy(get("message").unwrap_or_default().to_owned()),
             _ => Self::BackoffLimitExceeded,
         })
     }
 
-    /// What the job comes to now, if it does.
-    pub(super) fn of(job: &Object, wanted: &Wanted, pods: &Pods<'_>, tally: &Tally, wall: Timestamp) -> Option<Self> {
+    /// Returns the outcome that follows from the current pods and counts, if any.
+    pub(super) fn evaluate(
+        job: &Object,
+        spec: &Spec,
+        pods: &JobPods<'_>,
+        tally: &CompletionCounts,
+        wall: Timestamp,
+    ) -> Option<Self> {
         let mut failed = pods.uncounted.iter().map(|pod| &pod.object).filter(|pod| !has_succeeded(pod));
-        let fatal = failed.find_map(|pod| match failure_policy::judge(&wanted.rules, pod) {
-            Verdict::FailsJob(how) => Some(how),
+        let fatal = failed.find_map(|pod| match failure_policy::evaluate(&spec.rules, pod) {
+            Verdict::FailsJob(message) => Some(message),
             Verdict::Counts | Verdict::Ignored => None,
         });
-        if let Some(how) = fatal {
-            return Some(Self::PodFailurePolicy(how));
+        if let Some(message) = fatal {
+            return Some(Self::PodFailurePolicy(message));
         }
-        if tally.failed > wanted.backoff_limit || wanted.restarts && restarted_too_often(wanted, pods) {
+        if tally.failed > spec.backoff_limit || spec.restarts && restarted_too_often(spec, pods) {
             return Some(Self::BackoffLimitExceeded);
         }
-        if time_left(job, wanted, wall).is_some_and(|left| left.is_zero()) {
+        if time_left(job, spec, wall).is_some_and(|left| left.is_zero()) {
             return Some(Self::DeadlineExceeded);
         }
-        let done = match wanted.completions {
+        let done = match spec.completions {
             None => tally.succeeded > 0 && pods.active.is_empty(),
             Some(completions) => tally.succeeded >= completions,
         };
         done.then_some(Self::Completed)
     }
 
-    /// The condition that says it before the last pod has ended, and the one afterwards.
+    /// Returns the interim condition type and the final one, which is set after the last pod has
+    /// terminated.
     pub(super) const fn conditions(&self) -> (&'static str, &'static str) {
         match self {
             Self::Completed => ("SuccessCriteriaMet", "Complete"),
@@ -72,7 +82,7 @@ impl Outcome {
         }
     }
 
-    /// Why, in a word.
+    /// Returns the condition reason.
     pub(super) const fn reason(&self) -> &'static str {
         match self {
             Self::Completed => "CompletionsReached",
@@ -82,31 +92,32 @@ impl Outcome {
         }
     }
 
-    /// Why, in a sentence.
+    /// Returns the condition message.
     pub(super) const fn message(&self) -> &str {
         match self {
             Self::Completed => "Reached expected number of succeeded pods",
             Self::BackoffLimitExceeded => "Job has reached the specified backoff limit",
             Self::DeadlineExceeded => "Job was active longer than specified deadline",
-            Self::PodFailurePolicy(how) => how.as_str(),
+            Self::PodFailurePolicy(message) => message.as_str(),
         }
     }
 }
 
-/// When a job was done; `None` if it is not.
+/// Returns the time at which a Job finished, or `None` if it has not.
 pub(super) fn finished_at(job: &Object) -> Option<Timestamp> {
     let condition = ["Complete", "Failed"].into_iter().find(|condition| job.is_true(condition))?;
-    Some(of_condition(job, condition, "lastTransitionTime").and_then(|at| at.parse().ok()).unwrap_or_default())
+    Some(condition_field(job, condition, "lastTransitionTime").and_then(|at| at.parse().ok()).unwrap_or_default())
 }
 
-/// How long a job may still be at work; `None` if nobody limits it, or it has not begun.
-pub(super) fn time_left(job: &Object, wanted: &Wanted, wall: Timestamp) -> Option<Duration> {
-    let deadline = wanted.deadline.filter(|_| !wanted.suspended)?;
+/// Returns the time left until `activeDeadlineSeconds`. Returns `None` if the Job has no deadline,
+/// is suspended or has not started.
+pub(super) fn time_left(job: &Object, spec: &Spec, wall: Timestamp) -> Option<Duration> {
+    let deadline = spec.deadline.filter(|_| !spec.suspended)?;
     let started = time(job, &["status", "startTime"])?;
     Some(deadline.saturating_sub(Duration::try_from(wall.duration_since(started)).unwrap_or_default()))
 }
 
-fn restarted_too_often(wanted: &Wanted, pods: &Pods<'_>) -> bool {
+fn restarted_too_often(spec: &Spec, pods: &JobPods<'_>) -> bool {
     let restarts = restarts(pods);
-    restarts > 0 && restarts >= wanted.backoff_limit
+    restarts > 0 && restarts >= spec.backoff_limit
 }

@@ -1,6 +1,6 @@
-//! Sets of completion indexes as Kubernetes writes them: `0,2-4,7`.
+//! Sets of completion indexes in Kubernetes' format, such as `0,2-4,7`.
 //!
-//! Invariant: ranges are in order, apart from each other, and as few as can be: equal sets have equal texts.
+//! Invariant: ranges are sorted, disjoint and merged, so equal sets have equal text.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use std::fmt;
 pub(super) struct Indexes(Vec<(u32, u32)>);
 
 impl Indexes {
-    /// Reads a set; what is no range is left out.
+    /// Parses a set, ignoring invalid ranges.
     pub(super) fn parse(text: &str) -> Self {
         let mut indexes = Self::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -41,17 +41,17 @@ impl Indexes {
         self.0.insert(at, (first, last));
     }
 
-    /// Whether an index is in the set.
+    /// Returns whether the set contains an index.
     pub(super) fn contains(&self, index: u32) -> bool {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&index))
     }
 
-    /// How many indexes there are.
+    /// Returns the number of indexes.
     pub(super) fn len(&self) -> i64 {
         self.0.iter().map(|(first, last)| i64::from(*last) - i64::from(*first) + 1).sum()
     }
 
-    /// The indexes below `end` that are not in the set, smallest first.
+    /// Returns the indexes below `end` that are not in the set, in ascending order.
     pub(super) fn missing(&self, end: u32) -> impl Iterator<Item = u32> + '_ {
         let starts = std::iter::once(0).chain(self.0.iter().map(|(_, last)| last.saturating_add(1)));
         let ends = self.0.iter().map(|(first, _)| *first).chain([end]);
@@ -61,8 +61,8 @@ impl Indexes {
 
 impl fmt::Display for Indexes {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (first, last)) in self.0.iter().enumerate() {
-            formatter.write_str(if place == 0 { "" } else { "," })?;
+        for (position, (first, last)) in self.0.iter().enumerate() {
+            formatter.write_str(if position == 0 { "" } else { "," })?;
             match last - first {
                 0 => write!(formatter, "{first}")?,
                 1 => write!(formatter, "{first},{last}")?,
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_are_written_as_in_kubernetes() {
+    fn formats_like_kubernetes() {
         for text in ["", "0", "0,1", "0-2", "1,3-5,7", "0,2,4"] {
             assert_eq!(Indexes::parse(text).to_string(), text);
         }
@@ -93,7 +93,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn a_set_holds_what_was_put_into_it(added in prop::collection::vec(0..40_u32, 0..60)) {
+        fn behaves_like_a_btree_set(added in prop::collection::vec(0..40_u32, 0..60)) {
             let mut indexes = Indexes::default();
             for index in &added {
                 indexes.insert(*index);

@@ -1,7 +1,7 @@
-//! A pod of a job, and how a job lets go of one.
+//! Construction and release of Job pods.
 //!
-//! Invariant: every pod of a job is made with the finalizer by which it is counted; what is let go of while nothing of it runs any more
-//! is removed at once, since nobody else waits for it.
+//! Invariant: every pod of a Job is created with the tracking finalizer. A terminated pod that
+//! waits only for this finalizer is removed when it is released.
 
 use quorate_objects::{
     object::Object,
@@ -12,21 +12,21 @@ use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 use serde_json::{Value, json};
 
 use crate::{
-    decision::Moment,
+    decision::ReconcileContext,
     object::{
         edit::update,
-        pod::{ask_to_end, is_terminating, node_name},
+        pod::{is_terminating, mark_terminating, node_name},
     },
     workload::pod_template,
 };
 
-/// What containers of an indexed job know their number by.
-const VARIABLE: &str = "JOB_COMPLETION_INDEX";
+/// The environment variable that holds the completion index in an indexed Job.
+const COMPLETION_INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
 
-/// A pod of the job, for one of its completions if they are numbered.
-pub(super) fn of(job: &Object, index: Option<u32>, moment: &Moment<'_>) -> Option<Object> {
+/// Builds a pod of the Job, with a completion index if the Job is indexed.
+pub(super) fn build(job: &Object, index: Option<u32>, context: &ReconcileContext<'_>) -> Option<Object> {
     let part = index.map(|index| format!("-{index}")).unwrap_or_default();
-    let mut pod = pod_template::pod(job, &part, moment)?;
+    let mut pod = pod_template::pod(job, &part, context)?;
     pod.add_finalizer(TRACKING);
     let Some(index) = index else { return Some(pod) };
     pod.set(&["metadata", "annotations", COMPLETION_INDEX], index.to_string());
@@ -34,7 +34,7 @@ pub(super) fn of(job: &Object, index: Option<u32>, moment: &Moment<'_>) -> Optio
     pod.set(&["spec", "hostname"], format!("{}-{index}", job.name()));
     for list in ["initContainers", "containers"] {
         let mut containers = pod.items(&["spec", list]).to_vec();
-        containers.iter_mut().for_each(tell_index);
+        containers.iter_mut().for_each(add_index_env);
         if !containers.is_empty() {
             pod.set(&["spec", list], containers);
         }
@@ -42,39 +42,41 @@ pub(super) fn of(job: &Object, index: Option<u32>, moment: &Moment<'_>) -> Optio
     Some(pod)
 }
 
-fn tell_index(container: &mut Value) {
+fn add_index_env(container: &mut Value) {
     let Value::Object(container) = container else { return };
     let Value::Array(variables) = container.entry("env").or_insert_with(|| json!([])) else { return };
-    if variables.iter().all(|variable| variable.get("name").and_then(Value::as_str) != Some(VARIABLE)) {
+    if variables.iter().all(|variable| variable.get("name").and_then(Value::as_str) != Some(COMPLETION_INDEX_ENV)) {
         let field = format!("metadata.annotations['{COMPLETION_INDEX}']");
-        variables.push(json!({"name": VARIABLE, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": field}}}));
+        variables.push(
+            json!({"name": COMPLETION_INDEX_ENV, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": field}}}),
+        );
     }
 }
 
-/// Lets go of a pod: it is counted, or is nobody's to count.
+/// Removes the tracking finalizer from a pod that is counted or no longer belongs to a running Job.
 pub(super) fn release(txn: Txn, pod: &Stored) -> Txn {
     let released = without_finalizer(&pod.object);
-    let waits_for_us = is_terminating(&released) && !is_kept_by_agent(&released);
-    if waits_for_us && released.finalizers().is_empty() {
+    let has_terminated = is_terminating(&released) && !awaits_agent(&released);
+    if has_terminated && released.finalizers().is_empty() {
         return txn.remove(pod.key.clone(), pod.modified);
     }
     update(txn, pod, &released)
 }
 
-/// Lets go of a pod and ends it.
-pub(super) fn end(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn {
+/// Removes the tracking finalizer and deletes the pod.
+pub(super) fn release_and_delete(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn {
     let mut leaving = without_finalizer(&pod.object);
     if node_name(&leaving).is_none() && leaving.finalizers().is_empty() {
         return txn.remove(pod.key.clone(), pod.modified);
     }
-    ask_to_end(&mut leaving, wall);
+    mark_terminating(&mut leaving, wall);
     update(txn, pod, &leaving)
 }
 
-/// Whether an agent has yet to say that nothing is left of a pod that was asked to end.
-fn is_kept_by_agent(pod: &Object) -> bool {
-    let said = pod.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64) == Some(0);
-    node_name(pod).is_some() && !said
+/// Returns whether the agent has yet to confirm that a terminating pod has stopped.
+fn awaits_agent(pod: &Object) -> bool {
+    let confirmed = pod.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64) == Some(0);
+    node_name(pod).is_some() && !confirmed
 }
 
 fn without_finalizer(pod: &Object) -> Object {

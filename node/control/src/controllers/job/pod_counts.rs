@@ -1,7 +1,7 @@
-//! A job's pods, sorted by what they are to it, and counted.
+//! Classification and counting of a Job's pods.
 //!
-//! Invariant: a pod is counted once: its finalizer is there until it is counted, and is removed by the transaction that counts it. What
-//! is counted is never looked for again, so that it does not matter who removes the pod afterwards.
+//! Invariant: each pod is counted once. The transaction that counts it also removes its finalizer.
+//! A counted pod is never read again, so it can be deleted at any time afterwards.
 
 use quorate_objects::{
     object::Object,
@@ -13,37 +13,37 @@ use quorate_objects::{
 use super::{
     failure_policy::{self, Verdict},
     indexes::Indexes,
-    spec::Wanted,
+    spec::Spec,
 };
 use crate::object::{
     edit::number,
-    pod::{has_ended, is_active, is_finished},
+    pod::{is_active, is_finished, is_terminated},
 };
 
-/// The pods of one job.
+/// The pods of one Job, by state.
 #[derive(Debug, Default)]
-pub(super) struct Pods<'a> {
-    /// Neither ended nor asked to.
+pub(super) struct JobPods<'a> {
+    /// Pods that are neither finished nor terminating.
     pub(super) active: Vec<&'a Stored>,
-    /// How many were asked to end and have not yet. One that is lost with its node does not hold up the job, unless that is to wait for it:
-    /// its successor does its work.
+    /// Number of terminating pods that have not stopped. A pod on an unreachable node is included
+    /// only with `podReplacementPolicy: Failed`, because otherwise its replacement does the work.
     pub(super) terminating: usize,
-    /// Ended, as far as this job is concerned, and not counted yet.
+    /// Pods that the Job treats as finished and has not counted yet.
     pub(super) uncounted: Vec<&'a Stored>,
 }
 
-/// How the pods of a job ended, as its status says it.
+/// The results of a Job's finished pods, as recorded in its status.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Tally {
+pub(super) struct CompletionCounts {
     pub(super) succeeded: i64,
     pub(super) failed: i64,
-    /// Which completions of an indexed job are done.
+    /// The completed indexes of an indexed Job.
     pub(super) completed: Indexes,
 }
 
-impl<'a> Pods<'a> {
-    /// Sorts the pods of a job, oldest first.
-    pub(super) fn of(pods: &[&'a Stored], wanted: &Wanted) -> Self {
+impl<'a> JobPods<'a> {
+    /// Classifies the pods of a Job, oldest first.
+    pub(super) fn classify(pods: &[&'a Stored], spec: &Spec) -> Self {
         let mut sorted = Self::default();
         for &stored in pods {
             let pod = &stored.object;
@@ -51,9 +51,9 @@ impl<'a> Pods<'a> {
                 sorted.active.push(stored);
                 continue;
             }
-            let is_awaited = wanted.replaces_ended_only || !is_lost(pod);
-            sorted.terminating += usize::from(!has_ended(pod) && is_awaited);
-            let counts = has_ended(pod) || !wanted.replaces_ended_only;
+            let is_awaited = spec.replace_only_terminated || !is_lost(pod);
+            sorted.terminating += usize::from(!is_terminated(pod) && is_awaited);
+            let counts = is_terminated(pod) || !spec.replace_only_terminated;
             if counts && is_tracked(pod) {
                 sorted.uncounted.push(stored);
             }
@@ -65,21 +65,21 @@ impl<'a> Pods<'a> {
     }
 }
 
-impl Tally {
-    /// What is counted already.
-    pub(super) fn of(job: &Object, wanted: &Wanted) -> Self {
+impl CompletionCounts {
+    /// Reads the counts from the Job's status.
+    pub(super) fn from_status(job: &Object, spec: &Spec) -> Self {
         let count = |field: &str| number(job, &["status", field]).unwrap_or_default();
-        let completed = job.text(&["status", "completedIndexes"]).filter(|_| wanted.indexed).unwrap_or_default();
+        let completed = job.text(&["status", "completedIndexes"]).filter(|_| spec.indexed).unwrap_or_default();
         Self { succeeded: count("succeeded"), failed: count("failed"), completed: Indexes::parse(completed) }
     }
 
-    /// Counts one more pod that ended, unless it failed and the job ignores how.
-    pub(super) fn add(&mut self, pod: &Object, wanted: &Wanted) {
+    /// Counts a finished pod, unless the failure policy ignores its failure.
+    pub(super) fn add(&mut self, pod: &Object, spec: &Spec) {
         let succeeded = has_succeeded(pod);
-        if !succeeded && failure_policy::judge(&wanted.rules, pod) == Verdict::Ignored {
+        if !succeeded && failure_policy::evaluate(&spec.rules, pod) == Verdict::Ignored {
             return;
         }
-        if !wanted.indexed {
+        if !spec.indexed {
             if succeeded {
                 self.succeeded += 1;
             } else {
@@ -87,7 +87,7 @@ impl Tally {
             }
             return;
         }
-        let Some(index) = index(pod).filter(|index| *index < wanted.indexes()) else { return };
+        let Some(index) = index(pod).filter(|index| *index < spec.indexes()) else { return };
         if succeeded {
             self.completed.insert(index);
             self.succeeded = self.completed.len();
@@ -97,27 +97,27 @@ impl Tally {
     }
 }
 
-/// Whether a pod has done its work.
+/// Returns whether a pod has succeeded.
 pub(super) fn has_succeeded(pod: &Object) -> bool {
     is_finished(pod) && pod.text(&["status", "phase"]) == Some("Succeeded")
 }
 
-/// Whether a pod is yet to be counted.
+/// Returns whether a pod still has the tracking finalizer.
 pub(super) fn is_tracked(pod: &Object) -> bool {
     pod.finalizers().contains(&TRACKING)
 }
 
-/// Which completion a pod works on.
+/// Returns a pod's completion index.
 pub(super) fn index(pod: &Object) -> Option<u32> {
     pod.annotation(COMPLETION_INDEX)?.parse().ok()
 }
 
-/// How often the containers of pods that are still at work were started again.
-pub(super) fn restarts(pods: &Pods<'_>) -> i64 {
+/// Returns the total number of container restarts in the active pods.
+pub(super) fn restarts(pods: &JobPods<'_>) -> i64 {
     let lists = ["containerStatuses", "initContainerStatuses"];
-    let of = |pod: &Stored| -> i64 {
+    let restart_count = |pod: &Stored| -> i64 {
         let statuses = lists.iter().flat_map(|list| pod.object.items(&["status", list]));
         statuses.filter_map(|status| status.get("restartCount")?.as_i64()).sum()
     };
-    pods.active.iter().map(|pod| of(pod)).sum()
+    pods.active.iter().map(|pod| restart_count(pod)).sum()
 }

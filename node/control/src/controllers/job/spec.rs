@@ -1,6 +1,6 @@
-//! What a job asks for, read once, with Kubernetes' defaults.
+//! Parsed Job spec, with Kubernetes' defaults.
 //!
-//! Invariant: how many completions are wanted, and how they are told apart, never changes in the life of a job.
+//! `completions` and `completionMode` never change during the life of a Job.
 
 use std::time::Duration;
 
@@ -9,33 +9,36 @@ use serde_json::Value;
 
 use crate::object::edit::{number, view};
 
-/// A job's spec.
+/// A Job's spec.
 #[derive(Debug)]
-pub(super) struct Wanted {
-    /// The most pods at the same time.
+pub(super) struct Spec {
+    /// Maximum number of concurrent pods.
     pub(super) parallelism: i64,
-    /// How many pods must succeed; `None`: the pods decide among themselves, and one that succeeds says that all is done.
+    /// Number of pods that must succeed. `None` means a work queue, where one success signals that
+    /// no work is left.
     pub(super) completions: Option<i64>,
-    /// Whether each completion has a number, and a pod of its own.
+    /// Whether each completion has an index and its own pod.
     pub(super) indexed: bool,
-    /// How many pods may fail.
+    /// Number of pod failures that are tolerated.
     pub(super) backoff_limit: i64,
-    /// How long it may take in all.
+    /// Maximum run time (`activeDeadlineSeconds`).
     pub(super) deadline: Option<Duration>,
-    /// How long it is kept once it is done.
-    pub(super) kept: Option<Duration>,
+    /// Retention period after the Job finishes (`ttlSecondsAfterFinished`).
+    pub(super) ttl: Option<Duration>,
     pub(super) suspended: bool,
-    /// A pod that ends is replaced only when it has ended.
-    pub(super) replaces_ended_only: bool,
-    /// What becomes of pods that fail; the first rule that fits decides.
+    /// Whether a terminating pod is replaced only after it has stopped
+    /// (`podReplacementPolicy: Failed`).
+    pub(super) replace_only_terminated: bool,
+    /// The rules of `podFailurePolicy`. The first match applies.
     pub(super) rules: Vec<PodFailurePolicyRule>,
-    /// Containers that fail are started again in their pod, and count.
+    /// Whether failed containers restart in place (`OnFailure`). Restarts count towards
+    /// `backoffLimit`.
     pub(super) restarts: bool,
 }
 
-impl Wanted {
-    /// Reads a job.
-    pub(super) fn of(job: &Object) -> Self {
+impl Spec {
+    /// Parses the spec of a Job.
+    pub(super) fn parse(job: &Object) -> Self {
         let spec = |field: &str| number(job, &["spec", field]);
         let text = |field: &str| job.text(&["spec", field]);
         let seconds = |field: &str| spec(field).map(|seconds| Duration::from_secs(seconds.max(0).unsigned_abs()));
@@ -46,24 +49,25 @@ impl Wanted {
             indexed: text("completionMode") == Some("Indexed"),
             backoff_limit: spec("backoffLimit").unwrap_or(6).max(0),
             deadline: seconds("activeDeadlineSeconds"),
-            kept: seconds("ttlSecondsAfterFinished"),
+            ttl: seconds("ttlSecondsAfterFinished"),
             suspended: job.at(&["spec", "suspend"]).and_then(Value::as_bool) == Some(true),
-            replaces_ended_only: text("podReplacementPolicy") == Some("Failed"),
+            replace_only_terminated: text("podReplacementPolicy") == Some("Failed"),
             rules: view(job, &["spec", "podFailurePolicy", "rules"]).unwrap_or_default(),
             restarts: job.text(&["spec", "template", "spec", "restartPolicy"]) == Some("OnFailure"),
         }
     }
 
-    /// How many completions have a number.
+    /// Returns the number of completion indexes, or 0 if the Job is not indexed.
     pub(super) fn indexes(&self) -> u32 {
         let completions = self.completions.filter(|_| self.indexed).unwrap_or_default();
         u32::try_from(completions).unwrap_or_default()
     }
 
-    /// How many pods should be active, with so many that are and so many that succeeded.
-    pub(super) fn active(&self, active: i64, succeeded: i64) -> i64 {
+    /// Returns the desired number of active pods, given the current active and succeeded counts.
+    pub(super) fn desired_active(&self, active: i64, succeeded: i64) -> i64 {
         match self.completions {
-            // One that succeeded says that there is no more to do: the others end by themselves.
+            // In a work queue, a success means that no work is left. The other pods exit on their
+            // own.
             None if succeeded > 0 => active,
             None => self.parallelism,
             Some(completions) => (completions - succeeded).clamp(0, self.parallelism),

@@ -1,12 +1,12 @@
-//! How a namespace ends.
+//! Namespace controller tests.
 
 use serde_json::json;
 
 use crate::testing::{Cluster, deployment, pod};
 
 #[test]
-fn services_and_settings_are_there_until_the_last_pod_has_ended() {
-    let mut cluster = Cluster::of_nodes(2);
+fn services_and_config_outlive_the_last_pod() {
+    let mut cluster = Cluster::with_nodes(2);
     let shop = cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}));
     let mut web = deployment("web", 2, "web:1");
     web["metadata"]["namespace"] = "shop".into();
@@ -15,23 +15,23 @@ fn services_and_settings_are_there_until_the_last_pod_has_ended() {
         cluster.apply(json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "web", "namespace": "shop"}}))
     });
     cluster.run();
-    cluster.cut.push("n2".to_owned()); // whose pod takes its time
+    cluster.partitioned.push("n2".to_owned()); // The pod on n2 cannot finish terminating.
     cluster.patch(&shop, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
     let decision = cluster.run();
     assert_eq!(
         (cluster.show(), decision.reasons[&shop].as_str()),
-        (vec!["web n2 Terminating".to_owned()], "waits for 1 pod to end")
+        (vec!["web n2 Terminating".to_owned()], "waiting for 1 pod to be deleted")
     );
     assert!(others.iter().all(|key| cluster.objects.get(key).is_some()));
 
-    cluster.cut.clear();
+    cluster.partitioned.clear();
     cluster.run();
     assert!(cluster.objects.get(&shop).is_none() && others.iter().all(|key| cluster.objects.get(key).is_none()));
 }
 
 #[test]
-fn a_namespace_ends_however_large_its_pods_are() {
-    let mut cluster = Cluster::of_nodes(2);
+fn deletes_namespace_with_large_pods() {
+    let mut cluster = Cluster::with_nodes(2);
     let shop = cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}));
     for number in 0..30 {
         let mut large = pod(&format!("p{number}"));
@@ -46,8 +46,8 @@ fn a_namespace_ends_however_large_its_pods_are() {
 }
 
 #[test]
-fn a_namespace_ends_contents_first() {
-    let mut cluster = Cluster::of_nodes(1);
+fn deletes_contents_before_namespace() {
+    let mut cluster = Cluster::with_nodes(1);
     let key = cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}));
     let mut web = deployment("web", 2, "web:1");
     web["metadata"]["namespace"] = "shop".into();
@@ -59,7 +59,7 @@ fn a_namespace_ends_contents_first() {
     cluster.run();
     cluster.patch(&key, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
     let decision = cluster.settle();
-    assert_eq!(decision.reasons[&key], "waits for 2 pods to end");
+    assert_eq!(decision.reasons[&key], "waiting for 2 pods to be deleted");
     cluster.run();
     assert_eq!(cluster.objects.all().filter(|stored| stored.key.namespace() == Some("shop")).count(), 0);
     assert!(cluster.objects.get(&key).is_none());

@@ -1,10 +1,12 @@
-//! What a pod on a node that is not heard says of itself, so that its user learns why it is as it is.
+//! Status of pods on an unreachable node.
 //!
-//! The words are Kubernetes': `status.reason` is `NodeLost`, which `kubectl get pods` shows, with a message that says what becomes of the
-//! pod; and `Ready` is `False` because of `NodeNotReady`, so that the pod gets no connections. Where most nodes vanished at once, `Ready`
-//! stays as the node told it last: it may be the leader that is cut off. All of it is the agent's to overwrite when it is heard again.
+//! As in Kubernetes, `status.reason` becomes `NodeLost`, which `kubectl get pods` shows, and the
+//! message explains what happens next. `Ready` becomes `False` with reason `NodeNotReady`, so the
+//! pod receives no traffic. During a mass outage `Ready` is left unchanged, because the leader may
+//! be the partitioned node. The agent overwrites this status when it reconnects.
 //!
-//! Invariant: what is said depends on what is stored alone, so that a node that stays silent has its pods written once.
+//! Invariant: the status depends only on stored state, so each pod is written once while its node
+//! stays unreachable.
 
 use quorate_objects::{object::Object, pod::LOST};
 use quorate_proto::clock::{Timestamp, rfc3339};
@@ -14,48 +16,53 @@ use crate::{
         edit::{Condition, set_condition},
         pod::node_name,
     },
-    workload::owner_index::is_one_of_a_kind,
+    workload::owner_index::has_stable_identity,
 };
 
-/// What becomes of a pod on a failing node.
+/// The eviction outcome for a pod on a failing node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate<'a> {
-    /// It was asked to end.
-    Ends,
-    /// It will be asked to end at this time.
-    EndsAt(Timestamp),
-    /// It tolerates its node's failing for ever.
-    Stays,
-    /// Nothing is decided while most nodes are gone; why not.
-    Held(&'a str),
+pub(crate) enum LostPodOutcome<'a> {
+    /// The pod is terminating.
+    Evicted,
+    /// The pod will be evicted at this time.
+    EvictedAt(Timestamp),
+    /// The pod tolerates the node's failure indefinitely.
+    Tolerated,
+    /// Eviction is suspended during a mass outage. Holds the explanation.
+    Suspended(&'a str),
 }
 
-/// Why a pod is as it is, and what is next. `silence` is what is known of its node.
-pub(crate) fn why(pod: &Object, silence: &str, fate: Fate<'_>) -> String {
+/// Returns the status message for a pod. `node_state` describes its node's missing heartbeats.
+pub(crate) fn status_message(pod: &Object, node_state: &str, outcome: LostPodOutcome<'_>) -> String {
     let node = node_name(pod).unwrap_or_default();
-    match fate {
-        Fate::Ends if is_one_of_a_kind(pod) => format!(
-            "{silence}: there are never two pods of its name, so the next one waits until {node} returns or is deleted"
+    match outcome {
+        LostPodOutcome::Evicted if has_stable_identity(pod) => format!(
+            "{node_state}: a stateful set pod must be unique, so its replacement waits until {node} returns or is \
+             deleted"
         ),
-        Fate::Stays if is_one_of_a_kind(pod) => format!(
-            "{silence}: there are never two pods of its name, so it is not replaced until {node} is deleted, and goes on if {node} returns"
+        LostPodOutcome::Tolerated if has_stable_identity(pod) => format!(
+            "{node_state}: a stateful set pod must be unique, so it is not replaced until {node} is deleted, and \
+             continues if {node} returns"
         ),
-        Fate::Ends if pod.controller_uid().is_some() => format!(
-            "{silence}: if it is still wanted the pod is replaced elsewhere; this one ends when {node} returns or is deleted"
+        LostPodOutcome::Evicted if pod.controller_uid().is_some() => format!(
+            "{node_state}: the pod is replaced on another node if still needed, and terminates when {node} returns \
+             or is deleted"
         ),
-        Fate::Ends => format!("{silence}: the pod ends when {node} returns or is deleted"),
-        Fate::EndsAt(when) => format!("{silence}: the pod is evicted at {} unless {node} returns", rfc3339(when)),
-        Fate::Stays => format!("{silence}: the pod tolerates that and stays bound to {node}"),
-        Fate::Held(reason) => format!("{silence}; {reason}"),
+        LostPodOutcome::Evicted => format!("{node_state}: the pod terminates when {node} returns or is deleted"),
+        LostPodOutcome::EvictedAt(when) => {
+            format!("{node_state}: the pod will be evicted at {} unless {node} returns", rfc3339(when))
+        }
+        LostPodOutcome::Tolerated => format!("{node_state}: the pod tolerates this and stays bound to {node}"),
+        LostPodOutcome::Suspended(reason) => format!("{node_state}; {reason}"),
     }
 }
 
-/// Writes it into the pod.
-pub(crate) fn tell(pod: &mut Object, why: &str, fate: Fate<'_>, wall: Timestamp) {
+/// Writes the `NodeLost` status to a pod.
+pub(crate) fn mark_lost(pod: &mut Object, message: &str, outcome: LostPodOutcome<'_>, wall: Timestamp) {
     pod.set(&["status", "reason"], LOST);
-    pod.set(&["status", "message"], why);
-    if !matches!(fate, Fate::Held(_)) {
-        let unready = Condition { kind: "Ready", status: "False", reason: "NodeNotReady", message: why };
+    pod.set(&["status", "message"], message);
+    if !matches!(outcome, LostPodOutcome::Suspended(_)) {
+        let unready = Condition { kind: "Ready", status: "False", reason: "NodeNotReady", message };
         set_condition(pod, unready, wall);
     }
 }

@@ -1,24 +1,31 @@
-//! Who is silent, and whether it is we who are cut off.
+//! Heartbeat timeouts and mass outage detection.
 //!
-//! A leader has the voters' majority, but voters are few and nodes may be many: a leader behind a broken switch can keep its quorum in
-//! the same rack and lose everyone else. So if more than half of the nodes that were well fail within one window of silence, nothing is
-//! tainted and nothing is evicted until enough of them return or are deleted: nodes and pods only say why. What that means:
+//! There may be far more nodes than voters, so a leader behind a failed switch can keep its quorum
+//! and lose all other nodes. If more than half of the healthy nodes fail within one heartbeat
+//! timeout, nothing is tainted or evicted until enough of them return or are deleted. Nodes and
+//! pods only report the cause. For example:
 //!
-//! - 2 nodes: one lost is not more than half. The leader's single vote is the whole quorum, nobody else can act, and failing over is what
-//!   a second machine is for: its pods are replaced. If it was merely cut off, its copies run on until it returns, as in Kubernetes.
-//! - 3 nodes: one lost is replaced. With two lost there is no quorum among three voters, and nothing is decided at all.
-//! - 5 nodes, 3 of them voters: two lost are replaced; three lost at once are held. Nodes lost long before do not count as well.
+//! - 2 nodes: one lost node is not a majority, so its pods are replaced. The leader is the only
+//!   voter, and failover is the purpose of the second node. If it was only partitioned, its pods
+//!   keep running until it returns, as in Kubernetes.
+//! - 3 nodes: the pods of one lost node are replaced. With two lost, three voters have no quorum
+//!   and nothing is decided.
+//! - 5 nodes with 3 voters: the pods of two lost nodes are replaced. Losing three at once suspends
+//!   eviction. Nodes that were lost earlier are not counted.
 //!
-//! Heartbeats arrive spread over a second, so a node counts as failing from half the window on: otherwise those that vanished together
-//! would be judged one by one. They return one by one, too: a node counts as well again once it has been heard for a window, or the first that
-//! is back would have the others given up that follow it.
+//! Heartbeats are spread over a second, so a node counts as failing after half the timeout.
+//! Otherwise nodes that fail together would be evaluated one at a time. Likewise, a node counts as
+//! healthy only after it has been back for a full timeout. Otherwise the first to return would
+//! trigger eviction on the others.
 //!
-//! A new leader has heard nobody, and counts from its own first moment. Only the last leader had to speak to it before that: it answered. So its
-//! silence counts from its last answer, but at most half a window of it: then it has time left to be heard, and those that vanished with it
-//! count as failing when it is judged.
+//! A new leader starts all timeouts at its election, except for the previous leader. That timeout
+//! starts at its last response, but at most half a timeout before the election. It then still has
+//! time to send a heartbeat, and nodes that failed with it count as failing when it expires.
 //!
-//! Invariant: instants are compared only with instants of this same machine; wall time only tells how old a node is, which was not silent for longer.
-//! One whose age is yet to come is old, if it has ever told of itself: after a power cut, the leader's clock may not be set yet.
+//! Monotonic instants are compared only within this process. Wall time is used only for a node's
+//! age, which caps its time without heartbeats. A node with a creation time in the future counts as
+//! old if it has ever reported status, because the leader's clock may be unset after a power
+//! failure.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,102 +33,107 @@ use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::clock::Instant;
 
 use crate::{
-    decision::{Moment, Snapshot},
+    decision::{ReconcileContext, Snapshot},
     object::{
-        edit::{of_condition, time},
+        edit::{condition_field, time},
         taint,
     },
 };
 
-/// What the leader hears.
+/// The heartbeat state of all nodes at one instant.
 #[derive(Debug)]
-pub(crate) struct Silence<'a> {
-    silent_for: BTreeMap<&'a str, Duration>,
-    /// Who was heard again lately, and how long until that counts.
+pub(crate) struct NodeLiveness<'a> {
+    heartbeat_age: BTreeMap<&'a str, Duration>,
+    /// Nodes that have recently reconnected, with the time until they count as healthy.
     returning: BTreeMap<&'a str, Duration>,
     unknown_after: Duration,
-    /// Why nothing is evicted now, if most nodes failed at once.
-    pub(crate) cut_off: Option<String>,
+    /// During a mass outage, the explanation of why eviction is suspended.
+    pub(crate) mass_outage: Option<String>,
 }
 
-impl<'a> Silence<'a> {
-    /// Listens to all nodes.
-    pub(crate) fn listen(snapshot: &Snapshot<'a>, moment: &Moment<'_>) -> Self {
+impl<'a> NodeLiveness<'a> {
+    /// Evaluates the heartbeats of all nodes.
+    pub(crate) fn evaluate(snapshot: &Snapshot<'a>, context: &ReconcileContext<'_>) -> Self {
         let unknown_after = snapshot.settings.unknown_after;
-        let mut silence =
-            Self { silent_for: BTreeMap::new(), returning: BTreeMap::new(), unknown_after, cut_off: None };
-        let (mut failing, mut well) = (0_usize, 0_usize);
+        let mut liveness =
+            Self { heartbeat_age: BTreeMap::new(), returning: BTreeMap::new(), unknown_after, mass_outage: None };
+        let (mut failing, mut healthy) = (0_usize, 0_usize);
         for stored in snapshot.objects.list(&NODES) {
             let node = &stored.object;
-            silence.silent_for.insert(node.name(), silent_for(snapshot, moment, node));
-            // Who is heard soon after this node began to lead was silent to it alone: it had spoken to the last leader.
+            liveness.heartbeat_age.insert(node.name(), time_since_heartbeat(snapshot, context, node));
+            // A heartbeat soon after the election is not a reconnect: the node was reporting to the
+            // previous leader.
             let was_missed = |at: &&Instant| at.since(snapshot.leading_since) * 2 >= unknown_after;
-            let returned = snapshot.returned.get(node.name()).filter(was_missed);
-            let returned = returned.map(|at| unknown_after.saturating_sub(moment.now.since(*at)));
+            let returned = snapshot.reconnected_at.get(node.name()).filter(was_missed);
+            let returned = returned.map(|at| unknown_after.saturating_sub(context.now.since(*at)));
             if let Some(left) = returned.filter(|left| !left.is_zero()) {
-                silence.returning.insert(node.name(), left);
+                liveness.returning.insert(node.name(), left);
             }
-            let Some(ready) = of_condition(node, "Ready", "status") else { continue };
-            let silent = silence.of(node.name()) * 2 >= unknown_after;
-            let fails = silent || silence.returns_in(node.name()).is_some() || ready == "False";
-            match (fails, taint::ends_pods_of_failed_node(node)) {
-                (true, true) => {} // lost before, and dealt with
+            let Some(ready) = condition_field(node, "Ready", "status") else { continue };
+            let silent = liveness.since_heartbeat(node.name()) * 2 >= unknown_after;
+            let fails = silent || liveness.healthy_in(node.name()).is_some() || ready == "False";
+            match (fails, taint::has_failure_eviction_taint(node)) {
+                (true, true) => {} // Lost earlier and already tainted.
                 (true, false) => failing += 1,
-                (false, _) => well += 1,
+                (false, _) => healthy += 1,
             }
         }
-        if failing > well {
-            silence.cut_off = Some(format!(
-                "{failing} of {} nodes fell silent or failed at once: the leader may be the one cut off, so nothing is evicted",
-                failing + well
+        if failing > healthy {
+            liveness.mass_outage = Some(format!(
+                "{failing} of {} nodes became unreachable or not ready at once: eviction is suspended because the \
+                 leader may be partitioned",
+                failing + healthy
             ));
         }
-        silence
+        liveness
     }
 
-    /// How long a node has been silent.
-    pub(crate) fn of(&self, node: &str) -> Duration {
-        self.silent_for.get(node).copied().unwrap_or_default()
+    /// Returns the time since a node's last heartbeat.
+    pub(crate) fn since_heartbeat(&self, node: &str) -> Duration {
+        self.heartbeat_age.get(node).copied().unwrap_or_default()
     }
 
-    /// How long until a node that is heard again counts as well, if it does not yet.
-    pub(crate) fn returns_in(&self, node: &str) -> Option<Duration> {
+    /// Returns the time until a reconnected node counts as healthy, or `None` if it is not
+    /// recovering.
+    pub(crate) fn healthy_in(&self, node: &str) -> Option<Duration> {
         self.returning.get(node).copied()
     }
 
-    /// Whether a node has been silent too long.
-    pub(crate) fn is_silent(&self, node: &str) -> bool {
-        self.of(node) >= self.unknown_after
+    /// Returns whether a node's heartbeat has timed out.
+    pub(crate) fn has_timed_out(&self, node: &str) -> bool {
+        self.since_heartbeat(node) >= self.unknown_after
     }
 
-    /// What is said of a node that has been silent too long. The same however long it lasts: it is stored.
-    pub(crate) fn say(&self, node: &str) -> String {
-        format!("{node} not heard for {}s", self.unknown_after.as_secs())
+    /// Returns the message for a node that has timed out. It is stored, so it does not change as
+    /// time passes.
+    pub(crate) fn timeout_message(&self, node: &str) -> String {
+        format!("no heartbeat from {node} for {}s", self.unknown_after.as_secs())
     }
 }
 
-/// From when on the silence of a node counts at the earliest.
-fn counted_from(snapshot: &Snapshot<'_>, node: &str) -> Instant {
+/// Returns the earliest instant from which a node's heartbeat timeout runs.
+fn timeout_start(snapshot: &Snapshot<'_>, node: &str) -> Instant {
     let (since, window) = (snapshot.leading_since, snapshot.settings.unknown_after);
-    match snapshot.led_before {
-        // If its last answer is older, this node may have been the one that was away.
-        Some((leader, answered)) if leader == node && since.since(answered) < window => {
-            answered.max(since - window / 2)
+    match snapshot.previous_leader {
+        // If the last response is older than that, this node may have been the partitioned one.
+        Some((leader, last_response)) if leader == node && since.since(last_response) < window => {
+            last_response.max(since - window / 2)
         }
         _ => since,
     }
 }
 
-fn silent_for(snapshot: &Snapshot<'_>, moment: &Moment<'_>, node: &Object) -> Duration {
-    let heard = snapshot.heard.get(node.name()).copied();
-    let since = heard.unwrap_or_default().max(counted_from(snapshot, node.name()));
-    let silence = moment.now.since(since);
-    let Some(created) = time(node, &["metadata", "creationTimestamp"]) else { return silence };
-    match Duration::try_from(moment.wall.duration_since(created)) {
-        // If it joined a moment ago it had no time to speak yet, whoever had its name before.
-        Ok(age) => silence.min(age),
-        // Our clock is behind, and what has lived since is not new.
-        Err(_) if heard.is_some() || node.at(&["status", "nodeInfo"]).is_some() => silence,
+fn time_since_heartbeat(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>, node: &Object) -> Duration {
+    let last_heartbeat = snapshot.last_heartbeat.get(node.name()).copied();
+    let since = last_heartbeat.unwrap_or_default().max(timeout_start(snapshot, node.name()));
+    let liveness = context.now.since(since);
+    let Some(created) = time(node, &["metadata", "creationTimestamp"]) else { return liveness };
+    match Duration::try_from(context.wall.duration_since(created)) {
+        // A node that has just joined gets a full timeout, even if an earlier node had the same
+        // name.
+        Ok(age) => liveness.min(age),
+        // The leader's clock is behind. A node that has already reported is not new.
+        Err(_) if last_heartbeat.is_some() || node.at(&["status", "nodeInfo"]).is_some() => liveness,
         Err(_) => Duration::ZERO,
     }
 }

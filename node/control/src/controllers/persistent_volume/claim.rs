@@ -1,7 +1,7 @@
-//! One claim: what it waits for, or which volume it holds.
+//! Reconciliation of one PersistentVolumeClaim.
 //!
-//! Invariant: a claim whose volume or node is gone says so, and never gets another volume: whoever used it would find an empty one where
-//! data was.
+//! Invariant: a claim whose volume or node is deleted becomes `Lost` and never gets another volume.
+//! Its users would otherwise find an empty volume in place of their data.
 
 use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMES},
@@ -12,43 +12,46 @@ use quorate_objects::{
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
-use super::{class_of, provision::reference};
+use super::{provision::claim_ref, storage_class};
 use crate::{
-    decision::{Decision, Moment},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{Condition, set_condition, update, update_as_lock},
         pod::{is_terminating, node_name},
     },
 };
 
-/// The condition of a claim that holds no volume, with what it waits for.
+/// The condition that explains why a claim is not bound.
 const BOUND: &str = "Bound";
 
-/// How a claim stands.
-enum Standing<'a> {
-    /// It holds this volume.
-    Holds(&'a Object),
-    /// It can hold this volume, which nobody holds.
-    Takes(&'a Stored),
-    /// It has no volume yet; the reason in a word and in a sentence.
-    Waits(&'static str, String),
-    /// Its data is out of reach for good.
+/// The binding state of a claim.
+enum ClaimPhase<'a> {
+    /// The claim is bound to this volume.
+    Bound(&'a Object),
+    /// The claim can bind to this available volume.
+    Binding(&'a Stored),
+    /// The claim has no volume yet. Holds the condition's reason and message.
+    Pending(&'static str, String),
+    /// The data is permanently lost.
     Lost(String),
 }
 
-/// Keeps one claim; `users` are the pods that use it and have not ended.
-pub(super) fn keep(
+/// Reconciles one claim. `users` are the unfinished pods that mount it.
+pub(super) fn reconcile(
     objects: &Snapshot,
     claim: &Stored,
     users: &[&Object],
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) {
     let mut next = claim.object.clone();
     if is_terminating(&next) {
         match users.iter().find(|pod| node_name(pod).is_some()) {
             Some(pod) => {
-                decision.explain(&claim.key, format!("pod {} uses it; it goes when that has ended", pod.name()));
+                decision.explain(
+                    &claim.key,
+                    format!("in use by pod {}: the claim will be deleted when the pod terminates", pod.name()),
+                );
             }
             None => {
                 next.remove_finalizer(CLAIM_IN_USE);
@@ -63,74 +66,80 @@ pub(super) fn keep(
     }
     next.add_finalizer(CLAIM_IN_USE);
     if next.at(&["spec", "storageClassName"]).is_none()
-        && let Ok(class) = class_of(objects, &next)
+        && let Ok(class) = storage_class(objects, &next)
     {
         next.set(&["spec", "storageClassName"], class.object.name());
     }
     let mut txn = Txn::new();
-    let (phase, reason, message) = match standing(objects, &next, users) {
-        Standing::Holds(volume) => {
-            hold(&mut next, volume);
+    let (phase, reason, message) = match claim_phase(objects, &next, users) {
+        ClaimPhase::Bound(volume) => {
+            mark_bound(&mut next, volume);
             decision.propose(update(txn, claim, &next));
             return;
         }
-        Standing::Takes(volume) => {
-            let mut held = volume.object.clone();
-            held.set(&["spec", "claimRef"], reference(&next));
-            txn = update(txn, volume, &held);
-            ("Pending", "Binding", format!("takes volume {}", held.name()))
+        ClaimPhase::Binding(volume) => {
+            let mut reserved = volume.object.clone();
+            reserved.set(&["spec", "claimRef"], claim_ref(&next));
+            txn = update(txn, volume, &reserved);
+            ("Pending", "Binding", format!("binding to volume {}", reserved.name()))
         }
-        Standing::Waits(reason, message) => ("Pending", reason, message),
-        Standing::Lost(message) => ("Lost", "DataLost", message),
+        ClaimPhase::Pending(reason, message) => ("Pending", reason, message),
+        ClaimPhase::Lost(message) => ("Lost", "DataLost", message),
     };
     next.set(&["status", "phase"], phase);
-    set_condition(&mut next, Condition { kind: BOUND, status: "False", reason, message: &message }, moment.wall);
+    set_condition(&mut next, Condition { kind: BOUND, status: "False", reason, message: &message }, context.wall);
     decision.explain(&claim.key, message);
     decision.propose(update_as_lock(txn, claim, &next));
 }
 
-fn standing<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> Standing<'a> {
+fn claim_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> ClaimPhase<'a> {
     let Some(name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
-        return match (class_of(objects, claim), users.first()) {
-            (Err(reason), _) => Standing::Waits("NoStorageClass", reason),
-            (Ok(_), None) => Standing::Waits("WaitForFirstConsumer", "waits for the first pod that uses it".to_owned()),
+        return match (storage_class(objects, claim), users.first()) {
+            (Err(reason), _) => ClaimPhase::Pending("NoStorageClass", reason),
+            (Ok(_), None) => ClaimPhase::Pending(
+                "WaitForFirstConsumer",
+                "waiting for first consumer to be created before binding".to_owned(),
+            ),
             (Ok(_), Some(pod)) => {
-                let message = format!("waits for pod {} to be bound to a node", pod.name());
-                Standing::Waits("WaitForPodScheduled", message)
+                let message = format!("waiting for pod {} to be scheduled", pod.name());
+                ClaimPhase::Pending("WaitForPodScheduled", message)
             }
         };
     };
-    let had_one = matches!(claim.text(&["status", "phase"]), Some("Bound" | "Lost"));
+    let was_bound = matches!(claim.text(&["status", "phase"]), Some("Bound" | "Lost"));
     let Some(volume) = objects.find(&PERSISTENTVOLUMES, None, name) else {
-        return if had_one {
-            Standing::Lost(format!("its volume {name} is gone"))
+        return if was_bound {
+            ClaimPhase::Lost(format!("volume {name} no longer exists"))
         } else {
-            Standing::Waits("VolumeNotFound", format!("there is no volume {name}"))
+            ClaimPhase::Pending("VolumeNotFound", format!("volume {name} not found"))
         };
     };
     let object = &volume.object;
-    if persistent_volume::is_held_by(object, claim) {
-        return lost(objects, object).map_or(Standing::Holds(object), Standing::Lost);
+    if persistent_volume::is_bound_to(object, claim) {
+        return data_loss_reason(objects, object).map_or(ClaimPhase::Bound(object), ClaimPhase::Lost);
     }
     if object.at(&["spec", "claimRef"]).is_some() || is_terminating(object) {
-        return Standing::Waits("VolumeTaken", format!("volume {name} is held by another claim, or is being deleted"));
+        return ClaimPhase::Pending(
+            "VolumeTaken",
+            format!("volume {name} is bound to another claim or is being deleted"),
+        );
     }
-    Standing::Takes(volume)
+    ClaimPhase::Binding(volume)
 }
 
-/// Why nobody will reach the data of a volume again, if that is so.
-pub(crate) fn lost(objects: &Snapshot, volume: &Object) -> Option<String> {
-    let there = objects.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
+/// Returns a message if a volume's data is lost because its node was deleted.
+pub(crate) fn data_loss_reason(objects: &Snapshot, volume: &Object) -> Option<String> {
+    let node_exists = objects.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
     let node = persistent_volume::node_name(volume).unwrap_or_default();
-    (!there).then(|| format!("its data was on node {node}, which was deleted"))
+    (!node_exists).then(|| format!("the data was on node {node}, which has been deleted"))
 }
 
-/// Notes in a claim that it holds a volume.
-pub(super) fn hold(claim: &mut Object, volume: &Object) {
-    let of_volume = |field: &str| volume.at(&["spec", field]).cloned().unwrap_or(Value::Null);
+/// Marks a claim as bound to a volume.
+pub(super) fn mark_bound(claim: &mut Object, volume: &Object) {
+    let volume_field = |field: &str| volume.at(&["spec", field]).cloned().unwrap_or(Value::Null);
     claim.set(&["spec", "volumeName"], volume.name());
     claim.set(
         &["status"],
-        json!({"phase": "Bound", "accessModes": of_volume("accessModes"), "capacity": of_volume("capacity")}),
+        json!({"phase": "Bound", "accessModes": volume_field("accessModes"), "capacity": volume_field("capacity")}),
     );
 }

@@ -1,35 +1,42 @@
-//! A new volume, on the node that the first pod of its claim is bound to.
+//! Provisioning of a local volume on the node of its claim's first pod.
 //!
-//! Invariant: volume and claim name each other, both written by the transaction that binds the pod.
+//! Invariant: the volume and the claim reference each other, and the transaction that binds the pod
+//! writes both.
 
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
-    persistent_volume::{DATA, NODE_UID, PROVISIONER, VOLUME_IN_USE, path},
+    persistent_volume::{DATA_FINALIZER, NODE_UID, PROVISIONER, VOLUME_IN_USE, path},
     snapshot::Stored,
 };
 use quorate_proto::{clock::rfc3339, kv::txn::Txn};
 use serde_json::{Value, json};
 
-use super::claim::hold;
-use crate::decision::Moment;
+use super::claim::mark_bound;
+use crate::decision::ReconcileContext;
 
-/// Makes the volume of a claim that has none.
-pub(crate) fn bind(txn: Txn, claim: &Stored, class: &Object, node: &Object, moment: &Moment<'_>) -> Txn {
-    let volume = new_volume(&claim.object, class, node, moment);
+/// Adds the creation of a volume for an unbound claim to a transaction, and binds the claim to it.
+pub(crate) fn provision(
+    txn: Txn,
+    claim: &Stored,
+    class: &Object,
+    node: &Object,
+    context: &ReconcileContext<'_>,
+) -> Txn {
+    let volume = new_volume(&claim.object, class, node, context);
     match volume.and_then(|volume| Some((PERSISTENTVOLUMES.key(None, volume.name()).ok()?, volume))) {
         Some((key, volume)) => {
-            let mut holds = claim.object.clone();
-            holds.set(&["spec", "storageClassName"], class.name());
-            hold(&mut holds, &volume);
-            txn.create(key, volume.to_document()).update(claim.key.clone(), claim.modified, holds.to_document())
+            let mut bound = claim.object.clone();
+            bound.set(&["spec", "storageClassName"], class.name());
+            mark_bound(&mut bound, &volume);
+            txn.create(key, volume.to_document()).update(claim.key.clone(), claim.modified, bound.to_document())
         }
         None => txn,
     }
 }
 
-/// How a volume names the claim that holds it.
-pub(super) fn reference(claim: &Object) -> Value {
+/// Builds the `claimRef` that points to a claim.
+pub(super) fn claim_ref(claim: &Object) -> Value {
     json!({
         "apiVersion": PERSISTENTVOLUMECLAIMS.api_version(),
         "kind": PERSISTENTVOLUMECLAIMS.kind,
@@ -39,7 +46,7 @@ pub(super) fn reference(claim: &Object) -> Value {
     })
 }
 
-fn new_volume(claim: &Object, class: &Object, node: &Object, moment: &Moment<'_>) -> Option<Object> {
+fn new_volume(claim: &Object, class: &Object, node: &Object, context: &ReconcileContext<'_>) -> Option<Object> {
     let name = format!("pvc-{}", claim.uid());
     let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node.name()]});
     let volume = json!({
@@ -47,11 +54,11 @@ fn new_volume(claim: &Object, class: &Object, node: &Object, moment: &Moment<'_>
         "kind": PERSISTENTVOLUMES.kind,
         "metadata": {
             "name": name,
-            "uid": moment.random.uid(),
-            "creationTimestamp": rfc3339(moment.wall),
+            "uid": context.random.uid(),
+            "creationTimestamp": rfc3339(context.wall),
             "generation": 1,
             "annotations": {"pv.kubernetes.io/provisioned-by": PROVISIONER, NODE_UID: node.uid()},
-            "finalizers": [VOLUME_IN_USE, DATA],
+            "finalizers": [VOLUME_IN_USE, DATA_FINALIZER],
         },
         "spec": {
             "capacity": claim.at(&["spec", "resources", "requests"]),
@@ -59,7 +66,7 @@ fn new_volume(claim: &Object, class: &Object, node: &Object, moment: &Moment<'_>
             "persistentVolumeReclaimPolicy": class.text(&["reclaimPolicy"]).unwrap_or("Delete"),
             "storageClassName": class.name(),
             "volumeMode": "Filesystem",
-            "claimRef": reference(claim),
+            "claimRef": claim_ref(claim),
             "local": {"path": path(&name)},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
         },

@@ -1,35 +1,36 @@
-//! One volume: who holds it, and what becomes of it when nobody does.
+//! Reconciliation of one PersistentVolume: its phase, capacity and reclaim policy.
 //!
-//! Invariant: the data of a volume whose policy is `Retain` is never removed, whoever deletes the volume.
+//! Invariant: the data of a volume with the `Retain` policy is never removed, even if the volume is
+//! deleted.
 
 use quorate_objects::{
-    admission::Amounts,
+    admission::ResourceList,
     kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
-    persistent_volume::{self, DATA, VOLUME_IN_USE},
+    persistent_volume::{self, DATA_FINALIZER, VOLUME_IN_USE},
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
-use super::claim::lost;
+use super::claim::data_loss_reason;
 use crate::{
-    decision::{Decision, Moment},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{mark_deleted, update},
         pod::is_terminating,
     },
 };
 
-/// Keeps one volume.
-pub(super) fn keep(objects: &Snapshot, volume: &Stored, moment: &Moment<'_>, decision: &mut Decision) {
+/// Reconciles one volume.
+pub(super) fn reconcile(objects: &Snapshot, volume: &Stored, context: &ReconcileContext<'_>, decision: &mut Decision) {
     let mut next = volume.object.clone();
-    let lost = lost(objects, &next);
+    let lost = data_loss_reason(objects, &next);
     let claimed = next.at(&["spec", "claimRef"]).is_some();
-    let claim = holder(objects, &next);
-    let held = claim.is_some();
+    let claim = bound_claim(objects, &next);
+    let is_bound = claim.is_some();
     let deletes = next.text(&["spec", "persistentVolumeReclaimPolicy"]) == Some("Delete");
-    let (phase, reason) = match (&lost, claimed, held) {
+    let (phase, reason) = match (&lost, claimed, is_bound) {
         (Some(_), ..) => ("Failed", Some("NodeDeleted")),
         (None, false, _) => ("Available", None),
         (None, true, true) => ("Bound", None),
@@ -39,18 +40,18 @@ pub(super) fn keep(objects: &Snapshot, volume: &Stored, moment: &Moment<'_>, dec
     if let Some(claim) = claim {
         grow(&mut next, claim);
     }
-    if claimed && !held && deletes && !is_terminating(&next) {
-        mark_deleted(&mut next, moment.wall);
+    if claimed && !is_bound && deletes && !is_terminating(&next) {
+        mark_deleted(&mut next, context.wall);
     }
-    if is_terminating(&next) && held {
-        decision.explain(&volume.key, "a claim holds it; it goes when that is gone");
+    if is_terminating(&next) && is_bound {
+        decision.explain(&volume.key, "bound to a claim: the volume will be deleted after the claim");
     } else if is_terminating(&next) {
         next.remove_finalizer(VOLUME_IN_USE);
         if !deletes || lost.is_some() {
-            next.remove_finalizer(DATA);
+            next.remove_finalizer(DATA_FINALIZER);
         } else {
             let node = persistent_volume::node_name(&next).unwrap_or_default();
-            decision.explain(&volume.key, format!("node {node} is to remove its data"));
+            decision.explain(&volume.key, format!("waiting for node {node} to remove the data"));
         }
         if next.finalizers().is_empty() {
             return decision.propose(Txn::new().remove(volume.key.clone(), volume.modified));
@@ -59,19 +60,19 @@ pub(super) fn keep(objects: &Snapshot, volume: &Stored, moment: &Moment<'_>, dec
     decision.propose(update(Txn::new(), volume, &next));
 }
 
-/// The claim that a volume names, if it is there.
-fn holder<'a>(objects: &'a Snapshot, volume: &Object) -> Option<&'a Object> {
+/// Returns the claim that a volume is bound to, if it exists.
+fn bound_claim<'a>(objects: &'a Snapshot, volume: &Object) -> Option<&'a Object> {
     let text = |field: &str| volume.text(&["spec", "claimRef", field]);
     let claim = objects.find(&PERSISTENTVOLUMECLAIMS, text("namespace"), text("name")?)?;
-    Some(&claim.object).filter(|claim| persistent_volume::is_held_by(volume, claim))
+    Some(&claim.object).filter(|claim| persistent_volume::is_bound_to(volume, claim))
 }
 
-/// A volume is as large as the most that was asked of it: nothing has to be done for that.
+/// Raises a volume's capacity to its claim's request. No work is needed on the node.
 fn grow(volume: &mut Object, claim: &Object) {
     const CAPACITY: [&str; 2] = ["spec", "capacity"];
-    let size = |amounts: Option<&Value>| Amounts::read(amounts).get("storage");
-    let asked = claim.at(&["spec", "resources", "requests"]);
-    if let Some(asked) = asked.filter(|asked| size(Some(asked)) > size(volume.at(&CAPACITY))) {
-        volume.set(&CAPACITY, asked.clone());
+    let size = |amounts: Option<&Value>| ResourceList::from_quantities(amounts).get("storage");
+    let requested = claim.at(&["spec", "resources", "requests"]);
+    if let Some(requested) = requested.filter(|requested| size(Some(requested)) > size(volume.at(&CAPACITY))) {
+        volume.set(&CAPACITY, requested.clone());
     }
 }

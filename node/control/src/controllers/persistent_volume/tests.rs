@@ -1,51 +1,51 @@
-//! What a user of persistent volumes notices.
+//! Persistent volume tests.
 
 use quorate_objects::kinds::{NODES, PERSISTENTVOLUMES};
 use quorate_proto::kv::key::Key;
 use serde_json::json;
 
 use super::*;
-use crate::testing::{Cluster, claim, pod, pod_with};
+use crate::testing::{Cluster, claim, pod, pod_with_claim};
 
-/// Three nodes, and the class that every cluster begins with.
+/// Creates a cluster with three nodes and the default storage class.
 fn cluster() -> Cluster {
-    let mut cluster = Cluster::of_nodes(3);
+    let mut cluster = Cluster::with_nodes(3);
     cluster.apply(persistent_volume::class());
     cluster
 }
 
-/// How a claim is, and why.
-fn claimed(cluster: &Cluster, key: &Key) -> String {
+/// Returns a claim's phase and the message of its `Bound` condition.
+fn claim_status(cluster: &Cluster, key: &Key) -> String {
     let claim = &cluster.get(key).object;
     let why = claim.condition("Bound").map_or("", |condition| condition["message"].as_str().unwrap());
     format!("{} {why}", claim.text(&["status", "phase"]).unwrap()).trim_end().to_owned()
 }
 
-/// How the only volume is.
+/// Returns the phase of the only volume.
 fn volume_phase(cluster: &Cluster) -> Option<String> {
     let volumes: Vec<_> = cluster.objects.list(&PERSISTENTVOLUMES).collect();
     assert!(volumes.len() < 2, "{volumes:?}");
     volumes.first().map(|volume| volume.object.text(&["status", "phase"]).unwrap().to_owned())
 }
 
-fn why(cluster: &Cluster, pod: &Key) -> String {
+fn unschedulable_message(cluster: &Cluster, pod: &Key) -> String {
     let condition = cluster.get(pod).object.condition("PodScheduled").unwrap().clone();
     condition["message"].as_str().unwrap().to_owned()
 }
 
 #[test]
-fn a_claim_gets_its_volume_where_its_first_pod_is_bound_and_later_pods_follow() {
+fn provisions_on_first_pods_node_and_later_pods_follow() {
     let mut cluster = cluster();
     let data = cluster.apply(claim("data"));
     cluster.run();
-    assert_eq!(claimed(&cluster, &data), "Pending waits for the first pod that uses it");
+    assert_eq!(claim_status(&cluster, &data), "Pending waiting for first consumer to be created before binding");
     assert_eq!(volume_phase(&cluster), None);
 
     cluster.apply(pod("filler"));
-    let first = cluster.apply(pod_with("first", "data"));
+    let first = cluster.apply(pod_with_claim("first", "data"));
     cluster.run();
     assert_eq!(cluster.show(), ["filler n1 Ready", "first n2 Ready"]);
-    assert_eq!((claimed(&cluster, &data), volume_phase(&cluster)), ("Bound".into(), Some("Bound".into())));
+    assert_eq!((claim_status(&cluster, &data), volume_phase(&cluster)), ("Bound".into(), Some("Bound".into())));
     let volume = cluster.objects.list(&PERSISTENTVOLUMES).next().unwrap().object.clone();
     assert_eq!(
         (persistent_volume::node_name(&volume), volume.text(&["spec", "capacity", "storage"])),
@@ -53,20 +53,24 @@ fn a_claim_gets_its_volume_where_its_first_pod_is_bound_and_later_pods_follow() 
     );
 
     cluster.remove(&first);
-    let next = cluster.apply(pod_with("next", "data"));
+    let next = cluster.apply(pod_with_claim("next", "data"));
     cluster.patch(&NODES.key(None, "n2").unwrap(), &json!({"spec": {"unschedulable": true}}));
     cluster.run();
-    assert_eq!(why(&cluster, &next), "0 of 3 nodes fit: 1 cordoned, 2 without its volume data");
+    assert_eq!(
+        unschedulable_message(&cluster, &next),
+        "0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s) had volume node affinity conflict for \
+         claim data"
+    );
     cluster.patch(&NODES.key(None, "n2").unwrap(), &json!({"spec": {"unschedulable": null}}));
     cluster.run();
     assert_eq!(cluster.show(), ["filler n1 Ready", "next n2 Ready"]);
 }
 
 #[test]
-fn a_volume_becomes_as_large_as_its_claim_asks_for() {
+fn volume_expands_with_its_claim() {
     let mut cluster = cluster();
     let data = cluster.apply(claim("data"));
-    cluster.apply(pod_with("web", "data"));
+    cluster.apply(pod_with_claim("web", "data"));
     cluster.run();
     cluster.patch(&data, &json!({"spec": {"resources": {"requests": {"storage": "20Gi"}}}}));
     cluster.run();
@@ -76,11 +80,11 @@ fn a_volume_becomes_as_large_as_its_claim_asks_for() {
 }
 
 #[test]
-fn two_pods_that_come_at_once_share_one_volume() {
+fn concurrent_pods_share_one_volume() {
     let mut cluster = cluster();
     cluster.apply(claim("data"));
     for name in ["a", "b"] {
-        cluster.apply(pod_with(name, "data"));
+        cluster.apply(pod_with_claim(name, "data"));
     }
     cluster.run();
     assert_eq!(cluster.show(), ["a n1 Ready", "b n1 Ready"]);
@@ -88,35 +92,35 @@ fn two_pods_that_come_at_once_share_one_volume() {
 }
 
 #[test]
-fn a_claim_for_one_pod_is_used_by_one_after_the_other() {
+fn read_write_once_pod_admits_one_pod_at_a_time() {
     let mut cluster = cluster();
     let mut alone = claim("data");
     alone["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
     cluster.apply(alone);
-    let first = cluster.apply(pod_with("first", "data"));
+    let first = cluster.apply(pod_with_claim("first", "data"));
     cluster.run();
     cluster.remove(&first);
-    let waiting = ["a", "b"].map(|name| cluster.apply(pod_with(name, "data")));
+    let waiting = ["a", "b"].map(|name| cluster.apply(pod_with_claim(name, "data")));
     cluster.run();
     assert_eq!(cluster.show(), ["a n1 Ready", "b - Pending"]);
-    let reason = "persistentvolumeclaim \"data\" is used by pod a, and is for one pod at a time";
-    assert_eq!(why(&cluster, &waiting[1]), reason);
+    let reason = "persistentvolumeclaim \"data\" has access mode ReadWriteOncePod and is already used by pod a";
+    assert_eq!(unschedulable_message(&cluster, &waiting[1]), reason);
     cluster.remove(&waiting[0]);
     cluster.run();
     assert_eq!(cluster.show(), ["b n1 Ready"]);
 }
 
 #[test]
-fn what_a_pod_lacks_to_have_its_data_is_said() {
-    let mut cluster = Cluster::of_nodes(1);
-    let pod = cluster.apply(pod_with("web", "data"));
+fn reports_missing_claim_and_storage_class() {
+    let mut cluster = Cluster::with_nodes(1);
+    let pod = cluster.apply(pod_with_claim("web", "data"));
     cluster.run();
-    assert_eq!(why(&cluster, &pod), "persistentvolumeclaim \"data\" not found");
+    assert_eq!(unschedulable_message(&cluster, &pod), "persistentvolumeclaim \"data\" not found");
     let data = cluster.apply(claim("data"));
     cluster.run();
-    let reason = "it names no storage class, and none is the default";
-    assert_eq!(why(&cluster, &pod), format!("persistentvolumeclaim \"data\" has no volume: {reason}"));
-    assert_eq!(claimed(&cluster, &data), format!("Pending {reason}"));
+    let reason = "the claim has no `storageClassName` and there is no default storage class";
+    assert_eq!(unschedulable_message(&cluster, &pod), format!("persistentvolumeclaim \"data\" is not bound: {reason}"));
+    assert_eq!(claim_status(&cluster, &data), format!("Pending {reason}"));
     cluster.apply(persistent_volume::class());
     cluster.run();
     assert_eq!(cluster.show(), ["web n1 Ready"]);
@@ -124,16 +128,16 @@ fn what_a_pod_lacks_to_have_its_data_is_said() {
 }
 
 #[test]
-fn a_claim_of_a_class_that_is_not_there_says_what_to_do_and_gets_its_volume_when_it_is_made() {
+fn claim_binds_once_missing_class_is_created() {
     let mut cluster = cluster();
     let mut elsewhere = claim("data");
     elsewhere["spec"]["storageClassName"] = "local-path".into();
     let data = cluster.apply(elsewhere);
-    cluster.apply(pod_with("web", "data"));
+    cluster.apply(pod_with_claim("web", "data"));
     cluster.run();
     assert_eq!(
-        claimed(&cluster, &data),
-        "Pending there is no storage class `local-path`: make one of that name, or the claim anew without `storageClassName`"
+        claim_status(&cluster, &data),
+        "Pending storage class `local-path` not found: create it, or recreate the claim without `storageClassName`"
     );
     let mut class = persistent_volume::class();
     class["metadata"] = json!({"name": "local-path"});
@@ -143,41 +147,41 @@ fn a_claim_of_a_class_that_is_not_there_says_what_to_do_and_gets_its_volume_when
 }
 
 #[test]
-fn a_claim_in_use_stays_until_its_pod_has_ended_and_the_data_goes_with_it() {
+fn deleted_claim_waits_for_pod_then_removes_data() {
     let mut cluster = cluster();
     let data = cluster.apply(claim("data"));
-    let user = cluster.apply(pod_with("web", "data"));
+    let user = cluster.apply(pod_with_claim("web", "data"));
     cluster.run();
     let deleted = json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}});
     cluster.patch(&data, &deleted);
     let decision = cluster.run();
-    assert_eq!(decision.reasons[&data], "pod web uses it; it goes when that has ended");
-    let late = cluster.apply(pod_with("late", "data"));
+    assert_eq!(decision.reasons[&data], "in use by pod web: the claim will be deleted when the pod terminates");
+    let late = cluster.apply(pod_with_claim("late", "data"));
     cluster.run();
-    assert_eq!(why(&cluster, &late), "persistentvolumeclaim \"data\" is being deleted");
+    assert_eq!(unschedulable_message(&cluster, &late), "persistentvolumeclaim \"data\" is being deleted");
 
-    cluster.cut = vec!["n1".into()];
+    cluster.partitioned = vec!["n1".into()];
     cluster.remove(&user);
     let decision = cluster.settle();
     assert!(cluster.objects.get(&data).is_none());
     let volume = cluster.objects.list(&PERSISTENTVOLUMES).next().unwrap();
-    assert_eq!(decision.reasons[&volume.key], "node n1 is to remove its data");
-    cluster.cut.clear();
+    assert_eq!(decision.reasons[&volume.key], "waiting for node n1 to remove the data");
+    cluster.partitioned.clear();
     cluster.run();
     assert_eq!(volume_phase(&cluster), None);
 }
 
 #[test]
-fn a_volume_that_is_to_be_kept_can_be_given_to_another_claim() {
+fn retained_volume_can_be_rebound() {
     let mut cluster = cluster();
     let mut class = persistent_volume::class();
     class["metadata"] = json!({"name": "kept"});
     class["reclaimPolicy"] = "Retain".into();
     cluster.apply(class);
-    let mut kept = claim("data");
-    kept["spec"]["storageClassName"] = "kept".into();
-    let data = cluster.apply(kept);
-    let user = cluster.apply(pod_with("web", "data"));
+    let mut retained = claim("data");
+    retained["spec"]["storageClassName"] = "kept".into();
+    let data = cluster.apply(retained);
+    let user = cluster.apply(pod_with_claim("web", "data"));
     cluster.run();
     cluster.remove(&user);
     cluster.remove(&data);
@@ -189,41 +193,41 @@ fn a_volume_that_is_to_be_kept_can_be_given_to_another_claim() {
     heir["spec"]["volumeName"] = cluster.get(&volume).object.name().into();
     let heir = cluster.apply(heir);
     cluster.run();
-    assert!(claimed(&cluster, &heir).ends_with("is held by another claim, or is being deleted"));
+    assert!(claim_status(&cluster, &heir).ends_with("is bound to another claim or is being deleted"));
     cluster.patch(&volume, &json!({"spec": {"claimRef": null}}));
     cluster.run();
-    assert_eq!((claimed(&cluster, &heir), volume_phase(&cluster)), ("Bound".into(), Some("Bound".into())));
+    assert_eq!((claim_status(&cluster, &heir), volume_phase(&cluster)), ("Bound".into(), Some("Bound".into())));
 
     cluster.remove(&heir);
     cluster.run();
-    cluster.cut = vec!["n1".into(), "n2".into(), "n3".into()];
+    cluster.partitioned = vec!["n1".into(), "n2".into(), "n3".into()];
     cluster.patch(&volume, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
     cluster.settle();
-    assert_eq!(volume_phase(&cluster), None, "it goes without its data, so nobody has to remove that");
+    assert_eq!(volume_phase(&cluster), None, "a retained volume is deleted without waiting for its node");
 }
 
 #[test]
-fn data_on_a_node_that_was_deleted_is_lost_and_never_replaced_by_an_empty_volume() {
+fn claim_on_deleted_node_is_lost_and_not_reprovisioned() {
     let mut cluster = cluster();
     let data = cluster.apply(claim("data"));
-    cluster.apply(pod_with("web", "data"));
+    cluster.apply(pod_with_claim("web", "data"));
     cluster.run();
-    cluster.cut = vec!["n1".into()];
-    cluster.pass(10);
+    cluster.partitioned = vec!["n1".into()];
+    cluster.advance(10);
     cluster.remove(&NODES.key(None, "n1").unwrap());
-    let next = cluster.apply(pod_with("next", "data"));
+    let next = cluster.apply(pod_with_claim("next", "data"));
     cluster.run();
-    assert_eq!(claimed(&cluster, &data), "Lost its data was on node n1, which was deleted");
+    assert_eq!(claim_status(&cluster, &data), "Lost the data was on node n1, which has been deleted");
     assert_eq!(volume_phase(&cluster), Some("Failed".into()));
     assert_eq!(
-        why(&cluster, &next),
-        "persistentvolumeclaim \"data\" is lost: its data was on node n1, which was deleted; \
-         to begin anew without it, delete the claim and the pod"
+        unschedulable_message(&cluster, &next),
+        "persistentvolumeclaim \"data\" is lost: the data was on node n1, which has been deleted; to start with an \
+         empty volume, delete the claim and the pod"
     );
-    cluster.cut.clear();
+    cluster.partitioned.clear();
     cluster.apply(crate::testing::node("n1"));
-    cluster.pass(2);
-    assert!(claimed(&cluster, &data).starts_with("Lost"), "another machine of that name does not have the data");
+    cluster.advance(2);
+    assert!(claim_status(&cluster, &data).starts_with("Lost"), "a new node with the same name does not have the data");
     cluster.patch(&data, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
     cluster.run();
     assert_eq!(volume_phase(&cluster), None);

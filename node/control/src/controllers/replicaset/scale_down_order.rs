@@ -1,6 +1,7 @@
-//! Which of a set's pods is missed least.
+//! The order in which a ReplicaSet deletes pods.
 //!
-//! Invariant: the order is the one Kubernetes documents for scaling down, and total: equal inputs end the same pods.
+//! Follows the order that Kubernetes documents for scaling down. The order is total, so equal
+//! inputs delete the same pods.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -9,16 +10,17 @@ use quorate_proto::kv::txn::Revision;
 use serde_json::Value;
 
 use crate::object::{
-    edit::of_condition,
+    edit::condition_field,
     pod::{is_ready, node_name},
 };
 
-/// Sorts the pods to end first before the others (`ActivePodsWithRanks` in Kubernetes): not bound; not running; not ready; cheap to delete
-/// by its annotation; crowded on its node; ready for a shorter time; restarted more often; newer.
-pub(super) type Usefulness =
+/// Sort key that puts the pods to delete first (`ActivePodsWithRanks` in Kubernetes): unbound, not
+/// running, not ready, lower deletion cost, more replicas on the same node, ready for less time,
+/// more restarts, newer.
+pub(super) type ScaleDownKey =
     (bool, u8, bool, i64, Reverse<usize>, Reverse<String>, Reverse<u64>, Reverse<Revision>, String);
 
-pub(super) fn usefulness(pod: &Stored, per_node: &BTreeMap<String, usize>) -> Usefulness {
+pub(super) fn scale_down_key(pod: &Stored, per_node: &BTreeMap<String, usize>) -> ScaleDownKey {
     let object = &pod.object;
     let phase = match object.text(&["status", "phase"]) {
         Some("Running") => 2,
@@ -26,10 +28,10 @@ pub(super) fn usefulness(pod: &Stored, per_node: &BTreeMap<String, usize>) -> Us
         _ => 0,
     };
     let cost = object.annotation("controller.kubernetes.io/pod-deletion-cost").and_then(|cost| cost.parse().ok());
-    let crowd = node_name(object).and_then(|node| per_node.get(node)).copied().unwrap_or_default();
+    let colocated = node_name(object).and_then(|node| per_node.get(node)).copied().unwrap_or_default();
     let ready = is_ready(object);
-    // Times in RFC 3339 with `Z` and whole seconds sort as texts.
-    let since = of_condition(object, "Ready", "lastTransitionTime").filter(|_| ready).unwrap_or_default();
+    // RFC 3339 timestamps in UTC with whole seconds sort lexicographically.
+    let since = condition_field(object, "Ready", "lastTransitionTime").filter(|_| ready).unwrap_or_default();
     let restarts = object
         .items(&["status", "containerStatuses"])
         .iter()
@@ -41,7 +43,7 @@ pub(super) fn usefulness(pod: &Stored, per_node: &BTreeMap<String, usize>) -> Us
         phase,
         ready,
         cost.unwrap_or_default(),
-        Reverse(crowd),
+        Reverse(colocated),
         Reverse(since.to_owned()),
         Reverse(restarts),
         Reverse(pod.created),

@@ -1,43 +1,44 @@
-//! A pod of a stateful set: the template of its revision, under a name of its own, with its own claims.
+//! Construction of StatefulSet pods from a revision, with a stable name and claims.
 //!
-//! Invariant: a pod that is on a lost node stays bound to it unless its template says otherwise. Nobody can know that it has ended, so that
-//! nothing could take its place; ended, it would only have to begin anew when its node is heard again.
+//! A pod stays bound to an unreachable node unless its template specifies a toleration. Its
+//! termination could not be confirmed, so no replacement could start. Evicting it would only force
+//! a restart when the node returns.
 
 use quorate_objects::{k8s::api::core::v1::Taint, object::Object, workload::rollout};
 use serde_json::{Value, json};
 
-use super::{claims, ordinal::Ordinal, spec::Wanted};
+use super::{claims, ordinal::Ordinal, spec::Spec};
 use crate::{
-    decision::Moment,
+    decision::ReconcileContext,
     object::taint::{NO_EXECUTE, NOT_READY, UNREACHABLE, tolerates, tolerations},
     workload::{controller_revision::REVISION, pod_template},
 };
 
-/// The label of a pod with its own name, by which a service can select it alone.
+/// Label with the pod's name, which lets a Service select a single pod.
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 
-/// The label of a pod with its number.
+/// Label with the pod's ordinal.
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// The pod of an ordinal.
-pub(super) fn of(
+/// Builds the pod for an ordinal.
+pub(super) fn build(
     set: &Object,
-    wanted: &Wanted,
+    spec: &Spec,
     revision: &Object,
     ordinal: &Ordinal<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
 ) -> Option<Object> {
-    let mut pod = pod_template::named(set, rollout::template(revision), &ordinal.name, moment)?;
+    let mut pod = pod_template::named_pod(set, rollout::template(revision), &ordinal.name, context)?;
     let number = ordinal.number.to_string();
     for (label, value) in [(POD_NAME, ordinal.name.as_str()), (POD_INDEX, &number), (REVISION, revision.name())] {
         pod.set(&["metadata", "labels", label], value);
     }
     pod.set(&["spec", "hostname"], ordinal.name.as_str());
-    if let Some(service) = &wanted.service {
+    if let Some(service) = &spec.service {
         pod.set(&["spec", "subdomain"], service.as_str());
     }
     let mut volumes = pod.items(&["spec", "volumes"]).to_vec();
-    for name in wanted.claims.iter().filter_map(claims::name_of) {
+    for name in spec.claims.iter().filter_map(claims::template_name) {
         volumes.retain(|volume| volume.get("name").and_then(Value::as_str) != Some(name));
         volumes.push(json!({
             "name": name,
@@ -47,12 +48,12 @@ pub(super) fn of(
     if !volumes.is_empty() {
         pod.set(&["spec", "volumes"], volumes);
     }
-    stay(&mut pod);
+    tolerate_node_failure(&mut pod);
     Some(pod)
 }
 
-/// Has a pod tolerate that its node fails, unless it says itself for how long.
-fn stay(pod: &mut Object) {
+/// Adds unlimited tolerations for node failure, unless the pod has its own.
+fn tolerate_node_failure(pod: &mut Object) {
     let own = tolerations(pod);
     let mut all = pod.items(&["spec", "tolerations"]).to_vec();
     for key in [NOT_READY, UNREACHABLE] {

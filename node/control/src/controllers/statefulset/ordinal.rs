@@ -1,116 +1,119 @@
-//! One number of a set: the name that goes with it, and the pod that has it.
+//! StatefulSet ordinals and their pods.
 //!
-//! Invariant: what is said of an ordinal holds after this decision: a pod that is made or ended by it counts as such.
+//! An [`Ordinal`] reflects the state after the current decision, including the pods that it creates
+//! or deletes.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_objects::{object::Object, pod::is_lost, snapshot::Stored};
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
-use super::spec::Wanted;
+use super::spec::Spec;
 use crate::{
-    decision::{Moment, Snapshot},
+    decision::{ReconcileContext, Snapshot},
     object::{
-        edit::of_condition,
-        pod::{available_in, end, is_active, is_ready, is_terminating},
+        edit::condition_field,
+        pod::{available_in, delete_pod, is_active, is_ready, is_terminating},
     },
-    workload::{controller_revision::REVISION, pod_template::Room},
+    workload::{controller_revision::REVISION, pod_template::TxnBudget},
 };
 
-/// An ordinal, and its pod.
+/// An ordinal and its pod.
 #[derive(Debug)]
 pub(super) struct Ordinal<'a> {
     pub(super) number: usize,
-    /// The name of its pod, which is its host name too.
+    /// The pod's name, which is also its host name.
     pub(super) name: String,
     pub(super) pod: Option<&'a Stored>,
-    /// How long it takes until the pod is available; `None` if it is not ready.
+    /// Time until the pod is available, or `None` if it is not ready.
     wait: Option<Duration>,
-    /// The revision of the pod that this decision makes.
-    made: Option<String>,
-    /// This decision ends the pod.
-    ended: bool,
+    /// The revision of the pod that this decision creates.
+    created: Option<String>,
+    /// Whether this decision deletes the pod.
+    deleted: bool,
 }
 
-/// The ordinal in the name of one of a set's pods.
-pub(super) fn of(set: &Object, pod: &str) -> Option<usize> {
+/// Parses the ordinal from the name of a set's pod.
+pub(super) fn parse(set: &Object, pod: &str) -> Option<usize> {
     let number = pod.strip_prefix(set.name())?.strip_prefix('-')?;
     let number: usize = number.parse().ok().filter(|parsed: &usize| parsed.to_string() == number)?;
     Some(number)
 }
 
-/// The ordinals that a set wants, and those of pods that it has beyond them; both in order.
-pub(super) fn all<'a>(
+/// Returns the desired ordinals and the ordinals of surplus pods, both in ascending order.
+pub(super) fn desired_and_surplus<'a>(
     set: &Object,
-    wanted: &Wanted,
+    spec: &Spec,
     pods: &[&'a Stored],
     snapshot: &Snapshot<'_>,
-    moment: &Moment<'_>,
+    context: &ReconcileContext<'_>,
 ) -> (Vec<Ordinal<'a>>, Vec<Ordinal<'a>>) {
     let mut present: BTreeMap<usize, &Stored> =
-        pods.iter().filter_map(|pod| Some((of(set, pod.object.name())?, *pod))).collect();
+        pods.iter().filter_map(|pod| Some((parse(set, pod.object.name())?, *pod))).collect();
     let ordinal = |number: usize, pod: Option<&'a Stored>| Ordinal {
         number,
         name: format!("{}-{number}", set.name()),
-        wait: pod.and_then(|pod| available_in(pod, wanted.min_ready, snapshot, moment)),
+        wait: pod.and_then(|pod| available_in(pod, spec.min_ready, snapshot, context)),
         pod,
-        made: None,
-        ended: false,
+        created: None,
+        deleted: false,
     };
-    let numbers = wanted.start..wanted.start.saturating_add(wanted.replicas);
+    let numbers = spec.start..spec.start.saturating_add(spec.replicas);
     let ordinals = numbers.map(|number| ordinal(number, present.remove(&number))).collect();
     (ordinals, present.into_iter().map(|(number, pod)| ordinal(number, Some(pod))).collect())
 }
 
 impl Ordinal<'_> {
-    /// Notes that its pod is made.
-    pub(super) fn make(&mut self, revision: String) {
-        self.made = Some(revision);
+    /// Records that this decision creates the pod.
+    pub(super) fn mark_created(&mut self, revision: String) {
+        self.created = Some(revision);
     }
 
-    /// Ends its pod, if there is room for that; says whether there was.
-    pub(super) fn end(&mut self, txn: &mut Txn, room: &mut Room<'_>, moment: &Moment<'_>) -> bool {
-        self.ended = self.pod.is_none_or(|pod| room.write(txn, end(Txn::new(), pod, moment.wall)));
-        self.ended
+    /// Deletes the pod if that fits in the transaction. Returns whether it did.
+    pub(super) fn delete(&mut self, txn: &mut Txn, budget: &mut TxnBudget<'_>, context: &ReconcileContext<'_>) -> bool {
+        self.deleted = self.pod.is_none_or(|pod| budget.try_add_step(txn, delete_pod(Txn::new(), pod, context.wall)));
+        self.deleted
     }
 
-    /// The pod that counts: it neither ended nor is asked to.
+    /// Returns the pod if it is neither finished nor being deleted.
     pub(super) fn active(&self) -> Option<&Object> {
-        self.pod.map(|pod| &pod.object).filter(|pod| is_active(pod) && !self.ended)
+        self.pod.map(|pod| &pod.object).filter(|pod| is_active(pod) && !self.deleted)
     }
 
-    /// Whether it has a pod that was ready for long enough.
+    /// Returns whether the pod has been ready for `minReadySeconds`.
     pub(super) fn is_available(&self) -> bool {
         self.active().is_some() && self.wait.is_some_and(|wait| wait.is_zero())
     }
 
-    /// How long until its ready pod is available, if it is not yet.
+    /// Returns the time until a ready pod becomes available, or `None` if it is not waiting for
+    /// that.
     pub(super) fn available_in(&self) -> Option<Duration> {
         self.wait.filter(|wait| !wait.is_zero() && self.active().is_some())
     }
 
-    /// How long its pod has failed to be ready. One on a lost node does not count: a successor would have to wait for it.
+    /// Returns how long the pod has been unready. A pod on an unreachable node is ignored, because
+    /// its replacement could not start.
     pub(super) fn unready_for(&self, wall: Timestamp) -> Duration {
         let since = self.active().filter(|pod| !is_ready(pod) && !is_lost(pod)).and_then(|pod| {
-            let since = of_condition(pod, "Ready", "lastTransitionTime").or_else(|| pod.creation_timestamp());
+            let since = condition_field(pod, "Ready", "lastTransitionTime").or_else(|| pod.creation_timestamp());
             since?.parse::<Timestamp>().ok()
         });
         since.and_then(|since| Duration::try_from(wall.duration_since(since)).ok()).unwrap_or_default()
     }
 
-    /// The revision of its pod, which may be made by this decision.
+    /// Returns the revision of the pod, including one that this decision creates.
     pub(super) fn revision(&self) -> Option<&str> {
-        self.made.as_deref().or_else(|| self.active()?.label(REVISION))
+        self.created.as_deref().or_else(|| self.active()?.label(REVISION))
     }
 
-    /// Whether its pod is ending.
-    pub(super) fn is_ending(&self) -> bool {
-        self.ended || self.pod.is_some_and(|pod| is_terminating(&pod.object))
+    /// Returns whether the pod is being deleted.
+    pub(super) fn is_terminating(&self) -> bool {
+        self.deleted || self.pod.is_some_and(|pod| is_terminating(&pod.object))
     }
 
-    /// What others wait for, if it is not available.
-    pub(super) fn waits(&self) -> Option<String> {
-        let what = if self.is_ending() { "end" } else { "be available" };
-        (!self.is_available()).then(|| format!("the next pod waits for {} to {what}", self.name))
+    /// Describes what later ordinals are waiting for, or returns `None` if the pod is available.
+    pub(super) fn blocking_reason(&self) -> Option<String> {
+        let what = if self.is_terminating() { "terminate" } else { "become available" };
+        (!self.is_available()).then(|| format!("waiting for pod {} to {what}", self.name))
     }
 }

@@ -1,55 +1,55 @@
-//! What a stateful set asks for, read once.
+//! Parsed StatefulSet spec.
 //!
-//! Invariant: what is missing is as Kubernetes has it, also in a set that was stored without its defaults.
+//! Missing fields get Kubernetes' defaults, even if the set was stored without them.
 
 use std::time::Duration;
 
 use quorate_objects::{
     k8s::api::apps::v1::StatefulSetSpec,
-    meta::int_or_percent::{Rounding, most_unavailable},
+    meta::int_or_percent::{Rounding, max_unavailable},
     object::Object,
 };
 use serde_json::Value;
 
 use crate::object::edit::view;
 
-/// A stateful set's spec.
+/// A StatefulSet's spec.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct Spec {
     pub(super) replicas: usize,
-    /// The number of the first pod.
+    /// The first ordinal.
     pub(super) start: usize,
-    /// Pods wait for nobody.
+    /// Whether `podManagementPolicy` is `Parallel`.
     pub(super) parallel: bool,
     pub(super) min_ready: Duration,
-    /// The service below which the pods have their names.
+    /// The governing Service, which provides the pods' DNS subdomain.
     pub(super) service: Option<String>,
-    /// The claims of each pod, as templates.
+    /// The volume claim templates.
     pub(super) claims: Vec<Value>,
-    /// Claims go with the set.
+    /// Whether claims are deleted with the set.
     pub(super) delete_with_set: bool,
-    /// Claims go with a pod that is scaled away.
+    /// Whether a pod's claims are deleted when it is scaled down.
     pub(super) delete_with_pod: bool,
-    /// How it rolls out; `None`: old pods wait until a user deletes them.
-    pub(super) rolling: Option<Rolling>,
+    /// The rolling update settings, or `None` for the `OnDelete` strategy.
+    pub(super) rolling: Option<RollingUpdate>,
 }
 
-/// How a rollout goes.
+/// The settings of a rolling update.
 #[derive(Debug)]
-pub(super) struct Rolling {
-    /// How many of the first pods keep the template they have.
+pub(super) struct RollingUpdate {
+    /// Number of lowest ordinals that keep their revision.
     pub(super) partition: usize,
-    /// How many pods may not be available because of it.
+    /// Maximum number of unavailable pods during the update.
     pub(super) unavailable: usize,
 }
 
-impl Wanted {
-    /// Reads a stateful set.
+impl Spec {
+    /// Parses the spec of a StatefulSet.
     ///
     /// # Errors
-    /// In words, if something in it cannot be read.
-    pub(super) fn of(set: &Object) -> Result<Self, String> {
-        let spec: StatefulSetSpec = view(set, &["spec"]).map_err(|error| format!("it cannot be read: {error}"))?;
+    /// Returns a message if the spec is malformed.
+    pub(super) fn parse(set: &Object) -> Result<Self, String> {
+        let spec: StatefulSetSpec = view(set, &["spec"]).map_err(|error| format!("failed to parse spec: {error}"))?;
         let count = |number: Option<i32>, missing: i32| usize::try_from(number.unwrap_or(missing)).unwrap_or_default();
         let replicas = count(spec.replicas, 1);
         let strategy = spec.update_strategy.unwrap_or_default();
@@ -66,11 +66,9 @@ impl Wanted {
             claims: set.items(&["spec", "volumeClaimTemplates"]).to_vec(),
             delete_with_set: retention.when_deleted.as_deref() == Some("Delete"),
             delete_with_pod: retention.when_scaled.as_deref() == Some("Delete"),
-            rolling: (strategy.type_.as_deref() != Some("OnDelete")).then(|| Rolling {
+            rolling: (strategy.type_.as_deref() != Some("OnDelete")).then(|| RollingUpdate {
                 partition: count(rolling.partition, 0),
-                unavailable: rolling
-                    .max_unavailable
-                    .map_or(1, |most| most_unavailable(&most, replicas, Rounding::Down)),
+                unavailable: rolling.max_unavailable.map_or(1, |most| max_unavailable(&most, replicas, Rounding::Down)),
             }),
         })
     }

@@ -1,7 +1,8 @@
-//! What a stateful set says of itself.
+//! StatefulSet status.
 //!
-//! Invariant: words and meaning are Kubernetes', which `kubectl rollout status` waits for; the counts are those after the decision they
-//! are written with, so that it is not followed by another that only counts.
+//! The fields have Kubernetes' meaning, which `kubectl rollout status` depends on. The counts
+//! include the effects of the decision that writes them, so no second write is needed to update
+//! them.
 
 use quorate_objects::object::Object;
 use serde_json::json;
@@ -9,22 +10,22 @@ use serde_json::json;
 use super::ordinal::Ordinal;
 use crate::object::pod::is_ready;
 
-/// The pods of a stateful set, counted.
+/// The pod counts of a StatefulSet.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     desired: usize,
-    /// All there are, also while they end.
+    /// All pods, including terminating ones.
     present: usize,
     ready: usize,
     available: usize,
     updated: usize,
-    /// Pods by revision, as many as there are of each.
+    /// The revision of each pod.
     revisions: Vec<String>,
 }
 
 impl Counts {
-    /// Counts pods as they are after the decision.
-    pub(super) fn of(ordinals: &[Ordinal<'_>], surplus: &[Ordinal<'_>], latest: &str) -> Self {
+    /// Counts the pods as they will be after the decision.
+    pub(super) fn new(ordinals: &[Ordinal<'_>], surplus: &[Ordinal<'_>], latest: &str) -> Self {
         let mut counts = Self { desired: ordinals.len(), ..Self::default() };
         for ordinal in ordinals.iter().chain(surplus) {
             counts.present += usize::from(ordinal.pod.is_some() || ordinal.revision().is_some());
@@ -36,24 +37,21 @@ impl Counts {
         counts
     }
 
-    /// Whether nothing is left of an earlier template.
+    /// Returns whether exactly the desired pods exist, all updated and available.
     const fn complete(&self) -> bool {
         self.updated == self.desired && self.available == self.desired && self.present == self.desired
     }
 
-    /// What is still to come, in words; `None` if nothing is.
-    pub(super) fn lacking(&self) -> Option<String> {
+    /// Describes why the set has not converged, or returns `None` if it has.
+    pub(super) fn pending_reason(&self) -> Option<String> {
         let Self { desired, present, updated, available, .. } = *self;
-        (!self.complete()).then(|| {
-            format!(
-                "{desired} pods are wanted: {present} there, {updated} of the present template, {available} available"
-            )
-        })
+        (!self.complete())
+            .then(|| format!("{desired} pods desired: {present} exist, {updated} updated, {available} available"))
     }
 }
 
-/// The set with its status.
-pub(super) fn with(set: &Object, counts: &Counts, latest: &str) -> Object {
+/// Returns the set with its status updated.
+pub(super) fn updated(set: &Object, counts: &Counts, latest: &str) -> Object {
     let before = set.text(&["status", "currentRevision"]);
     let current = before.filter(|_| !counts.complete()).unwrap_or(latest);
     let mut changed = set.clone();

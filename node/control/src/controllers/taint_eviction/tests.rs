@@ -1,4 +1,4 @@
-//! What becomes of pods on nodes that fail.
+//! Taint eviction tests.
 
 use quorate_proto::clock::rfc3339;
 use serde_json::json;
@@ -7,29 +7,30 @@ use super::*;
 use crate::testing::{Cluster, deployment, pod, replicaset, statefulset};
 
 #[test]
-fn a_silent_node_loses_its_pods_to_the_others_and_nothing_moves_back() {
-    let mut cluster = Cluster::of_nodes(3);
+fn pods_leave_unreachable_node_and_do_not_return() {
+    let mut cluster = Cluster::with_nodes(3);
     cluster.apply(replicaset("web", 3));
     cluster.run();
     assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Ready"]);
-    cluster.cut = vec!["n3".into()];
-    let decision = cluster.pass(7);
+    cluster.partitioned = vec!["n3".into()];
+    let decision = cluster.advance(7);
     assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Terminating", "web n1 Ready"]);
-    let ending = decision.reasons.iter().find(|(key, _)| PODS.is_at(key)).map(|(_, reason)| reason.as_str());
-    let why = "n3 not heard for 6s: if it is still wanted the pod is replaced elsewhere; this one ends when n3 returns or is deleted";
+    let ending = decision.reasons.iter().find(|(key, _)| PODS.matches_key(key)).map(|(_, reason)| reason.as_str());
+    let why = "no heartbeat from n3 for 6s: the pod is replaced on another node if still needed, and terminates \
+        when n3 returns or is deleted";
     assert_eq!(ending, Some(why));
-    cluster.cut.clear();
-    cluster.pass(1);
+    cluster.partitioned.clear();
+    cluster.advance(1);
     assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n1 Ready"]);
 }
 
 #[test]
-fn a_pod_without_a_controller_ends_and_is_gone_with_its_node_object() {
-    let mut cluster = Cluster::of_nodes(3);
+fn bare_pod_terminates_and_is_removed_with_its_node() {
+    let mut cluster = Cluster::with_nodes(3);
     cluster.apply(pod("a"));
     cluster.run();
-    cluster.cut = vec!["n1".into()];
-    cluster.pass(10);
+    cluster.partitioned = vec!["n1".into()];
+    cluster.advance(10);
     assert_eq!(cluster.show(), ["a n1 Terminating"]);
     cluster.remove(&NODES.key(None, "n1").unwrap());
     cluster.run();
@@ -37,27 +38,27 @@ fn a_pod_without_a_controller_ends_and_is_gone_with_its_node_object() {
 }
 
 #[test]
-fn a_pod_that_was_deleted_by_force_is_waited_for_until_it_is_known_that_its_node_is_lost() {
-    let mut cluster = Cluster::of_nodes(3);
+fn force_deleted_pod_is_removed_once_node_is_lost() {
+    let mut cluster = Cluster::with_nodes(3);
     let keys = ["forced", "deleted"].map(|name| {
         let mut bound = pod(name);
         bound["spec"]["nodeName"] = "n1".into();
         cluster.apply(bound)
     });
     cluster.run();
-    cluster.cut = vec!["n1".into()];
+    cluster.partitioned = vec!["n1".into()];
     let deletion = |annotations: serde_json::Value| json!({"metadata": {"annotations": annotations, "deletionTimestamp": "2027-01-15T08:00:01Z", "deletionGracePeriodSeconds": 1}});
     cluster.patch(&keys[0], &deletion(json!({FORCED: "true"})));
     cluster.patch(&keys[1], &deletion(json!({})));
-    cluster.pass(3);
-    assert_eq!(cluster.show().len(), 2, "its node may yet say that it has stopped");
-    cluster.pass(7);
+    cluster.advance(3);
+    assert_eq!(cluster.show().len(), 2, "the node may still confirm termination");
+    cluster.advance(7);
     assert_eq!(cluster.show(), ["deleted n1 Terminating"]);
 }
 
 #[test]
-fn tolerations_given_explicitly_are_honoured_as_written() {
-    let mut cluster = Cluster::of_nodes(3);
+fn explicit_toleration_seconds_are_honoured() {
+    let mut cluster = Cluster::with_nodes(3);
     for (name, seconds) in [("short", json!(5)), ("long", json!(300)), ("ever", json!(null))] {
         let mut tolerant = pod(name);
         tolerant["spec"]["nodeName"] = "n3".into();
@@ -66,12 +67,12 @@ fn tolerations_given_explicitly_are_honoured_as_written() {
         cluster.apply(tolerant);
     }
     cluster.run();
-    cluster.cut = vec!["n3".into()];
+    cluster.partitioned = vec!["n3".into()];
     let ready = |cluster: &Cluster| cluster.show().iter().filter(|line| line.ends_with("Ready")).count();
-    cluster.pass(5);
+    cluster.advance(5);
     assert_eq!(ready(&cluster), 3);
-    let decision = cluster.pass(2);
-    assert_eq!(ready(&cluster), 0, "who is not heard gets no connections");
+    let decision = cluster.advance(2);
+    assert_eq!(ready(&cluster), 0, "pods on an unreachable node must not be ready");
     assert!(decision.wake_at.is_some_and(|wake| wake <= cluster.now + Duration::from_secs(5)));
     let ending = |cluster: &Cluster| {
         cluster
@@ -82,26 +83,27 @@ fn tolerations_given_explicitly_are_honoured_as_written() {
             .collect::<Vec<_>>()
     };
     assert_eq!(ending(&cluster), [""; 0]);
-    cluster.pass(5);
+    cluster.advance(5);
     assert_eq!(ending(&cluster), ["shor"]);
-    cluster.pass(294);
+    cluster.advance(294);
     assert_eq!(ending(&cluster), ["shor", "long"]);
-    cluster.pass(1000);
-    assert_eq!(ending(&cluster).len(), 2, "for ever is for ever");
-    cluster.cut.clear();
-    cluster.pass(1);
+    cluster.advance(1000);
+    assert_eq!(ending(&cluster).len(), 2, "a toleration without a limit never expires");
+    cluster.partitioned.clear();
+    cluster.advance(1);
     assert_eq!(cluster.show(), ["ever n3 Ready"]);
 }
 
-/// What every node says that also says whether its containers have ended.
+/// Returns a `MemoryPressure` condition, which identifies an agent that reports whether its
+/// containers have stopped.
 fn memory() -> serde_json::Value {
     json!({"type": "MemoryPressure", "status": "False"})
 }
 
 #[test]
-fn a_job_that_runs_on_while_the_engine_of_its_node_is_away_has_five_minutes() {
+fn pods_get_five_minutes_while_runtime_is_down() {
     let ends_after = |reason: &str, tolerations: &serde_json::Value, others: &[serde_json::Value]| {
-        let mut cluster = Cluster::of_nodes(3);
+        let mut cluster = Cluster::with_nodes(3);
         let mut job = pod("job");
         job["spec"]["nodeName"] = "n3".into();
         job["spec"]["tolerations"] = tolerations.clone();
@@ -111,16 +113,16 @@ fn a_job_that_runs_on_while_the_engine_of_its_node_is_away_has_five_minutes() {
         let conditions = [others, &[ready]].concat();
         cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": conditions}}));
         (1..400).find(|_| {
-            cluster.pass(1);
+            cluster.advance(1);
             cluster.show().is_empty()
         })
     };
-    let patient = json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30}]);
+    let tolerant = json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30}]);
     for (reason, tolerations, expected) in [
         ("RuntimeNotReady", json!([]), 300..310),
         ("ContainersEnded", json!([]), 1..10),
-        ("RuntimeNotReady", patient.clone(), 30..40),
-        ("ContainersEnded", patient, 30..40),
+        ("RuntimeNotReady", tolerant.clone(), 30..40),
+        ("ContainersEnded", tolerant, 30..40),
     ] {
         let after = ends_after(reason, &tolerations, &[memory()]);
         assert!(after.is_some_and(|seconds| expected.contains(&seconds)), "{reason} {tolerations}: {after:?}");
@@ -128,41 +130,41 @@ fn a_job_that_runs_on_while_the_engine_of_its_node_is_away_has_five_minutes() {
     let after = ends_after("RuntimeNotReady", &json!([]), &[]);
     assert!(
         after.is_some_and(|seconds| seconds < 10),
-        "an older node cannot say that its containers have ended: {after:?}"
+        "an older agent cannot report that its containers have stopped: {after:?}"
     );
 }
 
 #[test]
-fn a_new_leader_gives_the_pods_of_a_node_whose_engine_is_away_five_minutes_and_writes_that_once() {
-    let mut cluster = Cluster::of_nodes(3);
+fn new_leader_restarts_runtime_down_toleration_once() {
+    let mut cluster = Cluster::with_nodes(3);
     cluster.apply(replicaset("web", 6));
     cluster.run();
     let ready = json!({"type": "Ready", "status": "False", "reason": "RuntimeNotReady"});
     cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": [memory(), ready]}}));
     let there = |cluster: &Cluster| cluster.show().iter().filter(|line| line.contains("n3")).count();
-    cluster.pass(100);
+    cluster.advance(100);
     cluster.change_leader();
-    // None of its writes makes another one stale.
-    cluster.pass(290);
+    // `advance` asserts that no transaction is stale.
+    cluster.advance(290);
     assert_eq!(there(&cluster), 2);
-    cluster.pass(20);
+    cluster.advance(20);
     assert_eq!((there(&cluster), cluster.show().len()), (0, 6));
 }
 
 #[test]
-fn a_machine_that_starts_more_slowly_than_the_others_after_a_power_cut_has_three_minutes() {
+fn slow_node_gets_three_minutes_after_cold_start() {
     let ends_after = |led_before: Option<&str>| {
-        let mut cluster = Cluster::of_nodes(3);
+        let mut cluster = Cluster::with_nodes(3);
         let mut slow = pod("slow");
         slow["spec"]["nodeName"] = "n3".into();
         cluster.apply(slow);
         cluster.run();
-        cluster.heard.clear();
+        cluster.last_heartbeat.clear();
         cluster.change_leader();
-        cluster.led_before = led_before.map(|leader| (leader.to_owned(), cluster.now));
-        cluster.cut = vec!["n3".into()];
+        cluster.previous_leader = led_before.map(|leader| (leader.to_owned(), cluster.now));
+        cluster.partitioned = vec!["n3".into()];
         (1..400).find(|_| {
-            cluster.pass(1);
+            cluster.advance(1);
             cluster.show() == ["slow n3 Terminating"]
         })
     };
@@ -170,8 +172,8 @@ fn a_machine_that_starts_more_slowly_than_the_others_after_a_power_cut_has_three
 }
 
 #[test]
-fn a_taint_of_the_users_ends_pods_that_do_not_tolerate_it() {
-    let mut cluster = Cluster::of_nodes(2);
+fn user_taint_evicts_intolerant_pods() {
+    let mut cluster = Cluster::with_nodes(2);
     cluster.apply(replicaset("web", 2));
     cluster.run();
     let taint = json!({"spec": {"taints": [{"key": "maintenance", "effect": "NoExecute"}]}});
@@ -181,36 +183,36 @@ fn a_taint_of_the_users_ends_pods_that_do_not_tolerate_it() {
 }
 
 #[test]
-fn the_names_of_pods_are_free_once_their_lost_node_is_said_to_be_out_of_service() {
+fn out_of_service_taint_frees_pod_names() {
     for effect in ["NoExecute", "NoSchedule"] {
-        let mut cluster = Cluster::of_nodes(3);
+        let mut cluster = Cluster::with_nodes(3);
         let mut db = statefulset("db", 3, "db:1");
         db["spec"]["volumeClaimTemplates"] = json!([]);
         cluster.apply(db);
         cluster.run();
-        cluster.cut = vec!["n3".into()];
-        cluster.pass(60);
+        cluster.partitioned = vec!["n3".into()];
+        cluster.advance(60);
         assert_eq!(cluster.show(), ["db n1 Ready", "db n2 Ready", "db n3 Running"]);
         let taint = json!({"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": effect});
         cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"spec": {"taints": [taint]}}));
-        cluster.pass(1);
+        cluster.advance(1);
         assert_eq!(cluster.show(), ["db n1 Ready", "db n2 Ready", "db n1 Ready"], "{effect}");
     }
 }
 
 #[test]
-fn when_most_nodes_vanish_at_once_nothing_is_evicted_and_nothing_new_is_bound_there() {
-    let mut cluster = Cluster::of_nodes(5);
+fn mass_outage_suspends_eviction_and_binding() {
+    let mut cluster = Cluster::with_nodes(5);
     cluster.apply(deployment("web", 5, "web:1"));
     cluster.run();
     let before = cluster.show();
-    cluster.cut = ["n3", "n4", "n5"].map(str::to_owned).into();
-    cluster.pass(60);
+    cluster.partitioned = ["n3", "n4", "n5"].map(str::to_owned).into();
+    cluster.advance(60);
     assert_eq!(cluster.show(), before);
     for name in ["a", "b", "c"] {
         cluster.apply(pod(name));
     }
-    cluster.pass(1);
+    cluster.advance(1);
     assert!(
         cluster.show()[5..].iter().all(|line| line.contains(" n1 ") || line.contains(" n2 ")),
         "{:?}",
@@ -218,74 +220,80 @@ fn when_most_nodes_vanish_at_once_nothing_is_evicted_and_nothing_new_is_bound_th
     );
 }
 
-/// What `describe` says of the pods on a node: their reason, their message, and whether they are ready.
-fn told(cluster: &Cluster, node: &str) -> Vec<String> {
+/// Returns the reason, message and `Ready` condition of each pod on a node.
+fn pod_statuses(cluster: &Cluster, node: &str) -> Vec<String> {
     let pods = cluster.objects.list(&PODS).filter(|pod| node_name(&pod.object) == Some(node));
-    let told = pods.map(|pod| {
+    let statuses = pods.map(|pod| {
         let text = |path: &[&str]| pod.object.text(path).unwrap_or("-").to_owned();
-        let ready = |field| of_condition(&pod.object, "Ready", field).unwrap_or("-").to_owned();
+        let ready = |field| condition_field(&pod.object, "Ready", field).unwrap_or("-").to_owned();
         let (status, message) = (text(&["status", "reason"]), text(&["status", "message"]));
         format!("{status} {message} | {} {}", ready("status"), ready("reason"))
     });
-    told.collect()
+    statuses.collect()
 }
 
-/// The newest revision: whatever is written raises it.
-fn written(cluster: &Cluster) -> quorate_proto::kv::txn::Revision {
+/// Returns the store's revision, which increases with every write.
+fn store_revision(cluster: &Cluster) -> quorate_proto::kv::txn::Revision {
     cluster.objects.revision()
 }
 
 #[test]
-fn a_pod_on_a_lost_node_says_so_once_and_until_its_node_is_heard() {
-    let mut cluster = Cluster::of_nodes(3);
+fn node_lost_status_is_written_once_and_cleared() {
+    let mut cluster = Cluster::with_nodes(3);
     let mut alone = pod("alone");
     alone["spec"]["nodeName"] = "n3".into();
     cluster.apply(alone);
-    let mut patient = pod("patient");
-    patient["spec"]["nodeName"] = "n3".into();
-    patient["spec"]["tolerations"] =
+    let mut tolerant = pod("patient");
+    tolerant["spec"]["nodeName"] = "n3".into();
+    tolerant["spec"]["tolerations"] =
         json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "tolerationSeconds": 300}]);
-    cluster.apply(patient);
+    cluster.apply(tolerant);
     cluster.run();
-    let well = told(&cluster, "n3");
-    assert_eq!(well, ["- - | True -", "- - | True -"]);
+    let healthy = pod_statuses(&cluster, "n3");
+    assert_eq!(healthy, ["- - | True -", "- - | True -"]);
 
-    cluster.cut = vec!["n3".into()];
-    cluster.pass(6);
-    let lost = told(&cluster, "n3");
+    cluster.partitioned = vec!["n3".into()];
+    cluster.advance(6);
+    let lost = pod_statuses(&cluster, "n3");
     assert_eq!(
         lost[0],
-        "NodeLost n3 not heard for 6s: the pod ends when n3 returns or is deleted | False NodeNotReady"
+        "NodeLost no heartbeat from n3 for 6s: the pod terminates when n3 returns or is deleted | False NodeNotReady"
     );
-    let evicted_at = rfc3339(cluster.moment().wall + Duration::from_secs(300));
+    let evicted_at = rfc3339(cluster.context().wall + Duration::from_secs(300));
     assert_eq!(
         lost[1],
         format!(
-            "NodeLost n3 not heard for 6s: the pod is evicted at {evicted_at} unless n3 returns | False NodeNotReady"
+            "NodeLost no heartbeat from n3 for 6s: the pod will be evicted at {evicted_at} unless n3 returns | \
+             False NodeNotReady"
         )
     );
 
-    let revision = written(&cluster);
-    cluster.pass(120);
-    assert_eq!((told(&cluster, "n3"), written(&cluster)), (lost, revision), "said once");
+    let revision = store_revision(&cluster);
+    cluster.advance(120);
+    assert_eq!(
+        (pod_statuses(&cluster, "n3"), store_revision(&cluster)),
+        (lost, revision),
+        "the status must be written once"
+    );
 
-    cluster.cut.clear();
-    cluster.pass(1);
-    assert_eq!(told(&cluster, "n3"), ["- - | True -"], "one has ended, the other is as it was");
+    cluster.partitioned.clear();
+    cluster.advance(1);
+    assert_eq!(pod_statuses(&cluster, "n3"), ["- - | True -"], "one pod has terminated and the other has recovered");
 }
 
-/// A pod that may stay for 300 s on a node that was lost just now, by a clock that is so many seconds ahead.
-fn patient_by_a_clock_ahead(seconds: i64) -> Cluster {
-    let mut cluster = Cluster::of_nodes(3);
-    let mut patient = pod("patient");
-    patient["spec"]["nodeName"] = "n3".into();
-    patient["spec"]["tolerations"] =
+/// Creates a pod with a 300 s toleration on a node that has just been tainted by a clock that is
+/// `seconds` ahead.
+fn tainted_with_clock_offset(seconds: i64) -> Cluster {
+    let mut cluster = Cluster::with_nodes(3);
+    let mut tolerant = pod("patient");
+    tolerant["spec"]["nodeName"] = "n3".into();
+    tolerant["spec"]["tolerations"] =
         json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "tolerationSeconds": 300}]);
-    cluster.apply(patient);
+    cluster.apply(tolerant);
     cluster.run();
-    cluster.cut = vec!["n3".into()];
-    cluster.pass(6);
-    let added = rfc3339(Timestamp::from_second(cluster.moment().wall.as_second() + seconds).unwrap());
+    cluster.partitioned = vec!["n3".into()];
+    cluster.advance(6);
+    let added = rfc3339(Timestamp::from_second(cluster.context().wall.as_second() + seconds).unwrap());
     let taints = ["NoSchedule", "NoExecute"]
         .map(|effect| json!({"key": "node.kubernetes.io/unreachable", "effect": effect, "timeAdded": added}));
     cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"spec": {"taints": taints}}));
@@ -293,107 +301,125 @@ fn patient_by_a_clock_ahead(seconds: i64) -> Cluster {
 }
 
 #[test]
-fn a_pod_stays_no_longer_because_the_clock_of_the_last_leader_was_ahead() {
-    let mut cluster = patient_by_a_clock_ahead(3600);
-    cluster.pass(1);
-    let revision = written(&cluster);
-    cluster.pass(299);
-    assert_eq!((cluster.show(), written(&cluster)), (vec!["patient n3 Running".to_owned()], revision), "said once");
-    cluster.pass(1);
+fn future_taint_time_does_not_extend_toleration() {
+    let mut cluster = tainted_with_clock_offset(3600);
+    cluster.advance(1);
+    let revision = store_revision(&cluster);
+    cluster.advance(299);
+    assert_eq!(
+        (cluster.show(), store_revision(&cluster)),
+        (vec!["patient n3 Running".to_owned()], revision),
+        "the status must be written once"
+    );
+    cluster.advance(1);
     assert_eq!(cluster.show(), ["patient n3 Terminating"]);
 }
 
 #[test]
-fn a_pod_stays_as_long_as_it_may_although_the_clock_of_the_last_leader_was_behind() {
-    let mut cluster = patient_by_a_clock_ahead(-3600);
+fn past_taint_time_does_not_shorten_toleration() {
+    let mut cluster = tainted_with_clock_offset(-3600);
     cluster.leading_since = cluster.now;
-    cluster.pass(6);
-    let revision = written(&cluster);
-    cluster.pass(293);
-    assert_eq!((cluster.show(), written(&cluster)), (vec!["patient n3 Running".to_owned()], revision), "said once");
-    cluster.pass(1);
+    cluster.advance(6);
+    let revision = store_revision(&cluster);
+    cluster.advance(293);
+    assert_eq!(
+        (cluster.show(), store_revision(&cluster)),
+        (vec!["patient n3 Running".to_owned()], revision),
+        "the status must be written once"
+    );
+    cluster.advance(1);
     assert_eq!(cluster.show(), ["patient n3 Terminating"]);
 }
 
 #[test]
-fn a_pod_that_was_bound_to_a_node_after_it_was_lost_says_why_it_does_not_start() {
-    let mut cluster = Cluster::of_nodes(3);
-    cluster.cut = vec!["n3".into()];
-    cluster.pass(6);
+fn pod_bound_to_lost_node_reports_node_lost() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.partitioned = vec!["n3".into()];
+    cluster.advance(6);
     let mut late = pod("late");
     late["spec"]["nodeName"] = "n3".into();
     late["spec"]["tolerations"] = json!([{"operator": "Exists"}]);
     cluster.apply(late);
-    cluster.pass(1);
+    cluster.advance(1);
     assert_eq!(
-        told(&cluster, "n3"),
-        ["NodeLost n3 not heard for 6s: the pod tolerates that and stays bound to n3 | False NodeNotReady"]
+        pod_statuses(&cluster, "n3"),
+        ["NodeLost no heartbeat from n3 for 6s: the pod tolerates this and stays bound to n3 | False NodeNotReady"]
     );
 }
 
 #[test]
-fn when_most_nodes_vanish_at_once_their_pods_say_that_nothing_is_evicted_and_stay_ready() {
-    let mut cluster = Cluster::of_nodes(5);
+fn pods_stay_ready_and_report_mass_outage() {
+    let mut cluster = Cluster::with_nodes(5);
     cluster.apply(replicaset("web", 5));
     cluster.run();
-    cluster.cut = ["n3", "n4", "n5"].map(str::to_owned).into();
-    cluster.pass(7);
-    let why = "NodeLost n4 not heard for 6s; 3 of 5 nodes fell silent or failed at once: \
-               the leader may be the one cut off, so nothing is evicted | True -";
-    assert_eq!(told(&cluster, "n4"), [why]);
-    assert_eq!(told(&cluster, "n1"), ["- - | True -"]);
-    let revision = written(&cluster);
-    cluster.pass(600);
-    assert_eq!((told(&cluster, "n4"), written(&cluster)), (vec![why.to_owned()], revision), "said once");
+    cluster.partitioned = ["n3", "n4", "n5"].map(str::to_owned).into();
+    cluster.advance(7);
+    let why = "NodeLost no heartbeat from n4 for 6s; 3 of 5 nodes became unreachable or not ready at once: eviction \
+        is suspended because the leader may be partitioned | True -";
+    assert_eq!(pod_statuses(&cluster, "n4"), [why]);
+    assert_eq!(pod_statuses(&cluster, "n1"), ["- - | True -"]);
+    let revision = store_revision(&cluster);
+    cluster.advance(600);
+    assert_eq!(
+        (pod_statuses(&cluster, "n4"), store_revision(&cluster)),
+        (vec![why.to_owned()], revision),
+        "the status must be written once"
+    );
 
-    // One is back, and no other follows it: two of five are not most, and what was held is done.
-    cluster.cut.remove(0);
-    cluster.pass(8);
-    assert_eq!(told(&cluster, "n3"), ["- - | True -"]);
-    assert!(told(&cluster, "n4")[0].starts_with("NodeLost n4 not heard for 6s: if it is still wanted"));
+    // Only one node returns. Two of five is not a majority, so eviction resumes.
+    cluster.partitioned.remove(0);
+    cluster.advance(8);
+    assert_eq!(pod_statuses(&cluster, "n3"), ["- - | True -"]);
+    assert!(
+        pod_statuses(&cluster, "n4")[0]
+            .starts_with("NodeLost no heartbeat from n4 for 6s: the pod is replaced on another node")
+    );
     assert_eq!(cluster.show().iter().filter(|line| line.ends_with("Ready")).count(), 5, "{:?}", cluster.show());
 }
 
 #[test]
-fn a_node_that_was_heard_meanwhile_has_no_pod_written_by_an_older_decision() {
-    let mut cluster = Cluster::of_nodes(3);
+fn eviction_is_stale_if_node_reports_meanwhile() {
+    let mut cluster = Cluster::with_nodes(3);
     cluster.apply(replicaset("web", 3));
     cluster.run();
-    cluster.cut = vec!["n3".into()];
+    cluster.partitioned = vec!["n3".into()];
     cluster.now = cluster.now + Duration::from_secs(7);
     for node in ["n1", "n2"] {
-        cluster.heard.insert(node.into(), cluster.now);
+        cluster.last_heartbeat.insert(node.into(), cluster.now);
     }
-    let marked = cluster.decide_by(crate::controllers::node_lifecycle::watch_nodes);
-    cluster.carry_out(&marked);
-    let late = cluster.decide_by(evict);
+    let marked = cluster.decide_with(crate::controllers::node_lifecycle::reconcile);
+    cluster.execute(&marked);
+    let late = cluster.decide_with(reconcile);
     assert!(!late.operations.is_empty());
-    cluster.say_ready("n3", "True");
-    assert_eq!(cluster.carry_out(&late), late.operations.len(), "all of it is stale");
-    assert_eq!(told(&cluster, "n3"), ["- - | True -"]);
+    cluster.set_node_ready("n3", "True");
+    assert_eq!(cluster.execute(&late), late.operations.len(), "every transaction must be stale");
+    assert_eq!(pod_statuses(&cluster, "n3"), ["- - | True -"]);
 }
 
 #[test]
-fn a_pod_that_may_stay_a_while_on_a_node_lost_before_is_held_too_when_most_others_vanish() {
-    let mut cluster = Cluster::of_nodes(6);
-    let mut patient = pod("patient");
-    patient["spec"]["nodeName"] = "n6".into();
-    patient["spec"]["tolerations"] =
+fn mass_outage_also_suspends_earlier_evictions() {
+    let mut cluster = Cluster::with_nodes(6);
+    let mut tolerant = pod("patient");
+    tolerant["spec"]["nodeName"] = "n6".into();
+    tolerant["spec"]["tolerations"] =
         json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "tolerationSeconds": 60}]);
-    cluster.apply(patient);
+    cluster.apply(tolerant);
     cluster.run();
-    cluster.cut = vec!["n6".into()];
-    cluster.pass(7);
-    cluster.cut.extend(["n3", "n4", "n5"].map(str::to_owned));
-    cluster.pass(100);
-    let held = "NodeLost n6 not heard for 6s; 3 of 5 nodes fell silent or failed at once: \
-                the leader may be the one cut off, so nothing is evicted | False NodeNotReady";
-    assert_eq!((told(&cluster, "n6"), cluster.show()), (vec![held.to_owned()], vec!["patient n6 Running".to_owned()]));
+    cluster.partitioned = vec!["n6".into()];
+    cluster.advance(7);
+    cluster.partitioned.extend(["n3", "n4", "n5"].map(str::to_owned));
+    cluster.advance(100);
+    let suspended = "NodeLost no heartbeat from n6 for 6s; 3 of 5 nodes became unreachable or not ready at once: \
+        eviction is suspended because the leader may be partitioned | False NodeNotReady";
+    assert_eq!(
+        (pod_statuses(&cluster, "n6"), cluster.show()),
+        (vec![suspended.to_owned()], vec!["patient n6 Running".to_owned()])
+    );
 }
 
 #[test]
-fn a_node_that_leaves_gives_its_pods_away_as_their_budget_allows() {
-    let mut cluster = Cluster::of_nodes(2);
+fn leaving_node_respects_disruption_budget() {
+    let mut cluster = Cluster::with_nodes(2);
     cluster.apply(deployment("web", 4, "web:1"));
     cluster.apply(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"},
         "spec": {"minAvailable": 3, "selector": {"matchLabels": {"app": "web"}}}}));
@@ -405,7 +431,7 @@ fn a_node_that_leaves_gives_its_pods_away_as_their_budget_allows() {
         let decision = cluster.settle();
         let ready = cluster.active("web").iter().filter(|pod| crate::object::pod::is_ready(&pod.object)).count();
         assert!(ready >= 3, "{:?}", cluster.show());
-        if !cluster.agents_act() {
+        if !cluster.step_agents() {
             break;
         }
         let waits = "the disruption budget `web` needs 3 healthy pods and has 3 currently";

@@ -1,4 +1,4 @@
-//! What has a limited life, and when it is looked at.
+//! TTL controller tests.
 
 use quorate_proto::clock::rfc3339;
 use serde_json::json;
@@ -7,10 +7,10 @@ use super::*;
 use crate::testing::Cluster;
 
 #[test]
-fn join_tokens_and_events_go_when_their_time_is_over() {
-    let mut cluster = Cluster::of_nodes(0);
+fn deletes_expired_join_tokens_and_events() {
+    let mut cluster = Cluster::with_nodes(0);
     let start = cluster.now;
-    let wall = cluster.moment().wall;
+    let wall = cluster.context().wall;
     cluster.apply(json!({"apiVersion": "quorate.dev/v1", "kind": "JoinToken", "metadata": {"name": "t"},
         "spec": {"expires": rfc3339(wall + Duration::from_secs(30))}}));
     for number in 0..150 {
@@ -18,9 +18,9 @@ fn join_tokens_and_events_go_when_their_time_is_over() {
     }
     let counts = |cluster: &Cluster| (cluster.objects.list(&JOINTOKENS).count(), cluster.objects.list(&EVENTS).count());
 
-    assert_eq!(cluster.settle().wake_at, Some(start + PAUSE), "no more than once a minute");
+    assert_eq!(cluster.settle().wake_at, Some(start + MIN_INTERVAL), "wakes at most once a minute");
     assert_eq!(counts(&cluster), (1, 150));
-    cluster.now = start + PAUSE;
+    cluster.now = start + MIN_INTERVAL;
     assert_eq!(cluster.settle().wake_at, Some(start + Duration::from_secs(3600)));
     assert_eq!(counts(&cluster), (0, 150));
     cluster.now = start + Duration::from_secs(3600);
@@ -29,11 +29,11 @@ fn join_tokens_and_events_go_when_their_time_is_over() {
 }
 
 #[test]
-fn what_happened_at_power_on_is_kept_although_clocks_were_behind_then() {
+fn keeps_boot_events_with_early_timestamps() {
     let left = |led_before: Option<&str>| {
-        let mut cluster = Cluster::of_nodes(0);
+        let mut cluster = Cluster::with_nodes(0);
         cluster.leading_since = cluster.now;
-        cluster.led_before = led_before.map(|leader| (leader.to_owned(), cluster.now));
+        cluster.previous_leader = led_before.map(|leader| (leader.to_owned(), cluster.now));
         cluster.apply(json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "lastTimestamp": "1970-01-01T00:00:20Z"}));
         [3599, 1].map(|seconds| {
             cluster.now = cluster.now + Duration::from_secs(seconds);

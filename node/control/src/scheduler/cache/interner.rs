@@ -1,7 +1,7 @@
-//! What many pods have in common, kept once, for as long as anybody has it.
+//! Reference-counted interner for values that many pods share.
 //!
-//! Invariant: a place is given to another value only after the last holder of the one before let go of it. Which place a value gets depends
-//! on what came before it, so nothing may be decided by that.
+//! Invariant: a slot is reused only after its last reference is released. Slot numbers depend on
+//! the order of insertion, so no decision may depend on them.
 
 use std::{
     collections::BTreeMap,
@@ -9,83 +9,85 @@ use std::{
     sync::Arc,
 };
 
-/// Values by their texts, each in a place of its own. What is in a place that is free is as good as nothing.
+/// Values by key, each in its own slot. A free slot holds the default value.
 #[derive(Debug, Default)]
-pub(crate) struct Shared<T> {
-    by_text: BTreeMap<Arc<str>, usize>,
-    places: Vec<Held<T>>,
+pub(crate) struct Interner<T> {
+    by_key: BTreeMap<Arc<str>, usize>,
+    slots: Vec<Interned<T>>,
     free: Vec<usize>,
 }
 
 #[derive(Debug, Default)]
-struct Held<T> {
-    text: Arc<str>,
-    holders: usize,
+struct Interned<T> {
+    key: Arc<str>,
+    references: usize,
     value: T,
 }
 
-impl<T: Default> Shared<T> {
-    /// The place of a text that somebody holds.
-    pub(crate) fn find(&self, text: &str) -> Option<usize> {
-        self.by_text.get(text).copied()
+impl<T: Default> Interner<T> {
+    /// Returns the slot of an interned key.
+    pub(crate) fn find(&self, key: &str) -> Option<usize> {
+        self.by_key.get(key).copied()
     }
 
-    /// Holds the value of a text, which is made if nobody holds it; its place, and whether it is new.
-    pub(crate) fn hold(&mut self, text: &str, make: impl FnOnce() -> T) -> (usize, bool) {
-        if let Some(place) = self.find(text) {
-            self.places[place].holders += 1;
-            return (place, false);
+    /// Takes a reference to the value for a key, creating the value if necessary. Returns its slot
+    /// and whether it is new.
+    pub(crate) fn acquire(&mut self, key: &str, create: impl FnOnce() -> T) -> (usize, bool) {
+        if let Some(slot) = self.find(key) {
+            self.slots[slot].references += 1;
+            return (slot, false);
         }
-        let text: Arc<str> = text.into();
-        let place = self.free.pop().unwrap_or(self.places.len());
-        if place == self.places.len() {
-            self.places.push(Held::default());
+        let key: Arc<str> = key.into();
+        let slot = self.free.pop().unwrap_or(self.slots.len());
+        if slot == self.slots.len() {
+            self.slots.push(Interned::default());
         }
-        self.places[place] = Held { text: Arc::clone(&text), holders: 1, value: make() };
-        self.by_text.insert(text, place);
-        (place, true)
+        self.slots[slot] = Interned { key: Arc::clone(&key), references: 1, value: create() };
+        self.by_key.insert(key, slot);
+        (slot, true)
     }
 
-    /// Lets go of the value at a place; whether that was the last to hold it, and it is gone.
-    pub(crate) fn release(&mut self, place: usize) -> bool {
-        let held = &mut self.places[place];
-        held.holders -= 1;
-        let last = held.holders == 0;
+    /// Releases a reference. Returns whether it was the last one, in which case the value is
+    /// dropped.
+    pub(crate) fn release(&mut self, slot: usize) -> bool {
+        let entry = &mut self.slots[slot];
+        entry.references -= 1;
+        let last = entry.references == 0;
         if last {
-            self.by_text.remove(&std::mem::take(held).text);
-            self.free.push(place);
+            self.by_key.remove(&std::mem::take(entry).key);
+            self.free.push(slot);
         }
         last
     }
 
-    /// All values that somebody holds, with their places.
+    /// Iterates over the live values with their slots.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &T)> {
-        let places = self.places.iter().enumerate();
-        places.filter(|(_, held)| held.holders > 0).map(|(place, held)| (place, &held.value))
+        let slots = self.slots.iter().enumerate();
+        slots.filter(|(_, entry)| entry.references > 0).map(|(slot, entry)| (slot, &entry.value))
     }
 
-    /// All values, to be changed.
+    /// Iterates mutably over the values of all slots.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.places.iter_mut().map(|held| &mut held.value)
+        self.slots.iter_mut().map(|entry| &mut entry.value)
     }
 
-    /// How many places there are, free ones included.
-    pub(crate) const fn places(&self) -> usize {
-        self.places.len()
+    /// Returns the number of slots, including free ones.
+    pub(crate) const fn slot_count(&self) -> usize {
+        self.slots.len()
     }
 }
 
-impl<T> Index<usize> for Shared<T> {
+impl<T> Index<usize> for Interner<T> {
     type Output = T;
 
-    fn index(&self, place: usize) -> &T {
-        &self.places[place].value
+    fn index(&self, slot: usize) -> &T {
+        &self.slots[slot].value
     }
 }
 
-impl<T> IndexMut<usize> for Shared<T> {
-    fn index_mut(&mut self, place: usize) -> &mut T {
-        &mut self.places[place].value
+impl<T> IndexMut<usize> for Interner<T> {
+    fn index_mut(&mut self, slot: usize) -> &mut T {
+        &mut self.slots[slot].value
     }
 }
 
@@ -94,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_made_once_and_kept_until_the_last_lets_go() {
-        let mut shared = Shared::default();
-        let made = ["web", "web", "db"].map(|text| shared.hold(text, || text.to_owned()));
-        assert_eq!(made, [(0, true), (0, false), (1, true)]);
-        assert_eq!([shared.release(0), shared.release(0)], [false, true]);
-        assert_eq!(shared.hold("api", || "api".to_owned()), (0, true));
-        assert_eq!(shared.iter().collect::<Vec<_>>(), [(0, &"api".to_owned()), (1, &"db".to_owned())]);
+    fn value_lives_until_last_release() {
+        let mut interner = Interner::default();
+        let acquired = ["web", "web", "db"].map(|key| interner.acquire(key, || key.to_owned()));
+        assert_eq!(acquired, [(0, true), (0, false), (1, true)]);
+        assert_eq!([interner.release(0), interner.release(0)], [false, true]);
+        assert_eq!(interner.acquire("api", || "api".to_owned()), (0, true));
+        assert_eq!(interner.iter().collect::<Vec<_>>(), [(0, &"api".to_owned()), (1, &"db".to_owned())]);
     }
 }

@@ -1,7 +1,9 @@
-//! Which nodes are open to a pod by what nodes are: their labels, taints, and whether they are ready. Pods that ask the same share one
-//! ground, and a node is looked at again only when it changed.
+//! Node filtering by labels, taints and readiness.
 //!
-//! Invariant: every node that is not open is counted with its reason.
+//! Pods with the same node selector, node affinity and tolerations share one [`NodeConstraints`].
+//! It caches the result per node until that node changes.
+//!
+//! Invariant: every infeasible node is counted with its reason.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,86 +13,86 @@ use quorate_objects::{
     pod::resources::is_best_effort,
 };
 
-use super::{Misfit, Misfits, topology::Topology};
+use super::{FitError, FitErrors, topology::Topology};
 use crate::{
     object::{
-        node_affinity::{Affinity, pinned_to},
+        node_affinity::{NodeAffinity, pinned_to},
         taint::{
             DISK_PRESSURE, MEMORY_PRESSURE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, PREFER_NO_SCHEDULE, UNREACHABLE,
             UNSCHEDULABLE, tolerates, tolerations,
         },
     },
     scheduler::{
-        cache::interner::Shared,
-        node_info::{Machine, Node},
+        cache::interner::Interner,
+        node_info::{NodeInfo, RegisteredNode},
     },
 };
 
-/// What pods ask of nodes, and what came of it.
+/// A pod's constraints on nodes, with the cached results.
 #[derive(Debug, Default)]
-pub(crate) struct Ground {
-    affinity: Affinity,
+pub(crate) struct NodeConstraints {
+    affinity: NodeAffinity,
     tolerations: Vec<Toleration>,
-    /// The one node that is meant, if the pod is pinned.
+    /// The node that the pod is pinned to, if any.
     pub(crate) pinned: Option<String>,
-    /// Why it cannot be read.
+    /// The error from parsing the constraints, if any.
     pub(crate) problem: Option<String>,
-    /// By the places of nodes; `None` for those that changed since.
-    standings: Vec<Option<Standing>>,
-    /// All that follows from the standings; `None` if a node changed since.
-    survey: Option<Survey>,
+    /// Results by node slot. `None` for nodes that have changed since.
+    fits: Vec<Option<NodeFit>>,
+    /// The summary of all results. `None` if a node has changed since.
+    summary: Option<FitSummary>,
 }
 
-/// What a node is to a pod, whoever is there.
+/// The result of checking one node against the constraints, independent of the pods on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Standing {
-    /// Whether nothing speaks against it.
-    pub(crate) open: bool,
-    /// Whether the pod's selector and affinity allow it.
+pub(crate) struct NodeFit {
+    /// Whether the node passes all constraints.
+    pub(crate) feasible: bool,
+    /// Whether the node matches the pod's node selector and affinity.
     pub(crate) allowed: bool,
-    /// Whether the pod tolerates its taints. A cordon counts as one, as in Kubernetes.
+    /// Whether the pod tolerates the node's taints. As in Kubernetes, a cordon counts as a taint.
     pub(crate) tolerated: bool,
-    /// How many taints would rather keep the pod away.
-    pub(crate) unwelcome: u32,
-    /// By preferred node affinity.
+    /// Number of untolerated `PreferNoSchedule` taints.
+    pub(crate) soft_taints: u32,
+    /// The score from preferred node affinity.
     pub(crate) preference: i64,
 }
 
-/// What all nodes together are to a pod.
+/// The results for all nodes, summarised.
 #[derive(Debug, Default)]
-struct Survey {
-    closed: Misfits,
-    /// No open node is better than this.
-    best: Standing,
-    /// By what was asked for.
+struct FitSummary {
+    fit_errors: FitErrors,
+    /// The best scores among the feasible nodes.
+    best: NodeFit,
+    /// Cached domain sets, by query key.
     domains: BTreeMap<String, Arc<Domains>>,
 }
 
-/// The nodes that are meant by a question about a topology, and so the domains.
+/// The nodes and domains that a topology query includes.
 #[derive(Debug)]
 pub(crate) struct Domains {
-    /// By the places of nodes.
+    /// Whether each node is included, by slot.
     pub(crate) nodes: Vec<bool>,
-    /// A count for every domain to begin with: nothing, or [`OUT`].
+    /// The initial count of each domain: zero, or [`EXCLUDED_DOMAIN`].
     pub(crate) counts: Vec<u32>,
 }
 
-/// Where a pod says what it asks of nodes. Whether it is best effort matters besides.
-pub(crate) const DISTINCTIONS: [&[&str]; 3] =
+/// The pod fields that define its node constraints. Whether the pod is `BestEffort` also matters.
+pub(crate) const KEY_FIELDS: [&[&str]; 3] =
     [&["spec", "nodeSelector"], &["spec", "affinity", "nodeAffinity"], &["spec", "tolerations"]];
 
-/// The count of a domain that is out of question.
-pub(crate) const OUT: u32 = u32::MAX;
+/// The sentinel count of an excluded domain.
+pub(crate) const EXCLUDED_DOMAIN: u32 = u32::MAX;
 
-impl Ground {
-    /// Reads a pod.
-    pub(crate) fn of(pod: &Object) -> Self {
-        let (affinity, problem) = match Affinity::of(pod) {
+impl NodeConstraints {
+    /// Parses the node constraints of a pod.
+    pub(crate) fn from_pod(pod: &Object) -> Self {
+        let (affinity, problem) = match NodeAffinity::from_pod(pod) {
             Ok(affinity) => (affinity, None),
-            Err(problem) => (Affinity::default(), Some(problem)),
+            Err(problem) => (NodeAffinity::default(), Some(problem)),
         };
         let mut tolerations = tolerations(pod);
-        // As in Kubernetes: whoever says how much it needs is taken at its word.
+        // As in Kubernetes, pods that are not `BestEffort` tolerate memory pressure.
         if !is_best_effort(pod) {
             tolerations.push(Toleration {
                 key: Some(MEMORY_PRESSURE.to_owned()),
@@ -103,120 +105,125 @@ impl Ground {
         Self { affinity, tolerations, pinned, problem, ..Self::default() }
     }
 
-    /// A node changed, or its place has another one.
-    pub(crate) fn forget(&mut self, place: usize) {
-        if let Some(standing) = self.standings.get_mut(place) {
-            *standing = None;
+    /// Invalidates the result for a node that has changed or whose slot was reused.
+    pub(crate) fn invalidate(&mut self, slot: usize) {
+        if let Some(fit) = self.fits.get_mut(slot) {
+            *fit = None;
         }
-        self.survey = None;
+        self.summary = None;
     }
 
-    /// Looks at all nodes that changed since the last time.
-    pub(crate) fn look(&mut self, nodes: &Shared<Node>) {
-        if self.survey.is_some() {
+    /// Re-evaluates the nodes that have changed since the last call.
+    pub(crate) fn refresh(&mut self, nodes: &Interner<NodeInfo>) {
+        if self.summary.is_some() {
             return;
         }
-        self.standings.resize(nodes.places(), None);
-        let mut survey = Survey::default();
-        for (place, node) in nodes.iter() {
-            let Some(machine) = &node.machine else { continue };
-            let standing = match self.standings[place] {
-                Some(standing) if standing.open => standing,
+        self.fits.resize(nodes.slot_count(), None);
+        let mut summary = FitSummary::default();
+        for (slot, node) in nodes.iter() {
+            let Some(registered) = &node.registered else { continue };
+            let fit = match self.fits[slot] {
+                Some(fit) if fit.feasible => fit,
                 _ => {
-                    let (standing, misfit) = self.judge(machine);
-                    if let Some(misfit) = misfit {
-                        survey.closed.add(misfit, 1);
+                    let (fit, fit_error) = self.evaluate(registered);
+                    if let Some(fit_error) = fit_error {
+                        summary.fit_errors.add(fit_error, 1);
                     }
-                    self.standings[place] = Some(standing);
-                    standing
+                    self.fits[slot] = Some(fit);
+                    fit
                 }
             };
-            if standing.open {
-                let best = if survey.best.open { survey.best } else { standing };
-                survey.best.open = true;
-                survey.best.unwelcome = best.unwelcome.min(standing.unwelcome);
-                survey.best.preference = best.preference.max(standing.preference);
+            if fit.feasible {
+                let best = if summary.best.feasible { summary.best } else { fit };
+                summary.best.feasible = true;
+                summary.best.soft_taints = best.soft_taints.min(fit.soft_taints);
+                summary.best.preference = best.preference.max(fit.preference);
             }
         }
-        self.survey = Some(survey);
+        self.summary = Some(summary);
     }
 
-    /// What a node is to the pod, after [`Ground::look`].
-    pub(crate) fn standing(&self, place: usize) -> Standing {
-        self.standings.get(place).copied().flatten().unwrap_or_default()
+    /// Returns the result for a node. Requires [`NodeConstraints::refresh`].
+    pub(crate) fn node_fit(&self, slot: usize) -> NodeFit {
+        self.fits.get(slot).copied().flatten().unwrap_or_default()
     }
 
-    /// What no open node is better than, after [`Ground::look`].
-    pub(crate) fn best(&self) -> Standing {
-        self.survey.as_ref().map(|survey| survey.best).unwrap_or_default()
+    /// Returns the best scores among the feasible nodes. Requires [`NodeConstraints::refresh`].
+    pub(crate) fn best(&self) -> NodeFit {
+        self.summary.as_ref().map(|summary| summary.best).unwrap_or_default()
     }
 
-    /// Why the nodes that are not open are not, after [`Ground::look`].
-    pub(crate) fn closed(&self) -> Misfits {
-        self.survey.as_ref().map(|survey| survey.closed.clone()).unwrap_or_default()
+    /// Returns the reasons for the infeasible nodes. Requires [`NodeConstraints::refresh`].
+    pub(crate) fn fit_errors(&self) -> FitErrors {
+        self.summary.as_ref().map(|summary| summary.fit_errors.clone()).unwrap_or_default()
     }
 
-    /// The domains with a node that is `meant`, after [`Ground::look`]. The same `question` must always mean the same nodes.
+    /// Returns the domains that have a node satisfying `includes`. Requires
+    /// [`NodeConstraints::refresh`].
+    ///
+    /// The result is cached by `cache_key`, so equal keys must select the same nodes.
     pub(crate) fn domains(
         &mut self,
-        question: &str,
+        cache_key: &str,
         topology: &Topology,
-        meant: impl Fn(usize, Standing) -> bool,
+        includes: impl Fn(usize, NodeFit) -> bool,
     ) -> Arc<Domains> {
-        let survey = self.survey.get_or_insert_default();
-        if let Some(domains) = survey.domains.get(question) {
+        let summary = self.summary.get_or_insert_default();
+        if let Some(domains) = summary.domains.get(cache_key) {
             return Arc::clone(domains);
         }
-        let mut domains = Domains { nodes: vec![false; self.standings.len()], counts: vec![OUT; topology.domains()] };
-        for (place, standing) in self.standings.iter().enumerate() {
-            if standing.is_some_and(|standing| meant(place, standing)) {
-                domains.nodes[place] = true;
-                domains.counts[topology.of(place)] = 0;
+        let mut domains =
+            Domains { nodes: vec![false; self.fits.len()], counts: vec![EXCLUDED_DOMAIN; topology.domains()] };
+        for (slot, fit) in self.fits.iter().enumerate() {
+            if fit.is_some_and(|fit| includes(slot, fit)) {
+                domains.nodes[slot] = true;
+                domains.counts[topology.domain(slot)] = 0;
             }
         }
         let domains = Arc::new(domains);
-        survey.domains.insert(question.to_owned(), Arc::clone(&domains));
+        summary.domains.insert(cache_key.to_owned(), Arc::clone(&domains));
         domains
     }
 
-    /// Judges one node, and says what speaks against it.
-    pub(crate) fn judge(&self, machine: &Machine) -> (Standing, Option<Misfit>) {
-        let node = &machine.stored.object;
+    /// Checks one node and returns the reason if it is infeasible.
+    pub(crate) fn evaluate(&self, registered: &RegisteredNode) -> (NodeFit, Option<FitError>) {
+        let node = &registered.stored.object;
         let tolerated = |taint: &Taint| self.tolerations.iter().any(|toleration| tolerates(toleration, taint));
-        let cordoned = machine.cordoned && {
+        let cordoned = registered.cordoned && {
             let cordon = Taint { key: UNSCHEDULABLE.to_owned(), effect: NO_SCHEDULE.to_owned(), ..Taint::default() };
             !tolerated(&cordon)
         };
-        let taint = machine.taints.iter().find(|taint| {
+        let taint = registered.taints.iter().find(|taint| {
             let forbids = taint.effect == NO_SCHEDULE || taint.effect == NO_EXECUTE;
             forbids && taint.key != UNSCHEDULABLE && !tolerated(taint)
         });
-        let misfit = if !self.affinity.allows(node) {
-            Some(Misfit::NotInAffinity)
+        let fit_error = if !self.affinity.allows(node) {
+            Some(FitError::NodeAffinity)
         } else if !self.affinity.selects(node) {
-            Some(Misfit::NotSelected)
-        } else if !machine.ready {
-            Some(Misfit::NotReady)
+            Some(FitError::NodeSelector)
+        } else if !registered.ready {
+            Some(FitError::NotReady)
         } else if cordoned {
-            Some(Misfit::Cordoned)
+            Some(FitError::Cordoned)
         } else {
             taint.map(|taint| match taint.value.as_deref().filter(|value| !value.is_empty()) {
-                // The node has just become ready, its taint is about to go.
-                _ if [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()) => Misfit::NotReady,
-                _ if taint.key == DISK_PRESSURE => Misfit::DiskPressure,
-                _ if taint.key == MEMORY_PRESSURE => Misfit::MemoryPressure,
-                Some(value) => Misfit::Tainted(format!("{}={value}", taint.key)),
-                None => Misfit::Tainted(taint.key.clone()),
+                // The node has just become ready, and its taint has not been removed yet.
+                _ if [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()) => FitError::NotReady,
+                _ if taint.key == DISK_PRESSURE => FitError::DiskPressure,
+                _ if taint.key == MEMORY_PRESSURE => FitError::MemoryPressure,
+                Some(value) => FitError::Tainted(format!("{}={value}", taint.key)),
+                None => FitError::Tainted(taint.key.clone()),
             })
         };
-        let unwelcome = machine.taints.iter().filter(|taint| taint.effect == PREFER_NO_SCHEDULE && !tolerated(taint));
-        let standing = Standing {
-            open: misfit.is_none(),
-            allowed: !matches!(misfit, Some(Misfit::NotInAffinity | Misfit::NotSelected)),
+        let soft_taints =
+            registered.taints.iter().filter(|taint| taint.effect == PREFER_NO_SCHEDULE && !tolerated(taint));
+        let fit = NodeFit {
+            feasible: fit_error.is_none(),
+            allowed: !matches!(fit_error, Some(FitError::NodeAffinity | FitError::NodeSelector)),
             tolerated: taint.is_none() && !cordoned,
-            unwelcome: u32::try_from(unwelcome.count()).unwrap_or(u32::MAX),
+            soft_taints: u32::try_from(soft_taints.count()).unwrap_or(u32::MAX),
             preference: self.affinity.preference(node),
         };
-        (standing, misfit)
+        (fit, fit_error)
     }
 }

@@ -1,303 +1,326 @@
-//! What the pods that are there mean for one that waits: affinity, anti-affinity of either side, even spreading. As in Kubernetes
-//! (`plugins/interpodaffinity`, `plugins/podtopologyspread`), but that preferences are added up as they are, not made comparable first.
+//! Inter-pod affinity, anti-affinity and topology spread.
 //!
-//! Invariant: it is counted anew for every pod, on whatever the index holds at that moment.
+//! Follows Kubernetes' `plugins/interpodaffinity` and `plugins/podtopologyspread`, except that
+//! preference weights are summed without normalisation. The counts are recomputed for every pod
+//! from the current scheduler cache.
 
 use std::sync::Arc;
 
 use quorate_objects::snapshot::Snapshot;
 
 use super::{
-    Misfit,
-    node_constraints::{OUT, Standing},
+    FitError,
+    node_constraints::{EXCLUDED_DOMAIN, NodeFit},
     topology::{EACH_NODE, Topology, ZONE},
 };
 use crate::scheduler::{
-    cache::{Index, interner::Shared},
-    equivalence_class::{Cohort, Here, Spread, Term},
-    pod_info::Pod,
+    cache::{SchedulerCache, interner::Interner},
+    equivalence_class::{EquivalenceClass, NodeCounts, SpreadConstraint, Term},
+    pod_info::PodInfo,
 };
 
-/// Which cohorts matter to a cohort, and how, by their places.
+/// The classes that affect the scheduling of one class, by slot.
 #[derive(Debug, Default)]
-pub(crate) struct Ties {
-    /// Those that all terms of its required affinity mean.
-    near: Vec<usize>,
-    /// Whether it is among them itself.
-    near_itself: bool,
-    /// By the terms of its required anti-affinity.
-    apart: Vec<Tie>,
-    /// Those whose required anti-affinity means it.
-    unwelcoming: Vec<Tie>,
-    /// By its preferences, and by those of others about it.
-    liked: Vec<(i64, Tie)>,
-    /// By its topology spread constraints: who is counted, and whether it is among them itself.
+pub(crate) struct ClassRelations {
+    /// Classes that match all terms of its required affinity.
+    affinity: Vec<usize>,
+    /// Whether the class matches its own required affinity.
+    matches_self: bool,
+    /// Classes that match each term of its required anti-affinity.
+    anti_affinity: Vec<TermMatch>,
+    /// Classes whose required anti-affinity matches this class.
+    existing_anti_affinity: Vec<TermMatch>,
+    /// Classes related by a preferred term, in either direction.
+    preferred: Vec<(i64, TermMatch)>,
+    /// For each topology spread constraint, the classes that it counts and whether this class is
+    /// one of them.
     spread: Vec<(Vec<usize>, bool)>,
-    /// Those of the same controller.
+    /// Classes with the same controller.
     siblings: Vec<usize>,
 }
 
-/// Cohorts that matter where they are near by this label.
+/// The classes that match a term, with the term's topology key.
 #[derive(Debug)]
-struct Tie {
+struct TermMatch {
     label: String,
-    cohorts: Vec<usize>,
+    classes: Vec<usize>,
 }
 
-/// What every node's company means for one pod.
+/// The pod counts per topology domain that filtering and scoring one pod needs.
 #[derive(Debug, Default)]
-pub(crate) struct Company {
-    near: Vec<Count>,
-    /// Nobody it wants near is anywhere, but others like itself would do: it may be the first.
+pub(crate) struct AffinityState {
+    affinity: Vec<DomainCounts>,
+    /// Whether no pod matches the required affinity yet but the pod matches it itself. It may then
+    /// be the first of its group.
     is_first: bool,
-    apart: Vec<Count>,
-    unwelcoming: Vec<Count>,
+    anti_affinity: Vec<DomainCounts>,
+    existing_anti_affinity: Vec<DomainCounts>,
     spread: Vec<Skew>,
-    liked: Vec<(i64, Count)>,
-    uneven: Vec<Count>,
-    siblings: Vec<Count>,
+    preferred: Vec<(i64, DomainCounts)>,
+    soft_spread: Vec<DomainCounts>,
+    siblings: Vec<DomainCounts>,
 }
 
-/// How many pods there are in each domain of a topology.
+/// The number of pods in each domain of a topology.
 #[derive(Debug)]
-struct Count {
+struct DomainCounts {
     topology: Arc<Topology>,
     pods: Vec<u32>,
 }
 
-/// How many pods a domain may have already for one more.
+/// The counts of a required spread constraint, and the highest count at which a domain accepts
+/// another pod.
 #[derive(Debug)]
 struct Skew {
     label: String,
-    count: Count,
-    most: Option<u32>,
+    count: DomainCounts,
+    max_count: Option<u32>,
 }
 
-/// How little a node suits a pod: the smallest wins, and what stands first counts most.
+/// The score of a node for a pod. Lower is better, and fields are compared in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
-    /// Taints that would rather keep it away.
-    unwelcome: u32,
-    /// What speaks for the node by weight, negated.
-    disliked: i64,
-    /// By constraints that may be broken.
-    uneven: u64,
+    /// Number of untolerated `PreferNoSchedule` taints.
+    soft_taints: u32,
+    /// The negated sum of the preference weights.
+    negated_preference: i64,
+    /// Number of pods that `ScheduleAnyway` spread constraints count in the node's domains.
+    soft_spread: u64,
     /// Pods of the same controller in the same zone, and on the same node.
     siblings: [u32; 2],
 }
 
-impl Ties {
-    fn find(place: usize, cohorts: &Shared<Cohort>, objects: &Snapshot) -> Self {
-        let own = &cohorts[place];
-        let meant = |terms: &[&Term]| -> Vec<usize> {
-            let meant = |cohort: &Cohort| terms.iter().all(|term| term.selects(cohort, objects));
-            cohorts.iter().filter(|(_, cohort)| meant(cohort)).map(|(place, _)| place).collect()
+impl ClassRelations {
+    fn find(slot: usize, classes: &Interner<EquivalenceClass>, objects: &Snapshot) -> Self {
+        let own = &classes[slot];
+        let matching = |terms: &[&Term]| -> Vec<usize> {
+            let matching = |class: &EquivalenceClass| terms.iter().all(|term| term.selects(class, objects));
+            classes.iter().filter(|(_, class)| matching(class)).map(|(slot, _)| slot).collect()
         };
-        let tie = |term: &Term| Tie { label: term.topology.clone(), cohorts: meant(&[term]) };
-        let wishes = &own.wishes;
-        let near = if wishes.near.is_empty() { Vec::new() } else { meant(&wishes.near.iter().collect::<Vec<_>>()) };
-        let mut ties = Self {
-            near_itself: near.contains(&place),
-            near,
-            apart: wishes.apart.iter().map(tie).collect(),
-            unwelcoming: Vec::new(),
-            liked: wishes.liked.iter().map(|(weight, term)| (*weight, tie(term))).collect(),
-            spread: wishes
+        let term_match = |term: &Term| TermMatch { label: term.topology.clone(), classes: matching(&[term]) };
+        let rules = &own.rules;
+        let affinity =
+            if rules.affinity.is_empty() { Vec::new() } else { matching(&rules.affinity.iter().collect::<Vec<_>>()) };
+        let mut relations = Self {
+            matches_self: affinity.contains(&slot),
+            affinity,
+            anti_affinity: rules.anti_affinity.iter().map(term_match).collect(),
+            existing_anti_affinity: Vec::new(),
+            preferred: rules.preferred.iter().map(|(weight, term)| (*weight, term_match(term))).collect(),
+            spread: rules
                 .spread
                 .iter()
-                .map(|spread| meant(&[&spread.counted]))
-                .map(|meant| (meant.clone(), meant.contains(&place)))
+                .map(|spread| matching(&[&spread.counted]))
+                .map(|matching| (matching.clone(), matching.contains(&slot)))
                 .collect(),
             siblings: Vec::new(),
         };
-        for (other, cohort) in cohorts.iter() {
-            let tie = |term: &Term| Tie { label: term.topology.clone(), cohorts: vec![other] };
-            let means = |term: &&Term| term.selects(own, objects);
-            ties.unwelcoming.extend(cohort.wishes.apart.iter().filter(means).map(tie));
-            let liking = cohort.wishes.liked.iter().filter(|(_, term)| means(&term));
-            ties.liked.extend(liking.map(|(weight, term)| (*weight, tie(term))));
-            if own.controller.is_some() && own.controller == cohort.controller {
-                ties.siblings.push(other);
+        for (other, class) in classes.iter() {
+            let term_match = |term: &Term| TermMatch { label: term.topology.clone(), classes: vec![other] };
+            let selects_own = |term: &&Term| term.selects(own, objects);
+            relations
+                .existing_anti_affinity
+                .extend(class.rules.anti_affinity.iter().filter(selects_own).map(term_match));
+            let preferring = class.rules.preferred.iter().filter(|(_, term)| selects_own(&term));
+            relations.preferred.extend(preferring.map(|(weight, term)| (*weight, term_match(term))));
+            if own.controller.is_some() && own.controller == class.controller {
+                relations.siblings.push(other);
             }
         }
-        ties
+        relations
     }
 }
 
-impl Index {
-    /// What the company of each node means for a pod. Its ground must have been looked at.
-    pub(crate) fn company(&mut self, pod: &Pod) -> Company {
-        let ties = self.ties(pod.cohort);
-        let there = |here: &Here| here.active + here.ending;
-        // Who is yet to come keeps others away, but is no company yet.
-        let all = |here: &Here| here.active + here.ending + here.coming;
-        let by_label = |ties: &[Tie], index: &mut Self| -> Vec<Count> {
-            ties.iter().map(|tie| index.count(pod, &tie.label, &tie.cohorts, all)).collect()
+impl SchedulerCache {
+    /// Computes the affinity state for a pod. Its node constraints must have been refreshed.
+    pub(crate) fn affinity_state(&mut self, pod: &PodInfo) -> AffinityState {
+        let relations = self.class_relations(pod.class);
+        let present = |counts: &NodeCounts| counts.active + counts.terminating;
+        // Nominated pods count for anti-affinity but do not satisfy affinity.
+        let all = |counts: &NodeCounts| counts.active + counts.terminating + counts.nominated;
+        let by_label = |relations: &[TermMatch], index: &mut Self| -> Vec<DomainCounts> {
+            relations.iter().map(|term_match| index.count(pod, &term_match.label, &term_match.classes, all)).collect()
         };
-        let wishes = Arc::clone(&self.cohorts[pod.cohort].wishes);
-        let near = wishes.near.iter().map(|term| self.count(pod, &term.topology, &ties.near, there)).collect();
-        let nobody = ties.near.iter().all(|cohort| self.cohorts[*cohort].on.is_empty());
-        let mut company = Company {
-            near,
-            is_first: nobody && ties.near_itself,
-            apart: by_label(&ties.apart, self),
-            unwelcoming: by_label(&ties.unwelcoming, self),
-            ..Company::default()
+        let rules = Arc::clone(&self.classes[pod.class].rules);
+        let affinity =
+            rules.affinity.iter().map(|term| self.count(pod, &term.topology, &relations.affinity, present)).collect();
+        let none_exist = relations.affinity.iter().all(|class| self.classes[*class].per_node.is_empty());
+        let mut state = AffinityState {
+            affinity,
+            is_first: none_exist && relations.matches_self,
+            anti_affinity: by_label(&relations.anti_affinity, self),
+            existing_anti_affinity: by_label(&relations.existing_anti_affinity, self),
+            ..AffinityState::default()
         };
-        for (weight, tie) in &ties.liked {
-            company.liked.push((*weight, self.count(pod, &tie.label, &tie.cohorts, there)));
+        for (weight, term_match) in &relations.preferred {
+            state.preferred.push((*weight, self.count(pod, &term_match.label, &term_match.classes, present)));
         }
-        self.spread(pod, &wishes.spread, &ties, &mut company);
-        if !pod.packs() && !ties.siblings.is_empty() {
-            let active = |here: &Here| here.active;
-            company.siblings = [ZONE, EACH_NODE].map(|label| self.count(pod, label, &ties.siblings, active)).into();
+        self.spread(pod, &rules.spread, &relations, &mut state);
+        if !pod.uses_bin_packing() && !relations.siblings.is_empty() {
+            let active = |counts: &NodeCounts| counts.active;
+            state.siblings = [ZONE, EACH_NODE].map(|label| self.count(pod, label, &relations.siblings, active)).into();
         }
-        company
+        state
     }
 
-    /// Whether no company keeps a pod away from anywhere.
-    pub(crate) fn is_welcome(&mut self, pod: &Pod) -> bool {
-        let wishes = Arc::clone(&self.cohorts[pod.cohort].wishes);
-        wishes.near.is_empty()
-            && wishes.apart.is_empty()
-            && wishes.spread.is_empty()
-            && self.ties(pod.cohort).unwelcoming.is_empty()
+    /// Returns whether no inter-pod rule can exclude a pod from any node.
+    pub(crate) fn is_unconstrained(&mut self, pod: &PodInfo) -> bool {
+        let rules = Arc::clone(&self.classes[pod.class].rules);
+        rules.affinity.is_empty()
+            && rules.anti_affinity.is_empty()
+            && rules.spread.is_empty()
+            && self.class_relations(pod.class).existing_anti_affinity.is_empty()
     }
 
-    fn ties(&mut self, cohort: usize) -> Arc<Ties> {
-        if let Some((as_of, ties)) = &self.cohorts[cohort].ties
-            && *as_of == self.cohorts_as_of
+    fn class_relations(&mut self, class: usize) -> Arc<ClassRelations> {
+        if let Some((as_of, relations)) = &self.classes[class].relations
+            && *as_of == self.class_generation
         {
-            return Arc::clone(ties);
+            return Arc::clone(relations);
         }
-        let ties = Arc::new(Ties::find(cohort, &self.cohorts, &self.objects));
-        self.cohorts[cohort].ties = Some((self.cohorts_as_of, Arc::clone(&ties)));
-        ties
+        let relations = Arc::new(ClassRelations::find(class, &self.classes, &self.objects));
+        self.classes[class].relations = Some((self.class_generation, Arc::clone(&relations)));
+        relations
     }
 
-    /// Counts the pods of cohorts in the domains that have a node open to a pod.
-    fn count(&mut self, pod: &Pod, label: &str, cohorts: &[usize], of: fn(&Here) -> u32) -> Count {
+    /// Counts the pods of the given classes in each domain that has a feasible node for `pod`.
+    fn count(
+        &mut self,
+        pod: &PodInfo,
+        label: &str,
+        classes: &[usize],
+        counted_pods: fn(&NodeCounts) -> u32,
+    ) -> DomainCounts {
         let topology = self.topology(label);
-        let open = |_, standing: Standing| standing.open;
-        let mut pods = self.grounds[pod.ground].domains(label, &topology, open).counts.clone();
-        for (place, here) in cohorts.iter().flat_map(|cohort| &self.cohorts[*cohort].on) {
-            let count = &mut pods[topology.of(*place)];
-            if *count != OUT {
-                *count += of(here);
+        let open = |_, fit: NodeFit| fit.feasible;
+        let mut pods = self.constraints[pod.constraints].domains(label, &topology, open).counts.clone();
+        for (slot, counts) in classes.iter().flat_map(|class| &self.classes[*class].per_node) {
+            let count = &mut pods[topology.domain(*slot)];
+            if *count != EXCLUDED_DOMAIN {
+                *count += counted_pods(counts);
             }
         }
-        Count { topology, pods }
+        DomainCounts { topology, pods }
     }
 
-    /// Counts for topology spread constraints. Which nodes count for one is said by its policies, and all labels of required ones.
-    fn spread(&mut self, pod: &Pod, spreads: &[Spread], ties: &Ties, company: &mut Company) {
+    /// Computes the counts for topology spread constraints. A required constraint counts only nodes
+    /// that pass its inclusion policies and have the labels of all required constraints.
+    fn spread(
+        &mut self,
+        pod: &PodInfo,
+        spreads: &[SpreadConstraint],
+        relations: &ClassRelations,
+        state: &mut AffinityState,
+    ) {
         let labels: Vec<&str> =
             spreads.iter().filter(|spread| spread.required).map(|spread| spread.counted.topology.as_str()).collect();
         let required: Vec<Arc<Topology>> = labels.iter().map(|label| self.topology(label)).collect();
-        for (spread, (counted, itself)) in spreads.iter().zip(&ties.spread) {
+        for (spread, (counted, itself)) in spreads.iter().zip(&relations.spread) {
             let label = &spread.counted.topology;
             if !spread.required {
-                company.uneven.push(self.count(pod, label, counted, |here| here.active));
+                state.soft_spread.push(self.count(pod, label, counted, |counts| counts.active));
                 continue;
             }
             let topology = self.topology(label);
-            let question = format!("{label} {} {} {labels:?}", spread.honours_affinity, spread.honours_taints);
-            let meant = self.grounds[pod.ground].domains(&question, &topology, |place, standing| {
-                (standing.allowed || !spread.honours_affinity)
-                    && (standing.tolerated || !spread.honours_taints)
-                    && required.iter().all(|topology| topology.of(place) != 0)
+            let cache_key = format!("{label} {} {} {labels:?}", spread.honours_affinity, spread.honours_taints);
+            let matching = self.constraints[pod.constraints].domains(&cache_key, &topology, |slot, fit| {
+                (fit.allowed || !spread.honours_affinity)
+                    && (fit.tolerated || !spread.honours_taints)
+                    && required.iter().all(|topology| topology.domain(slot) != 0)
             });
-            let mut pods = meant.counts.clone();
-            let on = counted.iter().flat_map(|cohort| &self.cohorts[*cohort].on);
-            for (place, here) in on.filter(|(place, _)| meant.nodes.get(**place) == Some(&true)) {
-                pods[topology.of(*place)] += here.active;
+            let mut pods = matching.counts.clone();
+            let on = counted.iter().flat_map(|class| &self.classes[*class].per_node);
+            for (slot, counts) in on.filter(|(slot, _)| matching.nodes.get(**slot) == Some(&true)) {
+                pods[topology.domain(*slot)] += counts.active;
             }
-            company.spread.push(Skew {
+            state.spread.push(Skew {
                 label: label.clone(),
-                most: spread.most(&pods).checked_sub(u32::from(*itself)),
-                count: Count { topology, pods },
+                max_count: spread.max_per_domain(&pods).checked_sub(u32::from(*itself)),
+                count: DomainCounts { topology, pods },
             });
         }
     }
 }
 
-impl Spread {
-    /// How many pods a domain may have, one that is to come included.
-    fn most(&self, pods: &[u32]) -> u32 {
-        let domains = pods.iter().filter(|count| **count != OUT);
+impl SpreadConstraint {
+    /// Returns the maximum number of pods in a domain, including the incoming pod.
+    fn max_per_domain(&self, pods: &[u32]) -> u32 {
+        let domains = pods.iter().filter(|count| **count != EXCLUDED_DOMAIN);
         let least = if domains.clone().count() < self.min_domains { Some(0) } else { domains.min().copied() };
-        least.unwrap_or(OUT).saturating_add(self.max_skew)
+        least.unwrap_or(EXCLUDED_DOMAIN).saturating_add(self.max_skew)
     }
 }
 
-impl Count {
-    /// How many pods are near the node at a place; `None` if it has no such label.
-    fn near(&self, place: usize) -> Option<u32> {
-        let domain = self.topology.of(place);
-        (domain != 0).then(|| self.pods[domain]).filter(|count| *count != OUT)
+impl DomainCounts {
+    /// Returns the count in a node's domain, or `None` if the node lacks the label or the domain is
+    /// excluded.
+    fn in_domain(&self, slot: usize) -> Option<u32> {
+        let domain = self.topology.domain(slot);
+        (domain != 0).then(|| self.pods[domain]).filter(|count| *count != EXCLUDED_DOMAIN)
     }
 
-    /// How many share their domain with the node at a place; those without the label are one.
-    fn with(&self, place: usize) -> u32 {
-        self.pods[self.topology.of(place)]
+    /// Returns the count in a node's domain, treating all nodes without the label as one domain.
+    fn in_domain_or_unlabelled(&self, slot: usize) -> u32 {
+        self.pods[self.topology.domain(slot)]
     }
 
-    /// The fewest that any domain has.
-    fn least(&self) -> u32 {
+    /// Returns the lowest count of any domain.
+    fn min_count(&self) -> u32 {
         self.pods.iter().copied().min().unwrap_or_default()
     }
 }
 
-impl Company {
-    /// Why a node's company keeps the pod away.
-    pub(crate) fn misfit(&self, place: usize) -> Option<Misfit> {
+impl AffinityState {
+    /// Returns the inter-pod rule that excludes the pod from a node, if any.
+    pub(crate) fn fit_error(&self, slot: usize) -> Option<FitError> {
         for skew in &self.spread {
-            if skew.count.topology.of(place) == 0 {
-                return Some(Misfit::Unlabelled(skew.label.clone()));
+            if skew.count.topology.domain(slot) == 0 {
+                return Some(FitError::MissingTopologyLabel(skew.label.clone()));
             }
-            if skew.most.is_none_or(|most| skew.count.near(place).unwrap_or_default() > most) {
-                return Some(Misfit::Uneven(skew.label.clone()));
+            if skew.max_count.is_none_or(|most| skew.count.in_domain(slot).unwrap_or_default() > most) {
+                return Some(FitError::MaxSkew(skew.label.clone()));
             }
         }
-        let has = |count: &Count| count.near(place).is_some_and(|pods| pods > 0 || self.is_first);
-        if !self.near.iter().all(has) {
-            return Some(Misfit::NotNear);
+        let has = |count: &DomainCounts| count.in_domain(slot).is_some_and(|pods| pods > 0 || self.is_first);
+        if !self.affinity.iter().all(has) {
+            return Some(FitError::PodAffinity);
         }
-        let excludes = |count: &Count| count.near(place).is_some_and(|pods| pods > 0);
-        if self.apart.iter().any(excludes) {
-            return Some(Misfit::Near);
+        let excludes = |count: &DomainCounts| count.in_domain(slot).is_some_and(|pods| pods > 0);
+        if self.anti_affinity.iter().any(excludes) {
+            return Some(FitError::PodAntiAffinity);
         }
-        self.unwelcoming.iter().any(excludes).then_some(Misfit::Unwelcome)
+        self.existing_anti_affinity.iter().any(excludes).then_some(FitError::ExistingAntiAffinity)
     }
 
-    /// How little a node suits the pod.
-    pub(crate) fn rank(&self, place: usize, standing: Standing) -> Rank {
-        let liked = |(weight, count): &(i64, Count)| weight * i64::from(count.near(place).unwrap_or_default());
-        let uneven = |count: &Count| u64::from(count.near(place).unwrap_or(OUT));
-        let siblings = |index: usize| self.siblings.get(index).map_or(0, |count| count.with(place));
+    /// Scores a node for the pod.
+    pub(crate) fn rank(&self, slot: usize, fit: NodeFit) -> Rank {
+        let weighted =
+            |(weight, count): &(i64, DomainCounts)| weight * i64::from(count.in_domain(slot).unwrap_or_default());
+        let uneven = |count: &DomainCounts| u64::from(count.in_domain(slot).unwrap_or(EXCLUDED_DOMAIN));
+        let siblings = |index: usize| self.siblings.get(index).map_or(0, |count| count.in_domain_or_unlabelled(slot));
         Rank {
-            unwelcome: standing.unwelcome,
-            disliked: -(standing.preference + self.liked.iter().map(liked).sum::<i64>()),
-            uneven: self.uneven.iter().map(uneven).sum(),
+            soft_taints: fit.soft_taints,
+            negated_preference: -(fit.preference + self.preferred.iter().map(weighted).sum::<i64>()),
+            soft_spread: self.soft_spread.iter().map(uneven).sum(),
             siblings: [siblings(0), siblings(1)],
         }
     }
 
-    /// A rank that no node can be below, if no open one has a better standing than this.
-    pub(crate) fn least(&self, best: Standing) -> Rank {
-        let liked = |(weight, count): &(i64, Count)| {
-            let domains = count.pods.iter().enumerate().filter(|(_, pods)| **pods != OUT);
-            // Without the label, nobody is near.
+    /// Returns a lower bound on the rank of any node, given the best fit among the feasible nodes.
+    pub(crate) fn lower_bound(&self, best: NodeFit) -> Rank {
+        let weighted = |(weight, count): &(i64, DomainCounts)| {
+            let domains = count.pods.iter().enumerate().filter(|(_, pods)| **pods != EXCLUDED_DOMAIN);
+            // Domain 0 holds the nodes without the label, where no term matches.
             domains
                 .map(|(domain, pods)| if domain == 0 { 0 } else { weight * i64::from(*pods) })
                 .max()
                 .unwrap_or_default()
         };
         Rank {
-            unwelcome: best.unwelcome,
-            disliked: -(best.preference + self.liked.iter().map(liked).sum::<i64>()),
-            uneven: self.uneven.iter().map(|count| u64::from(count.least())).sum(),
-            siblings: [0, 1].map(|index| self.siblings.get(index).map_or(0, Count::least)),
+            soft_taints: best.soft_taints,
+            negated_preference: -(best.preference + self.preferred.iter().map(weighted).sum::<i64>()),
+            soft_spread: self.soft_spread.iter().map(|count| u64::from(count.min_count())).sum(),
+            siblings: [0, 1].map(|index| self.siblings.get(index).map_or(0, DomainCounts::min_count)),
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Who may be beside whom, and how evenly pods are spread.
+//! Pod affinity, anti-affinity and topology spread tests.
 
 use quorate_objects::kinds::NODES;
 use quorate_proto::kv::key::Key;
 use serde_json::{Value, json};
 
-use super::why;
+use super::unschedulable_message;
 use crate::testing::{Cluster, pod, replicaset};
 
 const HOST: &str = "kubernetes.io/hostname";
@@ -12,9 +12,9 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// Nodes `n1`, `n2` … in these zones; `-` is none.
+/// Creates nodes `n1`, `n2`, … in the given zones. `-` means no zone label.
 fn zones(zones: &[&str]) -> Cluster {
-    let mut cluster = Cluster::of_nodes(zones.len());
+    let mut cluster = Cluster::with_nodes(zones.len());
     for (index, zone) in zones.iter().enumerate().filter(|(_, zone)| **zone != "-") {
         let node = NODES.key(None, &format!("n{}", index + 1)).unwrap();
         cluster.patch(&node, &json!({"metadata": {"labels": {ZONE: zone}}}));
@@ -22,7 +22,7 @@ fn zones(zones: &[&str]) -> Cluster {
     cluster
 }
 
-/// A pod with a label `app`, and these fields of its spec.
+/// Returns a pod with an `app` label and the given spec fields.
 fn app(name: &str, app: &str, spec: Value) -> Value {
     let mut pod = pod(name);
     pod["metadata"]["labels"] = json!({ "app": app });
@@ -36,11 +36,11 @@ fn term(label: &str, app: &str) -> Value {
     json!({"topologyKey": label, "labelSelector": {"matchLabels": {"app": app}}})
 }
 
-fn apart(label: &str, app: &str) -> Value {
+fn anti_affinity(label: &str, app: &str) -> Value {
     json!({"affinity": {"podAntiAffinity": {REQUIRED: [term(label, app)]}}})
 }
 
-fn near(label: &str, app: &str) -> Value {
+fn affinity_to(label: &str, app: &str) -> Value {
     json!({"affinity": {"podAffinity": {REQUIRED: [term(label, app)]}}})
 }
 
@@ -54,7 +54,7 @@ fn spread(label: &str, when: &str, more: &Value) -> Value {
     json!({ "topologySpreadConstraints": [constraint] })
 }
 
-/// Applies pods one after the other, each once the ones before have their nodes.
+/// Applies pods one at a time, running the cluster after each.
 fn one_by_one(cluster: &mut Cluster, count: usize, pod: impl Fn(&str) -> Value) -> Vec<Key> {
     let names = (1..=count).map(|number| format!("web{number}"));
     names
@@ -67,49 +67,59 @@ fn one_by_one(cluster: &mut Cluster, count: usize, pod: impl Fn(&str) -> Value) 
 }
 
 #[test]
-fn pods_that_keep_apart_never_share_a_node() {
+fn anti_affinity_keeps_pods_on_separate_nodes() {
     let mut cluster = zones(&["a", "a"]);
-    let pods = one_by_one(&mut cluster, 3, |name| app(name, "web", apart(HOST, "web")));
+    let pods = one_by_one(&mut cluster, 3, |name| app(name, "web", anti_affinity(HOST, "web")));
     assert_eq!(cluster.show(), ["web1 n1 Ready", "web2 n2 Ready", "web3 - Pending"]);
-    assert_eq!(why(&cluster, &pods[2]), "0 of 2 nodes fit: 2 near pods its anti-affinity excludes");
+    assert_eq!(
+        unschedulable_message(&cluster, &pods[2]),
+        "0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules"
+    );
 }
 
 #[test]
-fn nobody_comes_near_a_pod_that_excludes_it() {
+fn anti_affinity_of_existing_pods_applies() {
     let mut cluster = zones(&["a", "a", "b"]);
-    cluster.apply(app("alone", "db", apart(ZONE, "web")));
+    cluster.apply(app("alone", "db", anti_affinity(ZONE, "web")));
     cluster.run();
     one_by_one(&mut cluster, 2, |name| app(name, "web", json!({})));
     assert_eq!(cluster.show(), ["alone n1 Ready", "web1 n3 Ready", "web2 n3 Ready"]);
     cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"spec": {"unschedulable": true}}));
     let late = cluster.apply(app("late", "web", json!({})));
     cluster.run();
-    assert_eq!(why(&cluster, &late), "0 of 3 nodes fit: 1 cordoned, 2 near pods whose anti-affinity excludes it");
+    assert_eq!(
+        unschedulable_message(&cluster, &late),
+        "0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s) didn't satisfy existing pods \
+         anti-affinity rules"
+    );
 }
 
 #[test]
-fn pods_go_where_those_are_that_they_need() {
+fn required_affinity_waits_for_matching_pod() {
     let mut cluster = zones(&["a", "b", "b", "-"]);
-    let lonely = cluster.apply(app("web", "web", near(ZONE, "cache")));
+    let lonely = cluster.apply(app("web", "web", affinity_to(ZONE, "cache")));
     cluster.run();
-    assert_eq!(why(&cluster, &lonely), "0 of 4 nodes fit: 4 not near the pods its affinity requires");
+    assert_eq!(
+        unschedulable_message(&cluster, &lonely),
+        "0/4 nodes are available: 4 node(s) didn't match pod affinity rules"
+    );
     cluster.apply(app("cache", "cache", json!({"nodeSelector": {HOST: "n3"}})));
     cluster.run();
-    assert_eq!(cluster.show(), ["web n2 Ready", "cache n3 Ready"], "the same zone, and the emptier node");
+    assert_eq!(cluster.show(), ["web n2 Ready", "cache n3 Ready"], "same zone, on the node with the lower utilisation");
 }
 
 #[test]
-fn the_first_of_those_that_stay_together_may_go_anywhere() {
+fn first_self_affine_pod_is_schedulable() {
     let mut cluster = zones(&["a", "b", "a"]);
     for name in ["web1", "web2", "web3"] {
-        cluster.apply(app(name, "web", near(ZONE, "web")));
+        cluster.apply(app(name, "web", affinity_to(ZONE, "web")));
     }
     cluster.run();
     assert_eq!(cluster.show(), ["web1 n1 Ready", "web2 n3 Ready", "web3 n1 Ready"]);
 }
 
 #[test]
-fn affinity_means_pods_of_the_namespaces_it_says() {
+fn affinity_term_selects_namespaces() {
     let mut cluster = zones(&["a", "b"]);
     for (name, team) in [("default", "shop"), ("other", "lab")] {
         cluster.apply(
@@ -120,7 +130,7 @@ fn affinity_means_pods_of_the_namespaces_it_says() {
     cache["metadata"]["namespace"] = "other".into();
     cluster.apply(cache);
     cluster.run();
-    let wish = |more: Value| {
+    let affinity = |more: Value| {
         let mut term = term(ZONE, "cache");
         term.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         json!({"affinity": {"podAffinity": {REQUIRED: [term]}}})
@@ -132,7 +142,7 @@ fn affinity_means_pods_of_the_namespaces_it_says() {
         ("elsewhere", json!({"namespaceSelector": {"matchLabels": {"team": "shop"}}}), false),
         ("all", json!({"namespaceSelector": {}}), true),
     ] {
-        let key = cluster.apply(app(name, "web", wish(more)));
+        let key = cluster.apply(app(name, "web", affinity(more)));
         cluster.run();
         let node = cluster.get(&key).object.text(&["spec", "nodeName"]);
         assert_eq!(node, found.then_some("n2"), "{name}");
@@ -140,7 +150,7 @@ fn affinity_means_pods_of_the_namespaces_it_says() {
 }
 
 #[test]
-fn a_skew_over_zones_is_never_more_than_allowed() {
+fn zone_skew_never_exceeds_max_skew() {
     let mut cluster = zones(&["a", "a", "b"]);
     let pods = one_by_one(&mut cluster, 4, |name| app(name, "web", spread(ZONE, "DoNotSchedule", &json!({}))));
     assert_eq!(cluster.show(), ["web1 n1 Ready", "web2 n3 Ready", "web3 n2 Ready", "web4 n3 Ready"]);
@@ -149,14 +159,17 @@ fn a_skew_over_zones_is_never_more_than_allowed() {
         app(&name.replace("web", "more"), "web", spread(ZONE, "DoNotSchedule", &json!({})))
     });
     assert_eq!(cluster.get(&more[0]).object.text(&["spec", "nodeName"]), Some("n1"), "one more is allowed");
-    assert_eq!(why(&cluster, &more[1]), format!("0 of 3 nodes fit: 1 cordoned, 2 beyond maxSkew over {ZONE}"));
+    assert_eq!(
+        unschedulable_message(&cluster, &more[1]),
+        format!("0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s) would exceed maxSkew for {ZONE}")
+    );
     cluster.remove(&pods[0]);
     cluster.run();
-    assert_eq!(cluster.get(&more[1]).object.text(&["spec", "nodeName"]), Some("n1"), "its place is free again");
+    assert_eq!(cluster.get(&more[1]).object.text(&["spec", "nodeName"]), Some("n1"), "deleting a pod reduces the skew");
 }
 
 #[test]
-fn which_nodes_count_for_a_skew_is_said_by_the_constraint() {
+fn inclusion_policies_select_counted_nodes() {
     let in_a = json!({ZONE: "a"});
     for (more, selector, placed) in [
         (json!({}), json!({}), 1),
@@ -165,7 +178,8 @@ fn which_nodes_count_for_a_skew_is_said_by_the_constraint() {
         (json!({}), in_a.clone(), 3),
         (json!({"nodeAffinityPolicy": "Ignore"}), in_a, 1),
     ] {
-        // Nobody can go to zone b, so that every pod in zone a beyond the first is one too many, if zone b counts.
+        // No pod can run in zone b. If that zone is counted, a second pod in zone a exceeds
+        // `maxSkew`.
         let mut cluster = zones(&["a", "b"]);
         let taint = json!({"spec": {"taints": [{"key": "dedicated", "effect": "NoSchedule"}]}});
         cluster.patch(&NODES.key(None, "n2").unwrap(), &taint);
@@ -180,7 +194,7 @@ fn which_nodes_count_for_a_skew_is_said_by_the_constraint() {
 }
 
 #[test]
-fn a_node_that_is_drained_holds_up_no_pod_that_honours_taints() {
+fn cordoned_node_is_ignored_when_honouring_taints() {
     for (policy, placed) in [("Ignore", 2), ("Honor", 3)] {
         let mut cluster = zones(&["-", "-", "-"]);
         cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"spec": {"unschedulable": true}}));
@@ -192,14 +206,17 @@ fn a_node_that_is_drained_holds_up_no_pod_that_honours_taints() {
 }
 
 #[test]
-fn a_node_without_the_label_is_no_place_to_spread_over() {
+fn node_without_topology_label_is_infeasible() {
     let mut cluster = zones(&["-"]);
     let pods = one_by_one(&mut cluster, 1, |name| app(name, "web", spread(ZONE, "DoNotSchedule", &json!({}))));
-    assert_eq!(why(&cluster, &pods[0]), format!("0 of 1 nodes fit: 1 without the label {ZONE} to spread over"));
+    assert_eq!(
+        unschedulable_message(&cluster, &pods[0]),
+        format!("0/1 nodes are available: 1 node(s) didn't have the topology spread label {ZONE}")
+    );
 }
 
 #[test]
-fn pods_of_another_revision_are_not_counted_where_the_constraint_says_so() {
+fn match_label_keys_ignores_other_revisions() {
     let mut cluster = zones(&["a", "b"]);
     let keys = json!({"matchLabelKeys": ["revision"]});
     let revision = |name: &str, revision: &str, node: Value| {
@@ -216,7 +233,7 @@ fn pods_of_another_revision_are_not_counted_where_the_constraint_says_so() {
 }
 
 #[test]
-fn what_is_preferred_is_taken_while_it_fits() {
+fn preferred_affinity_is_followed_when_feasible() {
     let mut cluster = zones(&["a", "a", "b"]);
     let weighted = |weight: u8, what: &str, term: Value| json!([{"weight": weight, what: term}]);
     let in_b = json!({"matchExpressions": [{"key": ZONE, "operator": "In", "values": ["b"]}]});
@@ -233,11 +250,11 @@ fn what_is_preferred_is_taken_while_it_fits() {
     cluster.patch(&NODES.key(None, "n1").unwrap(), &json!({"spec": {"unschedulable": true}}));
     cluster.apply(app("db2", "db", json!({})));
     cluster.run();
-    assert_eq!(cluster.show()[3], "db2 n3 Ready", "as those would have it who are there already");
+    assert_eq!(cluster.show()[3], "db2 n3 Ready", "the preferences of existing pods apply");
 }
 
 #[test]
-fn pods_spread_over_zones_before_nodes_unless_they_are_packed() {
+fn spreads_over_zones_first_unless_bin_packing() {
     let mut cluster = zones(&["a", "a", "b"]);
     cluster.apply(replicaset("web", 4));
     cluster.run();
@@ -253,7 +270,7 @@ fn pods_spread_over_zones_before_nodes_unless_they_are_packed() {
 }
 
 #[test]
-fn constraints_that_may_be_broken_are_kept_while_that_is_possible() {
+fn schedule_anyway_spreads_when_possible() {
     let mut cluster = zones(&["a", "b", "b"]);
     cluster.patch(&NODES.key(None, "n1").unwrap(), &json!({"status": {"allocatable": {"pods": "1"}}}));
     one_by_one(&mut cluster, 3, |name| app(name, "web", spread(ZONE, "ScheduleAnyway", &json!({}))));

@@ -1,4 +1,4 @@
-//! What the authority signs, and what it does not take from a request.
+//! Tests for certificate issuance and for the request fields that the CA ignores.
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -6,23 +6,23 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::*;
 use crate::{
     pki::certificate::{Leaf, read_leaf},
-    testing::{Chance, authority, days, wall},
+    testing::{SeededRng, authority, days, wall},
 };
 
 const NODE: NodeId = NodeId(7);
 
-fn greedy_request(key: &KeyPair) -> Vec<u8> {
-    let mut wish = CertificateParams::new(vec!["admin.example.org".to_owned()]).unwrap();
-    wish.subject_alt_names.push(uri_name("spiffe://other/node/1".to_owned()).unwrap());
-    wish.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    wish.serialize_request(key).unwrap().der().to_vec()
+fn overreaching_request(key: &KeyPair) -> Vec<u8> {
+    let mut requested = CertificateParams::new(vec!["admin.example.org".to_owned()]).unwrap();
+    requested.subject_alt_names.push(uri_name("spiffe://other/node/1".to_owned()).unwrap());
+    requested.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    requested.serialize_request(key).unwrap().der().to_vec()
 }
 
 #[test]
-fn a_request_that_asks_for_more_gets_only_its_key_certified() {
+fn only_public_key_is_taken_from_request() {
     let authority = authority(1);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-    let leaf = authority.issue_node(&greedy_request(&key), NODE, wall(), &Chance::new(1)).unwrap();
+    let leaf = authority.issue_node(&overreaching_request(&key), NODE, wall(), &SeededRng::new(1)).unwrap();
     let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
     assert!(!certificate.is_ca());
     assert_eq!(certificate.tbs_certificate.subject_pki.raw, key.subject_public_key_info());
@@ -40,9 +40,9 @@ fn a_request_that_asks_for_more_gets_only_its_key_certified() {
 }
 
 #[test]
-fn a_node_is_named_for_thirty_days_and_however_far_a_clock_is_behind() {
+fn node_certificate_is_valid_from_epoch_for_30_days() {
     let key = PrivateKey::generate().unwrap();
-    let leaf = authority(1).issue_node(&key.signing_request().unwrap(), NODE, wall(), &Chance::new(1)).unwrap();
+    let leaf = authority(1).issue_node(&key.signing_request().unwrap(), NODE, wall(), &SeededRng::new(1)).unwrap();
     let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
     assert_eq!(certificate.validity().not_before.timestamp(), 0);
     assert_eq!(certificate.validity().not_after.timestamp(), days(30).as_second());
@@ -51,10 +51,11 @@ fn a_node_is_named_for_thirty_days_and_however_far_a_clock_is_behind() {
 }
 
 #[test]
-fn a_users_certificate_is_for_clients_only() {
+fn user_certificate_is_client_only() {
     let key = PrivateKey::generate().unwrap();
-    let leaf =
-        authority(1).issue_user(&key.signing_request().unwrap(), "ada@example.org", wall(), &Chance::new(1)).unwrap();
+    let leaf = authority(1)
+        .issue_user(&key.signing_request().unwrap(), "ada@example.org", wall(), &SeededRng::new(1))
+        .unwrap();
     let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
     assert!(usage.client_auth && !usage.server_auth && !usage.any);
@@ -62,22 +63,22 @@ fn a_users_certificate_is_for_clients_only() {
 }
 
 #[test]
-fn a_user_name_that_could_be_mistaken_for_a_path_is_refused() {
+fn path_like_user_names_are_rejected() {
     let request = PrivateKey::generate().unwrap().signing_request().unwrap();
     let long = "a".repeat(65);
     for name in ["", "a/b", "node/7", "..", "a b", "a%2fb", "ä", &long] {
-        let refused = authority(1).issue_user(&request, name, wall(), &Chance::new(1));
+        let refused = authority(1).issue_user(&request, name, wall(), &SeededRng::new(1));
         assert!(matches!(refused, Err(IdentityError::UserName(_))), "{name}");
     }
 }
 
 #[test]
-fn a_request_of_another_kind_of_key_or_a_broken_one_is_refused() {
+fn wrong_algorithm_or_bad_request_is_rejected() {
     let authority = authority(1);
-    let issue = |request: &[u8]| authority.issue_node(request, NODE, wall(), &Chance::new(1));
+    let issue = |request: &[u8]| authority.issue_node(request, NODE, wall(), &SeededRng::new(1));
     let other = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-    assert!(matches!(issue(&greedy_request(&other)), Err(IdentityError::Algorithm)));
-    let mut unsigned = greedy_request(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
+    assert!(matches!(issue(&overreaching_request(&other)), Err(IdentityError::Algorithm)));
+    let mut unsigned = overreaching_request(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
     let last = unsigned.len() - 1;
     unsigned[last] ^= 1;
     assert!(matches!(issue(&unsigned), Err(IdentityError::Certificate(_))));
@@ -85,7 +86,7 @@ fn a_request_of_another_kind_of_key_or_a_broken_one_is_refused() {
 }
 
 #[test]
-fn an_authority_reads_back_from_its_parts_and_not_with_anothers_key() {
+fn ca_loads_from_parts_only_with_matching_key() {
     let (ours, theirs) = (authority(1), authority(2));
     let back = ClusterAuthority::from_parts(ours.certificate().clone(), ours.key().clone()).unwrap();
     assert_eq!((back.cluster(), back.pin().unwrap()), (ClusterId(1), ours.pin().unwrap()));

@@ -1,6 +1,7 @@
-//! Files that hold a private key, in a node's data directory.
+//! Private key files in a node's data directory.
 //!
-//! Invariant: a file is there whole or not at all, on disk when writing returns, and readable by its owner only, or it is not read.
+//! Invariant: writes are atomic and durable on return. A file that is accessible to other users is
+//! never read.
 
 use std::{
     fs::{self, File, Permissions},
@@ -13,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::{IdentityError, MAX_FILE};
 
-/// Writes a file into a directory, in place of the one of this name.
+/// Atomically creates or replaces the file `name` in `directory`.
 pub(crate) fn write(directory: &Path, name: &str, text: &str) -> Result<(), IdentityError> {
     let path = directory.join(name);
     let write = || {
@@ -22,13 +23,13 @@ pub(crate) fn write(directory: &Path, name: &str, text: &str) -> Result<(), Iden
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;
         file.persist(&path).map_err(|error| error.error)?;
-        // The rename itself is on disk once the directory is.
+        // `fsync` the directory to make the rename durable.
         File::open(directory)?.sync_all()
     };
     write().map_err(|source| IdentityError::File { path, doing: "written", source })
 }
 
-/// Reads a file, or a little more of it than any may have; `None` if there is none.
+/// Reads a file, up to one byte beyond the size limit. Returns `None` if it does not exist.
 pub(crate) fn read(directory: &Path, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, IdentityError> {
     let path = directory.join(name);
     let failed = |source| IdentityError::File { path: path.clone(), doing: "read", source };
@@ -38,14 +39,14 @@ pub(crate) fn read(directory: &Path, name: &str) -> Result<Option<Zeroizing<Vec<
     };
     let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
-        return Err(IdentityError::Exposed { path, mode });
+        return Err(IdentityError::InsecurePermissions { path, mode });
     }
     let mut text = Zeroizing::new(Vec::new());
     (&mut file).take(MAX_FILE as u64 + 1).read_to_end(&mut text).map_err(failed)?;
     Ok(Some(text))
 }
 
-/// Removes a file, if it is there; gone for good when this returns.
+/// Durably removes a file, if it exists.
 pub(crate) fn remove(directory: &Path, name: &str) -> Result<(), IdentityError> {
     let path = directory.join(name);
     let removed = match fs::remove_file(&path) {

@@ -1,4 +1,4 @@
-//! An identity is whole or refused, in memory and on disk.
+//! Tests for identity verification and storage.
 
 use std::{
     fs::{self, Permissions},
@@ -8,10 +8,10 @@ use std::{
 use quorate_proto::error::chain;
 
 use super::*;
-use crate::testing::{Chance, authority, days, identity, wall};
+use crate::testing::{SeededRng, authority, days, identity, wall};
 
 #[test]
-fn an_identity_reads_back_as_it_was_stored_and_only_its_owner_may_read_it() {
+fn identity_round_trips_with_mode_0600() {
     let directory = tempfile::tempdir().unwrap();
     let identity = identity(&authority(1), 7);
     identity.store(directory.path()).unwrap();
@@ -19,26 +19,26 @@ fn an_identity_reads_back_as_it_was_stored_and_only_its_owner_may_read_it() {
     let mode = fs::metadata(directory.path().join(FILE)).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let files = fs::read_dir(directory.path()).unwrap().count();
-    assert_eq!(files, 1, "nothing but the identity is left behind");
+    assert_eq!(files, 1, "no temporary file may remain");
 }
 
 #[test]
-fn a_machine_that_has_not_joined_is_told_so() {
+fn missing_identity_reports_not_joined() {
     let directory = tempfile::tempdir().unwrap();
     let error = Identity::load(directory.path()).unwrap_err();
     assert!(error.to_string().ends_with("this machine is not a member of a cluster yet"), "{error}");
 }
 
 #[test]
-fn an_identity_that_others_may_read_is_not_used() {
+fn insecure_permissions_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     identity(&authority(1), 7).store(directory.path()).unwrap();
     fs::set_permissions(directory.path().join(FILE), Permissions::from_mode(0o640)).unwrap();
-    assert!(matches!(Identity::load(directory.path()), Err(IdentityError::Exposed { mode: 0o640, .. })));
+    assert!(matches!(Identity::load(directory.path()), Err(IdentityError::InsecurePermissions { mode: 0o640, .. })));
 }
 
 #[test]
-fn a_file_cut_anywhere_is_refused() {
+fn truncated_file_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     identity(&authority(1), 7).store(directory.path()).unwrap();
     let path = directory.path().join(FILE);
@@ -50,7 +50,7 @@ fn a_file_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn a_bit_that_flips_in_a_stored_certificate_is_noticed_before_the_others_refuse_it() {
+fn bit_flip_in_certificate_is_detected_on_load() {
     let flipped = |credentials: &Credentials, at: usize| {
         let mut leaf = credentials.leaf.to_vec();
         leaf[at] ^= 1 << (at % 8);
@@ -60,27 +60,27 @@ fn a_bit_that_flips_in_a_stored_certificate_is_noticed_before_the_others_refuse_
     let whole = identity(&authority(1), 7);
     let length = whole.credentials.leaf.len();
     for at in 0..length {
-        let torn = flipped(&whole.credentials, at);
-        assert!(Credentials::from_pem(torn.to_pem().as_bytes()).is_err(), "byte {at}");
+        let corrupted = flipped(&whole.credentials, at);
+        assert!(Credentials::from_pem(corrupted.to_pem().as_bytes()).is_err(), "byte {at}");
     }
-    // The signature is at the end: everything else reads as it should.
-    let torn = Identity { credentials: flipped(&whole.credentials, length - 1), ..whole };
-    torn.store(directory.path()).unwrap();
+    // The last byte is in the signature, so the rest still parses.
+    let corrupted = Identity { credentials: flipped(&whole.credentials, length - 1), ..whole };
+    corrupted.store(directory.path()).unwrap();
     let error = chain(&Identity::load(directory.path()).unwrap_err());
-    assert!(error.contains("identity.pem` is damaged: the certificate is not good"), "{error}");
+    assert!(error.contains("identity.pem` is corrupt: certificate verification failed"), "{error}");
 }
 
 #[test]
-fn an_expired_identity_still_says_who_this_is() {
+fn expired_identity_still_loads() {
     let directory = tempfile::tempdir().unwrap();
     let node = NodeId(7);
-    let old = Identity::issue(&authority(1), node, days(-100), &Chance::new(1)).unwrap();
+    let old = Identity::issue(&authority(1), node, days(-100), &SeededRng::new(1)).unwrap();
     old.store(directory.path()).unwrap();
     assert_eq!(Identity::load(directory.path()).unwrap().node, node);
 }
 
 #[test]
-fn parts_that_do_not_belong_together_make_no_identity() {
+fn mismatched_parts_are_rejected() {
     let (ours, theirs) = (authority(1), authority(1));
     let (one, two) = (identity(&ours, 7).credentials, identity(&ours, 8).credentials);
     let assemble = |key: &PrivateKey, leaf: &Bytes, authority: &ClusterAuthority, wall| {
@@ -91,15 +91,15 @@ fn parts_that_do_not_belong_together_make_no_identity() {
     assert!(matches!(assemble(&one.key, &one.leaf, &theirs, wall()), Err(IdentityError::Untrusted(_))));
     assert!(matches!(assemble(&one.key, &one.leaf, &authority(2), wall()), Err(IdentityError::Subject { .. })));
     assert!(matches!(assemble(&one.key, &one.leaf, &ours, days(31)), Err(IdentityError::Untrusted(_))));
-    assert!(assemble(&one.key, &one.leaf, &ours, days(-1)).is_ok(), "a clock that is behind is no flaw of theirs");
+    assert!(assemble(&one.key, &one.leaf, &ours, days(-1)).is_ok(), "a slow clock must not invalidate the certificate");
     let none = Identity::assemble(one.key, one.leaf, Vec::new(), wall());
     assert!(matches!(none, Err(IdentityError::Malformed(_))));
 }
 
 #[test]
-fn a_user_is_no_node_and_a_node_no_user() {
+fn user_and_node_identities_are_not_interchangeable() {
     let authority = authority(1);
-    let user = UserIdentity::issue(&authority, "ada", wall(), &Chance::new(1)).unwrap();
+    let user = UserIdentity::issue(&authority, "ada", wall(), &SeededRng::new(1)).unwrap();
     assert_eq!(UserIdentity::from_pem(&user.to_pem()).unwrap(), user);
     assert!(matches!(
         UserIdentity::from_pem(&identity(&authority, 7).credentials.to_pem()),
@@ -110,7 +110,7 @@ fn a_user_is_no_node_and_a_node_no_user() {
 }
 
 #[test]
-fn a_private_key_is_in_no_debug_output() {
+fn debug_output_hides_private_key() {
     let identity = identity(&authority(1), 7);
     let shown = format!("{identity:?}");
     assert!(shown.contains("key: …"), "{shown}");

@@ -1,4 +1,4 @@
-//! Who is let in over HTTPS, and what the others are told.
+//! Tests for HTTPS client authentication and its TLS alerts.
 
 use futures_util::FutureExt as _;
 use quorate_proto::error::chain;
@@ -10,17 +10,18 @@ use super::*;
 use crate::{
     ClusterAuthority, Credentials, Identity, UserIdentity,
     pki::certificate::ANY_NODE,
-    testing::{Chance, Node, Start, Still, authority, days, identity, wall, within},
-    tls::{self, Wall},
+    testing::{ManualClock, SeededRng, TestNode, TestNodeBuilder, authority, days, identity, wall, with_timeout},
+    tls::{self, WallClock},
 };
 
 fn ada(authority: &ClusterAuthority, day: i64) -> Credentials {
-    UserIdentity::issue(authority, "ada", days(day), &Chance::new(5)).unwrap().credentials
+    UserIdentity::issue(authority, "ada", days(day), &SeededRng::new(5)).unwrap().credentials
 }
 
-/// Calls a node as `kubectl` does, by the name that every node has. Whom it let in, or why nobody; and what the caller heard.
-async fn call(to: &Node, who: Option<&Credentials>) -> (String, String) {
-    let clock = Arc::new(Wall(Arc::new(Still::default())));
+/// Connects as `kubectl` does, using the name shared by all nodes. Returns the server's user name
+/// or error, and the client's response or error.
+async fn call(to: &TestNode, who: Option<&Credentials>) -> (String, String) {
+    let clock = Arc::new(WallClock(Arc::new(ManualClock::default())));
     let builder = ClientConfig::builder_with_details(tls::provider(), clock)
         .with_protocol_versions(&[&TLS13])
         .unwrap()
@@ -45,50 +46,50 @@ async fn call(to: &Node, who: Option<&Credentials>) -> (String, String) {
             Err(error) => chain(&error),
         }
     };
-    let ask = async {
-        let mut heard = String::new();
-        let asked = async { connector.connect(name, near).await?.read_to_string(&mut heard).await };
-        match asked.await {
-            Ok(_) => heard,
+    let client_side = async {
+        let mut received = String::new();
+        let request = async { connector.connect(name, near).await?.read_to_string(&mut received).await };
+        match request.await {
+            Ok(_) => received,
             Err(error) => format!("{error:?}"),
         }
     };
-    Box::pin(within(async { tokio::join!(serve, ask) })).await
+    Box::pin(with_timeout(async { tokio::join!(serve, client_side) })).await
 }
 
 #[tokio::test]
-async fn a_user_is_let_in_by_name_and_whoever_else_calls_is_told_why_not() {
+async fn user_is_accepted_and_others_get_tls_alert() {
     let ca = authority(1);
-    let n1 = Start::new(identity(&ca, 1)).run();
+    let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
     assert_eq!(call(&n1, Some(&ada(&ca, 0))).await, ("ada".to_owned(), "hello".to_owned()));
     let node = identity(&ca, 2).credentials;
-    assert_eq!(call(&n1, Some(&node)).await.0, "nodes do not ask over HTTPS");
+    assert_eq!(call(&n1, Some(&node)).await.0, "node certificates are not accepted over HTTPS");
     for (who, alert) in [
         (Some(ada(&authority(2), 0)), "UnknownCA"),
         (Some(ada(&ca, -400)), "CertificateExpired"),
         (None, "CertificateRequired"),
     ] {
-        let (served, heard) = call(&n1, who.as_ref()).await;
-        assert!(served.starts_with("the handshake failed: "), "{served}");
-        assert!(heard.contains(alert), "{heard}");
+        let (served, received) = call(&n1, who.as_ref()).await;
+        assert!(served.starts_with("TLS handshake failed: "), "{served}");
+        assert!(received.contains(alert), "{received}");
     }
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_shown_from_the_next_connection_on() {
+async fn renewed_certificate_applies_to_new_connections() {
     let ca = authority(1);
-    let ended = Identity::issue(&ca, NodeId(1), days(-40), &Chance::new(1)).unwrap();
-    let n1 = Start::new(ended).run();
-    let (_, heard) = call(&n1, Some(&ada(&ca, 0))).await;
-    assert!(heard.contains("Expired"), "{heard}");
+    let ended = Identity::issue(&ca, NodeId(1), days(-40), &SeededRng::new(1)).unwrap();
+    let n1 = TestNodeBuilder::new(ended).run();
+    let (_, received) = call(&n1, Some(&ada(&ca, 0))).await;
+    assert!(received.contains("Expired"), "{received}");
     n1.mesh.replace_identity(identity(&ca, 1)).unwrap();
     assert_eq!(call(&n1, Some(&ada(&ca, 0))).await.1, "hello");
 }
 
 #[tokio::test]
-async fn a_users_connection_has_to_end_with_their_certificate_and_not_before() {
-    let user = HttpsUser { name: "ada".to_owned(), not_after: wall(), clock: Arc::new(Still::default()) };
-    within(user.expired()).await;
+async fn expired_resolves_only_at_certificate_expiry() {
+    let user = HttpsUser { name: "ada".to_owned(), not_after: wall(), clock: Arc::new(ManualClock::default()) };
+    with_timeout(user.expired()).await;
     let user = HttpsUser { not_after: days(1), ..user };
     assert_eq!(user.expired().now_or_never(), None);
 }

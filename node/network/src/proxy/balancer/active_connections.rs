@@ -1,6 +1,6 @@
-//! How many connections each endpoint has open: counted while they last.
+//! Active connection counts per endpoint.
 //!
-//! Invariant: a count falls when its [`Load`] is dropped, whatever ended the connection.
+//! Invariant: dropping a [`ConnectionGuard`] decrements the count, however the connection ended.
 
 use std::{
     collections::BTreeMap,
@@ -8,38 +8,38 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Counts by endpoint. Clones share them.
+/// Connection counts by endpoint. Clones share the counts.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Loads(Arc<Mutex<BTreeMap<SocketAddrV4, usize>>>);
+pub(crate) struct ActiveConnections(Arc<Mutex<BTreeMap<SocketAddrV4, usize>>>);
 
-/// One connection, counted until it is dropped.
+/// Counts as one connection until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Load {
+pub(crate) struct ConnectionGuard {
     endpoint: SocketAddrV4,
-    loads: Loads,
+    counts: ActiveConnections,
 }
 
-impl Loads {
-    /// How many an endpoint has.
-    pub(crate) fn of(&self, endpoint: SocketAddrV4) -> usize {
+impl ActiveConnections {
+    /// Returns the number of active connections to an endpoint.
+    pub(crate) fn count(&self, endpoint: SocketAddrV4) -> usize {
         self.lock().get(&endpoint).copied().unwrap_or_default()
     }
 
-    /// Counts one more.
-    pub(crate) fn add(&self, endpoint: SocketAddrV4) -> Load {
+    /// Counts a new connection until the returned guard is dropped.
+    pub(crate) fn add(&self, endpoint: SocketAddrV4) -> ConnectionGuard {
         *self.lock().entry(endpoint).or_default() += 1;
-        Load { endpoint, loads: self.clone() }
+        ConnectionGuard { endpoint, counts: self.clone() }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddrV4, usize>> {
-        // A count stays usable whoever panicked beside it.
+        // The counts stay valid even if another thread panicked while holding the lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Load {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let mut counts = self.loads.lock();
+        let mut counts = self.counts.lock();
         if let Some(count) = counts.get_mut(&self.endpoint) {
             *count -= 1;
             if *count == 0 {

@@ -11,7 +11,7 @@ fn endpoint(node: u8, last: u8, ready: bool) -> PodPort {
         address: [10, 214, node, last].into(),
         node: format!("n{node}"),
         ready,
-        leaving: false,
+        terminating: false,
         hostname: None,
     };
     PodPort { endpoint, port: 8080 }
@@ -27,7 +27,7 @@ fn endpoints() -> impl Strategy<Value = Vec<PodPort>> {
 
 proptest! {
     #[test]
-    fn a_pick_is_ready_untried_and_on_this_node_if_one_there_is(
+    fn pick_is_ready_untried_and_prefers_local(
         endpoints in endpoints(), tried in prop::collection::vec(0_usize..12, 0..6), random: u64,
     ) {
         let tried: Vec<_> = tried.into_iter().filter_map(|index| endpoints.get(index)).map(address).collect();
@@ -43,7 +43,7 @@ proptest! {
     }
 
     #[test]
-    fn of_two_endpoints_the_less_loaded_is_always_picked(loads: [u8; 2], random: u64) {
+    fn less_loaded_of_two_endpoints_is_picked(loads: [u8; 2], random: u64) {
         let both = [endpoint(1, 1, true), endpoint(1, 2, true)];
         let load = |at: SocketAddrV4| usize::from(loads[usize::from(at.ip().octets()[3]) - 1]);
         let picked = pick(&both, "n1", &[], load, random).unwrap();
@@ -52,10 +52,10 @@ proptest! {
 }
 
 #[test]
-fn a_client_stays_with_its_pod_while_others_come_and_go() {
+fn affinity_is_stable_when_other_pods_change() {
     let clients = (0..1000_u16).map(u16::to_be_bytes).map(|[high, low]| IpAddr::from([192, 168, high, low]));
     let all: Vec<PodPort> = (1..=5).map(|last| endpoint(last, last, true)).collect();
-    let picked = |endpoints: &[PodPort], client| stay(endpoints, &[], client).map(address);
+    let picked = |endpoints: &[PodPort], client| pick_by_client_ip(endpoints, &[], client).map(address);
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     for client in clients {
         let own = picked(&all, client);
@@ -71,12 +71,12 @@ fn a_client_stays_with_its_pod_while_others_come_and_go() {
 }
 
 #[test]
-fn connections_that_stay_open_spread_over_all_endpoints() {
+fn long_lived_connections_spread_evenly() {
     let endpoints: Vec<PodPort> = (1..=10).map(|last| endpoint(2, last, true)).collect();
     let mut open: BTreeMap<SocketAddrV4, usize> = BTreeMap::new();
     let mut random = 1_u64;
     for _ in 0..1000 {
-        // Knuth's multiplier: any sequence that does not favour an endpoint will do.
+        // Knuth's LCG. Any sequence that does not favour an endpoint would work.
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let picked = pick(&endpoints, "n1", &[], |at| open.get(&at).copied().unwrap_or(0), random).unwrap();
         *open.entry(address(picked)).or_default() += 1;

@@ -1,112 +1,118 @@
-//! The firewall's rules that lead connections to pods of other nodes to this one, and those that let pods reach services. They are made with `iptables`, as the Docker Engine's are.
+//! iptables rules that redirect connections to remote pods and allow pods to reach services. Like
+//! the Docker Engine, the proxy uses the `iptables` programs.
 //!
-//! What was made is remembered as the program lists it, and compared with what it lists later: how it writes rules is its own affair.
+//! iptables normalises rules in its own way, so drift is detected by comparing the current listing
+//! with the one taken after installation.
 //!
-//! Invariant: rules of others stay as they are, and ours are replaced in one transaction: there is no moment without them.
+//! Invariant: rules of other programs are never changed, and Quorate's rules are replaced in one
+//! transaction, so they are never absent.
 
 use std::{env, io, net::SocketAddrV4, process::Stdio, time::Duration};
 
 use ipnet::Ipv4Net;
 use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 
-use crate::proxy::kernel::redirect::{CaptureError, PodNetwork};
+use crate::proxy::kernel::redirect::{PodNetwork, RedirectError};
 
-/// The chain that holds them; the kernel's own ones lead there.
+/// The chain that holds the rules. The built-in chains jump to it.
 const CHAIN: &str = "QUORATE-PODS";
 
-/// The tables that have rules of ours: one leads connections elsewhere, the other lets them in.
+/// The tables in use: `nat` redirects connections, and `filter` accepts them.
 const NAT: &str = "nat";
 const FILTER: &str = "filter";
 
-/// What changes rules. Others may hold the lock that it waits for.
-const CHANGE: (&str, &[&str]) = ("iptables-restore", &["-w", "--noflush"]);
+/// The command that changes rules. It waits for the xtables lock, which other programs may hold.
+const RESTORE_COMMAND: (&str, &[&str]) = ("iptables-restore", &["-w", "--noflush"]);
 
-/// Where both are. Debian's `su` leaves a `PATH` without it.
-const PLACES: &str = "/usr/sbin:/sbin";
+/// Directories that contain both programs. Debian's `su` omits them from `PATH`.
+const SBIN_PATH: &str = "/usr/sbin:/sbin";
 
-/// How long each may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for each command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The rules, as they were listed when they had been made.
+/// The rules as iptables listed them after installation.
 #[derive(Debug, Default)]
-pub(crate) struct Rules {
+pub(crate) struct IptablesRules {
     nat: Option<Vec<String>>,
     filter: Option<Vec<String>>,
 }
 
-impl Rules {
-    /// Makes those that lead connections here, or makes them anew if they are not as they were.
-    pub(crate) async fn keep(&mut self, network: &PodNetwork, to: SocketAddrV4) -> Result<(), CaptureError> {
-        keep(&mut self.nat, NAT, |there| made(there, network, to)).await
+impl IptablesRules {
+    /// Installs the redirect rules, or reinstalls them if they have changed.
+    pub(crate) async fn sync_nat(&mut self, network: &PodNetwork, to: SocketAddrV4) -> Result<(), RedirectError> {
+        sync_table(&mut self.nat, NAT, |current| render_nat(current, network, to)).await
     }
 
-    /// Likewise those that let pods reach services, whatever else the firewall refuses.
-    pub(crate) async fn admit(&mut self, network: &PodNetwork) -> Result<(), CaptureError> {
-        keep(&mut self.filter, FILTER, |there| admitting(there, network)).await
+    /// Installs or reinstalls the rules that let pods reach services, regardless of the rest of the
+    /// firewall.
+    pub(crate) async fn sync_filter(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
+        sync_table(&mut self.filter, FILTER, |current| render_filter(current, network)).await
     }
 }
 
-async fn keep(
-    before: &mut Option<Vec<String>>,
+async fn sync_table(
+    installed: &mut Option<Vec<String>>,
     table: &str,
-    make: impl Fn(&[String]) -> String,
-) -> Result<(), CaptureError> {
-    let there = listed(table).await?;
-    if before.as_ref() == Some(&there) {
+    render: impl Fn(&[String]) -> String,
+) -> Result<(), RedirectError> {
+    let current = list_rules(table).await?;
+    if installed.as_ref() == Some(&current) {
         return Ok(());
     }
-    if before.is_some() {
-        tracing::info!(table, "the firewall has lost the rules for connections of pods: they are made anew");
+    if installed.is_some() {
+        tracing::info!(table, "iptables rules for pod traffic were modified or removed, reinstalling them");
     }
-    run(CHANGE, &make(&there)).await?;
-    *before = Some(listed(table).await?);
+    run(RESTORE_COMMAND, &render(&current)).await?;
+    *installed = Some(list_rules(table).await?);
     Ok(())
 }
 
-/// Removes them, if there are any.
-pub(crate) async fn remove() -> Result<(), CaptureError> {
+/// Removes Quorate's rules, if present.
+pub(crate) async fn remove() -> Result<(), RedirectError> {
     for table in [NAT, FILTER] {
-        let there = listed(table).await?;
-        if !there.is_empty() {
-            run(CHANGE, &removed(table, &there)).await?;
+        let current = list_rules(table).await?;
+        if !current.is_empty() {
+            run(RESTORE_COMMAND, &render_removal(table, &current)).await?;
         }
     }
     Ok(())
 }
 
-/// Removes them if another node left them here: they would lead connections to this one's own pods away.
-pub(crate) async fn remove_strange(own: Ipv4Net) -> Result<(), CaptureError> {
-    if are_strange(&listed(NAT).await?, own) { remove().await } else { Ok(()) }
+/// Removes the rules if a different node left them, because they would redirect connections to this
+/// node's own pods.
+pub(crate) async fn remove_stale(own: Ipv4Net) -> Result<(), RedirectError> {
+    if are_stale(&list_rules(NAT).await?, own) { remove().await } else { Ok(()) }
 }
 
-/// Whether there are rules, and none that leaves connections to these pods alone.
-fn are_strange(there: &[String], own: Ipv4Net) -> bool {
-    let spares = format!("-A {CHAIN} -d {own} -j RETURN");
-    !there.is_empty() && !there.contains(&spares)
+/// Returns `true` if rules exist and none of them exempts this node's pod CIDR.
+fn are_stale(current: &[String], own: Ipv4Net) -> bool {
+    let exemption = format!("-A {CHAIN} -d {own} -j RETURN");
+    !current.is_empty() && !current.contains(&exemption)
 }
 
-/// The transaction that puts ours in place of those that are there.
-fn made(there: &[String], network: &PodNetwork, to: SocketAddrV4) -> String {
-    let PodNetwork { range, own, bridge, .. } = network;
-    let (jumps, captured) = (without_jumps(there), format!("-d {range} -p tcp -j {CHAIN}"));
-    // To name the chain here makes or empties it.
+/// Renders the transaction that replaces the current `nat` rules.
+fn render_nat(current: &[String], network: &PodNetwork, to: SocketAddrV4) -> String {
+    let PodNetwork { range, node_range, bridge, .. } = network;
+    let (jumps, captured) = (render_jump_deletions(current), format!("-d {range} -p tcp -j {CHAIN}"));
+    // Declaring the chain creates or flushes it.
     format!(
         "*nat\n\
          :{CHAIN} - [0:0]\n\
          {jumps}\
          -I PREROUTING -i {bridge} {captured}\n\
          -I OUTPUT {captured}\n\
-         -A {CHAIN} -d {own} -j RETURN\n\
+         -A {CHAIN} -d {node_range} -j RETURN\n\
          -A {CHAIN} -p tcp -j DNAT --to-destination {to}\n\
          COMMIT\n"
     )
 }
 
-/// The transaction that puts those in place that let pods reach services, and refuse what is not carried to pods of other nodes: it would leave
-/// by the default route and vanish.
-fn admitting(there: &[String], network: &PodNetwork) -> String {
-    let PodNetwork { range, own, services, bridge, .. } = network;
-    let jumps = without_jumps(there);
+/// Renders the transaction that replaces the current `filter` rules. They let pods reach services
+/// and reject non-TCP traffic to remote pods, which would otherwise leave by the default route and
+/// be lost.
+fn render_filter(current: &[String], network: &PodNetwork) -> String {
+    let PodNetwork { range, node_range, services, bridge, .. } = network;
+    let jumps = render_jump_deletions(current);
     format!(
         "*filter\n\
          :{CHAIN} - [0:0]\n\
@@ -114,29 +120,29 @@ fn admitting(there: &[String], network: &PodNetwork) -> String {
          -I INPUT -i {bridge} -j {CHAIN}\n\
          -I FORWARD -i {bridge} -j {CHAIN}\n\
          -A {CHAIN} -d {services} -j ACCEPT\n\
-         -A {CHAIN} -d {own} -j RETURN\n\
+         -A {CHAIN} -d {node_range} -j RETURN\n\
          -A {CHAIN} -d {range} ! -p tcp -j REJECT\n\
          COMMIT\n"
     )
 }
 
-fn removed(table: &str, there: &[String]) -> String {
-    format!("*{table}\n:{CHAIN} - [0:0]\n{}-X {CHAIN}\nCOMMIT\n", without_jumps(there))
+fn render_removal(table: &str, current: &[String]) -> String {
+    format!("*{table}\n:{CHAIN} - [0:0]\n{}-X {CHAIN}\nCOMMIT\n", render_jump_deletions(current))
 }
 
-/// Removes what leads from the kernel's chains to ours.
-fn without_jumps(there: &[String]) -> String {
-    let jumps = there.iter().filter_map(|rule| rule.strip_prefix("-A "));
+/// Renders the commands that delete the jumps from built-in chains to Quorate's chain.
+fn render_jump_deletions(current: &[String]) -> String {
+    let jumps = current.iter().filter_map(|rule| rule.strip_prefix("-A "));
     let jumps = jumps.filter(|rule| rule.split(' ').next() != Some(CHAIN));
     jumps.map(|rule| format!("-D {rule}\n")).collect()
 }
 
-async fn listed(table: &str) -> Result<Vec<String>, CaptureError> {
-    Ok(ours(&run(("iptables", &["-w", "-t", table, "-S"]), "").await?))
+async fn list_rules(table: &str) -> Result<Vec<String>, RedirectError> {
+    Ok(own_rules(&run(("iptables", &["-w", "-t", table, "-S"]), "").await?))
 }
 
-/// Those rules of all that are in our chain, or lead there, and the line that says that there is one.
-fn ours(all: &str) -> Vec<String> {
+/// Selects the lines that declare Quorate's chain, belong to it or jump to it.
+fn own_rules(all: &str) -> Vec<String> {
     let is_ours = |rule: &&str| {
         let words: Vec<&str> = rule.split(' ').collect();
         words.windows(2).any(|pair| matches!(pair[0], "-N" | "-A" | "-j") && pair[1] == CHAIN)
@@ -144,26 +150,26 @@ fn ours(all: &str) -> Vec<String> {
     all.lines().filter(is_ours).map(str::to_owned).collect()
 }
 
-async fn run((program, words): (&'static str, &[&str]), input: &str) -> Result<String, CaptureError> {
+async fn run((program, words): (&'static str, &[&str]), input: &str) -> Result<String, RedirectError> {
     let mut command = Command::new(program);
-    command.env("PATH", env::var("PATH").map_or_else(|_| PLACES.to_owned(), |path| format!("{path}:{PLACES}")));
+    command.env("PATH", env::var("PATH").map_or_else(|_| SBIN_PATH.to_owned(), |path| format!("{path}:{SBIN_PATH}")));
     command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let talk = async {
+    let execute = async {
         let mut child = command.spawn()?;
         if let Some(mut stdin) = child.stdin.take() {
-            // One that fails may read nothing. It says why.
+            // A failing command may not read its input. Its stderr gives the reason.
             stdin.write_all(input.as_bytes()).await.unwrap_or_default();
         }
         child.wait_with_output().await
     };
-    let output = timeout(PATIENCE, talk).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let output = output.map_err(|source| CaptureError::Program { program, source })?;
+    let output = timeout(COMMAND_TIMEOUT, execute).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let output = output.map_err(|source| RedirectError::Program { program, source })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said = said.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("; ");
-    Err(CaptureError::Refused { program, said })
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("; ");
+    Err(RedirectError::CommandFailed { program, output: stderr })
 }
 
 #[cfg(test)]
@@ -184,13 +190,13 @@ mod tests {
 ";
 
     #[test]
-    fn rules_take_the_place_of_earlier_ones_and_of_no_others() {
+    fn transaction_replaces_only_own_rules() {
         let network = PodNetwork {
             range: "10.214.0.0/16".parse().unwrap(),
-            own: "10.214.1.0/24".parse().unwrap(),
+            node_range: "10.214.1.0/24".parse().unwrap(),
             services: "10.213.0.0/16".parse().unwrap(),
             bridge: "quorate0".to_owned(),
-            through: "10.213.0.10".parse().unwrap(),
+            redirect_address: "10.213.0.10".parse().unwrap(),
         };
         let earlier = "\
 *nat
@@ -205,17 +211,17 @@ mod tests {
 -A QUORATE-PODS -p tcp -j DNAT --to-destination 10.213.0.10:40001
 COMMIT
 ";
-        let there = ours(LISTED);
-        assert_eq!(there.len(), 5, "{there:#?}");
-        assert_eq!(made(&there, &network, "10.213.0.10:40001".parse().unwrap()), [earlier, new].concat());
-        assert_eq!(removed(NAT, &there), [earlier, "-X QUORATE-PODS\nCOMMIT\n"].concat());
+        let current = own_rules(LISTED);
+        assert_eq!(current.len(), 5, "{current:#?}");
+        assert_eq!(render_nat(&current, &network, "10.213.0.10:40001".parse().unwrap()), [earlier, new].concat());
+        assert_eq!(render_removal(NAT, &current), [earlier, "-X QUORATE-PODS\nCOMMIT\n"].concat());
     }
 
     #[test]
-    fn rules_are_strange_to_a_node_whose_own_pods_they_lead_away() {
-        let there = ours(LISTED);
-        assert!(!are_strange(&there, "10.9.1.0/24".parse().unwrap()));
-        assert!(are_strange(&there, "10.9.2.0/24".parse().unwrap()));
-        assert!(!are_strange(&[], "10.9.2.0/24".parse().unwrap()), "there is nothing to remove");
+    fn rules_for_another_pod_cidr_are_stale() {
+        let current = own_rules(LISTED);
+        assert!(!are_stale(&current, "10.9.1.0/24".parse().unwrap()));
+        assert!(are_stale(&current, "10.9.2.0/24".parse().unwrap()));
+        assert!(!are_stale(&[], "10.9.2.0/24".parse().unwrap()), "there is nothing to remove");
     }
 }

@@ -1,19 +1,21 @@
-//! Makes service addresses local to this node: `ip route replace local <range> dev lo`, by netlink.
+//! Local route for the service range: `ip route replace local <range> dev lo`, via netlink.
 //!
-//! With that route any socket can listen on any address of the range, and containers on any bridge reach it; no interface, no netfilter.
+//! With this route, any socket can listen on any address in the range, and containers on any bridge
+//! can reach it. It needs no interface and no netfilter rules.
 //!
-//! It also lets processes of this machine begin connections to pods of other nodes where no route leads there, not even a default one: the kernel
-//! asks for some route before it looks at the rules that capture them. What is only passed on, as from pods, does not go by that route: it would
-//! turn in circles.
+//! The module also adds a fallback route to the pod CIDR for hosts that have none, not even a
+//! default route. The kernel requires a route before it evaluates the redirect rules. Forwarded
+//! traffic, such as that of pods, does not use the fallback route, because it would loop.
 //!
-//! Invariant: no network that a machine already reaches is taken away from it unasked. Before a node is made, any overlap can be refused. A node
-//! that is there lives by its range, and nobody may be at hand: a route to more than the range, such as a tunnel's, then gives way to it.
+//! A network that the host already reaches is never shadowed by surprise: any overlap can be
+//! rejected before a node is created. An existing node depends on its range and may start
+//! unattended, so the range then takes precedence over a broader route, such as a VPN's.
 
 use std::net::Ipv4Addr;
 
 use futures_util::TryStreamExt as _;
 use ipnet::Ipv4Net;
-use quorate_proto::error::{Reason, Refusal};
+use quorate_proto::error::{ApiError, Reason};
 use rtnetlink::{
     Error, Handle, RouteMessageBuilder, RuleAddRequest,
     packet_route::{
@@ -26,148 +28,156 @@ use thiserror::Error;
 
 /// The index of `lo`, the same in every network namespace (Linux, include/net/net_namespace.h: `LOOPBACK_IFINDEX`).
 const LOOPBACK: u32 = 1;
-/// The routing table the kernel looks at first, for addresses of this machine (rt_tables: `local`).
+/// The routing table for local addresses, which the kernel consults first (`local` in rt_tables).
 const LOCAL_TABLE: u32 = 255;
-/// A routing table of our own, and when the kernel looks at it: after all others, of which the last is at 32767.
-const OWN_TABLE: u32 = 20_306;
-const LAST: u32 = 32_800;
-/// `ESRCH`: what the kernel says when the route to be removed is not there.
+/// Quorate's own routing table and its rule priority, which follows all standard rules (the last is
+/// 32767).
+const FALLBACK_TABLE: u32 = 20_306;
+const FALLBACK_PRIORITY: u32 = 32_800;
+/// `ESRCH`: the route to remove does not exist.
 const NO_ROUTE: i32 = -3;
-/// `ENOENT`: the same of a rule.
+/// `ENOENT`: the rule to remove does not exist.
 const NO_RULE: i32 = -2;
-/// `EEXIST`: what it says when a route or a rule to be added is there.
+/// `EEXIST`: the route or rule to add already exists.
 const EXISTS: i32 = -17;
 
-/// Why the route was not made or removed.
+/// Failure to add or remove a route.
 #[derive(Debug, Error)]
 pub enum RouteError {
     /// The range is in use.
-    #[error("the service range {range} overlaps {existing}, which this node already reaches ({how})")]
+    #[error("the service range {range} overlaps {existing}, for which this node already has a route ({how})")]
     Overlap {
-        /// The range that was to be made local.
+        /// The service range.
         range: Ipv4Net,
         /// The network of the existing route.
         existing: Ipv4Net,
-        /// Where that route is: its table and interface.
+        /// The table and interface of the existing route.
         how: String,
     },
-    /// The kernel cannot be talked to about routes.
-    #[error("routes cannot be asked for or changed by netlink")]
+    /// The netlink socket failed.
+    #[error("failed to read or change routes via netlink")]
     Socket(#[source] std::io::Error),
-    /// The kernel refused.
-    #[error("the kernel did not {what} the route of {range}")]
+    /// The kernel rejected the request.
+    #[error("failed to {what} the route for {range}")]
     Kernel {
         /// `add`, `list` or `remove`.
         what: &'static str,
         /// The range.
         range: Ipv4Net,
-        /// What it said.
+        /// The netlink error.
         #[source]
         source: Error,
     },
 }
 
 impl RouteError {
-    /// The same for a person, with what to do about it.
+    /// Converts the error into a user-facing error with a hint.
     #[must_use]
-    pub fn refusal(&self) -> Refusal {
+    pub fn to_api_error(&self) -> ApiError {
         let because = std::error::Error::source(self).map_or_else(|| self.to_string(), ToString::to_string);
-        let refusal = Refusal::new(Reason::Invalid, "service addresses were not made local to this node", because);
+        let error = ApiError::new(Reason::Invalid, "failed to add the local route for the service range", because);
         match self {
-            Self::Overlap { .. } => refusal.hint("choose another service range for the cluster, or remove that route"),
-            Self::Kernel { .. } | Self::Socket(_) => refusal.hint("this needs root, or CAP_NET_ADMIN"),
+            Self::Overlap { .. } => {
+                error.hint("choose a different service range for the cluster, or remove the conflicting route")
+            }
+            Self::Kernel { .. } | Self::Socket(_) => error.hint("this requires root or CAP_NET_ADMIN"),
         }
     }
 }
 
-/// Asks whether the range can be made local without taking anything away from this machine. Changes nothing.
+/// Checks that the range can be made local without shadowing an existing route. Changes nothing.
 ///
 /// # Errors
-/// If it overlaps a route of another kind, or the kernel cannot be asked.
+/// Fails if the range overlaps another route, or the routes cannot be listed.
 pub async fn check(range: Ipv4Net) -> Result<(), RouteError> {
-    with_kernel(|handle| async move { clear(&handle, range, 1).await }).await
+    with_netlink(|handle| async move { check_conflicts(&handle, range, 1).await }).await
 }
 
-/// Makes the range local. Making it local again changes nothing. A route to more than the range gives way, as the default route does.
+/// Adds the local route for the range. Idempotent. The range takes precedence over broader routes,
+/// including the default route.
 ///
 /// # Errors
-/// If it overlaps another route of another kind, or the kernel refuses.
+/// Fails if another route lies within the range, or the kernel rejects the request.
 pub async fn add(range: Ipv4Net) -> Result<(), RouteError> {
-    with_kernel(|handle| async move {
-        clear(&handle, range, range.prefix_len()).await?;
-        let added = handle.route().add(local(range)).replace().execute().await;
+    with_netlink(|handle| async move {
+        check_conflicts(&handle, range, range.prefix_len()).await?;
+        let added = handle.route().add(local_route(range)).replace().execute().await;
         added.map_err(|source| RouteError::Kernel { what: "add", range, source })
     })
     .await
 }
 
-/// Looks for routes in the way of the range. Those with a shorter prefix than `shortest` are not.
-async fn clear(handle: &Handle, range: Ipv4Net, shortest: u8) -> Result<(), RouteError> {
+/// Checks for routes that conflict with the range, ignoring those with a prefix shorter than
+/// `min_prefix_len`.
+async fn check_conflicts(handle: &Handle, range: Ipv4Net, min_prefix_len: u8) -> Result<(), RouteError> {
     let every = RouteMessageBuilder::<Ipv4Addr>::new().build();
     let mut routes = handle.route().get(every).execute();
     let failed = |source| RouteError::Kernel { what: "list", range, source };
     while let Some(route) = routes.try_next().await.map_err(failed)? {
-        if let Some(existing) = in_the_way(range, &route).filter(|existing| existing.prefix_len() >= shortest) {
-            return Err(RouteError::Overlap { range, existing, how: place(&route) });
+        if let Some(existing) =
+            conflicting_network(range, &route).filter(|existing| existing.prefix_len() >= min_prefix_len)
+        {
+            return Err(RouteError::Overlap { range, existing, how: describe_route(&route) });
         }
     }
     Ok(())
 }
 
-/// Removes what [`add`] made. Removing it again changes nothing.
+/// Removes the route that [`add`] created. Idempotent.
 ///
 /// # Errors
-/// If the kernel refuses.
+/// Fails if the kernel rejects the request.
 pub async fn remove(range: Ipv4Net) -> Result<(), RouteError> {
-    with_kernel(|handle| async move {
-        let removed = already(NO_ROUTE, handle.route().del(local(range)).execute().await);
+    with_netlink(|handle| async move {
+        let removed = ignore_errno(NO_ROUTE, handle.route().del(local_route(range)).execute().await);
         removed.map_err(|source| RouteError::Kernel { what: "remove", range, source })
     })
     .await
 }
 
-/// Lets processes of this machine begin connections to the range of all pods' addresses. Doing so again changes nothing.
-pub(crate) async fn reach(range: Ipv4Net) -> Result<(), RouteError> {
+/// Adds the fallback route that lets host processes connect to the pod CIDR. Idempotent.
+pub(crate) async fn add_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
     let failed = move |source| RouteError::Kernel { what: "add", range, source };
-    with_kernel(|handle| async move {
-        already(EXISTS, handle.route().add(onward(range)).execute().await).map_err(failed)?;
-        already(EXISTS, last_resort(&handle).execute().await).map_err(failed)
+    with_netlink(|handle| async move {
+        ignore_errno(EXISTS, handle.route().add(fallback_route(range)).execute().await).map_err(failed)?;
+        ignore_errno(EXISTS, fallback_rule(&handle).execute().await).map_err(failed)
     })
     .await
 }
 
-/// Removes what [`reach`] made. Removing it again changes nothing.
-pub(crate) async fn forget(range: Ipv4Net) -> Result<(), RouteError> {
+/// Removes the route and the rule that [`add_pod_route`] created. Idempotent.
+pub(crate) async fn remove_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
     let failed = move |source| RouteError::Kernel { what: "remove", range, source };
-    with_kernel(|handle| async move {
-        let rule = last_resort(&handle).message_mut().clone();
-        already(NO_RULE, handle.rule().del(rule).execute().await).map_err(failed)?;
-        already(NO_ROUTE, handle.route().del(onward(range)).execute().await).map_err(failed)
+    with_netlink(|handle| async move {
+        let rule = fallback_rule(&handle).message_mut().clone();
+        ignore_errno(NO_RULE, handle.rule().del(rule).execute().await).map_err(failed)?;
+        ignore_errno(NO_ROUTE, handle.route().del(fallback_route(range)).execute().await).map_err(failed)
     })
     .await
 }
 
-/// What became of it, where this answer of the kernel says that it is so already.
-fn already(code: i32, done: Result<(), Error>) -> Result<(), Error> {
-    match done {
+/// Treats the netlink error `code` as success, because it means that the desired state already
+/// holds.
+fn ignore_errno(code: i32, result: Result<(), Error>) -> Result<(), Error> {
+    match result {
         Err(Error::NetlinkError(message)) if message.raw_code() == code => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
-/// Talks to the kernel as long as `talk` takes.
-async fn with_kernel<Talk>(talk: impl FnOnce(Handle) -> Talk) -> Result<(), RouteError>
+/// Runs `operation` with a netlink connection that lasts until it completes.
+async fn with_netlink<Talk>(operation: impl FnOnce(Handle) -> Talk) -> Result<(), RouteError>
 where
     Talk: Future<Output = Result<(), RouteError>>,
 {
     let (connection, handle, _) = rtnetlink::new_connection().map_err(RouteError::Socket)?;
     tokio::select! {
-        said = talk(handle) => said,
+        result = operation(handle) => result,
         () = connection => Err(RouteError::Socket(std::io::ErrorKind::ConnectionAborted.into())),
     }
 }
 
-fn local(range: Ipv4Net) -> RouteMessage {
+fn local_route(range: Ipv4Net) -> RouteMessage {
     RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(range.network(), range.prefix_len())
         .output_interface(LOOPBACK)
@@ -177,26 +187,29 @@ fn local(range: Ipv4Net) -> RouteMessage {
         .build()
 }
 
-/// A route to pods by `lo`, where there are none: before anything is sent, the rules lead it elsewhere.
-fn onward(pods: Ipv4Net) -> RouteMessage {
+/// Returns a placeholder route to the pod CIDR via `lo`. The iptables rules redirect each
+/// connection before anything is sent.
+fn fallback_route(pods: Ipv4Net) -> RouteMessage {
     RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(pods.network(), pods.prefix_len())
         .output_interface(LOOPBACK)
-        .table_id(OWN_TABLE)
+        .table_id(FALLBACK_TABLE)
         .scope(RouteScope::Link)
         .build()
 }
 
-/// The rule by which that route is looked for: last, and only for connections of this machine itself. To the kernel, they come in by `lo`.
-fn last_resort(handle: &Handle) -> RuleAddRequest<Ipv4Addr> {
-    let rule = handle.rule().add().v4().input_interface("lo").table_id(OWN_TABLE);
-    let mut rule = rule.priority(LAST).action(RuleAction::ToTable);
+/// Returns the policy rule for the fallback route. It has the lowest priority and matches only
+/// locally generated connections, which the kernel treats as arriving on `lo`.
+fn fallback_rule(handle: &Handle) -> RuleAddRequest<Ipv4Addr> {
+    let rule = handle.rule().add().v4().input_interface("lo").table_id(FALLBACK_TABLE);
+    let mut rule = rule.priority(FALLBACK_PRIORITY).action(RuleAction::ToTable);
     rule.message_mut().attributes.push(RuleAttribute::IpProtocol(IpProtocol::Tcp));
     rule
 }
 
-/// The network of a route, if the range would take part of it away. Our own is ours.
-fn in_the_way(range: Ipv4Net, route: &RouteMessage) -> Option<Ipv4Net> {
+/// Returns the route's network if it overlaps the range. The range's own local route is not a
+/// conflict.
+fn conflicting_network(range: Ipv4Net, route: &RouteMessage) -> Option<Ipv4Net> {
     if route.header.address_family != AddressFamily::Inet {
         return None;
     }
@@ -205,7 +218,7 @@ fn in_the_way(range: Ipv4Net, route: &RouteMessage) -> Option<Ipv4Net> {
     (!ours && overlaps(existing, range)).then_some(existing)
 }
 
-/// Whether any address is in both: then one contains the other.
+/// Returns `true` if the networks share an address, in which case one contains the other.
 fn overlaps(one: Ipv4Net, other: Ipv4Net) -> bool {
     one.contains(&other) || other.contains(&one)
 }
@@ -224,7 +237,7 @@ fn interface(route: &RouteMessage) -> Option<u32> {
     })
 }
 
-fn place(route: &RouteMessage) -> String {
+fn describe_route(route: &RouteMessage) -> String {
     let table = match route.header.table {
         RouteHeader::RT_TABLE_MAIN => "main".to_owned(),
         other => other.to_string(),

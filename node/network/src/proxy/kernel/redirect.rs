@@ -1,9 +1,12 @@
-//! Has the kernel hand over connections to pods of other nodes: those of this node's pods, and of whatever else runs on the machine.
+//! Redirection of connections to remote pod IPs, from local pods and host processes.
 //!
-//! Rules of the firewall (`rules.rs`) lead them, whatever their port, to one listener. Its address is of the service range: that is local to
-//! this machine whichever interfaces it has, and containers reach it as they reach services. The kernel remembers what each client asked for.
+//! iptables rules (`node/network/src/proxy/kernel/iptables.rs`) redirect these connections, on any
+//! port, to a single listener. The listener's address is in the service range, so it is local
+//! regardless of the host's interfaces, and containers reach it as they reach services. The kernel
+//! records each connection's original destination.
 //!
-//! Invariant: whoever connects to the listener itself gets nothing; and where nothing can be captured the node goes on, and says why.
+//! Direct connections to the listener are not served. If redirection cannot be set up, the node
+//! keeps running and reports the reason.
 
 use std::{
     io,
@@ -28,161 +31,171 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::proxy::{
     dial::Dialler,
     kernel::{
-        iptables::{self, Rules},
+        iptables::{self, IptablesRules},
         local_route::{self, RouteError},
     },
-    listeners::port::Port,
+    listeners::port::BoundPort,
     pod_table::PodAddresses,
-    service_table::Listen,
-    tcp::{self, Towards},
+    service_table::ListenAddr,
+    tcp::{self, ProxyTarget},
 };
 
-/// How often it is looked whether the rules are still there: a firewall that reads its configuration anew may remove those of others.
-const LOOK: Duration = Duration::from_secs(15);
+/// Interval for checking that the rules still exist. A firewall reload may remove rules that it
+/// does not own.
+const RULES_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Where pods are, as far as this machine's network is concerned.
+/// The pod network as seen from this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodNetwork {
-    /// Where the addresses of all pods come from.
+    /// The cluster's pod CIDR.
     pub range: Ipv4Net,
-    /// This node's part of it.
-    pub own: Ipv4Net,
-    /// Where the addresses of services come from.
+    /// This node's pod CIDR.
+    pub node_range: Ipv4Net,
+    /// The cluster's service CIDR.
     pub services: Ipv4Net,
-    /// The bridge that this node's pods are on.
+    /// The bridge that this node's pods are attached to.
     pub bridge: String,
-    /// An address of the service range that no service has: captured connections are taken there.
-    pub through: Ipv4Addr,
+    /// An unassigned address in the service range, to which connections are redirected.
+    pub redirect_address: Ipv4Addr,
 }
 
-/// Why nothing is captured.
+/// Failure to set up redirection.
 #[derive(Debug, Error)]
-pub enum CaptureError {
-    /// Nobody could take it.
-    #[error("captured connections cannot be listened for")]
+pub enum RedirectError {
+    /// The listener could not be opened.
+    #[error("failed to listen for redirected connections")]
     Listen(#[source] io::Error),
-    /// A program that the rules are made with was not run to its end.
-    #[error("`{program}` was not run")]
+    /// A program that manages the rules could not be run to completion.
+    #[error("failed to run `{program}`")]
     Program {
-        /// Its name.
+        /// The program's name.
         program: &'static str,
-        /// Why not.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// It did not do what it was asked to.
-    #[error("`{program}` failed: {said}")]
-    Refused {
-        /// Its name.
+    /// The program exited with an error.
+    #[error("`{program}` failed: {output}")]
+    CommandFailed {
+        /// The program's name.
         program: &'static str,
-        /// What it said.
-        said: String,
+        /// The program's error output.
+        output: String,
     },
-    /// The machine's own processes have no way to pods.
+    /// The route from host processes to pods could not be set up.
     #[error(transparent)]
     Route(#[from] RouteError),
 }
 
-/// Keeps connections captured from when there is another node until the token stops it, and reports what is in the way. The rules stay: the next
-/// start takes them over.
-pub(crate) async fn keep(
+/// Maintains redirection from the time a second node exists until `shutdown` is cancelled, and
+/// reports failures. The rules stay in place on exit, and the next start adopts them.
+pub(crate) async fn run(
     network: PodNetwork,
     dialler: Arc<Dialler>,
     report: watch::Sender<Option<String>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 ) {
-    // What this machine was before may have left some, if it did not leave its cluster.
-    if let Some(Err(error)) = shutdown.run_until_cancelled(iptables::remove_strange(network.own)).await {
-        tracing::debug!(error = %chain(&error), "it is not known whether the firewall has rules of an earlier node");
+    // A previous node on this host may have left rules behind if it did not leave its cluster
+    // cleanly.
+    if let Some(Err(error)) = shutdown.run_until_cancelled(iptables::remove_stale(network.node_range)).await {
+        tracing::debug!(error = %chain(&error), "failed to check for iptables rules of a previous node");
     }
-    let (mut rules, mut listening) = (Rules::default(), None);
-    let company = admit_until(has_company(dialler.pods.clone()), &mut rules, &network);
-    if shutdown.run_until_cancelled(company).await != Some(true) {
+    let (mut rules, mut listening) = (IptablesRules::default(), None);
+    let second_node = allow_services_until(wait_for_second_node(dialler.pods.clone()), &mut rules, &network);
+    if shutdown.run_until_cancelled(second_node).await != Some(true) {
         return;
     }
     loop {
-        let look = async {
+        let sync_rules = async {
             let to = match listening {
                 Some(to) => to,
-                None => *listening.insert(listen(&network, &dialler, &tasks, &shutdown).map_err(CaptureError::Listen)?),
+                None => {
+                    *listening.insert(listen(&network, &dialler, &tasks, &shutdown).map_err(RedirectError::Listen)?)
+                }
             };
-            rules.keep(&network, to).await?;
-            local_route::reach(network.range).await?;
-            // Last, since pods of other nodes are reached without it wherever the firewall lets everybody in.
-            rules.admit(&network).await
+            rules.sync_nat(&network, to).await?;
+            local_route::add_pod_route(network.range).await?;
+            // This comes last because remote pods are reachable without it if the firewall accepts
+            // all traffic.
+            rules.sync_filter(&network).await
         };
-        let Some(looked) = shutdown.run_until_cancelled(look).await else { return };
-        tell(&report, looked.err().map(|error| chain(&error)));
-        if shutdown.run_until_cancelled(sleep(LOOK)).await.is_none() {
+        let Some(result) = shutdown.run_until_cancelled(sync_rules).await else { return };
+        report_status(&report, result.err().map(|error| chain(&error)));
+        if shutdown.run_until_cancelled(sleep(RULES_POLL_INTERVAL)).await.is_none() {
             return;
         }
     }
 }
 
-/// Lets pods reach services while their node is alone. It has nobody to carry connections to, and may do without `iptables`.
-async fn admit_until(company: impl Future<Output = bool>, rules: &mut Rules, network: &PodNetwork) -> bool {
-    let mut company = pin!(company);
+/// Allows pods to reach services while the cluster has a single node. Such a node tunnels no
+/// connections and may lack `iptables`.
+async fn allow_services_until(
+    second_node: impl Future<Output = bool>,
+    rules: &mut IptablesRules,
+    network: &PodNetwork,
+) -> bool {
+    let mut second_node = pin!(second_node);
     loop {
-        if let Err(error) = rules.admit(network).await {
-            tracing::debug!(error = %chain(&error), "the firewall is left as it is");
+        if let Err(error) = rules.sync_filter(network).await {
+            tracing::debug!(error = %chain(&error), "failed to update iptables rules, leaving them unchanged");
         }
-        if let Ok(known) = timeout(LOOK, company.as_mut()).await {
+        if let Ok(known) = timeout(RULES_POLL_INTERVAL, second_node.as_mut()).await {
             return known;
         }
     }
 }
 
-/// Waits until there is more than one node; `false` if nobody will say so any more.
-async fn has_company(mut pods: watch::Receiver<Arc<PodAddresses>>) -> bool {
+/// Waits until the cluster has more than one node. Returns `false` if the sender is dropped first.
+async fn wait_for_second_node(mut pods: watch::Receiver<Arc<PodAddresses>>) -> bool {
     pods.wait_for(|pods| pods.nodes.len() > 1).await.is_ok()
 }
 
-fn tell(report: &watch::Sender<Option<String>>, trouble: Option<String>) {
+fn report_status(report: &watch::Sender<Option<String>>, failure: Option<String>) {
     report.send_if_modified(|before| {
-        let changed = *before != trouble;
-        match &trouble {
+        let changed = *before != failure;
+        match &failure {
             Some(because) if changed => {
-                tracing::warn!(because, "pods of other nodes are not reached by their own addresses from here");
+                tracing::warn!(because, "pod IPs of other nodes are unreachable from this node");
             }
-            None if changed => tracing::info!("pods of other nodes are reached by their own addresses again"),
+            None if changed => tracing::info!("pod IPs of other nodes are reachable again"),
             _ => {}
         }
-        *before = trouble;
+        *before = failure;
         changed
     });
 }
 
-/// Opens the one listener, at a port that is free.
+/// Opens the redirect listener on a free port.
 fn listen(
     network: &PodNetwork,
     dialler: &Arc<Dialler>,
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) -> io::Result<SocketAddrV4> {
-    let any = Listen { protocol: Protocol::Tcp, address: SocketAddrV4::new(network.through, 0) };
-    let port = Port::bind(any, false)?;
+    let any = ListenAddr { protocol: Protocol::Tcp, address: SocketAddrV4::new(network.redirect_address, 0) };
+    let port = BoundPort::bind(any, false)?;
     port.open()?;
     let address = port.address()?;
-    let (listen, stop) = (Listen { address, ..any }, shutdown.clone());
-    let (dialler, towards) = (Arc::clone(dialler), Towards::Asked(asked));
-    tasks.spawn(tcp::serve(dialler, listen, towards, Arc::new(port), tasks.clone(), stop, shutdown.clone()));
+    let (listen, stop) = (ListenAddr { address, ..any }, shutdown.clone());
+    let (dialler, target) = (Arc::clone(dialler), ProxyTarget::OriginalDestination(original_destination));
+    tasks.spawn(tcp::serve(dialler, listen, target, Arc::new(port), tasks.clone(), stop, shutdown.clone()));
     Ok(address)
 }
 
-/// Where a client wanted to go before the kernel led it here.
-fn asked(stream: &TcpStream) -> io::Result<SocketAddrV4> {
-    let asked = SockRef::from(stream).original_dst_v4()?;
-    asked.as_socket_ipv4().ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
+/// Returns a connection's destination before redirection (`SO_ORIGINAL_DST`).
+fn original_destination(stream: &TcpStream) -> io::Result<SocketAddrV4> {
+    let destination = SockRef::from(stream).original_dst_v4()?;
+    destination.as_socket_ipv4().ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
 }
 
-/// Has the kernel hand over nothing any more: this machine is no node now.
+/// Removes the redirection when this host stops being a node.
 ///
 /// # Errors
-/// If the rules, or the way to the range of all pods' addresses, cannot be removed.
-pub async fn release(range: Ipv4Net) -> Result<(), CaptureError> {
+/// Fails if the rules or the route to the pod CIDR cannot be removed.
+pub async fn release(range: Ipv4Net) -> Result<(), RedirectError> {
     iptables::remove().await?;
-    local_route::forget(range).await.map_err(CaptureError::Route)
+    local_route::remove_pod_route(range).await.map_err(RedirectError::Route)
 }
 
 #[cfg(test)]

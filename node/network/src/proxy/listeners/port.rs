@@ -1,9 +1,10 @@
-//! A port that stays bound, and is open only while somebody is behind it.
+//! A port that stays bound but accepts traffic only while it has endpoints.
 //!
-//! Whoever comes to one that is closed is refused by the kernel, as if it were nobody's: TCP by a reset, UDP by an ICMP message. Yet nobody else
-//! can take it meanwhile.
+//! While the port is closed, the kernel refuses clients as if it were unbound: with RST for TCP and
+//! ICMP for UDP. No other process can bind it in the meantime.
 //!
-//! Invariant: when [`Port::open`] or [`Port::close`] returns, the port is so, whoever takes what comes there.
+//! Invariant: [`BoundPort::open`] and [`BoundPort::close`] take effect before they return,
+//! independently of the task that serves the port.
 
 use std::{
     io,
@@ -19,42 +20,45 @@ use tokio::{
     sync::watch,
 };
 
-use crate::proxy::service_table::Listen;
+use crate::proxy::service_table::ListenAddr;
 
-/// Connections the kernel holds while they wait to be accepted.
+/// Length of the kernel's accept queue.
 const BACKLOG: i32 = 1024;
 
-/// A port that is bound. One thread at a time opens and closes it.
-pub(crate) struct Port {
+/// A bound port. Only one thread at a time opens or closes it.
+pub(crate) struct BoundPort {
     protocol: Protocol,
     socket: Socket,
     open: watch::Sender<bool>,
 }
 
-impl Port {
-    /// Binds a port: one of TCP is closed, one of UDP open. A `beside` one of TCP may be bound although another socket of this user, which allows
-    /// it, has the port at all addresses. While it is open, clients of its own address come here, and else to the other.
-    pub(crate) fn bind(listen: Listen, beside: bool) -> io::Result<Self> {
+impl BoundPort {
+    /// Binds a port. A TCP port starts closed and a UDP port open. With `share_port`, a TCP port
+    /// can be bound even if another `SO_REUSEPORT` socket of this user has it on the wildcard
+    /// address. Connections to this address then arrive here while the port is open, and at the
+    /// other socket otherwise.
+    pub(crate) fn bind(listen: ListenAddr, share_port: bool) -> io::Result<Self> {
         let (kind, is_tcp) = match listen.protocol {
             Protocol::Tcp => (Type::STREAM, true),
             Protocol::Udp => (Type::DGRAM, false),
         };
         let socket = Socket::new(Domain::IPV4, kind, None)?;
         socket.set_nonblocking(true)?;
-        // Connections that came through it earlier may still be there. If it stayed so, others could take the port while that is closed.
+        // `SO_REUSEADDR` allows binding while earlier connections linger. It is cleared afterwards,
+        // or other processes could bind the port while it is closed.
         socket.set_reuse_address(is_tcp)?;
-        socket.set_reuse_port(is_tcp && beside)?;
+        socket.set_reuse_port(is_tcp && share_port)?;
         socket.bind(&SockAddr::from(SocketAddr::V4(listen.address)))?;
         socket.set_reuse_address(false)?;
         Ok(Self { protocol: listen.protocol, socket, open: watch::Sender::new(!is_tcp) })
     }
 
-    /// Where it is bound.
+    /// Returns the bound address.
     pub(crate) fn address(&self) -> io::Result<SocketAddrV4> {
         self.socket.local_addr()?.as_socket_ipv4().ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
     }
 
-    /// Lets clients in.
+    /// Starts accepting clients.
     pub(crate) fn open(&self) -> io::Result<()> {
         if *self.open.borrow() {
             return Ok(());
@@ -70,20 +74,20 @@ impl Port {
         Ok(())
     }
 
-    /// Has clients refused. Connections that were accepted go on.
+    /// Starts refusing clients. Accepted connections are not affected.
     pub(crate) fn close(&self) -> io::Result<()> {
         if !*self.open.borrow() {
             return Ok(());
         }
         match self.protocol {
             Protocol::Tcp => {
-                // Told first: to whoever accepts, a socket that is closed meanwhile has failed.
+                // Notify first, or the accept loop would see the shutdown as a socket error.
                 self.open.send_replace(false);
                 self.socket.shutdown(Shutdown::Read)?;
                 self.socket.set_reuse_address(false)?;
             }
             Protocol::Udp => {
-                // It hears only whom it is connected to: itself.
+                // A connected UDP socket receives only from its peer, so connect it to itself.
                 self.socket.connect(&self.socket.local_addr()?)?;
                 self.open.send_replace(false);
             }
@@ -91,30 +95,31 @@ impl Port {
         Ok(())
     }
 
-    /// What its datagrams come and go by.
-    pub(crate) fn datagrams(&self) -> io::Result<UdpSocket> {
+    /// Returns a socket for sending and receiving the port's datagrams.
+    pub(crate) fn udp_socket(&self) -> io::Result<UdpSocket> {
         UdpSocket::from_std(self.socket.try_clone()?.into())
     }
 }
 
-/// Takes the connections that come to a port whenever it is open.
-pub(crate) struct Connections {
-    port: Arc<Port>,
+/// Accepts connections on a port whenever it is open.
+pub(crate) struct PortAcceptor {
+    port: Arc<BoundPort>,
     open: watch::Receiver<bool>,
     listener: Option<TcpListener>,
 }
 
-impl Connections {
-    pub(crate) fn of(port: Arc<Port>) -> Self {
+impl PortAcceptor {
+    pub(crate) fn new(port: Arc<BoundPort>) -> Self {
         Self { open: port.open.subscribe(), port, listener: None }
     }
 
-    /// The next one, and who it is from.
-    pub(crate) async fn next(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
+    /// Returns the next connection and the client's address.
+    pub(crate) async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         loop {
             let Some(listener) = &self.listener else {
                 self.open.wait_for(|open| *open).await.map_err(io::Error::other)?;
-                // Made anew each time: for the runtime, what was closed once stays so.
+                // Create a new listener each time, because tokio treats a socket that was shut down
+                // as closed for good.
                 self.listener = Some(TcpListener::from_std(self.port.socket.try_clone()?.into())?);
                 continue;
             };

@@ -1,4 +1,5 @@
-//! Nodes in one process, joined in memory, with real sockets on loopback addresses as pods and clients.
+//! In-process test cluster: proxies connected by in-memory tunnels, with real loopback sockets as
+//! pods and clients.
 
 use std::{
     io,
@@ -21,31 +22,32 @@ use tokio::{
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::proxy::{
-    CarryError, Limits,
-    listeners::port::Port,
+    Limits, TunnelError,
+    listeners::port::BoundPort,
     service_proxy::*,
-    tcp::{Towards, serve},
+    tcp::{ProxyTarget, serve},
 };
 
-/// Longer than anything here takes; reaching it is a failure.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// Upper bound for any wait in these tests. Reaching it fails the test.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) async fn soon<T>(what: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, what).await.expect("it never came to pass")
+pub(crate) async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
+    timeout(TEST_TIMEOUT, what).await.expect("timed out")
 }
 
-/// Where clients want to go whose connections are captured, by their own addresses: here, no kernel remembers it.
-static ASKED: Mutex<BTreeMap<SocketAddr, SocketAddrV4>> = Mutex::new(BTreeMap::new());
+/// Original destinations of redirected connections, by client address. Stands in for the kernel's
+/// conntrack table.
+static ORIGINAL_DESTINATIONS: Mutex<BTreeMap<SocketAddr, SocketAddrV4>> = Mutex::new(BTreeMap::new());
 
-fn asked(stream: &TcpStream) -> io::Result<SocketAddrV4> {
-    let asked = ASKED.lock().unwrap().remove(&stream.peer_addr()?);
-    asked.ok_or_else(|| io::ErrorKind::NotFound.into())
+fn original_destination(stream: &TcpStream) -> io::Result<SocketAddrV4> {
+    let destination = ORIGINAL_DESTINATIONS.lock().unwrap().remove(&stream.peer_addr()?);
+    destination.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Numbers that are all different.
-struct Counted(AtomicU64);
+/// Generates a deterministic sequence of distinct numbers.
+struct CounterRng(AtomicU64);
 
-impl Random for Counted {
+impl Random for CounterRng {
     fn fill(&self, buffer: &mut [u8]) {
         let number = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
         let mixed = (number ^ (number >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9).to_le_bytes();
@@ -53,7 +55,7 @@ impl Random for Counted {
     }
 }
 
-/// Counts what this crate warns of.
+/// Counts the warnings that this crate logs.
 #[derive(Default)]
 pub(crate) struct Warnings(pub(crate) AtomicUsize);
 
@@ -79,47 +81,48 @@ impl Subscriber for Warnings {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// The nodes, and the wires between them. All stop when it is dropped.
-pub(crate) struct World {
-    nodes: Arc<Mutex<BTreeMap<String, Traffic>>>,
+/// The proxies and the tunnels between them. Dropping it shuts them all down.
+pub(crate) struct TestCluster {
+    nodes: Arc<Mutex<BTreeMap<String, Proxy>>>,
     pub(crate) tasks: TaskTracker,
     pub(crate) shutdown: CancellationToken,
     limits: Limits,
 }
 
-impl World {
+impl TestCluster {
     pub(crate) fn new() -> Self {
-        Self::with(|_| ())
+        Self::with_limits(|_| ())
     }
 
-    pub(crate) fn with(change: impl FnOnce(&mut Limits)) -> Self {
+    pub(crate) fn with_limits(change: impl FnOnce(&mut Limits)) -> Self {
         let mut limits = Limits::default();
         change(&mut limits);
         Self { nodes: Arc::default(), tasks: TaskTracker::new(), shutdown: CancellationToken::new(), limits }
     }
 
-    /// A node that listens on service addresses (127.213.0.0/16).
-    pub(crate) fn node(&self, name: &str) -> Traffic {
+    /// Starts a node that listens on service addresses (127.213.0.0/16).
+    pub(crate) fn node(&self, name: &str) -> Proxy {
         self.start(name, [127, 213, 0, 0])
     }
 
-    /// A node that does not: here all nodes share one loopback, so only one of them can have the service's address.
-    pub(crate) fn far_node(&self, name: &str) -> Traffic {
+    /// Starts a node that does not listen on service addresses. All nodes share one loopback
+    /// interface, so only one can bind them.
+    pub(crate) fn remote_node(&self, name: &str) -> Proxy {
         self.start(name, [127, 255, 0, 0])
     }
 
-    fn start(&self, name: &str, services: [u8; 4]) -> Traffic {
+    fn start(&self, name: &str, services: [u8; 4]) -> Proxy {
         let config = Config {
             node: name.to_owned(),
             service_range: Ipv4Net::new_assert(services.into(), 16),
             reserved: vec!["127.213.0.10:53".parse().unwrap()],
             limits: self.limits,
         };
-        let wire = Wire { from: name.to_owned(), nodes: Arc::clone(&self.nodes), tasks: self.tasks.clone() };
-        let random = Arc::new(Counted(AtomicU64::new(1)));
-        let traffic = Traffic::start(config, Arc::new(wire), random, &self.tasks, &self.shutdown);
-        self.nodes.lock().unwrap().insert(name.to_owned(), traffic.clone());
-        traffic
+        let wire = MemoryTunnel { from: name.to_owned(), nodes: Arc::clone(&self.nodes), tasks: self.tasks.clone() };
+        let random = Arc::new(CounterRng(AtomicU64::new(1)));
+        let proxy = Proxy::start(config, Arc::new(wire), random, &self.tasks, &self.shutdown);
+        self.nodes.lock().unwrap().insert(name.to_owned(), proxy.clone());
+        proxy
     }
 
     pub(crate) fn publish(&self, services: &[ServiceEndpoints]) {
@@ -128,83 +131,92 @@ impl World {
         }
     }
 
-    /// Tells every node of these pods. The first node has its own in 127.214.1.0/24, the second in 127.214.2.0/24.
+    /// Publishes these pods to every node. The first node has the pod CIDR 127.214.1.0/24, the
+    /// second 127.214.2.0/24.
     pub(crate) fn publish_pods(&self, pods: &[SocketAddrV4]) {
         let nodes = self.nodes.lock().unwrap();
         let part = |number: u8| Ipv4Net::new_assert([127, 214, number, 0].into(), 24);
         let parts: Vec<_> = nodes.keys().zip(1..).map(|(name, number)| (name.clone(), part(number))).collect();
         for (node, (_, part)) in nodes.values().zip(&parts) {
-            let own = pods.iter().map(|pod| *pod.ip()).filter(|pod| part.contains(pod)).collect();
-            node.publish_pods(PodAddresses { nodes: parts.clone(), own });
+            let local = pods.iter().map(|pod| *pod.ip()).filter(|pod| part.contains(pod)).collect();
+            node.publish_pods(PodAddresses { nodes: parts.clone(), local });
         }
     }
 
-    /// Where a node takes connections that are captured.
-    pub(crate) fn captures(&self, node: &Traffic) -> SocketAddrV4 {
-        let any = Listen { protocol: Protocol::Tcp, address: "127.0.0.1:0".parse().unwrap() };
-        let port = Arc::new(Port::bind(any, false).unwrap());
+    /// Starts a node's redirect listener and returns its address.
+    pub(crate) fn start_redirect_listener(&self, node: &Proxy) -> SocketAddrV4 {
+        let any = ListenAddr { protocol: Protocol::Tcp, address: "127.0.0.1:0".parse().unwrap() };
+        let port = Arc::new(BoundPort::bind(any, false).unwrap());
         port.open().unwrap();
         let address = port.address().unwrap();
-        let (dialler, listen) = (Arc::clone(&node.inner.dialler), Listen { address, ..any });
+        let (dialler, listen) = (Arc::clone(&node.inner.dialler), ListenAddr { address, ..any });
         let (tasks, stop) = (self.tasks.clone(), self.shutdown.clone());
-        self.tasks.spawn(serve(dialler, listen, Towards::Asked(asked), port, tasks, stop.clone(), stop));
+        self.tasks.spawn(serve(
+            dialler,
+            listen,
+            ProxyTarget::OriginalDestination(original_destination),
+            port,
+            tasks,
+            stop.clone(),
+            stop,
+        ));
         address
     }
 }
 
-impl Drop for World {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         self.shutdown.cancel();
     }
 }
 
-struct Wire {
+struct MemoryTunnel {
     from: String,
-    nodes: Arc<Mutex<BTreeMap<String, Traffic>>>,
+    nodes: Arc<Mutex<BTreeMap<String, Proxy>>>,
     tasks: TaskTracker,
 }
 
 #[async_trait]
-impl Carrier for Wire {
-    async fn open(&self, node: &str) -> Result<(Sender, Receiver), CarryError> {
-        let unknown = || CarryError { node: node.to_owned(), source: "there is no such node".into() };
+impl Tunnel for MemoryTunnel {
+    async fn open(&self, node: &str) -> Result<(Sender, Receiver), TunnelError> {
+        let unknown = || TunnelError { node: node.to_owned(), source: "there is no such node".into() };
         let to = self.nodes.lock().unwrap().get(node).cloned().ok_or_else(unknown)?;
         let ((near_send, far_receive), (far_send, near_receive)) = (pipe(), pipe());
         let from = self.from.clone();
-        // How it ended is told to the near side by the stream itself.
+        // The stream itself conveys the result to the dialling side.
         self.tasks.spawn(async move { to.accept(&from, far_send, far_receive).await.ok() });
         Ok((near_send, near_receive))
     }
 }
 
-/// One direction of a stream, which can be reset as a QUIC stream can.
+/// Creates one direction of a stream that can be reset like a QUIC stream.
 pub(crate) fn pipe() -> (Sender, Receiver) {
     let (write, read) = duplex(16 << 10);
     let reset = Arc::new(AtomicBool::new(false));
     (
-        Box::new(Writing { inner: write, reset: Arc::clone(&reset), ended: false }),
-        Box::new(Reading { inner: read, reset }),
+        Box::new(PipeWriter { inner: write, reset: Arc::clone(&reset), ended: false }),
+        Box::new(PipeReader { inner: read, reset }),
     )
 }
 
-struct Writing {
+struct PipeWriter {
     inner: DuplexStream,
     reset: Arc<AtomicBool>,
     ended: bool,
 }
 
-struct Reading {
+struct PipeReader {
     inner: DuplexStream,
     reset: Arc<AtomicBool>,
 }
 
-impl Drop for Writing {
+impl Drop for PipeWriter {
     fn drop(&mut self) {
         self.reset.store(!self.ended, Ordering::SeqCst);
     }
 }
 
-impl AsyncWrite for Writing {
+impl AsyncWrite for PipeWriter {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(context, bytes)
     }
@@ -219,9 +231,9 @@ impl AsyncWrite for Writing {
     }
 }
 
-impl AsyncRead for Reading {
+impl AsyncRead for PipeReader {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        // What was not read yet is lost.
+        // A reset discards unread data.
         if self.reset.load(Ordering::SeqCst) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
@@ -229,10 +241,10 @@ impl AsyncRead for Reading {
     }
 }
 
-/// A pod as endpoints have it.
+/// Builds the endpoint of a pod.
 pub(crate) fn endpoint(node: &str, address: SocketAddrV4, ready: bool) -> PodPort {
     let (pod, node) = (address.to_string(), node.to_owned());
-    let endpoint = Endpoint { pod, address: *address.ip(), node, ready, leaving: false, hostname: None };
+    let endpoint = Endpoint { pod, address: *address.ip(), node, ready, terminating: false, hostname: None };
     PodPort { endpoint, port: address.port() }
 }
 
@@ -260,17 +272,17 @@ pub(crate) fn address(test: u8) -> SocketAddrV4 {
     SocketAddrV4::new([127, 213, test, 1].into(), 8080)
 }
 
-/// Waits until as many ports are bound.
-pub(crate) async fn listening(traffic: &Traffic, count: usize) {
-    soon(traffic.health().wait_for(|health| health.bound == count)).await.unwrap();
+/// Waits until exactly `count` ports are bound.
+pub(crate) async fn wait_for_listeners(proxy: &Proxy, count: usize) {
+    with_timeout(proxy.health().wait_for(|health| health.bound == count)).await.unwrap();
 }
 
-/// A pod that says its address to whoever connects, listens until the client has said all, and says it back.
+/// Starts a pod that sends its address to each client, reads until EOF, and echoes the data.
 pub(crate) async fn echo() -> SocketAddrV4 {
     echo_at([127, 0, 0, 1]).await
 }
 
-/// The same with this address.
+/// Like [`echo`], on the given address.
 pub(crate) async fn echo_at(address: [u8; 4]) -> SocketAddrV4 {
     let listener = TcpListener::bind(SocketAddr::from((address, 0))).await.unwrap();
     let SocketAddr::V4(at) = listener.local_addr().unwrap() else { panic!() };
@@ -278,9 +290,9 @@ pub(crate) async fn echo_at(address: [u8; 4]) -> SocketAddrV4 {
         while let Ok((mut stream, _)) = listener.accept().await {
             spawn(async move {
                 stream.write_all(format!("{at}\n").as_bytes()).await?;
-                let mut said = Vec::new();
-                stream.read_to_end(&mut said).await?;
-                stream.write_all(&said).await?;
+                let mut received = Vec::new();
+                stream.read_to_end(&mut received).await?;
+                stream.write_all(&received).await?;
                 stream.shutdown().await
             });
         }
@@ -289,7 +301,7 @@ pub(crate) async fn echo_at(address: [u8; 4]) -> SocketAddrV4 {
     at
 }
 
-/// A pod whose connections are handed out.
+/// Starts a pod that hands its accepted connections to the test.
 pub(crate) async fn pod() -> (SocketAddrV4, mpsc::UnboundedReceiver<TcpStream>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let SocketAddr::V4(at) = listener.local_addr().unwrap() else { panic!() };
@@ -305,7 +317,7 @@ pub(crate) async fn pod() -> (SocketAddrV4, mpsc::UnboundedReceiver<TcpStream>) 
     (at, connections)
 }
 
-/// A pod that answers each datagram with its own address and what was in it.
+/// Starts a pod that responds to each datagram with its own address and the payload.
 pub(crate) async fn udp_echo() -> SocketAddrV4 {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let SocketAddr::V4(at) = socket.local_addr().unwrap() else { panic!() };
@@ -313,52 +325,52 @@ pub(crate) async fn udp_echo() -> SocketAddrV4 {
         let mut buffer = vec![0; 65536];
         loop {
             let (length, from) = socket.recv_from(&mut buffer).await?;
-            let answer = [format!("{at} ").as_bytes(), &buffer[..length]].concat();
-            socket.send_to(&answer, from).await?;
+            let response = [format!("{at} ").as_bytes(), &buffer[..length]].concat();
+            socket.send_to(&response, from).await?;
         }
     });
     at
 }
 
-/// An address nobody listens on.
-pub(crate) async fn nobody() -> SocketAddrV4 {
+/// Returns an address that has no listener.
+pub(crate) async fn unused_address() -> SocketAddrV4 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let SocketAddr::V4(at) = listener.local_addr().unwrap() else { panic!() };
     at
 }
 
-/// A task of a pod: it ends with the test's runtime.
+/// Spawns a pod's task, which ends with the test's runtime.
 fn spawn(task: impl Future<Output = io::Result<()>> + Send + 'static) {
     TaskTracker::new().spawn(task);
 }
 
-/// Connects and reads the pod's greeting: its address.
-pub(crate) async fn greeted(to: SocketAddrV4) -> io::Result<(TcpStream, SocketAddrV4)> {
-    greeting(TcpStream::connect(to).await?).await
+/// Connects and reads the pod's greeting, which is its address.
+pub(crate) async fn connect_and_greet(to: SocketAddrV4) -> io::Result<(TcpStream, SocketAddrV4)> {
+    read_greeting(TcpStream::connect(to).await?).await
 }
 
-/// The same for a client with this address.
-pub(crate) async fn greeted_from(client: [u8; 4], to: SocketAddrV4) -> io::Result<(TcpStream, SocketAddrV4)> {
+/// Like [`connect_and_greet`], from the given client address.
+pub(crate) async fn connect_from(client: [u8; 4], to: SocketAddrV4) -> io::Result<(TcpStream, SocketAddrV4)> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((client, 0).into())?;
-    greeting(socket.connect(to.into()).await?).await
+    read_greeting(socket.connect(to.into()).await?).await
 }
 
-/// The same for a client of a pod of another node, whose connection is captured.
-pub(crate) async fn greeted_through(
-    captures: SocketAddrV4,
+/// Like [`connect_and_greet`], for a redirected connection to a remote pod.
+pub(crate) async fn connect_redirected(
+    redirect: SocketAddrV4,
     pod: SocketAddrV4,
 ) -> io::Result<(TcpStream, SocketAddrV4)> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(([127, 0, 0, 1], 0).into())?;
-    ASKED.lock().unwrap().insert(socket.local_addr()?, pod);
-    greeting(socket.connect(captures.into()).await?).await
+    ORIGINAL_DESTINATIONS.lock().unwrap().insert(socket.local_addr()?, pod);
+    read_greeting(socket.connect(redirect.into()).await?).await
 }
 
-async fn greeting(mut stream: TcpStream) -> io::Result<(TcpStream, SocketAddrV4)> {
+async fn read_greeting(mut stream: TcpStream) -> io::Result<(TcpStream, SocketAddrV4)> {
     let mut line = Vec::new();
     loop {
-        match soon(stream.read_u8()).await? {
+        match with_timeout(stream.read_u8()).await? {
             b'\n' => break,
             byte => line.push(byte),
         }
@@ -366,14 +378,14 @@ async fn greeting(mut stream: TcpStream) -> io::Result<(TcpStream, SocketAddrV4)
     Ok((stream, String::from_utf8(line).unwrap().parse().unwrap()))
 }
 
-/// Says something, ends, and returns what came back until the other side ended.
-pub(crate) async fn say(stream: &mut TcpStream, what: &[u8]) -> io::Result<Vec<u8>> {
-    let mut heard = Vec::new();
+/// Writes the data, half-closes the connection, and returns everything received until EOF.
+pub(crate) async fn send_and_receive(stream: &mut TcpStream, what: &[u8]) -> io::Result<Vec<u8>> {
+    let mut received = Vec::new();
     let (mut read, mut write) = stream.split();
-    let saying = async {
+    let sending = async {
         write.write_all(what).await?;
         write.shutdown().await
     };
-    soon(async { tokio::try_join!(saying, read.read_to_end(&mut heard)) }).await?;
-    Ok(heard)
+    with_timeout(async { tokio::try_join!(sending, read.read_to_end(&mut received)) }).await?;
+    Ok(received)
 }

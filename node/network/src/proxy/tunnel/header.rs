@@ -1,6 +1,8 @@
-//! What a stream between two nodes begins with: whose connection it is and where it goes, and one byte that answers.
+//! Tunnel handshake: a header with the connection's source and destination, followed by a one-byte
+//! status in response.
 //!
-//! Invariant: a header is read within its cap; variants are only ever added at the end, statuses never reused.
+//! Invariant: a header is read within its size limit. Variants are only appended, and status codes
+//! are never reused.
 
 use std::{
     fmt, io,
@@ -15,20 +17,20 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 /// The first frame on a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Header {
-    /// A TCP connection: the bytes that follow are its own.
+    /// A TCP connection. Its raw bytes follow.
     Connection(Flow),
-    /// A UDP session: datagrams follow, each behind two bytes of length (big endian).
+    /// A UDP session. Datagrams follow, each prefixed with a two-byte big-endian length.
     Session(Flow),
-    /// A TCP connection to a pod by its own address: its flow names no service, and the port is the pod's.
+    /// A TCP connection to a pod IP. The flow names no service, and its port is the pod's.
     Direct(Flow),
 }
 
-/// Who goes where.
+/// Source and destination of a tunnelled connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Flow {
-    /// Names it in the logs of both nodes.
+    /// Correlates the connection in the logs of both nodes.
     pub(crate) id: u64,
-    /// Who connected, as the node that took the connection saw it.
+    /// The client's address, as seen by the node that accepted the connection.
     pub(crate) source: SocketAddr,
     /// The service's namespace.
     pub(crate) namespace: String,
@@ -36,51 +38,51 @@ pub(crate) struct Flow {
     pub(crate) service: String,
     /// The service's port.
     pub(crate) port: u16,
-    /// Where the pod listens.
+    /// The pod's address.
     pub(crate) endpoint: SocketAddrV4,
 }
 
-/// How the far node answers: one byte.
+/// The remote node's one-byte response to a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Status {
+pub enum TunnelStatus {
     /// The pod is connected.
     Connected,
-    /// The pod is not one of this node's, or no longer.
+    /// The pod does not run on this node, or no longer does.
     NotHere,
-    /// The pod does not accept.
+    /// The pod did not accept the connection.
     Refused,
-    /// The node that opened the stream has too many.
+    /// The calling node has too many open streams.
     TooMany,
-    /// What was asked for is not known here.
+    /// The header is not supported by this node.
     Unsupported,
 }
 
 /// A header could not be read or written.
 #[derive(Debug, Error)]
 pub enum HeaderError {
-    /// It is no header.
-    #[error("not a header")]
+    /// The frame is not a valid header.
+    #[error("malformed tunnel header")]
     Malformed(#[source] WireError),
-    /// The stream broke.
-    #[error("the stream broke")]
-    Broken(#[source] io::Error),
+    /// The stream failed.
+    #[error("stream I/O failed")]
+    Io(#[source] io::Error),
 }
 
 pub(crate) async fn write(to: &mut (impl AsyncWrite + Unpin), header: &Header) -> Result<(), HeaderError> {
     let frame = codec::frame(header, cap::CONTROL).map_err(HeaderError::Malformed)?;
-    to.write_all(&frame).await.map_err(HeaderError::Broken)?;
-    to.flush().await.map_err(HeaderError::Broken)
+    to.write_all(&frame).await.map_err(HeaderError::Io)?;
+    to.flush().await.map_err(HeaderError::Io)
 }
 
 pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Header, HeaderError> {
     let mut length = [0; codec::HEADER];
-    from.read_exact(&mut length).await.map_err(HeaderError::Broken)?;
+    from.read_exact(&mut length).await.map_err(HeaderError::Io)?;
     let mut body = vec![0; codec::length(length, cap::CONTROL).map_err(HeaderError::Malformed)?];
-    from.read_exact(&mut body).await.map_err(HeaderError::Broken)?;
+    from.read_exact(&mut body).await.map_err(HeaderError::Io)?;
     codec::decode(&body, cap::CONTROL).map_err(HeaderError::Malformed)
 }
 
-impl Status {
+impl TunnelStatus {
     pub(crate) const fn byte(self) -> u8 {
         match self {
             Self::Connected => 0,
@@ -91,7 +93,7 @@ impl Status {
         }
     }
 
-    /// A status this version does not know is none that lets us go on.
+    /// Decodes a status. An unknown value is treated as a failure.
     pub(crate) const fn from_byte(byte: u8) -> Self {
         match byte {
             0 => Self::Connected,
@@ -103,14 +105,14 @@ impl Status {
     }
 }
 
-impl fmt::Display for Status {
+impl fmt::Display for TunnelStatus {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Connected => "the pod is connected",
-            Self::NotHere => "the pod is not one of its own",
-            Self::Refused => "the pod does not accept",
-            Self::TooMany => "this node has too many streams open there",
-            Self::Unsupported => "it does not know this kind of stream",
+            Self::NotHere => "the pod does not run on that node",
+            Self::Refused => "the pod did not accept the connection",
+            Self::TooMany => "too many open streams to that node",
+            Self::Unsupported => "unsupported stream type",
         })
     }
 }
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_header_reads_back_as_it_was_written() {
+    async fn header_round_trips() {
         for header in [connection(), direct()] {
             let (mut near, mut far) = tokio::io::duplex(1024);
             write(&mut near, &header).await.unwrap();
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_has_the_bytes_it_always_had() {
+    fn header_encoding_is_stable() {
         let frame = codec::frame(&connection(), cap::CONTROL).unwrap();
         let expected = [
             &[0, 0, 0, 28, 1, 0, 7, 0, 10, 214, 1, 5, 251, 64, 156, 4][..],
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_header_beyond_its_cap_is_refused_by_its_length() {
+    async fn oversized_header_is_rejected() {
         let mut bytes: &[u8] = &u32::MAX.to_be_bytes();
         assert!(matches!(read(&mut bytes).await, Err(HeaderError::Malformed(WireError::TooLarge { .. }))));
     }

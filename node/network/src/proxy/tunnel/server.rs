@@ -1,90 +1,93 @@
-//! The far end of a carried connection: dials the pod of this node that another node asks for.
+//! Server side of a tunnel: connects a stream from another node to the requested local pod.
 //!
-//! Invariant: another node reaches pods of this node, and nothing else here.
+//! Invariant: a tunnel reaches only pods of this node, never any other local address.
 
 use std::{error::Error, io, net::SocketAddrV4, sync::Arc, time::Duration};
 
 use quorate_objects::endpoints::Protocol;
-use quorate_proto::limits::fair_share::Places;
+use quorate_proto::limits::fair_share::FairShareLimiter;
 use thiserror::Error;
 use tokio::{io::AsyncWriteExt as _, sync::watch, time::timeout};
 
 use crate::proxy::{
     config::Config,
-    copy::carry,
-    dial::{Far, dial_pod},
+    copy::copy_both_ways,
+    dial::{Backend, dial_pod},
     pod_table::PodAddresses,
-    service_table::Table,
+    service_table::ServiceTable,
     tunnel::{
         Receiver, Sender,
-        header::{self, Flow, Header, HeaderError, Status},
+        header::{self, Flow, Header, HeaderError, TunnelStatus},
     },
     udp::{Sink, Source, relay},
 };
 
-/// How much later than its caller this node may learn of one of its pods.
-const LAG: Duration = Duration::from_millis(250);
+/// Maximum time by which this node's view of its pods may lag behind the caller's.
+const MAX_STATE_LAG: Duration = Duration::from_millis(250);
 
-/// Why a stream of another node was not carried to its end.
+/// Failure to serve a tunnel stream from another node.
 #[derive(Debug, Error)]
-pub enum DeliverError {
-    /// What it begins with is no header.
-    #[error("a stream of node {caller} begins with no header")]
+pub enum TunnelServerError {
+    /// The stream does not start with a valid header.
+    #[error("invalid tunnel header from node {caller}")]
     Header {
         /// The node that opened the stream.
         caller: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: HeaderError,
     },
-    /// It did not begin in time.
-    #[error("a stream of node {0} did not begin within the dial limit")]
-    Deadline(String),
-    /// It was told no.
-    #[error("node {caller} was not connected to {endpoint}: {status}")]
+    /// The header did not arrive in time.
+    #[error("timed out waiting for the tunnel header from node {0}")]
+    HeaderTimeout(String),
+    /// The request was rejected.
+    #[error("failed to connect node {caller} to {endpoint}: {status}")]
     Refused {
         /// The node that opened the stream.
         caller: String,
-        /// The pod it asked for.
+        /// The requested pod.
         endpoint: SocketAddrV4,
-        /// What it was told.
-        status: Status,
-        /// Why the pod could not be dialled, if that was it.
+        /// The status sent to the caller.
+        status: TunnelStatus,
+        /// The dial error, if dialling the pod failed.
         #[source]
         source: Option<io::Error>,
     },
-    /// It broke.
-    #[error("a connection of node {caller} to {endpoint} broke")]
-    Broken {
+    /// The connection failed after the header was read.
+    #[error("tunnelled connection from node {caller} to {endpoint} failed")]
+    Connection {
         /// The node that opened the stream.
         caller: String,
         /// The pod.
         endpoint: SocketAddrV4,
-        /// How.
+        /// The underlying error.
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
 }
 
-/// Carries a stream that a node opened. The caller's name is the authenticated one, not one the stream claims; `places` are those of its clients.
-pub(crate) async fn deliver(
+/// Serves a stream that another node opened. `caller` is the authenticated node name, not one taken
+/// from the stream. `limiter` shares that node's streams among its clients.
+pub(crate) async fn serve_tunnel(
     config: &Config,
-    tables: &watch::Sender<Arc<Table>>,
+    tables: &watch::Sender<Arc<ServiceTable>>,
     pods: &watch::Sender<Arc<PodAddresses>>,
-    places: &Places,
+    limiter: &FairShareLimiter,
     caller: &str,
     mut send: Sender,
     mut receive: Receiver,
-) -> Result<(), DeliverError> {
+) -> Result<(), TunnelServerError> {
     let (limits, caller) = (&config.limits, || caller.to_owned());
-    let header =
-        timeout(limits.dial, header::read(&mut receive)).await.map_err(|_| DeliverError::Deadline(caller()))?;
+    let header = timeout(limits.dial, header::read(&mut receive))
+        .await
+        .map_err(|_| TunnelServerError::HeaderTimeout(caller()))?;
     let header = match header {
         Ok(header) => header,
         Err(source) => {
-            // A newer node may ask for what this one does not know. Whoever has hung up need not be told.
-            answer(&mut send, Status::Unsupported).await.and(send.shutdown().await).unwrap_or_default();
-            return Err(DeliverError::Header { caller: caller(), source });
+            // A newer node may send an unknown header. Write errors are ignored, because the caller
+            // may have disconnected.
+            write_status(&mut send, TunnelStatus::Unsupported).await.and(send.shutdown().await).unwrap_or_default();
+            return Err(TunnelServerError::Header { caller: caller(), source });
         }
     };
     let (protocol, is_direct, flow) = match header {
@@ -93,55 +96,57 @@ pub(crate) async fn deliver(
         Header::Direct(flow) => (Protocol::Tcp, true, flow),
     };
     let Flow { id, source, namespace, service, endpoint, .. } = flow;
-    let broken = |source: Box<dyn Error + Send + Sync>| DeliverError::Broken { caller: caller(), endpoint, source };
-    let place = places.take(source.ip());
-    let is_ours = async {
+    let broken =
+        |source: Box<dyn Error + Send + Sync>| TunnelServerError::Connection { caller: caller(), endpoint, source };
+    let permit = limiter.try_acquire(source.ip());
+    let is_local = async {
         if is_direct {
-            hears(pods, |pods| pods.has(&config.node, *endpoint.ip())).await
+            holds_within_lag(pods, |pods| pods.is_local_pod(&config.node, *endpoint.ip())).await
         } else {
-            hears(tables, |table| table.is_ours(protocol, endpoint)).await
+            holds_within_lag(tables, |table| table.is_local_endpoint(protocol, endpoint)).await
         }
     };
-    let dialled = if place.is_none() {
-        Err((Status::TooMany, None))
-    } else if !is_ours.await {
-        Err((Status::NotHere, None))
+    let dialled = if permit.is_none() {
+        Err((TunnelStatus::TooMany, None))
+    } else if !is_local.await {
+        Err((TunnelStatus::NotHere, None))
     } else {
         match timeout(limits.dial, dial_pod(protocol, endpoint)).await {
             Ok(Ok(far)) => Ok(far),
-            Ok(Err(error)) => Err((Status::Refused, Some(error))),
-            Err(_) => Err((Status::Refused, Some(io::ErrorKind::TimedOut.into()))),
+            Ok(Err(error)) => Err((TunnelStatus::Refused, Some(error))),
+            Err(_) => Err((TunnelStatus::Refused, Some(io::ErrorKind::TimedOut.into()))),
         }
     };
-    let status = dialled.as_ref().map_or_else(|(status, _)| *status, |_| Status::Connected);
-    answer(&mut send, status).await.map_err(|error| broken(error.into()))?;
-    tracing::trace!(flow = id, %source, %namespace, %service, %endpoint, %status, "a stream was answered");
+    let status = dialled.as_ref().map_or_else(|(status, _)| *status, |_| TunnelStatus::Connected);
+    write_status(&mut send, status).await.map_err(|error| broken(error.into()))?;
+    tracing::trace!(flow = id, %source, %namespace, %service, %endpoint, %status, "responded to tunnel request");
     match dialled {
-        Ok(Far::Tcp(mut pod)) => {
-            carry(&mut pod, (receive, send), limits.idle).await.map_err(|error| broken(error.into()))
+        Ok(Backend::Tcp(mut pod)) => {
+            copy_both_ways(&mut pod, (receive, send), limits.idle).await.map_err(|error| broken(error.into()))
         }
-        Ok(Far::Udp(pod)) => {
+        Ok(Backend::Udp(pod)) => {
             let pod = Arc::new(pod);
             let near = (Source::Socket(Arc::clone(&pod)), Sink::Socket(pod));
             let far = (Source::Stream(receive), Sink::Stream(send));
             relay(near, far, limits.session_idle).await.map_err(|error| broken(error.into()))
         }
-        Ok(Far::Stream(..)) => Ok(()),
+        Ok(Backend::Stream(..)) => Ok(()),
         Err((status, source)) => {
-            // Ended and not dropped, or the status could be lost with the reset.
+            // Finish the stream instead of dropping it, because a reset could discard the status.
             send.shutdown().await.map_err(|error| broken(error.into()))?;
-            Err(DeliverError::Refused { caller: caller(), endpoint, status, source })
+            Err(TunnelServerError::Refused { caller: caller(), endpoint, status, source })
         }
     }
 }
 
-async fn answer(send: &mut Sender, status: Status) -> io::Result<()> {
+async fn write_status(send: &mut Sender, status: TunnelStatus) -> io::Result<()> {
     send.write_u8(status.byte()).await?;
     send.flush().await
 }
 
-/// Whether it is so, or will be as soon as this node hears what its caller has heard.
-async fn hears<T>(news: &watch::Sender<Arc<T>>, mut is_so: impl FnMut(&T) -> bool) -> bool {
-    let mut news = news.subscribe();
-    timeout(LAG, news.wait_for(|newest| is_so(newest))).await.is_ok_and(|heard| heard.is_ok())
+/// Returns `true` if `predicate` holds now, or within the time that this node may need to catch up
+/// with the caller.
+async fn holds_within_lag<T>(updates: &watch::Sender<Arc<T>>, mut predicate: impl FnMut(&T) -> bool) -> bool {
+    let mut updates = updates.subscribe();
+    timeout(MAX_STATE_LAG, updates.wait_for(|newest| predicate(newest))).await.is_ok_and(|result| result.is_ok())
 }

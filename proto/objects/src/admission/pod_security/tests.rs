@@ -1,16 +1,16 @@
-//! What each level forbids, in Kubernetes' words.
+//! Tests that each pod security level reports the same violations as Kubernetes.
 
 use serde_json::json;
 
 use super::*;
-use crate::schema::{self, Label};
+use crate::schema::{self, SupportLevel};
 
-fn told(level: Level, spec: &Value) -> String {
-    Violations::of(level, spec).map_or_else(|| "nothing".to_owned(), |violations| violations.to_string())
+fn violations(level: SecurityLevel, spec: &Value) -> String {
+    Violations::check(level, spec).map_or_else(|| "nothing".to_owned(), |violations| violations.to_string())
 }
 
-/// A spec that keeps to every level, with a container more.
-fn careful(container: &Value) -> Value {
+/// Returns a spec that satisfies every level, with `container` added.
+fn hardened_spec(container: &Value) -> Value {
     let context = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
     json!({
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
@@ -20,12 +20,12 @@ fn careful(container: &Value) -> Value {
 }
 
 #[test]
-fn a_plain_pod_keeps_to_the_baseline_and_a_careful_one_to_everything() {
+fn plain_pod_is_baseline_and_hardened_pod_is_restricted() {
     let plain = json!({"containers": [{"name": "nginx", "image": "nginx"}]});
-    assert_eq!(told(Level::Baseline, &plain), "nothing");
-    // As kubernetes.io shows it for its own example.
+    assert_eq!(violations(SecurityLevel::Baseline, &plain), "nothing");
+    // Matches the example on kubernetes.io.
     assert_eq!(
-        told(Level::Restricted, &plain),
+        violations(SecurityLevel::Restricted, &plain),
         "PodSecurity \"restricted:latest\": allowPrivilegeEscalation != false (container \"nginx\" must set \
          securityContext.allowPrivilegeEscalation=false), unrestricted capabilities (container \"nginx\" must set \
          securityContext.capabilities.drop=[\"ALL\"]), runAsNonRoot != true (pod or container \"nginx\" must set \
@@ -36,11 +36,11 @@ fn a_plain_pod_keeps_to_the_baseline_and_a_careful_one_to_everything() {
         "allowPrivilegeEscalation": false, "runAsUser": 7,
         "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]},
     }});
-    assert_eq!(told(Level::Restricted, &careful(&own)), "nothing");
+    assert_eq!(violations(SecurityLevel::Restricted, &hardened_spec(&own)), "nothing");
 }
 
 #[test]
-fn whatever_leads_out_of_a_container_breaks_the_baseline() {
+fn baseline_forbids_container_escapes() {
     let spec = json!({
         "hostNetwork": true, "hostPID": true,
         "volumes": [{"name": "root", "hostPath": {"path": "/"}}, {"name": "tmp", "emptyDir": {}}],
@@ -52,20 +52,24 @@ fn whatever_leads_out_of_a_container_breaks_the_baseline() {
         ],
     });
     let breaches = [
-        "non-default capabilities (container \"a\" must not include \"NET_ADMIN\", \"SYS_TIME\" in securityContext.capabilities.add)",
+        "non-default capabilities (container \"a\" must not include \"NET_ADMIN\", \"SYS_TIME\" in \
+         securityContext.capabilities.add)",
         "host namespaces (hostNetwork=true, hostPID=true)",
         "hostPath volumes (volume \"root\")",
         "hostPort (container \"b\" uses hostPort 8080)",
         "probe or lifecycle host (container \"b\" uses probe or lifecycle host \"10.0.0.1\")",
         "privileged (containers \"first\", \"a\" must not set securityContext.privileged=true)",
     ];
-    assert_eq!(told(Level::Baseline, &spec), format!("PodSecurity \"baseline:latest\": {}", breaches.join(", ")));
-    assert_eq!(told(Level::Privileged, &spec), "nothing");
+    assert_eq!(
+        violations(SecurityLevel::Baseline, &spec),
+        format!("PodSecurity \"baseline:latest\": {}", breaches.join(", "))
+    );
+    assert_eq!(violations(SecurityLevel::Privileged, &spec), "nothing");
 }
 
 #[test]
-fn a_stricter_control_takes_the_place_of_the_one_it_holds() {
-    let mut spec = careful(&json!({"name": "b", "securityContext": {
+fn restricted_controls_replace_baseline_controls() {
+    let mut spec = hardened_spec(&json!({"name": "b", "securityContext": {
         "allowPrivilegeEscalation": false, "runAsNonRoot": false, "runAsUser": 0, "capabilities": {"add": ["NET_ADMIN"]},
     }}));
     spec["volumes"][0] = json!({"name": "root", "hostPath": {"path": "/"}});
@@ -76,33 +80,37 @@ fn a_stricter_control_takes_the_place_of_the_one_it_holds() {
         "runAsNonRoot != true (container \"b\" must not set securityContext.runAsNonRoot=false)",
         "runAsUser=0 (container \"b\" must not set runAsUser=0)",
     ];
-    assert_eq!(told(Level::Restricted, &spec), format!("PodSecurity \"restricted:latest\": {}", breaches.join(", ")));
+    assert_eq!(
+        violations(SecurityLevel::Restricted, &spec),
+        format!("PodSecurity \"restricted:latest\": {}", breaches.join(", "))
+    );
     spec["securityContext"] =
         json!({"runAsUser": 0, "runAsNonRoot": false, "seccompProfile": {"type": "RuntimeDefault"}});
-    let told = told(Level::Restricted, &spec);
-    assert!(told.contains("(pod and container \"b\" must not set securityContext.runAsNonRoot=false)"), "{told}");
-    assert!(told.ends_with("runAsUser=0 (pod and container \"b\" must not set runAsUser=0)"), "{told}");
+    let message = violations(SecurityLevel::Restricted, &spec);
+    assert!(message.contains("(pod and container \"b\" must not set securityContext.runAsNonRoot=false)"), "{message}");
+    assert!(message.ends_with("runAsUser=0 (pod and container \"b\" must not set runAsUser=0)"), "{message}");
 }
 
 #[test]
-fn a_profile_of_the_node_confines_as_well_as_the_runtimes_and_none_breaks_the_baseline() {
+fn localhost_profiles_pass_and_unconfined_fails_baseline() {
     let spec = |kind: &str| {
-        let mut spec = careful(&json!({"name": "b", "securityContext": {
+        let mut spec = hardened_spec(&json!({"name": "b", "securityContext": {
             "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
             "seccompProfile": {"type": kind}, "appArmorProfile": {"type": kind},
         }}));
         spec["securityContext"]["seccompProfile"]["type"] = json!(kind);
         spec
     };
-    let breaches = "forbidden AppArmor profile (container \"b\" must not set AppArmor profile type to \"Unconfined\"), \
-                    seccompProfile (pod and container \"b\" must not set securityContext.seccompProfile.type to \"Unconfined\")";
-    for (level, name) in [(Level::Baseline, "baseline"), (Level::Restricted, "restricted")] {
+    let breaches = "forbidden AppArmor profile (container \"b\" must not set AppArmor profile type to \
+        \"Unconfined\"), seccompProfile (pod and container \"b\" must not set securityContext.seccompProfile.type \
+        to \"Unconfined\")";
+    for (level, name) in [(SecurityLevel::Baseline, "baseline"), (SecurityLevel::Restricted, "restricted")] {
         for kind in ["RuntimeDefault", "Localhost"] {
-            assert_eq!(told(level, &spec(kind)), "nothing", "{name}: {kind}");
+            assert_eq!(violations(level, &spec(kind)), "nothing", "{name}: {kind}");
         }
-        assert_eq!(told(level, &spec("Unconfined")), format!("PodSecurity \"{name}:latest\": {breaches}"));
+        assert_eq!(violations(level, &spec("Unconfined")), format!("PodSecurity \"{name}:latest\": {breaches}"));
     }
-    assert_eq!(told(Level::Privileged, &spec("Unconfined")), "nothing");
+    assert_eq!(violations(SecurityLevel::Privileged, &spec("Unconfined")), "nothing");
 }
 
 fn namespace(labels: &Value) -> Object {
@@ -111,20 +119,33 @@ fn namespace(labels: &Value) -> Object {
 }
 
 #[test]
-fn a_namespace_allows_everything_until_it_says_otherwise_and_a_level_that_is_none_allows_least() {
+fn level_defaults_to_privileged_and_invalid_to_restricted() {
     let levels = |labels: Value| {
         let namespace = namespace(&labels);
-        [Level::enforced(&namespace), Level::warned_about(&namespace)]
+        [SecurityLevel::enforced(&namespace), SecurityLevel::for_warnings(&namespace)]
     };
-    assert_eq!(levels(json!({})), [Level::Privileged; 2]);
-    assert_eq!(levels(json!({ENFORCE: "baseline"})), [Level::Baseline; 2], "what is enforced is warned about");
-    assert_eq!(levels(json!({ENFORCE: "baseline", WARN: "restricted"})), [Level::Baseline, Level::Restricted]);
-    assert_eq!(levels(json!({ENFORCE: "baseline", WARN: "privileged"})), [Level::Baseline, Level::Privileged]);
-    assert_eq!(levels(json!({ENFORCE: "strict", WARN: "strict"})), [Level::Restricted, Level::Privileged]);
+    assert_eq!(levels(json!({})), [SecurityLevel::Privileged; 2]);
+    assert_eq!(
+        levels(json!({ENFORCE: "baseline"})),
+        [SecurityLevel::Baseline; 2],
+        "the warning level defaults to the enforced level"
+    );
+    assert_eq!(
+        levels(json!({ENFORCE: "baseline", WARN: "restricted"})),
+        [SecurityLevel::Baseline, SecurityLevel::Restricted]
+    );
+    assert_eq!(
+        levels(json!({ENFORCE: "baseline", WARN: "privileged"})),
+        [SecurityLevel::Baseline, SecurityLevel::Privileged]
+    );
+    assert_eq!(
+        levels(json!({ENFORCE: "strict", WARN: "strict"})),
+        [SecurityLevel::Restricted, SecurityLevel::Privileged]
+    );
 }
 
 #[test]
-fn whoever_writes_what_makes_pods_is_warned_that_they_would_not_be_let_in() {
+fn violating_pods_and_workloads_produce_warning() {
     let template = json!({"template": {"spec": {"hostPID": true, "containers": []}}});
     let namespace = namespace(&json!({ENFORCE: "baseline"}));
     for (kind, spec) in [
@@ -133,37 +154,37 @@ fn whoever_writes_what_makes_pods_is_warned_that_they_would_not_be_let_in() {
         ("CronJob", json!({"jobTemplate": {"spec": template}})),
     ] {
         let object = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "web"}, "spec": spec});
-        let told = warning(&namespace, &Object::from_value(object).unwrap());
+        let message = warning(&namespace, &Object::from_value(object).unwrap());
         let expected = "would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)";
-        assert_eq!(told.as_deref(), Some(expected), "{kind}");
+        assert_eq!(message.as_deref(), Some(expected), "{kind}");
     }
 }
 
 #[test]
-fn whoever_makes_a_namespace_stricter_is_told_which_pods_would_not_be_let_in_any_more() {
+fn stricter_level_warns_about_existing_pods() {
     let pod = |name: &str, spec: Value| {
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
         Object::from_value(pod).unwrap()
     };
     let with = |field: &str| json!({(field): true});
     let pods = [pod("a", with("hostPID")), pod("b", with("hostPID")), pod("c", with("hostIPC")), pod("d", json!({}))];
-    let told = |before: &str, after: &str| {
+    let message = |before: &str, after: &str| {
         let [before, after] = [before, after].map(|level| namespace(&json!({ENFORCE: level})));
-        tightened(&before, &after, pods.iter())
+        existing_pod_warnings(&before, &after, pods.iter())
     };
     assert_eq!(
-        told("privileged", "baseline"),
+        message("privileged", "baseline"),
         [
             "existing pods in namespace \"shop\" violate the new PodSecurity enforce level \"baseline:latest\"",
             "a (and 2 other pods): host namespaces",
         ]
     );
-    assert_eq!(told("restricted", "baseline"), [""; 0]);
+    assert_eq!(message("restricted", "baseline"), [""; 0]);
 }
 
-/// Whoever has Quorate honour one of these writes a control for it.
+/// Supporting one of these fields requires adding a control for it.
 #[test]
-fn what_has_no_control_is_refused_to_every_pod() {
+fn fields_without_control_are_rejected_by_schema() {
     let fields = schema::fields(&PODS);
     let field = |path: &str| fields.iter().find(|field| field.path == path).unwrap_or_else(|| panic!("no {path}"));
     let profiles = &["RuntimeDefault", "Localhost", "Unconfined"][..];
@@ -181,11 +202,11 @@ fn what_has_no_control_is_refused_to_every_pod() {
         ("spec.containers[].securityContext.seccompProfile.type", profiles),
         ("spec.containers[].securityContext.windowsOptions", &[]),
     ] {
-        assert_eq!((field(path).label, field(path).unless), (Label::Refused, unless), "{path}");
+        assert_eq!((field(path).label, field(path).unless), (SupportLevel::Refused, unless), "{path}");
     }
     let sysctls = field("spec.securityContext.sysctls[].name");
-    assert_eq!((sysctls.label, sysctls.unless.len()), (Label::Refused, 12), "those that are safe");
-    let sources = fields.iter().filter(|field| field.label == Label::Honoured).filter_map(|field| {
+    assert_eq!((sysctls.label, sysctls.unless.len()), (SupportLevel::Refused, 12), "only safe sysctls are allowed");
+    let sources = fields.iter().filter(|field| field.label == SupportLevel::Honoured).filter_map(|field| {
         let source = field.path.strip_prefix("spec.volumes[].")?;
         (!source.contains('.') && source != "name").then_some(source)
     });

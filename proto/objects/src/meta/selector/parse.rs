@@ -1,10 +1,10 @@
-//! Reads selectors from text, one character after the other.
+//! Parser for label and field selectors.
 //!
-//! Invariant: every error says where it is and what may stand there.
+//! Invariant: every syntax error includes its position and the expected tokens.
 
 use super::{FieldRequirement, MAX_LENGTH, Requirement, SelectorError};
 
-/// Reads requirements on labels.
+/// Parses label requirements.
 pub(super) fn labels(text: &str) -> Result<Vec<Requirement>, SelectorError> {
     let mut reader = Reader::new(text)?;
     let mut requirements = Vec::new();
@@ -17,7 +17,7 @@ pub(super) fn labels(text: &str) -> Result<Vec<Requirement>, SelectorError> {
         if reader.at_end() {
             return Ok(requirements);
         }
-        reader.take(",", "`,` or the end")?;
+        reader.require(",", "`,` or the end")?;
     }
 }
 
@@ -44,10 +44,10 @@ fn label(reader: &mut Reader<'_>) -> Result<Requirement, SelectorError> {
             return Err(reader.expected("`=`, `==`, `!=`, `>`, `<`, `in`, `notin`, `,` or the end"));
         }
     };
-    reader.take("(", "`(`")?;
+    reader.require("(", "`(`")?;
     let mut values = vec![reader.optional_word().to_owned()];
     while !reader.skip(")") {
-        reader.take(",", "`,` or `)`")?;
+        reader.require(",", "`,` or `)`")?;
         values.push(reader.optional_word().to_owned());
     }
     values.sort();
@@ -55,7 +55,7 @@ fn label(reader: &mut Reader<'_>) -> Result<Requirement, SelectorError> {
     Requirement::new(label, operator, &values)
 }
 
-/// Reads requirements on fields.
+/// Parses field requirements.
 pub(super) fn fields(text: &str) -> Result<Vec<FieldRequirement>, SelectorError> {
     let mut reader = Reader::new(text)?;
     let mut requirements = Vec::new();
@@ -71,7 +71,7 @@ pub(super) fn fields(text: &str) -> Result<Vec<FieldRequirement>, SelectorError>
         requirements.push(FieldRequirement { path, equal, value: reader.escaped()? });
         // A comma at the end is allowed, as in Kubernetes.
         if !reader.at_end() {
-            reader.take(",", "`,` or the end")?;
+            reader.require(",", "`,` or the end")?;
         }
     }
     Ok(requirements)
@@ -79,7 +79,7 @@ pub(super) fn fields(text: &str) -> Result<Vec<FieldRequirement>, SelectorError>
 
 struct Reader<'a> {
     text: &'a str,
-    /// In bytes, always at a character.
+    /// The byte offset, always on a character boundary.
     position: usize,
 }
 
@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
         self.position = self.text.len() - self.rest().trim_start().len();
     }
 
-    /// Takes a sign and the spaces behind it, if it stands here.
+    /// Consumes `sign` and the following whitespace, if it is next.
     fn skip(&mut self, sign: &str) -> bool {
         let found = self.rest().starts_with(sign);
         if found {
@@ -110,11 +110,12 @@ impl<'a> Reader<'a> {
         found
     }
 
-    fn take(&mut self, sign: &str, expected: &'static str) -> Result<(), SelectorError> {
+    fn require(&mut self, sign: &str, expected: &'static str) -> Result<(), SelectorError> {
         if self.skip(sign) { Ok(()) } else { Err(self.expected(expected)) }
     }
 
-    /// Takes what stands before the next space or sign, and the spaces behind it; it may be empty.
+    /// Consumes a possibly empty word up to the next whitespace or operator, and the following
+    /// whitespace.
     fn optional_word(&mut self) -> &'a str {
         let rest = self.rest();
         let end = rest.find(|letter: char| letter.is_whitespace() || "=!(),<>".contains(letter)).unwrap_or(rest.len());
@@ -130,7 +131,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes a field's value up to the next comma.
+    /// Consumes a field value up to the next unescaped comma.
     fn escaped(&mut self) -> Result<String, SelectorError> {
         let mut value = String::new();
         while let Some(letter) = self.rest().chars().next() {
@@ -141,7 +142,7 @@ impl<'a> Reader<'a> {
                     self.position += 1;
                     match self.rest().chars().next() {
                         Some(taken @ (',' | '=' | '\\')) => value.push(taken),
-                        _ => return Err(self.expected("`,`, `=` or `\\` behind `\\`")),
+                        _ => return Err(self.expected("`,`, `=` or `\\` after `\\`")),
                     }
                     self.position += 1;
                 }

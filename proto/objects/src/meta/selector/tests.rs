@@ -1,4 +1,4 @@
-//! Selectors as users write them, and what they select.
+//! Tests for selector parsing and matching.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -16,7 +16,7 @@ fn selects(text: &str, labels: &Value) -> bool {
 }
 
 #[test]
-fn labels_are_selected_as_in_kubernetes() {
+fn label_selectors_match_as_in_kubernetes() {
     let web = || json!({"app": "web", "tier": "a", "example.com/size": "12", "empty": ""});
     for text in [
         "",
@@ -54,7 +54,7 @@ fn labels_are_selected_as_in_kubernetes() {
 }
 
 #[test]
-fn a_selector_that_is_none_is_refused_at_the_place_of_the_mistake() {
+fn invalid_selector_reports_position() {
     for (text, message) in [
         ("app=web,", "at character 9 of `app=web,`: expected a label name or `!`, found the end"),
         ("app=web tier=a", "at character 9 of `app=web tier=a`: expected `,` or the end, found `t`"),
@@ -66,7 +66,7 @@ fn a_selector_that_is_none_is_refused_at_the_place_of_the_mistake() {
         ("tier in (a", "at character 11 of `tier in (a`: expected `,` or `)`, found the end"),
         ("=web", "at character 1 of `=web`: expected a label name or `!`, found `=`"),
         ("!", "at character 2 of `!`: expected a label name, found the end"),
-        ("app>many", "`many` cannot be compared with the label `app`: it is no whole number"),
+        ("app>many", "invalid value `many` for label `app`: comparisons require an integer"),
     ] {
         assert_eq!(Selector::parse(text).unwrap_err().to_string(), message);
     }
@@ -77,8 +77,8 @@ fn a_selector_that_is_none_is_refused_at_the_place_of_the_mistake() {
 }
 
 #[test]
-fn a_label_selector_joins_labels_and_expressions() {
-    let selector = |value: Value| Selector::of_label_selector(&serde_json::from_value(value).unwrap());
+fn label_selector_combines_labels_and_expressions() {
+    let selector = |value: Value| Selector::from_label_selector(&serde_json::from_value(value).unwrap());
     let both = selector(json!({
         "matchLabels": {"app": "web"},
         "matchExpressions": [
@@ -98,11 +98,11 @@ fn a_label_selector_joins_labels_and_expressions() {
     };
     assert_eq!(expression("In", json!([])), "In on the label `a` takes at least one value");
     assert_eq!(expression("Exists", json!(["x"])), "Exists on the label `a` takes no values");
-    assert_eq!(expression("Gt", json!(["1"])), "`Gt` is no operator: use In, NotIn, Exists or DoesNotExist");
+    assert_eq!(expression("Gt", json!(["1"])), "invalid operator `Gt`: use In, NotIn, Exists or DoesNotExist");
 }
 
 #[test]
-fn fields_are_selected_as_in_kubernetes() {
+fn field_selectors_match_as_in_kubernetes() {
     let selects = |text: &str| FieldSelector::parse(text).unwrap().selects(&object(&json!({})));
     for text in
         ["", "metadata.name=web-1", "metadata.name==web-1,spec.nodeName!=n2", "status.phase=", "spec.hostNetwork=true,"]
@@ -113,7 +113,7 @@ fn fields_are_selected_as_in_kubernetes() {
         assert!(!selects(text), "{text}");
     }
     for text in ["spec.unschedulable=false", "status.successful=0"] {
-        assert!(selects(text), "{text}, though nobody wrote it down");
+        assert!(selects(text), "{text} must match an absent field");
     }
     let done = Object::from_value(json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "once"}, "status": {"succeeded": 1},
@@ -128,7 +128,7 @@ fn fields_are_selected_as_in_kubernetes() {
     );
     for (text, message) in [
         ("metadata.name", "at character 14 of `metadata.name`: expected `=`, `==` or `!=`, found the end"),
-        (r"a=\x", r"at character 4 of `a=\x`: expected `,`, `=` or `\` behind `\`, found `x`"),
+        (r"a=\x", r"at character 4 of `a=\x`: expected `,`, `=` or `\` after `\`, found `x`"),
         ("a=b=c", r"at character 4 of `a=b=c`: expected a value; write `\=` for `=`, found `=`"),
         (",a=b", "at character 1 of `,a=b`: expected a field such as `metadata.name`, found `,`"),
     ] {
@@ -138,13 +138,13 @@ fn fields_are_selected_as_in_kubernetes() {
 
 proptest! {
     #[test]
-    fn a_selector_reads_as_it_is_written(text in "(!?[a-z]{1,3}|[a-z]{1,3}(=|!=)[a-z]{0,3}|[a-z]{1,3} (in|notin) \\([a-z]{0,2}(,[a-z]{0,2}){0,3}\\))(,[a-z]{1,2}[<>][0-9]{1,3}){0,2}") {
+    fn selector_round_trips_through_text(text in "(!?[a-z]{1,3}|[a-z]{1,3}(=|!=)[a-z]{0,3}|[a-z]{1,3} (in|notin) \\([a-z]{0,2}(,[a-z]{0,2}){0,3}\\))(,[a-z]{1,2}[<>][0-9]{1,3}){0,2}") {
         let selector = Selector::parse(&text).unwrap();
         prop_assert_eq!(Selector::parse(&selector.to_string()).unwrap(), selector);
     }
 
     #[test]
-    fn no_text_makes_the_parsers_fail_otherwise_than_with_an_error(text in "[a-z=!,()<> \\\\.äß]{0,40}") {
+    fn parsers_never_panic(text in "[a-z=!,()<> \\\\.äß]{0,40}") {
         let _ = (Selector::parse(&text), FieldSelector::parse(&text));
     }
 }

@@ -1,9 +1,9 @@
 use super::*;
 use crate::kinds::{CONFIGMAPS, DEPLOYMENTS, PODS, SERVICES};
 
-/// Applies without force; what others write afterwards is up to the test.
+/// Applies `manifest` without force and expects no conflict.
 fn apply(kind: &Kind, live: Option<&Value>, manager: &str, manifest: &Value) -> Value {
-    server_side(kind, manifest, live, manager, false).unwrap()
+    server_side_apply(kind, manifest, live, manager, false).unwrap()
 }
 
 fn owned(object: &Value, manager: &str) -> Value {
@@ -20,7 +20,7 @@ fn pod(spec: &Value) -> Value {
 }
 
 #[test]
-fn fields_are_written_as_kubernetes_writes_them() {
+fn managed_fields_match_kubernetes_format() {
     let manifest = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "web", "namespace": "shop", "labels": {"app": "web"}},
@@ -59,7 +59,7 @@ fn fields_are_written_as_kubernetes_writes_them() {
 }
 
 #[test]
-fn two_managers_share_an_object_and_each_takes_back_only_its_own() {
+fn manager_removes_only_its_own_fields() {
     let one = apply(&CONFIGMAPS, None, "one", &config(&json!({"a": "1", "both": "x"})));
     let mut live = apply(&CONFIGMAPS, Some(&one), "two", &config(&json!({"b": "2", "both": "x"})));
     live["data"]["edited"] = json!("by hand");
@@ -69,22 +69,25 @@ fn two_managers_share_an_object_and_each_takes_back_only_its_own() {
 }
 
 #[test]
-fn another_value_for_what_another_applied_is_a_conflict_until_it_is_forced() {
+fn changing_foreign_field_conflicts_unless_forced() {
     let image = |image| pod(&json!({"containers": [{"name": "a", "image": image}]}));
     let live = apply(&PODS, None, "helm", &image("a:1"));
-    let contested = server_side(&PODS, &image("a:2"), Some(&live), "flux", false).unwrap_err();
+    let conflicts = server_side_apply(&PODS, &image("a:2"), Some(&live), "flux", false).unwrap_err();
     let path = r#".spec.containers[name="a"].image"#.to_owned();
-    assert_eq!(contested, [Contested { manager: "helm".to_owned(), api_version: "v1".to_owned(), path }]);
+    assert_eq!(conflicts, [ApplyConflict { manager: "helm".to_owned(), api_version: "v1".to_owned(), path }]);
 
-    let forced = server_side(&PODS, &image("a:2"), Some(&live), "flux", true).unwrap();
+    let forced = server_side_apply(&PODS, &image("a:2"), Some(&live), "flux", true).unwrap();
     assert_eq!(forced["spec"]["containers"][0]["image"], "a:2");
     let left = json!({"f:spec": {"f:containers": {r#"k:{"name":"a"}"#: {".": {}, "f:name": {}}}}});
     assert_eq!(owned(&forced, "helm"), left);
-    assert!(server_side(&PODS, &image("a:1"), Some(&forced), "helm", false).is_err(), "it is flux's now");
+    assert!(
+        server_side_apply(&PODS, &image("a:1"), Some(&forced), "helm", false).is_err(),
+        "flux must own the field now"
+    );
 }
 
 #[test]
-fn applying_again_changes_nothing_and_keeps_the_time() {
+fn reapply_is_idempotent_and_preserves_time() {
     let spec = json!({"containers": [{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:1"}], "nodeSelector": {"x": "1"}});
     let mut live = apply(&PODS, None, "one", &pod(&spec));
     live["metadata"]["managedFields"][0]["time"] = json!("2027-01-15T08:00:00Z");
@@ -95,7 +98,7 @@ fn applying_again_changes_nothing_and_keeps_the_time() {
 }
 
 #[test]
-fn items_are_found_by_their_keys_and_stay_where_others_have_put_them() {
+fn keyed_items_merge_without_reordering_others() {
     let ports =
         |ports| json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "dns"}, "spec": {"ports": ports}});
     let (udp, tcp) = (json!({"port": 53, "protocol": "UDP"}), json!({"port": 53, "name": "tcp"}));
@@ -117,7 +120,7 @@ fn items_are_found_by_their_keys_and_stay_where_others_have_put_them() {
 }
 
 #[test]
-fn sets_are_united_and_lists_and_selectors_without_keys_are_one_value() {
+fn sets_are_unioned_and_selectors_are_atomic() {
     let finalizers = |names: &[&str]| json!({"metadata": {"name": "a", "finalizers": names}});
     let live = apply(&PODS, None, "one", &finalizers(&["a/1", "a/2"]));
     let live = apply(&PODS, Some(&live), "two", &finalizers(&["b/1"]));
@@ -131,7 +134,7 @@ fn sets_are_united_and_lists_and_selectors_without_keys_are_one_value() {
 }
 
 #[test]
-fn a_probe_goes_with_its_defaults_and_a_map_keeps_what_others_set() {
+fn probe_is_pruned_whole_and_map_keeps_foreign_keys() {
     let probe = json!({"httpGet": {"port": 80}});
     let with =
         pod(&json!({"containers": [{"name": "a", "livenessProbe": probe, "resources": {"limits": {"cpu": "1"}}}]}));
@@ -143,7 +146,7 @@ fn a_probe_goes_with_its_defaults_and_a_map_keeps_what_others_set() {
 }
 
 #[test]
-fn kubectl_notes_what_was_applied_under_another_name() {
+fn kubectl_last_applied_manager_does_not_conflict() {
     const LAST: &str = "kubectl.kubernetes.io/last-applied-configuration";
     let mut live = config(&json!({"a": "1"}));
     live["metadata"]["annotations"] = json!({LAST: "{}"});
@@ -156,7 +159,7 @@ fn kubectl_notes_what_was_applied_under_another_name() {
 }
 
 #[test]
-fn a_secrets_texts_are_owned_where_they_are_kept() {
+fn secret_string_data_is_owned_as_data() {
     let secret = |texts| json!({"metadata": {"name": "s"}, "stringData": texts});
     let live = apply(&SECRETS, None, "one", &secret(json!({"a": "b", "c": "d"})));
     assert_eq!(live["data"], json!({"a": "Yg==", "c": "ZA=="}));

@@ -1,77 +1,83 @@
-//! Which version of its API an engine is spoken with in.
+//! Docker API version negotiation.
 //!
-//! The version settles what questions and answers look like, however new the engine is. So all engines that understand [`BEST`] are spoken with in
-//! that, and any other in the nearest one that it understands.
+//! The API version fixes the request and response formats, however new the engine is. The agent
+//! uses [`PREFERRED_MINOR`] whenever the engine supports it, and otherwise the nearest supported
+//! version.
 //!
-//! Invariant: no version is spoken that the engine or the client library does not understand.
+//! Invariant: both the engine and the client library support the negotiated version.
 
 use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker as Client, models::SystemVersion};
 
 use super::connection;
 use crate::runtime::{
     RuntimeError,
-    docker::{Docker, LOOK_UP, absent, engine, timeout},
+    docker::{Docker, QUERY_TIMEOUT, engine_description, timeout, unavailable},
 };
 
-/// That of Engine 20.10; the major one has always been 1.
-const OLDEST: usize = 41;
-/// That of Engine 25. Some engines since then understand none that is older.
-const BEST: usize = 44;
-/// The last one that the client library understands.
-const NEWEST: usize = API_DEFAULT_VERSION.minor_version;
+/// The minor version of Engine 20.10. The major version has always been 1.
+const MIN_MINOR: usize = 41;
+/// The minor version of Engine 25. Some later engines support nothing older.
+const PREFERRED_MINOR: usize = 44;
+/// The newest minor version that the client library supports.
+const MAX_MINOR: usize = API_DEFAULT_VERSION.minor_version;
 
 impl Docker {
-    /// Asks the engine what it understands, and returns a client that speaks so.
+    /// Queries the engine's supported versions and returns a client for the negotiated one.
     pub(crate) async fn negotiate(&self) -> Result<Client, RuntimeError> {
-        let (what, socket) = ("asking the Docker Engine for its version", &self.config.socket);
+        let (what, socket) = ("querying the Docker Engine version", &self.config.socket);
         let client = |version: Option<&ClientVersion>| {
-            connection::client(socket, version).map_err(|error| self.error(&error, "connecting"))
+            connection::client(socket, version).map_err(|error| self.map_error(&error, "connecting"))
         };
-        let asked = client(None)?;
-        let told = tokio::time::timeout(LOOK_UP, asked.version()).await.map_err(|_| timeout(what, LOOK_UP))?;
-        let told = told.map_err(|error| match self.error(&error, what) {
-            // No container or image is missing, whatever was wanted of the engine.
-            RuntimeError::NotFound(because) | RuntimeError::Refused(because) => absent(because, socket),
+        let unversioned = client(None)?;
+        let reported = tokio::time::timeout(QUERY_TIMEOUT, unversioned.version())
+            .await
+            .map_err(|_| timeout(what, QUERY_TIMEOUT))?;
+        let reported = reported.map_err(|error| match self.map_error(&error, what) {
+            // The caller must not mistake this for a missing container or image.
+            RuntimeError::NotFound(because) | RuntimeError::Rejected(because) => unavailable(because, socket),
             error => error,
         })?;
-        let version = common(&told).map_err(|(because, hint)| {
+        let version = choose_version(&reported).map_err(|(because, hint)| {
             let hint = hint.to_owned();
-            RuntimeError::Absent { runtime: engine(socket), because, hint }
+            RuntimeError::Unavailable { runtime: engine_description(socket), because, hint }
         })?;
         client(Some(&version))
     }
 }
 
-/// The version to speak with an engine; or why there is none, and what to do about it.
-fn common(told: &SystemVersion) -> Result<ClientVersion, (String, &'static str)> {
+/// Returns the version to use, or an error message and a hint.
+fn choose_version(reported: &SystemVersion) -> Result<ClientVersion, (String, &'static str)> {
     let minor = |version: Option<&str>| version?.strip_prefix("1.")?.parse::<usize>().ok();
-    let Some(newest) = minor(told.api_version.as_deref()) else {
-        let because = "it does not say which versions of its API it understands".to_owned();
-        return Err((because, "`--docker` names the socket of the engine"));
+    let Some(newest) = minor(reported.api_version.as_deref()) else {
+        let because = "the server did not report a supported API version".to_owned();
+        return Err((because, "pass the engine's socket with `--docker`"));
     };
-    let oldest = minor(told.min_api_version.as_deref()).unwrap_or(OLDEST);
-    let (low, high) = (oldest.max(OLDEST), newest.min(NEWEST));
+    let oldest = minor(reported.min_api_version.as_deref()).unwrap_or(MIN_MINOR);
+    let (low, high) = (oldest.max(MIN_MINOR), newest.min(MAX_MINOR));
     if low > high {
         let because = format!(
-            "it understands the versions 1.{oldest} to 1.{newest} of its API, and this Quorate 1.{OLDEST} to 1.{NEWEST}"
+            "the engine supports API versions 1.{oldest} to 1.{newest}, but Quorate supports 1.{MIN_MINOR} to \
+             1.{MAX_MINOR}"
         );
-        return Err((because, if newest < OLDEST { "upgrade Docker to 20.10 or newer" } else { "upgrade Quorate" }));
+        return Err((because, if newest < MIN_MINOR { "upgrade Docker to 20.10 or newer" } else { "upgrade Quorate" }));
     }
-    Ok(ClientVersion { major_version: 1, minor_version: BEST.clamp(low, high) })
+    Ok(ClientVersion { major_version: 1, minor_version: PREFERRED_MINOR.clamp(low, high) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn spoken(newest: &str, oldest: &str) -> Result<String, String> {
+    fn negotiated(newest: &str, oldest: &str) -> Result<String, String> {
         let [api_version, min_api_version] = [newest, oldest].map(|version| Some(version.to_owned()));
-        let told = SystemVersion { api_version, min_api_version, ..SystemVersion::default() };
-        common(&told).map(|version| version.to_string()).map_err(|(because, hint)| format!("{because}; {hint}"))
+        let reported = SystemVersion { api_version, min_api_version, ..SystemVersion::default() };
+        choose_version(&reported)
+            .map(|version| version.to_string())
+            .map_err(|(because, hint)| format!("{because}; {hint}"))
     }
 
     #[test]
-    fn engines_are_spoken_with_in_one_version_as_far_as_they_understand_it() {
+    fn preferred_version_is_used_where_supported() {
         let engines = [
             ("20.10", "1.41", "1.12", "1.41"),
             ("24.0", "1.43", "1.12", "1.43"),
@@ -81,21 +87,23 @@ mod tests {
             ("one that has dropped more", "1.70", "1.50", "1.50"),
         ];
         for (engine, newest, oldest, version) in engines {
-            assert_eq!(spoken(newest, oldest).as_deref(), Ok(version), "{engine}");
+            assert_eq!(negotiated(newest, oldest).as_deref(), Ok(version), "{engine}");
         }
     }
 
     #[test]
-    fn an_engine_that_understands_none_of_our_versions_is_told_with_what_to_do() {
-        let own = format!("and this Quorate 1.41 to 1.{NEWEST}");
+    fn incompatible_engine_error_has_hint() {
+        let own = format!("but Quorate supports 1.41 to 1.{MAX_MINOR}");
         assert_eq!(
-            spoken("1.40", "1.12").unwrap_err(),
-            format!("it understands the versions 1.12 to 1.40 of its API, {own}; upgrade Docker to 20.10 or newer")
+            negotiated("1.40", "1.12").unwrap_err(),
+            format!("the engine supports API versions 1.12 to 1.40, {own}; upgrade Docker to 20.10 or newer")
         );
         assert_eq!(
-            spoken("1.99", "1.90").unwrap_err(),
-            format!("it understands the versions 1.90 to 1.99 of its API, {own}; upgrade Quorate")
+            negotiated("1.99", "1.90").unwrap_err(),
+            format!("the engine supports API versions 1.90 to 1.99, {own}; upgrade Quorate")
         );
-        assert!(spoken("2.0", "1.90").unwrap_err().starts_with("it does not say which versions of its API"));
+        assert!(
+            negotiated("2.0", "1.90").unwrap_err().starts_with("the server did not report a supported API version")
+        );
     }
 }

@@ -1,9 +1,10 @@
-//! What the engine tells by itself: that a container of this cluster changed.
+//! The engine's event stream, filtered to changes of this cluster's containers.
 //!
-//! Starts that this process asked for are told to nobody: whoever asked looks when they are done, and would look twice. Nor is it told that a
-//! container was made: that means nothing to anybody before it is started. Of pods of others it matters only that they take addresses.
+//! Starts requested by this process are suppressed, because the caller relists when they finish
+//! anyway. Creations are suppressed because a container matters only once it starts. Pods of other
+//! nodes and clusters matter only because they use addresses.
 //!
-//! Invariant: before it is told that a container changed, it is to be looked at again.
+//! Invariant: a container is invalidated in the cache before its change is announced.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -20,40 +21,40 @@ use futures_util::{
 use crate::runtime::{
     RuntimeError,
     docker::{
-        Docker, chain,
-        container::{cache::View, convert},
-        engine, lock,
+        Docker,
+        container::{cache::ContainerCache, convert},
+        engine_description, error_chain, lock,
     },
 };
 
-/// Not `exec_*`: an exec probe would wake us for nothing.
+/// Excludes `exec_*`, because every exec probe would cause a needless wakeup.
 const EVENTS: [&str; 9] = ["create", "start", "restart", "die", "oom", "destroy", "pause", "unpause", "rename"];
 
-/// Whoever listens to a stream of events.
+/// Applies the events of one stream to the cache.
 struct Listener {
     cluster: String,
     node: String,
-    view: Arc<Mutex<View>>,
+    cache: Arc<Mutex<ContainerCache>>,
     starting: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl Listener {
-    /// Takes in an event; whether others are to know of it.
-    fn hear(&self, event: EventMessage) -> bool {
+    /// Handles an event and returns whether to forward it.
+    fn on_event(&self, event: EventMessage) -> bool {
         let (id, labels) = event.actor.map(|actor| (actor.id, actor.attributes)).unwrap_or_default();
         let (id, labels) = (id.unwrap_or_default(), labels.unwrap_or_default());
         let is_own = |label: &str, own: &str| labels.get(label).is_none_or(|value| value == own);
         let is_ours = is_own(convert::CLUSTER, &self.cluster);
-        let mut view = lock(&self.view);
-        view.hear();
+        let mut cache = lock(&self.cache);
+        cache.on_event();
         if labels.contains_key(convert::ADDRESS) && !(is_ours && is_own(convert::NODE, &self.node)) {
-            // Which addresses are taken is to be asked again.
-            view.miss();
+            // The set of addresses in use must be queried again.
+            cache.require_relist();
         }
         if !is_ours {
             return false;
         }
-        view.change(&id);
+        cache.invalidate(&id);
         match event.action.as_deref() {
             Some("create") => false,
             Some("start") => !lock(&self.starting).remove(&id),
@@ -61,53 +62,54 @@ impl Listener {
         }
     }
 
-    /// There is nothing more to hear.
-    fn leave(&self) {
-        lock(&self.view).leave();
+    /// Records that the stream has ended.
+    fn on_disconnect(&self) {
+        lock(&self.cache).on_stream_end();
     }
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.leave();
+        self.on_disconnect();
     }
 }
 
 impl Docker {
-    pub(crate) async fn changes(&self) -> Result<BoxStream<'static, Result<(), RuntimeError>>, RuntimeError> {
+    pub(crate) async fn subscribe_events(&self) -> Result<BoxStream<'static, Result<(), RuntimeError>>, RuntimeError> {
         let filters = HashMap::from([
             ("type", vec!["container".to_owned()]),
             ("event", EVENTS.map(str::to_owned).to_vec()),
             ("label", vec![convert::CLUSTER.to_owned()]),
         ]);
         let options = EventsOptionsBuilder::new().filters(&filters).build();
-        // What happened before this stream began was told to nobody; nor that the engine is another version by now.
-        lock(&self.view).miss_all();
+        // Changes from before this stream were missed, possibly including an engine upgrade.
+        lock(&self.cache).invalidate_all();
         lock(&self.starting).clear();
         *self.client.lock().await = None;
         let events = self.client().await?.events(Some(options));
-        let (view, starting) = (Arc::clone(&self.view), Arc::clone(&self.starting));
+        let (cache, starting) = (Arc::clone(&self.cache), Arc::clone(&self.starting));
         let (cluster, node) = (self.config.cluster.to_string(), self.config.node.clone());
-        let listener = Listener { cluster, node, view, starting };
-        let runtime = engine(&self.config.socket);
-        // Whoever is told that the events ended looks at once, and is to look at everything: so the end is heard first.
-        let told = events.map(Some).chain(stream::once(ready(None))).filter_map(move |event| {
+        let listener = Listener { cluster, node, cache, starting };
+        let runtime = engine_description(&self.config.socket);
+        // Record the end of the stream before the subscriber sees it, because it relists
+        // immediately and must not use the cache.
+        let changes = events.map(Some).chain(stream::once(ready(None))).filter_map(move |event| {
             ready(match event {
-                Some(Ok(event)) => listener.hear(event).then_some(Ok(())),
+                Some(Ok(event)) => listener.on_event(event).then_some(Ok(())),
                 Some(Err(error)) => {
-                    listener.leave();
-                    Some(Err(RuntimeError::Absent {
+                    listener.on_disconnect();
+                    Some(Err(RuntimeError::Unavailable {
                         runtime: runtime.clone(),
-                        because: chain(&error),
+                        because: error_chain(&error),
                         hint: "see `journalctl -u docker`".to_owned(),
                     }))
                 }
                 None => {
-                    listener.leave();
+                    listener.on_disconnect();
                     None
                 }
             })
         });
-        Ok(told.boxed())
+        Ok(changes.boxed())
     }
 }

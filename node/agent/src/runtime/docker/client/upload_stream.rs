@@ -1,6 +1,7 @@
-//! Archives that are written while the engine is sent them: a thread writes, and a request sends.
+//! A pipe from a blocking writer thread to the body of an upload request.
 //!
-//! Invariant: an archive is never held whole. Whoever writes waits for the engine, and learns when that no longer listens.
+//! Invariant: an archive is never buffered completely. The engine applies backpressure, and the
+//! writer gets an error once the request is dropped.
 
 use std::io::{self, BufWriter, Write};
 
@@ -11,31 +12,31 @@ use futures_util::{
 };
 use tokio::sync::mpsc;
 
-/// Bytes that are passed to the engine at a time.
-const PIECE: usize = 256 << 10;
-/// Pieces that wait for the engine.
-const AHEAD: usize = 4;
+/// Size of the chunks sent to the engine.
+const CHUNK_SIZE: usize = 256 << 10;
+/// Maximum number of queued chunks.
+const MAX_QUEUED_CHUNKS: usize = 4;
 
-/// Where an archive is written to, and what the engine is sent of it.
-pub(crate) fn pipe() -> (BufWriter<Outgoing>, BoxStream<'static, io::Result<Bytes>>) {
-    let (sender, receiver) = mpsc::channel(AHEAD);
-    let writer = BufWriter::with_capacity(PIECE, Outgoing(sender));
+/// Returns the writer and the matching request body.
+pub(crate) fn pipe() -> (BufWriter<UploadWriter>, BoxStream<'static, io::Result<Bytes>>) {
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    let writer = BufWriter::with_capacity(CHUNK_SIZE, UploadWriter(sender));
     let sent = stream::unfold(receiver, |mut receiver| async { Some((receiver.recv().await?, receiver)) });
     (writer, sent.boxed())
 }
 
-/// What the engine is sent.
-pub(crate) struct Outgoing(mpsc::Sender<io::Result<Bytes>>);
+/// The writing end of an upload.
+pub(crate) struct UploadWriter(mpsc::Sender<io::Result<Bytes>>);
 
-impl Outgoing {
-    /// Breaks the request off, so that what was written does not look whole.
-    pub(crate) fn break_off(&self, error: io::Error) {
-        // It may be the engine that no longer listens.
+impl UploadWriter {
+    /// Fails the request, so that a partial archive does not look complete.
+    pub(crate) fn abort(&self, error: io::Error) {
+        // The request may already have been dropped.
         let _ = self.0.blocking_send(Err(error));
     }
 }
 
-impl Write for Outgoing {
+impl Write for UploadWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
         sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())

@@ -1,12 +1,15 @@
-//! What is known of this cluster's containers, and which of them are to be looked at again (pure).
+//! Event-driven cache of this cluster's containers, which tracks the entries that need a refresh
+//! (pure).
 //!
-//! An engine makes up its list anew for everybody who asks, out of all containers there are. While a hundred start, that would be a hundred
-//! containers for each one that changed. So it is asked for those that did: its events name them, and so does whoever changes one here.
+//! The engine builds every list response from all of its containers. With a hundred containers
+//! starting, each change would list all hundred. The runtime therefore queries only the containers
+//! invalidated by an event or by a local operation.
 //!
-//! Nobody hears of what happened while no events were listened to, and an engine drops those that are not taken from it in time. So all
-//! containers are looked at whenever one may have been missed, and now and then anyway.
+//! Events are missed while no stream is open, and the engine drops events for slow subscribers. A
+//! full relist therefore happens whenever an event may have been missed, and also periodically.
 //!
-//! Invariant: a look finds whatever was told or done before it began. Looks that overlap may end in any order: the one that began last counts.
+//! Invariant: a refresh reflects every event and operation that preceded its start. Overlapping
+//! refreshes may finish in any order, and the one that started last wins.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,196 +23,204 @@ use tokio::time::Instant;
 
 use crate::runtime::Container;
 
-/// For how long events are relied on.
-const RELIED_ON: Duration = Duration::from_secs(30);
+/// Maximum time between full relists.
+const RELIST_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The most containers that are asked for by their ids.
-const MOST: usize = 100;
+/// Maximum number of containers queried by ID in one refresh.
+const MAX_IDS_PER_REFRESH: usize = 100;
 
-/// What is known of a container.
+/// Cached information about a container.
 #[derive(Debug)]
-pub(crate) struct Known {
-    /// The state in which it stays as it is known; `None`: it is to be looked at again, whatever its state.
+pub(crate) struct CacheEntry {
+    /// The engine state for which this entry is valid. `None` forces a refresh in any state.
     pub(crate) state: Option<ContainerStateStatusEnum>,
-    /// That state is only listed, which may come after the event that told of another: it is asked for each time.
-    pub(crate) is_listed: bool,
-    /// Where its log is.
+    /// Whether the state comes only from the list, which can lag behind events. Such an entry is
+    /// queried on every refresh.
+    pub(crate) from_list_only: bool,
+    /// Path of the container's log.
     pub(crate) log: Option<PathBuf>,
-    /// `None`: it is no pod's.
-    pub(crate) shown: Option<Container>,
+    /// `None` if the container belongs to no pod.
+    pub(crate) container: Option<Container>,
 }
 
-/// A container, and when it was looked at.
+/// A cache entry with its validity information.
 #[derive(Debug, Default)]
 struct Row {
-    /// `None`: no look has found it.
-    known: Option<Known>,
-    /// The last turn in which it was as it is known.
-    found: u64,
-    /// The last turn in which something happened to it.
+    /// `None` if no refresh has found the container.
+    entry: Option<CacheEntry>,
+    /// Sequence number at which the entry was last confirmed.
+    confirmed: u64,
+    /// Sequence number at which the container was last invalidated.
     changed: u64,
 }
 
 impl Row {
-    /// What is known of it, unless that may be otherwise by now.
-    fn certain(&self) -> Option<&Known> {
-        let lasts = |known: &&Known| known.state.is_some() && !known.is_listed && self.changed < self.found;
-        self.known.as_ref().filter(lasts)
+    /// Returns the entry if it is still valid.
+    fn valid_entry(&self) -> Option<&CacheEntry> {
+        let is_valid =
+            |entry: &&CacheEntry| entry.state.is_some() && !entry.from_list_only && self.changed < self.confirmed;
+        self.entry.as_ref().filter(is_valid)
     }
 
-    /// Whether it is as it is known if this is its state. Of one that never ran, nothing else can have changed.
-    fn is_still(&self, state: Option<ContainerStateStatusEnum>) -> bool {
-        let is_known = state.is_some() && self.known.as_ref().is_some_and(|known| known.state == state);
-        is_known && (self.changed < self.found || state == Some(ContainerStateStatusEnum::CREATED))
+    /// Returns whether the entry is valid given the listed state. For a container that never ran,
+    /// the state alone decides.
+    fn is_valid_for(&self, state: Option<ContainerStateStatusEnum>) -> bool {
+        let is_known = state.is_some() && self.entry.as_ref().is_some_and(|entry| entry.state == state);
+        is_known && (self.changed < self.confirmed || state == Some(ContainerStateStatusEnum::CREATED))
     }
 }
 
-/// When something was: after how much else, and by the clock.
+/// A point in time, as a sequence number and a clock reading.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment {
-    turn: u64,
+pub(crate) struct Observation {
+    sequence: u64,
     at: Instant,
 }
 
-/// A look at containers that has begun.
+/// A refresh in progress.
 #[derive(Debug)]
-pub(crate) struct Look {
-    began: Moment,
-    /// The ids of those that are looked at; `None`: all there are.
+pub(crate) struct Refresh {
+    began: Observation,
+    /// The container IDs to query, or `None` for all.
     pub(crate) only: Option<BTreeSet<String>>,
 }
 
-/// The containers of this cluster, as far as they are known.
+/// The cache of this cluster's containers.
 #[derive(Debug, Default)]
-pub(crate) struct View {
-    /// Counts up with all that happens.
-    turn: u64,
-    /// By id.
+pub(crate) struct ContainerCache {
+    /// Logical clock, incremented by every operation.
+    sequence: u64,
+    /// Keyed by container ID.
     rows: BTreeMap<String, Row>,
-    /// When the last look at all of them began.
-    all: Option<Moment>,
-    /// In which turn the newest look began that has ended.
+    /// Start of the last full relist.
+    last_relist: Option<Observation>,
+    /// Starting sequence number of the newest finished refresh.
     newest: u64,
-    /// The last turn in which something may have happened that no event told.
+    /// The last sequence number at which an event may have been missed.
     missed: u64,
-    /// Events come.
-    hears: bool,
+    /// Whether an event stream is delivering events.
+    events_connected: bool,
 }
 
-impl View {
-    /// Now.
-    pub(crate) fn moment(&mut self, now: Instant) -> Moment {
-        self.turn += 1;
-        Moment { turn: self.turn, at: now }
+impl ContainerCache {
+    /// Advances the logical clock and returns the current point in time.
+    pub(crate) fn tick(&mut self, now: Instant) -> Observation {
+        self.sequence += 1;
+        Observation { sequence: self.sequence, at: now }
     }
 
-    /// Whether events have told whatever happened since then.
-    pub(crate) fn was_told_since(&self, then: Moment, now: Instant) -> bool {
-        self.hears && then.turn > self.missed && now.duration_since(then.at) < RELIED_ON
+    /// Returns whether the event stream can be trusted to have reported every change since `then`.
+    pub(crate) fn events_complete_since(&self, then: Observation, now: Instant) -> bool {
+        self.events_connected && then.sequence > self.missed && now.duration_since(then.at) < RELIST_INTERVAL
     }
 
-    /// Begins a look at those that may not be as they are known.
-    pub(crate) fn begin(&mut self, now: Instant) -> Look {
-        let uncertain = self.rows.iter().filter(|(_, row)| row.certain().is_none());
+    /// Starts a refresh of the containers whose entries may be stale.
+    pub(crate) fn begin_refresh(&mut self, now: Instant) -> Refresh {
+        let uncertain = self.rows.iter().filter(|(_, row)| row.valid_entry().is_none());
         let only: BTreeSet<String> = uncertain.map(|(id, _)| id.clone()).collect();
-        let was_told = self.all.is_some_and(|all| self.was_told_since(all, now)) && only.len() <= MOST;
-        Look { began: self.moment(now), only: was_told.then_some(only) }
+        let is_incremental = self.last_relist.is_some_and(|all| self.events_complete_since(all, now))
+            && only.len() <= MAX_IDS_PER_REFRESH;
+        Refresh { began: self.tick(now), only: is_incremental.then_some(only) }
     }
 
-    /// Whether a container that a look finds in this state is as it is known.
-    pub(crate) fn confirm(&mut self, look: &Look, id: &str, state: Option<ContainerStateStatusEnum>) -> bool {
-        let Some(row) = self.rows.get_mut(id).filter(|row| row.is_still(state)) else { return false };
-        row.found = row.found.max(look.began.turn);
+    /// Confirms an entry against its listed state. Returns `false` if the container must be
+    /// inspected.
+    pub(crate) fn confirm(&mut self, refresh: &Refresh, id: &str, state: Option<ContainerStateStatusEnum>) -> bool {
+        let Some(row) = self.rows.get_mut(id).filter(|row| row.is_valid_for(state)) else { return false };
+        row.confirmed = row.confirmed.max(refresh.began.sequence);
         true
     }
 
-    /// Takes in what a look finds of a container, also if the look fails over another one.
-    pub(crate) fn find(&mut self, look: &Look, id: &str, known: Known) {
-        let began = look.began.turn;
+    /// Stores a refresh's result for one container. It is kept even if the refresh fails on
+    /// another.
+    pub(crate) fn store(&mut self, refresh: &Refresh, id: &str, entry: CacheEntry) {
+        let began = refresh.began.sequence;
         if self.newest > began {
-            // A look that began later has ended, and may have found that it is gone.
+            // A later refresh has finished and may have found the container gone.
             return;
         }
         let row = self.rows.entry(id.to_owned()).or_default();
-        if row.found <= began {
-            (row.known, row.found) = (Some(known), began);
+        if row.confirmed <= began {
+            (row.entry, row.confirmed) = (Some(entry), began);
         }
     }
 
-    /// Ends a look: what it was at and did not find is gone.
-    pub(crate) fn finish(&mut self, look: &Look) {
-        let began = look.began.turn;
+    /// Finishes a refresh and drops the containers that it queried but did not find.
+    pub(crate) fn finish_refresh(&mut self, refresh: &Refresh) {
+        let began = refresh.began.sequence;
         if self.newest > began {
-            // Another one that began later was at all that this one was at.
+            // A later refresh already covered all of these containers.
             return;
         }
         self.newest = began;
-        if look.only.is_none() {
-            self.all = Some(look.began);
+        if refresh.only.is_none() {
+            self.last_relist = Some(refresh.began);
         }
         self.rows.retain(|id, row| {
-            let is_gone = row.found < began && look.only.as_ref().is_none_or(|only| only.contains(id));
+            let is_gone = row.confirmed < began && refresh.only.as_ref().is_none_or(|only| only.contains(id));
             if is_gone {
-                row.known = None;
+                row.entry = None;
             }
-            // It may have been made since.
+            // The container may have been created after the refresh began.
             !is_gone || row.changed > began
         });
     }
 
-    /// Takes in what was found of a container beside all looks. It may be gone by now.
-    pub(crate) fn learn(&mut self, id: &str, known: Known) {
-        self.turn += 1;
-        self.rows.insert(id.to_owned(), Row { known: Some(known), found: self.turn, changed: 0 });
-        self.change(id);
+    /// Stores an entry obtained outside a refresh and invalidates it, because the container may be
+    /// gone by now.
+    pub(crate) fn store_out_of_band(&mut self, id: &str, entry: CacheEntry) {
+        self.sequence += 1;
+        self.rows.insert(id.to_owned(), Row { entry: Some(entry), confirmed: self.sequence, changed: 0 });
+        self.invalidate(id);
     }
 
-    /// Something happened to a container, or may have.
-    pub(crate) fn change(&mut self, id: &str) {
-        self.turn += 1;
-        self.rows.entry(id.to_owned()).or_default().changed = self.turn;
+    /// Marks a container as possibly changed.
+    pub(crate) fn invalidate(&mut self, id: &str) {
+        self.sequence += 1;
+        self.rows.entry(id.to_owned()).or_default().changed = self.sequence;
     }
 
-    /// Something may have happened that no event tells.
-    pub(crate) fn miss(&mut self) {
-        self.turn += 1;
-        self.missed = self.turn;
+    /// Records that an event may have been missed, which forces a full relist.
+    pub(crate) fn require_relist(&mut self) {
+        self.sequence += 1;
+        self.missed = self.sequence;
     }
 
-    /// Events were not listened to: anything may have happened to each container.
-    pub(crate) fn miss_all(&mut self) {
-        self.miss();
+    /// Invalidates every container after a period without an event stream.
+    pub(crate) fn invalidate_all(&mut self) {
+        self.require_relist();
         for row in self.rows.values_mut() {
-            row.changed = self.turn;
+            row.changed = self.sequence;
         }
     }
 
-    /// An event came: from the first one on, an engine tells whatever happens.
-    pub(crate) fn hear(&mut self) {
-        if !mem::replace(&mut self.hears, true) {
-            self.miss();
+    /// Records an event. A stream is known to be complete only from its first event onwards.
+    pub(crate) fn on_event(&mut self) {
+        if !mem::replace(&mut self.events_connected, true) {
+            self.require_relist();
         }
     }
 
-    /// A stream of events has ended. If there is another one, its next event tells.
-    pub(crate) fn leave(&mut self) {
-        self.hears = false;
+    /// Records the end of an event stream. If another is open, its next event marks the cache as
+    /// connected again.
+    pub(crate) fn on_stream_end(&mut self) {
+        self.events_connected = false;
     }
 
-    /// Those of pods, as they are known.
-    pub(crate) fn shown(&self) -> Vec<Container> {
-        self.rows.values().filter_map(|row| row.known.as_ref()?.shown.clone()).collect()
+    /// Returns the cached pod containers.
+    pub(crate) fn containers(&self) -> Vec<Container> {
+        self.rows.values().filter_map(|row| row.entry.as_ref()?.container.clone()).collect()
     }
 
-    /// Whether a pod is known to have an address in the pods' network.
+    /// Returns whether any pod is known to have an address in the pod network.
     pub(crate) fn has_address(&self) -> bool {
-        let address = |row: &Row| row.certain()?.shown.as_ref()?.address;
-        self.hears && self.rows.values().any(|row| address(row).is_some())
+        let address = |row: &Row| row.valid_entry()?.container.as_ref()?.address;
+        self.events_connected && self.rows.values().any(|row| address(row).is_some())
     }
 
-    /// Where the log of a container is.
-    pub(crate) fn log(&self, id: &str) -> Option<&Path> {
-        self.rows.get(id)?.known.as_ref()?.log.as_deref()
+    /// Returns the path of a container's log.
+    pub(crate) fn log_path(&self, id: &str) -> Option<&Path> {
+        self.rows.get(id)?.entry.as_ref()?.log.as_deref()
     }
 }
 
@@ -218,18 +229,19 @@ mod tests {
     use super::*;
     use crate::{
         pod::cgroup_limits::Limits,
-        runtime::{PodRef, Role, State},
+        runtime::{PodRef, Role, RunState},
     };
 
     const RUNNING: Option<ContainerStateStatusEnum> = Some(ContainerStateStatusEnum::RUNNING);
 
-    /// A container that runs, with what tells how it was found in place of its image.
-    fn known(id: &str, how: &str) -> Known {
-        let shown = Container {
+    /// Returns the entry of a running container. `how` is stored as its image to identify the
+    /// refresh.
+    fn running_entry(id: &str, how: &str) -> CacheEntry {
+        let container = Container {
             id: id.to_owned(),
             node: "n1".into(),
             pod: PodRef { namespace: "shop".into(), name: "web".into(), uid: "1".into() },
-            role: Role::Holder,
+            role: Role::Sandbox,
             attempt: 0,
             grace: Duration::ZERO,
             image: how.to_owned(),
@@ -237,136 +249,141 @@ mod tests {
             limits: Limits::default(),
             devices: vec![],
             address: None,
-            state: State::Created,
+            state: RunState::Created,
         };
-        Known { state: RUNNING, is_listed: false, log: None, shown: Some(shown) }
+        CacheEntry { state: RUNNING, from_list_only: false, log: None, container: Some(container) }
     }
 
-    /// Ends a look that finds these containers.
-    fn finish(view: &mut View, look: &Look, ids: &[&str], how: &str) {
+    /// Finishes a refresh that found these containers.
+    fn finish(cache: &mut ContainerCache, refresh: &Refresh, ids: &[&str], how: &str) {
         for id in ids {
-            view.find(look, id, known(id, how));
+            cache.store(refresh, id, running_entry(id, how));
         }
-        view.finish(look);
+        cache.finish_refresh(refresh);
     }
 
-    /// A view of these containers, all of which were looked at, and whose events are listened to.
-    fn seen(ids: &[&str], now: Instant) -> View {
-        let mut view = View::default();
-        view.hear();
-        let look = view.begin(now);
-        finish(&mut view, &look, ids, "first");
-        view
+    /// Returns a fully listed cache of these containers with a connected event stream.
+    fn synced_cache(ids: &[&str], now: Instant) -> ContainerCache {
+        let mut cache = ContainerCache::default();
+        cache.on_event();
+        let refresh = cache.begin_refresh(now);
+        finish(&mut cache, &refresh, ids, "first");
+        cache
     }
 
-    fn shown(view: &View) -> Vec<String> {
-        view.shown().into_iter().map(|container| format!("{} {}", container.id, container.image)).collect()
+    fn summaries(cache: &ContainerCache) -> Vec<String> {
+        cache.containers().into_iter().map(|container| format!("{} {}", container.id, container.image)).collect()
     }
 
-    /// Which containers the next look is at; `None`: all.
-    fn next(view: &mut View, now: Instant) -> Option<Vec<String>> {
-        view.begin(now).only.map(|ids| ids.into_iter().collect())
-    }
-
-    #[test]
-    fn while_events_tell_those_that_changed_are_looked_at_and_now_and_then_all() {
-        let now = Instant::now();
-        let mut view = seen(&["a", "b"], now);
-        assert_eq!(next(&mut view, now), Some(vec![]));
-        view.change("b");
-        view.change("c");
-        assert_eq!(next(&mut view, now), Some(vec!["b".to_owned(), "c".to_owned()]));
-        assert_eq!(next(&mut view, now + RELIED_ON), None);
-        view.leave();
-        assert_eq!(next(&mut view, now), None, "nobody hears what happens");
-        view.hear();
-        assert_eq!(next(&mut view, now), None, "nobody heard what happened");
+    /// Returns the IDs that the next refresh queries, or `None` for all.
+    fn next_refresh(cache: &mut ContainerCache, now: Instant) -> Option<Vec<String>> {
+        cache.begin_refresh(now).only.map(|ids| ids.into_iter().collect())
     }
 
     #[test]
-    fn what_changes_while_it_is_looked_at_is_looked_at_again() {
+    fn refresh_is_incremental_while_events_are_complete() {
         let now = Instant::now();
-        let mut view = seen(&["a", "b"], now);
-        view.change("a");
-        let look = view.begin(now);
-        view.change("a");
-        finish(&mut view, &look, &["a"], "second");
-        assert_eq!(shown(&view), ["a second", "b first"]);
-        let look = view.begin(now);
-        assert_eq!(look.only, Some(BTreeSet::from(["a".to_owned()])));
-        assert!(!view.confirm(&look, "a", RUNNING), "it may run anew");
+        let mut cache = synced_cache(&["a", "b"], now);
+        assert_eq!(next_refresh(&mut cache, now), Some(vec![]));
+        cache.invalidate("b");
+        cache.invalidate("c");
+        assert_eq!(next_refresh(&mut cache, now), Some(vec!["b".to_owned(), "c".to_owned()]));
+        assert_eq!(next_refresh(&mut cache, now + RELIST_INTERVAL), None);
+        cache.on_stream_end();
+        assert_eq!(next_refresh(&mut cache, now), None, "a closed event stream should force a relist");
+        cache.on_event();
+        assert_eq!(next_refresh(&mut cache, now), None, "a reopened event stream should force a relist");
     }
 
     #[test]
-    fn of_looks_that_overlap_the_one_that_began_last_counts() {
+    fn change_during_refresh_invalidates_entry_again() {
         let now = Instant::now();
-        let mut view = seen(&["a", "b"], now);
-        view.change("a");
-        let early = view.begin(now);
-        view.change("a");
-        let late = view.begin(now);
-        finish(&mut view, &late, &[], "third");
-        finish(&mut view, &early, &["a"], "second");
-        assert_eq!(shown(&view), ["b first"], "it is gone, and does not come back");
+        let mut cache = synced_cache(&["a", "b"], now);
+        cache.invalidate("a");
+        let refresh = cache.begin_refresh(now);
+        cache.invalidate("a");
+        finish(&mut cache, &refresh, &["a"], "second");
+        assert_eq!(summaries(&cache), ["a second", "b first"]);
+        let refresh = cache.begin_refresh(now);
+        assert_eq!(refresh.only, Some(BTreeSet::from(["a".to_owned()])));
+        assert!(!cache.confirm(&refresh, "a", RUNNING), "the container may have restarted");
     }
 
     #[test]
-    fn what_is_made_after_an_engine_listed_its_containers_is_looked_at_next() {
+    fn latest_overlapping_refresh_wins() {
         let now = Instant::now();
-        let mut view = seen(&["a"], now);
-        let look = view.begin(now + RELIED_ON);
-        view.change("b");
-        finish(&mut view, &look, &["a"], "second");
-        assert_eq!(next(&mut view, now + RELIED_ON), Some(vec!["b".to_owned()]));
+        let mut cache = synced_cache(&["a", "b"], now);
+        cache.invalidate("a");
+        let early = cache.begin_refresh(now);
+        cache.invalidate("a");
+        let late = cache.begin_refresh(now);
+        finish(&mut cache, &late, &[], "third");
+        finish(&mut cache, &early, &["a"], "second");
+        assert_eq!(summaries(&cache), ["b first"], "an older refresh should not restore a removed container");
     }
 
     #[test]
-    fn what_was_learnt_of_a_container_is_newer_than_a_look_that_had_begun() {
+    fn container_created_during_relist_is_queried_next() {
         let now = Instant::now();
-        let mut view = seen(&["a"], now);
-        view.change("a");
-        let look = view.begin(now);
-        view.learn("a", known("a", "learnt"));
-        finish(&mut view, &look, &["a"], "second");
-        assert_eq!(shown(&view), ["a learnt"]);
+        let mut cache = synced_cache(&["a"], now);
+        let refresh = cache.begin_refresh(now + RELIST_INTERVAL);
+        cache.invalidate("b");
+        finish(&mut cache, &refresh, &["a"], "second");
+        assert_eq!(next_refresh(&mut cache, now + RELIST_INTERVAL), Some(vec!["b".to_owned()]));
     }
 
     #[test]
-    fn what_a_look_found_before_it_failed_is_known_to_the_next_one() {
+    fn out_of_band_entry_wins_over_earlier_refresh() {
         let now = Instant::now();
-        let mut view = seen(&["a", "b"], now);
-        view.change("a");
-        view.change("b");
-        let look = view.begin(now);
-        view.find(&look, "a", known("a", "second"));
-        assert_eq!(next(&mut view, now), Some(vec!["b".to_owned()]), "if two hang, each is waited for once");
+        let mut cache = synced_cache(&["a"], now);
+        cache.invalidate("a");
+        let refresh = cache.begin_refresh(now);
+        cache.store_out_of_band("a", running_entry("a", "learnt"));
+        finish(&mut cache, &refresh, &["a"], "second");
+        assert_eq!(summaries(&cache), ["a learnt"]);
     }
 
     #[test]
-    fn a_holder_that_makes_its_network_is_looked_at_each_time() {
+    fn partial_results_of_failed_refresh_are_kept() {
         let now = Instant::now();
-        let mut view = seen(&["a", "b"], now);
-        view.change("a");
+        let mut cache = synced_cache(&["a", "b"], now);
+        cache.invalidate("a");
+        cache.invalidate("b");
+        let refresh = cache.begin_refresh(now);
+        cache.store(&refresh, "a", running_entry("a", "second"));
+        assert_eq!(
+            next_refresh(&mut cache, now),
+            Some(vec!["b".to_owned()]),
+            "each hung container should be waited for only once"
+        );
+    }
+
+    #[test]
+    fn unready_sandbox_is_queried_on_every_refresh() {
+        let now = Instant::now();
+        let mut cache = synced_cache(&["a", "b"], now);
+        cache.invalidate("a");
         for _ in 0..2 {
-            let look = view.begin(now);
-            assert_eq!(look.only, Some(BTreeSet::from(["a".to_owned()])));
-            assert!(!view.confirm(&look, "a", RUNNING));
-            view.find(&look, "a", Known { state: None, ..known("a", "unready") });
-            view.finish(&look);
+            let refresh = cache.begin_refresh(now);
+            assert_eq!(refresh.only, Some(BTreeSet::from(["a".to_owned()])));
+            assert!(!cache.confirm(&refresh, "a", RUNNING));
+            cache.store(&refresh, "a", CacheEntry { state: None, ..running_entry("a", "unready") });
+            cache.finish_refresh(&refresh);
         }
     }
 
     #[test]
-    fn a_container_that_is_only_listed_is_asked_for_each_time_and_inspected_when_its_state_is_another() {
+    fn list_only_entry_is_inspected_when_state_changes() {
         let now = Instant::now();
-        let mut view = seen(&["a", "b"], now);
-        view.change("a");
-        let look = view.begin(now);
-        view.find(&look, "a", Known { is_listed: true, ..known("a", "listed") });
-        view.finish(&look);
-        let look = view.begin(now);
-        assert_eq!(look.only, Some(BTreeSet::from(["a".to_owned()])));
-        let is_known = [RUNNING, Some(ContainerStateStatusEnum::EXITED)].map(|state| view.confirm(&look, "a", state));
+        let mut cache = synced_cache(&["a", "b"], now);
+        cache.invalidate("a");
+        let refresh = cache.begin_refresh(now);
+        cache.store(&refresh, "a", CacheEntry { from_list_only: true, ..running_entry("a", "listed") });
+        cache.finish_refresh(&refresh);
+        let refresh = cache.begin_refresh(now);
+        assert_eq!(refresh.only, Some(BTreeSet::from(["a".to_owned()])));
+        let is_known =
+            [RUNNING, Some(ContainerStateStatusEnum::EXITED)].map(|state| cache.confirm(&refresh, "a", state));
         assert_eq!(is_known, [true, false]);
     }
 }

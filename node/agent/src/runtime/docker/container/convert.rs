@@ -1,6 +1,6 @@
-//! Between our words and the engine's: what a container is made from, and what inspection tells of it (pure).
+//! Conversion between runtime types and Docker API types (pure).
 //!
-//! Invariant: everything needed to adopt a container is in its labels.
+//! Invariant: a container's labels hold everything needed to adopt it.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,9 +19,9 @@ use bollard::{
 use quorate_proto::clock::Timestamp;
 
 use crate::{
-    pod::cgroup_limits::{CPU_PERIOD, HOLDER_OOM_SCORE, Limits},
+    pod::cgroup_limits::{CPU_PERIOD, Limits, SANDBOX_OOM_SCORE},
     runtime::{
-        Container, ContainerSpec, Credentials, HolderSpec, Info, PodRef, Role, RuntimeError, State,
+        Container, ContainerSpec, Credentials, PodRef, Role, RunState, RuntimeError, RuntimeInfo, SandboxSpec,
         docker::{
             Config,
             device::{Devices, nvidia},
@@ -31,42 +31,45 @@ use crate::{
     },
 };
 
-/// Labels that other tools know.
+/// Standard Kubernetes labels that other tools read.
 const POD_NAME: &str = "io.kubernetes.pod.name";
 const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 pub(crate) const POD_UID: &str = "io.kubernetes.pod.uid";
 const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-/// Labels of ours.
+/// Quorate's own labels.
 pub(crate) const CLUSTER: &str = "quorate.io/cluster";
 pub(crate) const NODE: &str = "quorate.io/node";
 const TYPE: &str = "quorate.io/type";
 const ATTEMPT: &str = "quorate.io/attempt";
 const GRACE: &str = "quorate.io/grace-seconds";
 const HASH: &str = "quorate.io/hash";
-/// It has a file for its last words; if that stays empty, its log may stand for it.
+/// Present if the container has a termination message file. The value is its
+/// `terminationMessagePolicy`.
 const MESSAGE: &str = "quorate.io/termination-message";
 const MESSAGE_FILE: &str = "File";
 const MESSAGE_LOG: &str = "FallbackToLogsOnError";
-/// The type of what keeps the pods' network in use: no container of a pod.
+/// The type of the anchor container, which keeps the pod network in use and belongs to no pod.
 const ANCHOR: &str = "anchor";
-const HOLDER: &str = "quorate.io/holder";
-/// The address in the pods' network. Holders of earlier versions have none: Docker chose theirs.
+const SANDBOX: &str = "quorate.io/holder";
+/// The pod IP. Sandboxes created by earlier releases lack this label, because Docker chose their
+/// address.
 pub(crate) const ADDRESS: &str = "quorate.io/address";
-/// The image as it is named in the pod: the container is made from its id.
+/// The image as specified in the pod. The container itself is created from the image ID.
 const IMAGE: &str = "quorate.io/image";
-/// CPU shares, CPU quota and memory as they were asked for; an engine drops what its kernel cannot limit.
+/// The requested CPU shares, CPU quota and memory. The engine drops limits that its kernel cannot
+/// enforce.
 const LIMITS: &str = "quorate.io/limits";
-/// The devices that it was given, if any, with a space between them.
+/// The allocated devices, if any, separated by spaces.
 const DEVICES: &str = "quorate.io/devices";
 
-/// How a holder names itself where a container's name is expected, as Kubernetes' tools know it.
+/// The container name of a sandbox, by Kubernetes convention.
 const POD_CONTAINER: &str = "POD";
-/// Seconds after which a holder that does not end is killed.
-const HOLDER_STOP: i64 = 10;
-/// The least CPU shares: a holder waits.
-const HOLDER_SHARES: i64 = 2;
-/// A container's log, at most: the engine keeps it without bound unless told otherwise.
-const LOG: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "3")];
+/// Stop timeout of a sandbox in seconds.
+const SANDBOX_STOP_TIMEOUT: i64 = 10;
+/// The minimum CPU shares, since a sandbox is idle.
+const SANDBOX_CPU_SHARES: i64 = 2;
+/// Log rotation options. By default, the engine does not limit log size.
+const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "3")];
 
 fn labels(config: &Config, pod: &PodRef, attempt: u32, grace: Duration) -> HashMap<String, String> {
     let labels = [
@@ -82,7 +85,7 @@ fn labels(config: &Config, pod: &PodRef, attempt: u32, grace: Duration) -> HashM
 }
 
 fn host_config() -> HostConfig {
-    let log = LOG.map(|(option, value)| (option.to_owned(), value.to_owned()));
+    let log = LOG_OPTIONS.map(|(option, value)| (option.to_owned(), value.to_owned()));
     HostConfig {
         log_config: Some(HostConfigLogConfig { typ: Some("json-file".to_owned()), config: Some(log.into()) }),
         restart_policy: Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None }),
@@ -94,98 +97,107 @@ fn no_health_check() -> HealthConfig {
     HealthConfig { test: Some(vec!["NONE".to_owned()]), ..HealthConfig::default() }
 }
 
-/// A list, unless it is empty: the engine then takes its own default.
-fn some<T>(list: Vec<T>) -> Option<Vec<T>> {
+/// Returns `None` for an empty list, so that the engine uses its default.
+fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     Some(list).filter(|list| !list.is_empty())
 }
 
-/// What a holder's network is.
+/// The network mode of a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Network {
-    /// The node's.
+pub(crate) enum SandboxNetwork {
+    /// The node's network.
     Host,
-    /// One that the holder makes, with this address.
+    /// A network that the sandbox sets up itself, with this address.
     Own(Ipv4Addr),
-    /// One that the engine makes, with this address.
+    /// A network that the engine sets up, with this address.
     Engine(Ipv4Addr),
 }
 
-/// Which of a holder's capabilities make its network; it gives them up when that is done.
-const MAKES_NETWORK: [&str; 3] = ["SYS_ADMIN", "NET_ADMIN", "SETPCAP"];
+/// Capabilities that a sandbox needs to set up its network. It drops them afterwards.
+const NETWORK_SETUP_CAPABILITIES: [&str; 3] = ["SYS_ADMIN", "NET_ADMIN", "SETPCAP"];
 
-pub(crate) fn holder(holder: &HolderSpec, network: Network, config: &Config, oom_floor: i64) -> ContainerCreateBody {
-    let mut labels = labels(config, &holder.pod, holder.attempt, holder.grace);
+pub(crate) fn sandbox_body(
+    sandbox: &SandboxSpec,
+    network: SandboxNetwork,
+    config: &Config,
+    oom_floor: i64,
+) -> ContainerCreateBody {
+    let mut labels = labels(config, &sandbox.pod, sandbox.attempt, sandbox.grace);
     labels.insert(TYPE.to_owned(), "holder".to_owned());
     labels.insert(CONTAINER_NAME.to_owned(), POD_CONTAINER.to_owned());
-    let mut dns = holder.dns.clone().unwrap_or_default();
-    if holder.dns.is_some() && dns.searches.is_empty() {
-        // The engine would take the node's. This stands for none.
+    let mut dns = sandbox.dns.clone().unwrap_or_default();
+    if sandbox.dns.is_some() && dns.searches.is_empty() {
+        // `.` means no search domains. With an empty list, the engine would use the node's.
         dns.searches.push(".".to_owned());
     }
-    let mut sysctls = holder.sysctls.clone();
-    let mut hosts: Vec<String> = holder.hosts.iter().map(|(name, address)| format!("{name}:{address}")).collect();
+    let mut sysctls = sandbox.sysctls.clone();
+    let mut hosts: Vec<String> = sandbox.hosts.iter().map(|(name, address)| format!("{name}:{address}")).collect();
     let mut host = HostConfig {
-        dns: some(dns.servers),
-        dns_search: some(dns.searches),
-        dns_options: some(dns.options),
+        dns: non_empty(dns.servers),
+        dns_search: non_empty(dns.searches),
+        dns_options: non_empty(dns.options),
         ipc_mode: Some("shareable".to_owned()),
-        cpu_shares: Some(HOLDER_SHARES),
-        oom_score_adj: Some(HOLDER_OOM_SCORE.max(oom_floor)),
+        cpu_shares: Some(SANDBOX_CPU_SHARES),
+        oom_score_adj: Some(SANDBOX_OOM_SCORE.max(oom_floor)),
         readonly_rootfs: Some(true),
         ..host_config()
     };
     let (mut arguments, mut endpoints) = (None, None);
     match network {
-        Network::Host => host.network_mode = Some("host".to_owned()),
-        Network::Engine(address) => {
+        SandboxNetwork::Host => host.network_mode = Some("host".to_owned()),
+        SandboxNetwork::Engine(address) => {
             labels.insert(ADDRESS.to_owned(), address.to_string());
             host.network_mode = Some(config.network.clone());
             endpoints = Some(endpoint(config, address));
-            // Docker writes a line with the short name, after this one.
-            if holder.domain.is_some() {
-                hosts.insert(0, own_names(holder, address));
+            // Docker appends a line with the short name after this one.
+            if sandbox.domain.is_some() {
+                hosts.insert(0, own_hosts_entry(sandbox, address));
             }
         }
-        Network::Own(address) => {
+        SandboxNetwork::Own(address) => {
             labels.insert(ADDRESS.to_owned(), address.to_string());
             host.network_mode = Some("host".to_owned());
             host.cap_drop = Some(vec!["ALL".to_owned()]);
-            host.cap_add = Some(MAKES_NETWORK.map(str::to_owned).to_vec());
-            // AppArmor's profile for containers lets none mount or change what is in `/proc/sys/net`. The holder filters its system calls itself.
+            host.cap_add = Some(NETWORK_SETUP_CAPABILITIES.map(str::to_owned).to_vec());
+            // The default AppArmor profile forbids mounting and writing to `/proc/sys/net`. The
+            // sandbox installs its own seccomp filter.
             let options = ["no-new-privileges", "apparmor=unconfined", "seccomp=unconfined"];
             host.security_opt = Some(options.map(str::to_owned).to_vec());
-            // Docker writes no line for a pod that it gave no address. Without any it would copy the node's file.
-            hosts.insert(0, own_names(holder, address));
-            // Docker would refuse settings of the network to a container in the node's.
-            let (of_network, others) = sysctls.into_iter().partition(|(name, _)| name.starts_with("net."));
+            // Docker writes no entry for a pod whose address it did not assign, and copies the
+            // node's file if there are no entries.
+            hosts.insert(0, own_hosts_entry(sandbox, address));
+            // Docker rejects network sysctls for a container in the host network.
+            let (network_sysctls, others) = sysctls.into_iter().partition(|(name, _)| name.starts_with("net."));
             sysctls = others;
-            arguments = Some(network_arguments(config, address, &of_network));
+            arguments = Some(network_arguments(config, address, &network_sysctls));
         }
     }
-    host.extra_hosts = some(hosts);
+    host.extra_hosts = non_empty(hosts);
     host.sysctls = Some(sysctls.into_iter().collect()).filter(|sysctls: &HashMap<_, _>| !sysctls.is_empty());
     ContainerCreateBody {
-        // In the node's network it is given none: the engine takes the node's, also for all that join it.
-        hostname: Some(holder.hostname.clone()).filter(|_| network != Network::Host),
-        entrypoint: Some(vec![setup::HOLDER_PATH.to_owned()]),
+        // With the host network, the engine uses the node's hostname for the sandbox and all
+        // containers that join it.
+        hostname: Some(sandbox.hostname.clone()).filter(|_| network != SandboxNetwork::Host),
+        entrypoint: Some(vec![setup::SANDBOX_BINARY_PATH.to_owned()]),
         cmd: arguments,
         healthcheck: Some(no_health_check()),
         labels: Some(labels),
-        stop_timeout: Some(HOLDER_STOP),
+        stop_timeout: Some(SANDBOX_STOP_TIMEOUT),
         host_config: Some(host),
         networking_config: endpoints,
         ..ContainerCreateBody::default()
     }
 }
 
-/// The pod's own names in `/etc/hosts`. Who asks for the full one (`hostname -f`) gets the first.
-fn own_names(holder: &HolderSpec, address: Ipv4Addr) -> String {
-    let name = &holder.hostname;
-    let full = holder.domain.as_ref().map_or_else(String::new, |domain| format!("{name}.{domain} "));
+/// Returns the pod's own `/etc/hosts` entry. The FQDN comes first, because `hostname -f` returns
+/// the first name.
+fn own_hosts_entry(sandbox: &SandboxSpec, address: Ipv4Addr) -> String {
+    let name = &sandbox.hostname;
+    let full = sandbox.domain.as_ref().map_or_else(String::new, |domain| format!("{name}.{domain} "));
     format!("{full}{name}:{address}")
 }
 
-/// What the holder is told of the network that it makes; `node/agent/holder/network.rs` reads it.
+/// Returns the sandbox's network arguments, which `node/agent/pause/network.rs` parses.
 fn network_arguments(config: &Config, address: Ipv4Addr, settings: &BTreeMap<String, String>) -> Vec<String> {
     let gateway = setup::gateway(config).map(|gateway| gateway.to_string()).unwrap_or_default();
     let address = format!("{address}/{}", config.pod_range.prefix_len());
@@ -199,18 +211,19 @@ fn endpoint(config: &Config, address: Ipv4Addr) -> NetworkingConfig {
     NetworkingConfig { endpoints_config: Some([(config.network.clone(), settings)].into()) }
 }
 
-/// A container that does nothing but use the pods' network, so that the engine does not take it for unused.
-pub(crate) fn anchor(config: &Config, address: Ipv4Addr, oom_floor: i64) -> ContainerCreateBody {
+/// Returns the anchor: an idle container attached to the pod network, so that the engine considers
+/// the network in use.
+pub(crate) fn anchor_body(config: &Config, address: Ipv4Addr, oom_floor: i64) -> ContainerCreateBody {
     let labels = [(CLUSTER, config.cluster.to_string()), (NODE, config.node.clone()), (TYPE, ANCHOR.to_owned())];
     ContainerCreateBody {
-        entrypoint: Some(vec![setup::HOLDER_PATH.to_owned()]),
+        entrypoint: Some(vec![setup::SANDBOX_BINARY_PATH.to_owned()]),
         healthcheck: Some(no_health_check()),
         labels: Some(labels.into_iter().map(|(label, value)| (label.to_owned(), value)).collect()),
         host_config: Some(HostConfig {
             network_mode: Some(config.network.clone()),
             cap_drop: Some(vec!["ALL".to_owned()]),
-            cpu_shares: Some(HOLDER_SHARES),
-            oom_score_adj: Some(HOLDER_OOM_SCORE.max(oom_floor)),
+            cpu_shares: Some(SANDBOX_CPU_SHARES),
+            oom_score_adj: Some(SANDBOX_OOM_SCORE.max(oom_floor)),
             readonly_rootfs: Some(true),
             ..host_config()
         }),
@@ -223,29 +236,31 @@ fn label<'c>(inspected: &'c ContainerInspectResponse, name: &str) -> Option<&'c 
     inspected.config.as_ref()?.labels.as_ref()?.get(name)
 }
 
-/// Whether it is an anchor, whichever cluster's.
+/// Returns whether the container is an anchor of any cluster.
 pub(crate) fn is_anchor(inspected: &ContainerInspectResponse) -> bool {
     label(inspected, TYPE).is_some_and(|kind| kind == ANCHOR)
 }
 
-/// Whether it is a holder that makes its own network, and runs.
-pub(crate) fn makes_network(inspected: &ContainerInspectResponse) -> bool {
+/// Returns whether the container is a running sandbox that sets up its own network.
+pub(crate) fn sets_up_own_network(inspected: &ContainerInspectResponse) -> bool {
     let mode = inspected.host_config.as_ref().and_then(|host| host.network_mode.as_deref());
-    label(inspected, ADDRESS).is_some() && mode == Some("host") && matches!(state(inspected), State::Running { .. })
+    label(inspected, ADDRESS).is_some() && mode == Some("host") && matches!(state(inspected), RunState::Running { .. })
 }
 
-/// Whether it never ran: the engine could not start it, or nobody has tried.
+/// Returns whether the container never ran, because its start failed or was not attempted.
 pub(crate) fn never_ran(inspected: &ContainerInspectResponse) -> bool {
     inspected.state.as_ref().and_then(|state| state.status) == Some(ContainerStateStatusEnum::CREATED)
 }
 
-/// Where the last words of a container that ended are: in a file, or also at the end of its log; `None` for one made without.
+/// Returns whether the termination message falls back to the log, or `None` if the container has no
+/// message file.
 pub(crate) fn message_from_log(inspected: &ContainerInspectResponse) -> Option<bool> {
     label(inspected, MESSAGE).map(|policy| policy == MESSAGE_LOG)
 }
 
-/// `message`: the file of the node that the container writes its last words to. `profiles`: by whose rules it is confined.
-pub(crate) fn creation(
+/// Builds the request that creates a container. `message` is the host path of its termination
+/// message file, and `profiles` are its seccomp and AppArmor options.
+pub(crate) fn container_body(
     container: &ContainerSpec,
     config: &Config,
     oom_floor: i64,
@@ -256,7 +271,7 @@ pub(crate) fn creation(
     labels.insert(TYPE.to_owned(), "container".to_owned());
     labels.insert(CONTAINER_NAME.to_owned(), container.name.clone());
     labels.insert(HASH.to_owned(), container.hash.clone());
-    labels.insert(HOLDER.to_owned(), container.holder.clone());
+    labels.insert(SANDBOX.to_owned(), container.sandbox.clone());
     labels.insert(IMAGE.to_owned(), container.image.clone());
     labels.insert(LIMITS.to_owned(), limits_label(&container.limits));
     if !container.devices.is_empty() {
@@ -266,8 +281,8 @@ pub(crate) fn creation(
         let policy = if container.message_from_log { MESSAGE_LOG } else { MESSAGE_FILE };
         labels.insert(MESSAGE.to_owned(), policy.to_owned());
     }
-    let joined = format!("container:{}", container.holder);
-    let processes = match (container.host_processes, container.share_processes) {
+    let joined = format!("container:{}", container.sandbox);
+    let processes = match (container.host_pid, container.share_processes) {
         (true, _) => Some("host".to_owned()),
         (false, true) => Some(joined.clone()),
         (false, false) => None,
@@ -282,7 +297,7 @@ pub(crate) fn creation(
         source: Some(mount.source.clone()),
         target: Some(mount.target.clone()),
         read_only: Some(mount.read_only),
-        bind_options: recursive_read_only::asked(mount),
+        bind_options: recursive_read_only::bind_options(mount),
         ..Mount::default()
     });
     let no_new_privileges = container.no_new_privileges.then(|| "no-new-privileges".to_owned());
@@ -294,8 +309,8 @@ pub(crate) fn creation(
         open_stdin: Some(container.stdin),
         stdin_once: Some(container.stdin_once),
         env: Some(container.env.iter().map(|(name, value)| format!("{name}={value}")).collect()),
-        entrypoint: some(container.command.clone()),
-        cmd: some(container.args.clone()),
+        entrypoint: non_empty(container.command.clone()),
+        cmd: non_empty(container.args.clone()),
         image: Some(image.clone()),
         working_dir: container.working_dir.clone(),
         healthcheck: Some(no_health_check()),
@@ -303,7 +318,7 @@ pub(crate) fn creation(
         stop_signal: container.stop_signal.clone(),
         host_config: Some(HostConfig {
             network_mode: Some(joined.clone()),
-            ipc_mode: Some(if container.host_memory { "host".to_owned() } else { joined }),
+            ipc_mode: Some(if container.host_ipc { "host".to_owned() } else { joined }),
             pid_mode: processes,
             cpu_shares: Some(limits.cpu_shares),
             cpu_period: limits.cpu_quota.map(|_| CPU_PERIOD),
@@ -311,21 +326,21 @@ pub(crate) fn creation(
             memory: limits.memory,
             memory_swap: limits.memory,
             oom_score_adj: Some(limits.oom_score.max(oom_floor)),
-            mounts: some(mounts.collect()),
-            group_add: some(container.groups.iter().map(ToString::to_string).collect()),
+            mounts: non_empty(mounts.collect()),
+            group_add: non_empty(container.groups.iter().map(ToString::to_string).collect()),
             privileged: Some(container.privileged),
             readonly_rootfs: Some(container.read_only_root),
-            cap_add: some(container.add_capabilities.clone()),
-            cap_drop: some(container.drop_capabilities.clone()),
-            security_opt: some(no_new_privileges.into_iter().chain(profiles).collect()),
+            cap_add: non_empty(container.add_capabilities.clone()),
+            cap_drop: non_empty(container.drop_capabilities.clone()),
+            security_opt: non_empty(no_new_privileges.into_iter().chain(profiles).collect()),
             ..host_config()
         }),
         ..ContainerCreateBody::default()
     }
 }
 
-/// What a running container may use from now on.
-pub(crate) fn update(limits: Limits) -> ContainerUpdateBody {
+/// Builds the request that updates a running container's limits.
+pub(crate) fn update_body(limits: Limits) -> ContainerUpdateBody {
     ContainerUpdateBody {
         cpu_shares: Some(limits.cpu_shares),
         cpu_period: limits.cpu_quota.map(|_| CPU_PERIOD),
@@ -341,23 +356,25 @@ fn limits_label(limits: &Limits) -> String {
     format!("{cpu_shares} {} {}", cpu_quota.unwrap_or_default(), memory.unwrap_or_default())
 }
 
-/// What a container may use: what the engine says, and where it says nothing, what was asked for. There is nothing more to be had then.
-fn limits(host: &HostConfig, asked: Option<&String>) -> Limits {
-    let mut asked = asked.into_iter().flat_map(|asked| asked.split(' ')).map(|amount| amount.parse::<i64>().ok());
-    let mut or_asked = |amount: Option<i64>| {
-        let asked = asked.next().flatten();
-        [amount, asked].into_iter().flatten().find(|amount| *amount > 0)
+/// Returns a container's limits as reported by the engine. Limits that the engine dropped cannot be
+/// enforced, so the requested values are used for them.
+fn limits(host: &HostConfig, requested: Option<&String>) -> Limits {
+    let mut requested =
+        requested.into_iter().flat_map(|requested| requested.split(' ')).map(|amount| amount.parse::<i64>().ok());
+    let mut or_requested = |amount: Option<i64>| {
+        let requested = requested.next().flatten();
+        [amount, requested].into_iter().flatten().find(|amount| *amount > 0)
     };
     Limits {
-        cpu_shares: or_asked(host.cpu_shares).unwrap_or_default(),
-        cpu_quota: or_asked(host.cpu_quota),
-        memory: or_asked(host.memory),
+        cpu_shares: or_requested(host.cpu_shares).unwrap_or_default(),
+        cpu_quota: or_requested(host.cpu_quota),
+        memory: or_requested(host.memory),
         oom_score: host.oom_score_adj.unwrap_or_default(),
     }
 }
 
-/// What running containers of pods wrote to their own file systems: id, name, bytes.
-pub(crate) fn written(listed: &[ContainerSummary]) -> impl Iterator<Item = (&String, String, u64)> {
+/// Returns the ID, name and writable layer size in bytes of each running pod container.
+pub(crate) fn writable_layer_sizes(listed: &[ContainerSummary]) -> impl Iterator<Item = (&String, String, u64)> {
     listed.iter().filter_map(|summary| {
         let name = summary.labels.as_ref()?.get(CONTAINER_NAME).filter(|name| *name != POD_CONTAINER)?;
         let size = summary.size_rw.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or_default();
@@ -365,21 +382,23 @@ pub(crate) fn written(listed: &[ContainerSummary]) -> impl Iterator<Item = (&Str
     })
 }
 
-/// A container of ours that does not run yet, from what the list tells: it is as it was made.
-pub(crate) fn made(summary: &ContainerSummary) -> Option<Container> {
-    let made = labelled(summary.id.clone()?, summary.labels.as_ref()?)?;
-    Some(Container { image_id: summary.image_id.clone().unwrap_or_default(), ..made })
+/// Converts the list entry of a managed container that has not started yet. Its labels still
+/// describe it fully.
+pub(crate) fn from_created_summary(summary: &ContainerSummary) -> Option<Container> {
+    let created = from_labels(summary.id.clone()?, summary.labels.as_ref()?)?;
+    Some(Container { image_id: summary.image_id.clone().unwrap_or_default(), ..created })
 }
 
-/// What the list tells of a container, in the words of an inspection that did not tell more, and why not. Of when it ran, only when it was
-/// made is known.
-pub(crate) fn listed(summary: &ContainerSummary, why: &RuntimeError) -> ContainerInspectResponse {
-    let made = summary.created.and_then(|made| Timestamp::from_second(made).ok()).map(|made| made.to_string());
+/// Builds a substitute inspect response from a list entry after inspection failed with `why`. The
+/// creation time stands in for the start and finish times.
+pub(crate) fn inspect_fallback(summary: &ContainerSummary, why: &RuntimeError) -> ContainerInspectResponse {
+    let created =
+        summary.created.and_then(|created| Timestamp::from_second(created).ok()).map(|created| created.to_string());
     let code = || summary.status.as_ref()?.strip_prefix("Exited (")?.split(')').next()?.parse().ok();
     let state = ContainerState {
         status: summary.state.and_then(|state| state.to_string().parse().ok()),
-        started_at: made.clone(),
-        finished_at: made,
+        started_at: created.clone(),
+        finished_at: created,
         exit_code: code(),
         error: Some(why.to_string()),
         ..ContainerState::default()
@@ -397,12 +416,12 @@ pub(crate) fn listed(summary: &ContainerSummary, why: &RuntimeError) -> Containe
     }
 }
 
-/// What a container's labels tell of it; `None` if they are not those we give.
-fn labelled(id: String, labels: &HashMap<String, String>) -> Option<Container> {
+/// Parses a container from its labels. Returns `None` if they are not Quorate's.
+fn from_labels(id: String, labels: &HashMap<String, String>) -> Option<Container> {
     let label = |name: &str| labels.get(name).cloned();
     let role = match label(TYPE)?.as_str() {
-        "holder" => Role::Holder,
-        "container" => Role::Container { name: label(CONTAINER_NAME)?, hash: label(HASH)?, holder: label(HOLDER)? },
+        "holder" => Role::Sandbox,
+        "container" => Role::Container { name: label(CONTAINER_NAME)?, hash: label(HASH)?, sandbox: label(SANDBOX)? },
         _ => return None,
     };
     Some(Container {
@@ -417,15 +436,15 @@ fn labelled(id: String, labels: &HashMap<String, String>) -> Option<Container> {
         limits: limits(&HostConfig::default(), labels.get(LIMITS)),
         devices: devices(label(DEVICES), None),
         address: None,
-        state: State::Created,
+        state: RunState::Created,
     })
 }
 
-/// A container of ours, from what inspection tells; `None` if its labels are not those we give.
-pub(crate) fn container(inspected: &ContainerInspectResponse, network: &str) -> Option<Container> {
+/// Converts an inspect response. Returns `None` if the labels are not Quorate's.
+pub(crate) fn from_inspect(inspected: &ContainerInspectResponse, network: &str) -> Option<Container> {
     let config = inspected.config.as_ref()?;
     let labels = config.labels.as_ref()?;
-    let made = labelled(inspected.id.clone()?, labels)?;
+    let created = from_labels(inspected.id.clone()?, labels)?;
     let networks = inspected.network_settings.as_ref().and_then(|settings| settings.networks.as_ref());
     let by_engine = || networks?.get(network)?.ip_address.clone();
     let address = labels.get(ADDRESS).cloned().or_else(by_engine).and_then(|address| address.parse().ok());
@@ -435,13 +454,14 @@ pub(crate) fn container(inspected: &ContainerInspectResponse, network: &str) -> 
         image_id: inspected.image.clone().unwrap_or_default(),
         limits: inspected.host_config.as_ref().map(|host| limits(host, labels.get(LIMITS))).unwrap_or_default(),
         devices: devices(labels.get(DEVICES).cloned(), inspected.host_config.as_ref()),
-        address: address.filter(|_| made.role == Role::Holder && matches!(state, State::Running { .. })),
+        address: address.filter(|_| created.role == Role::Sandbox && matches!(state, RunState::Running { .. })),
         state,
-        ..made
+        ..created
     })
 }
 
-/// The devices of a container, from its label. Earlier versions gave GPUs only, and had none.
+/// Returns a container's devices from its label. Earlier releases allocated only GPUs and wrote no
+/// label.
 fn devices(label: Option<String>, host: Option<&HostConfig>) -> Vec<String> {
     if let Some(label) = label {
         return label.split(' ').map(str::to_owned).collect();
@@ -451,31 +471,31 @@ fn devices(label: Option<String>, host: Option<&HostConfig>) -> Vec<String> {
     ids.map(|id| format!("{}={id}", nvidia::KIND)).collect()
 }
 
-fn state(inspected: &ContainerInspectResponse) -> State {
+fn state(inspected: &ContainerInspectResponse) -> RunState {
     let state = inspected.state.clone().unwrap_or_default();
     let time = |text: Option<&String>| text.and_then(|text| text.parse().ok()).unwrap_or(Timestamp::UNIX_EPOCH);
-    let (made, started) = (time(inspected.created.as_ref()), time(state.started_at.as_ref()));
+    let (created, started) = (time(inspected.created.as_ref()), time(state.started_at.as_ref()));
     match state.status {
-        // With a code, it is one that the engine could not start: it never ran, and ended all the same.
-        Some(ContainerStateStatusEnum::CREATED) if state.exit_code.unwrap_or_default() == 0 => State::Created,
+        // A created container with an exit code failed to start, and counts as exited.
+        Some(ContainerStateStatusEnum::CREATED) if state.exit_code.unwrap_or_default() == 0 => RunState::Created,
         Some(
             ContainerStateStatusEnum::CREATED
             | ContainerStateStatusEnum::EXITED
             | ContainerStateStatusEnum::DEAD
             | ContainerStateStatusEnum::REMOVING,
-        ) => State::Exited {
-            started: started.max(made),
-            finished: time(state.finished_at.as_ref()).max(made),
+        ) => RunState::Exited {
+            started: started.max(created),
+            finished: time(state.finished_at.as_ref()).max(created),
             code: state.exit_code.and_then(|code| i32::try_from(code).ok()).unwrap_or(-1),
             out_of_memory: state.oom_killed == Some(true),
             message: state.error.unwrap_or_default(),
-            words: String::new(),
+            termination_message: String::new(),
         },
-        _ => State::Running { started },
+        _ => RunState::Running { started },
     }
 }
 
-pub(crate) fn info(info: SystemInfo, storage: u64, devices: &Devices) -> Info {
+pub(crate) fn info(info: SystemInfo, storage: u64, devices: &Devices) -> RuntimeInfo {
     let architecture = match info.architecture.as_deref() {
         Some("x86_64") => "amd64",
         Some("aarch64") => "arm64",
@@ -483,7 +503,7 @@ pub(crate) fn info(info: SystemInfo, storage: u64, devices: &Devices) -> Info {
         Some("i386" | "i686") => "386",
         other => other.unwrap_or_default(),
     };
-    Info {
+    RuntimeInfo {
         architecture: architecture.to_owned(),
         version: format!("docker://{}", info.server_version.unwrap_or_default()),
         kernel: info.kernel_version.unwrap_or_default(),
@@ -496,7 +516,7 @@ pub(crate) fn info(info: SystemInfo, storage: u64, devices: &Devices) -> Info {
     }
 }
 
-/// The reference with a tag: the engine would fetch every tag there is of a reference without one.
+/// Adds `:latest` to an untagged reference. The engine would otherwise pull every tag.
 pub(crate) fn tagged(reference: &str) -> String {
     let name = reference.rsplit('/').next().unwrap_or_default();
     if reference.contains('@') || name.contains(':') { reference.to_owned() } else { format!("{reference}:latest") }
@@ -517,7 +537,7 @@ mod tests {
     use crate::runtime::DnsConfig;
 
     #[test]
-    fn a_reference_without_a_tag_means_latest_and_one_with_a_port_has_none() {
+    fn untagged_reference_defaults_to_latest() {
         let tags = ["web", "web:1", "r.example:5000/web", "r.example/web@sha256:00"].map(tagged);
         assert_eq!(tags, ["web:latest", "web:1", "r.example:5000/web:latest", "r.example/web@sha256:00"]);
     }
@@ -537,10 +557,10 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_is_told_all_of_its_network_and_the_engine_only_the_rest() {
+    fn network_settings_are_split_between_sandbox_and_engine() {
         let address = Ipv4Addr::new(10, 214, 1, 5);
         let sysctls = [("net.ipv4.tcp_syncookies", "0"), ("kernel.shm_rmid_forced", "1")];
-        let spec = HolderSpec {
+        let spec = SandboxSpec {
             pod: PodRef { namespace: "shop".into(), name: "web".into(), uid: "1".into() },
             attempt: 0,
             grace: Duration::from_secs(7),
@@ -552,39 +572,42 @@ mod tests {
             sysctls: sysctls.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             share_processes: false,
         };
-        let made = |spec: &HolderSpec, network| {
-            let body = holder(spec, network, &config(), 0);
+        let created = |spec: &SandboxSpec, network| {
+            let body = sandbox_body(spec, network, &config(), 0);
             let host = body.host_config.unwrap();
             let sysctls: BTreeMap<_, _> = host.sysctls.unwrap().into_iter().collect();
             (body.cmd, host.extra_hosts.unwrap(), sysctls.into_keys().collect::<Vec<_>>(), body.networking_config)
         };
-        let (told, hosts, sysctls, endpoints) = made(&spec, Network::Own(address));
-        assert_eq!(told.unwrap(), ["quorate0", "10.214.1.5/24", "10.214.1.1", "net.ipv4.tcp_syncookies=0"]);
+        let (arguments, hosts, sysctls, endpoints) = created(&spec, SandboxNetwork::Own(address));
+        assert_eq!(arguments.unwrap(), ["quorate0", "10.214.1.5/24", "10.214.1.1", "net.ipv4.tcp_syncookies=0"]);
         assert_eq!((hosts, endpoints), (vec!["web:10.214.1.5".to_owned(), "db:10.0.0.9".to_owned()], None));
         assert_eq!(sysctls, ["kernel.shm_rmid_forced"]);
 
-        let (told, hosts, sysctls, endpoints) = made(&spec, Network::Engine(address));
-        assert_eq!((told, hosts), (None, vec!["db:10.0.0.9".to_owned()]));
+        let (arguments, hosts, sysctls, endpoints) = created(&spec, SandboxNetwork::Engine(address));
+        assert_eq!((arguments, hosts), (None, vec!["db:10.0.0.9".to_owned()]));
         assert_eq!(sysctls.len(), 2);
         let endpoint = endpoints.unwrap().endpoints_config.unwrap().remove("quorate").unwrap();
         assert_eq!(endpoint.ipam_config.unwrap().ipv4_address.unwrap(), "10.214.1.5");
 
-        let named = HolderSpec { domain: Some("db.shop.svc.cluster.local".into()), ..spec };
-        for network in [Network::Own(address), Network::Engine(address)] {
-            assert_eq!(made(&named, network).1[0], "web.db.shop.svc.cluster.local web:10.214.1.5");
+        let named = SandboxSpec { domain: Some("db.shop.svc.cluster.local".into()), ..spec };
+        for network in [SandboxNetwork::Own(address), SandboxNetwork::Engine(address)] {
+            assert_eq!(created(&named, network).1[0], "web.db.shop.svc.cluster.local web:10.214.1.5");
         }
         let searches = |dns| {
-            let spec = HolderSpec { dns, ..named.clone() };
-            holder(&spec, Network::Own(address), &config(), 0).host_config.unwrap().dns_search
+            let spec = SandboxSpec { dns, ..named.clone() };
+            sandbox_body(&spec, SandboxNetwork::Own(address), &config(), 0).host_config.unwrap().dns_search
         };
         assert_eq!((searches(None), searches(Some(DnsConfig::default()))), (None, Some(vec![".".to_owned()])));
-        let hostname = |network| holder(&named, network, &config(), 0).hostname;
-        assert_eq!((hostname(Network::Own(address)), hostname(Network::Host)), (Some("web".to_owned()), None));
+        let hostname = |network| sandbox_body(&named, network, &config(), 0).hostname;
+        assert_eq!(
+            (hostname(SandboxNetwork::Own(address)), hostname(SandboxNetwork::Host)),
+            (Some("web".to_owned()), None)
+        );
     }
 
     #[test]
-    fn the_address_of_a_holder_is_known_whichever_version_made_it() {
-        let shown = |labels: &[(&str, &str)], given: &str| {
+    fn sandbox_address_is_read_for_old_and_new_releases() {
+        let address_of = |labels: &[(&str, &str)], engine_address: &str| {
             let labels = labels.iter().map(|(label, value)| ((*label).to_owned(), (*value).to_owned()));
             let all = [
                 (TYPE, "holder"),
@@ -596,7 +619,8 @@ mod tests {
                 (GRACE, "7"),
             ];
             let all = all.map(|(label, value)| (label.to_owned(), value.to_owned()));
-            let endpoint = EndpointSettings { ip_address: Some(given.to_owned()), ..EndpointSettings::default() };
+            let endpoint =
+                EndpointSettings { ip_address: Some(engine_address.to_owned()), ..EndpointSettings::default() };
             let inspected = ContainerInspectResponse {
                 id: Some("1".to_owned()),
                 config: Some(bollard::models::ContainerConfig {
@@ -613,15 +637,15 @@ mod tests {
                 }),
                 ..ContainerInspectResponse::default()
             };
-            container(&inspected, "quorate").unwrap().address.map(|address| address.to_string())
+            from_inspect(&inspected, "quorate").unwrap().address.map(|address| address.to_string())
         };
-        assert_eq!(shown(&[], "10.214.1.9").unwrap(), "10.214.1.9");
-        assert_eq!(shown(&[(ADDRESS, "10.214.1.5")], "").unwrap(), "10.214.1.5");
-        assert_eq!(shown(&[], ""), None, "it is in the node's network");
+        assert_eq!(address_of(&[], "10.214.1.9").unwrap(), "10.214.1.9");
+        assert_eq!(address_of(&[(ADDRESS, "10.214.1.5")], "").unwrap(), "10.214.1.5");
+        assert_eq!(address_of(&[], ""), None, "a host network sandbox should have no address");
     }
 
     #[test]
-    fn the_devices_of_a_container_are_known_whichever_version_made_it() {
+    fn devices_are_read_for_old_and_new_releases() {
         let request =
             bollard::models::DeviceRequest { device_ids: Some(vec!["GPU-1".to_owned()]), ..Default::default() };
         let host = HostConfig { device_requests: Some(vec![request]), ..HostConfig::default() };
@@ -630,10 +654,10 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_the_kernel_does_not_know_is_taken_for_what_was_asked_for() {
-        let asked = Limits { cpu_shares: 512, cpu_quota: None, memory: Some(1 << 26), oom_score: 0 };
+    fn unsupported_limit_falls_back_to_requested_value() {
+        let requested = Limits { cpu_shares: 512, cpu_quota: None, memory: Some(1 << 26), oom_score: 0 };
         let host = HostConfig { cpu_shares: Some(1024), cpu_quota: Some(0), memory: Some(0), ..HostConfig::default() };
-        assert_eq!(limits(&host, Some(&limits_label(&asked))), Limits { cpu_shares: 1024, ..asked });
+        assert_eq!(limits(&host, Some(&limits_label(&requested))), Limits { cpu_shares: 1024, ..requested });
         assert_eq!(limits(&host, None), Limits { cpu_shares: 1024, ..Limits::default() });
     }
 }

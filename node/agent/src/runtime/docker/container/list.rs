@@ -1,6 +1,7 @@
-//! Looks at this cluster's containers: the engine lists those that changed, and tells the rest of each by itself.
+//! Incremental container listing: lists the changed containers and inspects each for details.
 //!
-//! Invariant: nobody waits for what the engine tells of a container while it starts it, and only once for one that it tells nothing of.
+//! Invariant: a container is not inspected while it is being started, because that call would
+//! block. A container whose inspection hangs is waited for only once.
 
 use std::path::PathBuf;
 
@@ -12,146 +13,160 @@ use futures_util::StreamExt as _;
 use tokio::time::Instant;
 
 use super::{
-    cache::{Known, Look},
+    cache::{CacheEntry, Refresh},
     convert, termination_message,
 };
 use crate::runtime::{
-    Container, Role, Runtime as _, RuntimeError, State,
-    docker::{Docker, LOOK_UP, blocking, lock, sandbox, timeout},
+    Container, Role, RunState, Runtime as _, RuntimeError,
+    docker::{Docker, QUERY_TIMEOUT, blocking, lock, sandbox, timeout},
 };
 
 impl Docker {
-    /// The containers of this cluster as they are.
-    pub(crate) async fn look(&self) -> Result<Vec<Container>, RuntimeError> {
-        let look = lock(&self.view).begin(Instant::now());
-        if look.only.as_ref().is_none_or(|only| !only.is_empty()) {
-            self.find(&look).await?;
-            lock(&self.view).finish(&look);
+    /// Returns the current state of this cluster's containers.
+    pub(crate) async fn list_cached(&self) -> Result<Vec<Container>, RuntimeError> {
+        let refresh = lock(&self.cache).begin_refresh(Instant::now());
+        if refresh.only.as_ref().is_none_or(|only| !only.is_empty()) {
+            self.refresh_cache(&refresh).await?;
+            lock(&self.cache).finish_refresh(&refresh);
         }
-        Ok(lock(&self.view).shown())
+        Ok(lock(&self.cache).containers())
     }
 
-    /// Looks at containers, and takes note of those that are there.
-    async fn find(&self, look: &Look) -> Result<(), RuntimeError> {
+    /// Queries the containers covered by a refresh and stores them in the cache.
+    async fn refresh_cache(&self, refresh: &Refresh) -> Result<(), RuntimeError> {
         let mut filters = self.filters();
-        if let Some(only) = &look.only {
+        if let Some(only) = &refresh.only {
             filters.insert("id", only.iter().cloned().collect());
         }
         let options = || ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let listed = self
-            .call("listing containers", LOOK_UP, async |client| client.list_containers(Some(options())).await)
+            .call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(Some(options())).await)
             .await?;
         let mut waited = false;
         for summary in &listed {
             let Some(id) = &summary.id else { continue };
             let state: Option<ContainerStateStatusEnum> =
                 summary.state.and_then(|state| state.to_string().parse().ok());
-            if lock(&self.view).confirm(look, id, state) {
+            if lock(&self.cache).confirm(refresh, id, state) {
                 continue;
             }
-            let known = match self.complete(id, summary).await {
-                // If one after the other hangs, it is the engine that does.
-                Err(why @ (RuntimeError::Refused(_) | RuntimeError::Timeout { .. })) if !waited => {
+            let entry = match self.inspect_listed(id, summary).await {
+                // After a second timeout, assume that the engine itself hangs.
+                Err(why @ (RuntimeError::Rejected(_) | RuntimeError::Timeout { .. })) if !waited => {
                     waited = matches!(why, RuntimeError::Timeout { .. });
-                    Some(self.as_listed(id, summary, &why).await?)
+                    Some(self.fallback_entry(id, summary, &why).await?)
                 }
-                known => known?,
+                entry => entry?,
             };
-            if let Some(known) = known {
-                lock(&self.view).find(look, id, known);
+            if let Some(entry) = entry {
+                lock(&self.cache).store(refresh, id, entry);
             }
         }
         Ok(())
     }
 
-    /// A listed container, with what only inspection tells; `None` if it was removed since.
-    async fn complete(&self, id: &str, summary: &ContainerSummary) -> Result<Option<Known>, RuntimeError> {
-        // Who inspects a container that the engine starts is answered when it runs, and all other pods would wait for that.
-        let is_made = summary.state == Some(ContainerSummaryStateEnum::CREATED);
-        if is_made || self.is_beginning(summary) {
-            let state = is_made.then_some(ContainerStateStatusEnum::CREATED);
-            return Ok(Some(Known { state, is_listed: false, log: None, shown: convert::made(summary) }));
+    /// Completes a list entry by inspecting the container. Returns `None` if it has been removed.
+    async fn inspect_listed(&self, id: &str, summary: &ContainerSummary) -> Result<Option<CacheEntry>, RuntimeError> {
+        // Inspecting a starting container blocks until it runs, which would delay all other pods.
+        let is_created = summary.state == Some(ContainerSummaryStateEnum::CREATED);
+        if is_created || self.is_sandbox_starting(summary) {
+            let state = is_created.then_some(ContainerStateStatusEnum::CREATED);
+            return Ok(Some(CacheEntry {
+                state,
+                from_list_only: false,
+                log: None,
+                container: convert::from_created_summary(summary),
+            }));
         }
         let inspected = match self.inspect(id).await {
             Err(RuntimeError::NotFound(_)) => return Ok(None),
             inspected => inspected?,
         };
         if !self.may_be_joined(&inspected).await? {
-            return Ok(Some(self.unready(&inspected)));
+            return Ok(Some(self.unready_entry(&inspected)));
         }
-        let mut known = self.known(&inspected);
-        if let Some(Container { state: State::Exited { words, .. }, .. }) = &mut known.shown {
-            *words = self.last_words(&inspected).await?;
+        let mut entry = self.cache_entry(&inspected);
+        if let Some(Container { state: RunState::Exited { termination_message, .. }, .. }) = &mut entry.container {
+            *termination_message = self.read_termination_message(&inspected).await?;
         }
-        Ok(Some(known))
+        Ok(Some(entry))
     }
 
-    /// A container as inspection tells it.
-    pub(crate) fn known(&self, inspected: &ContainerInspectResponse) -> Known {
-        Known {
+    /// Builds a cache entry from an inspect response.
+    pub(crate) fn cache_entry(&self, inspected: &ContainerInspectResponse) -> CacheEntry {
+        CacheEntry {
             state: inspected.state.as_ref().and_then(|state| state.status),
-            is_listed: false,
+            from_list_only: false,
             log: inspected.log_path.as_ref().map(PathBuf::from),
-            shown: convert::container(inspected, &self.config.network),
+            container: convert::from_inspect(inspected, &self.config.network),
         }
     }
 
-    /// A holder that makes its network: for its pod it does not run yet. It is looked at again each time: no event tells when it is ready.
-    fn unready(&self, inspected: &ContainerInspectResponse) -> Known {
-        let known = self.known(inspected);
-        let shown = known.shown.map(|holder| Container { state: State::Created, address: None, ..holder });
-        Known { state: None, shown, ..known }
+    /// Builds the entry of a sandbox whose network is not ready, which counts as not running. It is
+    /// rechecked on every refresh, because no event signals readiness.
+    fn unready_entry(&self, inspected: &ContainerInspectResponse) -> CacheEntry {
+        let entry = self.cache_entry(inspected);
+        let container = entry.container.map(|sandbox| Container { state: RunState::Created, address: None, ..sandbox });
+        CacheEntry { state: None, container, ..entry }
     }
 
-    /// A container of which the engine tells no more than in its list: it hangs, or its files are damaged. All others are looked after all
-    /// the same.
-    async fn as_listed(&self, id: &str, summary: &ContainerSummary, why: &RuntimeError) -> Result<Known, RuntimeError> {
-        let inspected = convert::listed(summary, why);
+    /// Builds an entry from the list alone for a container that hangs or has corrupt files, so that
+    /// the other containers are still managed.
+    async fn fallback_entry(
+        &self,
+        id: &str,
+        summary: &ContainerSummary,
+        why: &RuntimeError,
+    ) -> Result<CacheEntry, RuntimeError> {
+        let inspected = convert::inspect_fallback(summary, why);
         let of = id.to_owned();
-        if convert::makes_network(&inspected) && blocking(move || Ok(sandbox::has_capabilities(&of))).await? {
-            return Ok(self.unready(&inspected));
+        if convert::sets_up_own_network(&inspected) && blocking(move || Ok(sandbox::has_capabilities(&of))).await? {
+            return Ok(self.unready_entry(&inspected));
         }
-        tracing::warn!(%id, %why, "a container is taken for what the list of the engine says of it");
-        // Until its state changes, or the engine begins anew: who hangs is not waited for each time.
-        Ok(Known { is_listed: true, ..self.known(&inspected) })
+        tracing::warn!(%id, %why, "failed to inspect container; using its list entry");
+        // Cached until its state changes or the engine restarts, so that a hung container does not
+        // block every listing.
+        Ok(CacheEntry { from_list_only: true, ..self.cache_entry(&inspected) })
     }
 
-    /// What a container that ended wrote about it; empty if it runs, or wrote nothing.
-    async fn last_words(&self, inspected: &ContainerInspectResponse) -> Result<String, RuntimeError> {
+    /// Returns a container's termination message. Empty if it is running or wrote none.
+    async fn read_termination_message(&self, inspected: &ContainerInspectResponse) -> Result<String, RuntimeError> {
         let Some(from_log) = convert::message_from_log(inspected) else { return Ok(String::new()) };
         let Some(Container {
             id,
             pod,
             role: Role::Container { name, .. },
             attempt,
-            state: State::Exited { code, .. },
+            state: RunState::Exited { code, .. },
             ..
-        }) = convert::container(inspected, &self.config.network)
+        }) = convert::from_inspect(inspected, &self.config.network)
         else {
             return Ok(String::new());
         };
         let dir = self.config.dir.clone();
-        let words = blocking(move || Ok(termination_message::read(&dir, &pod.uid, &name, attempt))).await?;
-        if !words.is_empty() || code == 0 || !from_log {
-            return Ok(words);
+        let termination_message =
+            blocking(move || Ok(termination_message::read(&dir, &pod.uid, &name, attempt))).await?;
+        if !termination_message.is_empty() || code == 0 || !from_log {
+            return Ok(termination_message);
         }
         let read = async {
             let mut log = Vec::new();
-            let mut parts = self.logs(&id, &termination_message::log_lines()).await?;
+            let mut parts = self.logs(&id, &termination_message::log_options()).await?;
             while let Some(part) = parts.next().await {
-                termination_message::keep(&mut log, &part?);
+                termination_message::append_bounded(&mut log, &part?);
             }
-            Ok(termination_message::end_of(&log))
+            Ok(termination_message::log_tail(&log))
         };
-        match tokio::time::timeout(LOOK_UP, read).await {
-            Ok(Ok(words)) => Ok(words),
-            // It was removed, or its log cannot be read: there is nothing to tell, and the pod must go on.
-            Ok(Err(error @ (RuntimeError::NotFound(_) | RuntimeError::Refused(_)))) => {
-                tracing::debug!(%error, "the end of a log was not read");
+        match tokio::time::timeout(QUERY_TIMEOUT, read).await {
+            Ok(Ok(termination_message)) => Ok(termination_message),
+            // The container was removed or its log is unreadable. Continue without a message, so
+            // that the pod is not blocked.
+            Ok(Err(error @ (RuntimeError::NotFound(_) | RuntimeError::Rejected(_)))) => {
+                tracing::debug!(%error, "failed to read the end of the container log");
                 Ok(String::new())
             }
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(timeout("reading the end of a log", LOOK_UP)),
+            Err(_) => Err(timeout("reading the end of a log", QUERY_TIMEOUT)),
         }
     }
 }

@@ -1,6 +1,9 @@
-//! Which containers have begun: the hooks for their start are done. The store knows that, too, but hears nothing of a node that is cut off.
+//! On-disk markers for containers whose `postStart` hook has completed.
 //!
-//! Invariant: a note is about one container, by its id, and goes with its pod's volumes. Where one is lost, a hook is called once more.
+//! The store has the same information, but a partitioned node cannot update it.
+//!
+//! Invariant: a marker refers to one container ID and is removed with the pod's volumes. Losing it
+//! only causes the hook to run again.
 
 use std::{
     fs, io,
@@ -9,14 +12,14 @@ use std::{
 
 use crate::runtime::{RuntimeError, docker::volume};
 
-/// Where it is noted of the containers of this name: the last one counts.
+/// Returns the marker path for a container name. The file holds the latest container ID.
 fn path(dir: &Path, uid: &str, name: &str) -> io::Result<PathBuf> {
-    // No volume's name begins with a dot.
+    // Volume names never start with a dot.
     Ok(volume::pod_dir(dir, uid)?.join(".begun").join(volume::component(name)?))
 }
 
-/// Notes that a container has begun.
-pub(crate) fn note(dir: &Path, uid: &str, name: &str, id: &str) -> Result<(), RuntimeError> {
+/// Records that a container's `postStart` hook has completed.
+pub(crate) fn record(dir: &Path, uid: &str, name: &str, id: &str) -> Result<(), RuntimeError> {
     let write = || {
         let path = path(dir, uid, name)?;
         if let Some(parent) = path.parent() {
@@ -24,15 +27,15 @@ pub(crate) fn note(dir: &Path, uid: &str, name: &str, id: &str) -> Result<(), Ru
         }
         fs::write(path, id)
     };
-    write().map_err(|error: io::Error| RuntimeError::Machine {
-        what: format!("it was not noted that container {name} has begun"),
+    write().map_err(|error: io::Error| RuntimeError::Host {
+        what: format!("failed to record postStart completion for container {name}"),
         because: error.to_string(),
     })
 }
 
-/// Whether that was noted of this container.
-pub(crate) fn is_noted(dir: &Path, uid: &str, name: &str, id: &str) -> bool {
-    path(dir, uid, name).and_then(fs::read_to_string).is_ok_and(|noted| noted == id)
+/// Returns whether the marker holds this container's ID.
+pub(crate) fn is_recorded(dir: &Path, uid: &str, name: &str, id: &str) -> bool {
+    path(dir, uid, name).and_then(fs::read_to_string).is_ok_and(|recorded| recorded == id)
 }
 
 #[cfg(test)]
@@ -40,13 +43,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_container_of_a_name_is_known_to_have_begun_until_its_pod_goes() {
+    fn marker_tracks_latest_container_until_unmount() {
         let dir = tempfile::tempdir().unwrap();
-        let known = || ["1f", "2e"].map(|id| is_noted(dir.path(), "u", "web", id));
+        let known = || ["1f", "2e"].map(|id| is_recorded(dir.path(), "u", "web", id));
         assert_eq!(known(), [false, false]);
-        note(dir.path(), "u", "web", "1f").unwrap();
+        record(dir.path(), "u", "web", "1f").unwrap();
         assert_eq!(known(), [true, false]);
-        note(dir.path(), "u", "web", "2e").unwrap();
+        record(dir.path(), "u", "web", "2e").unwrap();
         assert_eq!(known(), [false, true]);
         volume::unmount(dir.path(), "u").unwrap();
         assert_eq!(known(), [false, false]);

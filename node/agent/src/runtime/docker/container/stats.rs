@@ -1,10 +1,11 @@
-//! What a container has used: by the engine's statistics, or by its processes.
+//! Container CPU and memory usage, from the engine's stats or from `/proc`.
 //!
-//! The engine tells the counters of the kernel's control groups: version 1 counts the memory of everything below a container as `total_…`,
-//! version 2 does so by itself. It tells nothing, and no error, where the kernel keeps no account of memory, as on a Raspberry Pi by default,
-//! or where one of its hierarchies is not mounted. The kernel knows what each process uses everywhere.
+//! The engine reports cgroup counters. cgroup v1 reports hierarchical memory as `total_…`, while v2
+//! is always hierarchical. The engine returns empty stats without an error if memory accounting is
+//! disabled, as on a Raspberry Pi by default, or if a cgroup hierarchy is not mounted. Per-process
+//! usage is available everywhere.
 //!
-//! Invariant: a container that does not run has consumed nothing that could be told, rather than zero.
+//! Invariant: a container that is not running has no stats, rather than zero usage.
 
 use std::time::Duration;
 
@@ -14,71 +15,75 @@ use procfs::{
     process::{Process, all_processes},
 };
 
-use crate::runtime::Consumed;
+use crate::runtime::ContainerStats;
 
-/// What the engine tells: as the kubelet has it, all memory but pages of files that were not touched for long.
-pub(crate) fn told(stats: &ContainerStatsResponse) -> Option<Consumed> {
+/// Converts the engine's stats. As in the kubelet, the working set is memory usage minus inactive
+/// file pages.
+pub(crate) fn from_engine_stats(stats: &ContainerStatsResponse) -> Option<ContainerStats> {
     let memory = stats.memory_stats.as_ref()?;
-    let held = memory.usage?;
+    let usage = memory.usage?;
     let counters = memory.stats.as_ref();
     let inactive = ["total_inactive_file", "inactive_file"].iter().find_map(|name| counters?.get(*name).copied());
     let cpu = stats.cpu_stats.as_ref()?.cpu_usage.as_ref()?.total_usage?;
-    Some(Consumed { cpu: Duration::from_nanos(cpu), memory: held.saturating_sub(inactive.unwrap_or_default()) })
+    Some(ContainerStats { cpu: Duration::from_nanos(cpu), memory: usage.saturating_sub(inactive.unwrap_or_default()) })
 }
 
-/// What the processes of a container have used, with those that they outlived; of memory what no file backs. Blocks while it reads `/proc`.
+/// Sums the usage of a container's processes, including the CPU time of reaped children.
+/// File-backed memory is excluded. Blocks while reading `/proc`.
 ///
 /// # Errors
-/// If the kernel does not tell of its processes.
-pub(crate) fn by_processes(id: &str) -> ProcResult<Option<Consumed>> {
-    let mut consumed: Option<Consumed> = None;
+/// Fails if process information cannot be read.
+pub(crate) fn from_processes(id: &str) -> ProcResult<Option<ContainerStats>> {
+    let mut total: Option<ContainerStats> = None;
     for process in all_processes()? {
-        match process.and_then(|process| by_process(&process, id)) {
+        match process.and_then(|process| process_stats(&process, id)) {
             Ok(Some(one)) => {
-                let sum = consumed.get_or_insert_default();
+                let sum = total.get_or_insert_default();
                 sum.cpu += one.cpu;
                 sum.memory += one.memory;
             }
-            // Of another container, or ended meanwhile.
+            // The process belongs to another container or has exited.
             Ok(None) | Err(ProcError::NotFound(_)) => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(consumed)
+    Ok(total)
 }
 
-/// Whether a process is one of a container.
-pub(crate) fn is_of(process: &Process, container: &str) -> ProcResult<bool> {
-    // The engine names the control groups of a container after it, whichever version and driver.
+/// Returns whether a process belongs to a container.
+pub(crate) fn belongs_to(process: &Process, container: &str) -> ProcResult<bool> {
+    // The engine includes the container ID in cgroup paths with every cgroup version and driver.
     Ok(process.cgroups()?.0.iter().any(|group| group.pathname.contains(container)))
 }
 
-/// Whether the process of a number is one of a container: it may be another's by now. Of one that has ended, nothing can be read.
-pub(crate) fn has(container: &str, pid: i32) -> bool {
-    Process::new(pid).and_then(|process| is_of(&process, container)).unwrap_or(false)
+/// Returns whether `pid` belongs to the container. Returns `false` if the process has exited or the
+/// PID was reused.
+pub(crate) fn contains_pid(container: &str, pid: i32) -> bool {
+    Process::new(pid).and_then(|process| belongs_to(&process, container)).unwrap_or(false)
 }
 
-/// Whether a process of one of these containers lives, as far as the kernel tells. Blocks while it reads `/proc`.
-pub(crate) fn any_lives(containers: &[String]) -> bool {
+/// Returns whether any of these containers has a live process, assuming so if `/proc` is
+/// unreadable. Blocks while reading `/proc`.
+pub(crate) fn is_any_alive(containers: &[String]) -> bool {
     let Ok(mut processes) = all_processes() else { return true };
     processes.any(|process| match process.and_then(|process| process.cgroups()) {
         Ok(groups) => groups.0.iter().any(|group| containers.iter().any(|id| group.pathname.contains(id.as_str()))),
-        // It has ended meanwhile.
+        // The process has exited.
         Err(ProcError::NotFound(_)) => false,
         Err(_) => true,
     })
 }
 
-fn by_process(process: &Process, container: &str) -> ProcResult<Option<Consumed>> {
-    if !is_of(process, container)? {
+fn process_stats(process: &Process, container: &str) -> ProcResult<Option<ContainerStats>> {
+    if !belongs_to(process, container)? {
         return Ok(None);
     }
     let (stat, status) = (process.stat()?, process.status()?);
-    let outlived = u64::try_from(stat.cutime + stat.cstime).unwrap_or_default();
-    let ticks = stat.utime + stat.stime + outlived;
+    let children = u64::try_from(stat.cutime + stat.cstime).unwrap_or_default();
+    let ticks = stat.utime + stat.stime + children;
     let kibibytes = status.rssanon.unwrap_or_default() + status.rssshmem.unwrap_or_default();
     let cpu = Duration::from_millis(ticks.saturating_mul(1000) / procfs::ticks_per_second());
-    Ok(Some(Consumed { cpu, memory: kibibytes << 10 }))
+    Ok(Some(ContainerStats { cpu, memory: kibibytes << 10 }))
 }
 
 #[cfg(test)]
@@ -87,21 +92,21 @@ mod tests {
 
     use super::*;
 
-    fn consumed(memory: &serde_json::Value) -> Option<Consumed> {
+    fn stats_with(memory: &serde_json::Value) -> Option<ContainerStats> {
         let stats = json!({"cpu_stats": {"cpu_usage": {"total_usage": 1_500_000_000_u64}}, "memory_stats": memory});
-        told(&serde_json::from_value(stats).unwrap())
+        from_engine_stats(&serde_json::from_value(stats).unwrap())
     }
 
     #[test]
-    fn pages_of_files_that_nobody_needs_do_not_count_whichever_version_tells() {
-        let expected = Some(Consumed { cpu: Duration::from_millis(1500), memory: 70 });
+    fn inactive_file_pages_are_excluded_in_cgroup_v1_and_v2() {
+        let expected = Some(ContainerStats { cpu: Duration::from_millis(1500), memory: 70 });
         let first = json!({"usage": 100, "stats": {"inactive_file": 1, "total_inactive_file": 30}});
-        assert_eq!(consumed(&first), expected);
-        assert_eq!(consumed(&json!({"usage": 100, "stats": {"inactive_file": 30}})), expected);
+        assert_eq!(stats_with(&first), expected);
+        assert_eq!(stats_with(&json!({"usage": 100, "stats": {"inactive_file": 30}})), expected);
     }
 
     #[test]
-    fn what_does_not_run_is_not_told_as_idle() {
-        assert_eq!(consumed(&json!({})), None);
+    fn stopped_container_has_no_stats() {
+        assert_eq!(stats_with(&json!({})), None);
     }
 }

@@ -1,31 +1,32 @@
-//! Which GPUs of this machine containers can be given by NVIDIA's driver.
+//! Discovery of NVIDIA GPUs without CDI.
 //!
-//! The driver lists them below `/proc/driver/nvidia/gpus`; the engine hands them out if NVIDIA's container toolkit is there: it looks for
-//! the same program (moby `daemon/nvidia_linux.go`).
+//! The driver lists GPUs under `/proc/driver/nvidia/gpus`. The engine can inject them if the NVIDIA
+//! container toolkit is installed. This module checks for the same hook binary as the engine (moby
+//! `daemon/nvidia_linux.go`).
 //!
-//! Invariant: a GPU that no container could be given is not reported.
+//! Invariant: a GPU that cannot be injected is not reported.
 
 use std::{fs, io, path::Path};
 
-/// What they are called among the resources of a node.
+/// The extended resource name of NVIDIA GPUs.
 pub(crate) const KIND: &str = "nvidia.com/gpu";
 
-const LISTED: &str = "/proc/driver/nvidia/gpus";
+const DRIVER_DIR: &str = "/proc/driver/nvidia/gpus";
 const HOOK: &str = "nvidia-container-runtime-hook";
-/// Where the engine finds programs, unless it was told otherwise.
-const PROGRAMS: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+/// The engine's default `PATH`.
+const DEFAULT_PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
-/// The ids of the GPUs that can be given to containers; or why those that there are cannot.
-pub(crate) fn all() -> Result<Vec<String>, String> {
-    let found = listed(Path::new(LISTED)).map_err(|error| format!("{LISTED} was not read: {error}"))?;
-    if !found.is_empty() && !PROGRAMS.iter().any(|dir| Path::new(dir).join(HOOK).exists()) {
+/// Returns the IDs of the allocatable GPUs, or the reason why the installed ones are unusable.
+pub(crate) fn discover() -> Result<Vec<String>, String> {
+    let found = list_uuids(Path::new(DRIVER_DIR)).map_err(|error| format!("failed to read {DRIVER_DIR}: {error}"))?;
+    if !found.is_empty() && !DEFAULT_PATH.iter().any(|dir| Path::new(dir).join(HOOK).exists()) {
         return Err("install nvidia-container-toolkit, and restart Docker".to_owned());
     }
     Ok(found)
 }
 
-/// The UUIDs of the GPUs that the driver lists, in its order; none if there is no driver.
-fn listed(dir: &Path) -> io::Result<Vec<String>> {
+/// Returns the GPU UUIDs in the driver's order. Empty if no driver is loaded.
+fn list_uuids(dir: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -45,14 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gpus_are_known_by_what_the_driver_calls_them() {
+    fn gpus_are_identified_by_driver_uuid() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(listed(&dir.path().join("none")).unwrap(), [""; 0]);
+        assert_eq!(list_uuids(&dir.path().join("none")).unwrap(), [""; 0]);
         for (bus, id) in [("0000:41:00.0", "GPU-2"), ("0000:01:00.0", "GPU-1")] {
             fs::create_dir(dir.path().join(bus)).unwrap();
             let text = format!("Model: \t\t NVIDIA A2\nIRQ:   \t\t 42\nGPU UUID: \t {id}\nVideo BIOS: \t 94.07\n");
             fs::write(dir.path().join(bus).join("information"), text).unwrap();
         }
-        assert_eq!(listed(dir.path()).unwrap(), ["GPU-1", "GPU-2"]);
+        assert_eq!(list_uuids(dir.path()).unwrap(), ["GPU-1", "GPU-2"]);
     }
 }

@@ -1,20 +1,23 @@
-//! Which images of an engine are this cluster's to remove (pure).
+//! Ownership tags, which identify the images that this cluster may remove (pure).
 //!
-//! Other people use the engine too, and an engine does not tell who brought an image. So each image that this cluster brings gets one
-//! more tag, which says for which name it came. It also keeps `docker image prune` from an image whose name has moved on.
+//! The engine is shared and does not record who fetched an image. Each image that this cluster
+//! fetches therefore gets an extra tag that encodes the name it was fetched under. The tag also
+//! protects an image whose name has moved from `docker image prune`.
 //!
-//! The mark of an image that came in an archive tells an id that the engine does not know it by, and is how it is found by that.
+//! For an imported image, the tag records an ID that the engine does not use, and serves to find
+//! the image by that ID.
 //!
-//! Invariant: an image with a name that this cluster did not bring is nobody's to remove but theirs who gave it that.
+//! Invariant: an image with a name that this cluster did not fetch is never considered owned.
 
 use quorate_proto::{ids::ClusterId, rpc::image::ImageName};
 
-use crate::runtime::{Held, MARKS};
+use crate::runtime::{LocalImage, OWNERSHIP_TAG_REPOSITORY};
 
-/// How much of an image's id the mark of a name repeats: so that the same name may mark several images.
-const SHORT: usize = 16;
+/// Number of image ID digits in the tag for a name, which lets one name be recorded on several
+/// images.
+const SHORT_ID_LEN: usize = 16;
 
-/// What marks images that a cluster brought under a name.
+/// Returns the tag prefixes for a name's repository and for the exact name.
 fn prefix(cluster: ClusterId, name: &str) -> (String, String) {
     let hash = |text: &str| format!("{:08x}", crc32fast::hash(text.as_bytes()));
     let parsed = name.parse::<ImageName>().ok();
@@ -25,47 +28,54 @@ fn prefix(cluster: ClusterId, name: &str) -> (String, String) {
     (repository, exact)
 }
 
-/// The tag that marks an image as brought by this cluster, under a name or under none.
+/// Returns the ownership tag for an image fetched under `name`, which is empty for an import.
 pub(crate) fn tag(cluster: ClusterId, name: &str, id: &str) -> String {
     let digest = id.trim_start_matches("sha256:");
-    let told = if name.is_empty() { digest } else { digest.get(..SHORT).unwrap_or(digest) };
-    format!("{}-{told}", prefix(cluster, name).1)
+    let suffix = if name.is_empty() { digest } else { digest.get(..SHORT_ID_LEN).unwrap_or(digest) };
+    format!("{}-{suffix}", prefix(cluster, name).1)
 }
 
-/// By which name an image is found that this cluster brought under none, and that its engine may know by another id.
+/// Returns the name under which an imported image can be found if the engine uses a different ID.
 pub(crate) fn alias(cluster: ClusterId, id: &str) -> String {
-    format!("{MARKS}:{}", tag(cluster, "", id))
+    format!("{OWNERSHIP_TAG_REPOSITORY}:{}", tag(cluster, "", id))
 }
 
-/// The tag that an image gets which this cluster brings; `None` if it was there `before` as somebody else's.
-pub(crate) fn due(before: &[Held], cluster: ClusterId, name: &str, id: &str) -> Option<String> {
-    let is_theirs = before.iter().any(|held| held.id == id && !held.ours);
-    (!is_theirs).then(|| tag(cluster, name, id))
+/// Returns the ownership tag for a pulled image, or `None` if `before` lists it as not owned.
+pub(crate) fn tag_to_add(before: &[LocalImage], cluster: ClusterId, name: &str, id: &str) -> Option<String> {
+    let is_foreign = before.iter().any(|local| local.id == id && !local.owned);
+    (!is_foreign).then(|| tag(cluster, name, id))
 }
 
-/// An image by its tags and digests as the engine lists them; its size is not looked at.
-pub(crate) fn held(id: String, tags: &[String], digests: &[String], used: bool, cluster: ClusterId) -> Held {
+/// Builds a `LocalImage` from the tags and digests that the engine lists. The size is left at 0.
+pub(crate) fn local_image(
+    id: String,
+    tags: &[String],
+    digests: &[String],
+    in_use: bool,
+    cluster: ClusterId,
+) -> LocalImage {
     let real = |name: &&String| !name.contains("<none>");
-    let mark = |name: &str| Some(name.strip_prefix(MARKS)?.strip_prefix(':')?.to_owned());
-    let marks: Vec<String> = tags.iter().filter_map(|name| mark(name)).collect();
+    let mark = |name: &str| Some(name.strip_prefix(OWNERSHIP_TAG_REPOSITORY)?.strip_prefix(':')?.to_owned());
+    let ownership_tags: Vec<String> = tags.iter().filter_map(|name| mark(name)).collect();
     let tags: Vec<&String> = tags.iter().filter(real).filter(|name| mark(name).is_none()).collect();
-    // Containerd's store has a digest for every name, also for our marks; Docker 25 tells it in full.
+    // The containerd store has a digest for every name, including ownership tags. Docker 25 reports
+    // it fully qualified.
     let of_mark = |name: &&String| {
         let name = name.trim_start_matches("docker.io/");
-        name.strip_prefix(MARKS).is_some_and(|rest| rest.starts_with('@'))
+        name.strip_prefix(OWNERSHIP_TAG_REPOSITORY).is_some_and(|rest| rest.starts_with('@'))
     };
     let digests: Vec<&String> = digests.iter().filter(real).filter(|name| !of_mark(name)).collect();
-    let marked = |prefix: &str| marks.iter().any(|mark| mark.starts_with(prefix));
+    let marked = |prefix: &str| ownership_tags.iter().any(|mark| mark.starts_with(prefix));
     let cluster_part = prefix(cluster, "").0.split('-').next().unwrap_or_default().to_owned();
-    let ours = !marks.is_empty()
-        && marks.iter().all(|mark| mark.starts_with(&cluster_part))
+    let owned = !ownership_tags.is_empty()
+        && ownership_tags.iter().all(|mark| mark.starts_with(&cluster_part))
         && tags.iter().all(|name| marked(&prefix(cluster, name).1))
-        // An engine keeps the digest of a tag that has moved on.
+        // The engine keeps the digest of a tag that has moved.
         && digests.iter().all(|name| marked(&prefix(cluster, name).0));
-    let marks = marks.iter().map(|mark| format!("{MARKS}:{mark}"));
-    // The marks last: what is removed half is still known as ours.
-    let names = tags.into_iter().chain(digests).cloned().chain(marks).collect();
-    Held { id, names, ours, used, size: 0 }
+    let ownership_tags = ownership_tags.iter().map(|mark| format!("{OWNERSHIP_TAG_REPOSITORY}:{mark}"));
+    // Ownership tags come last, so that a partially removed image is still recognised as owned.
+    let names = tags.into_iter().chain(digests).cloned().chain(ownership_tags).collect();
+    LocalImage { id, names, owned, in_use, size: 0 }
 }
 
 #[cfg(test)]
@@ -75,40 +85,47 @@ mod tests {
     const OURS: ClusterId = ClusterId(1);
     const ID: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-    fn ours(tags: &[String], digests: &[&str]) -> bool {
+    fn is_owned(tags: &[String], digests: &[&str]) -> bool {
         let digests: Vec<String> = digests.iter().map(|digest| (*digest).to_owned()).collect();
-        held(ID.to_owned(), tags, &digests, false, OURS).ours
+        local_image(ID.to_owned(), tags, &digests, false, OURS).owned
     }
 
-    fn mark(cluster: ClusterId, name: &str) -> String {
-        format!("{MARKS}:{}", tag(cluster, name, ID))
+    fn ownership_name(cluster: ClusterId, name: &str) -> String {
+        format!("{OWNERSHIP_TAG_REPOSITORY}:{}", tag(cluster, name, ID))
     }
 
     #[test]
-    fn what_was_brought_is_ours_until_somebody_else_names_it() {
+    fn image_is_owned_until_another_client_tags_it() {
         let digest = format!("web@sha256:{}", "0a".repeat(32));
         let web = "web:1".to_owned();
-        assert!(ours(&[web.clone(), mark(OURS, "web:1")], &[&digest]));
-        assert!(ours(&[mark(OURS, "web:1")], &[&digest]), "its tag has moved on");
-        assert!(ours(&[mark(OURS, "")], &[]), "it came from another node");
-        for digest in [format!("{MARKS}@{ID}"), format!("docker.io/{MARKS}@{ID}")] {
-            assert!(ours(&[mark(OURS, "")], &[&digest]), "as containerd's store tells it: {digest}");
+        assert!(is_owned(&[web.clone(), ownership_name(OURS, "web:1")], &[&digest]));
+        assert!(
+            is_owned(&[ownership_name(OURS, "web:1")], &[&digest]),
+            "an image should stay owned after its tag moved"
+        );
+        assert!(is_owned(&[ownership_name(OURS, "")], &[]), "an image from a peer should be owned");
+        for digest in [format!("{OWNERSHIP_TAG_REPOSITORY}@{ID}"), format!("docker.io/{OWNERSHIP_TAG_REPOSITORY}@{ID}")]
+        {
+            assert!(
+                is_owned(&[ownership_name(OURS, "")], &[&digest]),
+                "digest as reported by the containerd store: {digest}"
+            );
         }
-        assert!(!ours(&[web.clone(), "mine:1".to_owned(), mark(OURS, "web:1")], &[&digest]));
-        assert!(!ours(&[web, "web:mine".to_owned(), mark(OURS, "web:1")], &[&digest]));
+        assert!(!is_owned(&[web.clone(), "mine:1".to_owned(), ownership_name(OURS, "web:1")], &[&digest]));
+        assert!(!is_owned(&[web, "web:mine".to_owned(), ownership_name(OURS, "web:1")], &[&digest]));
     }
 
     #[test]
-    fn what_was_there_before_and_what_another_cluster_brought_is_not_ours() {
+    fn preexisting_and_other_cluster_images_are_not_owned() {
         let web = "web:1".to_owned();
-        assert!(!ours(std::slice::from_ref(&web), &[]));
-        assert!(!ours(&["<none>:<none>".to_owned()], &["<none>@<none>"]));
-        assert!(!ours(&[web.clone(), mark(ClusterId(2), "web:1")], &[]));
-        assert!(!ours(&[web, mark(OURS, "web:1"), mark(ClusterId(2), "web:1")], &[]));
+        assert!(!is_owned(std::slice::from_ref(&web), &[]));
+        assert!(!is_owned(&["<none>:<none>".to_owned()], &["<none>@<none>"]));
+        assert!(!is_owned(&[web.clone(), ownership_name(ClusterId(2), "web:1")], &[]));
+        assert!(!is_owned(&[web, ownership_name(OURS, "web:1"), ownership_name(ClusterId(2), "web:1")], &[]));
     }
 
     #[test]
-    fn a_mark_is_a_tag_that_engines_take() {
-        assert_eq!(mark(OURS, "web:1").parse::<ImageName>().unwrap().registry(), "docker.io");
+    fn ownership_tag_is_a_valid_image_name() {
+        assert_eq!(ownership_name(OURS, "web:1").parse::<ImageName>().unwrap().registry(), "docker.io");
     }
 }

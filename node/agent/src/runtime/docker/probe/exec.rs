@@ -1,9 +1,11 @@
-//! Runs a command in a container to learn how it is, or because a hook says so.
+//! Execution of commands for exec probes and lifecycle hooks.
 //!
-//! The engine ends no command by itself. One that hangs at each check would be there hundreds of times after an hour; and what a user ran at a
-//! terminal that is gone, until the container ends (see `process`).
+//! The engine never terminates an exec process. A command that hangs at every check would
+//! accumulate hundreds of processes in an hour. Likewise, a command from a disconnected terminal
+//! would run until the container exits (see `node/agent/src/runtime/docker/streaming/exec.rs`).
 //!
-//! Invariant: a command that takes too long is killed before it is said to have, with what it started in its process group.
+//! Invariant: a command that times out is killed, together with its process group, before the
+//! timeout is reported.
 
 use std::time::Duration;
 
@@ -20,29 +22,30 @@ use nix::{
 };
 
 use crate::{
-    probe::Answer,
+    probe::ProbeResult,
     runtime::{
         RuntimeError,
         docker::{
-            Docker, LOOK_UP, chain,
+            Docker, QUERY_TIMEOUT,
             container::stats,
-            streaming::exec::{ASK, exited},
+            error_chain,
+            streaming::exec::{EXEC_POLL_INTERVAL, wait_for_exit_code},
             timeout,
         },
     },
 };
 
-/// The most bytes of a command's output that are kept for people, as in the kubelet.
+/// Maximum number of output bytes retained for messages, as in the kubelet.
 const MAX_OUTPUT: usize = 10 << 10;
 
 impl Docker {
     /// Runs a command in a container.
-    pub(crate) async fn try_command(
+    pub(crate) async fn exec_probe(
         &self,
         id: &str,
         command: &[String],
         within: Duration,
-    ) -> Result<Answer, RuntimeError> {
+    ) -> Result<ProbeResult, RuntimeError> {
         let config = ExecConfig {
             attach_stdout: Some(true),
             attach_stderr: Some(true),
@@ -50,28 +53,30 @@ impl Docker {
             ..ExecConfig::default()
         };
         let exec = self
-            .call("preparing a command", LOOK_UP, async |client| client.create_exec(id, config.clone()).await)
+            .call("creating an exec instance", QUERY_TIMEOUT, async |client| {
+                client.create_exec(id, config.clone()).await
+            })
             .await?;
         let started = self
-            .call("starting a command", LOOK_UP, async |client| {
+            .call("starting a command", QUERY_TIMEOUT, async |client| {
                 client.start_exec(&exec.id, None::<StartExecOptions>).await
             })
             .await?;
-        let client = self.client().await?.with_timeout(LOOK_UP);
+        let client = self.client().await?.with_timeout(QUERY_TIMEOUT);
         let mut written = Vec::new();
         let ended = async {
             if let StartExecResults::Attached { mut output, .. } = started {
                 while let Some(Ok(part)) = output.next().await {
                     let part = part.into_bytes();
-                    let room = MAX_OUTPUT.saturating_sub(written.len());
-                    written.extend_from_slice(&part[..part.len().min(room)]);
+                    let remaining = MAX_OUTPUT.saturating_sub(written.len());
+                    written.extend_from_slice(&part[..part.len().min(remaining)]);
                 }
             }
-            exited(client.clone(), exec.id.clone()).await
+            wait_for_exit_code(client.clone(), exec.id.clone()).await
         };
         let Ok(code) = tokio::time::timeout(within, ended).await else {
             if let Err(error) = kill_command(&client, id, &exec.id).await {
-                tracing::warn!(container = id, %error, "a command that took too long may go on");
+                tracing::warn!(container = id, %error, "failed to kill timed-out command; it may still be running");
             }
             return Ok(Err(format!("command timed out after {} s", within.as_secs())));
         };
@@ -82,31 +87,34 @@ impl Docker {
     }
 }
 
-/// Kills a command, also one that the engine is only about to start.
+/// Kills a command, waiting for its PID if the engine has not started it yet.
 pub(crate) async fn kill_command(client: &Client, container: &str, exec: &str) -> Result<(), RuntimeError> {
     let killed = async {
         loop {
-            let seen = client.inspect_exec(exec).await.map_err(|error| RuntimeError::Refused(chain(&error)))?;
-            if seen.exit_code.is_some() {
+            let inspected =
+                client.inspect_exec(exec).await.map_err(|error| RuntimeError::Rejected(error_chain(&error)))?;
+            if inspected.exit_code.is_some() {
                 return Ok(());
             }
-            match seen.pid.and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 1) {
+            match inspected.pid.and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 1) {
                 Some(pid) => return kill(container, pid),
-                None => tokio::time::sleep(ASK).await,
+                None => tokio::time::sleep(EXEC_POLL_INTERVAL).await,
             }
         }
     };
-    tokio::time::timeout(LOOK_UP, killed).await.map_err(|_| timeout("killing a command", LOOK_UP))?
+    tokio::time::timeout(QUERY_TIMEOUT, killed).await.map_err(|_| timeout("killing a command", QUERY_TIMEOUT))?
 }
 
-/// Kills the group of a process, which leads it, if it is one of this container.
+/// Kills the process group led by `pid` if that process belongs to the container.
 fn kill(container: &str, pid: i32) -> Result<(), RuntimeError> {
-    if !stats::has(container, pid) {
+    if !stats::contains_pid(container, pid) {
         return Ok(());
     }
     match killpg(Pid::from_raw(pid), Signal::SIGKILL) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
-        Err(error) => Err(RuntimeError::Machine { what: format!("killing process {pid}"), because: error.to_string() }),
+        Err(error) => {
+            Err(RuntimeError::Host { what: format!("failed to kill process {pid}"), because: error.to_string() })
+        }
     }
 }
 
@@ -117,10 +125,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_is_of_no_container_is_left_alone() {
+    fn process_outside_container_is_not_killed() {
         let mut other = Command::new("sleep").arg("600").stdout(Stdio::null()).spawn().unwrap();
         kill(&"0123456789abcdef".repeat(4), i32::try_from(other.id()).unwrap()).unwrap();
-        assert!(other.try_wait().unwrap().is_none(), "it runs");
+        assert!(other.try_wait().unwrap().is_none(), "the process should still be running");
         other.kill().unwrap();
         other.wait().unwrap();
     }

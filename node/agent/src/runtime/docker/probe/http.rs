@@ -1,6 +1,7 @@
-//! Asks a container over HTTP how it is, as the kubelet does (`pkg/probe/http/http.go`).
+//! HTTP probe, following the kubelet (`pkg/probe/http/http.go`).
 //!
-//! Invariant: nobody but the host that was named is asked. A redirect to another one is not followed: it is an answer, and worth a warning.
+//! Invariant: only the specified host is contacted. A redirect to another host is not followed and
+//! counts as success with a warning.
 
 use std::{error::Error, fmt::Display};
 
@@ -12,56 +13,57 @@ use url::{Position, Url};
 
 use super::connect;
 use crate::{
-    probe::{Answer, tls::Tls},
+    probe::{ProbeResult, tls::Tls},
     runtime::Port,
 };
 
-/// How often a server is asked at most that sends whoever asks from one path to the next.
-const MOST: usize = 10;
+/// Maximum number of requests when following redirects.
+const MAX_REDIRECTS: usize = 10;
 
-/// What is sent unless the probe says otherwise.
-const DEFAULTS: [(&str, &str); 2] =
+/// Headers that are sent unless the probe overrides them.
+const DEFAULT_HEADERS: [(&str, &str); 2] =
     [("user-agent", concat!("quorate-probe/", env!("CARGO_PKG_VERSION"))), ("accept", "*/*")];
 
-/// GET; well if the status is 200 to 399, or any.
-pub(super) async fn get(url: &str, headers: &[(String, String)], any_status: bool, tls: &dyn Tls) -> Answer {
+/// Sends a GET, which succeeds with a status from 200 to 399, or with any status if `any_status` is
+/// set.
+pub(super) async fn get(url: &str, headers: &[(String, String)], any_status: bool, tls: &dyn Tls) -> ProbeResult {
     let failed = |error: &dyn Display| format!("Get {url:?}: {error}");
     let first = Url::parse(url).map_err(|error| failed(&error))?;
-    let own_host = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host"));
-    let mut own_host = own_host.map(|(_, value)| value.as_str());
+    let host_header = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host"));
+    let mut host_header = host_header.map(|(_, value)| value.as_str());
     let mut url = first.clone();
-    for _ in 0..MOST {
-        let (status, location) = ask(&url, own_host, headers, tls).await.map_err(|error| failed(&error))?;
+    for _ in 0..MAX_REDIRECTS {
+        let (status, location) = get_once(&url, host_header, headers, tls).await.map_err(|error| failed(&error))?;
         let location = location.filter(|_| matches!(status, 301..=303 | 307 | 308));
         let next = location.as_ref().map(|location| url.join(location)).transpose().map_err(|error| failed(&error))?;
         match next {
             Some(next) if next.host() == first.host() && matches!(next.scheme(), "http" | "https") => {
-                // Who is told a whole address is told by which name to ask, too.
-                own_host = own_host.filter(|_| location.is_some_and(|location| Url::parse(&location).is_err()));
+                // An absolute redirect determines its own `Host` header.
+                host_header = host_header.filter(|_| location.is_some_and(|location| Url::parse(&location).is_err()));
                 url = next;
             }
-            next => return verdict(status, any_status, next.as_ref()),
+            next => return evaluate(status, any_status, next.as_ref()),
         }
     }
-    Err(failed(&format!("stopped after {MOST} redirects")))
+    Err(failed(&format!("stopped after {MAX_REDIRECTS} redirects")))
 }
 
-fn verdict(status: u16, any_status: bool, elsewhere: Option<&Url>) -> Answer {
+fn evaluate(status: u16, any_status: bool, elsewhere: Option<&Url>) -> ProbeResult {
     match status {
         _ if any_status => Ok(None),
         200..=299 => Ok(None),
         300..=399 => {
-            let what = elsewhere.map_or_else(|| format!("status {status}"), |url| format!("it leads to {url}"));
+            let what = elsewhere.map_or_else(|| format!("status {status}"), |url| format!("redirected to {url}"));
             Ok(Some(format!("Probe terminated redirects: {what}")))
         }
         _ => Err(format!("HTTP probe failed with statuscode: {status}")),
     }
 }
 
-/// Asks once: the status of the answer, and where it leads.
-async fn ask(
+/// Sends one request and returns the status and the `Location` header.
+async fn get_once(
     url: &Url,
-    own_host: Option<&str>,
+    host_header: Option<&str>,
     headers: &[(String, String)],
     tls: &dyn Tls,
 ) -> Result<(u16, Option<String>), Box<dyn Error + Send + Sync>> {
@@ -74,23 +76,23 @@ async fn ask(
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let named = |name: &str| headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
     let mut request = Request::get(&url[Position::BeforePath..Position::AfterQuery])
-        .header(header::HOST, own_host.unwrap_or(&url[Position::BeforeHost..Position::AfterPort]))
+        .header(header::HOST, host_header.unwrap_or(&url[Position::BeforeHost..Position::AfterPort]))
         .header(header::CONNECTION, "close");
-    for (name, value) in DEFAULTS.into_iter().filter(|(name, _)| !named(name)) {
+    for (name, value) in DEFAULT_HEADERS.into_iter().filter(|(name, _)| !named(name)) {
         request = request.header(name, value);
     }
     for (name, value) in headers.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("host")) {
         request = request.header(name, value);
     }
-    let answer = sender.send_request(request.body(Empty::<Bytes>::new())?);
-    tokio::pin!(answer, connection);
-    let answer = tokio::select! {
-        answer = &mut answer => answer,
-        // The connection may end in the very moment it brought the answer.
-        _ = &mut connection => answer.await,
+    let response = sender.send_request(request.body(Empty::<Bytes>::new())?);
+    tokio::pin!(response, connection);
+    let response = tokio::select! {
+        response = &mut response => response,
+        // The connection may close at the same time as it delivers the response.
+        _ = &mut connection => response.await,
     }?;
-    let location = answer.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
-    Ok((answer.status().as_u16(), location.map(str::to_owned)))
+    let location = response.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
+    Ok((response.status().as_u16(), location.map(str::to_owned)))
 }
 
 #[cfg(test)]
@@ -107,14 +109,14 @@ mod tests {
     use tokio_util::task::TaskTracker;
 
     use super::*;
-    use crate::runtime::docker::tests::Plain;
+    use crate::runtime::docker::tests::FakeTls;
 
-    /// What comes of asking a server on this machine, and each path and host it was asked for.
-    async fn asked(host: &str, path: &str, headers: &[(&str, &str)]) -> (Answer, Vec<String>) {
+    /// Probes a local test server. Returns the result, and the path and host of each request.
+    async fn probe_server(host: &str, path: &str, headers: &[(&str, &str)]) -> (ProbeResult, Vec<String>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let hears = Arc::clone(&heard);
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let request_log = Arc::clone(&requests);
         let server = TaskTracker::new().spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -124,7 +126,7 @@ mod tests {
                 }
                 let head = String::from_utf8(head).unwrap();
                 let path = head.split(' ').nth(1).unwrap();
-                let answer = match path {
+                let response = match path {
                     "/" => "302 Found\r\nLocation: login?next=%2F".to_owned(),
                     "/login?next=%2F" => format!("307 Moved\r\nLocation: http://127.0.0.1:{port}/well"),
                     "/well" => "204 No Content".to_owned(),
@@ -133,37 +135,40 @@ mod tests {
                     _ => "404 Not Found".to_owned(),
                 };
                 let host = head.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
-                hears.lock().unwrap().push(format!("{path} {}", host.replace(&port.to_string(), "PORT")));
-                let answer = format!("HTTP/1.1 {answer}\r\nContent-Length: 0\r\n\r\n");
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                request_log.lock().unwrap().push(format!("{path} {}", host.replace(&port.to_string(), "PORT")));
+                let response = format!("HTTP/1.1 {response}\r\nContent-Length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
         let headers: Vec<_> = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let answer = get(&format!("http://{host}:{port}{path}"), &headers, false, &Plain).await;
+        let response = get(&format!("http://{host}:{port}{path}"), &headers, false, &FakeTls).await;
         server.abort();
-        let heard = heard.lock().unwrap().clone();
-        (answer.map_err(|why| why.replace(&port.to_string(), "PORT")), heard)
+        let requests = requests.lock().unwrap().clone();
+        (response.map_err(|why| why.replace(&port.to_string(), "PORT")), requests)
     }
 
     #[tokio::test]
-    async fn a_server_is_asked_by_the_name_that_the_probe_gives_it() {
-        assert_eq!(asked("localhost", "/well", &[]).await.1, ["/well localhost:PORT"]);
-        assert_eq!(asked("localhost", "/well", &[("host", "shop.example")]).await.1, ["/well shop.example"]);
+    async fn host_header_follows_probe_spec() {
+        assert_eq!(probe_server("localhost", "/well", &[]).await.1, ["/well localhost:PORT"]);
+        assert_eq!(probe_server("localhost", "/well", &[("host", "shop.example")]).await.1, ["/well shop.example"]);
     }
 
     #[tokio::test]
-    async fn redirects_are_followed_on_the_same_host_and_one_that_leads_away_is_well() {
-        let (answer, heard) = asked("127.0.0.1", "/", &[("Host", "shop.example")]).await;
-        assert_eq!(answer, Ok(None));
-        assert_eq!(heard, ["/ shop.example", "/login?next=%2F shop.example", "/well 127.0.0.1:PORT"]);
+    async fn redirects_are_followed_only_on_same_host() {
+        let (response, requests) = probe_server("127.0.0.1", "/", &[("Host", "shop.example")]).await;
+        assert_eq!(response, Ok(None));
+        assert_eq!(requests, ["/ shop.example", "/login?next=%2F shop.example", "/well 127.0.0.1:PORT"]);
 
-        let (answer, heard) = asked("127.0.0.1", "/away", &[]).await;
-        assert_eq!(answer, Ok(Some("Probe terminated redirects: it leads to https://shop.example/".to_owned())));
-        assert_eq!(heard, ["/away 127.0.0.1:PORT"]);
+        let (response, requests) = probe_server("127.0.0.1", "/away", &[]).await;
+        assert_eq!(response, Ok(Some("Probe terminated redirects: redirected to https://shop.example/".to_owned())));
+        assert_eq!(requests, ["/away 127.0.0.1:PORT"]);
 
-        let (answer, heard) = asked("127.0.0.1", "/round", &[]).await;
-        assert_eq!(answer.unwrap_err(), "Get \"http://127.0.0.1:PORT/round\": stopped after 10 redirects");
-        assert_eq!(heard.len(), 10);
-        assert_eq!(asked("127.0.0.1", "/no", &[]).await.0.unwrap_err(), "HTTP probe failed with statuscode: 404");
+        let (response, requests) = probe_server("127.0.0.1", "/round", &[]).await;
+        assert_eq!(response.unwrap_err(), "Get \"http://127.0.0.1:PORT/round\": stopped after 10 redirects");
+        assert_eq!(requests.len(), 10);
+        assert_eq!(
+            probe_server("127.0.0.1", "/no", &[]).await.0.unwrap_err(),
+            "HTTP probe failed with statuscode: 404"
+        );
     }
 }

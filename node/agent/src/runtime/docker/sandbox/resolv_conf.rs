@@ -1,17 +1,21 @@
-//! What a pod takes over of how its node resolves names (resolv.conf(5)): with `dnsPolicy: Default`, what it says itself comes after that;
-//! a pod that resolves the cluster's names searches the node's domains last. It is read when a pod starts, and a later change restarts none.
+//! Merging of the node's resolv.conf(5) into a pod's DNS configuration.
 //!
-//! Invariant: no pod with a network of its own is sent to a name server on the node's loopback: it would ask itself.
+//! With `dnsPolicy: Default`, the pod's settings follow the node's. A pod that uses cluster DNS
+//! searches the node's domains last. The file is read when a pod starts, and later changes restart
+//! no pod.
+//!
+//! Invariant: a pod with its own network never gets a nameserver on the node's loopback, which
+//! would resolve to the pod itself.
 
 use std::net::IpAddr;
 
 use crate::runtime::DnsConfig;
 
-/// Where the node says it.
+/// Path of the node's resolver configuration.
 pub(crate) const FILE: &str = "/etc/resolv.conf";
 
-/// Puts what the node says before what the pod says. Where both say something of an option, the pod's counts.
-pub(crate) fn add_nodes(dns: &mut DnsConfig, node: &str, host_network: bool) {
+/// Prepends the node's settings to the pod's. If both set an option, the pod's value wins.
+pub(crate) fn merge_node_config(dns: &mut DnsConfig, node: &str, host_network: bool) {
     let (mut servers, mut options) = (Vec::new(), Vec::new());
     for line in node.lines() {
         let mut words = line.split_whitespace();
@@ -22,7 +26,8 @@ pub(crate) fn add_nodes(dns: &mut DnsConfig, node: &str, host_network: bool) {
         }
     }
     options.retain(|option| !dns.options.iter().any(|own| name(own) == name(option)));
-    // Without servers of its own, the pod is left to the engine, which reaches all of the node's.
+    // A pod without its own nameservers uses the engine's resolver, which can reach all of the
+    // node's.
     if !dns.servers.is_empty() {
         prepend(&mut dns.servers, &servers);
     }
@@ -30,17 +35,17 @@ pub(crate) fn add_nodes(dns: &mut DnsConfig, node: &str, host_network: bool) {
     prepend(&mut dns.options, &options);
 }
 
-/// Puts the domains that the node searches after the pod's: short names of the local network resolve in pods, too.
+/// Appends the node's search domains, so that short LAN names also resolve in pods.
 pub(crate) fn add_searches(dns: &mut DnsConfig, node: &str) {
     for domain in searches(node) {
-        // The root alone stands for no domain (systemd-resolved).
+        // `.` means no domain (systemd-resolved).
         if domain != "." && !dns.searches.iter().any(|own| own == domain) {
             dns.searches.push(domain.to_owned());
         }
     }
 }
 
-/// The domains that the node searches: its last line about them counts.
+/// Returns the node's search domains. The last `search` or `domain` line wins.
 fn searches(node: &str) -> Vec<&str> {
     let mut lines = node.lines().rev().map(str::split_whitespace);
     let last = lines.find_map(|mut words| matches!(words.next(), Some("search" | "domain")).then_some(words));
@@ -51,7 +56,7 @@ fn prepend(list: &mut Vec<String>, before: &[&str]) {
     list.splice(..0, before.iter().map(|word| (*word).to_owned()));
 }
 
-/// An option without its value: `ndots:5` sets `ndots`.
+/// Returns an option's name, such as `ndots` for `ndots:5`.
 fn name(option: &str) -> &str {
     option.split(':').next().unwrap_or_default()
 }
@@ -67,24 +72,25 @@ mod tests {
     const NODE: &str = "# by hand\nnameserver 127.0.0.53\nnameserver 192.0.2.1\n\
                         search old.example\nsearch lan example.com\noptions edns0 ndots:1\n";
 
-    fn on(node: &str, servers: &[&str], host_network: bool) -> [String; 3] {
+    fn merged(node: &str, servers: &[&str], host_network: bool) -> [String; 3] {
         let own = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let (searches, options) = (own(&["shop.example"]), own(&["ndots:5"]));
-        let mut dns = DnsConfig { as_node: true, servers: own(servers), searches, options, ..DnsConfig::default() };
-        add_nodes(&mut dns, node, host_network);
+        let mut dns =
+            DnsConfig { inherit_from_node: true, servers: own(servers), searches, options, ..DnsConfig::default() };
+        merge_node_config(&mut dns, node, host_network);
         [dns.servers, dns.searches, dns.options].map(|words| words.join(" "))
     }
 
     #[test]
-    fn what_a_pod_says_comes_after_what_its_node_says() {
-        assert_eq!(on(NODE, &[], false), ["", "lan example.com shop.example", "edns0 ndots:5"]);
-        assert_eq!(on(NODE, &["192.0.2.9"], false)[0], "192.0.2.1 192.0.2.9");
-        assert_eq!(on(NODE, &["192.0.2.9"], true)[0], "127.0.0.53 192.0.2.1 192.0.2.9");
-        assert_eq!(on("", &[], false), ["", "shop.example", "ndots:5"]);
+    fn pod_settings_follow_node_settings() {
+        assert_eq!(merged(NODE, &[], false), ["", "lan example.com shop.example", "edns0 ndots:5"]);
+        assert_eq!(merged(NODE, &["192.0.2.9"], false)[0], "192.0.2.1 192.0.2.9");
+        assert_eq!(merged(NODE, &["192.0.2.9"], true)[0], "127.0.0.53 192.0.2.1 192.0.2.9");
+        assert_eq!(merged("", &[], false), ["", "shop.example", "ndots:5"]);
     }
 
     #[test]
-    fn a_pod_searches_the_domains_of_its_node_last() {
+    fn node_search_domains_come_last() {
         let searched = |node: &str| {
             let searches = ["svc.cluster.local", "example.com"].map(str::to_owned).to_vec();
             let mut dns = DnsConfig { searches, ..DnsConfig::default() };

@@ -1,8 +1,10 @@
-//! What every pod needs of the engine: the pods' network, and the image of the holder.
+//! One-time engine setup for pods: the pod network and the sandbox image.
 //!
-//! A machine that joins anew may get other addresses for its pods than it had as another node: what that one left is then in the way.
+//! A machine that rejoins may get a different pod CIDR, which conflicts with the network left by
+//! its previous node identity.
 //!
-//! Invariant: a network of the same name is used as it is or not at all. It is removed only if Quorate made it and nobody is in it.
+//! Invariant: an existing network with the same name is never modified. It is removed only if
+//! Quorate created it and it is unused.
 
 use std::net::Ipv4Addr;
 
@@ -17,125 +19,131 @@ use ipnet::Ipv4Net;
 
 use crate::runtime::{
     RuntimeError,
-    docker::{Config, Docker, LOOK_UP, MAKE, container::convert, lock},
+    docker::{Config, Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, container::convert, lock},
 };
 
-/// What is pure in the holder is tested here.
+/// The pure parts of the sandbox binary are tested here.
 #[cfg(test)]
 #[path = "../../../../pause/netlink.rs"]
 mod netlink;
 
-/// The holder: compiled apart, static, embedded.
-const HOLDER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/holder"));
-/// Where it is in its image.
-pub(crate) const HOLDER_PATH: &str = "/holder";
-const HOLDER_REPOSITORY: &str = "quorate/holder";
+/// The sandbox binary, compiled separately, statically linked and embedded.
+const SANDBOX_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/holder"));
+/// Path of the binary in the sandbox image.
+pub(crate) const SANDBOX_BINARY_PATH: &str = "/holder";
+const SANDBOX_REPOSITORY: &str = "quorate/holder";
 
-/// The holder's image: its tag changes when the program does.
-pub(crate) fn holder_image() -> String {
-    format!("{HOLDER_REPOSITORY}:{}", holder_tag())
+/// Returns the name of the sandbox image. The tag is a checksum of the binary.
+pub(crate) fn sandbox_image() -> String {
+    format!("{SANDBOX_REPOSITORY}:{}", sandbox_tag())
 }
 
-fn holder_tag() -> String {
-    format!("{:08x}", crc32fast::hash(HOLDER))
+fn sandbox_tag() -> String {
+    format!("{:08x}", crc32fast::hash(SANDBOX_BINARY))
 }
 
 impl Docker {
     pub(crate) async fn prepare_network(&self) -> Result<(), RuntimeError> {
         let name = &self.config.network;
-        let look_up = self.call("looking for the pods' network", LOOK_UP, async |client| {
+        let inspection = self.call("inspecting the pod network", QUERY_TIMEOUT, async |client| {
             client.inspect_network(name, None::<bollard::query_parameters::InspectNetworkOptions>).await
         });
-        match look_up.await {
+        match inspection.await {
             Ok(network) => {
                 let subnets = subnets(&network);
                 if subnets == [self.config.pod_range.to_string()] {
                     return Ok(());
                 }
                 if !self.remove_unused(&network, &subnets).await? {
-                    return Err(self.in_the_way(&network, &subnets));
+                    return Err(self.network_conflict_error(&network, &subnets));
                 }
-                tracing::info!(subnets = subnets.join(", "), "the pods' network of an earlier node was removed");
-                self.make_network().await
+                tracing::info!(subnets = subnets.join(", "), "removed the pod network of a previous node");
+                self.create_pod_network().await
             }
-            Err(RuntimeError::NotFound(_)) => self.make_network().await,
+            Err(RuntimeError::NotFound(_)) => self.create_pod_network().await,
             Err(error) => Err(error),
         }
     }
 
-    async fn make_network(&self) -> Result<(), RuntimeError> {
+    async fn create_pod_network(&self) -> Result<(), RuntimeError> {
         let request = network(&self.config);
-        let made = self
-            .call("making the pods' network", MAKE, async |client| {
+        let created = self
+            .call("creating the pod network", OPERATION_TIMEOUT, async |client| {
                 client.create_network(request.clone()).await.map(drop)
             })
             .await;
-        made.map_err(|error| RuntimeError::Machine {
-            what: format!("the pods' network `{}` with {} was not made", self.config.network, self.config.pod_range),
+        created.map_err(|error| RuntimeError::Host {
+            what: format!(
+                "failed to create pod network `{}` with subnet {}",
+                self.config.network, self.config.pod_range
+            ),
             because: error.to_string(),
         })
     }
 
-    /// Removes a network that is left of an earlier node on this machine; whether it was one, and nobody is in it any more.
+    /// Removes a network left by a previous node on this machine. Returns `false` if Quorate did
+    /// not create it or it is still in use.
     async fn remove_unused(&self, network: &NetworkInspect, subnets: &[&str]) -> Result<bool, RuntimeError> {
         let is_ours = network.labels.as_ref().is_some_and(|labels| labels.contains_key(convert::CLUSTER));
         let ranges: Vec<Ipv4Net> = subnets.iter().filter_map(|subnet| subnet.parse().ok()).collect();
-        // The engine does not see the pods that made their networks themselves.
+        // The engine does not count pods that set up their own network.
         if !is_ours || self.any_runs_in(&ranges).await? {
             return Ok(false);
         }
         self.remove_anchor().await?;
-        let removed = self
-            .call("removing the pods' network", MAKE, async |client| client.remove_network(&self.config.network).await);
+        let removed = self.call("removing the pod network", OPERATION_TIMEOUT, async |client| {
+            client.remove_network(&self.config.network).await
+        });
         match removed.await {
             Ok(()) | Err(RuntimeError::NotFound(_)) => Ok(true),
-            // Somebody else's container is in it.
-            Err(RuntimeError::Refused(_)) => Ok(false),
+            // An unmanaged container is attached to it.
+            Err(RuntimeError::Rejected(_)) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    fn in_the_way(&self, network: &NetworkInspect, subnets: &[&str]) -> RuntimeError {
+    fn network_conflict_error(&self, network: &NetworkInspect, subnets: &[&str]) -> RuntimeError {
         let name = &self.config.network;
-        // The engine does not know which pods are in a network that they made themselves, but whose they are.
+        // The engine cannot filter by network for pods that set up their own, so filter by cluster
+        // label.
         let cluster = network.labels.as_ref().and_then(|labels| labels.get(convert::CLUSTER));
         let users = match cluster {
             Some(cluster) => format!("label={}={cluster}", convert::CLUSTER),
             None => format!("network={name}"),
         };
-        RuntimeError::Machine {
-            what: "pods cannot get addresses".to_owned(),
+        RuntimeError::Host {
+            what: "cannot allocate pod IPs".to_owned(),
             because: format!(
-                "the Docker network `{name}` has {}, this node's pods need {}; stop the containers that use it (`docker ps -q \
-                 --filter {users}`), and remove it with `docker network rm {name}`",
+                "Docker network `{name}` has subnet {}, but this node's pods need {}; stop the containers that use \
+                 it (`docker ps -q --filter {users}`) and remove it with `docker network rm {name}`",
                 subnets.join(", "),
                 self.config.pod_range
             ),
         }
     }
 
-    pub(crate) async fn prepare_holder(&self) -> Result<(), RuntimeError> {
-        let mut found = self.find_image(&holder_image()).await?;
+    pub(crate) async fn prepare_sandbox_image(&self) -> Result<(), RuntimeError> {
+        let mut found = self.find_image(&sandbox_image()).await?;
         if found.is_none() {
-            self.import_holder().await?;
-            found = self.find_image(&holder_image()).await?;
+            self.import_sandbox_image().await?;
+            found = self.find_image(&sandbox_image()).await?;
         }
-        *lock(&self.holders.image) = found.map(|image| image.id);
+        *lock(&self.sandboxes.image) = found.map(|image| image.id);
         Ok(())
     }
 
-    async fn import_holder(&self) -> Result<(), RuntimeError> {
-        let image = scratch(&[(HOLDER_PATH, HOLDER)]).map_err(|error| RuntimeError::Machine {
-            what: "packing the holder".to_owned(),
+    async fn import_sandbox_image(&self) -> Result<(), RuntimeError> {
+        let image = scratch(&[(SANDBOX_BINARY_PATH, SANDBOX_BINARY)]).map_err(|error| RuntimeError::Host {
+            what: "failed to build the sandbox image".to_owned(),
             because: error.to_string(),
         })?;
-        self.import_files(HOLDER_REPOSITORY, &holder_tag(), image).await
+        self.import_files(SANDBOX_REPOSITORY, &sandbox_tag(), image).await
     }
 
     /// Imports files as an image.
     pub(crate) async fn import_files(&self, repository: &str, tag: &str, files: Bytes) -> Result<(), RuntimeError> {
         let options = CreateImageOptionsBuilder::new().from_src("-").repo(repository).tag(tag).build();
-        self.call("importing an image", MAKE, async |client| {
+        self.call("importing an image", OPERATION_TIMEOUT, async |client| {
             let mut progress = client.create_image(Some(options.clone()), Some(body_full(files.clone())), None).boxed();
             while let Some(step) = progress.next().await {
                 step?;
@@ -151,7 +159,7 @@ fn subnets(network: &NetworkInspect) -> Vec<&str> {
     configs.filter_map(|config| config.subnet.as_deref()).collect()
 }
 
-/// The address of the pods' bridge: the first one.
+/// Returns the bridge address, which is the first in the pod CIDR.
 pub(crate) fn gateway(config: &Config) -> Option<Ipv4Addr> {
     config.pod_range.hosts().next()
 }
@@ -171,7 +179,7 @@ fn network(config: &Config) -> NetworkCreateRequest {
     }
 }
 
-/// Programs as the files of an image that holds nothing else.
+/// Builds the file system of a scratch image that contains only these executables.
 pub(crate) fn scratch(programs: &[(&str, &[u8])]) -> std::io::Result<Bytes> {
     let mut archive = tar::Builder::new(Vec::new());
     for (path, program) in programs {

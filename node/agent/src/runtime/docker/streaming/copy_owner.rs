@@ -1,8 +1,10 @@
-//! Gives files that are copied into a container to whom it runs as.
+//! Ownership of files copied into a container.
 //!
-//! Whoever sends them knows whom the pod names, and not whom the image does. As with `kubectl`, a program can read what is copied for it.
+//! The client knows the user in the pod spec but not the image's user, so the agent rewrites the
+//! owner. As with `kubectl cp`, the container's program can then read the files.
 //!
-//! Invariant: nothing changes in an archive but whose its files are, and one that breaks off does not look whole.
+//! Invariant: only the ownership in an archive changes, and a truncated archive never looks
+//! complete.
 
 use std::{
     fs,
@@ -21,26 +23,27 @@ use crate::runtime::{
     docker::{blocking, client::upload_stream},
 };
 
-/// An archive as it comes.
-type Files = BoxStream<'static, io::Result<Bytes>>;
+/// A tar archive as a byte stream.
+type ArchiveStream = BoxStream<'static, io::Result<Bytes>>;
 
 /// A user and a group.
 type Owner = (u32, u32);
 
-/// Whom a container runs as that is not left to be root, as its main process tells; `None` also if it does not run.
+/// Returns the UID and GID of a container's main process. Returns `None` if the container has no
+/// configured user or is not running.
 pub(crate) async fn owner(container: &ContainerInspectResponse) -> Result<Option<Owner>, RuntimeError> {
     let user = container.config.as_ref().and_then(|config| config.user.as_deref()).unwrap_or_default();
     let pid = container.state.as_ref().and_then(|state| i32::try_from(state.pid?).ok());
     let Some(pid) = pid.filter(|pid| !user.is_empty() && *pid > 0) else { return Ok(None) };
     blocking(move || {
         let Ok(status) = Process::new(pid).and_then(|process| process.status()) else { return Ok(None) };
-        Ok(within(pid, "uid_map", status.ruid).zip(within(pid, "gid_map", status.rgid)))
+        Ok(to_container_id(pid, "uid_map", status.ruid).zip(to_container_id(pid, "gid_map", status.rgid)))
     })
     .await
 }
 
-/// What the container of a process calls a user or a group of the node: an engine may give containers users of their own.
-fn within(pid: i32, map: &str, id: u32) -> Option<u32> {
+/// Translates a host UID or GID into the user namespace of `pid`, since the engine may remap users.
+fn to_container_id(pid: i32, map: &str, id: u32) -> Option<u32> {
     let users = |process: &str| fs::read_link(format!("/proc/{process}/ns/user")).ok();
     if users("self") == users(&pid.to_string()) {
         return Some(id);
@@ -48,7 +51,8 @@ fn within(pid: i32, map: &str, id: u32) -> Option<u32> {
     mapped(&fs::read_to_string(format!("/proc/{pid}/{map}")).ok()?, id)
 }
 
-/// Reads the kernel's map: each line has the first number in the container, the node's for the same, and how many follow.
+/// Translates a host ID through a kernel ID map. Each line has the first container ID, the first
+/// host ID and a count.
 fn mapped(map: &str, id: u32) -> Option<u32> {
     map.lines().find_map(|line| {
         let numbers: Vec<u32> = line.split_whitespace().filter_map(|number| number.parse().ok()).collect();
@@ -57,18 +61,18 @@ fn mapped(map: &str, id: u32) -> Option<u32> {
     })
 }
 
-/// The same archive, with files that belong to somebody else.
-pub(crate) fn given(archive: Files, owner: Owner) -> Files {
-    let (writer, given) = upload_stream::pipe();
+/// Returns the archive with the owner of every entry replaced.
+pub(crate) fn with_owner(archive: ArchiveStream, owner: Owner) -> ArchiveStream {
+    let (writer, body) = upload_stream::pipe();
     let incoming = SyncIoBridge::new(StreamReader::new(archive));
     tokio::task::spawn_blocking(move || {
         let mut changed = Builder::new(writer);
         if let Err(error) = copy(incoming, &mut changed, owner) {
-            // Before the builder ends what it has written as if that were all.
-            changed.get_mut().get_mut().break_off(error);
+            // Abort before the builder is dropped, which would write a valid end marker.
+            changed.get_mut().get_mut().abort(error);
         }
     });
-    given
+    body
 }
 
 fn copy(from: impl Read, to: &mut Builder<impl Write>, (user, group): Owner) -> io::Result<()> {
@@ -85,7 +89,7 @@ fn copy(from: impl Read, to: &mut Builder<impl Write>, (user, group): Owner) -> 
             None => to.append_data(&mut header, path, &mut entry)?,
         }
     }
-    // Whoever sends it sends what follows its end, too.
+    // Drain the input: the sender also sends the padding after the end of the archive.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     to.finish()?;
     to.get_mut().flush()
@@ -96,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_another_number_on_the_node_is_known_by_the_containers_own() {
+    fn host_ids_map_to_container_ids() {
         let map = "         0     100000      65536\n     65536     300000         10\n";
         assert_eq!([100_070, 100_000, 300_009].map(|id| mapped(map, id)), [Some(70), Some(0), Some(65_545)]);
         assert_eq!([0, 99_999, 165_536].map(|id| mapped(map, id)), [None; 3]);

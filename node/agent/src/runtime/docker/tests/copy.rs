@@ -1,28 +1,28 @@
-//! What an engine is asked for when files are copied.
+//! Tests of the engine requests made when copying files.
 
 use super::*;
 
 #[tokio::test]
-async fn who_copies_to_where_a_containers_processes_begin_has_the_engine_asked_about_it_once() {
+async fn copy_to_relative_path_inspects_container_once() {
     let dir = tempfile::tempdir().unwrap();
-    let (listener, runtime) = played(dir.path());
+    let (listener, runtime) = mock_engine(dir.path());
     let engine = async {
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         loop {
-            let (path, mut stream) = hear(&listener).await;
-            asked.push(path.clone());
+            let (path, mut stream) = accept_request(&listener).await;
+            requests.push(path.clone());
             if path.contains("/archive?") {
-                return asked;
+                return requests;
             }
             let container = r#"{"Id": "1f", "Config": {"WorkingDir": "/srv"}}"#;
-            say(&mut stream, "200 OK", if path.contains("/version") { VERSION } else { container }).await;
+            respond(&mut stream, "200 OK", if path.contains("/version") { VERSION } else { container }).await;
         }
     };
     let files = stream::once(ready(Ok(Bytes::from("an archive")))).boxed();
-    let asked = tokio::select! {
-        asked = engine => asked,
-        done = runtime.write_files("1f", "notes", files) => panic!("it was not answered: {done:?}"),
+    let requests = tokio::select! {
+        requests = engine => requests,
+        done = runtime.write_files("1f", "notes", files) => panic!("copy finished without an engine response: {done:?}"),
     };
-    let [_version, _container, archive] = &asked[..] else { panic!("{asked:?}") };
+    let [_version, _container, archive] = &requests[..] else { panic!("{requests:?}") };
     assert!(archive.contains("path=%2Fsrv%2Fnotes"), "{archive}");
 }

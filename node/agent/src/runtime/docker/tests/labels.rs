@@ -1,17 +1,19 @@
-//! What a daemon knows the containers by that an earlier version made.
+//! Golden tests of the labels and hashes by which the agent adopts containers from earlier
+//! releases.
 //!
-//! Invariant: the values here never change. A node that is upgraded would take no container for one of its pods any more, and replace all.
+//! Invariant: these values never change. Otherwise an upgraded node would not recognise its
+//! containers and would replace them all.
 
 use bollard::models::ContainerSummary;
 
 use super::*;
 use crate::{
     pod::{cgroup_limits::Limits, tests::bound},
-    runtime::{HolderSpec, PodRef, Role},
+    runtime::{PodRef, Role, SandboxSpec},
 };
 
 #[test]
-fn a_container_is_known_by_what_earlier_versions_wrote_on_it() {
+fn container_labels_and_hash_are_stable() {
     let app = json!({
         "name": "app", "image": "registry.example.com/web:1.2", "imagePullPolicy": "IfNotPresent",
         "command": ["serve", "--port=8080"], "ports": [{"name": "http", "containerPort": 8080, "protocol": "TCP"}],
@@ -20,7 +22,7 @@ fn a_container_is_known_by_what_earlier_versions_wrote_on_it() {
     });
     let pod = bound("web", json!({"containers": [app]}));
     assert_eq!(pod.hash("app"), "22c5e954");
-    assert!(pod.is_made_from("app", "ebdb387e"), "some versions counted what it may use");
+    assert!(pod.matches_hash("app", "ebdb387e"), "some releases included resources in the hash");
 
     let spec = ContainerSpec {
         name: "app".into(),
@@ -30,14 +32,14 @@ fn a_container_is_known_by_what_earlier_versions_wrote_on_it() {
         attempt: 2,
         hash: pod.hash("app").into(),
         grace: Duration::from_secs(30),
-        holder: "0a1b".into(),
+        sandbox: "0a1b".into(),
         image: "registry.example.com/web:1.2".into(),
         limits: Limits { cpu_shares: 512, cpu_quota: Some(50_000), memory: Some(64 << 20), oom_score: 900 },
         devices: vec!["vendor.com/fake=a".into(), "vendor.com/fake=b".into()],
         ..ContainerSpec::default()
     };
-    let config = missing(Path::new("/"));
-    let labels = convert::creation(&spec, &config, 0, Some("/words".into()), vec![]).labels;
+    let config = mock_config(Path::new("/"));
+    let labels = convert::container_body(&spec, &config, 0, Some("/words".into()), vec![]).labels;
     let expected = json!({
         "io.kubernetes.container.name": "app",
         "io.kubernetes.pod.name": "web",
@@ -58,16 +60,16 @@ fn a_container_is_known_by_what_earlier_versions_wrote_on_it() {
     assert_eq!(json!(labels), expected);
 
     let listed = ContainerSummary { id: Some("2c3d".into()), labels, ..ContainerSummary::default() };
-    let adopted = convert::made(&listed).unwrap();
-    let role = Role::Container { name: "app".into(), hash: "22c5e954".into(), holder: "0a1b".into() };
+    let adopted = convert::from_created_summary(&listed).unwrap();
+    let role = Role::Container { name: "app".into(), hash: "22c5e954".into(), sandbox: "0a1b".into() };
     assert_eq!((adopted.pod, adopted.role, adopted.attempt), (spec.pod_ref(), role, 2));
 }
 
 #[test]
-fn a_holder_is_known_by_what_earlier_versions_wrote_on_it() {
+fn sandbox_labels_are_stable() {
     let pod = PodRef { namespace: "shop".into(), name: "web".into(), uid: "uid-web".into() };
-    let network = convert::Network::Own([10, 214, 0, 5].into());
-    let spec = HolderSpec { pod, ..holder("web") };
+    let network = convert::SandboxNetwork::Own([10, 214, 0, 5].into());
+    let spec = SandboxSpec { pod, ..sandbox_spec("web") };
     let expected = json!({
         "io.kubernetes.container.name": "POD",
         "io.kubernetes.pod.name": "web",
@@ -80,5 +82,5 @@ fn a_holder_is_known_by_what_earlier_versions_wrote_on_it() {
         "quorate.io/node": "n1",
         "quorate.io/type": "holder",
     });
-    assert_eq!(json!(convert::holder(&spec, network, &missing(Path::new("/")), 0).labels), expected);
+    assert_eq!(json!(convert::sandbox_body(&spec, network, &mock_config(Path::new("/")), 0).labels), expected);
 }

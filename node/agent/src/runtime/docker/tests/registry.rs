@@ -1,4 +1,4 @@
-//! A real registry on loopback, which lets in only who has a secret for it.
+//! Test fixture: a real registry on loopback that requires authentication.
 
 use std::{
     fs,
@@ -14,21 +14,21 @@ use bollard::{
 use futures_util::StreamExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::Engine;
+use super::TestEngine;
 use crate::runtime::{Credentials, docker::scratch};
 
 /// The user `user` with the password `secret`.
 const USERS: &str = "user:$2b$04$yb6GHF1eFimD7nSUvPgwwOtntR1WyTS1EiYdDcCtWY8BQTIuUr38O\n";
 
-/// The registry. It ends when it is dropped.
-pub(crate) struct Registry {
+/// A registry process, which is killed when dropped.
+pub(crate) struct TestRegistry {
     process: Child,
     /// `127.0.0.1:5000`.
     pub(crate) address: String,
     _dir: tempfile::TempDir,
 }
 
-impl Registry {
+impl TestRegistry {
     pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().display();
@@ -52,17 +52,18 @@ impl Registry {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), listens).await.expect("the registry listens");
+        tokio::time::timeout(Duration::from_secs(30), listens).await.expect("the registry should start listening");
         registry
     }
 
-    /// What it lets in.
+    /// Returns valid credentials for the registry.
     pub(crate) fn credentials(&self) -> Credentials {
         Credentials { registry: self.address.clone(), username: "user".into(), password: "secret".into() }
     }
 
-    /// Makes an image that says `text`, pushes it under a name of this registry, and removes it from the engine.
-    pub(crate) async fn publish(&self, engine: &Engine, client: &Client, repository: &str, text: &str) {
+    /// Builds an image that contains `text`, pushes it to this registry and removes it from the
+    /// engine.
+    pub(crate) async fn publish(&self, engine: &TestEngine, client: &Client, repository: &str, text: &str) {
         let busybox = fs::read("/usr/bin/busybox").unwrap();
         let files = scratch(&[("/bin/busybox", &busybox), ("/bin/sh", &busybox), ("/text", text.as_bytes())]).unwrap();
         engine.runtime.import_files(repository, "1", files).await.unwrap();
@@ -80,9 +81,9 @@ impl Registry {
     }
 }
 
-impl Drop for Registry {
+impl Drop for TestRegistry {
     fn drop(&mut self) {
         let ended = self.process.kill().and_then(|()| self.process.wait());
-        assert!(ended.is_ok() || std::thread::panicking(), "the registry still runs");
+        assert!(ended.is_ok() || std::thread::panicking(), "failed to stop the registry");
     }
 }

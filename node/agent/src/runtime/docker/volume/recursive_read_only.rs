@@ -1,23 +1,24 @@
-//! What becomes of things that are mounted below a container's mounts: how far down a read-only one is read-only, and who sees what is mounted
-//! there later.
+//! Recursive read-only mounts and mount propagation.
 //!
-//! Other file systems may be mounted below a path of the node, and a container sees these, too. Kubernetes leaves them writable unless the pod
-//! says otherwise. So do engines before version 1.44 of their API; from then on they make them read-only where they can, unless they are told.
+//! A container also sees the file systems mounted below a host path. Kubernetes leaves them
+//! writable unless the pod specifies otherwise, and so do engines before API 1.44. Later engines
+//! make them read-only where possible, unless instructed not to.
 //!
-//! Invariant: whatever the engine, a container writes below a read-only mount only if its pod lets it, or is not made.
+//! Invariant: on any engine, submounts of a read-only mount are writable only if the pod allows it.
+//! Otherwise the container is not created.
 
 use bollard::{
     ClientVersion,
     models::{ContainerCreateBody, MountBindOptions, MountBindOptionsPropagationEnum},
 };
 
-use crate::runtime::{Mount, Propagation, Recursive, RuntimeError};
+use crate::runtime::{Mount, Propagation, RecursiveReadOnly, RuntimeError};
 
-/// The first version in which an engine can be told.
-const TOLD: usize = 44;
+/// The first minor API version that supports the recursive read-only options.
+const MIN_RECURSIVE_API_MINOR: usize = 44;
 
-/// What is said of a mount; nothing of one that an engine makes so by itself.
-pub(crate) fn asked(mount: &Mount) -> Option<MountBindOptions> {
+/// Returns the bind options for a mount, or `None` if the engine's defaults are correct.
+pub(crate) fn bind_options(mount: &Mount) -> Option<MountBindOptions> {
     let propagation = match mount.propagation {
         Propagation::None => None,
         Propagation::HostToContainer => Some(MountBindOptionsPropagationEnum::RSLAVE),
@@ -25,34 +26,34 @@ pub(crate) fn asked(mount: &Mount) -> Option<MountBindOptions> {
     };
     let options = MountBindOptions { propagation, ..MountBindOptions::default() };
     match mount.recursive {
-        Recursive::Disabled if mount.read_only => {
+        RecursiveReadOnly::Disabled if mount.read_only => {
             Some(MountBindOptions { read_only_non_recursive: Some(true), ..options })
         }
-        Recursive::Disabled => propagation.map(|_| options),
-        // An engine does what it can by itself.
-        Recursive::IfPossible => Some(options),
-        Recursive::Enabled => Some(MountBindOptions { read_only_force_recursive: Some(true), ..options }),
+        RecursiveReadOnly::Disabled => propagation.map(|_| options),
+        // This is the engine's default.
+        RecursiveReadOnly::IfPossible => Some(options),
+        RecursiveReadOnly::Enabled => Some(MountBindOptions { read_only_force_recursive: Some(true), ..options }),
     }
 }
 
-/// Says of read-only mounts that devices bring that they are not meant to be so further down, and of all of them no more than the engine
-/// understands.
+/// Marks read-only device mounts as non-recursive, and strips the options that this API version
+/// does not support.
 ///
 /// # Errors
-/// If a pod asks for what the engine cannot do.
-pub(crate) fn settle(body: &mut ContainerCreateBody, version: ClientVersion) -> Result<(), RuntimeError> {
+/// Fails if the pod requires recursive read-only mounts and the engine does not support them.
+pub(crate) fn adapt_to_version(body: &mut ContainerCreateBody, version: ClientVersion) -> Result<(), RuntimeError> {
     let mounts = body.host_config.iter_mut().flat_map(|host| host.mounts.iter_mut().flatten());
     for mount in mounts.filter(|mount| mount.read_only == Some(true)) {
         let flat = || MountBindOptions { read_only_non_recursive: Some(true), ..MountBindOptions::default() };
         let MountBindOptions { propagation, read_only_force_recursive, .. } =
             *mount.bind_options.get_or_insert_with(flat);
-        if version.minor_version >= TOLD {
+        if version.minor_version >= MIN_RECURSIVE_API_MINOR {
             continue;
         }
         if read_only_force_recursive == Some(true) {
             let target = mount.target.as_deref().unwrap_or_default();
-            return Err(RuntimeError::Refused(format!(
-                "what is mounted below {target} cannot be made read-only (`recursiveReadOnly: Enabled`): that takes Docker 25 or newer"
+            return Err(RuntimeError::Rejected(format!(
+                "cannot make submounts of {target} read-only: `recursiveReadOnly: Enabled` requires Docker 25 or newer"
             )));
         }
         mount.bind_options = propagation.map(|_| MountBindOptions { propagation, ..MountBindOptions::default() });

@@ -1,6 +1,8 @@
-//! What else is mounted below a volume: by containers that may mount things on their node, or by people.
+//! Handling of mounts nested inside a volume, created by containers with mount propagation or by
+//! operators.
 //!
-//! Invariant: it is unmounted before its place is removed, and so is never removed with that; what it came from stays mounted.
+//! Invariant: a nested mount is detached before its directory is removed, so its contents are never
+//! deleted. Its source stays mounted.
 
 use std::{
     ffi::OsString,
@@ -14,48 +16,50 @@ use nix::{
     mount::{MntFlags, MsFlags},
 };
 
-use super::present;
+use super::if_exists;
 
-/// Removes a directory and all that is in it, but for what is mounted there.
-pub(crate) fn remove_around(dir: &Path) -> io::Result<()> {
-    // The kernel lists places without links.
-    let Some(real) = present(fs::canonicalize(dir))? else { return Ok(()) };
-    let mut below = places(&fs::read("/proc/self/mountinfo")?);
-    below.retain(|place| *place != real && place.starts_with(&real));
-    // The outermost first, with all that is mounted in it. Unmounted before that is set apart, it would go from where that came from, too.
+/// Removes a directory recursively, detaching nested mounts instead of deleting their contents.
+pub(crate) fn unmount_and_remove(dir: &Path) -> io::Result<()> {
+    // The kernel lists mount points with symbolic links resolved.
+    let Some(real) = if_exists(fs::canonicalize(dir))? else { return Ok(()) };
+    let mut below = parse_mount_points(&fs::read("/proc/self/mountinfo")?);
+    below.retain(|mount_point| *mount_point != real && mount_point.starts_with(&real));
+    // Detach the outermost mounts first, recursively. Each is made private beforehand, or the
+    // unmount would propagate to its source.
     below.sort();
-    for place in below {
-        match set_apart(&place) {
-            Ok(()) => nix::mount::umount2(&place, MntFlags::MNT_DETACH)?,
-            // It went with what it lay below.
+    for mount_point in below {
+        match make_private(&mount_point) {
+            Ok(()) => nix::mount::umount2(&mount_point, MntFlags::MNT_DETACH)?,
+            // Already detached with its parent.
             Err(Errno::EINVAL | Errno::ENOENT) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    present(fs::remove_dir_all(dir)).map(drop)
+    if_exists(fs::remove_dir_all(dir)).map(drop)
 }
 
-/// Keeps what is unmounted below a path from being unmounted where it came from, too.
-pub(crate) fn set_apart(place: &Path) -> nix::Result<()> {
-    spread(place, MsFlags::MS_PRIVATE)
+/// Makes a mount recursively private, so that unmounts do not propagate to its source.
+pub(crate) fn make_private(mount_point: &Path) -> nix::Result<()> {
+    set_propagation(mount_point, MsFlags::MS_PRIVATE)
 }
 
-/// Has what is mounted where a mount came from appear below it, and nothing the other way.
-pub(crate) fn follow(place: &Path) -> nix::Result<()> {
-    spread(place, MsFlags::MS_SLAVE)
+/// Makes a mount a recursive slave, which receives mounts from its source but propagates none back.
+pub(crate) fn make_slave(mount_point: &Path) -> nix::Result<()> {
+    set_propagation(mount_point, MsFlags::MS_SLAVE)
 }
 
-fn spread(place: &Path, how: MsFlags) -> nix::Result<()> {
-    nix::mount::mount(None::<&str>, place, None::<&str>, how | MsFlags::MS_REC, None::<&str>)
+fn set_propagation(mount_point: &Path, how: MsFlags) -> nix::Result<()> {
+    nix::mount::mount(None::<&str>, mount_point, None::<&str>, how | MsFlags::MS_REC, None::<&str>)
 }
 
-/// Where something is mounted, by the kernel's list: `36 35 98:0 /root /place rw …`.
-fn places(listed: &[u8]) -> Vec<PathBuf> {
+/// Parses the mount points from `mountinfo` lines such as `36 35 98:0 /root /mnt rw …`.
+fn parse_mount_points(listed: &[u8]) -> Vec<PathBuf> {
     let fields = listed.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
     fields.map(|field| OsString::from_vec(unescaped(field)).into()).collect()
 }
 
-/// A field of the list, in which white space and backslashes are written as `\` and three octal digits.
+/// Unescapes a `mountinfo` field, in which whitespace and backslashes are written as `\` and three
+/// octal digits.
 fn unescaped(mut field: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     while let [byte, rest @ ..] = field {
@@ -72,14 +76,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_as_they_are_whatever_is_in_their_names() {
+    fn mount_points_are_unescaped() {
         let listed = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n36 22 0:5 / /srv/a\\040b\\134c\xff rw - tmpfs none rw\n";
-        let names = places(listed).into_iter().map(|place| place.into_os_string().into_vec()).collect::<Vec<_>>();
+        let names = parse_mount_points(listed)
+            .into_iter()
+            .map(|mount_point| mount_point.into_os_string().into_vec())
+            .collect::<Vec<_>>();
         assert_eq!(names, [b"/".to_vec(), b"/srv/a b\\c\xff".to_vec()]);
     }
 
     #[test]
-    fn what_is_mounted_in_a_share_stays_there_when_a_volume_goes_in_which_the_share_is_mounted() {
+    fn removing_volume_does_not_unmount_shared_source() {
         let dir = tempfile::tempdir().unwrap();
         let [share, disk, volume] = ["share", "disk", "volume"].map(|name| dir.path().join(name));
         for made in [&share.join("disk"), &disk, &volume.join("share")] {
@@ -90,13 +97,13 @@ mod tests {
             let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
             nix::mount::mount(Some(from), to, None::<&str>, flags, None::<&str>).unwrap();
         };
-        // As the file systems of a machine are.
+        // Use shared propagation, like a host's file systems.
         bind(&share, &share);
         nix::mount::mount(None::<&str>, &share, None::<&str>, MsFlags::MS_SHARED, None::<&str>).unwrap();
         bind(&disk, &share.join("disk"));
         bind(&share, &volume.join("share"));
         assert!(volume.join("share/disk/kept").exists());
-        remove_around(&volume).unwrap();
+        unmount_and_remove(&volume).unwrap();
         let stays = share.join("disk/kept").exists();
         nix::mount::umount2(&share, MntFlags::MNT_DETACH).unwrap();
         assert!(stays && !volume.exists());

@@ -1,14 +1,17 @@
-//! The parts of volumes that containers see (`subPath`): each is mounted at `/run/quorate/parts/<uid>/<container>/<number>`, whence the
-//! engine takes it, and again whenever files are copied to or from the container. So it stays until the pod goes.
+//! `subPath` volume mounts.
 //!
-//! That is not where volumes are: whoever removes the data directory of a node by hand would empty what is mounted there, maybe a directory of
-//! the machine.
+//! Each subpath is bind-mounted at `/run/quorate/parts/<uid>/<container>/<number>`. The engine
+//! mounts it from there at start, and again whenever files are copied, so it stays until the pod is
+//! removed. This is outside the data directory, because deleting that manually would otherwise
+//! empty the mounted directory, which may be a host path.
 //!
-//! A container may fill a volume with links, and change them at any time. So a part is opened one name after the other, each below what
-//! was opened before, and what was opened is mounted: nobody looks it up by its path again (kubernetes `pkg/volume/util/subpath`).
+//! A container can create and swap symbolic links at any time. The path is therefore opened one
+//! component at a time, each relative to the previous descriptor, and the final descriptor is
+//! mounted without another lookup (Kubernetes `pkg/volume/util/subpath`).
 //!
-//! Invariant: nothing outside of the volume is opened or made; below `parts` nothing is ever removed with what is in it. A pod that has parts
-//! has a directory of volumes, by which both are found again.
+//! Invariant: nothing outside the volume is opened or created, and nothing under `parts` is removed
+//! recursively. A pod with subpaths also has a volume directory, through which both are found
+//! again.
 
 use std::{
     ffi::OsString,
@@ -30,92 +33,93 @@ use nix::{
 
 use super::{
     component,
-    fs_group::Root,
-    pod_dir, present,
-    submounts::{follow, set_apart},
+    fs_group::RemappedRoot,
+    if_exists, pod_dir,
+    submounts::{make_private, make_slave},
 };
 use crate::runtime::{ContainerSpec, Propagation, RuntimeError};
 
-/// Where the parts of all pods are, by uid. Nothing is left of it after a reboot.
-const PARTS: &str = "/run/quorate/parts";
-/// The most links that lead to one part, as the kernel has it.
-const MOST_LINKS: usize = 40;
-/// How deep in its volume a part may be: each directory on the way is kept open.
-const DEEPEST: usize = 200;
+/// Root of all subpath mounts, by pod UID. It is cleared on reboot.
+const SUBPATH_ROOT: &str = "/run/quorate/parts";
+/// Maximum number of symbolic links in a subpath, as in the kernel.
+const MAX_SYMLINKS: usize = 40;
+/// Maximum depth of a subpath. Each level holds a file descriptor open.
+const MAX_DEPTH: usize = 200;
 
-/// Mounts the parts that a container sees, and has it take them instead of their volumes. What is made in these belongs to `owner`.
-pub(crate) fn mount(dir: &Path, container: &mut ContainerSpec, owner: Root) -> Result<(), RuntimeError> {
-    for (number, mount) in container.mounts.iter_mut().enumerate().filter(|(_, mount)| !mount.part.is_empty()) {
-        let part = std::mem::take(&mut mount.part);
+/// Mounts a container's subpaths and rewrites its mounts to use them. Created directories belong to
+/// `owner`.
+pub(crate) fn mount(dir: &Path, container: &mut ContainerSpec, owner: RemappedRoot) -> Result<(), RuntimeError> {
+    for (number, mount) in container.mounts.iter_mut().enumerate().filter(|(_, mount)| !mount.sub_path.is_empty()) {
+        let sub_path = std::mem::take(&mut mount.sub_path);
         let mounted = || {
             let volume =
                 open(mount.source.as_str(), OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
-            let opened = open_below(volume.into(), Path::new(&part), mount.make.then_some(owner))?;
+            let opened = open_below(volume.into(), Path::new(&sub_path), mount.create_sub_path.then_some(owner))?;
             fs::create_dir_all(pod_dir(dir, &container.uid)?)?;
-            let pod = Path::new(PARTS).join(component(&container.uid)?);
-            let place = pod.join(component(&container.name)?).join(number.to_string());
-            bind(&opened, &place, mount.propagation)?;
-            Ok(place)
+            let pod = Path::new(SUBPATH_ROOT).join(component(&container.uid)?);
+            let mount_point = pod.join(component(&container.name)?).join(number.to_string());
+            bind(&opened, &mount_point, mount.propagation)?;
+            Ok(mount_point)
         };
-        let place = mounted().map_err(|error: io::Error| RuntimeError::Machine {
-            what: format!("subPath `{part}` of {} in container {} was not mounted", mount.target, container.name),
+        let mount_point = mounted().map_err(|error: io::Error| RuntimeError::Host {
+            what: format!("failed to mount subPath `{sub_path}` of {} in container {}", mount.target, container.name),
             because: error.to_string(),
         })?;
-        mount.source = place.to_string_lossy().into_owned();
+        mount.source = mount_point.to_string_lossy().into_owned();
     }
     Ok(())
 }
 
-/// Unmounts the parts that the containers of a pod saw.
+/// Unmounts all subpaths of a pod.
 pub(crate) fn unmount(dir: &Path, uid: &str) -> io::Result<()> {
-    // Earlier versions mounted them beside the volumes.
+    // Earlier releases mounted subpaths in the data directory.
     let earlier = dir.join("parts");
-    for parts in [Path::new(PARTS), earlier.as_path()] {
-        let pod = parts.join(component(uid)?);
+    for root in [Path::new(SUBPATH_ROOT), earlier.as_path()] {
+        let pod = root.join(component(uid)?);
         for container in entries(&pod)? {
-            for place in entries(&container)? {
-                release(&place)?;
+            for mount_point in entries(&container)? {
+                release(&mount_point)?;
             }
             fs::remove_dir(container)?;
         }
-        present(fs::remove_dir(pod))?;
+        if_exists(fs::remove_dir(pod))?;
     }
     Ok(())
 }
 
 fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    present(fs::read_dir(dir))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
+    if_exists(fs::read_dir(dir))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
 }
 
-/// Opens what is at a path below a directory. Links are followed as long as they stay below it. With an `owner`, directories that are not
-/// there are made like the one that all is below.
-fn open_below(root: File, path: &Path, owner: Option<Root>) -> io::Result<File> {
+/// Opens a path below `root`, following links only while they stay inside it. With an `owner`,
+/// missing directories are created with the mode of `root`.
+fn open_below(root: File, path: &Path, owner: Option<RemappedRoot>) -> io::Result<File> {
     let mode = root.metadata()?.mode() & 0o7777;
     let names =
         |path: &Path| -> Vec<OsString> { path.components().rev().map(|name| name.as_os_str().into()).collect() };
-    let (mut way, mut left, mut links) = (vec![root], names(path), 0);
+    let (mut stack, mut left, mut links) = (vec![root], names(path), 0);
     while let Some(name) = left.pop() {
         if name == "/" {
-            way.clear();
+            stack.clear();
         } else if name == ".." {
-            way.pop();
+            stack.pop();
         }
-        let here = way.last().ok_or_else(|| io::Error::other("it leads out of the volume"))?;
+        let here = stack.last().ok_or_else(|| io::Error::other("path escapes the volume"))?;
         if name == "." || name == ".." {
             continue;
         }
-        let look =
+        let open_entry =
             || openat(here, name.as_os_str(), OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty());
-        let found = match (look(), owner) {
+        let found = match (open_entry(), owner) {
             (Err(Errno::ENOENT), Some(owner)) => {
-                let made = mkdirat(here, name.as_os_str(), Mode::S_IRWXU);
-                if made != Err(Errno::EEXIST) {
-                    made?;
+                let created = mkdirat(here, name.as_os_str(), Mode::S_IRWXU);
+                if created != Err(Errno::EEXIST) {
+                    created?;
                 }
-                let found = File::from(look()?);
-                if made.is_ok() && found.metadata()?.is_dir() {
-                    fs::set_permissions(itself(&found), fs::Permissions::from_mode(mode))?;
-                    owner.own(&itself(&found))?;
+                let found = File::from(open_entry()?);
+                if created.is_ok() && found.metadata()?.is_dir() {
+                    fs::set_permissions(fd_path(&found), fs::Permissions::from_mode(mode))?;
+                    owner.assign_owner(&fd_path(&found))?;
                 }
                 found
             }
@@ -125,55 +129,57 @@ fn open_below(root: File, path: &Path, owner: Option<Root>) -> io::Result<File> 
             links += 1;
             left.extend(names(Path::new(&readlinkat(&found, "")?)));
         } else {
-            way.push(found);
+            stack.push(found);
         }
-        if links > MOST_LINKS || way.len() > DEEPEST {
-            return Err(io::Error::other(format!("more than {MOST_LINKS} links or {DEEPEST} directories lead there")));
+        if links > MAX_SYMLINKS || stack.len() > MAX_DEPTH {
+            return Err(io::Error::other(format!(
+                "path has more than {MAX_SYMLINKS} links or {MAX_DEPTH} directory levels"
+            )));
         }
     }
-    way.pop().ok_or_else(|| io::Error::other("it leads out of the volume"))
+    stack.pop().ok_or_else(|| io::Error::other("path escapes the volume"))
 }
 
-/// The path of what is open, whatever is at the path where it was.
-fn itself(file: &File) -> PathBuf {
+/// Returns a path that refers to the open file even if its original path is replaced.
+fn fd_path(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// Mounts what is open at a path that is ours.
-fn bind(opened: &File, place: &Path, propagation: Propagation) -> io::Result<()> {
-    release(place)?;
-    if let Some(parent) = place.parent() {
-        // Volumes are open to all who come that far.
+/// Bind-mounts an open file or directory at a path that the agent controls.
+fn bind(opened: &File, mount_point: &Path, propagation: Propagation) -> io::Result<()> {
+    release(mount_point)?;
+    if let Some(parent) = mount_point.parent() {
+        // Restrict the parent, because volumes are accessible to any user who can reach them.
         fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
     }
     if opened.metadata()?.is_dir() {
-        fs::create_dir(place)?;
+        fs::create_dir(mount_point)?;
     } else {
-        File::create_new(place)?;
+        File::create_new(mount_point)?;
     }
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
-    nix::mount::mount(Some(&itself(opened)), place, None::<&str>, flags, None::<&str>)?;
+    nix::mount::mount(Some(&fd_path(opened)), mount_point, None::<&str>, flags, None::<&str>)?;
     match propagation {
-        Propagation::None => set_apart(place)?,
-        Propagation::HostToContainer => follow(place)?,
-        // It is as what it came from.
+        Propagation::None => make_private(mount_point)?,
+        Propagation::HostToContainer => make_slave(mount_point)?,
+        // Keep the propagation of the source.
         Propagation::Bidirectional => {}
     }
     Ok(())
 }
 
-/// Unmounts what is at a path, and removes what it was mounted on.
-fn release(place: &Path) -> io::Result<()> {
-    let Some(_) = present(fs::symlink_metadata(place))? else { return Ok(()) };
+/// Unmounts everything at a path and removes the mount point.
+fn release(mount_point: &Path) -> io::Result<()> {
+    let Some(_) = if_exists(fs::symlink_metadata(mount_point))? else { return Ok(()) };
     loop {
-        match set_apart(place) {
-            Ok(()) => nix::mount::umount2(place, MntFlags::MNT_DETACH)?,
+        match make_private(mount_point) {
+            Ok(()) => nix::mount::umount2(mount_point, MntFlags::MNT_DETACH)?,
             // Nothing is mounted there.
             Err(Errno::EINVAL) => break,
             Err(error) => return Err(error.into()),
         }
     }
-    if fs::symlink_metadata(place)?.is_dir() { fs::remove_dir(place) } else { fs::remove_file(place) }
+    if fs::symlink_metadata(mount_point)?.is_dir() { fs::remove_dir(mount_point) } else { fs::remove_file(mount_point) }
 }
 
 #[cfg(test)]
@@ -184,17 +190,22 @@ mod tests {
     use crate::runtime::docker::volume as volumes;
     use crate::{runtime::Mount, testing::uid};
 
-    /// What `part` of a volume is to a container.
-    fn seen(dir: &Path, volume: &Path, part: &str, make: bool) -> Result<PathBuf, RuntimeError> {
-        place(dir, volume, Mount { part: part.into(), make, ..Mount::default() })
+    /// Mounts a subpath of a volume and returns its mount point.
+    fn mount_sub_path(
+        dir: &Path,
+        volume: &Path,
+        sub_path: &str,
+        create_sub_path: bool,
+    ) -> Result<PathBuf, RuntimeError> {
+        mount_for_container(dir, volume, Mount { sub_path: sub_path.into(), create_sub_path, ..Mount::default() })
     }
 
-    fn place(dir: &Path, volume: &Path, mount: Mount) -> Result<PathBuf, RuntimeError> {
+    fn mount_for_container(dir: &Path, volume: &Path, mount: Mount) -> Result<PathBuf, RuntimeError> {
         let mount = Mount { source: volume.display().to_string(), target: "/m".into(), ..mount };
         let mut container =
             ContainerSpec { name: "c".into(), uid: uid("web"), mounts: vec![mount], ..Default::default() };
-        super::mount(dir, &mut container, Root::default())?;
-        assert_eq!(container.mounts[0].part, "");
+        super::mount(dir, &mut container, RemappedRoot::default())?;
+        assert_eq!(container.mounts[0].sub_path, "");
         Ok(PathBuf::from(&container.mounts[0].source))
     }
 
@@ -209,52 +220,55 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_made_if_it_is_not_there_and_what_is_in_it_stays_when_the_pod_goes() {
+    fn missing_sub_path_is_created_and_survives_unmount() {
         let dir = tempfile::tempdir().unwrap();
         let volume = volume(dir.path());
         for _ in 0..2 {
-            let place = seen(dir.path(), &volume, "new/part", true).unwrap();
+            let mount_point = mount_sub_path(dir.path(), &volume, "new/part", true).unwrap();
             assert_eq!(
-                fs::metadata(&place).unwrap().mode() & 0o7777,
+                fs::metadata(&mount_point).unwrap().mode() & 0o7777,
                 0o2777,
-                "whoever may write to the volume may here"
+                "the subpath should inherit the volume's mode"
             );
-            fs::write(place.join("rows"), "1").unwrap();
+            fs::write(mount_point.join("rows"), "1").unwrap();
         }
-        assert_eq!(fs::read_to_string(seen(dir.path(), &volume, "a/file", false).unwrap()).unwrap(), "inside");
+        assert_eq!(
+            fs::read_to_string(mount_sub_path(dir.path(), &volume, "a/file", false).unwrap()).unwrap(),
+            "inside"
+        );
         assert_eq!(fs::read_to_string(volume.join("new/part/rows")).unwrap(), "1");
         for _ in 0..2 {
             unmount(dir.path(), &uid("web")).unwrap();
         }
-        assert!(!Path::new(PARTS).join(uid("web")).exists());
+        assert!(!Path::new(SUBPATH_ROOT).join(uid("web")).exists());
         assert_eq!(fs::read_to_string(volume.join("new/part/rows")).unwrap(), "1");
-        let missing = seen(dir.path(), &volume, "no", false).unwrap_err().to_string();
-        assert!(missing.starts_with("subPath `no` of /m in container c was not mounted: No such file"), "{missing}");
+        let missing = mount_sub_path(dir.path(), &volume, "no", false).unwrap_err().to_string();
+        assert!(missing.starts_with("failed to mount subPath `no` of /m in container c: No such file"), "{missing}");
     }
 
     #[test]
-    fn whoever_removes_the_data_directory_of_a_node_empties_no_volume_that_lies_elsewhere() {
+    fn removing_data_dir_does_not_empty_external_volume() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, data) = (volume(dir.path()), dir.path().join("data"));
-        let place = seen(&data, &volume, "a", false).unwrap();
+        let mount_point = mount_sub_path(&data, &volume, "a", false).unwrap();
         fs::remove_dir_all(&data).unwrap();
         assert_eq!(fs::read_to_string(volume.join("a/file")).unwrap(), "inside");
-        assert!(place.join("file").exists(), "its container still sees it");
+        assert!(mount_point.join("file").exists(), "the subpath should still be mounted");
         unmount(&data, &uid("web")).unwrap();
     }
 
     #[test]
-    fn a_pod_is_known_by_its_parts_also_if_all_its_volumes_lie_elsewhere() {
+    fn pod_with_only_external_volumes_is_listed() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, data) = (volume(dir.path()), dir.path().join("data"));
-        let place = seen(&data, &volume, "a", false).unwrap();
+        let mount_point = mount_sub_path(&data, &volume, "a", false).unwrap();
         assert_eq!(volumes::mounted(&data).unwrap(), [uid("web")]);
         volumes::unmount(&data, &uid("web")).unwrap();
-        assert!(!place.exists() && volume.join("a/file").exists() && volumes::mounted(&data).unwrap().is_empty());
+        assert!(!mount_point.exists() && volume.join("a/file").exists() && volumes::mounted(&data).unwrap().is_empty());
     }
 
     #[test]
-    fn links_lead_to_parts_of_the_same_volume_only() {
+    fn links_cannot_escape_the_volume() {
         let dir = tempfile::tempdir().unwrap();
         let volume = volume(dir.path());
         let links = [
@@ -267,45 +281,58 @@ mod tests {
         for (link, target) in links {
             symlink(target, volume.join(link)).unwrap();
         }
-        for part in ["to-a/file", "a/up", "to-a/up"] {
-            assert_eq!(fs::read_to_string(seen(dir.path(), &volume, part, true).unwrap()).unwrap(), "inside", "{part}");
+        for sub_path in ["to-a/file", "a/up", "to-a/up"] {
+            assert_eq!(
+                fs::read_to_string(mount_sub_path(dir.path(), &volume, sub_path, true).unwrap()).unwrap(),
+                "inside",
+                "{sub_path}"
+            );
         }
-        for part in ["absolute", "absolute/new", "above", "above/new", "..", "/etc", "loop"] {
-            let error = seen(dir.path(), &volume, part, true).unwrap_err().to_string();
-            let why = if part == "loop" { "more than 40 links" } else { "it leads out of the volume" };
+        for sub_path in ["absolute", "absolute/new", "above", "above/new", "..", "/etc", "loop"] {
+            let error = mount_sub_path(dir.path(), &volume, sub_path, true).unwrap_err().to_string();
+            let why = if sub_path == "loop" { "more than 40 links" } else { "path escapes the volume" };
             assert!(error.contains(why), "{error}");
         }
-        assert_eq!(fs::read_dir(dir.path().join("outside")).unwrap().count(), 1, "nothing was made there");
+        assert_eq!(
+            fs::read_dir(dir.path().join("outside")).unwrap().count(),
+            1,
+            "nothing should be created outside the volume"
+        );
         unmount(dir.path(), &uid("web")).unwrap();
     }
 
     #[test]
-    fn what_is_mounted_later_appears_on_the_sides_that_are_to_see_it() {
+    fn later_mounts_follow_propagation_mode() {
         let dir = tempfile::tempdir().unwrap();
         let volume = volume(dir.path());
         let mounted =
             |at: &Path, from: Option<&Path>, flags| nix::mount::mount(from, at, None::<&str>, flags, None::<&str>);
-        // As the file systems of a machine are.
+        // Use shared propagation, like a host's file systems.
         mounted(&volume, Some(&volume), MsFlags::MS_BIND).unwrap();
         mounted(&volume, None, MsFlags::MS_SHARED).unwrap();
         let (outside, on_node) = (dir.path().join("outside"), volume.join("a"));
-        for (propagation, seen) in [
+        for (propagation, expected) in [
             (Propagation::None, [false, false]),
             (Propagation::HostToContainer, [true, false]),
             (Propagation::Bidirectional, [true, true]),
         ] {
-            let part = place(dir.path(), &volume, Mount { part: "a".into(), propagation, ..Mount::default() }).unwrap();
-            let sides = [("of-node", &on_node, &part), ("of-container", &part, &on_node)];
+            let sub_path = mount_for_container(
+                dir.path(),
+                &volume,
+                Mount { sub_path: "a".into(), propagation, ..Mount::default() },
+            )
+            .unwrap();
+            let sides = [("of-node", &on_node, &sub_path), ("of-container", &sub_path, &on_node)];
             let appears = sides.map(|(name, here, there)| {
                 fs::create_dir_all(here.join(name)).unwrap();
                 mounted(&here.join(name), Some(&outside), MsFlags::MS_BIND).unwrap();
                 there.join(name).join("file").exists()
             });
-            assert_eq!(appears, seen, "{propagation:?}");
+            assert_eq!(appears, expected, "{propagation:?}");
             unmount(dir.path(), &uid("web")).unwrap();
-            assert!(on_node.join("of-node/file").exists(), "it stays on the node");
+            assert!(on_node.join("of-node/file").exists(), "the node's mount should remain");
             for (name, ..) in sides {
-                // Not all of them are mounted there.
+                // Not all of these mounts propagated to the node.
                 let _ = nix::mount::umount2(&on_node.join(name), MntFlags::MNT_DETACH);
             }
         }

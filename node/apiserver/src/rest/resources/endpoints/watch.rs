@@ -1,10 +1,12 @@
-//! Answers who asks for endpoints, and goes on to tell who watches them: services and pods are followed, and what changes of what is worked out
-//! of them is told.
+//! List and watch for endpoints.
 //!
-//! Nobody keeps how endpoints once were. So a watch that is to go on from a list does so on the connection that brought the list, as clients ask
-//! for it. All others are told to list anew, as if the past were compacted.
+//! A watch follows services and pods, and sends the changes to the endpoints derived from them.
 //!
-//! Invariant: a client that adds up what it was told has the endpoints that there are.
+//! Endpoints have no history. A watch can therefore resume from a list only on the connection that
+//! served the list, which is how clients request it. Any other resume fails as if the revision were
+//! compacted, and the client relists.
+//!
+//! Invariant: the events sent to a client add up to the current endpoints.
 
 use std::{
     collections::BTreeMap,
@@ -26,38 +28,38 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     kv::{
-        query::Read,
+        query::ReadConsistency,
         txn::{Revision, Txn},
     },
-    rpc::{Answer, EventKind, Request, Selection, Shape, Table, TableColumn, TableRow},
+    rpc::{EventKind, OutputFormat, Request, Response, Selection, Table, TableColumn, TableRow},
 };
 use serde_json::json;
 
-use super::{Item, items};
+use super::{EndpointsItem, items};
 use crate::rest::{
-    handler::{Gateway, list, not_found},
-    negotiation::{self, Form},
+    handler::{RestHandler, list, not_found},
+    negotiation::{self, ResponseFormat},
     query::Query,
     response::{self, JSON, Reply},
     route::Target,
-    status::Failure,
+    status::HttpError,
     verbs::{
-        get::{Reading, Watch, reading},
-        watch::Watching,
+        get::{GetRequest, Watch, parse_get},
+        watch::WatchEncoder,
     },
 };
 
-/// How many answers are taken in at once, if they are there: endpoints are worked out once for all of them.
-const AT_ONCE: usize = 256;
+/// Maximum number of ready responses that are batched into one recomputation of the endpoints.
+const BATCH_SIZE: usize = 256;
 
-/// What was told of endpoints: a digest of each, by namespace and name.
-type Told = BTreeMap<(String, String), u64>;
+/// Digests of the objects sent to the client, by namespace and name.
+type SentDigests = BTreeMap<(String, String), u64>;
 
-/// Which endpoints are meant.
+/// The endpoints that a request selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Selected {
+struct EndpointsSelection {
     kind: &'static Kind,
     namespace: Option<String>,
     name: Option<String>,
@@ -65,222 +67,228 @@ struct Selected {
     fields: FieldSelector,
 }
 
-/// What was listed last on a connection.
+/// The most recent endpoints list on a connection.
 #[derive(Debug)]
-pub(crate) struct Listed {
-    selected: Selected,
+pub(crate) struct LastEndpointsList {
+    selected: EndpointsSelection,
     revision: Revision,
-    told: Told,
+    sent: SentDigests,
 }
 
-/// Services and pods as they are told, and the endpoints that are worked out of them.
-struct Following {
-    selected: Selected,
-    answers: BoxStream<'static, Vec<(&'static Kind, Answer)>>,
+/// An informer on services and pods, and the endpoints derived from them.
+struct EndpointsInformer {
+    selected: EndpointsSelection,
+    responses: BoxStream<'static, Vec<(&'static Kind, Response)>>,
     state: Snapshot,
     endpoints: Endpoints,
     revision: Revision,
-    told: Told,
+    sent: SentDigests,
 }
 
-impl Gateway {
-    /// The endpoints that a request selects, and what becomes of them if it is a watch.
+impl RestHandler {
+    /// Serves a get, list or watch of endpoints.
     pub(crate) async fn endpoints(
         &self,
         kind: &'static Kind,
         target: &Target,
         query: &Query,
-        form: Form,
-    ) -> Result<Reply, Failure> {
-        let selected = Selected::parse(kind, target, query)?;
-        let watch = match reading(target, query, form)? {
-            Reading::Watch(watch) => watch,
-            _ => return self.list_endpoints(selected, target, query.read()?, form).await,
+        form: ResponseFormat,
+    ) -> Result<Reply, HttpError> {
+        let selected = EndpointsSelection::parse(kind, target, query)?;
+        let watch = match parse_get(target, query, form)? {
+            GetRequest::Watch(watch) => watch,
+            _ => return self.list_endpoints(selected, target, query.read_consistency()?, form).await,
         };
-        let told = match watch.after {
-            Some(after) => self.listed_before(&selected, after)?,
-            None => Told::new(),
+        let sent = match watch.after {
+            Some(after) => self.take_listed_digests(&selected, after)?,
+            None => SentDigests::new(),
         };
-        let Watch { bookmarks, marks_beginning, seconds, selection, .. } = watch;
-        let mut following = Following { told, ..self.follow(selected, selection.read).await? };
-        let mut first = following.changes();
-        first.push(Answer::Bookmark(following.revision));
-        let later = stream::unfold(Some(following), |following| async move {
-            let mut following = following?;
-            Some(match following.next().await {
-                Ok(answers) => (answers, Some(following)),
-                Err(failure) => (vec![Answer::Refused(failure.refusal)], None),
+        let Watch { bookmarks, send_initial_events, timeout_seconds, selection, .. } = watch;
+        let mut informer = EndpointsInformer { sent, ..self.start_endpoints_informer(selected, selection.read).await? };
+        let mut first = informer.changes();
+        first.push(Response::Bookmark(informer.revision));
+        let later = stream::unfold(Some(informer), |informer| async move {
+            let mut informer = informer?;
+            Some(match informer.next_events().await {
+                Ok(responses) => (responses, Some(informer)),
+                Err(failure) => (vec![Response::Error(failure.error)], None),
             })
         });
-        let mut watching = Watching::new(kind, form, bookmarks, marks_beginning);
-        let answers = stream::once(future::ready(first)).chain(later).flat_map(stream::iter);
-        let lines = answers.filter_map(move |answer| future::ready(watching.next(answer).map(Ok)));
-        Ok(response::streamed(JSON, lines.take_until(self.end(seconds))))
+        let mut watching = WatchEncoder::new(kind, form, bookmarks, send_initial_events);
+        let responses = stream::once(future::ready(first)).chain(later).flat_map(stream::iter);
+        let lines = responses.filter_map(move |response| future::ready(watching.encode(response).map(Ok)));
+        Ok(response::streamed(JSON, lines.take_until(self.stream_deadline(timeout_seconds))))
     }
 
     async fn list_endpoints(
         &self,
-        selected: Selected,
+        selected: EndpointsSelection,
         target: &Target,
-        read: Read,
-        form: Form,
-    ) -> Result<Reply, Failure> {
-        let mut following = self.follow(selected, read).await?;
-        let (kind, revision) = (following.selected.kind, following.revision);
-        let items = following.items();
+        read: ReadConsistency,
+        form: ResponseFormat,
+    ) -> Result<Reply, HttpError> {
+        let mut informer = self.start_endpoints_informer(selected, read).await?;
+        let (kind, revision) = (informer.selected.kind, informer.revision);
+        let items = informer.items();
         if target.name.is_some() {
             let item = items.first().ok_or_else(|| not_found(target))?;
-            if form == Form::Whole {
+            if form == ResponseFormat::Objects {
                 let object = item.object.clone().with_resource_version(revision);
                 return Ok(response::json(StatusCode::OK, &object.into_value()));
             }
         }
-        let rows = items.iter().map(Item::row).collect();
+        let rows = items.iter().map(EndpointsItem::row).collect();
         let objects = items.iter().map(|item| item.object.clone().with_resource_version(revision).to_document());
-        let objects = Answer::Objects { revision, objects: objects.collect() };
-        let told = items.iter().map(Item::digest).collect();
-        *self.listed.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Listed { selected: following.selected, revision, told });
-        let table = Answer::Table(Table { columns: columns(), rows });
-        Ok(list(kind, form, table, stream::iter([objects, Answer::End]).boxed()))
+        let objects = Response::Objects { revision, objects: objects.collect() };
+        let sent = items.iter().map(EndpointsItem::digest).collect();
+        *self.last_endpoints_list.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(LastEndpointsList { selected: informer.selected, revision, sent });
+        let table = Response::Table(Table { columns: columns(), rows });
+        Ok(list(kind, form, table, stream::iter([objects, Response::End]).boxed()))
     }
 
-    /// What the client was told up to a revision.
-    fn listed_before(&self, selected: &Selected, revision: Revision) -> Result<Told, Failure> {
-        let listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner).take();
+    /// Returns the digests of the list that this connection served at `revision`.
+    fn take_listed_digests(&self, selected: &EndpointsSelection, revision: Revision) -> Result<SentDigests, HttpError> {
+        let listed = self.last_endpoints_list.lock().unwrap_or_else(PoisonError::into_inner).take();
         match listed.filter(|listed| listed.selected == *selected && listed.revision == revision) {
-            Some(listed) => Ok(listed.told),
+            Some(listed) => Ok(listed.sent),
             None => {
-                let because = format!("nobody keeps how endpoints were at revision {revision}");
-                Err(Refusal::new(Reason::Expired, "nothing is watched", because).hint("list them anew").into())
+                let because = format!("endpoints have no history, so revision {revision} is not available");
+                Err(ApiError::new(Reason::Expired, "failed to start the watch", because)
+                    .hint("list the endpoints again")
+                    .into())
             }
         }
     }
 
-    /// Reads all services and pods among which the endpoints are, and goes on to hear of them.
-    async fn follow(&self, selected: Selected, read: Read) -> Result<Following, Failure> {
-        let mut following = Following {
+    /// Loads the relevant services and pods, and starts watching them.
+    async fn start_endpoints_informer(
+        &self,
+        selected: EndpointsSelection,
+        read: ReadConsistency,
+    ) -> Result<EndpointsInformer, HttpError> {
+        let mut informer = EndpointsInformer {
             selected,
-            answers: stream::empty().boxed(),
+            responses: stream::empty().boxed(),
             state: Snapshot::default(),
             endpoints: Endpoints::default(),
             revision: Revision::default(),
-            told: Told::new(),
+            sent: SentDigests::new(),
         };
         let mut sources = Vec::new();
         for kind in [&SERVICES, &PODS] {
             let selection = Selection {
                 kind: kind.qualified(),
-                namespace: following.selected.namespace.clone(),
+                namespace: informer.selected.namespace.clone(),
                 labels: String::new(),
                 fields: String::new(),
-                shape: Shape::Objects,
+                format: OutputFormat::Objects,
                 read,
             };
-            let (first, rest) = self.ask(&Request::WatchFrom { selection, after: None }).await?;
-            let mut answers = stream::iter([first]).chain(rest).boxed();
-            // What exists comes first, up to a bookmark.
+            let (first, rest) = self.call(&Request::WatchFrom { selection, after: None }).await?;
+            let mut responses = stream::iter([first]).chain(rest).boxed();
+            // The existing objects come first, followed by a bookmark.
             loop {
-                let answer = answers.next().await.ok_or_else(Failure::unexpected)?;
-                let is_all = matches!(answer, Answer::Bookmark(_));
-                following.hear(kind, answer)?;
-                if is_all {
+                let response = responses.next().await.ok_or_else(HttpError::unexpected)?;
+                let is_synced = matches!(response, Response::Bookmark(_));
+                informer.apply(kind, response)?;
+                if is_synced {
                     break;
                 }
             }
-            sources.push(answers.map(move |answer| (kind, answer)).boxed());
+            sources.push(responses.map(move |response| (kind, response)).boxed());
         }
-        following.answers = stream::select_all(sources).ready_chunks(AT_ONCE).boxed();
-        Ok(following)
+        informer.responses = stream::select_all(sources).ready_chunks(BATCH_SIZE).boxed();
+        Ok(informer)
     }
 }
 
-impl Selected {
-    fn parse(kind: &'static Kind, target: &Target, query: &Query) -> Result<Self, Failure> {
-        let refuse = |error: SelectorError| Failure::bad(error.to_string());
+impl EndpointsSelection {
+    fn parse(kind: &'static Kind, target: &Target, query: &Query) -> Result<Self, HttpError> {
+        let refuse = |error: SelectorError| HttpError::bad_request(error.to_string());
         let labels = Selector::parse(query.text("labelSelector")).map_err(refuse)?;
         let fields = FieldSelector::parse(query.text("fieldSelector")).map_err(refuse)?;
         fields.check(kind).map_err(refuse)?;
         Ok(Self { kind, namespace: target.namespace.clone(), name: target.name.clone(), labels, fields })
     }
 
-    fn selects(&self, item: &Item) -> bool {
+    fn selects(&self, item: &EndpointsItem) -> bool {
         self.name.as_deref().is_none_or(|name| item.object.name() == name)
             && self.labels.selects(&item.object)
             && self.fields.selects(&item.object)
     }
 }
 
-impl Following {
-    /// The endpoints that are selected, as they are now.
-    fn items(&mut self) -> Vec<Item> {
-        let services = self.endpoints.follow(&self.state);
+impl EndpointsInformer {
+    /// Returns the currently selected endpoints.
+    fn items(&mut self) -> Vec<EndpointsItem> {
+        let services = self.endpoints.apply_changes(&self.state);
         let mut items = items(self.selected.kind, &services, &self.state);
         items.retain(|item| self.selected.selects(item));
         items
     }
 
-    /// What is to be told: how the endpoints differ from what was told before.
-    fn changes(&mut self) -> Vec<Answer> {
-        let (mut before, revision) = (mem::take(&mut self.told), self.revision);
-        let mut answers = Vec::new();
+    /// Returns the events for the differences from what was last sent.
+    fn changes(&mut self) -> Vec<Response> {
+        let (mut before, revision) = (mem::take(&mut self.sent), self.revision);
+        let mut responses = Vec::new();
         for item in self.items() {
-            let (place, digest) = item.digest();
-            match before.remove(&place) {
-                None => answers.extend(item.event(EventKind::Added, revision)),
-                Some(known) if known != digest => answers.extend(item.event(EventKind::Modified, revision)),
+            let (key, digest) = item.digest();
+            match before.remove(&key) {
+                None => responses.extend(item.event(EventKind::Added, revision)),
+                Some(known) if known != digest => responses.extend(item.event(EventKind::Modified, revision)),
                 Some(_) => {}
             }
-            self.told.insert(place, digest);
+            self.sent.insert(key, digest);
         }
         for (namespace, name) in before.into_keys() {
             let metadata = json!({"namespace": namespace, "name": name});
-            let gone = Item::new(self.selected.kind, json!({"metadata": metadata}), Vec::new());
-            answers.extend(gone.into_iter().flat_map(|item| item.event(EventKind::Deleted, revision)));
+            let gone = EndpointsItem::new(self.selected.kind, json!({"metadata": metadata}), Vec::new());
+            responses.extend(gone.into_iter().flat_map(|item| item.event(EventKind::Deleted, revision)));
         }
-        answers
+        responses
     }
 
-    /// Waits until endpoints change, and says how.
-    async fn next(&mut self) -> Result<Vec<Answer>, Failure> {
+    /// Waits until the endpoints change and returns the events.
+    async fn next_events(&mut self) -> Result<Vec<Response>, HttpError> {
         loop {
-            let heard = self.answers.next().await.ok_or_else(Failure::unexpected)?;
-            // Only then all of a revision was heard.
-            let is_whole = matches!(heard.last(), Some((_, Answer::Bookmark(_))));
-            for (kind, answer) in heard {
-                self.hear(kind, answer)?;
+            let batch = self.responses.next().await.ok_or_else(HttpError::unexpected)?;
+            // A revision is complete only at a bookmark.
+            let is_complete = matches!(batch.last(), Some((_, Response::Bookmark(_))));
+            for (kind, response) in batch {
+                self.apply(kind, response)?;
             }
-            let mut changes = if is_whole { self.changes() } else { Vec::new() };
+            let mut changes = if is_complete { self.changes() } else { Vec::new() };
             if !changes.is_empty() {
-                changes.push(Answer::Bookmark(self.revision));
+                changes.push(Response::Bookmark(self.revision));
                 return Ok(changes);
             }
         }
     }
 
-    /// Takes in what was told of services or pods.
-    fn hear(&mut self, kind: &Kind, answer: Answer) -> Result<(), Failure> {
-        match answer {
-            Answer::Event { kind: happened, object } => {
+    /// Applies a watch response for services or pods.
+    fn apply(&mut self, kind: &Kind, response: Response) -> Result<(), HttpError> {
+        match response {
+            Response::Event { kind: event_kind, object } => {
                 let metadata = negotiation::metadata(&object);
                 let name = metadata["name"].as_str().unwrap_or_default();
-                let key = kind.key(metadata["namespace"].as_str(), name).map_err(|_| Failure::unexpected())?;
-                let txn = match happened {
+                let key = kind.key(metadata["namespace"].as_str(), name).map_err(|_| HttpError::unexpected())?;
+                let txn = match event_kind {
                     EventKind::Deleted => Txn::new().delete(key),
                     EventKind::Added | EventKind::Modified => Txn::new().put(key, object),
                 };
-                self.state.commit(&txn).map_err(|_| Failure::unexpected())?;
+                self.state.commit(&txn).map_err(|_| HttpError::unexpected())?;
             }
-            Answer::Bookmark(revision) => self.revision = self.revision.max(revision),
-            Answer::Refused(refusal) => return Err(refusal.into()),
+            Response::Bookmark(revision) => self.revision = self.revision.max(revision),
+            Response::Error(error) => return Err(error.into()),
             _ => {}
         }
         Ok(())
     }
 }
 
-impl Item {
-    /// By which it is known, and what tells whether it has changed.
+impl EndpointsItem {
+    /// Returns the item's key and a digest for detecting changes.
     fn digest(&self) -> ((String, String), u64) {
         let mut hasher = DefaultHasher::new();
         self.object.to_string().hash(&mut hasher);
@@ -289,15 +297,16 @@ impl Item {
     }
 
     fn row(&self) -> TableRow {
-        let reached = if self.reached.is_empty() { "<none>".to_owned() } else { self.reached.join(",") };
+        let reached =
+            if self.ready_addresses.is_empty() { "<none>".to_owned() } else { self.ready_addresses.join(",") };
         let (namespace, name) = (self.object.namespace().unwrap_or_default(), self.object.name());
         TableRow { namespace: namespace.to_owned(), name: name.to_owned(), cells: vec![name.to_owned(), reached] }
     }
 
-    /// What happened to it, behind its row.
-    fn event(&self, kind: EventKind, revision: Revision) -> [Answer; 2] {
+    /// Returns the item's table row, followed by its event.
+    fn event(&self, kind: EventKind, revision: Revision) -> [Response; 2] {
         let object = self.object.clone().with_resource_version(revision).to_document();
-        [Answer::Table(Table { columns: columns(), rows: vec![self.row()] }), Answer::Event { kind, object }]
+        [Response::Table(Table { columns: columns(), rows: vec![self.row()] }), Response::Event { kind, object }]
     }
 }
 

@@ -1,155 +1,156 @@
-//! Ports over SPDY: `kubectl port-forward`. For each connection that it gets it opens a stream for what goes wrong, then one for data.
+//! Port forwarding over SPDY, as used by `kubectl port-forward`.
+//!
+//! For each local connection, the client opens an error stream and then a data stream.
 
 use std::{collections::BTreeMap, mem};
 
 use bytes::BytesMut;
 use quorate_proto::{
-    error::{Reason, Refusal},
+    error::{ApiError, Reason},
     rpc::{
-        Answer,
-        streaming::{Input, Purpose},
+        Response,
+        streaming::{Input, StreamKind},
     },
 };
 
-use super::told;
+use super::error_message;
 use crate::rest::{
-    status::cut,
+    status::truncate,
     streaming::{
-        Heard, Protocol,
-        spdy::{self, Frame, Spdy, Why},
-        wrong,
+        ClientMessage, StreamProtocol, protocol_error,
+        spdy::{self, ResetStatus, SpdyCodec, SpdyFrame},
     },
 };
 
-/// The most connections that are open or being opened.
+/// Maximum number of connections that are open or being opened.
 const MAX_OPEN: usize = 256;
 
-/// Ports whose client speaks on streams. A connection has the number of its stream for data.
+/// A SPDY port forwarding session. A connection is identified by the ID of its data stream.
 #[derive(Default)]
-pub(crate) struct OverSpdy {
-    spdy: Spdy,
-    /// Streams for what goes wrong whose connection is yet to come, by request.
-    begun: BTreeMap<String, u32>,
-    open: BTreeMap<u32, Forwarded>,
-    over: bool,
+pub(crate) struct SpdyPortForward {
+    spdy: SpdyCodec,
+    /// Error streams that are waiting for their data stream, by request ID.
+    pending: BTreeMap<String, u32>,
+    open: BTreeMap<u32, ForwardedConnection>,
+    finished: bool,
 }
 
-/// A connection of a client with a port.
-struct Forwarded {
-    /// The stream for what goes wrong.
+/// One forwarded connection.
+struct ForwardedConnection {
+    /// ID of the error stream.
     error: u32,
-    /// The pod has said something.
+    /// Whether the pod has sent data.
     reached: bool,
-    /// The client, or the pod, has said all it had to say.
-    ended: bool,
+    /// Whether the client or the pod has finished sending.
+    half_closed: bool,
 }
 
-impl OverSpdy {
-    fn opened(
+impl SpdyPortForward {
+    fn on_stream_open(
         &mut self,
         stream: u32,
         headers: &BTreeMap<String, String>,
         to: &mut BytesMut,
-    ) -> Result<Option<Heard>, Refusal> {
+    ) -> Result<Option<ClientMessage>, ApiError> {
         let header = |name: &str| headers.get(name).map_or("", String::as_str);
         let (kind, request) = (header("streamtype"), header("requestid"));
-        if self.begun.len() + self.open.len() >= MAX_OPEN && !self.begun.contains_key(request) {
-            spdy::reset(stream, Why::Refused, to);
+        if self.pending.len() + self.open.len() >= MAX_OPEN && !self.pending.contains_key(request) {
+            spdy::reset(stream, ResetStatus::Refused, to);
             return Ok(None);
         }
-        let heard = match (kind, self.begun.remove(request)) {
+        let message = match (kind, self.pending.remove(request)) {
             ("error", None) => {
-                self.begun.insert(request.to_owned(), stream);
+                self.pending.insert(request.to_owned(), stream);
                 None
             }
             ("data", Some(error)) => {
                 let port = header("port");
-                let port = port.parse().map_err(|_| wrong(format!("the client asked for port `{}`", cut(port))))?;
-                self.open.insert(stream, Forwarded { error, reached: false, ended: false });
-                Some(Heard::Connect(stream, Purpose::Port(port)))
+                let port = port.parse().map_err(|_| protocol_error(format!("invalid port `{}`", truncate(port))))?;
+                self.open.insert(stream, ForwardedConnection { error, reached: false, half_closed: false });
+                Some(ClientMessage::Connect(stream, StreamKind::Port(port)))
             }
-            _ => return Err(wrong(format!("the client opened a stream `{}` where none may be", cut(kind)))),
+            _ => return Err(protocol_error(format!("unexpected stream of type `{}`", truncate(kind)))),
         };
         self.spdy.reply(stream, to);
-        Ok(heard)
+        Ok(message)
     }
 
-    /// One side has said all it had to say: with the other one, the connection ends.
-    fn ended(&mut self, connection: u32) {
+    /// Records that one side has finished sending. The connection is removed when both have.
+    fn on_half_close(&mut self, connection: u32) {
         if let Some(forwarded) = self.open.get_mut(&connection)
-            && mem::replace(&mut forwarded.ended, true)
+            && mem::replace(&mut forwarded.half_closed, true)
         {
             self.open.remove(&connection);
         }
     }
 }
 
-impl Protocol for OverSpdy {
-    fn hear(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<Heard>, Refusal> {
-        while let Some(frame) = self.spdy.next(from, to)? {
-            let heard = match frame {
-                Frame::Open(stream, headers) => self.opened(stream, &headers, to)?,
-                // What comes on other streams was sent before the client knew that they had ended.
-                Frame::Data(stream, bytes) if self.open.contains_key(&stream) => {
-                    Some(Heard::Said(stream, Input::Data(bytes)))
+impl StreamProtocol for SpdyPortForward {
+    fn decode(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<ClientMessage>, ApiError> {
+        while let Some(frame) = self.spdy.next_frame(from, to)? {
+            let message = match frame {
+                SpdyFrame::Open(stream, headers) => self.on_stream_open(stream, &headers, to)?,
+                // Data on other streams was sent before the client learned that they were closed.
+                SpdyFrame::Data(stream, bytes) if self.open.contains_key(&stream) => {
+                    Some(ClientMessage::Input(stream, Input::Data(bytes)))
                 }
-                Frame::End(stream) if self.open.contains_key(&stream) => {
-                    self.ended(stream);
-                    Some(Heard::Said(stream, Input::End))
+                SpdyFrame::End(stream) if self.open.contains_key(&stream) => {
+                    self.on_half_close(stream);
+                    Some(ClientMessage::Input(stream, Input::End))
                 }
-                Frame::Reset(stream) => {
-                    self.begun.retain(|_, begun| *begun != stream);
+                SpdyFrame::Reset(stream) => {
+                    self.pending.retain(|_, error_stream| *error_stream != stream);
                     self.open.remove(&stream).map(|forwarded| {
                         spdy::end(forwarded.error, to);
-                        Heard::Left(stream)
+                        ClientMessage::Close(stream)
                     })
                 }
-                Frame::Away => Some(Heard::Bye),
+                SpdyFrame::GoAway => Some(ClientMessage::Disconnect),
                 _ => None,
             };
-            if heard.is_some() {
-                return Ok(heard);
+            if message.is_some() {
+                return Ok(message);
             }
         }
         Ok(None)
     }
 
-    fn tell(&mut self, connection: u32, answer: Answer, to: &mut BytesMut) {
+    fn encode(&mut self, connection: u32, response: Response, to: &mut BytesMut) {
         let Some(forwarded) = self.open.get_mut(&connection) else { return };
-        match answer {
-            Answer::Data(bytes) => {
+        match response {
+            Response::Data(bytes) => {
                 forwarded.reached = true;
-                spdy::say(connection, &bytes, to);
+                spdy::send(connection, &bytes, to);
             }
-            Answer::Refused(refusal) => {
-                if !forwarded.reached && refusal.reason != Reason::TooManyRequests {
-                    spdy::say(forwarded.error, told(refusal).as_bytes(), to);
+            Response::Error(error) => {
+                if !forwarded.reached && error.reason != Reason::TooManyRequests {
+                    spdy::send(forwarded.error, error_message(error).as_bytes(), to);
                 }
                 spdy::end(forwarded.error, to);
-                spdy::reset(connection, Why::Broken, to);
+                spdy::reset(connection, ResetStatus::InternalError, to);
                 self.open.remove(&connection);
             }
             _ => {
                 spdy::end(forwarded.error, to);
                 spdy::end(connection, to);
-                self.ended(connection);
+                self.on_half_close(connection);
             }
         }
     }
 
-    fn end(&mut self, refusal: Refusal, to: &mut BytesMut) {
+    fn abort(&mut self, error: ApiError, to: &mut BytesMut) {
         for connection in self.open.keys().copied().collect::<Vec<_>>() {
-            self.tell(connection, Answer::Refused(refusal.clone()), to);
+            self.encode(connection, Response::Error(error.clone()), to);
         }
-        spdy::away(to);
-        self.over = true;
+        spdy::go_away(to);
+        self.finished = true;
     }
 
     fn ping(&self, to: &mut BytesMut) {
         spdy::ping(to);
     }
 
-    fn is_over(&self) -> bool {
-        self.over
+    fn is_finished(&self) -> bool {
+        self.finished
     }
 }

@@ -1,92 +1,98 @@
-//! Ports over WebSocket: the libraries for Python and Rust. Each port that the request names has one connection, and two channels.
+//! Port forwarding over WebSocket, as used by the Python and Rust client libraries.
+//!
+//! Each port in the request gets one connection and two channels.
 
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     rpc::{
-        Answer,
-        streaming::{Input, Purpose},
+        Response,
+        streaming::{Input, StreamKind},
     },
 };
 
-use super::told;
+use super::error_message;
 use crate::rest::streaming::{
-    Heard, Protocol,
-    channels::{Channels, Spoken},
-    wrong,
+    ClientMessage, StreamProtocol,
+    channels::{ChannelCodec, ChannelMessage},
+    protocol_error,
 };
 
-/// Ports whose client speaks on channels.
-pub(crate) struct OverWebSocket {
-    channels: Channels,
-    /// Those that are yet to be connected, the first one last, each with its channel. The next channel is for what goes wrong.
+/// A WebSocket port forwarding session.
+pub(crate) struct WebSocketPortForward {
+    channels: ChannelCodec,
+    /// Ports still to connect, in reverse order, each with its data channel. The following channel
+    /// carries errors.
     waiting: Vec<(u8, u16)>,
-    /// The channels of those that are.
+    /// Data channels of the open connections.
     open: BTreeSet<u8>,
 }
 
-impl OverWebSocket {
-    /// `None` if there are more ports than channels for them, or none at all.
+impl WebSocketPortForward {
+    /// Returns `None` if there are no ports, or more than the channel numbers allow.
     pub(crate) fn new(ports: &[u16]) -> Option<Self> {
         let channel = |(index, port): (usize, &u16)| Some((u8::try_from(2 * index).ok()?, *port));
         let waiting: Vec<_> = ports.iter().enumerate().rev().map(channel).collect::<Option<_>>()?;
-        (!waiting.is_empty()).then(|| Self { channels: Channels::default(), waiting, open: BTreeSet::new() })
+        (!waiting.is_empty()).then(|| Self { channels: ChannelCodec::default(), waiting, open: BTreeSet::new() })
     }
 
-    /// Ends a connection, and everything with the last one: there is no other way to say it.
+    /// Closes a connection. The protocol has no per-channel close, so the WebSocket closes with the
+    /// last one.
     fn close(&mut self, channel: u8, to: &mut BytesMut) {
         self.open.remove(&channel);
-        if self.is_over() {
+        if self.is_finished() {
             self.channels.close(to);
         }
     }
 }
 
-impl Protocol for OverWebSocket {
-    fn hear(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<Heard>, Refusal> {
+impl StreamProtocol for WebSocketPortForward {
+    fn decode(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<ClientMessage>, ApiError> {
         if let Some((channel, port)) = self.waiting.pop() {
             for channel in [channel, channel + 1] {
-                Channels::say(channel, &port.to_le_bytes(), to);
+                ChannelCodec::send(channel, &port.to_le_bytes(), to);
             }
             self.open.insert(channel);
-            return Ok(Some(Heard::Connect(channel.into(), Purpose::Port(port))));
+            return Ok(Some(ClientMessage::Connect(channel.into(), StreamKind::Port(port))));
         }
-        match self.channels.next(from, to)? {
-            Some(Spoken::On(channel, _)) if channel % 2 == 1 => {
-                Err(wrong(format!("the client spoke on channel {channel}, which is not for it to speak on")))
+        match self.channels.next_message(from, to)? {
+            Some(ChannelMessage::Data(channel, _)) if channel % 2 == 1 => {
+                Err(protocol_error(format!("the client wrote to channel {channel}, which is not writable")))
             }
-            Some(Spoken::On(channel, bytes)) => Ok(Some(Heard::Said(channel.into(), Input::Data(bytes)))),
-            Some(Spoken::Bye) => Ok(Some(Heard::Bye)),
+            Some(ChannelMessage::Data(channel, bytes)) => {
+                Ok(Some(ClientMessage::Input(channel.into(), Input::Data(bytes))))
+            }
+            Some(ChannelMessage::Close) => Ok(Some(ClientMessage::Disconnect)),
             None => Ok(None),
         }
     }
 
-    fn tell(&mut self, connection: u32, answer: Answer, to: &mut BytesMut) {
+    fn encode(&mut self, connection: u32, response: Response, to: &mut BytesMut) {
         let Some(channel) = u8::try_from(connection).ok().filter(|channel| self.open.contains(channel)) else { return };
-        match answer {
-            Answer::Data(bytes) => Channels::say(channel, &bytes, to),
-            Answer::Refused(refusal) => {
-                Channels::say(channel + 1, told(refusal).as_bytes(), to);
+        match response {
+            Response::Data(bytes) => ChannelCodec::send(channel, &bytes, to),
+            Response::Error(error) => {
+                ChannelCodec::send(channel + 1, error_message(error).as_bytes(), to);
                 self.close(channel, to);
             }
             _ => self.close(channel, to),
         }
     }
 
-    fn end(&mut self, refusal: Refusal, to: &mut BytesMut) {
+    fn abort(&mut self, error: ApiError, to: &mut BytesMut) {
         self.waiting.clear();
         for channel in self.open.clone() {
-            self.tell(channel.into(), Answer::Refused(refusal.clone()), to);
+            self.encode(channel.into(), Response::Error(error.clone()), to);
         }
     }
 
     fn ping(&self, to: &mut BytesMut) {
-        Channels::ping(to);
+        ChannelCodec::ping(to);
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.waiting.is_empty() && self.open.is_empty()
     }
 }

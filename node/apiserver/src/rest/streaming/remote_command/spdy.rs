@@ -1,133 +1,137 @@
-//! Processes over SPDY: `kubectl` before 1.30.
+//! Remote commands over SPDY, as used by `kubectl` before 1.30.
 //!
-//! Invariant: nothing is begun before the client has opened all streams that it wants, or it would miss what is said on them.
+//! Invariant: the process is connected only after the client has opened all requested streams, so
+//! no output is lost.
 
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     rpc::{
-        Answer,
-        streaming::{Input, Purpose},
+        Response,
+        streaming::{Input, StreamKind},
     },
 };
 
-use super::{ERROR, Hearing, ONLY, RESIZE, STDERR, STDIN, STDOUT, told};
+use super::{CONNECTION_ID, ERROR, InputDecoder, RESIZE, STDERR, STDIN, STDOUT, encode_output};
 use crate::rest::{
-    status::cut,
+    status::truncate,
     streaming::{
-        Heard, Protocol,
-        spdy::{self, Frame, Spdy},
-        wrong,
+        ClientMessage, StreamProtocol, protocol_error,
+        spdy::{self, SpdyCodec, SpdyFrame},
     },
 };
 
-/// Which channel a stream is for, by its header `streamtype`.
+/// Maps the `streamtype` header to a channel.
 const CHANNELS: [(&str, u8); 5] =
     [("stdin", STDIN), ("stdout", STDOUT), ("stderr", STDERR), ("error", ERROR), ("resize", RESIZE)];
 
-/// A process whose client speaks on streams.
-pub(crate) struct OverSpdy {
-    spdy: Spdy,
-    /// What is wanted, until it is begun.
-    purpose: Option<Purpose>,
-    /// The channels without which it is not begun.
+/// A SPDY remote command session.
+pub(crate) struct SpdyRemoteCommand {
+    spdy: SpdyCodec,
+    /// The requested operation, until it is started.
+    purpose: Option<StreamKind>,
+    /// Channels that must be open before it starts.
     needed: Vec<u8>,
-    /// The streams that are open, by channel.
+    /// The open streams, by channel.
     open: BTreeMap<u8, u32>,
-    hearing: Hearing,
-    over: bool,
+    decoder: InputDecoder,
+    finished: bool,
 }
 
-impl OverSpdy {
-    /// `wanted` says of a `streamtype` whether the client wants it.
-    pub(crate) fn new(purpose: Purpose, wanted: impl Fn(&str) -> bool) -> Self {
+impl SpdyRemoteCommand {
+    /// `requested` returns whether the client requested a `streamtype`.
+    pub(crate) fn new(purpose: StreamKind, requested: impl Fn(&str) -> bool) -> Self {
         let needed = CHANNELS.iter().filter(|(name, channel)| match *channel {
             ERROR => true,
-            // Older versions have none.
+            // Older protocol versions have no resize stream.
             RESIZE => false,
-            _ => wanted(name),
+            _ => requested(name),
         });
         Self {
-            spdy: Spdy::default(),
+            spdy: SpdyCodec::default(),
             purpose: Some(purpose),
             needed: needed.map(|(_, channel)| *channel).collect(),
             open: BTreeMap::new(),
-            hearing: Hearing::default(),
-            over: false,
+            decoder: InputDecoder::default(),
+            finished: false,
         }
     }
 
-    fn opened(&mut self, stream: u32, headers: &BTreeMap<String, String>) -> Result<Option<Heard>, Refusal> {
+    fn on_stream_open(
+        &mut self,
+        stream: u32,
+        headers: &BTreeMap<String, String>,
+    ) -> Result<Option<ClientMessage>, ApiError> {
         let name = headers.get("streamtype").map_or("", String::as_str);
-        let meant = CHANNELS.iter().find(|(known, channel)| *known == name && !self.open.contains_key(channel));
-        let Some((_, channel)) = meant else {
-            return Err(wrong(format!("the client opened a stream `{}` too many", cut(name))));
+        let matching = CHANNELS.iter().find(|(known, channel)| *known == name && !self.open.contains_key(channel));
+        let Some((_, channel)) = matching else {
+            return Err(protocol_error(format!("unexpected or duplicate stream of type `{}`", truncate(name))));
         };
         self.open.insert(*channel, stream);
         let complete = self.needed.iter().all(|channel| self.open.contains_key(channel));
-        Ok(self.purpose.take_if(|_| complete).map(|purpose| Heard::Connect(ONLY, purpose)))
+        Ok(self.purpose.take_if(|_| complete).map(|purpose| ClientMessage::Connect(CONNECTION_ID, purpose)))
     }
 
-    /// The channel that a stream is for.
-    fn channel(&self, stream: u32) -> Result<u8, Refusal> {
+    /// Returns the channel of a stream.
+    fn channel(&self, stream: u32) -> Result<u8, ApiError> {
         let found = self.open.iter().find(|(_, open)| **open == stream).map(|(channel, _)| *channel);
         found
             .filter(|_| self.purpose.is_none())
-            .ok_or_else(|| wrong("the client spoke before it had opened all streams that it asked for"))
+            .ok_or_else(|| protocol_error("the client sent data before opening all requested streams"))
     }
 }
 
-impl Protocol for OverSpdy {
-    fn hear(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<Heard>, Refusal> {
-        while let Some(frame) = self.spdy.next(from, to)? {
+impl StreamProtocol for SpdyRemoteCommand {
+    fn decode(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<ClientMessage>, ApiError> {
+        while let Some(frame) = self.spdy.next_frame(from, to)? {
             let input = match frame {
-                Frame::Open(stream, headers) => {
-                    let heard = self.opened(stream, &headers)?;
+                SpdyFrame::Open(stream, headers) => {
+                    let message = self.on_stream_open(stream, &headers)?;
                     self.spdy.reply(stream, to);
-                    if heard.is_some() {
-                        return Ok(heard);
+                    if message.is_some() {
+                        return Ok(message);
                     }
                     None
                 }
-                Frame::Data(stream, bytes) => {
+                SpdyFrame::Data(stream, bytes) => {
                     let channel = self.channel(stream)?;
-                    self.hearing.hear(channel, bytes)?
+                    self.decoder.decode(channel, bytes)?
                 }
-                Frame::End(stream) => (self.channel(stream)? == STDIN).then_some(Input::End),
-                Frame::Reset(_) | Frame::Away => return Ok(Some(Heard::Bye)),
+                SpdyFrame::End(stream) => (self.channel(stream)? == STDIN).then_some(Input::End),
+                SpdyFrame::Reset(_) | SpdyFrame::GoAway => return Ok(Some(ClientMessage::Disconnect)),
             };
             if let Some(input) = input {
-                return Ok(Some(Heard::Said(ONLY, input)));
+                return Ok(Some(ClientMessage::Input(CONNECTION_ID, input)));
             }
         }
         Ok(None)
     }
 
-    fn tell(&mut self, _: u32, answer: Answer, to: &mut BytesMut) {
-        let (channel, bytes, ends) = told(answer);
+    fn encode(&mut self, _: u32, response: Response, to: &mut BytesMut) {
+        let (channel, bytes, ends) = encode_output(response);
         if let Some(stream) = self.open.get(&channel) {
-            spdy::say(*stream, &bytes, to);
+            spdy::send(*stream, &bytes, to);
         }
         if ends {
             for stream in self.open.values() {
                 spdy::end(*stream, to);
             }
-            self.over = true;
+            self.finished = true;
         }
     }
 
-    fn end(&mut self, refusal: Refusal, to: &mut BytesMut) {
-        self.tell(ONLY, Answer::Refused(refusal), to);
-        spdy::away(to);
+    fn abort(&mut self, error: ApiError, to: &mut BytesMut) {
+        self.encode(CONNECTION_ID, Response::Error(error), to);
+        spdy::go_away(to);
     }
 
     fn ping(&self, to: &mut BytesMut) {
         spdy::ping(to);
     }
 
-    fn is_over(&self) -> bool {
-        self.over
+    fn is_finished(&self) -> bool {
+        self.finished
     }
 }

@@ -1,74 +1,80 @@
-//! Processes over WebSocket: newer `kubectl`, and the libraries for Python and Rust.
+//! Remote commands over WebSocket, as used by newer `kubectl` versions and the Python and Rust
+//! client libraries.
 
 use bytes::BytesMut;
 use quorate_proto::{
-    error::Refusal,
+    error::ApiError,
     rpc::{
-        Answer,
-        streaming::{Input, Purpose},
+        Response,
+        streaming::{Input, StreamKind},
     },
 };
 
-use super::{Hearing, ONLY, STDIN, told};
+use super::{CONNECTION_ID, InputDecoder, STDIN, encode_output};
 use crate::rest::streaming::{
-    Heard, Protocol,
-    channels::{Channels, Spoken},
+    ClientMessage, StreamProtocol,
+    channels::{ChannelCodec, ChannelMessage},
 };
 
-/// Where a client says which channel it has nothing more to say on: since `v5`.
-const END: u8 = 255;
+/// The channel on which a client half-closes another channel, since `v5`.
+const CLOSE_CHANNEL: u8 = 255;
 
-/// A process whose client speaks on channels.
-pub(crate) struct OverWebSocket {
-    channels: Channels,
-    /// What is wanted, until it is begun.
-    purpose: Option<Purpose>,
-    hearing: Hearing,
-    over: bool,
+/// A WebSocket remote command session.
+pub(crate) struct WebSocketRemoteCommand {
+    channels: ChannelCodec,
+    /// The requested operation, until it is started.
+    purpose: Option<StreamKind>,
+    decoder: InputDecoder,
+    finished: bool,
 }
 
-impl OverWebSocket {
-    pub(crate) fn new(purpose: Purpose) -> Self {
-        Self { channels: Channels::default(), purpose: Some(purpose), hearing: Hearing::default(), over: false }
+impl WebSocketRemoteCommand {
+    pub(crate) fn new(purpose: StreamKind) -> Self {
+        Self {
+            channels: ChannelCodec::default(),
+            purpose: Some(purpose),
+            decoder: InputDecoder::default(),
+            finished: false,
+        }
     }
 }
 
-impl Protocol for OverWebSocket {
-    fn hear(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<Heard>, Refusal> {
+impl StreamProtocol for WebSocketRemoteCommand {
+    fn decode(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<ClientMessage>, ApiError> {
         if let Some(purpose) = self.purpose.take() {
-            return Ok(Some(Heard::Connect(ONLY, purpose)));
+            return Ok(Some(ClientMessage::Connect(CONNECTION_ID, purpose)));
         }
-        while let Some(spoken) = self.channels.next(from, to)? {
-            let input = match spoken {
-                Spoken::On(END, ended) => (*ended == [STDIN]).then_some(Input::End),
-                Spoken::On(channel, bytes) => self.hearing.hear(channel, bytes)?,
-                Spoken::Bye => return Ok(Some(Heard::Bye)),
+        while let Some(message) = self.channels.next_message(from, to)? {
+            let input = match message {
+                ChannelMessage::Data(CLOSE_CHANNEL, ended) => (*ended == [STDIN]).then_some(Input::End),
+                ChannelMessage::Data(channel, bytes) => self.decoder.decode(channel, bytes)?,
+                ChannelMessage::Close => return Ok(Some(ClientMessage::Disconnect)),
             };
             if let Some(input) = input {
-                return Ok(Some(Heard::Said(ONLY, input)));
+                return Ok(Some(ClientMessage::Input(CONNECTION_ID, input)));
             }
         }
         Ok(None)
     }
 
-    fn tell(&mut self, _: u32, answer: Answer, to: &mut BytesMut) {
-        let (channel, bytes, ends) = told(answer);
-        Channels::say(channel, &bytes, to);
+    fn encode(&mut self, _: u32, response: Response, to: &mut BytesMut) {
+        let (channel, bytes, ends) = encode_output(response);
+        ChannelCodec::send(channel, &bytes, to);
         if ends {
             self.channels.close(to);
-            self.over = true;
+            self.finished = true;
         }
     }
 
-    fn end(&mut self, refusal: Refusal, to: &mut BytesMut) {
-        self.tell(ONLY, Answer::Refused(refusal), to);
+    fn abort(&mut self, error: ApiError, to: &mut BytesMut) {
+        self.encode(CONNECTION_ID, Response::Error(error), to);
     }
 
     fn ping(&self, to: &mut BytesMut) {
-        Channels::ping(to);
+        ChannelCodec::ping(to);
     }
 
-    fn is_over(&self) -> bool {
-        self.over
+    fn is_finished(&self) -> bool {
+        self.finished
     }
 }

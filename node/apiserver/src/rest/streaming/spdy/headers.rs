@@ -1,6 +1,8 @@
-//! The headers of SPDY streams: all of a connection are packed as one text (zlib), which begins with a dictionary that both sides know.
+//! SPDY header decompression.
 //!
-//! Invariant: whatever a client sends, no more is unpacked than the limit.
+//! All headers of a connection share one zlib stream, which starts with a preset dictionary.
+//!
+//! Invariant: the decompressed size never exceeds the limit, regardless of the input.
 
 use std::{collections::BTreeMap, mem};
 
@@ -8,14 +10,14 @@ use miniz_oxide::{
     DataFormat, MZError, MZFlush, MZStatus,
     inflate::stream::{InflateState, inflate},
 };
-use quorate_proto::error::Refusal;
+use quorate_proto::error::ApiError;
 
-use crate::rest::streaming::wrong;
+use crate::rest::streaming::protocol_error;
 
-/// The most bytes of the headers of a stream, and more than the dictionary has.
+/// Maximum size of a stream's headers in bytes. Must exceed the size of the dictionary.
 const MAX_HEADERS: usize = 4 << 10;
 
-/// What the dictionary begins with: texts with their lengths.
+/// The first part of the dictionary: length-prefixed words.
 const WORDS: &str = "options|head|post|put|delete|trace|accept|accept-charset|accept-encoding|accept-language|\
     accept-ranges|age|allow|authorization|cache-control|connection|content-base|content-encoding|content-language|\
     content-length|content-location|content-md5|content-range|content-type|date|etag|expect|expires|from|host|\
@@ -24,7 +26,7 @@ const WORDS: &str = "options|head|post|put|delete|trace|accept|accept-charset|ac
     user-agent|vary|via|warning|www-authenticate|method|get|status|200 OK|version|HTTP/1.1|url|public|set-cookie|\
     keep-alive|origin";
 
-/// What it ends with.
+/// The second part of the dictionary.
 const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 \
     Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 \
     Not Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept \
@@ -32,56 +34,56 @@ const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410
     application/xml,application/xhtml+xml,text/plain,text/javascript,publicprivatemax-age=gzip,deflate,\
     sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 
-/// What names the dictionary (Adler-32).
-const DICTIONARY: [u8; 4] = [0xe3, 0xc6, 0xa7, 0xc2];
-/// In the second byte of the packed text: the name of a dictionary follows.
-const NAMED: u8 = 0x20;
+/// The dictionary's ID, which is its Adler-32 checksum.
+const DICTIONARY_ID: [u8; 4] = [0xe3, 0xc6, 0xa7, 0xc2];
+/// Flag in the second byte of the zlib header: a dictionary ID follows.
+const FDICT: u8 = 0x20;
 
-/// Unpacks the headers of a connection, in the order in which they come.
-pub(super) struct Headers {
+/// Decompresses a connection's header blocks in order.
+pub(super) struct HeaderDecoder {
     state: Box<InflateState>,
-    begun: bool,
+    started: bool,
 }
 
-impl Default for Headers {
+impl Default for HeaderDecoder {
     fn default() -> Self {
-        let mut headers = Self { state: InflateState::new_boxed(DataFormat::Raw), begun: false };
+        let mut headers = Self { state: InflateState::new_boxed(DataFormat::Raw), started: false };
         let text = dictionary();
         let size = text.len() as u16;
-        // A dictionary is what was unpacked before. This one comes as a block that is not packed.
+        // A preset dictionary is equivalent to earlier output, so feed it in as a stored block.
         let block = [&[0_u8][..], &size.to_le_bytes(), &(!size).to_le_bytes(), &text].concat();
-        let unpacked = headers.unpack(&block);
+        let unpacked = headers.decompress(&block);
         debug_assert_eq!(unpacked, Some(text));
         headers
     }
 }
 
-impl Headers {
+impl HeaderDecoder {
     /// Reads the headers of one stream.
-    pub(super) fn read(&mut self, mut block: &[u8]) -> Result<BTreeMap<String, String>, Refusal> {
-        if !mem::replace(&mut self.begun, true) {
+    pub(super) fn read(&mut self, mut block: &[u8]) -> Result<BTreeMap<String, String>, ApiError> {
+        if !mem::replace(&mut self.started, true) {
             block = match block {
-                [0x78, flags, name @ ..] if flags & NAMED != 0 => name.strip_prefix(&DICTIONARY),
+                [0x78, flags, name @ ..] if flags & FDICT != 0 => name.strip_prefix(&DICTIONARY_ID),
                 [0x78, _, rest @ ..] => Some(rest),
                 _ => None,
             }
-            .ok_or_else(|| wrong("the client packed its headers by a dictionary that SPDY/3.1 does not have"))?;
+            .ok_or_else(|| protocol_error("the headers are not compressed with the SPDY/3.1 dictionary"))?;
         }
-        let text = self.unpack(block);
-        text.as_deref().and_then(headers).ok_or_else(|| {
-            wrong(format!("the client sent headers that cannot be read, or have more than {MAX_HEADERS} bytes"))
-        })
+        let text = self.decompress(block);
+        text.as_deref()
+            .and_then(headers)
+            .ok_or_else(|| protocol_error(format!("the headers are malformed or exceed {MAX_HEADERS} bytes")))
     }
 
-    /// `None` if it cannot be, or is too much.
-    fn unpack(&mut self, mut block: &[u8]) -> Option<Vec<u8>> {
+    /// Returns `None` if the block is invalid or exceeds the limit.
+    fn decompress(&mut self, mut block: &[u8]) -> Option<Vec<u8>> {
         let (mut text, mut size) = (vec![0; MAX_HEADERS], 0);
         loop {
             let done = inflate(&mut self.state, block, text.get_mut(size..)?, MZFlush::None);
             block = block.get(done.bytes_consumed..)?;
             size += done.bytes_written;
             match done.status {
-                // That there is nothing to do is no error here.
+                // `MZError::Buf` only means that no further progress is possible.
                 Ok(MZStatus::Ok) | Err(MZError::Buf) if (done.bytes_consumed, done.bytes_written) != (0, 0) => {}
                 Ok(MZStatus::Ok) | Err(MZError::Buf) => break,
                 _ => return None,
@@ -101,7 +103,7 @@ fn dictionary() -> Vec<u8> {
     text
 }
 
-/// Adds a text with its length.
+/// Appends a length-prefixed string.
 fn put(word: &str, text: &mut Vec<u8>) {
     text.extend_from_slice(&(word.len() as u32).to_be_bytes());
     text.extend_from_slice(word.as_bytes());
@@ -116,7 +118,7 @@ fn headers(text: &[u8]) -> Option<BTreeMap<String, String>> {
     rest.is_empty().then_some(headers)
 }
 
-/// Takes a text off that begins with its length.
+/// Consumes a length-prefixed string.
 fn take(rest: &mut &[u8]) -> Option<String> {
     let (length, text) = rest.split_first_chunk::<4>()?;
     let (text, behind) = text.split_at_checked(u32::from_be_bytes(*length) as usize)?;
@@ -129,28 +131,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dictionary_is_that_of_the_draft() {
+    fn dictionary_matches_the_draft() {
         let text = dictionary();
         let sum = text.iter().fold((1_u32, 0_u32), |(a, b), byte| {
             let a = (a + u32::from(*byte)) % 65521;
             (a, (a + b) % 65521)
         });
-        assert_eq!((text.len(), ((sum.1 << 16) | sum.0).to_be_bytes()), (1423, DICTIONARY));
+        assert_eq!((text.len(), ((sum.1 << 16) | sum.0).to_be_bytes()), (1423, DICTIONARY_ID));
     }
 
     #[test]
-    fn what_unfolds_beyond_the_limit_is_refused() {
-        // Less than a kilobyte, packed by zlib from a million times the same.
+    fn decompression_bomb_is_rejected() {
+        // A million identical bytes, compressed by zlib to less than a kilobyte.
         let mut packed = b"\xed\xc1\x01\x01\x00\x00\x00\x82\x20\xff\xaf\x6e\x48\x40\x01".to_vec();
         packed.push(0);
-        let some = Headers::default().unpack(&packed).unwrap();
+        let some = HeaderDecoder::default().decompress(&packed).unwrap();
         assert!(some.iter().all(|byte| *byte == 0) && !some.is_empty());
         packed.extend([0; 900]);
-        assert_eq!(Headers::default().unpack(&packed), None);
+        assert_eq!(HeaderDecoder::default().decompress(&packed), None);
     }
 
     #[test]
-    fn headers_that_break_off_are_none() {
+    fn truncated_or_padded_headers_are_rejected() {
         let mut text = 1_u32.to_be_bytes().to_vec();
         put("port", &mut text);
         assert_eq!(headers(&text), None);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::proxy::netns::{alone, run};
+use crate::proxy::netns::{run, run_in_netns};
 
 fn range(text: &str) -> Ipv4Net {
     text.parse().unwrap()
@@ -15,8 +15,8 @@ fn ranges_overlap_if_one_contains_the_other() {
     assert!(!overlap("10.213.0.1/32", "10.213.0.0/32"));
 }
 
-/// The routes of the table for addresses of this machine, and of the main one, as people list them.
-fn listed(table: &str) -> String {
+/// Returns the `ip route` listing of a table, `local` or `main`.
+fn list_routes(table: &str) -> String {
     run("ip", &format!("-4 route show table {table}"))
 }
 
@@ -25,21 +25,21 @@ fn ip(words: &str) {
 }
 
 #[test]
-fn service_addresses_become_local_and_are_given_back() {
-    alone("proxy::kernel::local_route::tests::in_a_namespace_of_its_own");
+fn local_route_is_added_and_removed() {
+    run_in_netns("proxy::kernel::local_route::tests::in_a_namespace_of_its_own");
 }
 
 #[tokio::test]
-#[ignore = "changes routes: run by the test above, in a network namespace of its own"]
+#[ignore = "modifies routes: the test above runs it in its own network namespace"]
 async fn in_a_namespace_of_its_own() {
-    assert_eq!(listed("main"), "", "not in a namespace of its own");
+    assert_eq!(list_routes("main"), "", "not in an isolated network namespace");
     ip("link set lo up");
     let services = range("10.213.0.0/16");
     add(services).await.unwrap();
-    assert!(listed("local").contains("local 10.213.0.0/16 dev lo"), "{}", listed("local"));
+    assert!(list_routes("local").contains("local 10.213.0.0/16 dev lo"), "{}", list_routes("local"));
     let socket = std::net::UdpSocket::bind("10.213.77.1:0").unwrap();
     drop(socket);
-    // Once more, as after a restart.
+    // Adding it again, as after a restart, succeeds.
     add(services).await.unwrap();
 
     ip("link add v0 type veth peer name v1");
@@ -48,20 +48,21 @@ async fn in_a_namespace_of_its_own() {
     for taken in ["10.96.0.0/12", "10.96.3.0/28", "10.96.3.0/24"] {
         let error = add(range(taken)).await.unwrap_err();
         assert!(matches!(error, RouteError::Overlap { .. }), "{taken}: {error}");
-        let refusal = error.refusal();
-        assert!(refusal.because.starts_with(&format!("the service range {taken} overlaps 10.96.3.")), "{refusal}");
+        let api_error = error.to_api_error();
+        assert!(api_error.because.starts_with(&format!("the service range {taken} overlaps 10.96.3.")), "{api_error}");
     }
-    // A default route gives way to any other.
+    // A default route is not a conflict.
     ip("route add default via 10.96.3.9");
     check(services).await.unwrap();
-    // A tunnel to all private networks keeps a node from being made, and none that is there from coming back.
+    // A VPN route to all private networks blocks the creation of a node, but not the restart of an
+    // existing one.
     ip("route add 10.0.0.0/8 via 10.96.3.9");
     let error = check(services).await.unwrap_err();
     assert!(error.to_string().starts_with("the service range 10.213.0.0/16 overlaps 10.0.0.0/8"), "{error}");
     add(services).await.unwrap();
 
     remove(services).await.unwrap();
-    assert!(!listed("local").contains("10.213"), "{}", listed("local"));
+    assert!(!list_routes("local").contains("10.213"), "{}", list_routes("local"));
     remove(services).await.unwrap();
     assert!(std::net::UdpSocket::bind("10.213.77.1:0").is_err());
 }
