@@ -27,7 +27,6 @@ mod write_buffer;
 pub(crate) use disk::{DiskEngine, database, exists, free_space, log, remove};
 pub(crate) use fenced::FencedEngine;
 pub use memory::{DiskFault, MemoryEngine};
-#[cfg(any(test, feature = "fuzz"))]
 pub(crate) use write_buffer::BufferedEngine;
 
 /// One change of a batch.
