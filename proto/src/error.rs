@@ -48,7 +48,7 @@ pub enum Reason {
 pub struct ApiError {
     /// The category, which determines the exit code.
     pub reason: Reason,
-    /// The failed operation and its object, such as `deployment.apps/web was not applied`.
+    /// The failed operation and its object, such as `failed to apply deployment.apps/web`.
     pub what: String,
     /// The cause, with file, line and field where available.
     pub because: String,

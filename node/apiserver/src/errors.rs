@@ -24,22 +24,22 @@ pub(crate) enum Verb {
 }
 
 impl Verb {
-    const fn past_participle(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
-            Self::Apply => "applied",
-            Self::Create => "created",
-            Self::Replace => "replaced",
-            Self::Patch => "patched",
-            Self::Delete => "deleted",
-            Self::Evict => "evicted",
-            Self::Scale => "scaled",
-            Self::Leave => "marked as leaving",
+            Self::Apply => "apply",
+            Self::Create => "create",
+            Self::Replace => "replace",
+            Self::Patch => "patch",
+            Self::Delete => "delete",
+            Self::Evict => "evict",
+            Self::Scale => "scale",
+            Self::Leave => "decommission",
             Self::Read => "read",
         }
     }
 }
 
-/// The operation and object that an error refers to, as in `deployment.apps/web was not applied`.
+/// The operation and object that an error refers to: `failed to apply deployment.apps/web`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ErrorSubject {
     verb: Verb,
@@ -58,7 +58,7 @@ impl ErrorSubject {
     }
 
     pub(crate) fn error(&self, reason: Reason, because: impl Into<String>) -> ApiError {
-        ApiError::new(reason, format!("{} was not {}", self.name, self.verb.past_participle()), because)
+        ApiError::new(reason, format!("failed to {} {}", self.verb.as_str(), self.name), because)
     }
 
     /// Combines all field errors of an object into one API error. The REST layer splits the message

@@ -327,7 +327,7 @@ impl Shared {
                     )));
                 }
                 Outcome::Stale(_) if attempt < MAX_CONFLICT_RETRIES => attempt += 1,
-                Outcome::Stale(key) => return Err(contention_error("the write was not applied", &key)),
+                Outcome::Stale(key) => return Err(contention_error("failed to apply the write", &key)),
             }
         }
     }
@@ -406,7 +406,7 @@ pub(crate) fn changed_response(
 /// Rewords a failed read as a failed write, which is the operation that the client requested.
 fn as_write_error(error: ApiError) -> ApiError {
     let unavailable = error.reason == Reason::Unavailable;
-    let error = ApiError { what: "the write was not applied".to_owned(), ..error };
+    let error = ApiError { what: "failed to apply the write".to_owned(), ..error };
     match unavailable {
         true => error.hint("try again; `quorate status` shows which nodes are reachable"),
         false => error,

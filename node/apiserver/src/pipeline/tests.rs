@@ -698,7 +698,7 @@ fn quota_rejects_objects_over_the_limit() {
     world.apply(&quota).unwrap();
     world.apply(&pod("a")).unwrap();
     assert_snapshot!(world.apply(&pod("b")).unwrap_err(), @r"
-    error: pod/b was not applied
+    error: failed to apply pod/b
       because: quota shop is exceeded: 1 more of pods, 1 of 1 are used
       hint: see `quorate get quota,limits -n default`
     ");

@@ -329,5 +329,5 @@ pub(crate) fn not_found(target: &Target) -> HttpError {
     let (kind, name) = (target.kind, truncate(target.name.as_deref().unwrap_or_default()));
     let scope = target.namespace.as_ref().map_or_else(String::new, |name| format!(" in namespace `{name}`"));
     let because = truncate(&format!("{} `{name}` not found{scope}", kind.singular));
-    ApiError::new(Reason::NotFound, format!("{}/{name} was not read", kind.qualified()), because).into()
+    ApiError::new(Reason::NotFound, format!("failed to read {}/{name}", kind.qualified()), because).into()
 }

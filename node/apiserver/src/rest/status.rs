@@ -212,9 +212,9 @@ mod tests {
     #[test]
     fn status_message_includes_cause_and_hint() {
         let because = "there is no pod `web` in namespace `default`";
-        let error = ApiError::new(Reason::NotFound, "pod/web was not read", because).hint("look elsewhere");
+        let error = ApiError::new(Reason::NotFound, "failed to read pod/web", because).hint("look elsewhere");
         let status = HttpError::from(error).with_object(&PODS, "web").status();
-        assert_eq!(status["message"], format!("pod/web was not read: {because} (hint: look elsewhere)"));
+        assert_eq!(status["message"], format!("failed to read pod/web: {because} (hint: look elsewhere)"));
         assert_eq!((&status["reason"], &status["code"]), (&json!("NotFound"), &json!(404)));
         assert_eq!(status["details"], json!({"name": "web", "group": "", "kind": "pods", "causes": []}));
     }
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn invalid_status_has_one_cause_per_field() {
         let because = "`spec.replicas` must not be negative; `spec.selector` is missing";
-        let error = ApiError::new(Reason::Invalid, "deployment.apps/web was not created", because).hint("write 3");
+        let error = ApiError::new(Reason::Invalid, "failed to create deployment.apps/web", because).hint("write 3");
         let status = HttpError::from(error).with_object(&DEPLOYMENTS, "web").status();
         assert_eq!((&status["details"]["kind"], &status["code"]), (&json!("Deployment"), &json!(422)));
         let causes = status["details"]["causes"].as_array().unwrap();

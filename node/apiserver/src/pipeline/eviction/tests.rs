@@ -44,7 +44,7 @@ fn eviction_succeeds_until_budget_is_exhausted() {
     assert_eq!(error.reason, Reason::TooManyRequests);
     assert_eq!(
         error.to_string(),
-        "error: pod/b was not evicted\n  because: the disruption budget `web` needs 2 healthy pods and has 2 currently\n  hint: retry when more pods are ready; `quorate get pdb web` shows the allowed disruptions"
+        "error: failed to evict pod/b\n  because: the disruption budget `web` needs 2 healthy pods and has 2 currently\n  hint: retry when more pods are ready; `quorate get pdb web` shows the allowed disruptions"
     );
     world.put(pod("d", true));
     evict(&mut world, "b").unwrap();
@@ -88,5 +88,5 @@ fn pending_and_finished_pods_are_always_evictable() {
     }
     let error = world.dry_run(|snapshot, moment| plan(&reference("pdb", "web"), None, snapshot, moment)).unwrap_err();
     assert_eq!(error.because, "a poddisruptionbudget does not run on a node");
-    assert_eq!(evict(&mut world, "nobody").unwrap_err().what, "pod/nobody was not evicted");
+    assert_eq!(evict(&mut world, "nobody").unwrap_err().what, "failed to evict pod/nobody");
 }

@@ -42,7 +42,7 @@ fn only_one_concurrent_resize_gets_the_last_capacity() {
     world.snapshot.commit(&one.txn).unwrap();
     assert_eq!(world.snapshot.commit(&two.txn), Err(NODES.key(None, "n1").unwrap()), "the second resize must conflict");
     assert_snapshot!(plan(&world, "b", "3Gi").unwrap_err(), @r"
-    error: pod/b was not patched
+    error: failed to patch pod/b
       because: it asks for 2Gi more memory, and node n1 has 0 left
       hint: ask for less, or replace the pod: another one is bound to a node with room
     ");
@@ -67,7 +67,7 @@ fn pod_with_node_name_must_fit_remaining_capacity() {
         world.apply(&late)
     };
     assert_snapshot!(apply_with("4Gi").unwrap_err(), @r"
-    error: pod/late was not applied
+    error: failed to apply pod/late
       because: it asks for 4Gi more memory, and node n1 has 3Gi left
       hint: leave out `nodeName`: the pod then gets a node with room, or waits for one
     ");
