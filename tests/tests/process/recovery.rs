@@ -236,7 +236,7 @@ fn departed_node_exits_with_no_restart_code() {
         ensure(!output.stderr.contains("another daemon uses"), output.to_string()).map(|()| output)
     });
     rejected.assert_error(4, &["node n3 has left cluster", "join TOKEN --fresh"]);
-    let unit = include_str!("../../../docs/operating/running.md");
+    let unit = include_str!("../../../docs/operating/install.md");
     assert!(unit.contains("\nRestartPreventExitStatus=4\n"));
 
     // The node persists its departure even if it is stopped immediately.

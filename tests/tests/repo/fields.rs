@@ -66,7 +66,7 @@ fn render_page() -> String {
 
 #[test]
 fn fields_page_matches_support_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/fields.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/fields.md");
     let page = render_page();
     if env::var_os("UPDATE").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -75,12 +75,12 @@ fn fields_page_matches_support_table() {
     let written = fs::read_to_string(&path).unwrap();
     let [written, page] = [&written, &page].map(|text| text.lines().collect::<BTreeSet<_>>());
     let changed: Vec<_> = written.symmetric_difference(&page).collect();
-    assert!(changed.is_empty(), "docs/operating/fields.md is out of date; run with UPDATE=1: {changed:#?}");
+    assert!(changed.is_empty(), "docs/reference/fields.md is out of date; run with UPDATE=1: {changed:#?}");
 }
 
 #[test]
 fn docs_list_exactly_the_unserved_chart_kinds() {
-    let page = include_str!("../../../docs/operating/running.md");
+    let page = include_str!("../../../docs/reference/compatibility.md");
     for name in COMMON_CHART_KINDS {
         let is_served = schema::kinds().any(|kind| kind.kind == name);
         assert_ne!(page.contains(&format!("`{name}`")), is_served, "{name}");
