@@ -315,7 +315,7 @@ fn ignored_field_warning_has_line() {
         .iter()
         .map(|warning| format!("{}: {}", object.locate(&warning.path), warning.message))
         .collect();
-    let because = "`automountServiceAccountToken: true` is stored but not honoured: pods get no tokens for the API";
+    let because = "`automountServiceAccountToken: true` is stored but not honoured: pods receive no API tokens";
     assert_eq!(output, [format!("web.yaml:5: {because}")]);
 }
 

@@ -263,11 +263,11 @@ fn unsupported_field_is_rejected_with_reason() {
         |spec| object(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec}));
     assert_eq!(
         errors(&service(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"]}))),
-        ["`spec.loadBalancerSourceRanges` is not supported: connections are not filtered by their source"]
+        ["`spec.loadBalancerSourceRanges` is not supported: connections are not filtered by source address"]
     );
     assert_eq!(
         errors(&service(json!({"ipFamilies": ["IPv4", "IPv6"]}))),
-        ["`spec.ipFamilies: IPv6` is not supported: service addresses are IPv4"]
+        ["`spec.ipFamilies: IPv6` is not supported: service addresses are IPv4 only"]
     );
     assert_eq!(
         errors(&container(json!({"resources": {"limits": {"cpu": 1, "hugepages-2Mi": "4Mi"}}}))),
@@ -284,8 +284,8 @@ fn unsupported_feature_suggests_alternative() {
     assert_eq!(
         refused.concat(),
         [
-            "`spec.runtimeClassName` is not supported: there is one container runtime\n  hint: leave it out: containers get GPUs by `nvidia.com/gpu` in their limits",
-            "`spec.accessModes: ReadWriteMany` is not supported: a volume is a directory of one node, and no other node reaches it\n  hint: to share files, mount the share on every node and use `hostPath`",
+            "`spec.runtimeClassName` is not supported: there is only one container runtime\n  hint: remove the field; to use GPUs, set `nvidia.com/gpu` in the container's limits",
+            "`spec.accessModes: ReadWriteMany` is not supported: a volume is a directory on one node and is not accessible from other nodes\n  hint: to share files, mount the share on every node and use `hostPath`",
         ]
     );
 }
@@ -298,7 +298,7 @@ fn ignored_field_produces_warning() {
         )
     };
     assert_eq!(warnings(&account(false)), [""; 0]);
-    let because = "`automountServiceAccountToken: true` is stored but not honoured: pods get no tokens for the API";
+    let because = "`automountServiceAccountToken: true` is stored but not honoured: pods receive no API tokens";
     assert_eq!(warnings(&account(true)), [because]);
 }
 
@@ -432,7 +432,7 @@ fn field_list_stops_at_unsupported_fields() {
     assert_eq!(listed["spec.containers"].type_name, "[Container]");
     assert!(listed["spec.containers"].required);
     assert_eq!(listed["spec.schedulerName"].unless, ["default-scheduler", "bin-packing-scheduler"]);
-    assert_eq!(listed["spec.containers[].volumeDevices"].reason, "there are no block devices to attach");
+    assert_eq!(listed["spec.containers[].volumeDevices"].reason, "raw block volumes are not implemented");
     assert!(!listed.contains_key("spec.containers[].volumeDevices[].name"));
     assert_eq!(listed["metadata.labels[pod-security.kubernetes.io/enforce…]"].label, SupportLevel::Refused);
     for kind in kinds() {
