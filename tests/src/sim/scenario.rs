@@ -46,7 +46,7 @@ const SEPARATOR: &str = "----";
 const STDIN_PREFIX: &str = "  ";
 
 /// Suffixes of the lines that commands print in completion order.
-const UNORDERED_SUFFIXES: [&str; 2] = [" has what was loaded", " evicted"];
+const UNORDERED_SUFFIXES: [&str; 2] = [" has the images", " evicted"];
 
 /// Runs a scenario and returns its text with the actual output.
 ///
@@ -333,10 +333,10 @@ mod tests {
 
     #[test]
     fn only_concurrently_completed_lines_are_sorted() {
-        let printed = "node/n3 cordoned\nnode/n2 cordoned\n\nnode/n1 has what was loaded\nnode/n3 has what was loaded\n\
-                       node/n2 has what was loaded\npod/web-2 evicted\npod/web-1 evicted\n";
-        let transcript = "node/n3 cordoned\nnode/n2 cordoned\nnode/n1 has what was loaded\nnode/n2 has what was loaded\n\
-                    node/n3 has what was loaded\npod/web-1 evicted\npod/web-2 evicted\n";
+        let printed = "node/n3 cordoned\nnode/n2 cordoned\n\nnode/n1 has the images\nnode/n3 has the images\n\
+                       node/n2 has the images\npod/web-2 evicted\npod/web-1 evicted\n";
+        let transcript = "node/n3 cordoned\nnode/n2 cordoned\nnode/n1 has the images\nnode/n2 has the images\n\
+                    node/n3 has the images\npod/web-1 evicted\npod/web-2 evicted\n";
         assert_eq!(normalize_order(printed), transcript);
     }
 }

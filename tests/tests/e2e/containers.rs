@@ -159,6 +159,9 @@ fn pod_gets_devices_and_seccomp_or_reports_shortage() {
     assert_eq!(cluster.json("get pod prints").unwrap()["spec"]["nodeName"], "n3", "no other host has a printer");
     wait_for("the single reason why the pod is pending", WAIT_TIMEOUT, || {
         let output = cluster.run_ok("explain why pod/learns");
-        ensure(output == "pod/learns waits for a node: 0 of 3 nodes fit: 3 short of nvidia.com/gpu\n", output)
+        ensure(
+            output == "pod/learns is waiting for a node: 0/3 nodes are available: 3 Insufficient nvidia.com/gpu\n",
+            output,
+        )
     });
 }

@@ -119,7 +119,10 @@ fn orphaned_hosts_are_reported_and_removed() {
     let daemon = cluster.daemon_pid("n2");
     delete_netns_name("n2");
     let output = cluster.run("dev status");
-    assert!(output.code == Some(0) && output.stderr.contains("The network of n2 has lost its name"), "{output}");
+    assert!(
+        output.code == Some(0) && output.stderr.contains("The network namespace of n2 has lost its name"),
+        "{output}"
+    );
 
     // Remove the cluster's state directory.
     wait_for("the state directory to be removed", WAIT_TIMEOUT, || match fs::remove_dir_all(machine::DEV_STATE_DIR) {
@@ -130,7 +133,7 @@ fn orphaned_hosts_are_reported_and_removed() {
             Ok(())
         }
     });
-    cluster.run("dev status").assert_error(1, &["host n2", "bridge qdev0", "control group", "quorate dev down"]);
+    cluster.run("dev status").assert_error(1, &["host n2", "bridge qdev0", "cgroup", "quorate dev down"]);
     assert!(process::is_running(daemon));
     remove_and_verify(&cluster, &networks);
 }

@@ -192,7 +192,7 @@ fn check_cron_jobs(cluster: &DevCluster) {
     });
 
     for (cron_job, why) in
-        [("after", format!("waits for `after-{first}` to end")), ("paused", "it is suspended".into())]
+        [("after", format!("is waiting for `after-{first}` to finish")), ("paused", "suspended".into())]
     {
         wait_for("the reason why no new Job is created", WAIT_TIMEOUT, || {
             let output = cluster.run_ok(&format!("explain why cronjob {cron_job}"));

@@ -66,7 +66,7 @@ fn engine_crash_is_reported_and_pods_restart_once() {
         let conditions = node["status"]["conditions"].as_array().unwrap();
         let ready = conditions.iter().find(|condition| condition["type"] == "Ready").unwrap();
         let why = ready["message"].as_str().unwrap_or_default();
-        ensure(ready["status"] == "False" && why.contains("does not answer"), ready.to_string())
+        ensure(ready["status"] == "False" && why.contains("is not responding"), ready.to_string())
     });
     let started = now();
     let _ = cluster.run_ok("dev up");

@@ -37,7 +37,7 @@ fn with_port(name: &str) -> String {
 
 /// Waits until a Deployment's pod is reported as unschedulable, with one reason per host.
 fn wait_until_unschedulable(cluster: &DevCluster, deployment: &str, reasons: &str) {
-    let why = format!("waits for a node: 0 of 3 nodes fit: {reasons}\n");
+    let why = format!("is waiting for a node: 0/3 nodes are available: {reasons}\n");
     wait_for(&why, WAIT_TIMEOUT, || {
         let output = cluster.run_ok(&format!("explain why deploy/{deployment}"));
         ensure(output.contains(&why), output)
@@ -72,9 +72,17 @@ fn constraints_are_honoured_and_mass_outage_evicts_nothing() {
         constrained_deployment("prefers", 2, PREFERS_N2),
     ];
     cluster.apply(&all.join("---"));
-    wait_until_unschedulable(&cluster, "even", "1 cordoned, 2 beyond maxSkew over kubernetes.io/hostname");
-    wait_until_unschedulable(&cluster, "apart", "1 cordoned, 2 near pods its anti-affinity excludes");
-    wait_until_unschedulable(&cluster, "sees", "3 not matching node affinity");
+    wait_until_unschedulable(
+        &cluster,
+        "even",
+        "1 node(s) were unschedulable, 2 node(s) would exceed maxSkew for kubernetes.io/hostname",
+    );
+    wait_until_unschedulable(
+        &cluster,
+        "apart",
+        "1 node(s) were unschedulable, 2 node(s) didn't match pod anti-affinity rules",
+    );
+    wait_until_unschedulable(&cluster, "sees", "3 node(s) didn't match Pod's node affinity");
     wait_for("two pods on the preferred node", WAIT_TIMEOUT, || pods::ready(&cluster, "prefers", 2, &["n2"]));
 
     // A DaemonSet also runs on cordoned nodes.
@@ -91,14 +99,18 @@ fn constraints_are_honoured_and_mass_outage_evicts_nothing() {
         ensure(row == ["agent", "3", "3", "3", "3", "3"], shown.as_str())
     });
     cluster.apply(&with_port("late"));
-    wait_until_unschedulable(&cluster, "late", "1 cordoned, 2 with host port 8081 taken");
+    wait_until_unschedulable(
+        &cluster,
+        "late",
+        "1 node(s) were unschedulable, 2 node(s) didn't have host port 8081 free",
+    );
 
     let _ = cluster.run_ok("uncordon n3");
     let _ = cluster.run_ok("label node n2 camera=front");
     one_on_each_host(&cluster, "even");
     one_on_each_host(&cluster, "apart");
     wait_for("a pod on the node with the camera", WAIT_TIMEOUT, || pods::ready(&cluster, "sees", 1, &["n2"]));
-    wait_until_unschedulable(&cluster, "late", "3 with host port 8081 taken");
+    wait_until_unschedulable(&cluster, "late", "3 node(s) didn't have host port 8081 free");
 
     check_no_eviction_in_mass_outage(&cluster, &others);
 }
@@ -121,7 +133,8 @@ fn check_no_eviction_in_mass_outage(cluster: &DevCluster, others: &[&str]) {
     others.iter().for_each(|host| set_link(host, "down"));
     wait_for_status("NodeLost", others.len());
     let lost = before.iter().find(|pod| others.contains(&pod.node.as_str())).unwrap();
-    let why = "2 of 3 nodes fell silent or failed at once: the leader may be the one cut off, so nothing is evicted";
+    let why = "2 of 3 nodes became unreachable or not ready at once: eviction is suspended because the leader may be \
+               partitioned";
     let output = cluster.run_ok(&format!("explain why pod/{}", lost.name));
     assert!(output.contains(why), "{output}");
     cluster.apply(&pods::config_map("meanwhile", "a", "b"));

@@ -114,7 +114,7 @@ fn stateful_pod_keeps_name_and_data_across_power_loss() {
     let _ = cluster.run_ok(&format!("dev kill {node}"));
     wait_for("the pod to report why it is not replaced", WAIT_TIMEOUT, || {
         let output = cluster.run("describe pod db-0");
-        ensure(output.stdout.contains("never two pods of its name"), output.to_string())
+        ensure(output.stdout.contains("a stateful set pod must be unique"), output.to_string())
     });
     let _ = cluster.run_ok(&format!("dev start {node}"));
     wait_for("the same pod", WAIT_TIMEOUT, || {

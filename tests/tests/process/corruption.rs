@@ -63,10 +63,10 @@ fn corrupt_node_is_fenced_and_rejoins_with_new_id() {
         cluster.start("n3", None);
         let log = wait_for(&format!("n3 to report corruption of {description}"), WAIT_TIMEOUT, || {
             let log = cluster.read_log("n3");
-            let reports = log.matches("the damaged store was set aside").count();
+            let reports = log.matches("moved the corrupt store aside").count();
             ensure(reports == round + 1, log.clone()).map(|()| log)
         });
-        assert!(log.contains("this node is fenced"), "{description}: {log}");
+        assert!(log.contains("node is fenced: it does not vote"), "{description}: {log}");
         // The new ID inherits no vote or acknowledgement from the old one.
         cluster.wait_for_output("n1", "status -o json", |status| !status.contains(&before));
         cluster.wait_for_voters("n1", 3);
@@ -99,9 +99,9 @@ fn rolled_back_data_dir_is_detected_and_resynchronised() {
     cluster.start("n3", None);
     let log = wait_for("n3 to detect that its data directory was rolled back", WAIT_TIMEOUT, || {
         let log = cluster.read_log("n3");
-        ensure(log.contains("the damaged store was set aside"), log.clone()).map(|()| log)
+        ensure(log.contains("moved the corrupt store aside"), log.clone()).map(|()| log)
     });
-    assert!(log.contains("its data is an older copy"), "{log}");
+    assert!(log.contains("store data is an older copy"), "{log}");
     cluster.wait_for_output("n1", "status -o json", |status| !status.contains(&before));
     cluster.wait_for_voters("n1", 3);
     for name in kept {
@@ -126,7 +126,7 @@ fn wait_until_stepped_aside(cluster: &LoopbackCluster, name: &str, because: &str
         assert!(output.stderr.contains("join TOKEN --fresh"), "{output}");
         Ok(())
     });
-    assert_eq!(cluster.read_log(name).matches("takes no part any more").count(), 1);
+    assert_eq!(cluster.read_log(name).matches("no longer participates in the cluster").count(), 1);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn copied_node_does_not_start_while_original_runs() {
     cluster.start("n3-copy", None);
     wait_until_stepped_aside(&cluster, "n3-copy", &format!("runs at {}", cluster.address("n3")));
     cluster.wait_for_output("n3", "get configmap kept", |_| true);
-    assert!(!cluster.read_log("n3").contains("takes no part any more"), "{}", cluster.read_log("n3"));
+    assert!(!cluster.read_log("n3").contains("no longer participates in the cluster"), "{}", cluster.read_log("n3"));
     cluster.stop("n3-copy");
 }
 
@@ -168,10 +168,10 @@ fn corrupt_single_node_suggests_restoring_a_backup() {
     cluster.start("n1", None);
     wait_for("n1 to report that it is fenced", WAIT_TIMEOUT, || {
         let output = cluster.run_on("n1", "get configmap kept --request-timeout 5s");
-        ensure(output.stderr.contains("this node is fenced"), format!("{output}\n{}", cluster.read_log("n1")))?;
+        ensure(output.stderr.contains("this node has been fenced"), format!("{output}\n{}", cluster.read_log("n1")))?;
         assert!(output.stderr.contains("restore a backup"), "{output}");
         Ok(())
     });
     let log = cluster.read_log("n1");
-    assert!(log.contains("the only one of its cluster") && !log.contains("no member answered"), "{log}");
+    assert!(log.contains("the only node of its cluster") && !log.contains("no member answered"), "{log}");
 }

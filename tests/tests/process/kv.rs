@@ -13,9 +13,12 @@ fn kv_put_get_txn_and_leases_work_across_nodes() {
     let written: u64 = put.split_whitespace().last().unwrap().parse().unwrap();
     assert_eq!(run_ok("n3", &format!("kv get /kv/shop/_/greeting --at-least {written} -o value")), "hello");
     let never = cluster.run_on("n3", "kv get /kv/shop/_/greeting --at-least 999999 --request-timeout 5s");
-    never.assert_error(3, &["nothing was read", "999999"]);
+    never.assert_error(3, &["failed to read the cluster state", "999999"]);
     let again = cluster.run_on("n3", "kv put /kv/shop/_/greeting again --if-revision 0");
-    again.assert_error(1, &["nothing was written", "it was not last written at the revision of --if-revision"]);
+    again.assert_error(
+        1,
+        &["failed to write to the store", "the last modification revision does not match --if-revision"],
+    );
 
     let claim = "version(\"/kv/jobs/_/owner\") = \"0\"\n\nput /kv/jobs/_/owner me\n\nget /kv/jobs/_/owner\n";
     let claimed = cluster.run_with_stdin("n2", "kv txn", claim).expect_success();
@@ -31,5 +34,5 @@ fn kv_put_get_txn_and_leases_work_across_nodes() {
     assert!(run_ok("n3", "kv delete /kv/shop/ --prefix").starts_with("1 key deleted at revision "));
     assert!(run_ok("n2", "kv delete /kv/jobs/ --from-key").starts_with("1 key deleted at revision "));
     assert_eq!(run_ok("n1", "kv get /kv/ --prefix"), "");
-    cluster.run_on("n1", "kv get /core/secrets/ --prefix").assert_error(2, &["does not lie within `/kv/`"]);
+    cluster.run_on("n1", "kv get /core/secrets/ --prefix").assert_error(2, &["is not within the user keyspace `/kv/`"]);
 }

@@ -27,12 +27,12 @@ fn wait_until_fenced(machines: &LoopbackCluster, node: &str) {
     let output = wait_for(&format!("{node} to report that the cluster was recovered without it"), WAIT_TIMEOUT, || {
         let output = machines.run_on(node, "get configmap kept --request-timeout 5s");
         ensure(
-            output.stderr.contains("the cluster was recovered without it"),
+            output.stderr.contains("the cluster was recovered without this node"),
             format!("{output}\n{}", machines.read_log(node)),
         )?;
         Ok(output)
     });
-    output.assert_error(3, &["this node is fenced", "quorate join TOKEN --fresh"]);
+    output.assert_error(3, &["this node has been fenced", "quorate join TOKEN --fresh"]);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn recovery_from_one_survivor_fences_the_old_majority() {
     machines.kill("n2");
     let data = machines.data_dir("n3").display().to_string();
     let recover = ["cluster", "recover", "--data-dir", &data];
-    machines.run(&recover).assert_error(1, &["the cluster was not recovered", "the daemon runs in"]);
+    machines.run(&recover).assert_error(1, &["failed to recover the cluster", "a daemon is running in"]);
     machines.stop("n3");
     let dry = machines.run(&recover);
     assert!(dry.stderr.contains("Nothing was changed") && dry.stdout.contains("Voters:       n1, n2, n3"), "{dry}");
@@ -58,7 +58,7 @@ fn recovery_from_one_survivor_fences_the_old_majority() {
     let compared = machines.run(&[&recover[..], &["--compare", line]].concat());
     assert!(compared.stderr.contains("Not compared: n1.") && compared.stdout.contains("LAST ENTRY"), "{compared}");
     let yes = machines.run(&["cluster", "recover", "--data-dir", &data, "--yes"]).expect_success();
-    assert!(yes.contains("node/n3 is the cluster now: epoch 1"), "{yes}");
+    assert!(yes.contains("node/n3 is now the only member: epoch 1"), "{yes}");
 
     machines.start("n3", None);
     machines.wait_for_output("n3", "get configmap kept", |_| true);
@@ -67,7 +67,7 @@ fn recovery_from_one_survivor_fences_the_old_majority() {
     machines.wait_for_output("n3", "get deployments", all_replicas_ready);
     machines.wait_for_output("n3", "get pods -o wide", |pods| pods.lines().skip(1).all(|pod| pod.contains("n3")));
     let second = machines.run(&["cluster", "recover", "--data-dir", &other, "--yes"]);
-    second.assert_error(1, &["the cluster was not recovered", "in epoch 1", "quorate join TOKEN --fresh"]);
+    second.assert_error(1, &["failed to recover the cluster", "in epoch 1", "quorate join TOKEN --fresh"]);
 
     // The lost members return, unaware of the recovery.
     for lost in ["n1", "n2"] {
@@ -110,33 +110,33 @@ fn recovery_beside_live_quorum_is_rejected_or_ignored() {
     machines.apply("n1", "kept", &config_map("kept"));
     let data = machines.data_dir("n3").display().to_string();
     let recover = ["cluster", "recover", "--data-dir", &data, "--yes"];
-    machines.run(&recover).assert_error(1, &["the cluster was not recovered", "the quorum is not lost"]);
+    machines.run(&recover).assert_error(1, &["failed to recover the cluster", "quorum is not lost"]);
 
     machines.wait_for_output("n1", "get node n3 -o yaml", |node| node.contains("NodeStatusUnknown"));
     for other in ["n1", "n2"] {
         machines.freeze(other);
     }
     let yes = machines.run(&recover).expect_success();
-    assert!(yes.contains("node/n3 is the cluster now: epoch 1"), "{yes}");
+    assert!(yes.contains("node/n3 is now the only member: epoch 1"), "{yes}");
     for other in ["n1", "n2"] {
         machines.thaw(other);
     }
     machines.apply("n1", "later", &config_map("later"));
     machines.start("n3", None);
-    let not_followed = |log: &str| log.matches("is not followed").count();
+    let count_ignored = |log: &str| log.matches("ignoring a node that was recovered alone").count();
     wait_for("a node to log that it ignores the recovery of n3", WAIT_TIMEOUT, || {
         let logs = machines.read_log("n1") + &machines.read_log("n2");
-        ensure(not_followed(&logs) > 0, logs)
+        ensure(count_ignored(&logs) > 0, logs)
     });
     machines.apply("n1", "after", &config_map("after"));
 
     // A node that has just restarted learns of this from its peers.
     machines.stop("n2");
-    let before = not_followed(&machines.read_log("n2"));
+    let before = count_ignored(&machines.read_log("n2"));
     machines.start("n2", None);
     wait_for("n2 to log the same after its restart", WAIT_TIMEOUT, || {
         let log = machines.read_log("n2");
-        ensure(not_followed(&log) > before, log)
+        ensure(count_ignored(&log) > before, log)
     });
     machines.apply("n2", "again", &config_map("again"));
 }
@@ -157,7 +157,7 @@ fn follower_backup_restores_as_a_separate_cluster() {
 
     let data = machines.data_dir("m1").display().to_string();
     let restore = ["backup", "restore", &file, "--data-dir", &data, "--name", "m1"];
-    let taken = ["the context `default` is of the cluster"];
+    let taken = ["context `default` belongs to cluster"];
     machines.run(&restore).assert_error(1, &taken);
     machines.run(&[&restore[..], &["--context="]].concat()).assert_error(1, &taken);
     let restore = [&restore[..], &["--context", "restored"]].concat();
@@ -184,7 +184,7 @@ fn follower_backup_restores_as_a_separate_cluster() {
     assert_eq!(cluster("m1"), cluster("m3"));
     assert_ne!(cluster("m1"), cluster("n1"), "the restored cluster must have its own ID");
     let again = [&restore[..restore.len() - 1], &["again"]].concat();
-    machines.run(&again).assert_error(1, &["another daemon uses"]);
+    machines.run(&again).assert_error(1, &["is in use by another daemon"]);
     machines.wait_for_output("n1", "get configmap later", |_| true);
 }
 
@@ -198,7 +198,7 @@ fn context_renew_restores_access_from_a_node() {
     assert_eq!(kept(), "configmap/kept\n");
 
     std::fs::remove_file(machines.directory().join("quorate/config.toml")).unwrap();
-    for _ in ["there is no context", "there is one"] {
+    for _ in ["context is missing", "context exists"] {
         assert_eq!(machines.run_on("n1", "context renew").expect_success(), "context/default renewed\n");
         assert_eq!(kept(), "configmap/kept\n");
     }
@@ -233,7 +233,7 @@ fn departed_node_exits_with_no_restart_code() {
     let up = ["up", "--simulated", "--data-dir", &data, "--listen", "127.0.0.1:0"];
     let rejected = wait_for("the daemon of n3 to exit", WAIT_TIMEOUT, || {
         let output = machines.run(&up);
-        ensure(!output.stderr.contains("another daemon uses"), output.to_string()).map(|()| output)
+        ensure(!output.stderr.contains("is in use by another daemon"), output.to_string()).map(|()| output)
     });
     rejected.assert_error(4, &["node n3 has left cluster", "join TOKEN --fresh"]);
     let unit = include_str!("../../../docs/operating/install.md");
@@ -262,5 +262,5 @@ fn node_keeps_running_if_peer_addresses_cannot_be_saved() {
     std::fs::create_dir(&node_file).unwrap();
     machines.start("n2", Some(&token));
     machines.wait_for_output("n2", "get nodes", |nodes| nodes.matches(" Ready ").count() == 2);
-    assert!(machines.read_log("n1").contains("where the other nodes are was not written down"));
+    assert!(machines.read_log("n1").contains("failed to save peer addresses"));
 }

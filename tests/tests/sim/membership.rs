@@ -141,7 +141,7 @@ fn last_ready_node_cannot_leave() {
         sim.bootstrap(1).await;
         let rejected =
             sim.request(Request::Leave { request: sim.request_id(), node: "n1".to_owned() }).await.unwrap_err();
-        assert_eq!(rejected.because, "it is the only node: the cluster would be gone with it");
+        assert_eq!(rejected.because, "it is the only node in the cluster");
     });
     sim::run(1, async |mut sim| {
         sim.bootstrap(2).await;
@@ -150,7 +150,7 @@ fn last_ready_node_cannot_leave() {
         sim.kill(&other).await;
         sim.advance(Duration::from_secs(10)).await;
         let rejected = sim.request(Request::Leave { request: sim.request_id(), node: leader }).await.unwrap_err();
-        assert_eq!(rejected.because, "no other node is Ready and stays: nobody could take over what it does");
+        assert_eq!(rejected.because, "no Ready node would remain to take over its work");
     });
 }
 
@@ -169,7 +169,7 @@ fn voter_changes_are_spaced_and_delay_is_reported() {
         sim.advance(Duration::from_secs(5)).await;
         assert!(has_voters(3)(&sim), "the second change must be delayed");
         let health = cluster_health(&sim, &leader).await;
-        let waits = "the voters changed lately: the next change is due in ";
+        let waits = "the voters changed recently: the next change is due in ";
         assert!(health.next.is_some() && health.waits.iter().any(|wait| wait.starts_with(waits)), "{health:?}");
         sim.wait_until("there are five voters again", has_voters(5)).await;
     });
@@ -195,12 +195,13 @@ fn any_node_reports_the_leaders_view_of_health() {
         sim.cut(&other);
         sim.advance(Duration::from_secs(20)).await;
         let health = cluster_health(&sim, &leader).await;
-        let down = format!("no loss of a voter: 2 of the 3 must be healthy, and no more are ({other} is not healthy)");
+        let down =
+            format!("no loss of a voter: quorum needs 2 of the 3, and there is no spare ({other} is not healthy)");
         assert_eq!((health.tolerates, health.tolerance), (Some(0), Some(down)));
         let health = cluster_health(&sim, &other).await;
         assert_eq!(health.tolerates, None);
         let because = health.problem.unwrap();
-        let cut_off = format!("{leader} led when this node last heard of it, and does not answer");
-        assert!(because.starts_with("nobody leads") || because.starts_with(&cut_off), "{because}");
+        let cut_off = format!("the last known leader, {leader}, does not respond");
+        assert!(because.starts_with("no leader: ") || because.starts_with(&cut_off), "{because}");
     });
 }

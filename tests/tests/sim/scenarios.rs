@@ -110,7 +110,7 @@ async fn failover(mut sim: sim::Sim) -> (String, String, u64, Vec<String>) {
     .unwrap();
     sim.settle().await;
     let loaded = sim.run_cli("quorate image load -", &simulated::save("shop:1")).await;
-    assert!(loaded.contains("node/n3 has what was loaded"), "{loaded}");
+    assert!(loaded.contains("node/n3 has the images"), "{loaded}");
     let leader = sim.leader().unwrap();
     sim.kill(&leader).await;
     sim.settle().await;

@@ -81,14 +81,14 @@ fn consistent_history_has_no_violations() {
 fn missing_acknowledged_write_is_reported_as_lost() {
     let findings = audit_with(|_, ledgers| ledgers.iter_mut().for_each(|ledger| drop(ledger.remove(&Revision(14)))));
     assert_eq!(findings.writes.len(), 1, "{findings:?}");
-    assert!(findings.writes[0].contains("acknowledged at revision 14 and is not there"), "{findings:?}");
+    assert!(findings.writes[0].contains("acknowledged at revision 14 but missing from the ledger"), "{findings:?}");
 }
 
 #[test]
 fn read_that_misses_acknowledged_write_is_stale() {
     let findings = audit_with(|history, _| history.operations.push(read(180, "a", 11, 15)));
     assert_eq!(findings.reads.len(), 1, "{findings:?}");
-    assert!(findings.reads[0].contains("at tick 180: it shows revision 15 and had to show 17"), "{findings:?}");
+    assert!(findings.reads[0].contains("at tick 180: returned revision 15, expected at least 17"), "{findings:?}");
     assert!(findings.writes.is_empty() && findings.watches.is_empty() && findings.nodes.is_empty(), "{findings:?}");
 }
 

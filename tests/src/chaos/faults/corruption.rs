@@ -60,8 +60,10 @@ pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<Fa
             recovery_time: Some(recovery_time),
         });
     }
-    let fences =
-        || fs::read_to_string(directory.join(format!("n{node}.log"))).map(|log| log.matches("set aside").count());
+    let fences = || {
+        fs::read_to_string(directory.join(format!("n{node}.log")))
+            .map(|log| log.matches("moved the corrupt store aside").count())
+    };
     let before = fences()?;
     let corrupted = corrupt_store(&directory.join(format!("n{node}/store")), &mut random)?;
     let text = format!("{}, {corrupted}", describe_nodes(&[node], leader));
@@ -100,7 +102,7 @@ async fn check_corrupt_identity_blocks_start(
     } else {
         corrupt_file(&path, name, random)?
     };
-    let expected_cause = format!("{name} is {}", if path.exists() { "damaged" } else { "missing" });
+    let expected_cause = format!("{name} is {}", if path.exists() { "corrupt" } else { "missing" });
     let left = read_identity_files(&home);
     world.start(node)?;
     let until = Instant::now() + STARTUP_FAILURE_TIMEOUT;
@@ -116,7 +118,7 @@ async fn check_corrupt_identity_blocks_start(
     world.nodes.mark_down(node);
     let log = fs::read_to_string(&log)?;
     let output = log.get(log_offset..).unwrap_or_default();
-    if status.success() || !output.contains("the daemon did not start") || !output.contains(&expected_cause) {
+    if status.success() || !output.contains("failed to start the daemon") || !output.contains(&expected_cause) {
         return Err(format!("{text}: n{node} exited with {status} without logging the cause: {output}").into());
     }
     if read_identity_files(&home) != left {

@@ -82,10 +82,10 @@ fn startup_on_full_disk_fails_and_leaves_no_files() {
     let token = Token { kind: TokenKind::Node, pin: [1; 32], id, secret, addresses };
     for verb in ["up", &format!("join {}", token.reveal())] {
         let output = cluster.start_expecting_failure(None, &daemon_args(verb, &disk.data()));
-        output.assert_error(1, &["No space left on device", "room"]);
+        output.assert_error(1, &["No space left on device", "free up space"]);
         assert_data_dir_empty(&disk.data());
     }
-    cluster.run("get nodes --context small").assert_error(1, &["there is no context `small`"]);
+    cluster.run("get nodes --context small").assert_error(1, &["context `small` does not exist"]);
 }
 
 #[test]
