@@ -424,7 +424,7 @@ pub(crate) mod tests {
     }
 
     fn lost() -> ApiError {
-        ApiError::new(Reason::Timeout, "the answer was lost", "the connection ended")
+        ApiError::new(Reason::Timeout, "no response was received", "the connection closed")
     }
 
     #[tokio::test(start_paused = true)]
@@ -438,7 +438,7 @@ pub(crate) mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn write_with_lost_response_reports_unknown_outcome() {
-        let no_quorum = ApiError::new(Reason::Unavailable, "nothing was written", "no quorum");
+        let no_quorum = ApiError::new(Reason::Unavailable, "failed to write to the store", "no quorum");
         let send_request = async |request| {
             let refused = vec![Ok(vec![Response::Error(no_quorum.clone())]); 50];
             MockTransport::new([Err(lost())].into_iter().chain(refused)).client().request(request).await.unwrap_err()

@@ -349,14 +349,14 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn pending_reasons_are_requested_by_key() {
-        let transport = MockTransport::new([Ok(vec![Response::Reasons(vec!["0 of 3 nodes fit".to_owned()])])]);
+        let transport = MockTransport::new([Ok(vec![Response::Reasons(vec!["0/3 nodes are available".to_owned()])])]);
         let object = quorate_objects::kinds::PODS.key(None, "web").unwrap();
         let expected = object.clone();
         let printed = run(&transport, async |session| {
             let reasons = session.pending_reasons(object).await?;
             Ok(writeln!(session.console.out, "{reasons:?}")?)
         });
-        assert_eq!(printed.await, "[\"0 of 3 nodes fit\"]\n");
+        assert_eq!(printed.await, "[\"0/3 nodes are available\"]\n");
         assert_eq!(transport.requests(), [Request::Reasons { object: expected, forwarded: false }]);
     }
 

@@ -110,19 +110,19 @@ mod tests {
     use super::*;
 
     #[derive(Debug, thiserror::Error)]
-    #[error("the file was not read")]
+    #[error("failed to read the file")]
     struct Outer(#[source] std::io::Error);
 
     #[test]
     fn chain_includes_error_sources() {
-        let error = Outer(std::io::Error::other("the disk is gone"));
-        assert_eq!(chain(&error), "the file was not read: the disk is gone");
+        let error = Outer(std::io::Error::other("no such device"));
+        assert_eq!(chain(&error), "failed to read the file: no such device");
     }
 
     #[test]
     fn display_shows_what_because_and_hint() {
-        let error = ApiError::new(Reason::Unavailable, "nothing was written", "no quorum").hint("try again");
-        assert_eq!(error.to_string(), "error: nothing was written\n  because: no quorum\n  hint: try again");
+        let error = ApiError::new(Reason::Unavailable, "failed to write to the store", "no quorum").hint("try again");
+        assert_eq!(error.to_string(), "error: failed to write to the store\n  because: no quorum\n  hint: try again");
         assert_eq!(error.exit_code(), 3);
         assert_eq!(ApiError::new(Reason::NotFound, "a", "b").exit_code(), 1);
     }

@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn parses_lease_ttls_and_hexadecimal_ids() {
         assert_eq!(["60", "60s", "1m30s"].map(time_to_live), [Ok(60), Ok(60), Ok(90)]);
-        assert_eq!(time_to_live("500ms"), Err("a lease lives for 1 to 31536000 seconds, not for 0".to_owned()));
+        assert_eq!(time_to_live("500ms"), Err("lease TTL must be between 1 and 31536000 seconds, got 0".to_owned()));
         assert_eq!(
             time_to_live("x"),
             Err("invalid duration `x`: expected a value such as 500ms, 30s, 5m, 1h30m or 7d".to_owned())
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn even_voter_count_is_rejected() {
         assert_eq!(voters("7"), Ok(7));
-        assert_eq!(voters("4"), Err("at most 1, 3, 5 or 7 nodes vote, not 4".to_owned()));
+        assert_eq!(voters("4"), Err("the maximum number of voters must be 1, 3, 5 or 7, not 4".to_owned()));
         assert_eq!(voters("many"), Err("invalid number `many`".to_owned()));
     }
 

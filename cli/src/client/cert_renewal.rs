@@ -141,7 +141,7 @@ pub(crate) mod tests {
                     Response::Certified { leaf, authority: self.authority.certificate().clone() }
                 }
                 Request::Endpoints => Response::Endpoints(vec!["n2:7443".to_owned()]),
-                _ => Response::Error(ApiError::new(Reason::BadRequest, "the request was not understood", "malformed")),
+                _ => Response::Error(ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed")),
             };
             Ok(stream::iter([Ok(response)]).boxed())
         }

@@ -156,7 +156,7 @@ mod tests {
     }
 
     fn lost() -> Result<Vec<Response>, ApiError> {
-        Err(ApiError::new(Reason::Timeout, "the answer did not arrive", "the connection was lost"))
+        Err(ApiError::new(Reason::Timeout, "no response was received", "the connection was lost"))
     }
 
     /// Returns the start revision and read consistency of each attempt.
@@ -175,7 +175,7 @@ mod tests {
             // The node is lost in the middle of a revision, which is then delivered again in full.
             Ok(vec![row("a"), row("b"), bookmark(7), row("c"), bookmark(8), row("half")]),
             lost(),
-            Err(ApiError::new(Reason::Unavailable, "the cluster was not reached", "nobody answers")),
+            Err(ApiError::new(Reason::Unavailable, "failed to connect to the cluster", "nobody answers")),
             Ok(vec![bookmark(8), row("half"), row("whole"), bookmark(9), Response::End]),
         ]);
         let mut watcher = ObjectWatcher::new(&transport.client(), selection());
@@ -224,7 +224,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn permanent_error_ends_the_watch() {
-        let rejection = ApiError::new(Reason::BadRequest, "pods were not read", "`a=` is no selector");
+        let rejection = ApiError::new(Reason::BadRequest, "failed to read pods", "invalid selector `a=`");
         let transport = MockTransport::new([Ok(vec![Response::Error(rejection.clone())])]);
         assert_eq!(ObjectWatcher::new(&transport.client(), selection()).next().await, Err(rejection));
     }

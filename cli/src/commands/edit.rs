@@ -271,7 +271,7 @@ mod tests {
     #[tokio::test]
     async fn rejected_edit_is_reopened_with_the_error() {
         let last_error =
-            ApiError::new(Reason::Invalid, "deployment.apps/web was not patched", "`spec.replicas` is below 0");
+            ApiError::new(Reason::Invalid, "failed to patch deployment.apps/web", "`spec.replicas` is below 0");
         let responses = vec![
             live_object(),
             live_object(),
@@ -297,7 +297,7 @@ mod tests {
         let (printed, patches) = run_edit(editor, vec![live_object()]).await;
         let text = take_preserved_file(&printed);
         let line = text.lines().position(|line| line == "kind: Other").unwrap() + 1;
-        let because = format!("\n  because: deployment.apps/web:{line}: `kind` stands here twice\n");
+        let because = format!("\n  because: deployment.apps/web:{line}: duplicate key `kind`\n");
         assert!(printed.contains(&because) && printed.ends_with("\n[exit code 1]\n"), "{printed}");
         assert!(patches.is_empty());
     }

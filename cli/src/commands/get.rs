@@ -416,7 +416,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_quorum_is_exit_code_3() {
         let error =
-            ApiError::new(Reason::Unavailable, "pods were not read", "there is no leader: 1 of 3 voters is reachable")
+            ApiError::new(Reason::Unavailable, "failed to read pods", "there is no leader: 1 of 3 voters is reachable")
                 .hint("start the other nodes; `--stale` shows what this node has");
         let responses = vec![Ok(vec![Response::Error(error)]); 20];
         insta::assert_snapshot!(run_command("quorate get pods", responses).await);

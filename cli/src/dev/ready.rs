@@ -194,7 +194,7 @@ mod tests {
         let node = |name: &&str| {
             let condition = match ready.contains(name) {
                 true => json!({"type": "Ready", "status": "True"}),
-                false => json!({"type": "Ready", "status": "Unknown", "message": "not heard for 6 s"}),
+                false => json!({"type": "Ready", "status": "Unknown", "message": "no heartbeat for 6 s"}),
             };
             let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "status": {"conditions": [condition]}});
             Object::from_value(node).unwrap()
@@ -216,20 +216,20 @@ mod tests {
     const ALL: [&str; 3] = ["n1", "n2", "n3"];
 
     fn unreachable_node() -> Result<NodeView, ApiError> {
-        Err(ApiError::new(Reason::Unavailable, "the cluster was not reached", "10.99.0.3:7443: no answer"))
+        Err(ApiError::new(Reason::Unavailable, "failed to connect to the cluster", "10.99.0.3:7443: no response"))
     }
 
     #[test]
     fn unresponsive_node_is_unready_despite_ready_condition() {
         let views = [view("n1", 9, &ALL, 3), view("n2", 9, &ALL, 3), unreachable_node()];
-        assert_eq!(unready(&ALL, &views).unwrap(), "n3 is not responding: 10.99.0.3:7443: no answer");
+        assert_eq!(unready(&ALL, &views).unwrap(), "n3 is not responding: 10.99.0.3:7443: no response");
         assert_eq!(unready(&ALL, &[view("n1", 9, &ALL, 3), view("n2", 9, &ALL, 3), view("n3", 9, &ALL, 3)]), None);
     }
 
     #[test]
     fn newest_view_determines_readiness() {
         let views = [view("n1", 8, &ALL, 3), view("n2", 9, &["n1", "n2"], 3), view("n3", 7, &ALL, 3)];
-        assert_eq!(unready(&ALL, &views).unwrap(), "n3 is not ready: not heard for 6 s");
+        assert_eq!(unready(&ALL, &views).unwrap(), "n3 is not ready: no heartbeat for 6 s");
         assert_eq!(unready(&["n1", "n4"], &views).unwrap(), "n4 is not ready: it has not joined");
     }
 

@@ -262,7 +262,7 @@ impl EndpointDrain for Arc<FakeStore> {
 impl ImagePeers for Arc<FakeStore> {
     async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, Archive), RuntimeError> {
         let others = self.others.lock().unwrap().clone();
-        let mut missing = RuntimeError::NotFound("no node that can be asked has it".to_owned());
+        let mut missing = RuntimeError::NotFound("no reachable node has the image".to_owned());
         for (name, runtime) in others.into_iter().filter(|(name, _)| !except.contains(name)) {
             let Some(image) = runtime.image(id).await? else { continue };
             match check_architecture(&image, "amd64") {

@@ -114,7 +114,7 @@ pub enum HttpsError {
 /// Describes a connection error for users.
 pub(crate) fn describe_close(error: &quinn::ConnectionError) -> String {
     match error {
-        quinn::ConnectionError::TimedOut => "no answer".to_owned(),
+        quinn::ConnectionError::TimedOut => "no response".to_owned(),
         quinn::ConnectionError::ApplicationClosed(close) => {
             format!("refused: {}", String::from_utf8_lossy(&close.reason))
         }

@@ -331,7 +331,7 @@ impl Mesh {
             Ok(opened) => opened,
             Err(_) => {
                 let tried =
-                    FailedAttempt { address: "all addresses".to_owned(), because: "no answer within 5 s".to_owned() };
+                    FailedAttempt { address: "all addresses".to_owned(), because: "no response within 5 s".to_owned() };
                 Err(MeshError::Unreachable { node: to, tried: vec![tried] })
             }
         }

@@ -601,7 +601,7 @@ mod tests {
         let data_dir = DataDir::open(directory.path()).unwrap();
         assert_eq!(data_dir.fence_record().unwrap(), None);
         let since = "2027-01-15T08:00:00Z".to_owned();
-        let (because, node, request) = ("mark is damaged".to_owned(), NodeId(3), RequestId(5));
+        let (because, node, request) = ("mark is corrupt".to_owned(), NodeId(3), RequestId(5));
         let fenced = FenceRecord { because, node, request, since, left_behind: None };
         data_dir.fence(&fenced).unwrap();
         assert_eq!(data_dir.fence_record().unwrap(), Some(fenced.clone()));

@@ -435,12 +435,12 @@ mod tests {
 
     #[test]
     fn newer_store_format_is_not_reported_as_corruption() {
-        let source = std::io::Error::new(std::io::ErrorKind::Unsupported, "its format is 9");
+        let source = std::io::Error::new(std::io::ErrorKind::Unsupported, "data format 9 is not supported");
         let newer = OpenError::NewerFormat { path: "/data/store".into(), source };
         let LaunchError::Failed(error) = LaunchError::from(newer) else {
             panic!("a newer format must not be reported as corruption")
         };
-        assert!(error.because.ends_with("run that version: its format is 9"), "{error}");
+        assert!(error.because.ends_with("run that version: data format 9 is not supported"), "{error}");
         assert!(error.hint.is_some_and(|hint| hint.starts_with("the data is intact")));
     }
 }

@@ -123,7 +123,7 @@ async fn only_intact_node_resumes_and_only_empty_dir_is_new() {
             match (expected, result) {
                 (ExpectedOutcome::New, Ok(bootstrapped)) => assert!(bootstrapped, "{case}"),
                 // The token has no addresses, but the join was attempted.
-                (ExpectedOutcome::New, Err(error)) => assert!(error.because.contains("no member's address"), "{case}"),
+                (ExpectedOutcome::New, Err(error)) => assert!(error.because.contains("no member address"), "{case}"),
                 (ExpectedOutcome::Same, result) => assert_eq!(result, Ok(false), "{case}"),
                 (ExpectedOutcome::Rejected, result) => {
                     let error = result.unwrap_err();
@@ -185,7 +185,7 @@ async fn invalid_node_name_fails_the_bootstrap() {
     let named = Settings { name: Some("My_PC".to_owned()), ..settings(directory.path()) };
     let error = up(named, |_| Ok(()), stopped()).await.unwrap_err();
     assert_eq!(error.what, NOT_BOOTSTRAPPED);
-    assert!(error.because.starts_with("`My_PC` is no node name"), "{error}");
+    assert!(error.because.starts_with("invalid node name `My_PC`"), "{error}");
 }
 
 #[tokio::test]
@@ -216,7 +216,7 @@ fn different_name_yields_rename_hint() {
 #[test]
 fn hints_never_suggest_moving_the_data_directory() {
     let path = PathBuf::from("/data/node.json");
-    let damaged = data_dir::DataDirError::Corrupt { path, because: "its checksum does not fit".to_owned() };
+    let damaged = data_dir::DataDirError::Corrupt { path, because: "checksum mismatch".to_owned() };
     for error in [damaged.to_api_error(NOT_STARTED), startup_error(&damaged)] {
         let hint = error.hint.unwrap();
         assert!(hint.contains("join TOKEN --fresh") && !hint.contains("aside"), "{hint}");

@@ -74,9 +74,9 @@ mod tests {
     fn latest_decision_replaces_earlier_reasons() {
         let reasons = PendingReasons::default();
         assert_eq!(reasons.get(&pod(1)), None, "no decision yet");
-        reasons.record(DecisionSource::Scheduler, [(pod(1), "0 of 3 nodes fit".to_owned())].into());
+        reasons.record(DecisionSource::Scheduler, [(pod(1), "0/3 nodes are available".to_owned())].into());
         reasons.record(DecisionSource::Controllers, BTreeMap::new());
-        assert_eq!(reasons.get(&pod(1)).unwrap(), ["0 of 3 nodes fit"]);
+        assert_eq!(reasons.get(&pod(1)).unwrap(), ["0/3 nodes are available"]);
         assert_eq!(reasons.get(&pod(2)).unwrap(), [""; 0]);
         reasons.record(DecisionSource::Scheduler, BTreeMap::new());
         assert_eq!(reasons.get(&pod(1)).unwrap(), [""; 0]);

@@ -196,11 +196,11 @@ mod tests {
         assert_eq!(node.text(&["status", "allocatable", "ephemeral-storage"]), Some("1073741824Ki"));
         assert_eq!(patch(&node, &healthy, at(60)), None);
 
-        let unhealthy = LocalStatus { runtime_error: Some("the Docker Engine does not answer"), ..healthy };
+        let unhealthy = LocalStatus { runtime_error: Some("the Docker Engine is not responding"), ..healthy };
         let status = patch(&node, &unhealthy, at(90)).unwrap();
         node.merge(&json!({ "status": status }));
         let condition = node.condition("Ready").unwrap();
-        assert_eq!(condition["message"], "the Docker Engine does not answer");
+        assert_eq!(condition["message"], "the Docker Engine is not responding");
         assert_eq!(condition["lastTransitionTime"], "1970-01-01T00:01:30Z");
         assert_eq!(condition["reason"], "RuntimeNotReady");
 
@@ -247,8 +247,8 @@ mod tests {
             assert!(patch(&node, &own, at(1)).is_none() && node.is_true("Ready"));
             node.condition("PodsUnreachable").map(|condition| condition["message"].clone())
         };
-        let why = "pods on other nodes are reachable from this node only through services: `iptables` was not run";
-        assert_eq!(report(Some("`iptables` was not run")), Some(json!(why)));
+        let why = "pods on other nodes are reachable from this node only through services: failed to run `iptables`";
+        assert_eq!(report(Some("failed to run `iptables`")), Some(json!(why)));
         assert_eq!(report(None), None);
     }
 

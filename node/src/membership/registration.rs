@@ -402,7 +402,7 @@ mod tests {
         let mut snapshot = bootstrapped(1);
         assert_eq!(join(&mut snapshot, 2, "n2", 3600).unwrap_err(), "the token expired at 1970-01-01T01:00:00Z");
         join(&mut snapshot, 2, "n2", 0).unwrap();
-        assert_eq!(join(&mut snapshot, 3, "n3", 0).unwrap_err(), "the token was used up by another join");
+        assert_eq!(join(&mut snapshot, 3, "n3", 0).unwrap_err(), "the token has no uses left");
     }
 
     #[test]

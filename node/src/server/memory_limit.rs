@@ -133,7 +133,7 @@ mod tests {
         let length = u32::try_from(cap::API).unwrap() + 1;
         let mut reader: Reader = Box::new(Cursor::new(length.to_be_bytes()));
         let error = RequestReceiver::default().receive(&mut reader).await.unwrap().unwrap_err();
-        let because = "a frame of 1638401 bytes is beyond the limit of 1638400";
+        let because = "frame is 1638401 bytes, exceeding the limit of 1638400";
         assert_eq!((error.reason, error.because.as_str()), (Reason::TooLarge, because));
     }
 }

@@ -158,7 +158,7 @@ mod tests {
         meter.record(vec![reading(1, &[container("a", 0, 0)])]);
         let silent = MetricsSample {
             node: "n1".to_owned(),
-            problem: Some("it did not answer".to_owned()),
+            problem: Some("no response within 2 s".to_owned()),
             ..MetricsSample::default()
         };
         assert_eq!(meter.record(vec![silent]), []);

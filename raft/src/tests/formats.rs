@@ -198,6 +198,7 @@ async fn snapshot_of_newer_format_is_rejected_at_first_block() {
     // Snapshots without a format version predate the field.
     assert_eq!([None, Some(1), Some(format::STATE)].map(receive), [Ok(1), Ok(1), Ok(1)]);
     let newer = format::STATE + 1;
-    let because = format!("its format is {newer}, and this version of quorate reads formats up to {}", format::STATE);
+    let because =
+        format!("data format {newer} is not supported: this version of quorate reads formats up to {}", format::STATE);
     assert_eq!(receive(Some(newer)), Err(because));
 }

@@ -155,14 +155,17 @@ async fn invalid_lease_requests_are_rejected() {
     let cluster = Cluster::three_nodes(StorageKind::Memory).await;
     for seconds in [0, 31_536_001] {
         let error = cluster.store(1).grant(RequestId(1), lease(1), seconds).await.unwrap_err();
-        assert_eq!(error.to_string(), format!("a lease lives for 1 to 31536000 seconds, not for {seconds}"));
+        assert_eq!(error.to_string(), format!("lease TTL must be between 1 and 31536000 seconds, got {seconds}"));
     }
     let error = cluster.store(1).branch(RequestId(2), put_with_lease("a", lease(9))).await.unwrap_err();
-    assert_eq!(error.to_string(), "there is no lease 0000000000000009: it was never granted, or has ended");
+    assert_eq!(
+        error.to_string(),
+        "lease 0000000000000009 not found: it was never granted, or has expired or been revoked"
+    );
     cluster.store(1).grant(RequestId(3), lease(9), TTL).await.unwrap();
     cluster.store(2).grant(RequestId(3), lease(9), TTL).await.unwrap();
     let error = cluster.store(1).grant(RequestId(4), lease(9), TTL).await.unwrap_err();
-    assert_eq!(error.to_string(), "lease 0000000000000009 is granted already: choose another number");
+    assert_eq!(error.to_string(), "lease 0000000000000009 already exists: choose another ID");
     let waited = timeout(Duration::from_secs(60), cluster.store(2).keep_alive(lease(5))).await.unwrap();
     assert!(matches!(waited, Err(CommandError::Rejected(CommandRejection::NoSuchLease(_)))));
 }

@@ -74,16 +74,16 @@ async fn each_limit_has_a_distinct_error() {
     ];
     let expected = [
         "transaction of 1572892 bytes exceeds the limit of 1572864",
-        "a transaction of 129 operations is beyond the limit of 128",
-        "a frame of 4194305 bytes is beyond the limit of 4194304",
-        "version 9 is not known here (this node knows 1): one of the two needs an upgrade",
-        "a lease lives for 1 to 31536000 seconds, not for 0",
-        "a lease lives for 1 to 31536000 seconds, not for 31536001",
-        "a range ends behind its beginning, not at `/a` when it begins at `/b`",
-        "a snapshot of 65537 blocks is beyond the limit of 65536",
+        "transaction has 129 operations, exceeding the limit of 128",
+        "frame is 4194305 bytes, exceeding the limit of 4194304",
+        "unsupported wire version 9 (this node supports 1): upgrade the older side",
+        "lease TTL must be between 1 and 31536000 seconds, got 0",
+        "lease TTL must be between 1 and 31536000 seconds, got 31536001",
+        "invalid key range: end `/a` must be greater than start `/b`",
+        "snapshot of 65537 blocks exceeds the limit of 65536",
         "snapshot block 0 is cut short",
         "snapshot block 0 is corrupt",
-        "it has format version 2, and this binary reads version 1",
+        "the file has format version 2, but this binary reads only version 1",
     ];
     assert_eq!(message, expected);
     assert_eq!(BTreeSet::from(expected).len(), expected.len());
@@ -108,7 +108,7 @@ async fn expensive_transaction_is_rejected_unless_it_is_a_retry() {
     let done = execute(follower, 1).await.unwrap();
     cluster.put(leader, "one-more").await;
     assert_eq!(execute(follower, 1).await.unwrap(), done);
-    let message = "a transaction may look at 100000 keys, and this one looks at more: compare and count smaller ranges";
+    let message = "transaction scans more than the limit of 100000 keys: compare and count smaller ranges";
     assert_eq!(execute(leader, 2).await.unwrap_err().to_string(), message);
     let leads = format!("the leader, node {}, rejected the request", NodeId::from(leader));
     assert_eq!(execute(follower, 3).await.unwrap_err().to_string(), format!("{leads}: {message}"));
@@ -140,6 +140,6 @@ async fn undecodable_command_is_rejected_with_leader_version() {
     let command = Command::Apply { request: RequestId(1), txn: Txn::new().put(key("a"), document("a")) };
     let newer = [&[9][..], &record::encode(&command).unwrap()[1..]].concat();
     let refused = cluster.store(follower).submit_with_retries(newer.into(), false).await.unwrap_err();
-    let why = "version 9 is not known here (this node knows 1): one of the two needs an upgrade";
+    let why = "unsupported wire version 9 (this node supports 1): upgrade the older side";
     assert_eq!(refused.to_string(), format!("the leader, node {}, rejected the request: {why}", NodeId::from(leader)));
 }

@@ -93,7 +93,11 @@ impl Connection for FakeNode {
             NodeBehavior::Partitioned(after) => {
                 let later = stream::once(async move {
                     sleep(Duration::from_millis(after)).await;
-                    Ok(Response::Error(ApiError::new(Reason::Unavailable, "nothing was read", "there is no leader")))
+                    Ok(Response::Error(ApiError::new(
+                        Reason::Unavailable,
+                        "failed to read from the store",
+                        "there is no leader",
+                    )))
                 });
                 later.boxed()
             }
@@ -335,7 +339,7 @@ async fn oversized_request_fails_without_retry() {
     let object = Document(vec![0_u8; 2 << 20].into());
     let error = client.request(Request::Apply { request: RequestId(7), object, dry_run: false }).await.unwrap_err();
     assert_eq!((error.reason, error.exit_code()), (Reason::TooLarge, 1));
-    assert!(error.because.contains("beyond the limit of 1638400"), "{error}");
+    assert!(error.because.contains("exceeding the limit of 1638400"), "{error}");
 }
 
 #[tokio::test]

@@ -63,7 +63,7 @@ async fn failed_save_leaves_no_file() {
     flipped[complete.len() / 2] ^= 1;
     let mut early = backup_responses(&complete[..complete.len() / 2]);
     early.pop();
-    let no_quorum = ApiError::new(Reason::Unavailable, SAVE_FAILED, "no quorum: the newest state cannot be confirmed");
+    let no_quorum = ApiError::new(Reason::Unavailable, SAVE_FAILED, "no quorum: cannot confirm the latest state");
     let output = [
         save(backup_responses(&flipped), &file, false).await,
         save(backup_responses(&complete[..complete.len() / 2]), &file, false).await,

@@ -75,7 +75,7 @@ async fn fetch_follows_symlinks_and_reports_errors() {
 
     let mut cut = archive_responses("log", tar::EntryType::Regular, "all is well\n");
     cut.truncate(1);
-    let missing = ApiError::new(Reason::NotFound, "/log was not copied from pod/web-1", "Could not find the file /log");
+    let missing = ApiError::new(Reason::NotFound, "failed to copy /log from pod/web-1", "Could not find the file /log");
     let app = || pod(&["app"]);
     let links = (0..MAX_LINKS).map(|_| Ok(link()));
     let output = [

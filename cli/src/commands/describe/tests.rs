@@ -77,7 +77,7 @@ async fn node_shows_conditions_pods_and_allocated_resources() {
         "spec": {"unschedulable": true},
         "status": {"allocatable": {"cpu": "2", "memory": "1Gi", "nvidia.com/gpu": "4", "pods": "110"},
             "images": [{"names": ["docker.io/library/web:1"], "sizeBytes": 100}],
-            "conditions": [{"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown", "message": "not heard for 7 s",
+            "conditions": [{"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown", "message": "no heartbeat for 7s",
                 "lastTransitionTime": "2027-01-01T11:59:00Z"}]}});
     let pod = |name: &str, node: &str, phase: &str, requests: Value| {
         json!({"apiVersion": "v1", "kind": "Pod",
@@ -133,7 +133,7 @@ async fn claim_shows_conditions_and_consuming_pods() {
         "metadata": {"name": "data-db-0", "namespace": "default", "finalizers": ["kubernetes.io/pvc-protection"]},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "storageClassName": "local"},
         "status": {"phase": "Pending", "conditions": [{"type": "Bound", "status": "False", "reason": "WaitForPodScheduled",
-            "message": "waits for pod db-0 to be bound to a node", "lastTransitionTime": "2027-01-01T11:59:00Z"}]}});
+            "message": "waiting for pod db-0 to be scheduled", "lastTransitionTime": "2027-01-01T11:59:00Z"}]}});
     let pod = |name: &str, claim: &str| {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "default"},
             "spec": {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}]}})

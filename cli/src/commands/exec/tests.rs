@@ -45,9 +45,9 @@ fn pod(accepts_stdin: bool) -> Result<Vec<Response>, ApiError> {
 async fn prints_command_output_and_propagates_exit_code() {
     let wrote =
         |code| Ok(vec![Response::Data("out\n".into()), Response::Stderr("err\n".into()), Response::Exited(code)]);
-    let unknown = ApiError::new(Reason::BadRequest, "no command was run in pod/web-1", "the pod has no container `db`")
+    let unknown = ApiError::new(Reason::BadRequest, "failed to exec in pod/web-1", "the pod has no container `db`")
         .hint("it has app, proxy");
-    let lost = ApiError::new(Reason::Timeout, "the answer did not arrive", "the connection timed out");
+    let lost = ApiError::new(Reason::Timeout, "no response was received", "the connection timed out");
     insta::assert_snapshot!(
         [
             run_command("quorate exec web-1 -- ls -l", b"", vec![pod(false), wrote(0)]).await,
@@ -74,7 +74,7 @@ async fn prints_command_output_and_propagates_exit_code() {
 #[tokio::test]
 async fn too_many_arguments_are_rejected_locally() {
     let printed = run_command(&format!("quorate exec web-1 -- rm{}", " x".repeat(8192)), b"", Vec::new()).await;
-    assert!(printed.contains("because: a command of 8193 words is beyond the limit of 8192"), "{printed}");
+    assert!(printed.contains("because: command has 8193 arguments, exceeding the limit of 8192"), "{printed}");
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ async fn default_container_is_selected_and_reported() {
 
 #[tokio::test]
 async fn attach_reports_unknown_container() {
-    let unknown = ApiError::new(Reason::NotFound, "pod/web-1 was not attached to", "the pod has no container `db`");
+    let unknown = ApiError::new(Reason::NotFound, "failed to attach to pod/web-1", "the pod has no container `db`");
     let responses = vec![pod(false), Ok(vec![Response::Error(unknown)])];
     let printed = run_command("quorate attach -i web-1 -c db", b"", responses).await;
     assert!(printed.contains("because: the pod has no container `db`"), "{printed}");

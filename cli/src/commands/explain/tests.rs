@@ -82,9 +82,9 @@ fn service_is_explained_by_its_selected_pods() {
     };
     let pods = [
         node("n1", "True", ""),
-        node("n2", "Unknown", "not heard for 60 s"),
+        node("n2", "Unknown", "no heartbeat for 60s"),
         pod("web-1", Some("n1"), &ready()),
-        pod("web-2", Some("n2"), &json!({"phase": "Running", "reason": "NodeLost", "message": "n2 is not heard"})),
+        pod("web-2", Some("n2"), &json!({"phase": "Running", "reason": "NodeLost", "message": "no heartbeat from n2"})),
         pod("web-3", Some("n3"), &json!({"phase": "Pending"})),
     ];
     let explanations = [
@@ -100,12 +100,12 @@ fn replica_failure_is_reported_once() {
     let failed = |kind: &str, name: &str| {
         let mut object = scaled(kind, name, 2, 0);
         object["status"]["conditions"] = json!([{"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate",
-            "message": "quota shop is exceeded"}]);
+            "message": "exceeded quota: shop"}]);
         object
     };
     let explanation =
         explain_object(&failed("Deployment", "web"), &[owned(failed("ReplicaSet", "web-1"), "Deployment", "web")]);
-    assert_eq!(explanation.matches("quota shop is exceeded").count(), 1, "{explanation}");
+    assert_eq!(explanation.matches("exceeded quota: shop").count(), 1, "{explanation}");
 }
 
 #[test]
@@ -167,9 +167,9 @@ fn budget_and_claim_show_only_abnormal_conditions() {
     assert!(budget("False", "InsufficientPods").ends_with("\n  DisruptionAllowed is False: InsufficientPods\n"));
     assert_eq!(budget("True", "SufficientPods").lines().count(), 1);
     let pending =
-        json!({"type": "Bound", "status": "False", "reason": "WaitForPodScheduled", "message": "waits for pod db-0"});
+        json!({"type": "Bound", "status": "False", "reason": "WaitForPodScheduled", "message": "waiting for pod db-0"});
     let claim = explain_object(&with("PersistentVolumeClaim", "v1", pending), &[]);
-    assert!(claim.ends_with("\n  Bound is False: waits for pod db-0\n"), "{claim}");
+    assert!(claim.ends_with("\n  Bound is False: waiting for pod db-0\n"), "{claim}");
 }
 
 #[test]
@@ -185,22 +185,22 @@ fn excess_unready_pods_are_counted() {
 #[test]
 fn pod_pending_on_disk_pressure_refers_to_the_node() {
     let mut full = node("n2", "True", "");
-    let pressure = json!({"type": "DiskPressure", "status": "True", "message": "remove what nobody needs"});
+    let pressure = json!({"type": "DiskPressure", "status": "True", "message": "delete unneeded data"});
     full["status"]["conditions"].as_array_mut().unwrap().push(pressure);
     let nodes = [node("n1", "True", ""), full];
     let explanation = |why: &str| {
         let pending = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": why}]});
         explain_object(&pod("web", None, &pending), &nodes)
     };
-    let pending = "0 of 2 nodes fit: 1 cordoned, 1 under disk pressure";
+    let pending = "0/2 nodes are available: 1 node(s) were unschedulable, 1 node(s) had disk pressure";
     let expected = format!("pod/web is waiting for a node: {pending}\n  see: quorate explain why node/n2\n");
     assert_eq!(explanation(pending), expected);
-    assert_eq!(explanation("0 of 2 nodes fit: 2 not matching nodeSelector").lines().count(), 1);
+    assert_eq!(explanation("0/2 nodes are available: 2 node(s) didn't match Pod's node selector").lines().count(), 1);
 }
 
 #[test]
 fn node_shows_why_it_is_unschedulable() {
-    let mut away = node("n1", "Unknown", "not heard for 60 s");
+    let mut away = node("n1", "Unknown", "no heartbeat for 60s");
     away["spec"] = json!({"unschedulable": true, "taints": [
         {"key": "disk", "value": "slow", "effect": "NoSchedule"}, {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]});
     insta::assert_snapshot!(explain_object(&away, &[]));

@@ -52,7 +52,11 @@ async fn archive_is_uploaded_once_and_fetched_by_other_nodes() {
     let mut archive = tempfile::NamedTempFile::new().unwrap();
     archive.write_all(&content).unwrap();
     let (first, all) = (UPLOAD_CHUNK_SIZE as u64, content.len() as u64);
-    let other = ApiError::new(Reason::NotFound, "node n3 did not get the image sha256:0123456789abcdef", "it is full");
+    let other = ApiError::new(
+        Reason::NotFound,
+        "failed to fetch image sha256:0123456789abcdef on node n3",
+        "no space left on device",
+    );
     let transport = MockTransport::new([
         nodes(&["n1", "n2", "n3"]),
         image_responses(ImageResponse::Received(first)),
@@ -82,7 +86,11 @@ async fn archive_is_uploaded_once_and_fetched_by_other_nodes() {
 async fn upload_restarts_after_node_is_lost() {
     let mut archive = tempfile::NamedTempFile::new().unwrap();
     archive.write_all(b"all of it").unwrap();
-    let lost = ApiError::new(Reason::Conflict, "the archive was not taken", "this node did not get its beginning");
+    let lost = ApiError::new(
+        Reason::Conflict,
+        "failed to import the image archive",
+        "this node did not receive the start of the upload",
+    );
     let transport = MockTransport::new([
         nodes(&["n1"]),
         image_responses(ImageResponse::Received(9)),
@@ -94,7 +102,7 @@ async fn upload_restarts_after_node_is_lost() {
     let archives = vec![archive.path().to_owned()];
     let text = run_command(&transport, Image::Load(Load { archives, selector: String::new() })).await;
     assert!(text.starts_with("image/docker.io/shop/hello:1 loaded"), "{text}");
-    assert!(text.contains("retrying upload: this node did not get its beginning"), "{text}");
+    assert!(text.contains("retrying upload: this node did not receive the start of the upload"), "{text}");
     assert_eq!(summarize_requests(&transport).0, b"all of it");
 }
 

@@ -278,14 +278,14 @@ async fn txn_syntax_error_names_the_line() {
     let deep = "\ntxn\n".repeat(8);
     for (text, line, because) in [
         ("mod(/kv/shop/_/a) = 0", 1, "expected a comparison, such as mod(\"KEY\") = \"0\""),
-        ("mod(\"a\") = \"0\"", 1, "a key is `/group/resource/namespace/name`, not `a`"),
+        ("mod(\"a\") = \"0\"", 1, "invalid key `a`: expected `/group/resource/namespace/name`"),
         ("\nputt /kv/shop/_/a 1", 2, "unrecognized subcommand 'putt'"),
         ("\n\nput /kv/shop/_/a", 3, "the following required arguments were not provided: <VALUE>"),
         ("\nput /kv/shop/_/a 1 --ignore-lease", 2, "unexpected argument '--ignore-lease' found"),
         ("\nput /kv/shop/_/a \"1", 2, "unterminated quote"),
-        ("\nget /core/ --prefix", 2, "the range of `/core/` up to `/core0` does not lie within `/kv/`"),
+        ("\nget /core/ --prefix", 2, "range `/core/` up to `/core0` is not within the user keyspace `/kv/`"),
         ("\n\n\nget /kv/shop/_/a", 4, "unexpected input after the third section"),
-        (deep.as_str(), 16, "branches are nested at most 8 deep"),
+        (deep.as_str(), 16, "transaction exceeds the maximum nesting depth of 8"),
     ] {
         let printed = run_command("quorate kv txn", text, Vec::new()).await;
         let error = format!("error: failed to write to the store: line {line} is invalid\n  because: {because}");
@@ -298,7 +298,7 @@ async fn txn_over_a_limit_is_rejected_locally() {
     let many = format!("\n{}", "get /kv/shop/_/a\n".repeat(200));
     let twice = "\nput /kv/shop/_/a 1\nput /kv/shop/_/a 2\n";
     for (text, because) in [
-        (many.as_str(), "a transaction of 200 operations is beyond the limit of 128"),
+        (many.as_str(), "transaction has 200 operations, exceeding the limit of 128"),
         (twice, "/kv/shop/_/a is written twice in one transaction"),
     ] {
         let printed = run_command("quorate kv txn", text, Vec::new()).await;
@@ -370,7 +370,7 @@ fn watch_started(after: u64) -> Response {
 
 #[tokio::test(start_paused = true)]
 async fn watch_resumes_on_another_node_until_compacted() {
-    let lost = || Err(ApiError::new(Reason::Timeout, "the answer did not arrive", "the connection was lost"));
+    let lost = || Err(ApiError::new(Reason::Timeout, "no response was received", "the connection was lost"));
     let stopping = KvResponse::Cancelled { after: Revision(45), because: "the store has stopped".to_owned() };
     let transport = MockTransport::new([
         Ok(vec![watch_started(42), watch_event(43, Some(greeting()))]),

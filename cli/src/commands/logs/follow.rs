@@ -287,7 +287,7 @@ mod tests {
     }
 
     fn lost() -> Result<Vec<Response>, ApiError> {
-        Err(ApiError::new(Reason::Timeout, "the answer did not arrive", "the connection was lost"))
+        Err(ApiError::new(Reason::Timeout, "no response was received", "the connection was lost"))
     }
 
     #[tokio::test(start_paused = true)]

@@ -53,7 +53,7 @@ async fn selects_and_reports_one_pod_like_kubectl() {
         list(&[pod("web-1", "Pending", &["app"]), pod("web-3", "Running", &["app"]), pod("web-2", "Running", &["app"])])
     };
     let one = |containers: &[&str]| list(&[pod("web-1", "Running", containers)]);
-    let unknown = ApiError::new(Reason::BadRequest, "pod/web-1 was not read", "the pod has no container `db`")
+    let unknown = ApiError::new(Reason::BadRequest, "failed to read pod/web-1", "the pod has no container `db`")
         .hint("it has app, proxy, setup");
     insta::assert_snapshot!(
         [
@@ -75,7 +75,7 @@ async fn multiple_logs_are_prefixed_and_split_at_lines() {
         || list(&[pod("web-1", "Running", &["setup", "app", "proxy"]), pod("web-2", "Running", &["setup", "app"])]);
     let single = || list(&[pod("web-1", "Running", &["app"]), pod("web-2", "Running", &["app"])]);
     let one = || Ok(vec![objects(&[pod("web-1", "Running", &["setup", "app", "proxy"])])]);
-    let lost = ApiError::new(Reason::NotFound, "pod/web-1 was not read", "the pod runs nowhere");
+    let lost = ApiError::new(Reason::NotFound, "failed to read pod/web-1", "the pod runs nowhere");
     insta::assert_snapshot!(
         [
             run_command("quorate logs -l app=web", vec![single(), log_responses(&["a1\n"]), log_responses(&["b1"])])

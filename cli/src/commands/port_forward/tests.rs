@@ -43,7 +43,7 @@ async fn half_closed_connection_keeps_forwarding() {
 
 #[tokio::test]
 async fn rejected_connection_is_reset_and_reported() {
-    let error = ApiError::new(Reason::Internal, "port 80 of pod/web-1 was not connected", "connection refused");
+    let error = ApiError::new(Reason::Internal, "failed to connect to port 80 of pod/web-1", "connection refused");
     let transport = MockTransport::new([Ok(vec![Response::Error(error.clone())])]);
     let (mut near, far) = connection().await;
     assert_eq!(forward_connection(&transport.client(), connect(), far).await, Err(error));

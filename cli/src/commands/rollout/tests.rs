@@ -97,7 +97,7 @@ async fn status_watches_until_rollout_completes_or_fails() {
         [web(2, [3, 4, 1, 3]), web(2, [3, 4, 1, 3]), web(2, [3, 4, 3, 3]), web(2, [3, 3, 3, 2]), web(2, [3, 3, 3, 3])];
     let mut back = failed();
     let rolled_back =
-        "Revision 2 made no progress before its deadline: revision 1 runs again until the pod template changes.";
+        "Revision 2 exceeded its progress deadline: rolled back to revision 1 until the pod template changes.";
     back["status"]["conditions"] = json!([
         {"type": "Progressing", "status": "False", "reason": "ProgressDeadlineExceeded"},
         {"type": "RolledBack", "status": "True", "message": rolled_back},

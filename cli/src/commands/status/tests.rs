@@ -67,13 +67,16 @@ fn degraded() -> ClusterHealth {
     health.members.push(MemberHealth { leaving: true, zone: None, disk_millis: None, ..member(4, Role::Learner) });
     health.tolerates = Some(0);
     health.tolerance =
-        Some("no loss of a voter: 2 of the 3 must be healthy, and no more are (n3 is not healthy)".to_owned());
-    health.next = Some("n1, n2, n5 are to vote: n3 was not healthy for too long, and n5 can vote instead".to_owned());
-    health.waits =
-        ["the voters changed lately: the next change is due in 4 s", "n4 leaves when its last pod has ended"]
-            .map(str::to_owned)
-            .to_vec();
-    health.alarms = vec!["the disk of n1 has 9 MiB left: it takes only what frees room".to_owned()];
+        Some("no loss of a voter: quorum needs 2 of the 3, and there is no spare (n3 is not healthy)".to_owned());
+    health.next =
+        Some("changing the voters to n1, n2, n5: n3 was unhealthy for too long, and n5 can replace it".to_owned());
+    health.waits = [
+        "the voters changed recently: the next change is due in 4 s",
+        "n4 will leave once its last pod has terminated",
+    ]
+    .map(str::to_owned)
+    .to_vec();
+    health.alarms = vec!["the disk of n1 has only 9 MiB free: it accepts only writes that free space".to_owned()];
     health
 }
 
@@ -85,7 +88,7 @@ async fn status_shows_voters_and_fault_tolerance() {
         members: vec![MemberHealth { lag: None, heard_millis: None, disk_millis: None, ..member(1, Role::Voter) }],
         tolerates: None,
         tolerance: None,
-        problem: Some("nobody leads: writes stand still until most voters reach each other".to_owned()),
+        problem: Some("no leader: writes are blocked until a majority of the voters can reach each other".to_owned()),
         ..overview()
     };
     let removed = ClusterHealth { standing: MemberState::Removed, ..alone.clone() };
@@ -109,12 +112,9 @@ async fn leave_reports_what_the_node_is_waiting_for() {
     };
     let present = || Ok(vec![objects(std::slice::from_ref(&node))]);
     let gone = || Ok(vec![Response::Error(not_found("node/n4"))]);
-    let last = ApiError::new(
-        Reason::Conflict,
-        "node/n4 was not asked to leave",
-        "it is the only node: the cluster would be gone with it",
-    )
-    .hint("add another node first, or just stop its daemon");
+    let last =
+        ApiError::new(Reason::Conflict, "failed to mark node/n4 as leaving", "it is the only node in the cluster")
+            .hint("add another node first, or stop its daemon instead");
     let waits = || health_response(&degraded());
     let responses: ScriptedResponses = vec![left(), present(), waits(), present(), waits(), gone()];
     insta::assert_snapshot!(

@@ -38,7 +38,7 @@ fn usage(second: u64) -> Result<Vec<Response>, ApiError> {
     Ok(vec![
         reading("n1", web, None),
         reading("n2", vec![counters("web-2", "app", second, 900 * second, 32)], None),
-        reading("n3", Vec::new(), Some("it did not answer within 2 s")),
+        reading("n3", Vec::new(), Some("no response within 2 s")),
     ])
 }
 

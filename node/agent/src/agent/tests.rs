@@ -298,8 +298,9 @@ async fn agent_overwrites_node_lost_status_on_reconnect() {
     sim.store.until_ready("web").await;
     let healthy = sim.store.status("web").unwrap();
     *sim.store.partitioned.lock().unwrap() = true;
-    let lost = json!({"type": "Ready", "status": "False", "reason": "NodeNotReady", "message": "n1 not heard for 6s"});
-    let status = json!({"reason": "NodeLost", "message": "n1 not heard for 6s", "conditions": [lost]});
+    let lost =
+        json!({"type": "Ready", "status": "False", "reason": "NodeNotReady", "message": "no heartbeat from n1 for 6s"});
+    let status = json!({"reason": "NodeLost", "message": "no heartbeat from n1 for 6s", "conditions": [lost]});
     sim.store.patch("web", &json!({ "status": status }));
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(sim.store.status("web").unwrap()["reason"], "NodeLost");

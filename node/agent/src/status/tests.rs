@@ -195,9 +195,9 @@ fn status_is_recomputed_only_when_inputs_change() {
     let running = [web(1, RunState::Running { started: wall(40) })];
     let runs = compute_at(&pod, &running, None, Some(&longer), 40);
     assert_eq!(state(&runs)["running"]["startedAt"], "2027-01-15T08:00:40Z");
-    let deferred = compute_at(&pod.with_deferred_resize("there is no room"), &running, None, Some(&runs), 50);
+    let deferred = compute_at(&pod.with_deferred_resize("insufficient memory"), &running, None, Some(&runs), 50);
     let conditions = deferred.patch["conditions"].as_array().unwrap();
-    assert!(conditions.iter().any(|condition| condition["message"] == "there is no room"), "{conditions:?}");
+    assert!(conditions.iter().any(|condition| condition["message"] == "insufficient memory"), "{conditions:?}");
 }
 
 #[test]

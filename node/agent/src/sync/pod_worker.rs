@@ -342,9 +342,18 @@ mod tests {
         let mut worker = PodWorker::new(pod(), now);
         worker.state.containers.entry("web".into()).or_default().health = Some(("id".into(), health));
         let event = worker
-            .record_probe_result("web", "id", ProbeKind::Readiness, Ok(Ok(Some("it leads away".into()))), now)
+            .record_probe_result(
+                "web",
+                "id",
+                ProbeKind::Readiness,
+                Ok(Ok(Some("redirected to another host".into()))),
+                now,
+            )
             .unwrap();
-        assert_eq!((event.reason, event.message.as_str()), ("ProbeWarning", "Readiness probe warning: it leads away"));
+        assert_eq!(
+            (event.reason, event.message.as_str()),
+            ("ProbeWarning", "Readiness probe warning: redirected to another host")
+        );
         assert!(worker.state.containers["web"].health.as_ref().unwrap().1.ready());
     }
 }

@@ -277,7 +277,7 @@ async fn connect_resolves_node_and_records_user() {
     assert_eq!((found.container, found.requested_by.as_deref()), (None, Some("somebody")));
 
     let missing = api.connect(&user(), connect("nope", StreamKind::Port(80))).await.unwrap_err();
-    assert_eq!((missing.reason, missing.what.as_str()), (Reason::NotFound, "port 80 of pod/nope was not connected"));
+    assert_eq!((missing.reason, missing.what.as_str()), (Reason::NotFound, "failed to connect to port 80 of pod/nope"));
     let one_way = call(&api, user(), Request::Connect(connect("p", StreamKind::Port(80)))).await;
     assert_eq!(last_error(&one_way).reason, Reason::BadRequest);
 }

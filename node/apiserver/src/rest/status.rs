@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn status_message_includes_cause_and_hint() {
-        let because = "there is no pod `web` in namespace `default`";
+        let because = "pod `web` in namespace `default` does not exist";
         let error = ApiError::new(Reason::NotFound, "failed to read pod/web", because).hint("look elsewhere");
         let status = HttpError::from(error).with_object(&PODS, "web").status();
         assert_eq!(status["message"], format!("failed to read pod/web: {because} (hint: look elsewhere)"));
@@ -223,7 +223,7 @@ mod tests {
     fn unsupported_resource_suggests_alternative() {
         for (path, instead) in [
             ("/apis/networking.k8s.io/v1/namespaces/shop/ingresses", "type `LoadBalancer`"),
-            ("/apis/rbac.authorization.k8s.io/v1/clusterroles/reader", "every user may do everything"),
+            ("/apis/rbac.authorization.k8s.io/v1/clusterroles/reader", "every user has full access"),
             ("/api/v1/namespaces/shop/pods/web/ephemeralcontainers", "debug its node"),
             ("/apis/example.com/v1/gizmos", "`kubectl api-resources`"),
         ] {
@@ -273,11 +273,11 @@ mod tests {
 
     #[test]
     fn lagging_node_returns_resource_version_too_large() {
-        let error = ApiError::new(Reason::Unavailable, "nothing was read", "revision 99 is yet to come");
+        let error = ApiError::new(Reason::Unavailable, "failed to read objects", "revision 99 is a future revision");
         let status = HttpError::from(error).into_revision_too_large().status();
         assert_eq!((&status["code"], &status["reason"]), (&json!(504), &json!("Timeout")));
         assert_eq!(status["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
-        let error = ApiError::new(Reason::TooManyRequests, "the watch did not begin", "there are 200");
+        let error = ApiError::new(Reason::TooManyRequests, "failed to start the watch", "there are 200");
         assert_eq!(HttpError::from(error).into_revision_too_large().code().0, 429, "a relist would not help");
     }
 }

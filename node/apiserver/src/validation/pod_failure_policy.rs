@@ -126,7 +126,7 @@ mod tests {
         let disrupted = json!([{"type": "DisruptionTarget"}]);
         assert_eq!(
             apply_error(&job_with_rules(&json!([{"action": "FailIndex", "onPodConditions": disrupted}]))),
-            format!("{path}.action: FailIndex` is refused: failures are counted for the whole job")
+            format!("{path}.action: FailIndex` is not supported: failures are counted for the whole job")
         );
         let mut restarts = job_with_rules(&json!([{"action": "Ignore", "onPodConditions": disrupted}]));
         restarts["spec"]["template"]["spec"]["restartPolicy"] = json!("OnFailure");

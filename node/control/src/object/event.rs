@@ -138,7 +138,7 @@ mod tests {
         }
         let all = |quota: &str, count: u32| {
             [("daemonset", "a"), ("job", "b"), ("replicaset", "c"), ("statefulset", "d")].map(|(kind, name)| {
-                let why = format!("quota {quota} is exceeded: 1 more of pods, 0 of 0 are used");
+                let why = format!("exceeded quota: {quota}, requested: pods=1, used: 0, limited: 0");
                 format!("{kind}-controller: {name}: Error creating: {why} (x{count})")
             })
         };

@@ -301,7 +301,7 @@ fn invalid_request_keeps_pod_pending() {
     cluster.settle();
     assert!(
         unschedulable_message(&cluster, &key)
-            .starts_with("failed to parse memory request: `MB` in `64MB` is no suffix")
+            .starts_with("failed to parse memory request: invalid suffix `MB` in quantity `64MB`")
     );
 }
 
@@ -327,7 +327,7 @@ fn pod_waits_for_and_inherits_priority_class() {
     golden["spec"]["priorityClassName"] = "gold".into();
     let key = cluster.apply(golden);
     cluster.settle();
-    assert_eq!(unschedulable_message(&cluster, &key), "there is no PriorityClass `gold`");
+    assert_eq!(unschedulable_message(&cluster, &key), "no PriorityClass with name `gold` was found");
     cluster.apply(json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": "gold"}, "value": 1000}));
     cluster.run();
     assert_eq!(cluster.show(), ["a n1 Ready"]);

@@ -59,11 +59,11 @@ async fn node_identity_can_connect_as_client() {
 async fn unreachable_error_lists_all_attempts() {
     let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRng::new(1)).unwrap();
     let error =
-        connect(&[DEAD_ENDPOINT, "nowhere.invalid:7443"], &ada).await.unwrap_err().to_api_error("web was not applied");
+        connect(&[DEAD_ENDPOINT, "nowhere.invalid:7443"], &ada).await.unwrap_err().to_api_error("failed to apply web");
     assert_eq!(error.exit_code(), 3);
     assert!(
         error.because.starts_with(
-            "failed to connect to any cluster member (127.0.0.1:9: no answer; nowhere.invalid:7443: the name cannot \
+            "failed to connect to any cluster member (127.0.0.1:9: no response; nowhere.invalid:7443: the name cannot \
              be resolved"
         ),
         "{error}"
@@ -76,7 +76,9 @@ async fn endpoint_of_other_cluster_is_reported() {
     let n1 = TestNodeBuilder::new(identity(&authority(2), 1)).run();
     let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRng::new(1)).unwrap();
     let error = connect(&[&n1.address().to_string()], &ada).await.unwrap_err();
-    assert!(matches!(&error, ClientError::OtherCluster { tried } if tried[0].because == "another cluster answered"));
+    assert!(
+        matches!(&error, ClientError::OtherCluster { tried } if tried[0].because == "the server belongs to a different cluster")
+    );
     assert_eq!(error.to_api_error("x").exit_code(), 1);
 }
 

@@ -181,7 +181,7 @@ async fn join_errors_have_reason_cause_and_hint() {
     assert_eq!(reason, Reason::Unauthorized);
     assert!(other.starts_with("the address belongs to a different cluster than the token"), "{other}");
     let (reason, gone) = because(join_as(&nowhere, "n2", 8).await);
-    assert_eq!((reason, gone.as_str()), (Reason::Unavailable, "no member answered (127.0.0.1:9: no answer)"));
+    assert_eq!((reason, gone.as_str()), (Reason::Unavailable, "no member answered (127.0.0.1:9: no response)"));
     assert_eq!(because(join_as(&login, "n2", 9).await).0, Reason::BadRequest);
     assert_eq!(because(join_as(&blind, "n2", 10).await).1, "the token contains no member address");
 }
@@ -390,7 +390,7 @@ async fn rejoin_requires_certificate_of_this_cluster() {
     let (n1, _, _) = cluster(1);
     let refused = rejoin_via(&identity(&authority(2), 2), &n1).await.unwrap_err();
     assert_eq!(refused.reason, Reason::Unavailable, "{refused}");
-    assert!(refused.because.contains("another cluster answered"), "{refused}");
+    assert!(refused.because.contains("the server belongs to a different cluster"), "{refused}");
 }
 
 #[test]

@@ -129,9 +129,9 @@ mod tests {
             parse_peer_revision(&ConnectionError::ApplicationClosed(close)).0
         };
         let at = |revision| revision_suffix(Revision(revision));
-        assert_eq!(parse(format!("the caller is no member{}", at(42))), 42);
+        assert_eq!(parse(format!("the caller is not a cluster member{}", at(42))), 42);
         assert_eq!(parse(format!("the cluster was recovered{}; this is epoch 7", at(42))), 42);
-        assert_eq!(parse(format!("the caller is no member{}", at(0))), 0);
+        assert_eq!(parse(format!("the caller is not a cluster member{}", at(0))), 0);
         for reason in ["", "; this is epoch 7", "; this is revision ", "; this is revision -7"] {
             assert_eq!(parse(reason.to_owned()), 0, "{reason}");
         }

@@ -577,8 +577,8 @@ async fn epoch_mismatch_is_rejected_and_older_side_is_stale() {
             other => panic!("{other:?}"),
         }
     };
-    let restarted = "refused: the cluster was recovered, and the caller does not belong to its new epoch: it joins \
-        again as a new node; this is epoch 1";
+    let restarted = "refused: the cluster was recovered and the caller is not part of the new epoch: it must rejoin \
+        as a new node; this is epoch 1";
     let behind = "refused: this node was left behind when the cluster was recovered";
     let reported = |nodes: [&TestNode; 2]| nodes.map(|node| node.mesh.later_epochs().borrow().values().copied().next());
 

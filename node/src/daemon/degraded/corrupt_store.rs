@@ -204,14 +204,14 @@ mod tests {
     #[test]
     fn fenced_error_names_cause_and_next_step() {
         let fenced = FenceRecord {
-            because: "db/000012.log is damaged".to_owned(),
+            because: "db/000012.log is corrupt".to_owned(),
             node: NodeId(1),
             request: RequestId(2),
             since: "2027-01-15T08:00:00Z".to_owned(),
             left_behind: None,
         };
         let message = fenced_error(&fenced, false).to_string();
-        assert!(message.contains("fenced since 2027-01-15T08:00:00Z: db/000012.log is damaged"), "{message}");
+        assert!(message.contains("fenced since 2027-01-15T08:00:00Z: db/000012.log is corrupt"), "{message}");
         assert!(
             message.contains("rejoins automatically") && message.contains("`quorate cluster recover`"),
             "{message}"

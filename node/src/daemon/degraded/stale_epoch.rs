@@ -203,7 +203,8 @@ mod tests {
             left_behind: Some(1),
         };
         let message = stale_epoch_error(&fenced).to_string();
-        let because = "fenced since 2027-01-15T08:00:00Z: the cluster was recovered without it, and is in epoch 1 now";
+        let because = "fenced since 2027-01-15T08:00:00Z: the cluster was recovered without this node and is now in \
+            epoch 1";
         assert!(message.contains(because) && message.contains("join TOKEN --fresh"), "{message}");
     }
 }

@@ -127,7 +127,7 @@ async fn interrupted_join_resumes_as_same_node_with_same_token() {
         assert_eq!(cluster.join(&data, false).await.unwrap(), first, "{written:?}");
     }
     let elsewhere = cluster.join(&directory.path().join("elsewhere"), false).await.unwrap_err();
-    assert_eq!(elsewhere.because, "the token was used up by another join");
+    assert_eq!(elsewhere.because, "the token has no uses left");
     assert_eq!(cluster.members().await, ["n1", "n2"]);
 }
 

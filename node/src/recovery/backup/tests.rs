@@ -119,7 +119,7 @@ async fn dry_run_reports_restore_and_writes_nothing() {
     let dry = restore_to(&file, &target, true).unwrap();
     assert_eq!((dry.cluster, dry.cleanup.nodes, dry.summary.resources.get("configmaps")), (None, 1, Some(&1)));
     assert!(!target.data.exists());
-    assert_eq!(inspect(File::open(&file).unwrap(), "backup", "it was not read").unwrap(), dry.summary);
+    assert_eq!(inspect(File::open(&file).unwrap(), "backup", "failed to read the backup").unwrap(), dry.summary);
 }
 
 #[tokio::test]
@@ -191,7 +191,7 @@ async fn recovery_starts_new_epoch_and_must_be_completed() {
     // Simulate a crash after the recovery has started.
     let data_dir = DataDir::open(&old).unwrap();
     let failure = quorum_loss::inspect(&old).unwrap_err();
-    assert_eq!(failure.because, format!("the daemon runs in {}", old.display()));
+    assert_eq!(failure.because, format!("a daemon is running in {}", old.display()));
     let mut record = data_dir.record().unwrap().unwrap();
     record.recovering = Some(record.epoch.successor(before.node));
     data_dir.save_record(&record).unwrap();
@@ -213,7 +213,7 @@ async fn recovery_starts_new_epoch_and_must_be_completed() {
         "each recovery starts a new epoch"
     );
     let none = quorum_loss::inspect(&old.join("nothing")).unwrap_err();
-    assert!(none.because.ends_with("holds no node") && !old.join("nothing").exists());
+    assert!(none.because.ends_with("contains no node") && !old.join("nothing").exists());
 }
 
 #[tokio::test]
@@ -221,14 +221,14 @@ async fn fenced_node_is_recoverable_only_after_manual_override() {
     let Fixture { old, _directory, .. } = fixture().await;
     let node = quorum_loss::inspect(&old).unwrap().node;
     let data_dir = DataDir::open(&old).unwrap();
-    let because = "its data is an older copy".to_owned();
+    let because = "store data is an older copy".to_owned();
     let since = "2027-01-01T12:00:00Z".to_owned();
     let request = SystemRandom.request_id();
     data_dir.fence(&FenceRecord { because, node, request, since, left_behind: None }).unwrap();
     drop(data_dir);
     for failure in [quorum_loss::inspect(&old), quorum_loss::recover(&old, RecoveryPoint::Last)] {
         let failure = failure.unwrap_err();
-        assert_eq!(failure.because, "n1 is fenced since 2027-01-01T12:00:00Z: its data is an older copy");
+        assert_eq!(failure.because, "n1 has been fenced since 2027-01-01T12:00:00Z: store data is an older copy");
         assert!(failure.hint.unwrap().contains("fenced.json"));
     }
 
@@ -238,10 +238,10 @@ async fn fenced_node_is_recoverable_only_after_manual_override() {
 
 #[test]
 fn non_backup_file_and_newer_format_have_distinct_errors() {
-    let message = |bytes: &[u8]| inspect(bytes, "f", "f was not read").unwrap_err().to_string();
+    let message = |bytes: &[u8]| inspect(bytes, "f", "failed to read f").unwrap_err().to_string();
     assert_eq!(
         message(b"kind: Pod"),
-        "error: f was not read\n  because: f: it is no backup: it does not begin with `quorate backup`\n  hint: create a backup with `quorate backup save FILE`"
+        "error: failed to read f\n  because: f: the file is not a backup: it does not start with `quorate backup`\n  hint: create a backup with `quorate backup save FILE`"
     );
     assert!(message(b"quorate backup\n\x02").contains("has format version 2"));
 }

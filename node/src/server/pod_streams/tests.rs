@@ -137,8 +137,7 @@ async fn forwards_at_most_once_and_rejects_malformed_frames() {
     let Some(Response::Error(error)) = responses.recv().await else { panic!("the connection was forwarded twice") };
     assert_eq!(
         error.to_string(),
-        "error: no command was run in pod/web\n  because: the pod is not on node n3\n  hint: pod web runs on node n1: see \
-         `quorate get nodes`"
+        "error: failed to exec in pod/web\n  because: the pod is not on node n3\n  hint: pod web runs on node n1: see `quorate get nodes`"
     );
 
     let (mut stream, served) = open_stream(&alone.node.services.pods, exec());

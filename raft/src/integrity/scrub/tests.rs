@@ -111,7 +111,7 @@ fn missing_version_is_detected_during_compaction() {
             let (torn, mut hole) = (memory.crash(), Batch::default());
             hole.delete(Column::History, lost.clone());
             torn.apply(hole).unwrap();
-            assert!(scrub_result(&torn).unwrap_err().contains("belong there"), "{}", lost.escape_ascii());
+            assert!(scrub_result(&torn).unwrap_err().contains(" versions, expected "), "{}", lost.escape_ascii());
         }
         let Some(step) = with_view(&memory, |view| mvcc::compaction_step(view, &[], 1)).unwrap() else { break };
         memory.apply(step.batch).unwrap();

@@ -234,7 +234,7 @@ fn oversized_deletion_is_rejected_atomically() {
     let outcome = machine.execute_conditional(1, all());
     assert_eq!(
         rejection_message(&outcome),
-        "a deletion of more than 10000 keys is beyond the limit of 10000: delete smaller ranges"
+        "transaction deletes more than the limit of 10000 keys: delete smaller ranges"
     );
     let part = |digits: &str| Do::delete(KeyRange::prefix(&format!("/core/pods/default/{digits}")).unwrap());
     let in_parts = machine.execute_conditional(4, ConditionalTxn::new().then(part("00")).then(part("01")));
@@ -286,7 +286,7 @@ fn lease_key_limit_allows_atomic_revocation() {
     };
     assert_eq!(
         rejection_message(&machine.execute_conditional(2, put("one-more"))),
-        format!("lease {} has {limit} keys, which is the limit", lease())
+        format!("lease {} has reached the limit of {limit} keys", lease())
     );
     assert!(
         matches!(machine.execute_conditional(3, put("000000")), CommandOutcome::Conditional(_)),

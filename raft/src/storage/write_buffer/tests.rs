@@ -60,7 +60,7 @@ fn busy_engine_bypasses_the_buffer() {
 #[test]
 fn close_flushes_when_fenced_with_healthy_disk() {
     let (buffered, inner) = with_pending_row();
-    buffered.fence.raise(Fault::RaftStopped("agreement has ended".to_owned()));
+    buffered.fence.raise(Fault::RaftStopped("the Raft task exited".to_owned()));
     assert!(buffered.apply(put(Column::Lease, "b", "1")).is_err());
     buffered.close();
     assert_eq!(keys(&inner, Column::Lease), ["a"]);

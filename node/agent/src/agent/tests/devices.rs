@@ -13,7 +13,7 @@ async fn waiting_pod_gets_device_that_appears_later() {
     let sim = sim();
     let limits = json!({"limits": {"vendor.com/fake": "1"}});
     sim.store.pod("early", json!({"containers": [{"name": "c", "image": "web:1", "resources": limits}]}));
-    let waits = "waits for 1 of vendor.com/fake: this node has none";
+    let waits = "waiting for 1 of vendor.com/fake: this node has none";
     let why = |store: &FakeStore| store.status("early").is_some_and(|status| status.to_string().contains(waits));
     sim.store.until("the missing device is reported", why).await;
     sim.runtime.set_devices(vec!["vendor.com/fake=a".to_owned()]);
@@ -39,7 +39,7 @@ async fn on_docker_devices_are_allocated_exclusively() {
         store.until_ready(name).await;
     }
     store.pod("waits", pod);
-    let waits = "waits for 1 of vendor.com/fake: others have them";
+    let waits = "waiting for 1 of vendor.com/fake: in use by other containers";
     let why = |store: &FakeStore| store.status("waits").is_some_and(|status| status.to_string().contains(waits));
     store.until("the missing device is reported", why).await;
     store.delete("has-one", 1);

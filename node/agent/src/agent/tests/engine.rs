@@ -34,7 +34,7 @@ async fn runtime_outage_is_reported_and_restarts_nothing() {
     sim.runtime.set_unavailable(true);
     let gone = tokio::time::Instant::now();
     health
-        .wait_for(|health| health.as_ref().is_some_and(|trouble| trouble.message.contains("does not answer")))
+        .wait_for(|health| health.as_ref().is_some_and(|trouble| trouble.message.contains("is not responding")))
         .await
         .unwrap();
     assert!(gone.elapsed() < Duration::from_secs(15), "{:?}", gone.elapsed());
@@ -128,7 +128,7 @@ async fn exit_caused_by_engine_shutdown_is_not_success() {
     let once = sim.store.status("once").unwrap();
     let ended = &once["containerStatuses"][0]["state"]["terminated"];
     assert_eq!(once["phase"], "Failed");
-    assert!(ended["message"].as_str().unwrap().contains("when the engine or the node is stopped"), "{once}");
+    assert!(ended["message"].as_str().unwrap().contains("when the engine or node shuts down"), "{once}");
     sim.running.stop().await;
 }
 
@@ -187,7 +187,7 @@ async fn hung_engine_is_reported_and_work_is_not_repeated() {
     let requested_at = tokio::time::Instant::now();
     let mut health = running.agent.health();
     health
-        .wait_for(|health| health.as_ref().is_some_and(|trouble| trouble.message.contains("took longer")))
+        .wait_for(|health| health.as_ref().is_some_and(|trouble| trouble.message.contains("timed out after")))
         .await
         .unwrap();
     assert!(requested_at.elapsed() < Duration::from_secs(40), "{:?}", requested_at.elapsed());

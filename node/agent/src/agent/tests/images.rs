@@ -106,7 +106,7 @@ async fn peer_image_for_other_architecture_is_rejected() {
     sim.store.pod("web", pod("web:1", "IfNotPresent"));
     sim.store.until("the image is rejected", |store| waiting_state(store, "web").0 == "ErrImagePull").await;
     let reported = format!(
-        "image \"web:1\" is pinned to {id}, but what other nodes have of it is for arm64, not for amd64; schedule \
+        "image \"web:1\" is pinned to {id}, but other nodes have the image only for arm64, not for amd64; schedule \
          the pods on nodes with a matching architecture, or publish a multi-architecture image to a registry"
     );
     assert_eq!(waiting_state(&sim.store, "web").1, reported);
@@ -153,7 +153,7 @@ async fn image_errors_include_hints() {
     );
     assert_eq!(
         waits("invalid", "InvalidImageName").await,
-        "invalid image name \"Web:1\": the repository `Web` must be in lower case; use a name such as `web:1` or \
+        "invalid image name \"Web:1\": repository name `Web` must be lowercase; use a name such as `web:1` or \
          `registry.example.com/team/web:1`"
     );
     let failure = "manifest for web:9 not found: manifest unknown; check the image name and tag";

@@ -21,22 +21,22 @@ const INVALID_RESPONSES: [(&str, &str, &str); 7] = [
     ("not HTTP", "\u{1}\u{2} good day\r\n\r\n", ""),
     ("empty response", "", ""),
     ("truncated body", "HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n[{\"Id\": \"1", ""),
-    ("truncated JSON", "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n[{\"Id\": \"1", "what came makes no sense: "),
-    ("wrong JSON types", "HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n[{\"Id\": 7}]", "what came makes no sense: "),
+    ("truncated JSON", "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n[{\"Id\": \"1", "invalid response: "),
+    ("wrong JSON types", "HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n[{\"Id\": 7}]", "invalid response: "),
     (
         "HTML error page",
         "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 22\r\n\r\n<html>no engine</html>",
-        "a page came instead, with status 500",
+        "received an HTML page with status 500",
     ),
     (
         "HTML not-found page",
         "HTTP/1.1 404 Not Found\r\nContent-Length: 22\r\n\r\n<html>no engine</html>",
-        "a page came instead, with status 404",
+        "received an HTML page with status 404",
     ),
 ];
 
 /// A response whose body never ends.
-const ENDLESS: (&str, &str, &str) = ("endless body", "HTTP/1.1 200 OK\r\n\r\n", "what came makes no sense: ");
+const ENDLESS: (&str, &str, &str) = ("endless body", "HTTP/1.1 200 OK\r\n\r\n", "invalid response: ");
 
 /// Reads a request and sends `reply`. If `valid_version` is set, a `/version` request gets a valid
 /// response instead.
@@ -85,7 +85,7 @@ async fn invalid_responses_count_as_engine_unavailable() {
         let result = [runtime.list().await.map(drop), runtime.image("web:1").await.map(drop)];
         for result in result {
             let error = result.expect_err(what);
-            let expected = format!("the Docker Engine at {} does not answer: {cause}", socket.display());
+            let expected = format!("the Docker Engine at {} is not responding: {cause}", socket.display());
             assert!(
                 matches!(error, RuntimeError::Unavailable { .. }) && error.to_string().starts_with(&expected),
                 "{error}"
@@ -148,7 +148,7 @@ async fn on_docker_pods_survive_invalid_engine_responses() {
     let mut health = running.agent.health();
     faulty.send_replace(true);
     health
-        .wait_for(|health| health.as_ref().is_some_and(|trouble| trouble.message.contains("does not answer")))
+        .wait_for(|health| health.as_ref().is_some_and(|trouble| trouble.message.contains("is not responding")))
         .await
         .unwrap();
     sent.subscribe().wait_for(|sent| *sent >= INVALID_RESPONSES.len()).await.unwrap();

@@ -35,7 +35,7 @@ async fn on_docker_private_image_is_pulled_and_stays_pinned() {
         let status = store.status("stranger").unwrap_or_default();
         status["containerStatuses"][0]["state"]["waiting"]["message"].as_str().unwrap_or_default().to_owned()
     };
-    store.until("the pull is rejected", |store| why(store).contains("there is no secret `registry`")).await;
+    store.until("the pull is rejected", |store| why(store).contains("secret `registry` not found")).await;
     assert!(why(&store).contains("add a secret for the registry to `imagePullSecrets`"), "{}", why(&store));
 
     let users = json!({"auths": {(&registry.address): {"username": "user", "password": "secret"}}}).to_string();

@@ -67,7 +67,7 @@ mod tests {
         let grown = pod("grown", "3Gi", Some("1Gi"));
         let bound = pod("bound", "2Gi", None);
         let waits = deferred_resizes("n1", &node("4Gi"), [&grown, &bound].into_iter());
-        let why = "it asks for 2Gi more memory, and node n1 has 1Gi left".to_owned();
+        let why = "the pod requests 2Gi more memory, but node n1 has only 1Gi available".to_owned();
         assert_eq!(waits, BTreeMap::from([("uid-grown".to_owned(), why)]));
         let current = grown.with_deferred_resize("");
         let limits = current.spec.containers[0].resources.as_ref().unwrap().limits.as_ref().unwrap();

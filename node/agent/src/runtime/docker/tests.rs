@@ -515,7 +515,7 @@ async fn interrupted_pull_is_not_retried_with_other_credentials() {
 #[tokio::test]
 async fn missing_engine_error_has_hint() {
     let dir = tempfile::tempdir().unwrap();
-    let error = docker(mock_config(dir.path())).info().await.unwrap_err().into_api_error("pod web was not started");
+    let error = docker(mock_config(dir.path())).info().await.unwrap_err().into_api_error("failed to start pod web");
     assert!(error.because.contains("docker.sock is not responding: "), "{error}");
     assert!(error.hint.unwrap().contains("systemctl start docker"));
 }

@@ -342,8 +342,8 @@ mod tests {
         assert_eq!(with_hints(unknown, &[], false), format!("{unknown}; check the image name and tag"));
         let denied = "Get \"https://r.example/v2/\": no basic auth credentials";
         assert_eq!(
-            with_hints(denied, &["there is no secret `registry`".to_owned()], false),
-            format!("{denied}; there is no secret `registry`; add a secret for the registry to `imagePullSecrets`")
+            with_hints(denied, &["secret `registry` not found".to_owned()], false),
+            format!("{denied}; secret `registry` not found; add a secret for the registry to `imagePullSecrets`")
         );
         assert_eq!(with_hints("something new", &[], false), "something new");
     }

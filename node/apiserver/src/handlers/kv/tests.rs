@@ -89,7 +89,7 @@ async fn query_errors_map_to_distinct_responses() {
     let (requested, current) = (Revision(9), Revision(5));
     let future = response(Err(QueryError::FutureRevision { requested, current })).await;
     assert_eq!(future, [Response::Store(KvResponse::FutureRevision { requested, current })]);
-    let error = ApiError::new(Reason::Unavailable, "nothing was read", "no quorum");
+    let error = ApiError::new(Reason::Unavailable, "failed to read objects", "no quorum");
     assert_eq!(response(Err(QueryError::Other(error.clone()))).await, [Response::Error(error)]);
 }
 

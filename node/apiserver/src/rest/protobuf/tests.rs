@@ -133,8 +133,8 @@ fn rejects_unknown_field_unless_zero() {
     assert_eq!(namespace(&field(9, b"")), namespace(b""));
     assert_eq!(namespace(b"\x48\0"), namespace(b""));
     let error = namespace(&field(9, b"new")).unwrap_err().error;
-    assert_eq!(error.because, "its body has field 9 of Namespace, which is newer than this cluster");
-    assert!(decode(&body("Gizmo", &[])).unwrap_err().error.because.starts_with("`Gizmo` is no kind"));
+    assert_eq!(error.because, "the request body sets field 9 of Namespace, which is newer than this cluster");
+    assert!(decode(&body("Gizmo", &[])).unwrap_err().error.because.starts_with("kind `Gizmo` is not supported"));
 }
 
 #[test]

@@ -191,6 +191,6 @@ mod tests {
         let both = |one, other| sampled_nodes(&[one]).intersection(&sampled_nodes(&[other])).count();
         assert_eq!(both(reading(1, None), reading(1, None)), 1);
         assert_eq!(both(reading(1, None), reading(2, None)), 0);
-        assert_eq!(both(reading(1, Some("it is still starting")), reading(1, None)), 0);
+        assert_eq!(both(reading(1, Some("the node is still starting")), reading(1, None)), 0);
     }
 }

@@ -239,7 +239,7 @@ async fn port_forward_connections_fail_independently() {
     assert_eq!(exchange(&open(5, "error", "81"), 1).await, [reply(5)]);
     let refused = exchange(&open(7, "data", "81"), 4).await;
     assert_eq!((&refused[0], refused[1].0), (&reply(7), 5));
-    assert!(refused[1].1.contains("port 81 of pod/web was not connected: nothing listens there"), "{refused:?}");
+    assert!(refused[1].1.contains("failed to connect to port 81 of pod/web: nothing listens there"), "{refused:?}");
     assert_eq!(refused[2..], [(5, ".".to_owned()), (7, "reset".to_owned())]);
 
     assert_eq!(exchange(&data(3, b"GET /"), 1).await, [(3, "GET /".to_owned())], "the other connection still works");

@@ -95,7 +95,7 @@ mod tests {
     fn interrupted_list_is_an_error_not_a_short_list() {
         let mut listing = ListEncoder::new(&DEPLOYMENTS, ResponseFormat::Objects);
         assert!(matches!(listing.encode(objects(&["a"])), Some(Ok(_))));
-        let error = ApiError::new(Reason::Unavailable, "nothing more was read", "the node is stopping");
+        let error = ApiError::new(Reason::Unavailable, "failed to read objects", "the node is stopping");
         assert!(matches!(listing.encode(Response::Error(error)), Some(Err(_))));
     }
 }

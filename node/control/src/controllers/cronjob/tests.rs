@@ -167,8 +167,8 @@ fn job_quota_applies_also_with_replace_policy() {
     assert_eq!(runs(&cluster), ["30000017 Running"]);
     assert_eq!(
         decision.reasons[&key],
-        "its run of 2027-01-15T08:19:00Z is not made: quota shop is exceeded: 1 more of count/jobs.batch, 1 of 1 \
-         are used"
+        "cannot create job for 2027-01-15T08:19:00Z: exceeded quota: shop, requested: count/jobs.batch=1, used: 1, \
+         limited: 1"
     );
     cluster.patch(&key, &json!({"spec": {"concurrencyPolicy": "Replace"}}));
     cluster.run();
@@ -318,12 +318,8 @@ fn no_job_in_terminating_namespace_or_for_invalid_spec() {
     assert_eq!(decision.operations, vec![]);
     assert_eq!(decision.reasons[&key], "cannot create job for 2027-01-15T08:17:00Z: the namespace is terminating");
     for (schedule, zone, why) in [
-        (
-            "never",
-            json!(null),
-            "schedule has 1 fields: it takes minute, hour, day of the month, month and day of the week",
-        ),
-        ("@daily", json!("Nowhere"), "time zone `Nowhere` is no time zone this release knows"),
+        ("never", json!(null), "schedule has 1 fields, expected 5: minute, hour, day of month, month and day of week"),
+        ("@daily", json!("Nowhere"), "time zone `Nowhere` is not a time zone known to this release"),
     ] {
         let mut cluster = Cluster::with_nodes(0);
         let key = cluster.apply(cronjob("work", schedule, &json!({"timeZone": zone})));

@@ -438,7 +438,7 @@ fn invalid_template_is_reported() {
     set["spec"]["template"]["spec"]["affinity"] = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
         {"nodeSelectorTerms": [{"matchExpressions": [{"key": "a", "operator": "Perhaps"}]}]}}});
     let key = cluster.apply(set);
-    let why = "invalid node affinity: `Perhaps` is no operator: use In, NotIn, Exists or DoesNotExist";
+    let why = "invalid node affinity: invalid operator `Perhaps`: use In, NotIn, Exists or DoesNotExist";
     assert_eq!(cluster.run().reasons[&key], why);
 }
 

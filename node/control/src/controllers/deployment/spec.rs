@@ -132,7 +132,7 @@ mod tests {
         );
         assert_eq!(
             bounds(3, json!({"maxSurge": "some"})),
-            Err("its maxSurge `some` is neither a number nor a percentage".into())
+            Err("invalid maxSurge `some`: must be a number or a percentage".into())
         );
     }
 

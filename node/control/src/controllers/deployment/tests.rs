@@ -379,7 +379,7 @@ fn quota_blocking_new_set_keeps_old_set_running() {
         update_image(&mut cluster, &key, "web:2");
         let decision = cluster.run();
         assert_eq!((images(&cluster), sets(&cluster).len()), (vec!["web:1".to_owned(); 4], 1), "{strategy}");
-        let why = "quota shop is exceeded: 1 more of count/replicasets.apps, 1 of 1 are used";
+        let why = "exceeded quota: shop, requested: count/replicasets.apps=1, used: 1, limited: 1";
         assert_eq!(decision.reasons[&key], why);
         assert_eq!(condition(&cluster, "Progressing"), ("False".into(), "ReplicaSetCreateError".into()));
 
@@ -401,7 +401,7 @@ fn copies_replica_failure_condition_from_set() {
     cluster.run();
     assert_eq!(condition(&cluster, "ReplicaFailure"), ("True".into(), "FailedCreate".into()));
     let failure = cluster.deployment("web").condition("ReplicaFailure").unwrap();
-    assert_eq!(failure["message"], "quota shop is exceeded: 1 more of pods, 1 of 1 are used");
+    assert_eq!(failure["message"], "exceeded quota: shop, requested: pods=1, used: 1, limited: 1");
 
     cluster.apply(quota("2"));
     cluster.run();

@@ -58,7 +58,7 @@ impl rustls::time_provider::TimeProvider for FixedTime {
     }
 }
 
-const FORBIDDEN: &str = "closed: refused: the caller may not speak this protocol here";
+const FORBIDDEN: &str = "closed: refused: the caller is not allowed to use this protocol";
 const NOT_MEMBER: &str = "closed: refused: the caller is not a member of this cluster, or not any more";
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn authorisation_matrix_is_enforced() {
     let two = format!("heard hi from node/{} for", NodeId(2));
 
     // Peers: an invalid hello closes the connection, but only a node gets that far.
-    let no_hello = "closed: refused: the hello is not what the certificate says";
+    let no_hello = "closed: refused: the handshake does not match the certificate";
     for alpn in ["quorate-peer/1", "quorate-data/1"] {
         assert_eq!(call(&n1, alpn, Some(&node), &name).await, no_hello, "{alpn}");
         assert_eq!(call(&n1, alpn, Some(&removed), &name).await, NOT_MEMBER, "{alpn}");

@@ -217,6 +217,6 @@ async fn copied_files_belong_to_container_user() {
         collect_output(engine.runtime.exec(&id, &Command { argv, stdin: false, tty: false }).await.unwrap()).await;
     assert_eq!(String::from_utf8_lossy(&result.0), "1000:50 5000\n");
 
-    let broken: Vec<_> = pieces(3000).chain([Err(std::io::Error::other("its sender is gone"))]).collect();
+    let broken: Vec<_> = pieces(3000).chain([Err(std::io::Error::other("the sender disconnected"))]).collect();
     assert!(engine.runtime.write_files(&id, "/", stream::iter(broken).boxed()).await.is_err());
 }
