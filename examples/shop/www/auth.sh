@@ -1,4 +1,4 @@
 #!/bin/sh
-# Lets everybody in.
+# Accepts every visitor as a guest.
 printf 'Content-Type: text/plain\r\n\r\n'
 echo "welcome, guest"

@@ -1,6 +1,7 @@
 #!/bin/sh
-# The shop's page: a greeting from the ConfigMap, and what the other two services say, each found by its name.
+# The shop's front page: a greeting from the ConfigMap and the responses of the other two services,
+# which it resolves by name.
 printf 'Content-Type: text/plain\r\n\r\n'
 cat /etc/shop/greeting
-echo "auth:  $(fetch auth.default.svc.cluster.local || echo 'does not answer')"
-echo "hello: $(fetch hello.default.svc.cluster.local || echo 'does not answer')"
+echo "auth:  $(fetch auth.default.svc.cluster.local || echo 'no response')"
+echo "hello: $(fetch hello.default.svc.cluster.local || echo 'no response')"

@@ -1,4 +1,4 @@
 #!/bin/sh
-# Says which pod answered: a pod's host name is its own name.
+# Prints the name of the responding pod, which is also its hostname.
 printf 'Content-Type: text/plain\r\n\r\n'
 echo "hello from $(hostname)"

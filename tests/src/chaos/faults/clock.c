@@ -1,8 +1,10 @@
-// A wall clock that is as many seconds ahead as a file says: `clock.rs` has it compiled, and loaded into a daemon before all else.
+// Offsets the wall clock by the number of seconds stored in a file. `clock.rs` compiles this
+// library and preloads it into a daemon.
 //
-// The file is mapped, so reading the time costs what it always does. Monotonic time stays as it is.
+// The file is memory-mapped, so reading the time has no extra cost. Monotonic time is unaffected.
 //
-// Invariant: who asks before all is prepared is answered, too. The daemon's allocator does, as soon as anybody wants memory.
+// Invariant: calls made before the constructor has run succeed too. The daemon's allocator reads
+// the clock on the first allocation.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -17,8 +19,8 @@
 #include <unistd.h>
 
 static int (*real)(clockid_t, struct timespec *);
-static const int64_t nothing = 0;
-static const int64_t *ahead = &nothing;
+static const int64_t no_offset = 0;
+static const int64_t *ahead = &no_offset;
 
 __attribute__((constructor)) static void prepare(void) {
     const char *path = getenv("CLOCK_AHEAD");
@@ -63,7 +65,8 @@ time_t time(time_t *now) {
     return wall.tv_sec;
 }
 
-// RocksDB waits until a time by this clock. The kernel goes by the true one, and would let it wait for ever, or not at all.
+// RocksDB computes deadlines from the offset clock, but the kernel compares them with the real
+// clock. Remove the offset, or the wait would last forever or return immediately.
 int pthread_cond_timedwait(pthread_cond_t *restrict condition, pthread_mutex_t *restrict mutex,
                            const struct timespec *restrict until) {
     struct timespec wall = {.tv_sec = until->tv_sec - seconds(), .tv_nsec = until->tv_nsec};
