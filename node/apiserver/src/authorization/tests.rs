@@ -245,7 +245,7 @@ fn kv_requests_are_limited_to_user_keys() {
     let error = authorize(&user(), &Request::Store(put), &world.snapshot, CLUSTER).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "error: request from user `anna` is forbidden\n  because: the key `/core/pods/default/p` is not one of `/kv/<bucket>/<namespace or _>/<name>`\n  hint: read and modify cluster objects by kind and name"
+        "error: request from user `anna` is forbidden\n  because: key `/core/pods/default/p` is outside the user keyspace `/kv/<bucket>/<namespace or _>/<name>`\n  hint: read and modify cluster objects by kind and name"
     );
 }
 

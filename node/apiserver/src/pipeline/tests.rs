@@ -699,7 +699,7 @@ fn quota_rejects_objects_over_the_limit() {
     world.apply(&pod("a")).unwrap();
     assert_snapshot!(world.apply(&pod("b")).unwrap_err(), @r"
     error: failed to apply pod/b
-      because: quota shop is exceeded: 1 more of pods, 1 of 1 are used
+      because: exceeded quota: shop, requested: pods=1, used: 1, limited: 1
       hint: see `quorate get quota,limits -n default`
     ");
     assert_eq!(world.get("quota", "shop").unwrap().text(&["status", "used", "pods"]), Some("1"));

@@ -112,7 +112,7 @@ impl RestHandler {
         if headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
             // Ignoring the header would run the request with more rights than the client intended.
             let because = "impersonation is not supported";
-            let error = ApiError::new(Reason::Forbidden, "request rejected", because);
+            let error = ApiError::new(Reason::Forbidden, "request failed", because);
             return Err(error.hint("send the request as yourself: all users have the same permissions").into());
         }
         let query = Query::parse(uri.query());

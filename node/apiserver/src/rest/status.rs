@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn status_message_includes_cause_and_hint() {
-        let because = "pod `web` in namespace `default` does not exist";
+        let because = "pod `web` not found in namespace `default`";
         let error = ApiError::new(Reason::NotFound, "failed to read pod/web", because).hint("look elsewhere");
         let status = HttpError::from(error).with_object(&PODS, "web").status();
         assert_eq!(status["message"], format!("failed to read pod/web: {because} (hint: look elsewhere)"));

@@ -43,8 +43,8 @@ fn only_one_concurrent_resize_gets_the_last_capacity() {
     assert_eq!(world.snapshot.commit(&two.txn), Err(NODES.key(None, "n1").unwrap()), "the second resize must conflict");
     assert_snapshot!(plan(&world, "b", "3Gi").unwrap_err(), @r"
     error: failed to patch pod/b
-      because: it asks for 2Gi more memory, and node n1 has 0 left
-      hint: ask for less, or replace the pod: another one is bound to a node with room
+      because: the pod requests 2Gi more memory, but node n1 has only 0 available
+      hint: request less, or recreate the pod so that it is scheduled to a node with enough capacity
     ");
 }
 
@@ -68,8 +68,8 @@ fn pod_with_node_name_must_fit_remaining_capacity() {
     };
     assert_snapshot!(apply_with("4Gi").unwrap_err(), @r"
     error: failed to apply pod/late
-      because: it asks for 4Gi more memory, and node n1 has 3Gi left
-      hint: leave out `nodeName`: the pod then gets a node with room, or waits for one
+      because: the pod requests 4Gi more memory, but node n1 has only 3Gi available
+      hint: omit `nodeName` so that the pod is scheduled to a node with enough capacity, or waits for one
     ");
     apply_with("3Gi").unwrap();
 }

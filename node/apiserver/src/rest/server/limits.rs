@@ -86,7 +86,7 @@ async fn reserve_memory(size: usize) -> Option<SemaphorePermit<'static>> {
 pub(crate) async fn read_body(body: Incoming) -> Result<RequestBody, HttpError> {
     let too_large = || {
         let because = format!("the request body exceeds the limit of {MAX_TXN} bytes (1.5 MiB)");
-        HttpError::from(ApiError::new(Reason::TooLarge, "request rejected", because))
+        HttpError::from(ApiError::new(Reason::TooLarge, "request failed", because))
     };
     if body.size_hint().lower() > MAX_TXN as u64 {
         return Err(too_large());
