@@ -147,7 +147,7 @@ impl LeaderTasks {
         let ends = end.clone();
         let pass = move |snapshot: Arc<Snapshot>| {
             let (leading, end) = (Arc::clone(&leading), ends.clone());
-            let decision = scheduler.decide(&snapshot, &leading.reconcile_context());
+            let decision = scheduler.reconcile(&snapshot, &leading.reconcile_context());
             async move {
                 let idle = decision.operations.is_empty();
                 let wake_at = leading.apply_decision(DecisionSource::Scheduler, decision).await;
@@ -215,7 +215,7 @@ impl LeaderTasks {
             |name: &String| returned.get(name).is_none_or(|at| self.clock.now().since(*at) >= STUCK_THRESHOLD);
         let stuck = self.store.stuck(STUCK_THRESHOLD).into_iter();
         let stuck = stuck.filter_map(|node| registration::name_of(snapshot, node)).filter(has_had_time).collect();
-        let known = quorate_control::Snapshot {
+        let known = quorate_control::ClusterState {
             objects: snapshot,
             last_heartbeat: &heard,
             reconnected_at: &returned,
@@ -226,7 +226,7 @@ impl LeaderTasks {
             recommendations,
             ready,
         };
-        quorate_control::decide(&known, &self.reconcile_context())
+        quorate_control::reconcile_all(&known, &self.reconcile_context())
     }
 
     /// Proposes a decision's operations. Returns when to reconcile again even if nothing changes.

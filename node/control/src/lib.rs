@@ -1,6 +1,6 @@
 //! Controllers and scheduler, as pure reconcile functions.
 //!
-//! A controller takes a snapshot of the store and a [`ReconcileContext`]. It returns transactions,
+//! A controller takes the [`ClusterState`] and a [`ReconcileContext`]. It returns transactions,
 //! the next deadline, and the reasons why objects are waiting. The reconcile loop in `node` waits
 //! for a change or the deadline, runs the controllers and proposes the transactions. The only state
 //! between decisions is the leader's own observations, so a new leader continues where the previous
@@ -16,14 +16,15 @@ mod controllers;
 mod decision;
 mod object;
 mod scheduler;
+mod state;
 mod workload;
 
 #[cfg(test)]
 mod testing;
 
 pub use self::{
-    controllers::autoscaler::Recommendations,
-    decision::{CONTROLLERS, Controller, Decision, ReconcileContext, Settings, Snapshot, decide},
+    controllers::reconcile_all,
+    decision::{Decision, ReconcileContext},
     scheduler::Scheduler,
-    workload::availability::ReadinessTracker,
+    state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},
 };

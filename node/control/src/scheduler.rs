@@ -44,9 +44,9 @@ use self::{
 };
 use crate::{
     controllers::load_balancer,
-    decision::{Decision, ReconcileContext},
+    decision::{Decision, ReconcileContext, add_step},
     object::{
-        edit::{Condition, add_step, condition_field, set_condition, update},
+        edit::{Condition, condition_field, set_condition, update},
         event::{self, Event},
         pod::mark_terminating,
     },
@@ -63,8 +63,6 @@ mod resources;
 mod rollout_deadlock;
 mod select_node;
 mod volume_binding;
-
-pub(crate) use self::pod_info::{HostPort, host_ports};
 
 /// Maximum number of bindings per decision. It only keeps the proposal queue short: the next
 /// decision continues.
@@ -104,7 +102,7 @@ struct SchedulingPass<'a> {
 
 impl Scheduler {
     /// Binds pending pods, and reports why the remaining ones are unschedulable.
-    pub fn decide(&mut self, objects: &Snapshot, context: &ReconcileContext<'_>) -> Decision {
+    pub fn reconcile(&mut self, objects: &Snapshot, context: &ReconcileContext<'_>) -> Decision {
         self.cache.apply_changes(objects);
         let waiting = mem::take(&mut self.cache.pending);
         let mut pass = SchedulingPass {

@@ -16,7 +16,7 @@ use quorate_objects::{
     kinds::{DEPLOYMENTS, JOBS, Kind, NODES, PODS},
     object::Object,
     pod::is_lost,
-    snapshot::{self, Stored},
+    snapshot::{Snapshot, Stored},
     workload::job::generate_selector,
 };
 use quorate_proto::{
@@ -30,14 +30,14 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 use crate::{
-    controllers::autoscaler::Recommendations,
-    decision::{Controller, Decision, ReconcileContext, Settings, Snapshot, decide},
+    controllers::{Controller, reconcile_all},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{Condition, set_condition},
         pod::{is_active, is_finished, is_ready, is_terminating, node_name},
     },
     scheduler::Scheduler,
-    workload::availability::ReadinessTracker,
+    state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},
 };
 
 /// A deterministic random source.
@@ -54,7 +54,7 @@ impl Random for Counter {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) objects: snapshot::Snapshot,
+    pub(crate) objects: Snapshot,
     pub(crate) last_heartbeat: BTreeMap<String, Instant>,
     reconnected_at: BTreeMap<String, Instant>,
     /// Nodes that no longer apply log entries, so their status reports have no effect.
@@ -78,7 +78,7 @@ impl Cluster {
     /// pods.
     pub(crate) fn with_nodes(count: usize) -> Self {
         let mut cluster = Self {
-            objects: snapshot::Snapshot::default(),
+            objects: Snapshot::default(),
             last_heartbeat: BTreeMap::new(),
             reconnected_at: BTreeMap::new(),
             stuck: BTreeSet::new(),
@@ -120,8 +120,8 @@ impl Cluster {
         ReconcileContext { now: self.now, wall: self.wall(), random: &self.random }
     }
 
-    pub(crate) fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot {
+    pub(crate) fn state(&self) -> ClusterState<'_> {
+        ClusterState {
             objects: &self.objects,
             last_heartbeat: &self.last_heartbeat,
             reconnected_at: &self.reconnected_at,
@@ -137,8 +137,8 @@ impl Cluster {
     /// Runs all controllers and the scheduler on the same snapshot. Drops bindings that the
     /// controllers' writes would make stale.
     pub(crate) fn decide(&self) -> Decision {
-        let mut decision = decide(&self.snapshot(), &self.context());
-        let bindings = self.scheduler.borrow_mut().decide(&self.objects, &self.context());
+        let mut decision = reconcile_all(&self.state(), &self.context());
+        let bindings = self.scheduler.borrow_mut().reconcile(&self.objects, &self.context());
         let written: BTreeSet<_> =
             decision.operations.iter().flat_map(|txn| &txn.writes).map(Write::key).cloned().collect();
         let is_stale = |txn: &Txn| txn.compares.iter().any(|compare| written.contains(&compare.key));
@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     pub(crate) fn decide_with(&self, controller: Controller) -> Decision {
-        controller(&self.snapshot(), &self.context())
+        controller(&self.state(), &self.context())
     }
 
     /// Creates or replaces an object, as the API would.

@@ -1,7 +1,6 @@
-//! Logic shared by the workload controllers: ownership, templates, revisions and availability.
+//! Logic shared by the workload controllers: ownership, templates and revisions.
 
 pub(crate) mod adoption;
-pub(crate) mod availability;
 pub(crate) mod config_versions;
 pub(crate) mod controller_revision;
 pub(crate) mod owner_index;

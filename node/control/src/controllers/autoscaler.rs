@@ -1,7 +1,7 @@
 //! HorizontalPodAutoscaler controller.
 //!
 //! While any autoscaler exists, the leader samples container usage every 15 seconds and records a
-//! recommendation for each ([`Recommendations`]). Reconciling is a separate step: it limits the
+//! recommendation for each ([`crate::Recommendations`]). Reconciling is a separate step: it limits the
 //! newest recommendation by the stabilisation windows, the scaling policies and the replica bounds.
 //! Based on Kubernetes' `pkg/controller/podautoscaler`.
 //!
@@ -13,23 +13,22 @@ use std::collections::BTreeSet;
 use quorate_objects::{
     kinds::HORIZONTALPODAUTOSCALERS,
     object::Object,
-    snapshot::{self, Stored},
+    snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
 
-pub use self::recommendation::Recommendations;
 use self::{
-    recommendation::Recommendation,
     spec::Spec,
     status::{AbleToScale, ScalingActive},
 };
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{number, set_spec, update},
         event::{self, Event},
         pod::is_terminating,
     },
+    state::{ClusterState, recommendations::Recommendation},
 };
 
 mod behavior;
@@ -39,16 +38,16 @@ mod spec;
 mod status;
 
 /// Reconciles HorizontalPodAutoscalers: scales their targets and updates their status.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let (mut decision, mut scaled) = (Decision::default(), BTreeSet::new());
-    for autoscaler in snapshot.objects.list(&HORIZONTALPODAUTOSCALERS) {
+    for autoscaler in state.objects.list(&HORIZONTALPODAUTOSCALERS) {
         if is_terminating(&autoscaler.object) {
             continue;
         }
         match Spec::parse(&autoscaler.object) {
             Ok(spec) => {
                 if scaled.insert((autoscaler.object.namespace(), spec.kind.plural, spec.name.clone())) {
-                    reconcile_autoscaler(snapshot, context, autoscaler, &spec, &mut decision);
+                    reconcile_autoscaler(state, context, autoscaler, &spec, &mut decision);
                 } else {
                     decision
                         .explain(&autoscaler.key, "another autoscaler has the same scale target: delete one of them");
@@ -61,7 +60,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
 }
 
 /// Returns the scale target of an autoscaler.
-fn scale_target<'a>(objects: &'a snapshot::Snapshot, autoscaler: &Stored, spec: &Spec) -> Option<&'a Stored> {
+fn scale_target<'a>(objects: &'a Snapshot, autoscaler: &Stored, spec: &Spec) -> Option<&'a Stored> {
     let found = objects.find(spec.kind, autoscaler.object.namespace(), &spec.name)?;
     // A ReplicaSet owned by a Deployment is not a valid target, because the Deployment would revert
     // the change.
@@ -75,14 +74,14 @@ fn replicas(target: &Stored) -> i64 {
 }
 
 fn reconcile_autoscaler(
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     autoscaler: &Stored,
     spec: &Spec,
     decision: &mut Decision,
 ) {
     let mut changed = autoscaler.object.clone();
-    let Some(target) = scale_target(snapshot.objects, autoscaler, spec) else {
+    let Some(target) = scale_target(state.objects, autoscaler, spec) else {
         let missing = format!("scale target {} `{}` not found", spec.kind.singular, spec.name);
         status::set_able_to_scale(&mut changed, &AbleToScale::NoTarget(&missing), context.wall);
         decision.explain(&autoscaler.key, missing);
@@ -90,7 +89,7 @@ fn reconcile_autoscaler(
         return;
     };
     let current = replicas(target);
-    let recommendations = snapshot.recommendations.history(&autoscaler.key);
+    let recommendations = state.recommendations.history(&autoscaler.key);
     let newest = recommendations.last().filter(|newest| newest.replicas == current);
     let (desired, why) = match newest {
         _ if current == 0 => {

@@ -28,12 +28,13 @@ use self::{
     spec::{ConcurrencyPolicy, Spec},
 };
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{delete, time, update_as_lock},
         event::{self, Event},
         pod::is_terminating,
     },
+    state::ClusterState,
     workload::{
         owner_index::{by_controller, controlled_by, namespace_accepts_objects},
         pod_template::TxnBudget,
@@ -53,13 +54,13 @@ const RECENT_WINDOW: Duration = Duration::from_secs(60);
 const MAX_REPLACED_JOBS: usize = 32;
 
 /// Reconciles CronJobs: creates the Jobs that are due and prunes the history.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let owned = by_controller(snapshot.objects, &JOBS);
-    for cron in snapshot.objects.list(&CRONJOBS).filter(|cron| !is_terminating(&cron.object)) {
+    let owned = by_controller(state.objects, &JOBS);
+    for cron in state.objects.list(&CRONJOBS).filter(|cron| !is_terminating(&cron.object)) {
         let jobs = owned.get(cron.object.uid()).map_or(&[][..], Vec::as_slice);
         match Spec::parse(&cron.object, context.wall) {
-            Ok(spec) => reconcile_cronjob(snapshot, context, cron, &spec, jobs, &mut decision),
+            Ok(spec) => reconcile_cronjob(state, context, cron, &spec, jobs, &mut decision),
             Err(reason) => decision.explain(&cron.key, reason),
         }
     }
@@ -67,7 +68,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
 }
 
 fn reconcile_cronjob(
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     cron: &Stored,
     spec: &Spec,
@@ -78,7 +79,7 @@ fn reconcile_cronjob(
     let mut changed = cron.object.clone();
     let mut txn = history.over_limit(spec).into_iter().fold(Txn::new(), |txn, job| delete(txn, job, context.wall));
     if let Some(due) = due_time(cron, spec, context, decision) {
-        match start_job(snapshot, context, cron, spec, &mut history, due, &txn) {
+        match start_job(state, context, cron, spec, &mut history, due, &txn) {
             Ok(None) => txn = delete_replaced(txn, &mut history, context),
             Ok(Some(next)) => {
                 txn = next;
@@ -153,7 +154,7 @@ fn record_too_many_missed(txn: Txn, cron: &Object, context: &ReconcileContext<'_
 /// # Errors
 /// Returns a message if the Job cannot be created now.
 fn start_job(
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     cron: &Stored,
     spec: &Spec,
@@ -162,14 +163,14 @@ fn start_job(
     txn: &Txn,
 ) -> Result<Option<Txn>, String> {
     let when = spec.schedule.format_time(due);
-    if !namespace_accepts_objects(snapshot.objects, &cron.object) {
+    if !namespace_accepts_objects(state.objects, &cron.object) {
         return Err(format!("cannot create job for {when}: the namespace is terminating"));
     }
     let name = format!("{}-{}", cron.object.name(), due.as_second().div_euclid(60));
     let key =
         JOBS.key(cron.object.namespace(), &name).map_err(|error| format!("cannot create job for {when}: {error}"))?;
     let mut txn = txn.clone();
-    match snapshot.objects.get(&key) {
+    match state.objects.get(&key) {
         Some(found) if found.object.is_controlled_by(&cron.object) => return Ok(Some(txn)),
         Some(_) => {
             return Err(format!(
@@ -185,7 +186,7 @@ fn start_job(
         return Ok(None);
     }
     let job = new_job(&cron.object, &name, &when, context).ok_or("failed to build a job from the job template")?;
-    let mut budget = TxnBudget::for_owner(&cron.object, snapshot.objects);
+    let mut budget = TxnBudget::for_owner(&cron.object, state.objects);
     match (budget.create_object(&mut txn, &JOBS, job.clone()), spec.policy, history.running.as_slice()) {
         (Ok(()), ..) => txn = budget.charge_quotas(txn),
         // The Jobs to be replaced may be using up the quota.

@@ -21,12 +21,13 @@ use quorate_proto::kv::txn::{MAX_OPERATIONS, Txn};
 
 use self::spec::Spec;
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::update_as_lock,
         event,
         pod::{delete_pod, is_terminating},
     },
+    state::ClusterState,
     workload::{
         adoption::{ControllerIndex, selector},
         controller_revision::{REVISION, RevisionHistory},
@@ -61,24 +62,24 @@ struct NodeAction<'a> {
 }
 
 /// Reconciles DaemonSets: creates and deletes pods, and updates each set's status.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut sets = snapshot.objects.list(&DAEMONSETS).filter(|set| !is_terminating(&set.object)).peekable();
+    let mut sets = state.objects.list(&DAEMONSETS).filter(|set| !is_terminating(&set.object)).peekable();
     if sets.peek().is_none() {
         return decision;
     }
-    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| ControllerIndex::new(snapshot, kind));
+    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| ControllerIndex::new(state, kind));
     for set in sets {
         let parsed = selector(&set.object).and_then(|selector| Ok((selector, Spec::parse(&set.object)?)));
         match parsed {
             Ok((selector, mut spec)) => {
                 let pods = pods.claim(set, &selector, &mut decision);
                 let revisions = revisions.claim(set, &selector, &mut decision);
-                let revisions = RevisionHistory::new(snapshot.objects, set, &revisions, Some(&spec.revision), context);
+                let revisions = RevisionHistory::new(state.objects, set, &revisions, Some(&spec.revision), context);
                 if let Some(revision) = revisions.as_ref().ok().and_then(|revisions| revisions.latest.label(REVISION)) {
                     spec.revision = revision.to_owned();
                 }
-                reconcile_set(snapshot, context, set, &spec, &pods, revisions, &mut decision);
+                reconcile_set(state, context, set, &spec, &pods, revisions, &mut decision);
             }
             Err(reason) => decision.explain(&set.key, reason),
         }
@@ -87,7 +88,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
 }
 
 fn reconcile_set(
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     set: &Stored,
     spec: &Spec,
@@ -95,9 +96,9 @@ fn reconcile_set(
     revisions: Result<RevisionHistory<'_>, String>,
     decision: &mut Decision,
 ) {
-    let nodes = snapshot.objects.list(&NODES).map(|node| &node.object);
+    let nodes = state.objects.list(&NODES).map(|node| &node.object);
     let (mut node_pods, strays) = node_pods::group_by_node(nodes, spec, pods);
-    let may_create = namespace_accepts_objects(snapshot.objects, &set.object);
+    let may_create = namespace_accepts_objects(state.objects, &set.object);
     let mut actions: BTreeMap<&str, NodeAction<'_>> = BTreeMap::new();
     for entry in &node_pods {
         let action = entry.plan(spec, may_create, context, decision);
@@ -105,7 +106,7 @@ fn reconcile_set(
             actions.insert(entry.node, action);
         }
     }
-    for (node, old) in rollout::pods_to_replace(&node_pods, &actions, spec, snapshot, context, decision) {
+    for (node, old) in rollout::pods_to_replace(&node_pods, &actions, spec, state, context, decision) {
         actions.insert(node, NodeAction { delete: [Some(old), None], create: None });
     }
 
@@ -119,7 +120,7 @@ fn reconcile_set(
     };
     let mut txn =
         strays.into_iter().take(MAX_NODES_PER_STEP).fold(history, |txn, pod| delete_pod(txn, pod, context.wall));
-    let (mut budget, mut rejection) = (TxnBudget::for_owner(&set.object, snapshot.objects), None);
+    let (mut budget, mut rejection) = (TxnBudget::for_owner(&set.object, state.objects), None);
     let mut acted = 0;
     for entry in &mut node_pods {
         let Some(action) = actions.get(entry.node) else { continue };
@@ -146,10 +147,10 @@ fn reconcile_set(
         }
         acted += 1;
     }
-    let counts = status::Counts::new(&node_pods, spec, snapshot, context, decision);
+    let counts = status::Counts::new(&node_pods, spec, state, context, decision);
     let txn = budget.charge_quotas(txn);
     if let Some(reason) = rejection.filter(|_| txn.writes.is_empty()) {
-        event::record_failed_create(decision, snapshot, set, &reason, context);
+        event::record_failed_create(decision, state, set, &reason, context);
         decision.explain(&set.key, reason);
     } else if let Some(reason) = counts.pending_reason() {
         decision.explain(&set.key, reason);

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use quorate_objects::{
     kinds::{DEPLOYMENTS, PODS, REPLICASETS},
     object::Object,
-    snapshot::{self, Stored},
+    snapshot::{Snapshot, Stored},
     workload::rollout::{
         CONFIG_VERSIONS, DESIRED_REPLICAS, MAX_REPLICAS, REVISION, ROLLED_OUT, is_revision_annotation, revision,
     },
@@ -28,12 +28,13 @@ use self::{
     status::{Counts, RolloutTarget},
 };
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext, add_step},
     object::{
-        edit::{add_step, delete, number, set_spec, update},
+        edit::{delete, number, set_spec, update},
         event,
         pod::is_terminating,
     },
+    state::ClusterState,
     workload::{
         adoption::{ControllerIndex, selector},
         owner_index::{by_controller, namespace_accepts_objects},
@@ -52,16 +53,16 @@ mod template;
 const MAX_PRUNED_SETS: usize = 16;
 
 /// Reconciles Deployments: takes the next step of every rollout.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut sets = ControllerIndex::new(snapshot, &REPLICASETS);
-    let pods = by_controller(snapshot.objects, &PODS);
-    for deployment in snapshot.objects.list(&DEPLOYMENTS) {
+    let mut sets = ControllerIndex::new(state, &REPLICASETS);
+    let pods = by_controller(state.objects, &PODS);
+    for deployment in state.objects.list(&DEPLOYMENTS) {
         if is_terminating(&deployment.object) {
             continue;
         }
         let parsed = selector(&deployment.object)
-            .and_then(|selector| Ok((selector, Spec::parse(&deployment.object, snapshot.objects)?)));
+            .and_then(|selector| Ok((selector, Spec::parse(&deployment.object, state.objects)?)));
         let (selector, spec) = match parsed {
             Ok(parsed) => parsed,
             Err(reason) => {
@@ -71,21 +72,21 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
         };
         let owned = sets.claim(deployment, &selector, &mut decision);
         let owned = owned.iter().filter(|set| !is_terminating(&set.object));
-        let mut owned: Vec<SetState<'_>> = owned.map(|set| SetState::new(set, &pods, snapshot, context)).collect();
+        let mut owned: Vec<SetState<'_>> = owned.map(|set| SetState::new(set, &pods, state, context)).collect();
         owned.sort_by_key(|set| (set.created(), set.before.object.name().to_owned()));
-        reconcile_deployment(snapshot, context, deployment, &spec, owned, &mut decision);
+        reconcile_deployment(state, context, deployment, &spec, owned, &mut decision);
     }
     decision
 }
 
 /// Returns whether a Deployment keeps each old pod until a new one is available (`maxUnavailable`
 /// is 0).
-pub(crate) fn keeps_old_pods(deployment: &Object, objects: &snapshot::Snapshot) -> bool {
+pub(crate) fn keeps_old_pods(deployment: &Object, objects: &Snapshot) -> bool {
     Spec::parse(deployment, objects).is_ok_and(|spec| !spec.recreate && spec.bounds.unavailable == 0)
 }
 
 fn reconcile_deployment(
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     deployment: &Stored,
     spec: &Spec,
@@ -102,7 +103,7 @@ fn reconcile_deployment(
         _ => None,
     };
 
-    let mut budget = TxnBudget::for_owner(&deployment.object, snapshot.objects);
+    let mut budget = TxnBudget::for_owner(&deployment.object, state.objects);
     let mut created: Option<Cow<'_, Object>> = None;
     let mut rejection = None;
     if !rescaled {
@@ -111,8 +112,7 @@ fn reconcile_deployment(
         if spec.paused {
             scale_from_zero(spec, &mut new, &mut old);
         } else {
-            let next =
-                if new.is_some() { Ok(None) } else { next_set(snapshot, context, deployment, spec, &mut budget) };
+            let next = if new.is_some() { Ok(None) } else { next_set(state, context, deployment, spec, &mut budget) };
             match next {
                 Ok(next) => created = resize(deployment, spec, next, &mut new, &mut old, decision),
                 Err(reason) => rejection = Some(reason),
@@ -135,7 +135,7 @@ fn reconcile_deployment(
 
     let rolled_back = rollback::update_condition(&mut changed, fallback.and_then(|index| old.get(index)), context.wall);
     if let Some(reason) = &rejection {
-        event::record_failed_create(decision, snapshot, deployment, reason, context);
+        event::record_failed_create(decision, state, deployment, reason, context);
         decision.explain(&deployment.key, reason.as_str());
     }
     let target = match (&created, &new) {
@@ -145,7 +145,7 @@ fn reconcile_deployment(
         (None, Some(set)) => RolloutTarget::Found(set.before.object.name()),
         (None, None) => rejection.as_deref().map_or(RolloutTarget::Missing, RolloutTarget::CreateFailed),
     };
-    status::reset_deadline_after_cold_start(changed.to_mut(), snapshot, context);
+    status::reset_deadline_after_cold_start(changed.to_mut(), state, context);
     status::write(changed.to_mut(), spec, &counts, target, context, decision);
     status::copy_failure(changed.to_mut(), new.iter().chain(&old).map(|set| &set.before.object), context);
     if let Some(reason) = rolled_back {
@@ -236,16 +236,16 @@ fn swap_with_fallback<'a>(new: &mut Option<SetState<'a>>, old: &mut [SetState<'a
 /// # Errors
 /// Returns a message if the set cannot be created.
 fn next_set(
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     deployment: &Stored,
     spec: &Spec,
     budget: &mut TxnBudget<'_>,
 ) -> Result<Option<Object>, String> {
-    if !namespace_accepts_objects(snapshot.objects, &deployment.object) {
+    if !namespace_accepts_objects(state.objects, &deployment.object) {
         return Ok(None);
     }
-    let next = template::new_set(snapshot.objects, deployment, spec, context);
+    let next = template::new_set(state.objects, deployment, spec, context);
     let mut next = next.ok_or("cannot create a new replica set: all candidate names are taken")?;
     budget.admit(&REPLICASETS, &mut next)?;
     Ok(Some(next))

@@ -10,17 +10,18 @@ use quorate_objects::{
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{Condition, set_condition, update},
         pod::is_terminating,
     },
+    state::ClusterState,
 };
 
 /// Reconciles the status of all PodDisruptionBudgets.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let (mut decision, mut pods) = (Decision::default(), PodIndex::new(snapshot.objects));
-    for budget in snapshot.objects.list(&DISRUPTIONBUDGETS) {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
+    let (mut decision, mut pods) = (Decision::default(), PodIndex::new(state.objects));
+    for budget in state.objects.list(&DISRUPTIONBUDGETS) {
         if is_terminating(&budget.object) {
             continue;
         }

@@ -11,29 +11,30 @@
 use quorate_objects::{
     kinds::{ADDRESSES, Kind, NAMESPACES, NODES, PODS, range_name},
     object::{Object, Owner},
-    snapshot::{self, Stored},
+    snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
 
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::delete,
         pod::{delete_pod, force_delete, is_terminating, node_name},
     },
+    state::ClusterState,
 };
 
 mod dependents;
 
 /// Deletes objects whose owners or nodes no longer exist.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    dependents::propagate_deletion(snapshot.objects, context, &mut decision);
-    let mut owners = OwnerLookup { objects: snapshot.objects, last_live: None };
-    for stored in snapshot.objects.all() {
+    dependents::propagate_deletion(state.objects, context, &mut decision);
+    let mut owners = OwnerLookup { objects: state.objects, last_live: None };
+    for stored in state.objects.all() {
         let is_pod = PODS.matches_key(&stored.key);
-        let txn = if let Some(without_node) = is_pod.then(|| node_absent(snapshot.objects, &stored.object)).flatten() {
+        let txn = if let Some(without_node) = is_pod.then(|| node_absent(state.objects, &stored.object)).flatten() {
             force_delete(without_node, stored, context.wall)
         } else if let Some(absences) = owners.owners_absent(stored) {
             if is_pod { delete_pod(absences, stored, context.wall) } else { delete(absences, stored, context.wall) }
@@ -54,7 +55,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
 
 /// Checks whether the owners of successive objects exist.
 struct OwnerLookup<'a> {
-    objects: &'a snapshot::Snapshot,
+    objects: &'a Snapshot,
     /// The namespace and owner references of the last object with a live owner. The pods of a set
     /// are adjacent in key order, so their owner is looked up once.
     last_live: Option<(Option<&'a str>, &'a [Value])>,
@@ -87,7 +88,7 @@ impl<'a> OwnerLookup<'a> {
 }
 
 /// Returns compares that assert the absence of all `owners`, or `None` if one exists.
-fn all_absent(objects: &snapshot::Snapshot, namespace: Option<&str>, owners: &[Owner]) -> Option<Txn> {
+fn all_absent(objects: &Snapshot, namespace: Option<&str>, owners: &[Owner]) -> Option<Txn> {
     let mut absences = Txn::new();
     for owner in owners {
         let kind = Kind::from_type_meta(&owner.api_version, &owner.kind)?;
@@ -119,7 +120,7 @@ fn address_owner(address: &Object) -> Option<(Option<&str>, Owner)> {
 ///
 /// The allocation names its node without a UID, because a node keeps its CIDR when it rejoins. A
 /// different machine with the same name has its own CIDR.
-fn pod_cidr_unused(objects: &snapshot::Snapshot, range: &Object) -> Option<Txn> {
+fn pod_cidr_unused(objects: &Snapshot, range: &Object) -> Option<Txn> {
     let owner = |field: &str| range.text(&["spec", "owner", field]);
     let node = owner("name").filter(|_| owner("kind") == Some(NODES.kind))?;
     let key = NODES.key(None, node).ok()?;
@@ -131,7 +132,7 @@ fn pod_cidr_unused(objects: &snapshot::Snapshot, range: &Object) -> Option<Txn> 
 
 /// Returns compares which assert that no agent will ever report on a pod: its node is deleted, or
 /// it was deleted before being bound.
-fn node_absent(objects: &snapshot::Snapshot, pod: &Object) -> Option<Txn> {
+fn node_absent(objects: &Snapshot, pod: &Object) -> Option<Txn> {
     match node_name(pod) {
         Some(node) => {
             let key = NODES.key(None, node).ok()?;

@@ -27,12 +27,13 @@ use self::{
     spec::Spec,
 };
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{delete, update_as_lock},
         event,
         pod::{is_ready, is_terminated, is_terminating, node_name},
     },
+    state::ClusterState,
     workload::{
         owner_index::{by_controller, namespace_accepts_objects},
         pod_template::TxnBudget,
@@ -53,20 +54,20 @@ mod status;
 const MAX_PODS_PER_STEP: usize = 40;
 
 /// Reconciles Jobs: creates, deletes and counts their pods.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let owned = by_controller(snapshot.objects, &PODS);
+    let owned = by_controller(state.objects, &PODS);
     let mut counting: BTreeSet<&str> = BTreeSet::new();
-    for job in snapshot.objects.list(&JOBS).filter(|job| !is_terminating(&job.object)) {
+    for job in state.objects.list(&JOBS).filter(|job| !is_terminating(&job.object)) {
         if let Some(finished) = completion::finished_at(&job.object) {
             delete_after_ttl(job, finished, context, &mut decision);
             continue;
         }
         counting.insert(job.object.uid());
         let pods = owned.get(job.object.uid()).map_or(&[][..], Vec::as_slice);
-        reconcile_job(snapshot, context, job, pods, &mut decision);
+        reconcile_job(state, context, job, pods, &mut decision);
     }
-    for pod in snapshot.objects.list(&PODS).filter(|pod| is_tracked(&pod.object)) {
+    for pod in state.objects.list(&PODS).filter(|pod| is_tracked(&pod.object)) {
         if pod.object.controller_uid().is_none_or(|job| !counting.contains(job)) {
             decision.propose(new_pod::release(Txn::new(), pod));
         }
@@ -95,7 +96,7 @@ struct Plan<'a> {
 }
 
 fn reconcile_job(
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     job: &Stored,
     owned: &[&Stored],
@@ -119,14 +120,14 @@ fn reconcile_job(
                 decision.wake_at(context.now + left);
             }
             let mut plan = plan_pods(&spec, &pods, &tally, owned);
-            if !plan.create.is_empty() && !may_create_pods(snapshot, context, job, owned, decision) {
+            if !plan.create.is_empty() && !may_create_pods(state, context, job, owned, decision) {
                 plan.create.clear();
             }
             plan
         }
     };
 
-    let (mut txn, mut budget) = (Txn::new(), TxnBudget::for_owner(&job.object, snapshot.objects));
+    let (mut txn, mut budget) = (Txn::new(), TxnBudget::for_owner(&job.object, state.objects));
     let mut counted = 0;
     for pod in pods.uncounted.iter().take(MAX_PODS_PER_STEP) {
         if !budget.try_add_step(&mut txn, new_pod::release(Txn::new(), pod)) {
@@ -154,7 +155,7 @@ fn reconcile_job(
             // With other writes, the transaction may only have been full. The next decision reports
             // a real rejection.
             if txn.writes.is_empty() {
-                event::record_failed_create(decision, snapshot, job, &reason, context);
+                event::record_failed_create(decision, state, job, &reason, context);
                 decision.explain(&job.key, reason);
             }
             break;
@@ -220,7 +221,7 @@ fn covered_indexes(spec: &Spec, tally: &CompletionCounts, active: &[&Stored], ow
 /// Returns whether pods can be created now. They cannot during the failure backoff or in a
 /// terminating namespace.
 fn may_create_pods(
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     job: &Stored,
     owned: &[&Stored],
@@ -237,7 +238,7 @@ fn may_create_pods(
         );
         return false;
     }
-    namespace_accepts_objects(snapshot.objects, &job.object)
+    namespace_accepts_objects(state.objects, &job.object)
 }
 
 #[cfg(test)]

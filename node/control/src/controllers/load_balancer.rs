@@ -14,29 +14,30 @@ use quorate_objects::{
     endpoints::{Protocol, load_balancer_port_owners, load_balancer_ports},
     kinds::{NODES, PODS, SERVICES},
     object::Object,
-    snapshot,
+    snapshot::Snapshot,
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::update,
+        host_port::{HostPort, host_ports},
         pod::{is_active, is_ready, node_name},
     },
-    scheduler::{HostPort, host_ports},
+    state::ClusterState,
 };
 
 /// Label that excludes a node from load balancers, regardless of its value.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Reconciles `status.loadBalancer` of all Services.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, _: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let owners = load_balancer_port_owners(snapshot.objects);
-    let pod_ports = if owners.is_empty() { Vec::new() } else { pod_host_ports(snapshot.objects) };
-    for service in snapshot.objects.list(&SERVICES) {
+    let owners = load_balancer_port_owners(state.objects);
+    let pod_ports = if owners.is_empty() { Vec::new() } else { pod_host_ports(state.objects) };
+    for service in state.objects.list(&SERVICES) {
         let requested = load_balancer_ports(&service.object);
         let mut owned = requested.iter().filter_map(|port| Some((port.1, owners.get(port)?)));
         let taken = owned.find(|(_, owner)| owner.key != service.key);
@@ -55,7 +56,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, _: &ReconcileContext<'_>) -> De
                 );
             }
             let is_free = |node: &Object| pod_ports.iter().all(|(_, pod)| node_name(pod) != Some(node.name()));
-            ingress = addresses(snapshot.objects, &service.object, is_free);
+            ingress = addresses(state.objects, &service.object, is_free);
         }
         let current = service.object.items(&["status", "loadBalancer", "ingress"]);
         if current == ingress {
@@ -78,7 +79,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, _: &ReconcileContext<'_>) -> De
 pub(crate) fn host_port_conflict(
     pod: &Object,
     requested_ports: &BTreeSet<HostPort>,
-    objects: &snapshot::Snapshot,
+    objects: &Snapshot,
 ) -> Option<String> {
     let owners = load_balancer_port_owners(objects);
     let listens = pod.at(&["spec", "hostNetwork"]) == Some(&Value::Bool(true));
@@ -104,7 +105,7 @@ fn selects(service: &Object, pod: &Object) -> bool {
 }
 
 /// Returns the host ports of all active, bound pods.
-fn pod_host_ports(objects: &snapshot::Snapshot) -> Vec<((Protocol, u16), &Object)> {
+fn pod_host_ports(objects: &Snapshot) -> Vec<((Protocol, u16), &Object)> {
     let pods = objects.list(&PODS).map(|pod| &pod.object);
     let bound = pods.filter(|pod| is_active(pod) && node_name(pod).is_some());
     let ports =
@@ -113,7 +114,7 @@ fn pod_host_ports(objects: &snapshot::Snapshot) -> Vec<((Protocol, u16), &Object
 }
 
 /// Returns one address for each node that accepts traffic for a Service and has its ports free.
-fn addresses(objects: &snapshot::Snapshot, service: &Object, is_free: impl Fn(&Object) -> bool) -> Vec<Value> {
+fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> bool) -> Vec<Value> {
     let is_local = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
     let endpoint_nodes: Option<BTreeSet<&str>> = is_local.then(|| {
         let pods = objects.list_in(&PODS, service.namespace().unwrap_or_default()).map(|pod| &pod.object);

@@ -11,21 +11,22 @@ use quorate_objects::kinds::{KINDS, NAMESPACES, PODS};
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{edit::delete, pod::delete_pod},
+    state::ClusterState,
 };
 
 /// Deletes the contents of terminating namespaces, and then the namespaces.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    for namespace in snapshot.objects.list(&NAMESPACES) {
+    for namespace in state.objects.list(&NAMESPACES) {
         if !namespace.object.is_terminating() {
             continue;
         }
         let mut left = Vec::new();
-        let has_pods = snapshot.objects.list_in(&PODS, namespace.object.name()).next().is_some();
+        let has_pods = state.objects.list_in(&PODS, namespace.object.name()).next().is_some();
         for kind in KINDS.iter().filter(|kind| kind.namespaced && (!has_pods || **kind == &PODS)) {
-            let contents: Vec<_> = snapshot.objects.list_in(kind, namespace.object.name()).collect();
+            let contents: Vec<_> = state.objects.list_in(kind, namespace.object.name()).collect();
             let remove = if **kind == PODS { delete_pod } else { delete };
             decision.propose_each(contents.iter().map(|stored| remove(Txn::new(), stored, context.wall)));
             if !contents.is_empty() {

@@ -21,11 +21,12 @@ use serde_json::{Value, json};
 
 use self::mass_outage::NodeLiveness;
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{Condition, condition_field, set_condition, update},
         taint::{self, DISK_PRESSURE, MEMORY_PRESSURE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE},
     },
+    state::ClusterState,
 };
 
 /// The pressure conditions and their `NoSchedule` taints. Existing pods are not evicted.
@@ -36,11 +37,11 @@ const ARCHITECTURE: &str = "kubernetes.io/arch";
 
 /// Reconciles nodes: taints those that are unreachable or not ready, and removes the taints when
 /// they recover.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let unknown_after = snapshot.settings.unknown_after;
-    let outage = NodeLiveness::evaluate(snapshot, context);
-    for stored in snapshot.objects.list(&NODES) {
+    let unknown_after = state.settings.unknown_after;
+    let outage = NodeLiveness::evaluate(state, context);
+    for stored in state.objects.list(&NODES) {
         let (name, mut node) = (stored.object.name(), stored.object.clone());
         taint::set_time_added(&mut node, context.wall);
         mark_pressures(&mut node, context.wall);
@@ -61,7 +62,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
             if let Some(left) = outage.healthy_in(name) {
                 decision.wake_at(context.now + left);
             }
-            if snapshot.stuck.contains(name) {
+            if state.stuck.contains(name) {
                 decision.explain(&stored.key, mark_stuck(&mut node, context.wall));
             } else if condition_field(&node, "Ready", "status") == Some("False") {
                 let wait = mark_not_ready(&mut node, unknown_after, outage.mass_outage.is_some(), context.wall);

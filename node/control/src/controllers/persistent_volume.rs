@@ -14,13 +14,14 @@ use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, STORAGECLASSES},
     object::Object,
     persistent_volume::{self, DEFAULT_CLASS},
-    snapshot::{self, Stored},
+    snapshot::{Snapshot, Stored},
 };
 
 pub(crate) use self::{claim::data_loss_reason, provision::provision};
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::pod::is_finished,
+    state::ClusterState,
 };
 
 mod claim;
@@ -28,17 +29,17 @@ mod provision;
 mod reclaim;
 
 /// Reconciles all claims and volumes.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut claims = snapshot.objects.list(&PERSISTENTVOLUMECLAIMS).peekable();
+    let mut claims = state.objects.list(&PERSISTENTVOLUMECLAIMS).peekable();
     if claims.peek().is_some() {
-        let users = ClaimUsers::new(snapshot.objects);
+        let users = ClaimUsers::new(state.objects);
         for claim in claims {
-            claim::reconcile(snapshot.objects, claim, users.for_claim(&claim.object), context, &mut decision);
+            claim::reconcile(state.objects, claim, users.for_claim(&claim.object), context, &mut decision);
         }
     }
-    for volume in snapshot.objects.list(&PERSISTENTVOLUMES) {
-        reclaim::reconcile(snapshot.objects, volume, context, &mut decision);
+    for volume in state.objects.list(&PERSISTENTVOLUMES) {
+        reclaim::reconcile(state.objects, volume, context, &mut decision);
     }
     decision
 }
@@ -49,7 +50,7 @@ pub(crate) struct ClaimUsers<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a Object>>);
 
 impl<'a> ClaimUsers<'a> {
     /// Indexes all pods.
-    pub(crate) fn new(objects: &'a snapshot::Snapshot) -> Self {
+    pub(crate) fn new(objects: &'a Snapshot) -> Self {
         let mut users: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for pod in objects.list(&PODS).map(|pod| &pod.object).filter(|pod| !is_finished(pod)) {
             for claim in persistent_volume::claims(pod) {
@@ -69,7 +70,7 @@ impl<'a> ClaimUsers<'a> {
 ///
 /// # Errors
 /// Returns a message if there is no such class.
-pub(crate) fn storage_class<'a>(objects: &'a snapshot::Snapshot, claim: &Object) -> Result<&'a Stored, String> {
+pub(crate) fn storage_class<'a>(objects: &'a Snapshot, claim: &Object) -> Result<&'a Stored, String> {
     match claim.text(&["spec", "storageClassName"]) {
         Some("") => Err("the claim has an empty `storageClassName` and no `volumeName`".to_owned()),
         Some(name) => {

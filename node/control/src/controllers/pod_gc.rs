@@ -7,20 +7,21 @@ use quorate_objects::kinds::PODS;
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::time,
         pod::{delete_pod, is_finished, is_terminating},
     },
+    state::ClusterState,
 };
 
 /// Number of evicted pods to retain.
 const MAX_EVICTED_PODS: usize = 100;
 
 /// Deletes the oldest evicted pods beyond [`MAX_EVICTED_PODS`].
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut evicted: Vec<_> = snapshot
+    let mut evicted: Vec<_> = state
         .objects
         .list(&PODS)
         .filter(|pod| is_finished(&pod.object) && !is_terminating(&pod.object))

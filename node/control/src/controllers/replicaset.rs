@@ -13,19 +13,20 @@ use quorate_objects::{
     kinds::{PODS, REPLICASETS},
     meta::selector::Selector,
     object::Object,
-    snapshot::{self, Stored},
+    snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::json;
 
 use self::scale_down_order::{ScaleDownKey, scale_down_key};
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{Condition, number, set_condition, unset_condition, update_as_lock},
         event,
         pod::{available_in, delete_pod, is_active, is_ready, is_terminating},
     },
+    state::ClusterState,
     workload::{
         adoption::{ControllerIndex, selector},
         owner_index::namespace_accepts_objects,
@@ -43,12 +44,12 @@ pub(crate) const MAX_PODS_PER_STEP: usize = 25;
 pub(crate) const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// Reconciles ReplicaSets: creates and deletes pods, and updates each set's status.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut pods = ControllerIndex::new(snapshot, &PODS);
-    for set in snapshot.objects.list(&REPLICASETS) {
+    let mut pods = ControllerIndex::new(state, &PODS);
+    for set in state.objects.list(&REPLICASETS) {
         match selector(&set.object) {
-            Ok(selector) => reconcile_set(snapshot, context, set, &selector, &mut pods, &mut decision),
+            Ok(selector) => reconcile_set(state, context, set, &selector, &mut pods, &mut decision),
             Err(reason) => decision.explain(&set.key, reason),
         }
     }
@@ -56,7 +57,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
 }
 
 fn reconcile_set<'a>(
-    snapshot: &Snapshot<'a>,
+    state: &ClusterState<'a>,
     context: &ReconcileContext<'_>,
     set: &Stored,
     selector: &Selector,
@@ -73,24 +74,24 @@ fn reconcile_set<'a>(
     let (mut created, mut rejection) = (0, None);
     if !terminating && active.len() > desired {
         sort_for_scale_down(&mut active);
-        let mut budget = TxnBudget::for_owner(&set.object, snapshot.objects);
+        let mut budget = TxnBudget::for_owner(&set.object, state.objects);
         for pod in active.iter().take((active.len() - desired).min(MAX_PODS_PER_STEP)) {
             if !budget.try_add_step(&mut txn, delete_pod(Txn::new(), pod, context.wall)) {
                 break;
             }
             deleted.push(pod.object.name());
         }
-    } else if !terminating && active.len() < desired && namespace_accepts_objects(snapshot.objects, &set.object) {
+    } else if !terminating && active.len() < desired && namespace_accepts_objects(state.objects, &set.object) {
         let missing = (desired - active.len()).min(MAX_PODS_PER_STEP);
-        (txn, created, rejection) = create_pods(set, missing, snapshot.objects, context);
+        (txn, created, rejection) = create_pods(set, missing, state.objects, context);
     }
     active.retain(|pod| !deleted.contains(&pod.object.name()));
-    let mut changed = with_status(&set.object, &active, created, snapshot, context, decision);
+    let mut changed = with_status(&set.object, &active, created, state, context, decision);
     match rejection.filter(|_| created == 0) {
         Some(message) => {
             let failed = Condition { kind: REPLICA_FAILURE, status: "True", reason: "FailedCreate", message: &message };
             set_condition(&mut changed, failed, context.wall);
-            event::record_failed_create(decision, snapshot, set, &message, context);
+            event::record_failed_create(decision, state, set, &message, context);
             decision.explain(&set.key, message);
         }
         None => unset_condition(&mut changed, REPLICA_FAILURE),
@@ -103,7 +104,7 @@ fn reconcile_set<'a>(
 fn create_pods(
     set: &Stored,
     missing: usize,
-    objects: &snapshot::Snapshot,
+    objects: &Snapshot,
     context: &ReconcileContext<'_>,
 ) -> (Txn, usize, Option<String>) {
     let mut budget = TxnBudget::for_owner(&set.object, objects);
@@ -130,7 +131,7 @@ fn with_status(
     set: &Object,
     active: &[&Stored],
     created: usize,
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) -> Object {
@@ -141,7 +142,7 @@ fn with_status(
     let (mut ready, mut available) = (0, 0);
     for pod in active {
         ready += u32::from(is_ready(&pod.object));
-        match available_in(pod, min_ready, snapshot, context) {
+        match available_in(pod, min_ready, state, context) {
             Some(wait) if wait.is_zero() => available += 1,
             Some(wait) => decision.wake_at(context.now + wait),
             None => {}

@@ -7,15 +7,16 @@ use quorate_objects::{admission::with_quota_status, kinds::RESOURCEQUOTAS};
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::edit::update,
+    state::ClusterState,
 };
 
 /// Reconciles the status of all ResourceQuotas.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, _: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    for quota in snapshot.objects.list(&RESOURCEQUOTAS) {
-        decision.propose(update(Txn::new(), quota, &with_quota_status(quota, snapshot.objects)));
+    for quota in state.objects.list(&RESOURCEQUOTAS) {
+        decision.propose(update(Txn::new(), quota, &with_quota_status(quota, state.objects)));
     }
     decision
 }

@@ -23,12 +23,13 @@ use quorate_proto::kv::txn::{MAX_OPERATIONS, Txn};
 
 use self::{ordinal::Ordinal, spec::Spec};
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::update_as_lock,
         event,
         pod::{is_finished, is_terminating},
     },
+    state::ClusterState,
     workload::{
         adoption::{ControllerIndex, selector},
         controller_revision::{REVISION, RevisionHistory},
@@ -53,13 +54,13 @@ const MAX_PODS_PER_STEP: usize = 25;
 const OPERATION_LIMIT: usize = MAX_OPERATIONS - 2 * (MAX_CLAIMS + 2);
 
 /// Reconciles StatefulSets: creates and deletes pods, and updates each set's status.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut sets = snapshot.objects.list(&STATEFULSETS).filter(|set| !is_terminating(&set.object)).peekable();
+    let mut sets = state.objects.list(&STATEFULSETS).filter(|set| !is_terminating(&set.object)).peekable();
     if sets.peek().is_none() {
         return decision;
     }
-    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| ControllerIndex::new(snapshot, kind));
+    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| ControllerIndex::new(state, kind));
     for set in sets {
         let parsed = selector(&set.object).and_then(|selector| Ok((selector, Spec::parse(&set.object)?)));
         let (selector, spec) = match parsed {
@@ -72,9 +73,9 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
         let is_member_name = |name: &str| ordinal::parse(&set.object, name).is_some();
         let pods = pods.claim_named(set, &selector, is_member_name, &mut decision);
         let revisions = revisions.claim(set, &selector, &mut decision);
-        match RevisionHistory::new(snapshot.objects, set, &revisions, None, context) {
+        match RevisionHistory::new(state.objects, set, &revisions, None, context) {
             Ok(revisions) => {
-                let set = SetReconciler { set, spec: &spec, revisions: &revisions, snapshot, context };
+                let set = SetReconciler { set, spec: &spec, revisions: &revisions, state, context };
                 set.reconcile(&pods, &mut decision);
             }
             Err(reason) => decision.explain(&set.key, reason),
@@ -89,20 +90,20 @@ struct SetReconciler<'a> {
     set: &'a Stored,
     spec: &'a Spec,
     revisions: &'a RevisionHistory<'a>,
-    snapshot: &'a Snapshot<'a>,
+    state: &'a ClusterState<'a>,
     context: &'a ReconcileContext<'a>,
 }
 
 impl SetReconciler<'_> {
     fn reconcile(self, pods: &[&Stored], decision: &mut Decision) {
         let Self { set, spec, revisions, context, .. } = self;
-        let (mut ordinals, mut surplus) = ordinal::desired_and_surplus(&set.object, spec, pods, self.snapshot, context);
+        let (mut ordinals, mut surplus) = ordinal::desired_and_surplus(&set.object, spec, pods, self.state, context);
         let is_used = |revision: &Object| {
             set.object.text(&["status", "currentRevision"]) == Some(revision.name())
                 || pods.iter().any(|pod| pod.object.label(REVISION) == Some(revision.name()))
         };
         let mut txn = revisions.save_and_prune(is_used);
-        let mut budget = TxnBudget::for_owner(&set.object, self.snapshot.objects);
+        let mut budget = TxnBudget::for_owner(&set.object, self.state.objects);
         let blocked_on = self.create_pods(&mut ordinals, &mut txn, &mut budget, decision);
         if spec.parallel || blocked_on.is_none() {
             self.delete_surplus(&mut surplus, &mut txn, &mut budget);
@@ -140,8 +141,8 @@ impl SetReconciler<'_> {
         budget: &mut TxnBudget<'_>,
         decision: &mut Decision,
     ) -> Option<String> {
-        let Self { set, spec, revisions, snapshot, context } = self;
-        let may_create = namespace_accepts_objects(snapshot.objects, &set.object);
+        let Self { set, spec, revisions, state, context } = self;
+        let may_create = namespace_accepts_objects(state.objects, &set.object);
         let mut acted = 0;
         for index in 0..ordinals.len() {
             let ordinal = &ordinals[index];
@@ -151,7 +152,7 @@ impl SetReconciler<'_> {
             }
             match ordinal.pod {
                 None if !may_create => return None,
-                None if snapshot.objects.find(&PODS, set.object.namespace(), &name).is_some() => {
+                None if state.objects.find(&PODS, set.object.namespace(), &name).is_some() => {
                     let reason = format!("pod {name} already exists and is not owned by this stateful set");
                     decision.explain(&set.key, reason.clone());
                     if !spec.parallel {
@@ -170,7 +171,7 @@ impl SetReconciler<'_> {
                         // With other writes, the transaction may only have been full. The next
                         // decision reports a real rejection.
                         if txn.writes.is_empty() {
-                            event::record_failed_create(decision, snapshot, set, &reason, context);
+                            event::record_failed_create(decision, state, set, &reason, context);
                         }
                         return Some(reason);
                     }

@@ -39,12 +39,13 @@ use crate::{
         lost_pod_status::{self, LostPodOutcome},
         mass_outage::NodeLiveness,
     },
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{condition_field, update},
         pod::{force_delete, is_active, is_finished, is_terminating, mark_terminating, node_name},
         taint::{self, NO_EXECUTE, NOT_READY, OUT_OF_SERVICE, UNREACHABLE, taints, tolerates, tolerations},
     },
+    state::ClusterState,
 };
 
 /// Default toleration, in seconds, for a node whose container runtime is down.
@@ -66,18 +67,17 @@ struct TaintedNode<'a> {
 }
 
 /// Evicts the pods that do not tolerate the taints of their node.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let outage = NodeLiveness::evaluate(snapshot, context);
-    let began = snapshot.leader_start_time(context);
-    let nodes =
-        snapshot.objects.list(&NODES).map(|node| (node.object.name(), TaintedNode::new(node, &outage, snapshot)));
+    let outage = NodeLiveness::evaluate(state, context);
+    let began = state.leader_start_time(context);
+    let nodes = state.objects.list(&NODES).map(|node| (node.object.name(), TaintedNode::new(node, &outage, state)));
     let tainted: BTreeMap<&str, TaintedNode<'_>> = nodes.filter(|(_, node)| node.is_affected()).collect();
     if tainted.is_empty() {
         return decision;
     }
     let mut recounted = BTreeSet::new();
-    for pod in snapshot.objects.list(&PODS) {
+    for pod in state.objects.list(&PODS) {
         let Some(tainted) = node_name(&pod.object).and_then(|node| tainted.get(node)) else { continue };
         let tolerations = tainted.effective_tolerations(&pod.object);
         if !is_terminating(&pod.object)
@@ -133,7 +133,7 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
         }
         let txn = update(node_unchanged, pod, &changed);
         if outcome == LostPodOutcome::Evicted && tainted.is_only_leaving() {
-            match disruption_budget::charge_eviction(txn, &pod.object, snapshot.objects) {
+            match disruption_budget::charge_eviction(txn, &pod.object, state.objects) {
                 Ok(txn) => decision.propose(txn),
                 Err(forbidden) => decision.explain(&pod.key, forbidden.to_string()),
             }
@@ -145,14 +145,14 @@ pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>)
 }
 
 impl<'a> TaintedNode<'a> {
-    fn new(node: &'a Stored, outage: &NodeLiveness<'_>, snapshot: &Snapshot<'_>) -> Self {
+    fn new(node: &'a Stored, outage: &NodeLiveness<'_>, state: &ClusterState<'_>) -> Self {
         let mut taints = taints(&node.object);
         let unknown = condition_field(&node.object, "Ready", "status") == Some("Unknown");
         let name = node.object.name();
         let acted_on = outage.mass_outage.is_some() || taint::find(&node.object, UNREACHABLE, NO_EXECUTE).is_some();
         let silent = unknown && acted_on && outage.has_timed_out(name);
         taints.retain(|taint| taint.effect == NO_EXECUTE || silent && taint.key == OUT_OF_SERVICE);
-        let starting = silent && snapshot.previous_leader.is_none() && !snapshot.last_heartbeat.contains_key(name);
+        let starting = silent && state.previous_leader.is_none() && !state.last_heartbeat.contains_key(name);
         Self { node, taints, unreachable: silent.then(|| outage.timeout_message(name)), starting }
     }
 

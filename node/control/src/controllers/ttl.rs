@@ -12,25 +12,24 @@ use quorate_objects::{
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::edit::time,
+    state::ClusterState,
 };
 
 /// Minimum time between wake-ups. Objects that expire within it are deleted together.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Deletes expired join tokens and events.
-pub(crate) fn reconcile(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>) -> Decision {
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let lifetime = snapshot.settings.event_lifetime;
-    let tokens = snapshot
-        .objects
-        .list(&JOINTOKENS)
-        .filter_map(|token| Some((token, time(&token.object, &["spec", "expires"])?)));
+    let lifetime = state.settings.event_lifetime;
+    let tokens =
+        state.objects.list(&JOINTOKENS).filter_map(|token| Some((token, time(&token.object, &["spec", "expires"])?)));
     // After a cold start, events may come from clocks that were not set yet. Age them from the
     // leader's start.
-    let earliest = snapshot.cold_start_time(context).unwrap_or(Timestamp::MIN);
-    let events = snapshot.objects.list(&EVENTS).filter_map(|event| {
+    let earliest = state.cold_start_time(context).unwrap_or(Timestamp::MIN);
+    let events = state.objects.list(&EVENTS).filter_map(|event| {
         let seen = event.object.last_event_time()?.max(earliest);
         Some((event, seen.checked_add(lifetime).unwrap_or(Timestamp::MAX)))
     });

@@ -6,7 +6,7 @@
 use quorate_objects::{object::Object, snapshot::Stored};
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
-    kv::txn::{MAX_OPERATIONS, Txn},
+    kv::txn::Txn,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -99,19 +99,6 @@ pub(crate) fn update_as_lock(txn: Txn, stored: &Stored, changed: &Object) -> Txn
     } else {
         txn.update(stored.key.clone(), stored.modified, changed.to_document())
     }
-}
-
-/// Adds a step to a transaction if the result stays within `bytes` and the operation limit, or if
-/// the transaction has no writes yet. Returns whether it was added. A step that does not fit is
-/// left to the next decision.
-pub(crate) fn add_step(txn: &mut Txn, step: Txn, bytes: usize) -> bool {
-    let operations = txn.operations() + step.operations();
-    let fits = txn.writes.is_empty() || operations <= MAX_OPERATIONS && txn.size() + step.size() <= bytes;
-    if fits {
-        txn.compares.extend(step.compares);
-        txn.writes.extend(step.writes);
-    }
-    fits
 }
 
 /// Sets a spec field, and increments the generation if the value changed.

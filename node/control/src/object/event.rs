@@ -17,8 +17,9 @@ use quorate_proto::{
 use serde_json::json;
 
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::edit::{number, time, update},
+    state::ClusterState,
 };
 
 /// Initial delay before a repeated failure is counted again. It then doubles each time, which
@@ -77,7 +78,7 @@ pub(crate) fn record(txn: Txn, object: &Object, event: Event<'_>, context: &Reco
 /// owner counts the repeats and holds the latest cause.
 pub(crate) fn record_failed_create(
     decision: &mut Decision,
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     owner: &Stored,
     why: &str,
     context: &ReconcileContext<'_>,
@@ -86,7 +87,7 @@ pub(crate) fn record_failed_create(
     let name = format!("{}.{}", owner.name(), owner.uid());
     let Ok(key) = EVENTS.key(owner.namespace(), &name) else { return };
     let message = format!("Error creating: {why}");
-    if let Some(existing) = snapshot.objects.get(&key) {
+    if let Some(existing) = state.objects.get(&key) {
         let [first, last] =
             ["firstTimestamp", "lastTimestamp"].map(|field| time(&existing.object, &[field]).unwrap_or_default());
         let interval = Duration::try_from(last.duration_since(first)).unwrap_or_default().max(INITIAL_REPEAT_INTERVAL);

@@ -15,8 +15,9 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 use crate::{
-    decision::{ReconcileContext, Snapshot},
+    decision::ReconcileContext,
     object::edit::{condition_field, delete, number, time, update},
+    state::ClusterState,
 };
 
 /// Default `terminationGracePeriodSeconds`.
@@ -57,7 +58,7 @@ pub(crate) fn is_active(pod: &Object) -> bool {
 pub(crate) fn available_in(
     pod: &Stored,
     min_ready: Duration,
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
 ) -> Option<Duration> {
     if !is_ready(&pod.object) {
@@ -66,7 +67,7 @@ pub(crate) fn available_in(
     if min_ready.is_zero() {
         return Some(Duration::ZERO);
     }
-    Some(min_ready.saturating_sub(snapshot.ready.ready_for(&pod.key, context.now)?))
+    Some(min_ready.saturating_sub(state.ready.ready_for(&pod.key, context.now)?))
 }
 
 /// Deletes a pod: immediately if it is unbound, and otherwise gracefully through its agent. Does

@@ -7,9 +7,11 @@
 //! Invariant: each infeasible node has exactly one reason, the first in declaration order, so the
 //! counts add up to the number of nodes.
 
+mod domain_counts;
 pub(crate) mod node_constraints;
 pub(crate) mod pod_affinity;
 pub(crate) mod topology;
+mod topology_spread;
 
 use std::{collections::BTreeMap, fmt};
 

@@ -8,10 +8,10 @@ use quorate_objects::{k8s::api::core::v1::Taint, object::Object, snapshot::Store
 use serde_json::Value;
 
 use super::{
-    pod_info::{HostPort, PodInfo, QueueKey},
+    pod_info::{PodInfo, QueueKey},
     resources::Resources,
 };
-use crate::object::taint::taints;
+use crate::object::{host_port::HostPort, taint::taints};
 
 /// A node, or a node name that pods are bound to.
 #[derive(Debug, Default)]

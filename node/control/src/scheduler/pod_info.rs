@@ -3,48 +3,24 @@
 //! A pending pod that cannot be parsed stays pending with a reason. A bound pod that cannot be
 //! parsed still counts against the node's pod limit.
 
-use std::{cmp::Reverse, collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use quorate_objects::{
-    endpoints::{self, Protocol},
     object::Object,
     pod::priority::{self, Priority},
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::{key::Key, txn::Revision};
-use serde_json::Value;
 
 use super::{equivalence_class::Presence, resources::Resources};
-use crate::object::pod::{is_active, is_finished, is_terminating, node_name};
+use crate::object::{
+    host_port::{HostPort, host_ports},
+    pod::{is_active, is_finished, is_terminating, node_name},
+};
 
 /// The `schedulerName` that selects bin packing, like a Kubernetes scheduler profile with the
 /// `MostAllocated` strategy.
 pub(super) const BIN_PACKING_SCHEDULER: &str = "bin-packing-scheduler";
-
-/// A host port of a pod.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct HostPort {
-    pub(super) number: u64,
-    protocol: String,
-    /// The `hostIP`, or `None` for all addresses.
-    address: Option<Ipv4Addr>,
-}
-
-impl HostPort {
-    /// Returns whether the two ports cannot be used on the same node.
-    pub(super) fn conflicts_with(&self, other: &Self) -> bool {
-        let apart = matches!((self.address, other.address), (Some(one), Some(two)) if one != two);
-        (self.number, &self.protocol) == (other.number, &other.protocol) && !apart
-    }
-
-    /// Returns the protocol and number for comparison with Service ports, or `None` if the port is
-    /// bound to loopback.
-    pub(crate) fn external_port(&self) -> Option<(Protocol, u16)> {
-        let is_loopback = self.address.is_some_and(|address| address.is_loopback());
-        let port = (endpoints::protocol(Some(&self.protocol))?, u16::try_from(self.number).ok()?);
-        (!is_loopback).then_some(port)
-    }
-}
 
 /// A pending or bound pod.
 #[derive(Debug)]
@@ -128,27 +104,4 @@ fn is_pending(pod: &Object) -> bool {
     is_active(pod)
         && pod.items(&["spec", "schedulingGates"]).is_empty()
         && matches!(pod.text(&["spec", "schedulerName"]), None | Some("" | "default-scheduler" | BIN_PACKING_SCHEDULER))
-}
-
-/// Returns the host ports of a pod's containers and sidecars. With `hostNetwork`, every container
-/// port is a host port.
-pub(crate) fn host_ports(pod: &Object) -> BTreeSet<HostPort> {
-    let on_host = pod.at(&["spec", "hostNetwork"]).and_then(Value::as_bool) == Some(true);
-    let is_sidecar = |init: &&Value| init.get("restartPolicy").and_then(Value::as_str) == Some("Always");
-    let sidecars = pod.items(&["spec", "initContainers"]).iter().filter(is_sidecar);
-    let containers = sidecars.chain(pod.items(&["spec", "containers"]));
-    let ports = containers.filter_map(|container| container.get("ports").and_then(Value::as_array)).flatten();
-    ports
-        .filter_map(|port| {
-            let number = |field: &str| port.get(field).and_then(Value::as_u64).filter(|number| *number > 0);
-            let number = number("hostPort").or_else(|| number("containerPort").filter(|_| on_host))?;
-            let text = |field: &str| port.get(field).and_then(Value::as_str);
-            let address = text("hostIP").and_then(|address| address.parse().ok());
-            Some(HostPort {
-                number,
-                protocol: text("protocol").unwrap_or("TCP").to_owned(),
-                address: address.filter(|address: &Ipv4Addr| !address.is_unspecified()),
-            })
-        })
-        .collect()
 }

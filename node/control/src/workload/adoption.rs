@@ -17,11 +17,12 @@ use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
 
 use crate::{
-    decision::{Decision, Snapshot},
+    decision::Decision,
     object::{
         edit::{update, view},
         pod::{is_active, is_terminating},
     },
+    state::ClusterState,
     workload::owner_index::{by_controller, controlled_by},
 };
 
@@ -36,15 +37,15 @@ pub(crate) struct ControllerIndex<'a> {
 
 impl<'a> ControllerIndex<'a> {
     /// Indexes all objects of a kind.
-    pub(crate) fn new(snapshot: &Snapshot<'a>, kind: &Kind) -> Self {
+    pub(crate) fn new(state: &ClusterState<'a>, kind: &Kind) -> Self {
         let mut orphans: BTreeMap<&str, Vec<&Stored>> = BTreeMap::new();
         let is_orphan = |pod: &Object| pod.controller_uid().is_none() && is_active(pod);
-        for pod in snapshot.objects.list(kind).filter(|pod| is_orphan(&pod.object)) {
+        for pod in state.objects.list(kind).filter(|pod| is_orphan(&pod.object)) {
             if let Some(namespace) = pod.object.namespace() {
                 orphans.entry(namespace).or_default().push(pod);
             }
         }
-        Self { owned: by_controller(snapshot.objects, kind), orphans }
+        Self { owned: by_controller(state.objects, kind), orphans }
     }
 
     /// Releases the objects of `owner` that no longer match, adopts matching orphans, and returns

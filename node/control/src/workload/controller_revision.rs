@@ -50,7 +50,7 @@ impl<'a> RevisionHistory<'a> {
     /// # Errors
     /// Returns a message if all candidate names are taken or the template is malformed.
     pub(crate) fn new(
-        snapshot: &Snapshot,
+        state: &Snapshot,
         owner: &Stored,
         owned: &[&'a Stored],
         hash: Option<&str>,
@@ -59,7 +59,7 @@ impl<'a> RevisionHistory<'a> {
         let mut known = owned.to_vec();
         known.sort_by_key(|stored| (revision_number(&stored.object), stored.created));
         let newest = known.last().map_or(0, |stored| revision_number(&stored.object));
-        let config = ConfigVersions::from_owner(&owner.object, snapshot)?;
+        let config = ConfigVersions::from_owner(&owner.object, state)?;
         let is_configured = |candidate: &Object| config.as_ref().is_none_or(|config| !config.changed_since(candidate));
         let is_of_template = |stored: &&Stored| is_same_template(template(&stored.object), template(&owner.object));
         let same: Vec<&Stored> = known.iter().copied().filter(is_of_template).collect();
@@ -71,7 +71,7 @@ impl<'a> RevisionHistory<'a> {
                 // the same template and older configuration.
                 let settings =
                     config.as_ref().filter(|_| !same.is_empty()).map(|config| config.annotation_value(&owner.object));
-                new_revision(snapshot, &owner.object, hash, settings.as_deref(), context)
+                new_revision(state, &owner.object, hash, settings.as_deref(), context)
                     .ok_or("cannot create a controller revision: all candidate names are taken")?
             }
         };
@@ -125,7 +125,7 @@ fn revision_number(candidate: &Object) -> i64 {
 /// `settings` holds the configuration versions if a revision with the same template and other
 /// versions exists.
 fn new_revision(
-    snapshot: &Snapshot,
+    state: &Snapshot,
     owner: &Object,
     hash: Option<&str>,
     settings: Option<&str>,
@@ -133,11 +133,11 @@ fn new_revision(
 ) -> Option<Object> {
     let template = template(owner);
     let name = |hash: &str| format!("{}-{hash}", owner.name());
-    let is_free = |hash: &&str| snapshot.find(&CONTROLLERREVISIONS, owner.namespace(), &name(hash)).is_none();
+    let is_free = |hash: &&str| state.find(&CONTROLLERREVISIONS, owner.namespace(), &name(hash)).is_none();
     let own = hash.filter(|_| settings.is_none());
     let seed = settings.map(|settings| json!([template, settings]));
     let free = own.filter(is_free).map(str::to_owned);
-    let free = free.or_else(|| free_hash(snapshot, &CONTROLLERREVISIONS, owner, seed.as_ref().unwrap_or(template)))?;
+    let free = free.or_else(|| free_hash(state, &CONTROLLERREVISIONS, owner, seed.as_ref().unwrap_or(template)))?;
     let mut created = Object::from_value(json!({
         "apiVersion": CONTROLLERREVISIONS.api_version(),
         "kind": CONTROLLERREVISIONS.kind,

@@ -17,8 +17,8 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 use crate::{
-    decision::ReconcileContext,
-    object::{edit::add_step, node_affinity::pin, pod::node_name, taint::NO_SCHEDULE},
+    decision::{ReconcileContext, add_step},
+    object::{node_affinity::pin, pod::node_name, taint::NO_SCHEDULE},
     workload::owner_index::controlled_by,
 };
 

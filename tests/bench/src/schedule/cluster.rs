@@ -76,7 +76,7 @@ impl Cluster {
     /// Runs one scheduling pass.
     pub(crate) fn decide(&mut self) -> Decision {
         let context = ReconcileContext { now: Instant::default(), wall: Timestamp::UNIX_EPOCH, random: &self.random };
-        self.scheduler.decide(&self.objects, &context)
+        self.scheduler.reconcile(&self.objects, &context)
     }
 
     /// Commits a decision and returns the number of pods bound.

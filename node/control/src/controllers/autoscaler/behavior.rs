@@ -8,10 +8,10 @@ use std::time::Duration;
 use quorate_proto::clock::Instant;
 
 use super::{
-    recommendation::Recommendation,
     spec::{Amount, ScalingRules, SelectPolicy, Spec},
     status::ScalingLimit,
 };
+use crate::state::recommendations::Recommendation;
 
 /// Stabilises a proposal: uses the lowest recommendation in the scale-up window and the highest in
 /// the scale-down window.

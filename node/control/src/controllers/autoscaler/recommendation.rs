@@ -1,9 +1,7 @@
-//! Recent autoscaler recommendations, held in the leader's memory.
+//! Computation of autoscaler recommendations from container usage.
 //!
 //! The history is trimmed to the autoscaler's longest window or policy period, and is dropped when
 //! the autoscaler is deleted.
-
-use std::collections::BTreeMap;
 
 use quorate_objects::{
     kinds::{HORIZONTALPODAUTOSCALERS, PODS},
@@ -12,43 +10,18 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::{Instant, Timestamp},
-    kv::key::Key,
     rpc::metrics::ContainerUsage,
 };
 
 use super::{
-    replica_calculator::{self, AverageUsage, UsageByPod},
+    replica_calculator::{self, UsageByPod},
     replicas, scale_target,
     spec::Spec,
 };
-use crate::workload::adoption::selector;
-
-/// The recent recommendations of each autoscaler. Empty on a new leader.
-#[derive(Debug, Clone, Default)]
-pub struct Recommendations(BTreeMap<Key, Vec<Recommendation>>);
-
-/// The recommendation that one sample gives for one autoscaler.
-#[derive(Debug, Clone)]
-pub(super) struct Recommendation {
-    /// Time of the sample.
-    pub(super) at: Instant,
-    /// The target's desired replica count at that time.
-    pub(super) replicas: i64,
-    /// The autoscaler's `status.lastScaleTime` at that time.
-    pub(super) last_scale_time: Option<String>,
-    /// The average of each metric, or `None` if it could not be measured.
-    pub(super) measured: Vec<Option<AverageUsage>>,
-    /// The proposed replica count, or why it could not be computed.
-    pub(super) outcome: Result<Proposal, String>,
-}
-
-/// A proposed replica count.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Proposal {
-    pub(super) replicas: i64,
-    /// The metric that requires the most replicas.
-    pub(super) metric: String,
-}
+use crate::{
+    state::recommendations::{Proposal, Recommendation, Recommendations},
+    workload::adoption::selector,
+};
 
 impl Recommendations {
     /// Records a recommendation for each autoscaler from the current container usage.
@@ -68,11 +41,6 @@ impl Recommendations {
             history.push(recommend(objects, autoscaler, target, &spec, &by_pod, (now, wall)));
             self.0.insert(autoscaler.key.clone(), history);
         }
-    }
-
-    /// Returns the recommendations of an autoscaler, oldest first.
-    pub(super) fn history(&self, autoscaler: &Key) -> &[Recommendation] {
-        self.0.get(autoscaler).map_or(&[], Vec::as_slice)
     }
 }
 

@@ -10,9 +10,12 @@ use quorate_proto::{clock::Timestamp, rpc::metrics::ContainerUsage};
 use serde_json::Value;
 
 use super::spec::{Metric, Target, parse_amount};
-use crate::object::{
-    edit::{condition_field, time},
-    pod::{is_active, is_ready},
+use crate::{
+    object::{
+        edit::{condition_field, time},
+        pod::{is_active, is_ready},
+    },
+    state::recommendations::AverageUsage,
 };
 
 /// Period after a pod's start during which its CPU usage may reflect startup instead of load.
@@ -23,16 +26,6 @@ const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
 /// Container usage by pod UID.
 pub(super) type UsageByPod<'a> = BTreeMap<&'a str, Vec<&'a ContainerUsage>>;
-
-/// The average usage of the pods, and its target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct AverageUsage {
-    /// The average in the unit of the target: a percentage of the request, or an absolute value.
-    pub(super) current: i64,
-    /// The average in millicores or bytes.
-    pub(super) value: i64,
-    target: i64,
-}
 
 /// The usage and request of one pod.
 #[derive(Debug, Clone, Copy)]
@@ -99,7 +92,7 @@ pub(super) fn replicas(
             _ if pending => unready.push(requested),
             None => missing.push(requested),
             Some((_, window)) if metric.resource == "cpu" && is_initializing(pod, window, wall) => {
-                unready.push(requested)
+                unready.push(requested);
             }
             Some((used, _)) => measured.push(PodUsage { used, requested }),
         }

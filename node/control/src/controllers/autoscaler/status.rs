@@ -7,11 +7,11 @@ use quorate_objects::{meta::quantity::Quantity, object::Object};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
-use super::{
-    replica_calculator::AverageUsage,
-    spec::{Metric, Target, parse_amount},
+use super::spec::{Metric, Target, parse_amount};
+use crate::{
+    object::edit::{Condition, set_condition},
+    state::recommendations::AverageUsage,
 };
-use crate::object::edit::{Condition, set_condition};
 
 /// The state of the `AbleToScale` condition.
 #[derive(Debug, Clone, Copy)]

@@ -14,6 +14,7 @@ use crate::{
         edit::condition_field,
         pod::{is_active, is_ready},
     },
+    state::recommendations::Recommendations,
     testing::{Cluster, deployment},
 };
 

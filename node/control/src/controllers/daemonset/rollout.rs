@@ -14,8 +14,9 @@ use super::{
     spec::Spec,
 };
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::pod::available_in,
+    state::ClusterState,
 };
 
 /// Returns the old pods to delete now, by node. `actions` holds the changes that are already
@@ -24,7 +25,7 @@ pub(super) fn pods_to_replace<'a>(
     nodes: &[NodePods<'a>],
     actions: &BTreeMap<&'a str, NodeAction<'a>>,
     spec: &Spec,
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) -> Vec<(&'a str, &'a Stored)> {
@@ -36,7 +37,7 @@ pub(super) fn pods_to_replace<'a>(
             unavailable += 1;
             continue;
         };
-        let wait = available_in(pod, spec.min_ready, snapshot, context);
+        let wait = available_in(pod, spec.min_ready, state, context);
         let available = wait.is_some_and(|wait| wait.is_zero());
         unavailable += usize::from(!available);
         if !is_updated(&pod.object, spec) {

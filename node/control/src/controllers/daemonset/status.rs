@@ -13,8 +13,9 @@ use super::{
     spec::Spec,
 };
 use crate::{
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::pod::{available_in, is_ready},
+    state::ClusterState,
 };
 
 /// The node counts of a DaemonSet.
@@ -33,7 +34,7 @@ impl Counts {
     pub(super) fn new(
         nodes: &[NodePods<'_>],
         spec: &Spec,
-        snapshot: &Snapshot<'_>,
+        state: &ClusterState<'_>,
         context: &ReconcileContext<'_>,
         decision: &mut Decision,
     ) -> Self {
@@ -49,7 +50,7 @@ impl Counts {
             let Some(pod) = entry.active() else { continue };
             counts.ready += usize::from(is_ready(&pod.object));
             counts.updated += usize::from(is_updated(&pod.object, spec));
-            match available_in(pod, spec.min_ready, snapshot, context) {
+            match available_in(pod, spec.min_ready, state, context) {
                 Some(wait) if wait.is_zero() => counts.available += 1,
                 Some(wait) => decision.wake_at(context.now + wait),
                 None => {}

@@ -14,11 +14,12 @@ use quorate_proto::kv::txn::Revision;
 
 use super::rollout::SetSize;
 use crate::{
-    decision::{ReconcileContext, Snapshot},
+    decision::ReconcileContext,
     object::{
         edit::{number, set_spec},
         pod::{available_in, is_active, is_finished, is_ready},
     },
+    state::ClusterState,
 };
 
 /// A ReplicaSet during a reconcile.
@@ -38,7 +39,7 @@ impl<'a> SetState<'a> {
     pub(super) fn new(
         set: &'a Stored,
         pods: &BTreeMap<&str, Vec<&Stored>>,
-        snapshot: &Snapshot<'_>,
+        state: &ClusterState<'_>,
         context: &ReconcileContext<'_>,
     ) -> Self {
         let object = &set.object;
@@ -52,7 +53,7 @@ impl<'a> SetState<'a> {
         let size = SetSize {
             replicas: spec_replicas(object),
             active: count(&|_| true),
-            available: count(&|pod| available_in(pod, min_ready, snapshot, context).is_some_and(|wait| wait.is_zero())),
+            available: count(&|pod| available_in(pod, min_ready, state, context).is_some_and(|wait| wait.is_zero())),
             max_total: object.annotation(MAX_REPLICAS).and_then(|most| most.parse().ok()),
         };
         let alive = pods.iter().filter(|pod| !is_finished(&pod.object));

@@ -12,8 +12,9 @@ use serde_json::json;
 use super::spec::Spec;
 use crate::{
     controllers::replicaset::REPLICA_FAILURE,
-    decision::{Decision, ReconcileContext, Snapshot},
+    decision::{Decision, ReconcileContext},
     object::edit::{Condition, condition_field, number, set_condition, touch_condition, unset_condition},
+    state::ClusterState,
 };
 
 /// The `Progressing` reason of a failed rollout.
@@ -109,12 +110,11 @@ pub(super) fn write(
 /// Otherwise downtime or a clock adjustment would fail the rollout immediately.
 pub(super) fn reset_deadline_after_cold_start(
     deployment: &mut Object,
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
 ) {
     let reason = condition_field(deployment, "Progressing", "reason").unwrap_or_default();
-    let Some(began) =
-        snapshot.cold_start_time(context).filter(|_| is_in_progress(reason) && reason != DEADLINE_EXCEEDED)
+    let Some(began) = state.cold_start_time(context).filter(|_| is_in_progress(reason) && reason != DEADLINE_EXCEEDED)
     else {
         return;
     };

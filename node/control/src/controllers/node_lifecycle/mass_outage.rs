@@ -33,11 +33,12 @@ use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::clock::Instant;
 
 use crate::{
-    decision::{ReconcileContext, Snapshot},
+    decision::ReconcileContext,
     object::{
         edit::{condition_field, time},
         taint,
     },
+    state::ClusterState,
 };
 
 /// The heartbeat state of all nodes at one instant.
@@ -53,18 +54,18 @@ pub(crate) struct NodeLiveness<'a> {
 
 impl<'a> NodeLiveness<'a> {
     /// Evaluates the heartbeats of all nodes.
-    pub(crate) fn evaluate(snapshot: &Snapshot<'a>, context: &ReconcileContext<'_>) -> Self {
-        let unknown_after = snapshot.settings.unknown_after;
+    pub(crate) fn evaluate(state: &ClusterState<'a>, context: &ReconcileContext<'_>) -> Self {
+        let unknown_after = state.settings.unknown_after;
         let mut liveness =
             Self { heartbeat_age: BTreeMap::new(), returning: BTreeMap::new(), unknown_after, mass_outage: None };
         let (mut failing, mut healthy) = (0_usize, 0_usize);
-        for stored in snapshot.objects.list(&NODES) {
+        for stored in state.objects.list(&NODES) {
             let node = &stored.object;
-            liveness.heartbeat_age.insert(node.name(), time_since_heartbeat(snapshot, context, node));
+            liveness.heartbeat_age.insert(node.name(), time_since_heartbeat(state, context, node));
             // A heartbeat soon after the election is not a reconnect: the node was reporting to the
             // previous leader.
-            let was_missed = |at: &&Instant| at.since(snapshot.leading_since) * 2 >= unknown_after;
-            let returned = snapshot.reconnected_at.get(node.name()).filter(was_missed);
+            let was_missed = |at: &&Instant| at.since(state.leading_since) * 2 >= unknown_after;
+            let returned = state.reconnected_at.get(node.name()).filter(was_missed);
             let returned = returned.map(|at| unknown_after.saturating_sub(context.now.since(*at)));
             if let Some(left) = returned.filter(|left| !left.is_zero()) {
                 liveness.returning.insert(node.name(), left);
@@ -112,9 +113,9 @@ impl<'a> NodeLiveness<'a> {
 }
 
 /// Returns the earliest instant from which a node's heartbeat timeout runs.
-fn timeout_start(snapshot: &Snapshot<'_>, node: &str) -> Instant {
-    let (since, window) = (snapshot.leading_since, snapshot.settings.unknown_after);
-    match snapshot.previous_leader {
+fn timeout_start(state: &ClusterState<'_>, node: &str) -> Instant {
+    let (since, window) = (state.leading_since, state.settings.unknown_after);
+    match state.previous_leader {
         // If the last response is older than that, this node may have been the partitioned one.
         Some((leader, last_response)) if leader == node && since.since(last_response) < window => {
             last_response.max(since - window / 2)
@@ -123,9 +124,9 @@ fn timeout_start(snapshot: &Snapshot<'_>, node: &str) -> Instant {
     }
 }
 
-fn time_since_heartbeat(snapshot: &Snapshot<'_>, context: &ReconcileContext<'_>, node: &Object) -> Duration {
-    let last_heartbeat = snapshot.last_heartbeat.get(node.name()).copied();
-    let since = last_heartbeat.unwrap_or_default().max(timeout_start(snapshot, node.name()));
+fn time_since_heartbeat(state: &ClusterState<'_>, context: &ReconcileContext<'_>, node: &Object) -> Duration {
+    let last_heartbeat = state.last_heartbeat.get(node.name()).copied();
+    let since = last_heartbeat.unwrap_or_default().max(timeout_start(state, node.name()));
     let liveness = context.now.since(since);
     let Some(created) = time(node, &["metadata", "creationTimestamp"]) else { return liveness };
     match Duration::try_from(context.wall.duration_since(created)) {

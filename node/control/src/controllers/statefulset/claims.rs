@@ -84,7 +84,7 @@ pub(super) fn sync_claims(
 }
 
 fn find<'a>(set: SetReconciler<'a>, name: &str) -> Option<&'a Stored> {
-    set.snapshot.objects.find(&PERSISTENTVOLUMECLAIMS, set.set.object.namespace(), name).map(AsRef::as_ref)
+    set.state.objects.find(&PERSISTENTVOLUMECLAIMS, set.set.object.namespace(), name).map(AsRef::as_ref)
 }
 
 /// Returns the claim with `owner` in place of any reference to the set or its pod.

@@ -10,11 +10,12 @@ use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
 use super::spec::Spec;
 use crate::{
-    decision::{ReconcileContext, Snapshot},
+    decision::ReconcileContext,
     object::{
         edit::condition_field,
         pod::{available_in, delete_pod, is_active, is_ready, is_terminating},
     },
+    state::ClusterState,
     workload::{controller_revision::REVISION, pod_template::TxnBudget},
 };
 
@@ -45,7 +46,7 @@ pub(super) fn desired_and_surplus<'a>(
     set: &Object,
     spec: &Spec,
     pods: &[&'a Stored],
-    snapshot: &Snapshot<'_>,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
 ) -> (Vec<Ordinal<'a>>, Vec<Ordinal<'a>>) {
     let mut present: BTreeMap<usize, &Stored> =
@@ -53,7 +54,7 @@ pub(super) fn desired_and_surplus<'a>(
     let ordinal = |number: usize, pod: Option<&'a Stored>| Ordinal {
         number,
         name: format!("{}-{number}", set.name()),
-        wait: pod.and_then(|pod| available_in(pod, spec.min_ready, snapshot, context)),
+        wait: pod.and_then(|pod| available_in(pod, spec.min_ready, state, context)),
         pod,
         created: None,
         deleted: false,

@@ -1,8 +1,7 @@
-//! Inter-pod affinity, anti-affinity and topology spread.
+//! Inter-pod affinity and anti-affinity.
 //!
-//! Follows Kubernetes' `plugins/interpodaffinity` and `plugins/podtopologyspread`, except that
-//! preference weights are summed without normalisation. The counts are recomputed for every pod
-//! from the current scheduler cache.
+//! Follows Kubernetes' `plugins/interpodaffinity`, except that preference weights are summed
+//! without normalisation. The counts are recomputed for every pod from the current scheduler cache.
 
 use std::sync::Arc;
 
@@ -10,12 +9,14 @@ use quorate_objects::snapshot::Snapshot;
 
 use super::{
     FitError,
+    domain_counts::DomainCounts,
     node_constraints::{EXCLUDED_DOMAIN, NodeFit},
-    topology::{EACH_NODE, Topology, ZONE},
+    topology::{EACH_NODE, ZONE},
+    topology_spread::SpreadState,
 };
 use crate::scheduler::{
     cache::{SchedulerCache, interner::Interner},
-    equivalence_class::{EquivalenceClass, NodeCounts, SpreadConstraint, Term},
+    equivalence_class::{EquivalenceClass, NodeCounts, Term},
     pod_info::PodInfo,
 };
 
@@ -55,26 +56,9 @@ pub(crate) struct AffinityState {
     is_first: bool,
     anti_affinity: Vec<DomainCounts>,
     existing_anti_affinity: Vec<DomainCounts>,
-    spread: Vec<Skew>,
+    spread: SpreadState,
     preferred: Vec<(i64, DomainCounts)>,
-    soft_spread: Vec<DomainCounts>,
     siblings: Vec<DomainCounts>,
-}
-
-/// The number of pods in each domain of a topology.
-#[derive(Debug)]
-struct DomainCounts {
-    topology: Arc<Topology>,
-    pods: Vec<u32>,
-}
-
-/// The counts of a required spread constraint, and the highest count at which a domain accepts
-/// another pod.
-#[derive(Debug)]
-struct Skew {
-    label: String,
-    count: DomainCounts,
-    max_count: Option<u32>,
 }
 
 /// The score of a node for a pod. Lower is better, and fields are compared in order.
@@ -155,7 +139,7 @@ impl SchedulerCache {
         for (weight, term_match) in &relations.preferred {
             state.preferred.push((*weight, self.count(pod, &term_match.label, &term_match.classes, present)));
         }
-        self.spread(pod, &rules.spread, &relations, &mut state);
+        state.spread = self.spread_state(pod, &rules.spread, &relations.spread);
         if !pod.uses_bin_packing() && !relations.siblings.is_empty() {
             let active = |counts: &NodeCounts| counts.active;
             state.siblings = [ZONE, EACH_NODE].map(|label| self.count(pod, label, &relations.siblings, active)).into();
@@ -182,104 +166,13 @@ impl SchedulerCache {
         self.classes[class].relations = Some((self.class_generation, Arc::clone(&relations)));
         relations
     }
-
-    /// Counts the pods of the given classes in each domain that has a feasible node for `pod`.
-    fn count(
-        &mut self,
-        pod: &PodInfo,
-        label: &str,
-        classes: &[usize],
-        counted_pods: fn(&NodeCounts) -> u32,
-    ) -> DomainCounts {
-        let topology = self.topology(label);
-        let open = |_, fit: NodeFit| fit.feasible;
-        let mut pods = self.constraints[pod.constraints].domains(label, &topology, open).counts.clone();
-        for (slot, counts) in classes.iter().flat_map(|class| &self.classes[*class].per_node) {
-            let count = &mut pods[topology.domain(*slot)];
-            if *count != EXCLUDED_DOMAIN {
-                *count += counted_pods(counts);
-            }
-        }
-        DomainCounts { topology, pods }
-    }
-
-    /// Computes the counts for topology spread constraints. A required constraint counts only nodes
-    /// that pass its inclusion policies and have the labels of all required constraints.
-    fn spread(
-        &mut self,
-        pod: &PodInfo,
-        spreads: &[SpreadConstraint],
-        relations: &ClassRelations,
-        state: &mut AffinityState,
-    ) {
-        let labels: Vec<&str> =
-            spreads.iter().filter(|spread| spread.required).map(|spread| spread.counted.topology.as_str()).collect();
-        let required: Vec<Arc<Topology>> = labels.iter().map(|label| self.topology(label)).collect();
-        for (spread, (counted, itself)) in spreads.iter().zip(&relations.spread) {
-            let label = &spread.counted.topology;
-            if !spread.required {
-                state.soft_spread.push(self.count(pod, label, counted, |counts| counts.active));
-                continue;
-            }
-            let topology = self.topology(label);
-            let cache_key = format!("{label} {} {} {labels:?}", spread.honours_affinity, spread.honours_taints);
-            let matching = self.constraints[pod.constraints].domains(&cache_key, &topology, |slot, fit| {
-                (fit.allowed || !spread.honours_affinity)
-                    && (fit.tolerated || !spread.honours_taints)
-                    && required.iter().all(|topology| topology.domain(slot) != 0)
-            });
-            let mut pods = matching.counts.clone();
-            let on = counted.iter().flat_map(|class| &self.classes[*class].per_node);
-            for (slot, counts) in on.filter(|(slot, _)| matching.nodes.get(**slot) == Some(&true)) {
-                pods[topology.domain(*slot)] += counts.active;
-            }
-            state.spread.push(Skew {
-                label: label.clone(),
-                max_count: spread.max_per_domain(&pods).checked_sub(u32::from(*itself)),
-                count: DomainCounts { topology, pods },
-            });
-        }
-    }
-}
-
-impl SpreadConstraint {
-    /// Returns the maximum number of pods in a domain, including the incoming pod.
-    fn max_per_domain(&self, pods: &[u32]) -> u32 {
-        let domains = pods.iter().filter(|count| **count != EXCLUDED_DOMAIN);
-        let least = if domains.clone().count() < self.min_domains { Some(0) } else { domains.min().copied() };
-        least.unwrap_or(EXCLUDED_DOMAIN).saturating_add(self.max_skew)
-    }
-}
-
-impl DomainCounts {
-    /// Returns the count in a node's domain, or `None` if the node lacks the label or the domain is
-    /// excluded.
-    fn in_domain(&self, slot: usize) -> Option<u32> {
-        let domain = self.topology.domain(slot);
-        (domain != 0).then(|| self.pods[domain]).filter(|count| *count != EXCLUDED_DOMAIN)
-    }
-
-    /// Returns the count in a node's domain, treating all nodes without the label as one domain.
-    fn in_domain_or_unlabelled(&self, slot: usize) -> u32 {
-        self.pods[self.topology.domain(slot)]
-    }
-
-    /// Returns the lowest count of any domain.
-    fn min_count(&self) -> u32 {
-        self.pods.iter().copied().min().unwrap_or_default()
-    }
 }
 
 impl AffinityState {
     /// Returns the inter-pod rule that excludes the pod from a node, if any.
     pub(crate) fn fit_error(&self, slot: usize) -> Option<FitError> {
-        for skew in &self.spread {
-            if skew.count.topology.domain(slot) == 0 {
-                return Some(FitError::MissingTopologyLabel(skew.label.clone()));
-            }
-            if skew.max_count.is_none_or(|most| skew.count.in_domain(slot).unwrap_or_default() > most) {
-                return Some(FitError::MaxSkew(skew.label.clone()));
-            }
+        if let Some(error) = self.spread.fit_error(slot) {
+            return Some(error);
         }
         let has = |count: &DomainCounts| count.in_domain(slot).is_some_and(|pods| pods > 0 || self.is_first);
         if !self.affinity.iter().all(has) {
@@ -296,12 +189,11 @@ impl AffinityState {
     pub(crate) fn rank(&self, slot: usize, fit: NodeFit) -> Rank {
         let weighted =
             |(weight, count): &(i64, DomainCounts)| weight * i64::from(count.in_domain(slot).unwrap_or_default());
-        let uneven = |count: &DomainCounts| u64::from(count.in_domain(slot).unwrap_or(EXCLUDED_DOMAIN));
         let siblings = |index: usize| self.siblings.get(index).map_or(0, |count| count.in_domain_or_unlabelled(slot));
         Rank {
             soft_taints: fit.soft_taints,
             negated_preference: -(fit.preference + self.preferred.iter().map(weighted).sum::<i64>()),
-            soft_spread: self.soft_spread.iter().map(uneven).sum(),
+            soft_spread: self.spread.score(slot),
             siblings: [siblings(0), siblings(1)],
         }
     }
@@ -319,7 +211,7 @@ impl AffinityState {
         Rank {
             soft_taints: best.soft_taints,
             negated_preference: -(best.preference + self.preferred.iter().map(weighted).sum::<i64>()),
-            soft_spread: self.soft_spread.iter().map(|count| u64::from(count.min_count())).sum(),
+            soft_spread: self.spread.min_score(),
             siblings: [0, 1].map(|index| self.siblings.get(index).map_or(0, DomainCounts::min_count)),
         }
     }

@@ -180,8 +180,8 @@ proptest! {
         for action in actions {
             perform(&mut cluster, &action, &mut created);
             let context = ReconcileContext { random: &Fixed, ..cluster.context() };
-            let decision = scheduler.decide(&cluster.objects, &context);
-            let fresh = Scheduler::default().decide(&cluster.objects, &context);
+            let decision = scheduler.reconcile(&cluster.objects, &context);
+            let fresh = Scheduler::default().reconcile(&cluster.objects, &context);
             prop_assert_eq!(&decision, &fresh, "after {:?}", action);
             let before = cluster.objects.clone();
             // Each commit also asserts that no node's memory is overcommitted.

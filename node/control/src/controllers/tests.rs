@@ -1,7 +1,10 @@
 //! Property test of all controllers together, under random events.
 
+use std::time::Duration;
+
 use proptest::prelude::*;
 use quorate_objects::kinds::{NODES, REPLICASETS};
+use quorate_proto::kv::key::Key;
 use serde_json::json;
 
 use super::*;

@@ -15,14 +15,13 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_objects::{
     kinds::PODS,
     object::Object,
+    pod::is_ready,
     snapshot::{Difference, Snapshot},
 };
 use quorate_proto::{
     clock::{Instant, Timestamp},
     kv::key::Key,
 };
-
-use crate::object::{edit::condition_field, pod::is_ready};
 
 /// The leader's record of when pods became ready. Empty on a new leader.
 #[derive(Debug, Default)]
@@ -75,7 +74,7 @@ impl ReadinessTracker {
 
 /// Returns the node-reported time at which a pod became ready, or `None` if it is not ready.
 fn ready_since(pod: &Object) -> Option<Timestamp> {
-    condition_field(pod, "Ready", "lastTransitionTime").filter(|_| is_ready(pod))?.parse().ok()
+    pod.condition("Ready")?["lastTransitionTime"].as_str().filter(|_| is_ready(pod))?.parse().ok()
 }
 
 #[cfg(test)]
