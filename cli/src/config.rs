@@ -354,12 +354,12 @@ mod tests {
         insta::assert_snapshot!(
             [config.select(Some("prod")).unwrap_err(), Config::default().select(None).unwrap_err()].map(|error| error.to_string()).join("\n"),
             @r"
-        error: no cluster was asked
-          because: there is no context `prod`
-          hint: `quorate context list` shows what there is
-        error: no cluster was asked
-          because: no context is chosen
-          hint: `quorate dev up` makes a cluster to try, `quorate up` founds one; `quorate context list` shows what there is
+        error: failed to select a cluster
+          because: context `prod` does not exist
+          hint: `quorate context list` shows the contexts
+        error: failed to select a cluster
+          because: no current context is set
+          hint: run `quorate dev up` for a local test cluster, or `quorate up` to bootstrap one; `quorate context list` shows the contexts
         ");
     }
 

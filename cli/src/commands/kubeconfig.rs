@@ -161,7 +161,7 @@ mod tests {
           user:
             client-certificate-data: CERTIFICATE
             client-key-data: KEY
-        note: this is good until 2028-01-15T08:00:00Z: print it anew before
+        note: the credentials expire at 2028-01-15T08:00:00Z; generate a new kubeconfig before then
         "#);
     }
 

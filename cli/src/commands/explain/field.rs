@@ -84,9 +84,9 @@ mod tests {
         spec.containers.image   string   honoured
 
         $ deploy.spec.strateggy
-        error: nothing was explained
+        error: failed to explain the field
           because: a deployment has no field `spec.strateggy`
-          hint: `quorate explain deploy.spec` shows what there is
+          hint: `quorate explain deploy.spec` lists the available fields
         "
         );
     }

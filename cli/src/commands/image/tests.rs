@@ -74,10 +74,10 @@ async fn archive_is_uploaded_once_and_fetched_by_other_nodes() {
     assert_eq!(others, [format!("load {all} bytes"), format!("n2 gets {id}"), format!("n3 gets {id}")]);
     insta::assert_snapshot!(text, @r"
     image/docker.io/shop/hello:1 loaded
-    [stderr] node/n1 has what was loaded
-    [stderr] node/n2 has what was loaded
-    error: node n3 did not get the image sha256:0123456789abcdef
-      because: it is full
+    [stderr] node/n1 has the images
+    [stderr] node/n2 has the images
+    error: failed to fetch image sha256:0123456789abcdef on node n3
+      because: no space left on device
     [exit code 1]
     ");
 }
