@@ -444,7 +444,7 @@ pub(crate) mod tests {
             MockTransport::new([Err(lost())].into_iter().chain(refused)).client().request(request).await.unwrap_err()
         };
         let error = send_request(Request::RevokeToken { request: RequestId(7), id: "k".to_owned() }).await;
-        assert_eq!(error, ApiError { because: "the connection ended; on retry: no quorum".to_owned(), ..lost() });
+        assert_eq!(error, ApiError { because: "the connection closed; on retry: no quorum".to_owned(), ..lost() });
         assert_eq!(send_request(Request::ListTokens).await, no_quorum, "a read has no unknown outcome");
     }
 

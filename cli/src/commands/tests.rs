@@ -165,8 +165,8 @@ async fn create_supports_generate_name_and_replace_reports_replaced() {
 async fn server_warnings_are_printed_once() {
     let service =
         "apiVersion: v1\nkind: Service\nmetadata:\n  name: web\nspec:\n  ports:\n  - port: 80\n    appProtocol: http\n";
-    let of_field = "`spec.ports[0].appProtocol` is stored but not honoured: connections are carried as they come, \
-        whatever they speak";
+    let of_field = "`spec.ports[0].appProtocol` is stored but not honoured: connections are forwarded unchanged, \
+        regardless of the application protocol";
     let object = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}});
     let warned = |warnings: &[&str]| {
         let warnings = warnings.iter().map(|warning| (*warning).to_owned()).collect();

@@ -60,7 +60,7 @@ fn deployment_explains_each_unready_pod() {
     let unready = json!({"phase": "Running", "containerStatuses": [
         {"name": "app", "ready": false, "restartCount": 0, "state": {"running": {}}}]});
     let pending = json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable",
-        "message": "0 of 3 nodes fit: 1 cordoned, 2 short of memory"}]});
+        "message": "0/3 nodes are available: 1 node(s) were unschedulable, 2 Insufficient memory"}]});
     let others = [
         owned(scaled("ReplicaSet", "web-1", 4, 1), "Deployment", "web"),
         owned(scaled("ReplicaSet", "web-0", 0, 0), "Deployment", "web"),

@@ -104,7 +104,7 @@ pub enum SelectorError {
     #[error("invalid operator `{0}`: use In, NotIn, Exists or DoesNotExist")]
     Operator(String),
     /// An operator got too many or too few values.
-    #[error("{operator} on the label `{label}` takes {takes}")]
+    #[error("operator {operator} for label `{label}` takes {takes}")]
     Values {
         /// The label.
         label: String,

@@ -254,8 +254,8 @@ fn unsupported_field_is_rejected_with_reason() {
     assert_eq!(
         errors(&container(json!({ "securityContext": context }))),
         [
-            "`spec.containers[0].securityContext.procMount: Unmasked` is not supported: /proc is mounted as the \
-             runtime does it",
+            "`spec.containers[0].securityContext.procMount: Unmasked` is not supported: /proc is always mounted \
+             with the runtime's defaults",
             "`spec.containers[0].securityContext.seLinuxOptions` is not supported: SELinux labels are not applied",
         ]
     );
@@ -272,7 +272,7 @@ fn unsupported_field_is_rejected_with_reason() {
     assert_eq!(
         errors(&container(json!({"resources": {"limits": {"cpu": 1, "hugepages-2Mi": "4Mi"}}}))),
         ["`spec.containers[0].resources.limits: hugepages-2Mi` is not supported: only cpu, memory, \
-          ephemeral-storage and devices such as nvidia.com/gpu are limited"]
+          ephemeral-storage and devices such as nvidia.com/gpu can be limited"]
     );
 }
 
@@ -341,8 +341,8 @@ fn pod_security_labels_are_validated() {
         assert_eq!(
             errors(&namespace(label, "strict")),
             [format!(
-                "`metadata.labels[pod-security.kubernetes.io/{label}]: strict` is not supported: the levels are \
-                 privileged, baseline and restricted"
+                "`metadata.labels[pod-security.kubernetes.io/{label}]: strict` is not supported: the level must be \
+                 privileged, baseline or restricted"
             )]
         );
     }
@@ -351,9 +351,9 @@ fn pod_security_labels_are_validated() {
         [("enforce-version", "v1.25"), ("audit", "baseline")].map(|(label, value)| warnings(&namespace(label, value))),
         [
             ["`metadata.labels[pod-security.kubernetes.io/enforce-version]: v1.25` is stored but not honoured: pods \
-              are measured against the present standards"],
-            ["`metadata.labels[pod-security.kubernetes.io/audit]: baseline` is stored but not honoured: there is no \
-              audit log"],
+              are always checked against the latest Pod Security Standards"],
+            ["`metadata.labels[pod-security.kubernetes.io/audit]: baseline` is stored but not honoured: audit \
+              logging is not implemented"],
         ]
     );
 }

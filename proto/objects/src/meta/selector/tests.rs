@@ -96,8 +96,8 @@ fn label_selector_combines_labels_and_expressions() {
             .unwrap_err()
             .to_string()
     };
-    assert_eq!(expression("In", json!([])), "In on the label `a` takes at least one value");
-    assert_eq!(expression("Exists", json!(["x"])), "Exists on the label `a` takes no values");
+    assert_eq!(expression("In", json!([])), "operator In for label `a` takes at least one value");
+    assert_eq!(expression("Exists", json!(["x"])), "operator Exists for label `a` takes no values");
     assert_eq!(expression("Gt", json!(["1"])), "invalid operator `Gt`: use In, NotIn, Exists or DoesNotExist");
 }
 
