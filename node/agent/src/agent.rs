@@ -32,7 +32,7 @@ use crate::{
         ClusterHandles, ImageManager, ImagePeers, gc,
         inventory::{Inventory, StoredImage},
     },
-    pod::BoundPod,
+    pod::{BoundPod, observed},
     runtime::{Container, LogOptions, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
         self,
@@ -40,7 +40,7 @@ use crate::{
         reporter::{Outbox, Reporter},
         runtime_health::RuntimeHealth,
     },
-    sync::{self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor, plan, pod_state},
+    sync::{self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor},
 };
 
 /// Capacity of the channel from actions and probes to the sync loop.
@@ -279,8 +279,8 @@ impl Agent {
                 .iter()
                 .copied()
                 .find(|observed| Some(&*observed.id) == last)
-                .or_else(|| pod_state::previous(&observed, name)),
-            false => pod_state::current(&observed, name),
+                .or_else(|| observed::previous(&observed, name)),
+            false => observed::current(&observed, name),
         };
         let container = found.ok_or_else(|| {
             let has_run = status::next_attempt(&bound.status, name) > 0;
@@ -314,7 +314,7 @@ impl Agent {
         let name = connect.container.as_deref().unwrap_or_default();
         let observed: Vec<&Container> = listed.iter().collect();
         let running = matches!(connect.purpose, StreamKind::Exec { .. } | StreamKind::Attach { .. });
-        let because = match pod_state::current(&observed, name) {
+        let because = match observed::current(&observed, name) {
             Some(container) if !running || container.is_running() => return Ok(container.id.clone()),
             Some(_) => format!("container `{name}` is not running"),
             None => format!("container `{name}` has not been created yet"),
@@ -326,9 +326,9 @@ impl Agent {
     pub(crate) async fn network(&self, connect: &Connect) -> Result<(String, Ipv4Addr), ApiError> {
         let (bound, listed) = self.target_pod(connect).await?;
         let observed: Vec<&Container> = listed.iter().collect();
-        let sandbox = plan::current_sandbox(&observed);
+        let sandbox = observed::current_sandbox(&observed);
         let address: Option<Ipv4Addr> =
-            plan::pod_ip(&bound, sandbox, &self.shared.host_address.to_string()).parse().ok();
+            observed::pod_ip(&bound, sandbox, &self.shared.host_address.to_string()).parse().ok();
         let network = sandbox.map(|sandbox| sandbox.id.clone()).zip(address);
         network
             .ok_or_else(|| pod_state_error(connect, &bound, "the pod is not running and has no IP address".to_owned()))

@@ -5,13 +5,11 @@
 //!
 //! Invariant: containers that run concurrently never share a device.
 
-pub(crate) mod cdi;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{k8s::api::core::v1 as core, pod::resources::limit};
 
-use self::cdi::kind;
+use crate::runtime::cdi::kind;
 use crate::{
     pod::{BoundPod, Stage},
     runtime::{Container, Role, RunState},

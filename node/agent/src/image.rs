@@ -7,7 +7,6 @@
 //! Invariant: an image from a peer is used only if it has the requested ID. No image is sent to a
 //! machine that cannot run it. At most one transfer per image is in flight.
 
-pub(crate) mod archive;
 pub(crate) mod gc;
 pub(crate) mod inventory;
 pub(crate) mod pull_secrets;

@@ -28,15 +28,11 @@ mod volume;
 
 pub use agent::{Agent, AgentDependencies};
 pub use config::Config;
-pub use device::cdi::kind as kind_of_device;
 pub use eviction::node_pressure::NodePressure;
-pub use image::archive::ArchivedImage;
 pub use image::inventory::StoredImage;
 pub use image::{ImageManager, ImagePeers};
-pub use pod::cgroup_limits::Limits;
-pub use probe::tls::Tls;
-pub use probe::{ProbeHandler, ProbeResult};
-pub use runtime::{Runtime, RuntimeError, RuntimeInfo};
+pub use runtime::cdi::kind as kind_of_device;
+pub use runtime::{ArchivedImage, Limits, ProbeHandler, ProbeResult, Runtime, RuntimeError, RuntimeInfo, Tls};
 pub use status::local_endpoints::LocalEndpoint;
 pub use status::reporter::{MAX_REPORT_BYTES, MAX_UPDATES, ReportError, Reporter};
 pub use status::runtime_health::RuntimeHealth;

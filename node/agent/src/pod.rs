@@ -5,10 +5,10 @@
 
 pub(crate) mod cgroup_limits;
 pub(crate) mod env;
-pub(crate) mod lifecycle_hook;
+pub(crate) mod interrupted_exit;
+pub(crate) mod observed;
 pub(crate) mod resize;
 pub(crate) mod run_as;
-pub(crate) mod runtime_spec;
 
 use std::{collections::BTreeMap, time::Duration};
 

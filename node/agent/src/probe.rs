@@ -7,8 +7,6 @@
 //! Invariant: each probe has at most one check in flight. A result that arrives after the container
 //! was replaced is ignored.
 
-pub(crate) mod tls;
-
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_objects::k8s::{
@@ -18,6 +16,7 @@ use quorate_objects::k8s::{
 use quorate_proto::clock::Instant;
 
 use crate::pod::env;
+use crate::runtime::ProbeHandler;
 
 /// Initial check interval for a container that has never passed, so that startup does not wait for
 /// a full period.
@@ -26,50 +25,6 @@ const INITIAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval then grows to the elapsed time divided by this value, up to the period. Some
 /// containers never become ready, and exec probes are expensive.
 const CHECK_INTERVAL_DIVISOR: u32 = 4;
-
-/// The mechanism of a probe or hook.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ProbeHandler {
-    /// An HTTP GET, which succeeds with a status from 200 to 399.
-    Http {
-        /// Use TLS, without verifying the certificate.
-        tls: bool,
-        /// Overrides the pod IP.
-        host: Option<String>,
-        /// The port.
-        port: u16,
-        /// The path, with its query.
-        path: String,
-        /// Headers to send.
-        headers: Vec<(String, String)>,
-        /// Succeed regardless of the status.
-        any_status: bool,
-    },
-    /// Succeeds if the port accepts a connection.
-    Tcp {
-        /// Overrides the pod IP.
-        host: Option<String>,
-        /// The port.
-        port: u16,
-    },
-    /// Succeeds if the gRPC health service (`grpc.health.v1`) reports `SERVING`.
-    Grpc {
-        /// The port.
-        port: u16,
-        /// The service to query. Empty for the server as a whole.
-        service: String,
-    },
-    /// Succeeds if the command exits with 0 in the container.
-    Exec {
-        /// The program and its arguments.
-        command: Vec<String>,
-    },
-    /// A check that this release cannot run. It always fails with this message.
-    Unsupported(String),
-}
-
-/// The result of one check: success with an optional warning, or a failure message.
-pub type ProbeResult = Result<Option<String>, String>;
 
 /// The kind of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,29 +10,34 @@ use std::{collections::BTreeMap, io, net::Ipv4Addr, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quorate_proto::{clock::Timestamp, error, rpc::streaming::TerminalSize};
-use thiserror::Error;
+use quorate_proto::{clock::Timestamp, rpc::streaming::TerminalSize};
 use tokio::sync::watch;
 
-use crate::{
-    pod::cgroup_limits::Limits,
-    probe::{ProbeHandler, ProbeResult},
-};
-
-pub use crate::image::archive::ArchivedImage;
-
+pub(crate) mod archive;
+pub(crate) mod cdi;
 #[cfg(test)]
 mod conformance;
 pub mod docker;
+mod error;
 #[cfg(test)]
 pub(crate) mod faulty;
 mod ipam;
+mod limits;
 mod mount;
+mod probe;
 mod process;
 pub mod simulated;
 
+pub use archive::ArchivedImage;
+pub use error::RuntimeError;
+pub use limits::Limits;
+pub(crate) use limits::{CPU_PERIOD, SANDBOX_OOM_SCORE};
 pub use mount::{Mount, Propagation, RecursiveReadOnly};
+pub use probe::{ProbeHandler, ProbeResult, Tls};
 pub use process::{Command, Output, Port, Process, ProcessId};
+
+/// Retry delay after a failure caused by an unavailable runtime.
+pub(crate) const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Repository of the ownership tags that mark images as fetched by a cluster. These tags are not
 /// meaningful to users.
@@ -637,69 +642,6 @@ pub struct LogOptions {
     pub since: Option<Timestamp>,
     /// Prefix each line with its timestamp.
     pub timestamps: bool,
-}
-
-/// A failed runtime operation.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum RuntimeError {
-    /// The runtime is unreachable.
-    #[error("{runtime} is not responding: {because}")]
-    Unavailable {
-        /// Description of the runtime.
-        runtime: String,
-        /// The underlying error.
-        because: String,
-        /// A suggested remedy.
-        hint: String,
-    },
-    /// The operation timed out, and its outcome is unknown.
-    #[error("{what} timed out after {seconds} s")]
-    Timeout {
-        /// The operation.
-        what: String,
-        /// The timeout.
-        seconds: u64,
-    },
-    /// The runtime rejected the operation with this message.
-    #[error("{0}")]
-    Rejected(String),
-    /// There is no such container or image.
-    #[error("{0}")]
-    NotFound(String),
-    /// The image cannot run on the requesting machine.
-    #[error("other nodes have the image only for {image}, not for {machine}")]
-    ArchitectureMismatch {
-        /// The image's architecture.
-        image: String,
-        /// The machine's architecture.
-        machine: String,
-    },
-    /// A problem with the host, such as a conflicting network or a volume that cannot be created.
-    #[error("{what}: {because}")]
-    Host {
-        /// The failed operation.
-        what: String,
-        /// The cause.
-        because: String,
-    },
-}
-
-impl RuntimeError {
-    /// Converts the error to an `ApiError` with the summary `what`.
-    #[must_use]
-    pub fn into_api_error(self, what: impl Into<String>) -> error::ApiError {
-        let because = self.to_string();
-        match self {
-            Self::Unavailable { hint, .. } => {
-                error::ApiError::new(error::Reason::Unavailable, what, because).hint(hint)
-            }
-            Self::Timeout { .. } => error::ApiError::new(error::Reason::Timeout, what, because),
-            Self::NotFound(_) | Self::ArchitectureMismatch { .. } => {
-                error::ApiError::new(error::Reason::NotFound, what, because)
-            }
-            Self::Rejected(_) | Self::Host { .. } => error::ApiError::new(error::Reason::Internal, what, because),
-        }
-    }
 }
 
 /// Returns a container's name. It is deterministic per attempt, so that a duplicate creation is

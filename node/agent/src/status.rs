@@ -5,6 +5,7 @@
 //! finished pod keeps its status permanently.
 
 pub(crate) mod event;
+pub(crate) mod inputs;
 pub(crate) mod local_endpoints;
 pub(crate) mod reporter;
 pub(crate) mod runtime_health;
@@ -24,13 +25,12 @@ use crate::{
     pod::{
         BoundPod, Stage,
         cgroup_limits::{self, MachineCapacity},
+        interrupted_exit,
+        observed::{current, current_sandbox, pod_ip, previous},
         resize::{self, Resize},
     },
     runtime::{Container, RunState},
-    sync::{
-        interrupted_exit, plan,
-        pod_state::{ContainerReadiness, Termination, Waiting, current, previous},
-    },
+    status::inputs::{ContainerReadiness, Termination, Waiting},
 };
 
 /// The inputs of a pod's status. The previous status and the wall clock are excluded, because they
@@ -186,7 +186,7 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
     let termination = inputs.termination;
     let phase = if termination.is_some() { "Failed" } else { summary.phase() };
     let host = inputs.host.to_string();
-    let address = plan::pod_ip(bound, plan::current_sandbox(observed), &host);
+    let address = pod_ip(bound, current_sandbox(observed), &host);
     let mut status = Map::new();
     status.insert("phase".to_owned(), json!(phase));
     // Clear the reason and message that the leader set while this node was unreachable.

@@ -11,10 +11,11 @@ pub(crate) mod backoff;
 mod change_filter;
 pub(crate) mod endpoint_drain;
 pub(crate) mod execute;
-pub(crate) mod interrupted_exit;
+mod lifecycle_hook;
 pub(crate) mod plan;
 pub(crate) mod pod_state;
 pub(crate) mod pod_worker;
+pub(crate) mod runtime_spec;
 pub(crate) mod stop_all;
 
 use std::{
@@ -46,16 +47,24 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::{
     execute::{ActionExecutor, Outcome, SyncMessage},
     plan::PodPlan,
-    pod_state::{Termination, Waiting},
-    pod_worker::{PodWorker, RUNTIME_RETRY_DELAY},
+    pod_worker::PodWorker,
 };
 use crate::{
     config::Config,
     device::{self, DeviceAllocations},
-    pod::{BoundPod, cgroup_limits::MachineCapacity, resize::deferred},
-    runtime::{Container, PodRef, Role, Runtime, RuntimeError, RuntimeInfo},
+    pod::{
+        BoundPod,
+        cgroup_limits::MachineCapacity,
+        observed::{current, current_sandbox, pod_ip},
+        resize::deferred,
+    },
+    runtime::{Container, PodRef, RUNTIME_RETRY_DELAY, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
-        self, ReportedStatus, StatusInputs, event::Event, local_endpoints::LocalEndpoint, reporter::Outbox,
+        self, ReportedStatus, StatusInputs,
+        event::Event,
+        inputs::{Termination, Waiting},
+        local_endpoints::LocalEndpoint,
+        reporter::Outbox,
         runtime_health::RuntimeHealth,
     },
     volume::persistent::{self, TerminatingPod},
@@ -430,7 +439,7 @@ impl SyncLoop {
         }
         // The status cannot be derived once containers have been removed, or if the pod's
         // containers are unknown.
-        let exists = |name: &str| pod_state::current(observed, name).is_some();
+        let exists = |name: &str| current(observed, name).is_some();
         let all_present =
             !bound.spec.containers.is_empty() && bound.containers().all(|(container, _)| exists(&container.name));
         if bound.is_finished() || (bound.is_deleting() && !all_present) {
@@ -496,7 +505,7 @@ impl SyncLoop {
     fn start_due_probes(&self, worker: &mut PodWorker, observed: &[&Container], now: Instant) -> Option<Instant> {
         let bound = worker.bound.clone().filter(|bound| !bound.is_deleting() && !bound.is_finished())?;
         let host = self.config.host_address.to_string();
-        let address: Ipv4Addr = plan::pod_ip(&bound, plan::current_sandbox(observed), &host).parse().ok()?;
+        let address: Ipv4Addr = pod_ip(&bound, current_sandbox(observed), &host).parse().ok()?;
         let mut wake_at = None;
         for container in observed.iter().filter(|container| container.is_running()) {
             let Role::Container { name, .. } = &container.role else { continue };

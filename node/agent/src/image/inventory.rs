@@ -12,10 +12,7 @@ use quorate_proto::rpc::image::ImageName;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    runtime::{LocalImage, OWNERSHIP_TAG_REPOSITORY, Runtime},
-    sync::pod_worker::RUNTIME_RETRY_DELAY,
-};
+use crate::runtime::{LocalImage, OWNERSHIP_TAG_REPOSITORY, RUNTIME_RETRY_DELAY, Runtime};
 
 /// Interval of the periodic refresh.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);

@@ -9,31 +9,14 @@ use quorate_objects::{
     pod::resources::{QosClass, limit, request},
 };
 
-use crate::runtime::RuntimeInfo;
+use crate::runtime::{CPU_PERIOD, Limits, RuntimeInfo};
 
-/// The CFS period in microseconds.
-pub(crate) const CPU_PERIOD: i64 = 100_000;
 /// Minimum CFS quota that the kernel accepts, in microseconds.
 const MIN_CPU_QUOTA: i64 = 1_000;
 /// Minimum and maximum CPU shares that the kernel accepts.
 const SHARES: (i64, i64) = (2, 262_144);
 /// The priority class of node-critical pods.
 const NODE_CRITICAL: &str = "system-node-critical";
-/// OOM score adjustment of a pod sandbox, which makes it one of the last processes to be killed.
-pub(crate) const SANDBOX_OOM_SCORE: i64 = -998;
-
-/// A container's cgroup settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Limits {
-    /// Relative CPU weight under contention.
-    pub cpu_shares: i64,
-    /// Microseconds of CPU per [`CPU_PERIOD`].
-    pub cpu_quota: Option<i64>,
-    /// Memory limit in bytes. No swap is allowed.
-    pub memory: Option<i64>,
-    /// OOM score adjustment, from −1000 (never killed) to 1000 (killed first).
-    pub oom_score: i64,
-}
 
 /// The capacity of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]

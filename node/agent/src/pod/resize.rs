@@ -7,7 +7,7 @@ pub(crate) mod deferred;
 
 use quorate_objects::k8s::api::core::v1::Container;
 
-use crate::pod::cgroup_limits::Limits;
+use crate::runtime::Limits;
 
 /// The action needed to apply the desired limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

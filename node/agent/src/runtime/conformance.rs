@@ -16,9 +16,7 @@ use super::{
     simulated::{self, Behaviour, Simulated},
 };
 use crate::{
-    image::archive,
-    pod::cgroup_limits::Limits,
-    probe::ProbeHandler,
+    runtime::{Limits, ProbeHandler, archive},
     testing::{TestClock, uid},
 };
 

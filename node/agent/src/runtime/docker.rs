@@ -36,10 +36,7 @@ use super::{
     DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Runtime, RuntimeError,
     RuntimeInfo, SandboxSpec, StorageUsage, Volume, name,
 };
-use crate::{
-    pod::cgroup_limits::Limits,
-    probe::{ProbeHandler, ProbeResult, tls::Tls},
-};
+use crate::runtime::{Limits, ProbeHandler, ProbeResult, Tls};
 
 mod client;
 mod container;

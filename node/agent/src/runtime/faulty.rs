@@ -27,10 +27,7 @@ use super::{
     DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Runtime, RuntimeError,
     RuntimeInfo, SandboxSpec, StorageUsage, Volume, simulated::Simulated,
 };
-use crate::{
-    pod::cgroup_limits::Limits,
-    probe::{ProbeHandler, ProbeResult},
-};
+use crate::runtime::{Limits, ProbeHandler, ProbeResult};
 
 /// Call timeout, equal to the Docker runtime's query timeout.
 const DEADLINE: Duration = Duration::from_secs(15);

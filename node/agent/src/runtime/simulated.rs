@@ -40,10 +40,7 @@ use super::{
     DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Role, RunState, Runtime,
     RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage, Volume, VolumeSource, ipam,
 };
-use crate::{
-    pod::cgroup_limits::Limits,
-    probe::{ProbeHandler, ProbeResult},
-};
+use crate::runtime::{Limits, ProbeHandler, ProbeResult};
 
 /// Size of the simulated disk in bytes.
 const STORAGE: u64 = 100 << 30;

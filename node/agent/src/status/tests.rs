@@ -2,11 +2,8 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    pod::{
-        cgroup_limits::Limits,
-        tests::{bound, with_metadata},
-    },
-    runtime::{PodRef, Role},
+    pod::tests::{bound, with_metadata},
+    runtime::{Limits, PodRef, Role},
     sync::pod_state::PodState,
 };
 

@@ -25,20 +25,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     image::ImageManager,
-    pod::{
-        MIN_GRACE,
-        cgroup_limits::Limits,
-        lifecycle_hook::{Hook, HookCall},
-        run_as,
-        runtime_spec::ImageSource,
-    },
-    probe::ProbeResult,
-    runtime::{ContainerSpec, PodRef, Runtime, RuntimeError, RuntimeInfo, StorageUsage},
-    status::event::Event,
+    pod::{MIN_GRACE, run_as},
+    runtime::{ContainerSpec, Limits, PodRef, ProbeResult, Runtime, RuntimeError, RuntimeInfo, StorageUsage},
+    status::{event::Event, inputs::Waiting},
     sync::{
         endpoint_drain::EndpointDrain,
+        lifecycle_hook::{Hook, HookCall},
         plan::Action,
-        pod_state::{MountedVolumes, Waiting},
+        pod_state::MountedVolumes,
+        runtime_spec::ImageSource,
     },
 };
 
@@ -403,7 +398,7 @@ impl ActionExecutor {
         container: (String, String),
         address: std::net::Ipv4Addr,
         purpose: crate::probe::ProbeKind,
-        (check, timeout): (crate::probe::ProbeHandler, Duration),
+        (check, timeout): (crate::runtime::ProbeHandler, Duration),
     ) {
         let (name, id) = container;
         let result = self.runtime.check(&id, address, &check, timeout).await;

@@ -20,18 +20,19 @@ use crate::{
     device::DeviceAllocations,
     pod::{
         BoundPod, Stage,
-        cgroup_limits::{self, Limits, MachineCapacity},
+        cgroup_limits::{self, MachineCapacity},
         env::PodLocation,
-        lifecycle_hook::{self, Hook, HookCall},
+        interrupted_exit,
+        observed::{current, current_sandbox, pod_ip, previous},
         resize::{self, Resize},
-        runtime_spec::{self, ImageSource, StartContext},
     },
-    runtime::{Container, ContainerSpec, PodRef, Role, RunState, SandboxSpec, Volume},
-    status,
+    runtime::{Container, ContainerSpec, Limits, PodRef, Role, RunState, SandboxSpec, Volume},
+    status::{self, inputs::Waiting},
     sync::{
         backoff::go_duration,
-        interrupted_exit,
-        pod_state::{PodState, Waiting, current, previous},
+        lifecycle_hook::{self, Hook, HookCall},
+        pod_state::PodState,
+        runtime_spec::{self, ImageSource, StartContext},
     },
     volume::persistent::TerminatingPod,
 };
@@ -154,12 +155,6 @@ impl PodPlan {
             memory.containers.entry(name.clone()).or_default().replaced = Some(id.clone());
         }
     }
-}
-
-/// Returns the pod's current running sandbox.
-pub(crate) fn current_sandbox<'a>(observed: &[&'a Container]) -> Option<&'a Container> {
-    let running = observed.iter().filter(|container| container.role == Role::Sandbox && container.is_running());
-    running.max_by_key(|container| container.attempt).copied()
 }
 
 /// Plans a pod that is bound to this node.
@@ -573,15 +568,6 @@ fn plan_start(
             plan.waiting.insert(name.clone(), Waiting::new("CreateContainerConfigError", why));
             false
         }
-    }
-}
-
-/// Returns the pod IP: the sandbox's, or the node's with `hostNetwork`. Empty if there is none yet.
-pub(crate) fn pod_ip(bound: &BoundPod, sandbox: Option<&Container>, host: &str) -> String {
-    match sandbox {
-        Some(_) if bound.host_network() => host.to_owned(),
-        Some(sandbox) => sandbox.address.map_or_else(String::new, |address| address.to_string()),
-        None => String::new(),
     }
 }
 

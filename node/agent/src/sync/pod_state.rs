@@ -13,36 +13,16 @@ use quorate_proto::clock::{Instant, Timestamp};
 use serde_json::Value;
 
 use crate::{
-    pod::{BoundPod, cgroup_limits::Limits, lifecycle_hook},
+    pod::{BoundPod, observed::current},
     probe::ContainerHealth,
-    runtime::{Container, Role, RunState},
-    status::{self, ReportedStatus, local_endpoints::is_ready},
-    sync::backoff::Backoff,
+    runtime::{Container, Limits, Role, RunState},
+    status::{
+        self, ReportedStatus,
+        inputs::{ContainerReadiness, Termination, Waiting},
+        local_endpoints::is_ready,
+    },
+    sync::{backoff::Backoff, lifecycle_hook},
 };
-
-/// The Kubernetes reason and message of a waiting container.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Waiting {
-    pub(crate) reason: &'static str,
-    pub(crate) message: String,
-}
-
-impl Waiting {
-    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
-    }
-}
-
-/// The reason for terminating a pod whose containers have not exited. They are stopped and never
-/// restarted.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Termination {
-    /// The Kubernetes reason: `Evicted` or `DeadlineExceeded`.
-    pub(crate) reason: &'static str,
-    pub(crate) message: String,
-    /// Grace period for the containers. `None` means the pod's own.
-    pub(crate) grace: Option<Duration>,
-}
 
 /// A pending kill of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,17 +56,6 @@ pub(crate) struct ContainerTracker {
     pub(crate) replaced: Option<String>,
 }
 
-/// The parts of a container's status that the runtime does not provide.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(crate) struct ContainerReadiness {
-    /// The container is running but its `postStart` hook has not completed.
-    pub(crate) starting: bool,
-    /// The container is running and has passed its startup probe.
-    pub(crate) started: bool,
-    /// The container is running and may receive traffic.
-    pub(crate) ready: bool,
-}
-
 /// A pod's volumes as last mounted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MountedVolumes {
@@ -118,7 +87,7 @@ pub(crate) struct PodState {
     /// When the active deadline expires.
     pub(crate) deadline: Option<Instant>,
     pub(crate) termination: Option<Termination>,
-    /// When the agent began stopping all containers. See [`crate::plan::PodPlan::stopping`].
+    /// When the agent began stopping all containers. See [`crate::sync::plan::PodPlan::stopping`].
     pub(crate) stopping: Option<Instant>,
     /// When the grace period was last shortened.
     pub(crate) grace_shortened_at: Option<Instant>,
@@ -234,20 +203,6 @@ impl PodState {
         let (id, health) = self.containers.get(name)?.health.as_ref()?;
         (*id == container.id).then_some(health)
     }
-}
-
-/// Returns the latest instance of the named container.
-pub(crate) fn current<'a>(observed: &[&'a Container], name: &str) -> Option<&'a Container> {
-    let of_name =
-        observed.iter().filter(|container| matches!(&container.role, Role::Container { name: of, .. } if of == name));
-    of_name.max_by_key(|container| container.attempt).copied()
-}
-
-/// Returns the instance before the latest one.
-pub(crate) fn previous<'a>(observed: &[&'a Container], name: &str) -> Option<&'a Container> {
-    let latest = current(observed, name)?;
-    let older: Vec<&Container> = observed.iter().filter(|container| container.id != latest.id).copied().collect();
-    current(&older, name)
 }
 
 /// Returns the stored status of the container with this ID.

@@ -18,21 +18,22 @@ use crate::{
     config::Config,
     device::DeviceAllocations,
     eviction::ephemeral_storage,
-    pod::{BoundPod, cgroup_limits::MachineCapacity, runtime_spec},
-    probe::{ProbeKind, ProbeResult, ProbeTransition},
-    runtime::{Container, PodRef, RuntimeError, StorageUsage},
-    status::event::{Event, EventRateLimiter},
+    pod::{BoundPod, cgroup_limits::MachineCapacity},
+    probe::{ProbeKind, ProbeTransition},
+    runtime::{Container, PodRef, ProbeResult, RUNTIME_RETRY_DELAY, RuntimeError, StorageUsage},
+    status::{
+        event::{Event, EventRateLimiter},
+        inputs::{Termination, Waiting},
+    },
     sync::{
         backoff::Backoff,
         execute::Outcome,
         plan::{self, Action, POD_SLOT},
-        pod_state::{PendingKill, PodState, Termination, Waiting},
+        pod_state::{PendingKill, PodState},
+        runtime_spec,
     },
     volume::persistent::TerminatingPod,
 };
-
-/// Retry delay after a failure caused by an unavailable runtime.
-pub(crate) const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Minimum delay after a disk usage measurement, as a multiple of its duration.
 const MEASURE_DELAY_FACTOR: u32 = 20;
@@ -58,7 +59,7 @@ pub(crate) struct PodWorker {
     /// reissued.
     stop_token: CancellationToken,
     pub(crate) event_limiter: EventRateLimiter,
-    /// Fingerprint of the pod's inputs at the last sync. See [`workload::inputs_fingerprint`].
+    /// Fingerprint of the pod's inputs at the last sync. See [`runtime_spec::inputs_fingerprint`].
     inputs_fingerprint: u64,
     /// Slots whose in-flight action was started from older inputs.
     outdated: BTreeSet<String>,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_proto::rpc::image::ImageName;
 
 use super::*;
-use crate::image::archive;
+use crate::runtime::archive;
 
 fn pod(image: &str, policy: &str) -> serde_json::Value {
     json!({"containers": [{"name": "web", "image": image, "imagePullPolicy": policy}]})

@@ -15,10 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{
-    pod::cgroup_limits::Limits,
-    runtime::{Command, LogOptions, Output, Process, ProcessId, Runtime, RuntimeError, docker::scratch},
-};
+use crate::runtime::{Command, Limits, LogOptions, Output, Process, ProcessId, Runtime, RuntimeError, docker::scratch};
 
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(60);

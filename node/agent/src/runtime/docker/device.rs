@@ -18,9 +18,9 @@ use std::{
 use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, Mount, MountType};
 
 use super::volume::if_exists;
-use crate::{
-    device::cdi::{self, CdiSpec, ContainerEdits, kind},
-    runtime::RuntimeError,
+use crate::runtime::{
+    RuntimeError,
+    cdi::{self, CdiSpec, ContainerEdits, kind},
 };
 
 /// Maximum size of a CDI spec file in bytes.

@@ -28,11 +28,9 @@ use super::{
     Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, client::upload_stream, container::convert, error_chain, ignore_not_found,
     timeout, volume::disk_usage,
 };
-use crate::{
-    image::archive::{self, ArchivedImage},
-    runtime::{
-        Archive, Credentials, DiskSpace, Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, RuntimeError,
-    },
+use crate::runtime::{
+    Archive, Credentials, DiskSpace, Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, RuntimeError,
+    archive::{self, ArchivedImage},
 };
 
 /// Timeout for an image import or export, sized for slow links. A stalled sender times out much

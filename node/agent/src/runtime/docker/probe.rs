@@ -7,7 +7,7 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use tokio::net::TcpStream;
 
-use crate::probe::{ProbeHandler, ProbeResult, tls::Tls};
+use crate::runtime::{ProbeHandler, ProbeResult, Tls};
 
 pub(crate) mod exec;
 mod grpc;

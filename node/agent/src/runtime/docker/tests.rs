@@ -37,13 +37,9 @@ use super::{
     image::ownership_tag,
     sandbox::setup::scratch,
 };
-use crate::{
-    image::archive,
-    probe::tls::Tls,
-    runtime::{
-        Container, ContainerSpec, Credentials, OWNERSHIP_TAG_REPOSITORY, Port, PullProgress, RunState, Runtime as _,
-        conformance::sandbox_spec,
-    },
+use crate::runtime::{
+    Container, ContainerSpec, Credentials, OWNERSHIP_TAG_REPOSITORY, Port, PullProgress, RunState, Runtime as _, Tls,
+    archive, conformance::sandbox_spec,
 };
 
 mod copy;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::probe::{ProbeHandler, ProbeResult};
+use crate::runtime::{ProbeHandler, ProbeResult};
 
 /// The behaviour of the containers of one image.
 #[derive(Debug, Clone, PartialEq, Eq)]

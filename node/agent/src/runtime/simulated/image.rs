@@ -11,9 +11,9 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{
-    image::archive::{self, ArchivedImage},
-    runtime::{DiskSpace, Image, LocalImage, RuntimeError},
+use crate::runtime::{
+    DiskSpace, Image, LocalImage, RuntimeError,
+    archive::{self, ArchivedImage},
 };
 
 /// Size of every image in bytes.

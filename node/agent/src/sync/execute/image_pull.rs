@@ -19,12 +19,12 @@ use tokio::{
 
 use crate::{
     image::NO_SPACE_MESSAGE,
-    pod::runtime_spec::{ImageSource, PullPolicy},
     runtime::{ContainerSpec, Image, PodRef, PullProgress, RuntimeError},
     status::event::Event,
     sync::{
         backoff::go_duration,
         execute::{ActionError, ActionExecutor},
+        runtime_spec::{ImageSource, PullPolicy},
     },
 };
 

@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use super::{Action, Context, POD_SLOT, PodPlan};
 use crate::{
-    pod::{BoundPod, MIN_GRACE, Stage, lifecycle_hook},
+    pod::{BoundPod, MIN_GRACE, Stage},
     runtime::{Container, Role},
-    sync::pod_state::PodState,
+    sync::{lifecycle_hook, pod_state::PodState},
 };
 
 /// Message of the `Killing` event. The container name is appended.
@@ -59,7 +59,7 @@ pub(super) fn plan_deletion(
 ///
 /// Running containers are stopped. Once the terminal phase is stored, the sandbox is removed and
 /// then the volumes. The containers are kept for their logs until garbage collection
-/// ([`crate::room`]) needs the space, unless the pod was evicted for its disk usage.
+/// ([`crate::image::gc`]) needs the space, unless the pod was evicted for its disk usage.
 pub(super) fn plan_termination(
     bound: &BoundPod,
     observed: &[&Container],

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     pod::tests::{bound, with_metadata},
-    sync::pod_state::{PendingKill, Termination},
+    status::inputs::Termination,
+    sync::pod_state::PendingKill,
 };
 
 const NOW: Instant = Instant(Duration::from_secs(10_000));
@@ -572,7 +573,7 @@ fn completed_hook_is_not_rerun_after_agent_restart() {
 #[test]
 fn pre_stop_hook_runs_for_any_stop_reason() {
     let call = HookCall {
-        hook: Hook::Request(crate::probe::ProbeHandler::Http {
+        hook: Hook::Request(crate::runtime::ProbeHandler::Http {
             tls: false,
             host: None,
             port: 80,

@@ -227,10 +227,7 @@ impl ContainerCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        pod::cgroup_limits::Limits,
-        runtime::{PodRef, Role, RunState},
-    };
+    use crate::runtime::{Limits, PodRef, Role, RunState};
 
     const RUNNING: Option<ContainerStateStatusEnum> = Some(ContainerStateStatusEnum::RUNNING);
 

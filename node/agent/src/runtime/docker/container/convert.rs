@@ -18,16 +18,14 @@ use bollard::{
 };
 use quorate_proto::clock::Timestamp;
 
-use crate::{
-    pod::cgroup_limits::{CPU_PERIOD, Limits, SANDBOX_OOM_SCORE},
-    runtime::{
-        Container, ContainerSpec, Credentials, PodRef, Role, RunState, RuntimeError, RuntimeInfo, SandboxSpec,
-        docker::{
-            Config,
-            device::{Devices, nvidia},
-            sandbox::setup,
-            volume::recursive_read_only,
-        },
+use crate::runtime::{
+    CPU_PERIOD, Container, ContainerSpec, Credentials, Limits, PodRef, Role, RunState, RuntimeError, RuntimeInfo,
+    SANDBOX_OOM_SCORE, SandboxSpec,
+    docker::{
+        Config,
+        device::{Devices, nvidia},
+        sandbox::setup,
+        volume::recursive_read_only,
     },
 };
 

@@ -21,17 +21,14 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::{
-    probe::ProbeResult,
-    runtime::{
-        RuntimeError,
-        docker::{
-            Docker, QUERY_TIMEOUT,
-            container::stats,
-            error_chain,
-            streaming::exec::{EXEC_POLL_INTERVAL, wait_for_exit_code},
-            timeout,
-        },
+use crate::runtime::{
+    ProbeResult, RuntimeError,
+    docker::{
+        Docker, QUERY_TIMEOUT,
+        container::stats,
+        error_chain,
+        streaming::exec::{EXEC_POLL_INTERVAL, wait_for_exit_code},
+        timeout,
     },
 };
 

@@ -12,10 +12,7 @@ use hyper_util::rt::TokioIo;
 use url::{Position, Url};
 
 use super::connect;
-use crate::{
-    probe::{ProbeResult, tls::Tls},
-    runtime::Port,
-};
+use crate::runtime::{Port, ProbeResult, Tls};
 
 /// Maximum number of requests when following redirects.
 const MAX_REDIRECTS: usize = 10;

@@ -8,8 +8,8 @@ use bollard::models::ContainerSummary;
 
 use super::*;
 use crate::{
-    pod::{cgroup_limits::Limits, tests::bound},
-    runtime::{PodRef, Role, SandboxSpec},
+    pod::tests::bound,
+    runtime::{Limits, PodRef, Role, SandboxSpec},
 };
 
 #[test]

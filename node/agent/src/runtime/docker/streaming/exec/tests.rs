@@ -1,12 +1,9 @@
 use tokio::io::AsyncWriteExt as _;
 
 use super::*;
-use crate::{
-    probe::ProbeHandler,
-    runtime::{
-        ContainerSpec, PodRef, Runtime as _, SandboxSpec,
-        docker::{scratch, tests::TestEngine},
-    },
+use crate::runtime::{
+    ContainerSpec, PodRef, ProbeHandler, Runtime as _, SandboxSpec,
+    docker::{scratch, tests::TestEngine},
 };
 
 /// Returns a unique pod UID, because tests share the engine and its container names.

@@ -10,7 +10,7 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use quorate_objects::k8s::api::core::v1::{Container, LifecycleHandler};
 
-use crate::probe::{self, ProbeHandler};
+use crate::{probe, runtime::ProbeHandler};
 
 /// The action of a lifecycle hook.
 #[derive(Debug, Clone, PartialEq, Eq)]

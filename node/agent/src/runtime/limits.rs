@@ -1,0 +1,19 @@
+//! The cgroup settings that a runtime applies to a container.
+
+/// The CFS period in microseconds.
+pub(crate) const CPU_PERIOD: i64 = 100_000;
+/// OOM score adjustment of a pod sandbox, which makes it one of the last processes to be killed.
+pub(crate) const SANDBOX_OOM_SCORE: i64 = -998;
+
+/// A container's cgroup settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct Limits {
+    /// Relative CPU weight under contention.
+    pub cpu_shares: i64,
+    /// Microseconds of CPU per CFS period of 100 ms.
+    pub cpu_quota: Option<i64>,
+    /// Memory limit in bytes. No swap is allowed.
+    pub memory: Option<i64>,
+    /// OOM score adjustment, from −1000 (never killed) to 1000 (killed first).
+    pub oom_score: i64,
+}
