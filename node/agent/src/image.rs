@@ -31,7 +31,7 @@ use tokio::{
 
 use self::inventory::Inventory;
 use crate::{
-    runtime::{Archive, ArchivedImage, Credentials, Image, PodRef, PullProgress, Runtime, RuntimeError},
+    runtime::{Archive, ArchivedImage, Credentials, FailureCause, Image, PodRef, PullProgress, Runtime, RuntimeError},
     status::reporter::Reporter,
 };
 
@@ -42,9 +42,6 @@ const PIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent exports. The engine keeps an archive of each on disk until it is
 /// fully read.
 const MAX_CONCURRENT_EXPORTS: u32 = 4;
-
-/// Substring of the engine's error when its disk is full.
-pub(crate) const NO_SPACE_MESSAGE: &str = "no space left";
 
 /// Access to other nodes, which may have an image that no registry serves.
 #[async_trait]
@@ -275,7 +272,7 @@ pub(crate) fn check_architecture(image: &Image, machine: &str) -> Result<(), Run
 }
 
 fn is_disk_full(error: &RuntimeError) -> bool {
-    error.to_string().contains(NO_SPACE_MESSAGE)
+    error.cause() == Some(FailureCause::DiskFull)
 }
 
 /// Returns whether an import failed for a local reason, regardless of which peer sent the image.

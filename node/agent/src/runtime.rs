@@ -29,7 +29,7 @@ mod process;
 pub mod simulated;
 
 pub use archive::ArchivedImage;
-pub use error::RuntimeError;
+pub use error::{FailureCause, RuntimeError};
 pub use limits::Limits;
 pub(crate) use limits::{CPU_PERIOD, SANDBOX_OOM_SCORE};
 pub use mount::{Mount, Propagation, RecursiveReadOnly};

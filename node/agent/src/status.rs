@@ -30,7 +30,7 @@ use crate::{
         resize::{self, Resize},
     },
     runtime::{Container, RunState},
-    status::inputs::{ContainerReadiness, Termination, Waiting},
+    status::inputs::{ContainerReadiness, Termination, Waiting, WaitingReason},
 };
 
 /// The inputs of a pod's status. The previous status and the wall clock are excluded, because they
@@ -244,12 +244,12 @@ fn state(inputs: StatusInputs<'_>, current: Option<&Container>, waiting: Option<
             return terminated;
         }
     }
-    let fallback = Waiting::new("ContainerCreating", "");
+    let fallback = Waiting::new(WaitingReason::ContainerCreating, "");
     let waiting = waiting.unwrap_or(&fallback);
     if waiting.message.is_empty() {
-        json!({"waiting": {"reason": waiting.reason}})
+        json!({"waiting": {"reason": waiting.reason.as_str()}})
     } else {
-        json!({"waiting": {"reason": waiting.reason, "message": waiting.message}})
+        json!({"waiting": {"reason": waiting.reason.as_str(), "message": waiting.status_message()}})
     }
 }
 

@@ -60,12 +60,8 @@ use crate::{
     },
     runtime::{Container, PodRef, RUNTIME_RETRY_DELAY, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
-        self, ReportedStatus, StatusInputs,
-        event::Event,
-        inputs::{Termination, Waiting},
-        local_endpoints::LocalEndpoint,
-        reporter::Outbox,
-        runtime_health::RuntimeHealth,
+        self, ReportedStatus, StatusInputs, event::Event, inputs::Termination, local_endpoints::LocalEndpoint,
+        reporter::Outbox, runtime_health::RuntimeHealth,
     },
     volume::persistent::{self, TerminatingPod},
 };
@@ -451,25 +447,8 @@ impl SyncLoop {
         if let Some(Termination { reason, message, .. }) = worker.state.termination.clone() {
             self.emit_event(worker, &Event::warning(reason, message));
         }
-        for (name, Waiting { reason, message }) in &plan.waiting {
-            let event = match *reason {
-                "CrashLoopBackOff" => {
-                    let PodRef { namespace, name: pod, uid } = &bound.reference;
-                    let message =
-                        format!("Back-off restarting failed container {name} in pod {pod}_{namespace}({uid})");
-                    Event::warning("BackOff", message)
-                }
-                // The pull itself reports the cause.
-                "ImagePullBackOff" => {
-                    Event::warning("BackOff", message.split(": ErrImagePull: ").next().unwrap_or_default())
-                }
-                "CreateContainerConfigError" if message.starts_with("MountVolume") => {
-                    Event::warning("FailedMount", message.clone())
-                }
-                "CreateContainerConfigError" => Event::warning("Failed", format!("Error: {message}")),
-                _ => continue,
-            };
-            self.emit_event(worker, &event.with_field_path(&format!("spec.containers{{{name}}}")));
+        for event in plan.waiting.iter().filter_map(|(name, waiting)| waiting.event(&bound.reference, name)) {
+            self.emit_event(worker, &event);
         }
     }
 

@@ -143,7 +143,10 @@ async fn pulls_conform(runtime: &dyn Runtime, existing: &str, missing: &str, cre
 /// Checks that a pull fails and leaves no image with that name.
 async fn pull_fails(runtime: &dyn Runtime, reference: &str, credentials: &[Credentials]) {
     let refused = runtime.pull(reference, credentials, &watch::Sender::new(PullProgress::default())).await;
-    assert!(matches!(refused, Err(RuntimeError::NotFound(_) | RuntimeError::Rejected(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(RuntimeError::NotFound(_) | RuntimeError::Rejected(_) | RuntimeError::Diagnosed { .. })),
+        "{refused:?}"
+    );
     assert_eq!(runtime.image(reference).await.unwrap(), None);
 }
 

@@ -41,6 +41,7 @@ use crate::runtime::{Limits, ProbeHandler, ProbeResult, Tls};
 mod client;
 mod container;
 mod device;
+mod diagnose;
 mod image;
 mod node_stats;
 mod probe;
@@ -440,11 +441,11 @@ impl Runtime for Docker {
         device::inject(&mut body, &container.devices, &lock(&self.devices).offered)?;
         let version = self.client().await?.client_version();
         volume::recursive_read_only::adapt_to_version(&mut body, version)?;
-        self.create_or_replace(&name, body).await
+        self.create_or_replace(&name, body).await.map_err(diagnose::container_error)
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
-        self.run_container(id).await
+        self.run_container(id).await.map_err(diagnose::container_error)
     }
 
     async fn mark_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {

@@ -24,9 +24,17 @@ pub enum RuntimeError {
         /// The timeout.
         seconds: u64,
     },
-    /// The runtime rejected the operation with this message.
+    /// The runtime rejected the operation with this message, for an unrecognised cause.
     #[error("{0}")]
     Rejected(String),
+    /// The operation failed for a recognised cause.
+    #[error("{message}")]
+    Diagnosed {
+        /// The cause, by which callers decide how to react.
+        cause: FailureCause,
+        /// The runtime's error message.
+        message: String,
+    },
     /// There is no such container or image.
     #[error("{0}")]
     NotFound(String),
@@ -49,6 +57,26 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
+    pub(crate) fn diagnosed(cause: FailureCause, message: impl Into<String>) -> Self {
+        Self::Diagnosed { cause, message: message.into() }
+    }
+
+    /// Returns the cause if the runtime recognised it.
+    pub(crate) const fn cause(&self) -> Option<FailureCause> {
+        match self {
+            Self::Diagnosed { cause, .. } => Some(*cause),
+            _ => None,
+        }
+    }
+
+    /// Appends the hint for a recognised cause to the message.
+    pub(crate) fn with_hint(self) -> Self {
+        match self {
+            Self::Diagnosed { cause, message } => Self::diagnosed(cause, format!("{message}; {}", cause.hint())),
+            error => error,
+        }
+    }
+
     /// Converts the error to an `ApiError` with the summary `what`.
     #[must_use]
     pub fn into_api_error(self, what: impl Into<String>) -> ApiError {
@@ -57,7 +85,82 @@ impl RuntimeError {
             Self::Unavailable { hint, .. } => ApiError::new(Reason::Unavailable, what, because).hint(hint),
             Self::Timeout { .. } => ApiError::new(Reason::Timeout, what, because),
             Self::NotFound(_) | Self::ArchitectureMismatch { .. } => ApiError::new(Reason::NotFound, what, because),
-            Self::Rejected(_) | Self::Host { .. } => ApiError::new(Reason::Internal, what, because),
+            Self::Rejected(_) | Self::Diagnosed { .. } | Self::Host { .. } => {
+                ApiError::new(Reason::Internal, what, because)
+            }
         }
+    }
+}
+
+/// A recognised cause of a failed image pull, image import or container start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureCause {
+    /// The node's disk is full.
+    DiskFull,
+    /// The registry did not respond.
+    RegistryUnreachable,
+    /// The registry serves only plain HTTP.
+    RegistryWithoutTls,
+    /// The registry's certificate is not trusted.
+    RegistryCertificate,
+    /// The registry has no such image or tag.
+    ImageNotFound,
+    /// The registry requires credentials, and none were sent.
+    CredentialsMissing,
+    /// The registry rejected the credentials.
+    CredentialsRejected,
+    /// The repository is private or does not exist.
+    PullAccessDenied,
+    /// The container has no command, or the image does not contain it.
+    CommandNotFound,
+    /// The container's command is not executable.
+    CommandNotExecutable,
+    /// The container's user cannot enter the working directory.
+    WorkingDirInaccessible,
+    /// The image does not define the container's user.
+    UnknownUser,
+    /// A directory is mounted onto a file, or a file onto a directory.
+    MountTypeMismatch,
+    /// The memory limit is too low to start the container.
+    MemoryLimitTooLow,
+}
+
+impl FailureCause {
+    /// Returns the suggested remedy.
+    pub(crate) const fn hint(self) -> &'static str {
+        match self {
+            Self::DiskFull => "free up disk space on this node",
+            Self::RegistryUnreachable => {
+                "make the registry reachable from this node, or import the image with `quorate image load`"
+            }
+            Self::RegistryWithoutTls => {
+                "add the registry to `insecure-registries` in this node's Docker Engine configuration"
+            }
+            Self::RegistryCertificate => "install the registry's CA certificate under /etc/docker/certs.d on this node",
+            Self::ImageNotFound => "check the image name and tag",
+            Self::CredentialsMissing => "add a secret for the registry to `imagePullSecrets`",
+            Self::CredentialsRejected => "check the secret for the registry in `imagePullSecrets`",
+            Self::PullAccessDenied => "check the image name and the secret for the registry in `imagePullSecrets`",
+            Self::CommandNotFound => "set `command` to an executable that exists in the image",
+            Self::CommandNotExecutable => "make the file executable in the image, or set `command` to another one",
+            Self::WorkingDirInaccessible => "set `workingDir` to a directory that the container's user can access",
+            Self::UnknownUser => "set `runAsUser` to a numeric user ID",
+            Self::MountTypeMismatch => "set `subPath` to the file, or `mountPath` to a directory",
+            Self::MemoryLimitTooLow => "increase the container's memory limit",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_diagnosed_errors_get_a_hint() {
+        let error = RuntimeError::diagnosed(FailureCause::CommandNotFound, "No command specified");
+        let expected = "No command specified; set `command` to an executable that exists in the image";
+        assert_eq!(error.with_hint().to_string(), expected);
+        let unknown = RuntimeError::Rejected("something new".to_owned());
+        assert_eq!(unknown.clone().with_hint(), unknown);
     }
 }

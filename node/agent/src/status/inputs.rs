@@ -2,17 +2,92 @@
 
 use std::time::Duration;
 
-/// The Kubernetes reason and message of a waiting container.
+use crate::{runtime::PodRef, status::event::Event};
+
+/// Why a container is waiting.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum WaitingReason {
+    ContainerCreating,
+    PodInitializing,
+    CrashLoopBackOff,
+    InvalidImageName,
+    ErrImageNeverPull,
+    ErrImagePull,
+    /// Pulling this image has failed more than once.
+    ImagePullBackOff {
+        image: String,
+    },
+    /// A volume could not be set up. The status shows this as `CreateContainerConfigError`.
+    FailedMount,
+    CreateContainerConfigError,
+    CreatePodSandboxError,
+    CreateContainerError,
+    RunContainerError,
+    ResizeError,
+}
+
+impl WaitingReason {
+    /// Returns the Kubernetes reason, as shown in the container's status.
+    pub(crate) const fn as_str(&self) -> &'static str {
+        match self {
+            Self::ContainerCreating => "ContainerCreating",
+            Self::PodInitializing => "PodInitializing",
+            Self::CrashLoopBackOff => "CrashLoopBackOff",
+            Self::InvalidImageName => "InvalidImageName",
+            Self::ErrImageNeverPull => "ErrImageNeverPull",
+            Self::ErrImagePull => "ErrImagePull",
+            Self::ImagePullBackOff { .. } => "ImagePullBackOff",
+            Self::FailedMount | Self::CreateContainerConfigError => "CreateContainerConfigError",
+            Self::CreatePodSandboxError => "CreatePodSandboxError",
+            Self::CreateContainerError => "CreateContainerError",
+            Self::RunContainerError => "RunContainerError",
+            Self::ResizeError => "ResizeError",
+        }
+    }
+}
+
+/// The state of a waiting container.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Waiting {
-    pub(crate) reason: &'static str,
+    pub(crate) reason: WaitingReason,
     pub(crate) message: String,
 }
 
 impl Waiting {
-    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(reason: WaitingReason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }
+
+    /// Returns the message for the container's status.
+    pub(crate) fn status_message(&self) -> String {
+        match &self.reason {
+            WaitingReason::ImagePullBackOff { image } => {
+                format!("{}: ErrImagePull: {}", pull_backoff(image), self.message)
+            }
+            _ => self.message.clone(),
+        }
+    }
+
+    /// Returns the event for this state. Other states have none, or the failed action emits it.
+    pub(crate) fn event(&self, pod: &PodRef, container: &str) -> Option<Event> {
+        let PodRef { namespace, name, uid } = pod;
+        let (reason, message) = match &self.reason {
+            WaitingReason::CrashLoopBackOff => (
+                "BackOff",
+                format!("Back-off restarting failed container {container} in pod {name}_{namespace}({uid})"),
+            ),
+            // The pull itself reports the cause.
+            WaitingReason::ImagePullBackOff { image } => ("BackOff", pull_backoff(image)),
+            WaitingReason::FailedMount => ("FailedMount", self.message.clone()),
+            WaitingReason::CreateContainerConfigError => ("Failed", format!("Error: {}", self.message)),
+            _ => return None,
+        };
+        Some(Event::warning(reason, message).with_field_path(&format!("spec.containers{{{container}}}")))
+    }
+}
+
+fn pull_backoff(image: &str) -> String {
+    format!("Back-off pulling image {image:?}")
 }
 
 /// The reason for terminating a pod whose containers have not exited. They are stopped and never
@@ -35,4 +110,31 @@ pub(crate) struct ContainerReadiness {
     pub(crate) started: bool,
     /// The container is running and may receive traffic.
     pub(crate) ready: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(waiting: &Waiting) -> Option<String> {
+        let pod = PodRef { namespace: "shop".into(), name: "web".into(), uid: "1".into() };
+        waiting.event(&pod, "app").map(|event| format!("{} {}", event.reason, event.message))
+    }
+
+    #[test]
+    fn event_depends_on_reason_and_not_on_message() {
+        let mount = Waiting::new(WaitingReason::FailedMount, "disk error");
+        assert_eq!(event(&mount).unwrap(), "FailedMount disk error");
+        let config = Waiting::new(WaitingReason::CreateContainerConfigError, "MountVolume is not set");
+        assert_eq!(event(&config).unwrap(), "Failed Error: MountVolume is not set");
+        assert_eq!(mount.reason.as_str(), config.reason.as_str());
+        assert_eq!(event(&Waiting::new(WaitingReason::ErrImagePull, "denied")), None);
+    }
+
+    #[test]
+    fn pull_backoff_shows_cause_only_in_status() {
+        let waiting = Waiting::new(WaitingReason::ImagePullBackOff { image: "web:9".into() }, "denied");
+        assert_eq!(waiting.status_message(), "Back-off pulling image \"web:9\": ErrImagePull: denied");
+        assert_eq!(event(&waiting).unwrap(), "BackOff Back-off pulling image \"web:9\"");
+    }
 }

@@ -150,7 +150,7 @@ fn interrupted_container_counts_as_failed() {
 
 #[test]
 fn container_in_backoff_shows_last_state() {
-    let waiting = Waiting::new("CrashLoopBackOff", "back-off 10s");
+    let waiting = Waiting::new(WaitingReason::CrashLoopBackOff, "back-off 10s");
     let reported = status(&bound("web", spec("Always")), &[web(3, exited(2, false))], Some(waiting));
     let of = &reported["containerStatuses"][0];
     assert_eq!(of["state"], json!({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}}));
@@ -181,7 +181,7 @@ fn transition_time_changes_only_with_status() {
 fn status_is_recomputed_only_when_inputs_change() {
     let pod = bound("web", spec("Always"));
     let ended = [web(0, exited(2, false))];
-    let back_off = |message: &str| Some(Waiting::new("CrashLoopBackOff", message));
+    let back_off = |message: &str| Some(Waiting::new(WaitingReason::CrashLoopBackOff, message));
     let first = compute_at(&pod, &ended, back_off("back-off 10s"), None, 10);
     let same = compute_at(&pod, &ended, back_off("back-off 10s"), Some(&first), 20);
     assert!(Arc::ptr_eq(&first.patch, &same.patch));

@@ -27,7 +27,10 @@ use crate::{
     image::ImageManager,
     pod::{MIN_GRACE, run_as},
     runtime::{ContainerSpec, Limits, PodRef, ProbeResult, Runtime, RuntimeError, RuntimeInfo, StorageUsage},
-    status::{event::Event, inputs::Waiting},
+    status::{
+        event::Event,
+        inputs::{Waiting, WaitingReason},
+    },
     sync::{
         endpoint_drain::EndpointDrain,
         lifecycle_hook::{Hook, HookCall},
@@ -37,7 +40,6 @@ use crate::{
     },
 };
 
-mod error_hints;
 mod image_pull;
 
 use crate::sync::execute::image_pull::ImageRequest;
@@ -183,7 +185,7 @@ impl ActionExecutor {
             Action::Mount { volumes, version } => {
                 let paths = self.runtime.mount(pod, &volumes).await.map_err(|error| {
                     let event = Event::warning("FailedMount", error.to_string());
-                    ActionError::new("CreateContainerConfigError", error, event)
+                    ActionError::new(WaitingReason::FailedMount, error, event)
                 })?;
                 Ok(Outcome::Mounted(MountedVolumes { version, paths }))
             }
@@ -222,7 +224,7 @@ impl ActionExecutor {
                 let field = format!("spec.containers{{{name}}}");
                 self.resize(&id, limits, lowers_memory).await.map_err(|error| {
                     let event = Event::warning("ResizeError", format!("Error resizing container {name}: {error}"));
-                    ActionError::new("ResizeError", error, event.with_field_path(&field))
+                    ActionError::new(WaitingReason::ResizeError, error, event.with_field_path(&field))
                 })?;
                 self.record_event(
                     pod,
@@ -233,7 +235,6 @@ impl ActionExecutor {
             }
             Action::Stop { name, id, grace, why, call } => {
                 let field = format!("spec.containers{{{name}}}");
-                let why = if why == "Stopping container" { format!("{why} {name}") } else { why };
                 self.record_event(pod, Event::normal("Killing", why).with_field_path(&field)).await;
                 let stopped = async {
                     let left = self.run_pre_stop(pod, &id, call, grace, &field).await?;
@@ -362,14 +363,18 @@ impl ActionExecutor {
         let _permit = self.starts.acquire().await;
         let name = &container.name;
         let failed = |reason, error: RuntimeError| {
-            let error = error_hints::with_hint(error);
+            let error = error.with_hint();
             let event = Event::warning("Failed", format!("Error: {error}")).with_field_path(field);
             ActionError::new(reason, error, event)
         };
-        let id = self.runtime.create(&container).await.map_err(|error| failed("CreateContainerError", error))?;
+        let id = self
+            .runtime
+            .create(&container)
+            .await
+            .map_err(|error| failed(WaitingReason::CreateContainerError, error))?;
         self.record_event(pod, Event::normal("Created", format!("Created container: {name}")).with_field_path(field))
             .await;
-        self.runtime.start(&id).await.map_err(|error| failed("RunContainerError", error))?;
+        self.runtime.start(&id).await.map_err(|error| failed(WaitingReason::RunContainerError, error))?;
         self.record_event(pod, Event::normal("Started", format!("Started container {name}")).with_field_path(field))
             .await;
         Ok(Outcome::Started { name: name.clone(), attempt: container.attempt })
@@ -377,7 +382,8 @@ impl ActionExecutor {
 
     async fn report_error(&self, pod: &PodRef, failure: ActionError) -> Outcome {
         let ActionError { reason, error, event } = failure;
-        if matches!(error, RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. }) && reason != "ErrImagePull"
+        if matches!(error, RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. })
+            && reason != WaitingReason::ErrImagePull
         {
             return Outcome::Unavailable(error);
         }
@@ -408,29 +414,29 @@ impl ActionExecutor {
 
 /// The error of a failed action.
 struct ActionError {
-    reason: &'static str,
+    reason: WaitingReason,
     error: RuntimeError,
     event: Option<Event>,
 }
 
 impl ActionError {
-    const fn new(reason: &'static str, error: RuntimeError, event: Event) -> Self {
+    const fn new(reason: WaitingReason, error: RuntimeError, event: Event) -> Self {
         Self { reason, error, event: Some(event) }
     }
 
     fn sandbox(error: RuntimeError) -> Self {
         let event = Event::warning("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {error}"));
-        Self::new("CreatePodSandboxError", error, event)
+        Self::new(WaitingReason::CreatePodSandboxError, error, event)
     }
 
     /// Creates an error for an invalid pod configuration. It has no event, because the sync loop
     /// emits one for the waiting state.
     const fn config(why: String) -> Self {
-        Self { reason: "CreateContainerConfigError", error: RuntimeError::Rejected(why), event: None }
+        Self { reason: WaitingReason::CreateContainerConfigError, error: RuntimeError::Rejected(why), event: None }
     }
 
     /// Creates an error without an event. The action is retried.
     const fn without_event(error: RuntimeError) -> Self {
-        Self { reason: "CreateContainerError", error, event: None }
+        Self { reason: WaitingReason::CreateContainerError, error, event: None }
     }
 }

@@ -27,7 +27,10 @@ use crate::{
         resize::{self, Resize},
     },
     runtime::{Container, ContainerSpec, Limits, PodRef, Role, RunState, SandboxSpec, Volume},
-    status::{self, inputs::Waiting},
+    status::{
+        self,
+        inputs::{Waiting, WaitingReason},
+    },
     sync::{
         backoff::go_duration,
         lifecycle_hook::{self, Hook, HookCall},
@@ -180,7 +183,7 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
             observed,
             memory,
             bound.grace(),
-            "The pod's containers have finished",
+            Some("The pod's containers have finished"),
             context,
             &mut plan,
         );
@@ -193,7 +196,7 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
             if *replaced {
                 plan.replaced.push((container.name.clone(), current.id.clone()));
             }
-            plan.push_action(context, terminate::stop_with_hook(bound, observed, current, *grace, why, context));
+            plan.push_action(context, terminate::stop_with_hook(bound, observed, current, *grace, Some(why), context));
         }
     }
     plan_limit_updates(&decisions, observed, memory, context, &mut plan);
@@ -240,7 +243,7 @@ fn remove_obsolete(bound: &BoundPod, observed: &[&Container], context: Context<'
             let why = "The container is no longer in the pod spec";
             plan.push_action(
                 context,
-                terminate::stop_with_hook(bound, observed, container, bound.grace(), why, context),
+                terminate::stop_with_hook(bound, observed, container, bound.grace(), Some(why), context),
             );
         } else if !context.busy.contains(name.as_str()) {
             plan.push_action(context, Action::Remove { id: container.id.clone() });
@@ -423,7 +426,7 @@ fn plan_mount(
     if !is_mounted && context.terminating_pods.iter().any(|pod| pod.may_share_claim_with(bound)) {
         let why = "waiting for a terminating pod to release the same persistent volume";
         for (container, _) in bound.containers() {
-            plan.waiting.insert(container.name.clone(), Waiting::new("ContainerCreating", why));
+            plan.waiting.insert(container.name.clone(), Waiting::new(WaitingReason::ContainerCreating, why));
         }
         return false;
     }
@@ -436,7 +439,7 @@ fn plan_mount(
         Err(_) if is_mounted => {}
         Err(why) => {
             for (container, _) in bound.containers() {
-                plan.waiting.insert(container.name.clone(), Waiting::new("CreateContainerConfigError", why.clone()));
+                plan.waiting.insert(container.name.clone(), Waiting::new(WaitingReason::FailedMount, why.clone()));
             }
         }
     }
@@ -459,7 +462,11 @@ fn mark_waiting(decisions: &[(&core::Container, Stage, ContainerAction)], error:
         .any(|(_, stage, decision)| *stage == Stage::Init && !matches!(decision, ContainerAction::Done { .. }));
     for (container, stage, decision) in decisions {
         if matches!(decision, ContainerAction::Start { .. }) {
-            let reason = if initial && *stage == Stage::Main { "PodInitializing" } else { "ContainerCreating" };
+            let reason = if initial && *stage == Stage::Main {
+                WaitingReason::PodInitializing
+            } else {
+                WaitingReason::ContainerCreating
+            };
             let waiting = error.cloned().unwrap_or_else(|| Waiting::new(reason, ""));
             plan.waiting.entry(container.name.clone()).or_insert(waiting);
         }
@@ -496,7 +503,8 @@ fn plan_starts(
                 is_starting =
                     plan_start(bound, container, stage, memory, sandbox, (attempt, not_before), context, plan);
             } else if !may_start {
-                let reason = if initialized { "ContainerCreating" } else { "PodInitializing" };
+                let reason =
+                    if initialized { WaitingReason::ContainerCreating } else { WaitingReason::PodInitializing };
                 plan.waiting.insert(container.name.clone(), Waiting::new(reason, ""));
             }
         }
@@ -529,7 +537,7 @@ fn plan_start(
              see `quorate logs {pod} -n {namespace} -c {name} --previous`",
             go_duration(wait)
         );
-        plan.waiting.insert(name.clone(), Waiting::new("CrashLoopBackOff", message));
+        plan.waiting.insert(name.clone(), Waiting::new(WaitingReason::CrashLoopBackOff, message));
         plan.wake(not_before);
         return false;
     }
@@ -537,7 +545,7 @@ fn plan_start(
         plan.waiting.insert(name.clone(), error.clone());
     }
     if let Some(why) = context.devices.shortage_message(&bound.reference.uid, container) {
-        plan.waiting.insert(name.clone(), Waiting::new("ContainerCreating", why));
+        plan.waiting.insert(name.clone(), Waiting::new(WaitingReason::ContainerCreating, why));
         return false;
     }
     let host = context.config.host_address.to_string();
@@ -560,12 +568,12 @@ fn plan_start(
             };
             plan.push_action(context, action);
             if attempt == 0 {
-                plan.waiting.entry(name.clone()).or_insert_with(|| Waiting::new("ContainerCreating", ""));
+                plan.waiting.entry(name.clone()).or_insert_with(|| Waiting::new(WaitingReason::ContainerCreating, ""));
             }
             context.backoff_until.get(name).is_none_or(|until| *until <= context.now)
         }
         Err(why) => {
-            plan.waiting.insert(name.clone(), Waiting::new("CreateContainerConfigError", why));
+            plan.waiting.insert(name.clone(), Waiting::new(WaitingReason::CreateContainerConfigError, why));
             false
         }
     }

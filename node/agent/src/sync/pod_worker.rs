@@ -23,7 +23,7 @@ use crate::{
     runtime::{Container, PodRef, ProbeResult, RUNTIME_RETRY_DELAY, RuntimeError, StorageUsage},
     status::{
         event::{Event, EventRateLimiter},
-        inputs::{Termination, Waiting},
+        inputs::{Termination, Waiting, WaitingReason},
     },
     sync::{
         backoff::Backoff,
@@ -205,7 +205,7 @@ impl PodWorker {
             Outcome::Unavailable(error) => {
                 tracing::warn!(pod = %self.reference.name, %error, "action failed because the runtime is unavailable; retrying");
                 self.backoff_until.insert(slot.to_owned(), now + RUNTIME_RETRY_DELAY);
-                self.set_waiting(slot, Waiting::new("ContainerCreating", error.to_string()));
+                self.set_waiting(slot, Waiting::new(WaitingReason::ContainerCreating, error.to_string()));
             }
             // The inputs have changed since the action started, so retry without backoff.
             Outcome::Failed(waiting) if outdated => self.set_waiting(slot, waiting),
@@ -214,13 +214,12 @@ impl PodWorker {
                     Some(container) => &mut container.failures,
                     None => &mut memory.failures,
                 };
-                if waiting.reason == "ErrImagePull" && !failures.wait().is_zero() {
+                if waiting.reason == WaitingReason::ErrImagePull && !failures.wait().is_zero() {
                     let bound = self.bound.as_ref();
                     let container =
                         bound.and_then(|bound| bound.containers().find(|(container, _)| container.name == slot));
                     let image = container.and_then(|(container, _)| container.image.as_deref()).unwrap_or_default();
-                    waiting.reason = "ImagePullBackOff";
-                    waiting.message = format!("Back-off pulling image {image:?}: ErrImagePull: {}", waiting.message);
+                    waiting.reason = WaitingReason::ImagePullBackOff { image: image.to_owned() };
                 }
                 // A pod's failures may be months apart.
                 failures.reset_if_stable(now);
@@ -327,7 +326,7 @@ mod tests {
         let now = Instant(Duration::from_secs(100));
         let mut worker = PodWorker::new(pod(), now);
         for slot in ["web/postStart", "proxy/postStart"] {
-            let refused = Waiting::new("CreateContainerError", "the container is not running");
+            let refused = Waiting::new(WaitingReason::CreateContainerError, "the container is not running");
             worker.record_outcome(slot, Outcome::Failed(refused), now, 0);
         }
         worker.record_outcome("web", Outcome::Started { name: "web".into(), attempt: 1 }, now, 0);

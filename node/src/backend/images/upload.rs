@@ -161,7 +161,9 @@ async fn wait_for_import(upload: &Upload) -> Result<Vec<ArchivedImage>, ApiError
     let mut taken = upload.result.clone();
     let taken = taken.wait_for(Option::is_some).await.ok().and_then(|taken| taken.clone());
     match taken {
-        Some(Err(RuntimeError::Rejected(because))) => Err(ApiError::new(Reason::Invalid, UPLOAD_FAILED, because)),
+        Some(Err(RuntimeError::Rejected(because) | RuntimeError::Diagnosed { message: because, .. })) => {
+            Err(ApiError::new(Reason::Invalid, UPLOAD_FAILED, because))
+        }
         Some(taken) => taken.map_err(|error| error.into_api_error(UPLOAD_FAILED)),
         None => Err(ApiError::new(Reason::Unavailable, UPLOAD_FAILED, "the node is shutting down")
             .hint("load the archive again")),

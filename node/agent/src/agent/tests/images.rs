@@ -211,6 +211,22 @@ async fn restart_uses_previous_image_if_registry_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restart_uses_previous_image_if_pull_times_out() {
+    let sim = sim();
+    sim.store.pod("web", pod("web", "Always"));
+    sim.store.until_ready("web").await;
+    let previous = image_id(&sim.store, "web");
+    sim.runtime.publish("web", "two");
+    sim.runtime.set_pull_error(Some(crate::RuntimeError::Timeout { what: "pulling an image".to_owned(), seconds: 60 }));
+    let web = sim.runtime.all_containers().into_iter().find(|container| container.is_running_workload());
+    sim.runtime.crash(&web.unwrap().id, 1);
+    sim.store.until("the container restarts", |store| restarts(store, "web") == 1).await;
+    sim.store.until_ready("web").await;
+    assert_eq!(image_id(&sim.store, "web"), previous);
+    sim.running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn long_pull_reports_progress_with_backoff() {
     let sim = sim();
     sim.runtime.set_image_missing("web:1", true);

@@ -25,8 +25,8 @@ use tokio_util::{
 
 use self::pull_progress::LayerTracker;
 use super::{
-    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, client::upload_stream, container::convert, error_chain, ignore_not_found,
-    timeout, volume::disk_usage,
+    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, client::upload_stream, container::convert, diagnose, error_chain,
+    ignore_not_found, timeout, volume::disk_usage,
 };
 use crate::runtime::{
     Archive, Credentials, DiskSpace, Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, RuntimeError,
@@ -111,7 +111,7 @@ impl Docker {
             let idle_timeout = layers.idle_timeout();
             match tokio::time::timeout(idle_timeout, progress.next()).await {
                 Ok(Some(Ok(step))) => _ = progress_sender.send_replace(layers.update(&step)),
-                Ok(Some(Err(error))) => return Err(self.map_error(&error, "pulling an image")),
+                Ok(Some(Err(error))) => return Err(diagnose::pull_error(self.map_error(&error, "pulling an image"))),
                 Ok(None) => return Ok(()),
                 Err(_) => return Err(timeout(&format!("waiting for pull progress of {reference}"), idle_timeout)),
             }
@@ -134,7 +134,9 @@ impl Docker {
                 .await
         });
         match tagging.await {
-            Ok(marked) => marked.map_err(|error| self.map_error(&error, "tagging an image")),
+            Ok(marked) => {
+                marked.map_err(|error| diagnose::image_store_error(self.map_error(&error, "tagging an image")))
+            }
             Err(error) => Err(RuntimeError::Rejected(format!("failed to add the ownership tag to the image: {error}"))),
         }
     }
@@ -168,6 +170,7 @@ impl Docker {
         while let Some(step) = progress.next().await {
             load_result = load_result.and(step.map(drop).map_err(|error| self.map_error(&error, "importing images")));
         }
+        let load_result = load_result.map_err(diagnose::image_store_error);
         // Drop the request so that the writer unblocks if the engine failed. An archive error takes
         // precedence because it is more specific than the engine's.
         drop(progress);

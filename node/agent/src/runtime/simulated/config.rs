@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{Behaviour, Simulated};
 use crate::runtime::AvailableResources;
+use crate::runtime::{FailureCause, RuntimeError};
 
 impl Simulated {
     /// Sets the behaviour of an image's containers from their next start. Probe results and
@@ -38,7 +39,13 @@ impl Simulated {
 
     /// Sets whether registries are reachable.
     pub fn set_registries_reachable(&self, reachable: bool) {
-        self.rows().images.registries_down = !reachable;
+        let message = "dial tcp: lookup registry.example: no such host";
+        self.set_pull_error((!reachable).then(|| RuntimeError::diagnosed(FailureCause::RegistryUnreachable, message)));
+    }
+
+    /// Sets the error with which every image pull fails.
+    pub(crate) fn set_pull_error(&self, error: Option<RuntimeError>) {
+        self.rows().images.pull_error = error;
     }
 
     /// Sets the machine's GPUs and other devices, as `kind=name`. The agent picks them up

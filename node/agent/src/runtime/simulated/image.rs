@@ -12,7 +12,7 @@ use std::{
 use serde_json::Value;
 
 use crate::runtime::{
-    DiskSpace, Image, LocalImage, RuntimeError,
+    DiskSpace, FailureCause, Image, LocalImage, RuntimeError,
     archive::{self, ArchivedImage},
 };
 
@@ -46,8 +46,8 @@ pub(super) struct SimImages {
     names: BTreeMap<String, String>,
     /// Image contents by ID.
     contents: BTreeMap<String, String>,
-    /// Whether all registries are unreachable.
-    pub(super) registries_down: bool,
+    /// The error with which every pull fails.
+    pub(super) pull_error: Option<RuntimeError>,
     disk: Option<u64>,
     /// Time needed for a pull.
     pub(super) pull_time: Duration,
@@ -96,11 +96,12 @@ impl SimImages {
     }
 
     pub(super) fn pull(&mut self, reference: &str) -> Result<Image, RuntimeError> {
-        if self.registries_down {
-            return Err(RuntimeError::Rejected("dial tcp: lookup registry.example: no such host".to_owned()));
+        if let Some(error) = &self.pull_error {
+            return Err(error.clone());
         }
         if self.missing.get(reference) == Some(&false) {
-            return Err(RuntimeError::Rejected(format!("manifest for {reference} not found: manifest unknown")));
+            let message = format!("manifest for {reference} not found: manifest unknown");
+            return Err(RuntimeError::diagnosed(FailureCause::ImageNotFound, message));
         }
         if self.missing.contains_key(reference) {
             self.check_space()?;
@@ -119,7 +120,7 @@ impl SimImages {
     }
 
     fn check_space(&self) -> Result<(), RuntimeError> {
-        let full = || RuntimeError::Rejected("write layer.tar: no space left on device".to_owned());
+        let full = || RuntimeError::diagnosed(FailureCause::DiskFull, "write layer.tar: no space left on device");
         (self.disk().free >= SIZE).then_some(()).ok_or_else(full)
     }
 

@@ -18,9 +18,8 @@ use tokio::{
 };
 
 use crate::{
-    image::NO_SPACE_MESSAGE,
-    runtime::{ContainerSpec, Image, PodRef, PullProgress, RuntimeError},
-    status::event::Event,
+    runtime::{ContainerSpec, FailureCause, Image, PodRef, PullProgress, RuntimeError},
+    status::{event::Event, inputs::WaitingReason},
     sync::{
         backoff::go_duration,
         execute::{ActionError, ActionExecutor},
@@ -28,27 +27,6 @@ use crate::{
     },
 };
 
-/// Hints by a substring of the registry's or engine's error.
-const HINTS: [(&str, &str); 16] = [
-    ("manifest unknown", "check the image name and tag"),
-    ("not found", "check the image name and tag"),
-    ("no basic auth", "add a secret for the registry to `imagePullSecrets`"),
-    ("unauthorized", "check the secret for the registry in `imagePullSecrets`"),
-    ("denied", "check the image name and the secret for the registry in `imagePullSecrets`"),
-    ("HTTP response to HTTPS", "add the registry to `insecure-registries` in this node's Docker Engine configuration"),
-    ("certificate", "install the registry's CA certificate under /etc/docker/certs.d on this node"),
-    (NO_SPACE_MESSAGE, "free up disk space on this node"),
-    ("connection refused", UNREACHABLE_HINT),
-    ("no such host", UNREACHABLE_HINT),
-    ("took longer", UNREACHABLE_HINT),
-    ("dial tcp", UNREACHABLE_HINT),
-    ("Client.Timeout", UNREACHABLE_HINT),
-    ("handshake timeout", UNREACHABLE_HINT),
-    ("i/o timeout", UNREACHABLE_HINT),
-    ("deadline exceeded", UNREACHABLE_HINT),
-];
-const UNREACHABLE_HINT: &str =
-    "make the registry reachable from this node, or import the image with `quorate image load`";
 /// Hint for a failed pull of an image that exists locally, for example because it was built on this
 /// node.
 const LOCAL_IMAGE_HINT: &str = "to use the local image with this name, set `imagePullPolicy: IfNotPresent`, or \
@@ -88,7 +66,7 @@ impl ActionExecutor {
                  `registry.example.com/team/web:1`"
             );
             let event = Event::warning("InspectFailed", message.clone()).with_field_path(field);
-            return Err(ActionError::new("InvalidImageName", RuntimeError::Rejected(message), event));
+            return Err(ActionError::new(WaitingReason::InvalidImageName, RuntimeError::Rejected(message), event));
         }
         let image = match &image_source.pinned {
             Some(pinned) => self.get_pinned(request, pinned).await?,
@@ -140,7 +118,8 @@ impl ActionExecutor {
         request: ImageRequest<'_>,
         error: &RuntimeError,
     ) -> Result<Option<Image>, ActionError> {
-        let Some(id) = request.source.last.as_ref().filter(|_| is_unreachable(error)) else { return Ok(None) };
+        let unreachable = pull_cause(error) == Some(FailureCause::RegistryUnreachable);
+        let Some(id) = request.source.last.as_ref().filter(|_| unreachable) else { return Ok(None) };
         let name = &request.container.image;
         // Try the name first, because that lookup includes the registry digest. It is used only if
         // the name still refers to the same image.
@@ -271,7 +250,7 @@ fn never_pull_error(request: ImageRequest<'_>) -> ActionError {
          change `imagePullPolicy`"
     );
     let event = Event::warning("ErrImageNeverPull", message.clone()).with_field_path(request.field);
-    ActionError::new("ErrImageNeverPull", RuntimeError::Rejected(message), event)
+    ActionError::new(WaitingReason::ErrImageNeverPull, RuntimeError::Rejected(message), event)
 }
 
 /// Builds the `ErrImagePull` error. `exists_locally` is whether this node has an image with that
@@ -280,10 +259,10 @@ fn pull_failure(request: ImageRequest<'_>, error: RuntimeError, exists_locally: 
     let error = match error {
         // An unresponsive engine is a runtime failure, not an image error.
         RuntimeError::Unavailable { .. } => error,
-        error => RuntimeError::Rejected(with_hints(&error.to_string(), &request.source.pull.warnings, exists_locally)),
+        error => RuntimeError::Rejected(with_hints(&error, &request.source.pull.warnings, exists_locally)),
     };
     let event = Event::warning("Failed", format!("Failed to pull image {:?}: {error}", request.container.image));
-    ActionError::new("ErrImagePull", error, event.with_field_path(request.field))
+    ActionError::new(WaitingReason::ErrImagePull, error, event.with_field_path(request.field))
 }
 
 /// Builds the error for a pinned image that neither the registry nor another node provided.
@@ -293,11 +272,15 @@ fn pinned_image_error(
     pull_error: Option<RuntimeError>,
     missing: &RuntimeError,
 ) -> RuntimeError {
+    let with_cause = |cause, message: String| match cause {
+        Some(cause) => RuntimeError::diagnosed(cause, message),
+        None => RuntimeError::Rejected(message),
+    };
     let unfit = matches!(missing, RuntimeError::ArchitectureMismatch { .. });
     match pull_error {
         // Also explain why the copy on other nodes is unusable, because the user may see the image
         // running there.
-        Some(pull_error) if unfit => RuntimeError::Rejected(format!("{pull_error}; {missing}")),
+        Some(pull_error) if unfit => with_cause(pull_cause(&pull_error), format!("{pull_error}; {missing}")),
         Some(pull_error) => pull_error,
         None => {
             let hint = if unfit {
@@ -307,28 +290,28 @@ fn pinned_image_error(
                 "import it again with `quorate image load`"
             };
             let name = &request.container.image;
-            RuntimeError::NotFound(format!("image {name:?} is pinned to {}, but {missing}; {hint}", pinned.id))
+            with_cause(missing.cause(), format!("image {name:?} is pinned to {}, but {missing}; {hint}", pinned.id))
         }
     }
 }
 
-/// Returns whether the registry was unreachable. A rejection by the registry or an unresponsive
-/// engine does not count.
-fn is_unreachable(error: &RuntimeError) -> bool {
-    let text = error.to_string();
-    let is_match = HINTS.iter().any(|(part, hint)| *hint == UNREACHABLE_HINT && text.contains(part));
-    is_match && !matches!(error, RuntimeError::Unavailable { .. })
+/// Returns the cause of a failed pull. A pull that timed out counts as an unreachable registry.
+const fn pull_cause(error: &RuntimeError) -> Option<FailureCause> {
+    match error {
+        RuntimeError::Timeout { .. } => Some(FailureCause::RegistryUnreachable),
+        error => error.cause(),
+    }
 }
 
 /// Appends the unusable pull secrets and the matching hints to a pull error.
-fn with_hints(error: &str, unusable: &[String], exists_locally: bool) -> String {
-    let hint = HINTS.iter().find(|(part, _)| error.contains(part)).map(|(_, hint)| *hint);
+fn with_hints(error: &RuntimeError, unusable: &[String], exists_locally: bool) -> String {
+    let hint = pull_cause(error).map(FailureCause::hint);
     let hint = match hint {
         Some(hint) if exists_locally => vec![LOCAL_IMAGE_HINT.to_owned(), format!("otherwise {hint}")],
         None if exists_locally => vec![LOCAL_IMAGE_HINT.to_owned()],
         hint => hint.into_iter().map(str::to_owned).collect(),
     };
-    let parts = [error.to_owned()].into_iter().chain(unusable.iter().cloned()).chain(hint);
+    let parts = [error.to_string()].into_iter().chain(unusable.iter().cloned()).chain(hint);
     parts.collect::<Vec<_>>().join("; ")
 }
 
@@ -338,44 +321,42 @@ mod tests {
 
     #[test]
     fn pull_error_gets_a_hint() {
-        let unknown = "manifest for r.example/web:9 not found: manifest unknown: manifest unknown";
-        assert_eq!(with_hints(unknown, &[], false), format!("{unknown}; check the image name and tag"));
-        let denied = "Get \"https://r.example/v2/\": no basic auth credentials";
+        let unknown = RuntimeError::diagnosed(
+            FailureCause::ImageNotFound,
+            "manifest for r.example/web:9 not found: manifest unknown: manifest unknown",
+        );
+        assert_eq!(with_hints(&unknown, &[], false), format!("{unknown}; check the image name and tag"));
+        let denied = RuntimeError::diagnosed(
+            FailureCause::CredentialsMissing,
+            "Get \"https://r.example/v2/\": no basic auth credentials",
+        );
         assert_eq!(
-            with_hints(denied, &["secret `registry` not found".to_owned()], false),
+            with_hints(&denied, &["secret `registry` not found".to_owned()], false),
             format!("{denied}; secret `registry` not found; add a secret for the registry to `imagePullSecrets`")
         );
-        assert_eq!(with_hints("something new", &[], false), "something new");
+        assert_eq!(with_hints(&RuntimeError::Rejected("something new".into()), &[], false), "something new");
     }
 
     #[test]
     fn locally_built_image_gets_a_hint() {
         let denied = "pull access denied for shop-web, repository does not exist or may require 'docker login'";
+        let denied = RuntimeError::diagnosed(FailureCause::PullAccessDenied, denied);
         let built = "to use the local image with this name, set `imagePullPolicy: IfNotPresent`, or distribute it \
             to all nodes with `quorate image load`";
         let secret = "check the image name and the secret for the registry in `imagePullSecrets`";
-        assert_eq!(with_hints(denied, &[], true), format!("{denied}; {built}; otherwise {secret}"));
-        assert_eq!(with_hints("something new", &[], true), format!("something new; {built}"));
+        assert_eq!(with_hints(&denied, &[], true), format!("{denied}; {built}; otherwise {secret}"));
+        assert_eq!(
+            with_hints(&RuntimeError::Rejected("something new".into()), &[], true),
+            format!("something new; {built}")
+        );
     }
 
     #[test]
-    fn registry_rejection_is_not_unreachable() {
-        let is_unreachable = |why: &str| is_unreachable(&RuntimeError::Rejected(why.to_owned()));
-        let get = "Get \"https://registry-1.docker.io/v2/\": ";
-        for why in [
-            "dial tcp: lookup registry-1.docker.io on 127.0.0.53:53: server misbehaving",
-            "dial tcp 192.0.2.1:443: connect: network is unreachable",
-            "net/http: request canceled while waiting for connection (Client.Timeout exceeded while awaiting headers)",
-            "net/http: TLS handshake timeout",
-            "context deadline exceeded",
-        ] {
-            assert!(is_unreachable(&format!("{get}{why}")), "{why}");
-        }
-        for why in ["unauthorized: authentication required", "manifest unknown", "no basic auth credentials"] {
-            assert!(!is_unreachable(&format!("{get}{why}")), "{why}");
-        }
+    fn timeout_counts_as_unreachable_registry_but_engine_failure_does_not() {
+        let timeout = RuntimeError::Timeout { what: "pulling an image".to_owned(), seconds: 60 };
+        assert_eq!(pull_cause(&timeout), Some(FailureCause::RegistryUnreachable));
         let (runtime, because) = ("the Docker Engine".to_owned(), "connection refused".to_owned());
-        assert!(!super::is_unreachable(&RuntimeError::Unavailable { runtime, because, hint: String::new() }));
+        assert_eq!(pull_cause(&RuntimeError::Unavailable { runtime, because, hint: String::new() }), None);
     }
 
     #[test]

@@ -15,16 +15,13 @@ use crate::{
     sync::{lifecycle_hook, pod_state::PodState},
 };
 
-/// Message of the `Killing` event. The container name is appended.
-const STOP_MESSAGE: &str = "Stopping container";
-
 /// Plans the cleanup of containers whose pod is no longer bound to this node.
 pub(crate) fn plan_orphan(observed: &[&Container], memory: &PodState, context: Context<'_>) -> PodPlan {
     let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
     for container in running(observed) {
         plan.push_action(
             context,
-            stop_without_hook(container, container.grace, "The pod is no longer bound to this node"),
+            stop_without_hook(container, container.grace, Some("The pod is no longer bound to this node")),
         );
     }
     remove_all(observed, memory, context, &mut plan);
@@ -50,7 +47,7 @@ pub(super) fn plan_deletion(
     // Time that passed before the grace period was shortened does not count against it.
     let waited = memory.stopping.unwrap_or(context.now).since(memory.grace_shortened_at.unwrap_or(since));
     let grace = bound.grace().saturating_sub(waited.min(drain));
-    stop_in_order(bound, observed, memory, grace, STOP_MESSAGE, context, &mut plan);
+    stop_in_order(bound, observed, memory, grace, None, context, &mut plan);
     remove_all(observed, memory, context, &mut plan);
     plan
 }
@@ -68,7 +65,7 @@ pub(super) fn plan_termination(
 ) -> PodPlan {
     let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
     let grace = memory.termination.as_ref().and_then(|ending| ending.grace).unwrap_or_else(|| bound.grace());
-    stop_in_order(bound, observed, memory, grace, STOP_MESSAGE, context, &mut plan);
+    stop_in_order(bound, observed, memory, grace, None, context, &mut plan);
     // The status omits the termination reason while an action is in flight, so start none until
     // that reason is stored.
     if running(observed).next().is_some() || !context.busy.is_empty() || !bound.is_finished() {
@@ -91,7 +88,7 @@ pub(super) fn stop_in_order(
     observed: &[&Container],
     memory: &PodState,
     grace: Duration,
-    why: &str,
+    why: Option<&str>,
     context: Context<'_>,
     plan: &mut PodPlan,
 ) {
@@ -142,7 +139,7 @@ pub(super) fn stop_with_hook(
     observed: &[&Container],
     container: &Container,
     grace: Duration,
-    why: &str,
+    why: Option<&str>,
     context: Context<'_>,
 ) -> Action {
     let mut action = stop_without_hook(container, grace, why);
@@ -154,11 +151,13 @@ pub(super) fn stop_with_hook(
     action
 }
 
-/// Returns the action that stops a container without consulting the pod spec.
-fn stop_without_hook(container: &Container, grace: Duration, why: &str) -> Action {
+/// Returns the action that stops a container without consulting the pod spec. `why` replaces the
+/// default message of the `Killing` event.
+fn stop_without_hook(container: &Container, grace: Duration, why: Option<&str>) -> Action {
     let name = match &container.role {
         Role::Container { name, .. } => name.clone(),
         Role::Sandbox => POD_SLOT.to_owned(),
     };
-    Action::Stop { name, id: container.id.clone(), grace, why: why.to_owned(), call: None }
+    let why = why.map_or_else(|| format!("Stopping container {name}"), str::to_owned);
+    Action::Stop { name, id: container.id.clone(), grace, why, call: None }
 }

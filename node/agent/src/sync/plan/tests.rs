@@ -174,7 +174,7 @@ fn restart_waits_for_backoff_and_reports_it() {
     assert_eq!(plan.wake_at, Some(NOW + Duration::from_secs(10)));
     let expected = "back-off 10s restarting failed container=a pod=web_shop(uid-web); \
                     see `quorate logs web -n shop -c a --previous`";
-    assert_eq!(plan.waiting["a"], Waiting::new("CrashLoopBackOff", expected));
+    assert_eq!(plan.waiting["a"], Waiting::new(WaitingReason::CrashLoopBackOff, expected));
 }
 
 #[test]
@@ -535,7 +535,7 @@ fn post_start_hook_blocks_probes_and_next_container() {
     assert!(started.memory.health(&a).is_none(), "the container should not be probed yet");
     started.busy.insert("a/postStart".into());
     let plan = started.plan();
-    assert_eq!((summarize(&plan).len(), plan.waiting["b"].reason), (0, "ContainerCreating"));
+    assert_eq!((summarize(&plan).len(), plan.waiting["b"].reason.as_str()), (0, "ContainerCreating"));
 
     started.memory.containers.get_mut("a").unwrap().post_start_done = Some("a-0".into());
     assert_eq!(started.actions(), ["start b 0"]);
@@ -546,7 +546,10 @@ fn post_start_hook_blocks_probes_and_next_container() {
 fn next_container_waits_unless_first_cannot_start() {
     let mut new = case(spec_with_hooks()).with_sandbox();
     let plan = new.plan();
-    assert_eq!((summarize(&plan), plan.waiting["b"].reason), (vec!["start a 0".to_owned()], "ContainerCreating"));
+    assert_eq!(
+        (summarize(&plan), plan.waiting["b"].reason.as_str()),
+        (vec!["start a 0".to_owned()], "ContainerCreating")
+    );
     new.busy.insert("a".into());
     assert_eq!(new.actions(), [""; 0], "the first container is being pulled or started");
     new.busy.clear();

@@ -1,7 +1,7 @@
 //! Tests of the state of a container that the engine failed to start.
 
 use super::*;
-use crate::runtime::RuntimeError;
+use crate::runtime::{FailureCause, RuntimeError};
 
 #[tokio::test]
 async fn failed_start_is_reported_as_exit_with_message() {
@@ -32,7 +32,10 @@ async fn failed_start_is_reported_as_exit_with_message() {
         (before, started, shown().await)
     };
     let (before, started, after) = with_mock_engine(&config, &responses, tried).await;
-    assert_eq!((before, started), (RunState::Created, Err(RuntimeError::Rejected(why.to_owned()))));
+    assert_eq!(
+        (before, started),
+        (RunState::Created, Err(RuntimeError::diagnosed(FailureCause::CommandNotFound, why)))
+    );
     let RunState::Exited { code, message, finished, .. } = &after else { panic!("{after:?}") };
     assert_eq!((*code, message.as_str(), finished.to_string().as_str()), (127, why, made));
 }
