@@ -9,9 +9,9 @@ const SOURCE: &str = "pause/main.rs";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=pause");
-    let output = Path::new(&env::var("OUT_DIR")?).join("holder");
+    let output = Path::new(&env::var("OUT_DIR")?).join("pause");
     let status = Command::new(env::var("RUSTC")?)
-        .args(["--edition", "2024", "--crate-name", "holder", "--target", &env::var("TARGET")?])
+        .args(["--edition", "2024", "--crate-name", "pause", "--target", &env::var("TARGET")?])
         .args(["-O", "-C", "target-feature=+crt-static", "-C", "panic=abort", "-C", "strip=symbols", "-C", "lto=fat"])
         .arg("-o")
         .arg(&output)

@@ -9,9 +9,9 @@
 
 use std::{env, ffi::c_int, process::ExitCode};
 
-mod seccomp;
 mod netlink;
 mod network;
+mod seccomp;
 
 const SIGINT: c_int = 2;
 const SIGTERM: c_int = 15;
@@ -25,7 +25,7 @@ unsafe extern "C" {
     fn _exit(code: c_int) -> !;
 }
 
-extern "C" fn leave(_: c_int) {
+extern "C" fn terminate(_: c_int) {
     // SAFETY: `_exit` is async-signal-safe.
     unsafe { _exit(0) }
 }
@@ -39,15 +39,16 @@ fn main() -> ExitCode {
     // SAFETY: the handlers call only async-signal-safe functions. They are required because PID 1
     // ignores signals that have no handler.
     unsafe {
-        signal(SIGINT, leave);
-        signal(SIGTERM, leave);
+        signal(SIGINT, terminate);
+        signal(SIGTERM, terminate);
         signal(SIGCHLD, reap);
     }
     let arguments: Vec<String> = env::args().skip(1).collect();
     if !arguments.is_empty() {
-        let network = network::Network::parse(&arguments).ok_or_else(|| format!("invalid arguments: {arguments:?}"));
-        if let Err(why) = network.and_then(|network| network::make(&network)) {
-            println!("{why}");
+        let network =
+            network::NetworkConfig::parse(&arguments).ok_or_else(|| format!("invalid arguments: {arguments:?}"));
+        if let Err(error) = network.and_then(|network| network::set_up(&network)) {
+            println!("{error}");
             return ExitCode::FAILURE;
         }
         println!("ready");

@@ -37,11 +37,11 @@ const RT_SCOPE_UNIVERSE: u8 = 0;
 const RTN_UNICAST: u8 = 1;
 
 /// Header lengths of a message and of an attribute.
-const HEADER: usize = 16;
-const ATTRIBUTE: usize = 4;
+const MESSAGE_HEADER_LEN: usize = 16;
+const ATTRIBUTE_HEADER_LEN: usize = 4;
 
 /// A veth pair from a bridge into another network namespace.
-pub(crate) struct Cable<'a> {
+pub(crate) struct VethPair<'a> {
     /// Name of the bridge end. The kernel replaces `%d` with the first free number.
     pub(crate) name: &'a str,
     /// The index of the bridge.
@@ -51,42 +51,42 @@ pub(crate) struct Cable<'a> {
     /// Name of the peer end.
     pub(crate) peer: &'a str,
     /// MAC address of the peer end.
-    pub(crate) hardware: [u8; 6],
+    pub(crate) peer_mac: [u8; 6],
     /// File descriptor of the peer's network namespace.
     pub(crate) namespace: i32,
 }
 
 /// Builds the request that creates a veth pair with its bridge end up.
-pub(crate) fn cable(cable: &Cable<'_>) -> Vec<u8> {
-    let mtu = attribute(IFLA_MTU, &cable.mtu.to_ne_bytes());
+pub(crate) fn create_veth(veth: &VethPair<'_>) -> Vec<u8> {
+    let mtu = attribute(IFLA_MTU, &veth.mtu.to_ne_bytes());
     let peer = [
-        link(0, 0),
-        attribute(IFLA_IFNAME, &text(cable.peer)),
-        attribute(IFLA_ADDRESS, &cable.hardware),
+        ifinfomsg(0, 0),
+        attribute(IFLA_IFNAME, &c_string(veth.peer)),
+        attribute(IFLA_ADDRESS, &veth.peer_mac),
         mtu.clone(),
-        attribute(IFLA_NET_NS_FD, &cable.namespace.to_ne_bytes()),
+        attribute(IFLA_NET_NS_FD, &veth.namespace.to_ne_bytes()),
     ];
     let data = attribute(VETH_INFO_PEER, &peer.concat());
     let kind = [attribute(IFLA_INFO_KIND, b"veth"), attribute(IFLA_INFO_DATA, &data)];
     let body = [
-        link(0, IFF_UP),
-        attribute(IFLA_IFNAME, &text(cable.name)),
+        ifinfomsg(0, IFF_UP),
+        attribute(IFLA_IFNAME, &c_string(veth.name)),
         mtu,
-        attribute(IFLA_MASTER, &cable.bridge.to_ne_bytes()),
+        attribute(IFLA_MASTER, &veth.bridge.to_ne_bytes()),
         attribute(IFLA_LINKINFO, &kind.concat()),
     ];
     message(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, &body.concat())
 }
 
 /// Builds the request that brings an interface up.
-pub(crate) fn up(interface: u32) -> Vec<u8> {
-    message(RTM_NEWLINK, 0, &link(interface, IFF_UP))
+pub(crate) fn set_link_up(interface: u32) -> Vec<u8> {
+    message(RTM_NEWLINK, 0, &ifinfomsg(interface, IFF_UP))
 }
 
 /// Builds the request that adds an address to an interface.
-pub(crate) fn address(interface: u32, address: Ipv4Addr, prefix: u8) -> Vec<u8> {
-    let hosts = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
-    let broadcast = Ipv4Addr::from_bits(address.to_bits() | hosts);
+pub(crate) fn add_address(interface: u32, address: Ipv4Addr, prefix: u8) -> Vec<u8> {
+    let host_mask = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
+    let broadcast = Ipv4Addr::from_bits(address.to_bits() | host_mask);
     let body = [
         [&[AF_INET, prefix, 0, RT_SCOPE_UNIVERSE], &interface.to_ne_bytes()[..]].concat(),
         attribute(IFA_LOCAL, &address.octets()),
@@ -97,38 +97,38 @@ pub(crate) fn address(interface: u32, address: Ipv4Addr, prefix: u8) -> Vec<u8> 
 }
 
 /// Builds the request that adds a default route.
-pub(crate) fn default_route(gateway: Ipv4Addr) -> Vec<u8> {
+pub(crate) fn add_default_route(gateway: Ipv4Addr) -> Vec<u8> {
     let route = [AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, RT_SCOPE_UNIVERSE, RTN_UNICAST, 0, 0, 0, 0];
     let body = [route.to_vec(), attribute(RTA_GATEWAY, &gateway.octets())];
     message(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, &body.concat())
 }
 
 /// Parses an acknowledgement. Returns 0 or an errno, or `None` if the message is too short.
-pub(crate) fn answer(bytes: &[u8]) -> Option<i32> {
-    let code = bytes.get(HEADER..HEADER + 4)?;
+pub(crate) fn parse_ack(bytes: &[u8]) -> Option<i32> {
+    let code = bytes.get(MESSAGE_HEADER_LEN..MESSAGE_HEADER_LEN + 4)?;
     Some(-i32::from_ne_bytes(code.try_into().ok()?))
 }
 
 fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(HEADER + body.len()).unwrap_or(u32::MAX);
+    let length = u32::try_from(MESSAGE_HEADER_LEN + body.len()).unwrap_or(u32::MAX);
     let flags = flags | NLM_F_REQUEST | NLM_F_ACK;
     // The sequence number and port ID are 0, because only one request is in flight at a time.
     [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat()
 }
 
 fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(ATTRIBUTE + value.len()).unwrap_or(u16::MAX);
+    let length = u16::try_from(ATTRIBUTE_HEADER_LEN + value.len()).unwrap_or(u16::MAX);
     let mut bytes = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
     bytes.resize(bytes.len().next_multiple_of(4), 0);
     bytes
 }
 
 /// Encodes a `struct ifinfomsg` with an interface index and the flags to set.
-fn link(interface: u32, flags: u32) -> Vec<u8> {
+fn ifinfomsg(interface: u32, flags: u32) -> Vec<u8> {
     [&[0; 4][..], &interface.to_ne_bytes(), &flags.to_ne_bytes(), &flags.to_ne_bytes()].concat()
 }
 
-fn text(text: &str) -> Vec<u8> {
+fn c_string(text: &str) -> Vec<u8> {
     [text.as_bytes(), &[0]].concat()
 }
 
@@ -141,7 +141,7 @@ mod tests {
         let mut found = Vec::new();
         while !bytes.is_empty() {
             let length = usize::from(u16::from_ne_bytes([bytes[0], bytes[1]]));
-            found.push((u16::from_ne_bytes([bytes[2], bytes[3]]), &bytes[ATTRIBUTE..length]));
+            found.push((u16::from_ne_bytes([bytes[2], bytes[3]]), &bytes[ATTRIBUTE_HEADER_LEN..length]));
             bytes = &bytes[length.next_multiple_of(4)..];
         }
         found
@@ -149,36 +149,37 @@ mod tests {
 
     #[test]
     fn veth_request_describes_both_ends() {
-        let hardware = [2, 66, 10, 214, 1, 5];
-        let message = cable(&Cable { name: "q-%d", bridge: 7, mtu: 1400, peer: "eth0", hardware, namespace: 4 });
+        let peer_mac = [2, 66, 10, 214, 1, 5];
+        let message =
+            create_veth(&VethPair { name: "q-%d", bridge: 7, mtu: 1400, peer: "eth0", peer_mac, namespace: 4 });
         assert_eq!(message[..4], u32::try_from(message.len()).unwrap().to_ne_bytes());
-        let outer = attributes(&message[HEADER + 16..]);
+        let outer = attributes(&message[MESSAGE_HEADER_LEN + 16..]);
         let mtu = (IFLA_MTU, &1400_u32.to_ne_bytes()[..]);
         assert_eq!(outer[..3], [(IFLA_IFNAME, &b"q-%d\0"[..]), mtu, (IFLA_MASTER, &7_u32.to_ne_bytes())]);
         let kind = attributes(outer[3].1);
         assert_eq!(kind[0], (IFLA_INFO_KIND, &b"veth"[..]));
         let peer = attributes(kind[1].1)[0].1;
         let namespace = (IFLA_NET_NS_FD, &4_i32.to_ne_bytes()[..]);
-        assert_eq!(attributes(&peer[16..]), [(IFLA_IFNAME, &b"eth0\0"[..]), (IFLA_ADDRESS, &hardware), mtu, namespace]);
+        assert_eq!(attributes(&peer[16..]), [(IFLA_IFNAME, &b"eth0\0"[..]), (IFLA_ADDRESS, &peer_mac), mtu, namespace]);
     }
 
     #[test]
     fn address_request_includes_broadcast_address() {
-        let message = address(2, Ipv4Addr::new(10, 214, 1, 5), 23);
-        assert_eq!(message[HEADER..HEADER + 4], [AF_INET, 23, 0, 0]);
-        assert_eq!(attributes(&message[HEADER + 8..])[2], (IFA_BROADCAST, &[10, 214, 1, 255][..]));
+        let message = add_address(2, Ipv4Addr::new(10, 214, 1, 5), 23);
+        assert_eq!(message[MESSAGE_HEADER_LEN..MESSAGE_HEADER_LEN + 4], [AF_INET, 23, 0, 0]);
+        assert_eq!(attributes(&message[MESSAGE_HEADER_LEN + 8..])[2], (IFA_BROADCAST, &[10, 214, 1, 255][..]));
     }
 
     #[test]
     fn encodes_default_route_and_link_up() {
-        let message = default_route(Ipv4Addr::new(10, 214, 1, 1));
-        assert_eq!(attributes(&message[HEADER + 12..]), [(RTA_GATEWAY, &[10, 214, 1, 1][..])]);
-        assert_eq!(up(1)[HEADER + 4..], [1_u32, IFF_UP, IFF_UP].map(u32::to_ne_bytes).concat());
+        let message = add_default_route(Ipv4Addr::new(10, 214, 1, 1));
+        assert_eq!(attributes(&message[MESSAGE_HEADER_LEN + 12..]), [(RTA_GATEWAY, &[10, 214, 1, 1][..])]);
+        assert_eq!(set_link_up(1)[MESSAGE_HEADER_LEN + 4..], [1_u32, IFF_UP, IFF_UP].map(u32::to_ne_bytes).concat());
     }
 
     #[test]
     fn ack_is_zero_or_errno() {
-        let answered = |code: i32| answer(&[&[0; HEADER][..], &code.to_ne_bytes()].concat());
-        assert_eq!((answered(0), answered(-17), answer(&[0; 9])), (Some(0), Some(17), None));
+        let parse_code = |code: i32| parse_ack(&[&[0; MESSAGE_HEADER_LEN][..], &code.to_ne_bytes()].concat());
+        assert_eq!((parse_code(0), parse_code(-17), parse_ack(&[0; 9])), (Some(0), Some(17), None));
     }
 }

@@ -16,7 +16,7 @@ use std::{
     ptr::null,
 };
 
-use crate::netlink::{self, Cable};
+use crate::netlink::{self, VethPair};
 
 const CLONE_NEWNET: c_int = 0x4000_0000;
 const AF_NETLINK: c_int = 16;
@@ -35,10 +35,10 @@ const LOOPBACK: u32 = 1;
 /// Name pattern of the bridge end. The kernel numbers it, which avoids collisions with interfaces
 /// that are still being removed. The prefix differs from `quorate-`, which `quorate dev` uses to
 /// find its own interfaces.
-const BRIDGE_END: &str = "quorate_%d";
+const HOST_VETH_NAME: &str = "quorate_%d";
 
 /// The sysctls that Docker sets in its networks. A kernel may lack some of them.
-const SETTINGS: [(&str, &str); 3] = [
+const DEFAULT_SYSCTLS: [(&str, &str); 3] = [
     ("net.ipv4.ip_unprivileged_port_start", "0"),
     ("net.ipv4.ping_group_range", "0 2147483647"),
     ("net.ipv6.conf.all.disable_ipv6", "1"),
@@ -62,7 +62,7 @@ unsafe extern "C" {
 }
 
 /// The network configuration that the agent chose for a pod.
-pub(crate) struct Network {
+pub(crate) struct NetworkConfig {
     /// Name of the pod bridge.
     bridge: String,
     /// The pod's address.
@@ -72,21 +72,21 @@ pub(crate) struct Network {
     /// The default gateway.
     gateway: Ipv4Addr,
     /// Sysctls of the namespace, as names and values.
-    settings: Vec<(String, String)>,
+    sysctls: Vec<(String, String)>,
 }
 
-impl Network {
+impl NetworkConfig {
     /// Parses arguments such as `quorate0 10.214.1.5/24 10.214.1.1 net.ipv4.tcp_syncookies=1`.
     pub(crate) fn parse(arguments: &[String]) -> Option<Self> {
-        let [bridge, address, gateway, settings @ ..] = arguments else { return None };
+        let [bridge, address, gateway, sysctls @ ..] = arguments else { return None };
         let (address, prefix) = address.split_once('/')?;
-        let settings = settings.iter().map(|setting| setting.split_once('='));
+        let sysctls = sysctls.iter().map(|sysctl| sysctl.split_once('='));
         Some(Self {
             bridge: bridge.clone(),
             address: address.parse().ok()?,
             prefix: prefix.parse().ok()?,
             gateway: gateway.parse().ok()?,
-            settings: settings
+            sysctls: sysctls
                 .map(|pair| pair.map(|(name, value)| (name.into(), value.into())))
                 .collect::<Option<_>>()?,
         })
@@ -94,62 +94,66 @@ impl Network {
 }
 
 /// Moves the process from the host network into a new namespace and configures it.
-pub(crate) fn make(network: &Network) -> Result<(), String> {
-    let Network { bridge, address, prefix, gateway, .. } = network;
-    let outside = Netlink::open().map_err(because("failed to open a netlink socket in the host network"))?;
-    let of_bridge = |file: &str| {
+pub(crate) fn set_up(network: &NetworkConfig) -> Result<(), String> {
+    let NetworkConfig { bridge, address, prefix, gateway, .. } = network;
+    let host_netlink = NetlinkSocket::open().map_err(context("failed to open a netlink socket in the host network"))?;
+    let bridge_attribute = |file: &str| {
         let text = fs::read_to_string(format!("/sys/class/net/{bridge}/{file}"));
-        text.map_err(because(&format!("bridge {bridge} not found")))?
+        text.map_err(context(&format!("bridge {bridge} not found")))?
             .trim()
             .parse::<u32>()
             .map_err(|error| format!("failed to parse {file} of bridge {bridge}: {error}"))
     };
-    let (index, mtu) = (of_bridge("ifindex")?, of_bridge("mtu")?);
+    let (index, mtu) = (bridge_attribute("ifindex")?, bridge_attribute("mtu")?);
 
     // SAFETY: `unshare` takes only an integer, and the process is single-threaded.
-    done(unsafe { unshare(CLONE_NEWNET) }).map_err(because("failed to create the network namespace"))?;
-    let namespace = File::open("/proc/self/ns/net").map_err(because("failed to open the network namespace"))?;
-    set(&network.settings).map_err(because("failed to set sysctls"))?;
+    check_errno(unsafe { unshare(CLONE_NEWNET) }).map_err(context("failed to create the network namespace"))?;
+    let namespace = File::open("/proc/self/ns/net").map_err(context("failed to open the network namespace"))?;
+    set_sysctls(&network.sysctls).map_err(context("failed to set sysctls"))?;
     let [a, b, c, d] = address.octets();
-    let cable = Cable {
-        name: BRIDGE_END,
+    let veth = VethPair {
+        name: HOST_VETH_NAME,
         bridge: index,
         mtu,
         peer: &INTERFACE.to_string_lossy(),
         // Derive the MAC from the IP address, as Docker does. ARP entries for an earlier pod with
         // this address then stay valid.
-        hardware: [2, 66, a, b, c, d],
+        peer_mac: [2, 66, a, b, c, d],
         namespace: namespace.as_raw_fd(),
     };
-    outside.ask(&netlink::cable(&cable)).map_err(because(&format!("failed to create a veth pair on bridge {bridge}")))?;
+    host_netlink
+        .request(&netlink::create_veth(&veth))
+        .map_err(context(&format!("failed to create a veth pair on bridge {bridge}")))?;
 
-    let inside = Netlink::open().map_err(because("failed to open a netlink socket in the pod network"))?;
+    let pod_netlink = NetlinkSocket::open().map_err(context("failed to open a netlink socket in the pod network"))?;
     // SAFETY: the name is NUL-terminated.
     let interface = unsafe { if_nametoindex(INTERFACE.as_ptr()) };
-    let steps = [
-        netlink::up(LOOPBACK),
-        netlink::address(interface, *address, *prefix),
-        netlink::up(interface),
-        netlink::default_route(*gateway),
+    let requests = [
+        netlink::set_link_up(LOOPBACK),
+        netlink::add_address(interface, *address, *prefix),
+        netlink::set_link_up(interface),
+        netlink::add_default_route(*gateway),
     ];
-    for step in steps {
-        inside.ask(&step).map_err(because(&format!("failed to configure {address}/{prefix} on the pod interface")))?;
+    for request in requests {
+        pod_netlink
+            .request(&request)
+            .map_err(context(&format!("failed to configure {address}/{prefix} on the pod interface")))?;
     }
-    give_up_capabilities().map_err(because("failed to drop capabilities"))
+    drop_capabilities().map_err(context("failed to drop capabilities"))
 }
 
 /// Sets sysctls in the current namespace. The engine mounts `/proc/sys` read-only, so it is
 /// remounted for the duration.
-fn set(settings: &[(String, String)]) -> io::Result<()> {
+fn set_sysctls(sysctls: &[(String, String)]) -> io::Result<()> {
     let path = |name: &str| format!("/proc/sys/{}", name.replace('.', "/"));
     remount(c"/proc/sys", 0)?;
-    for (name, value) in SETTINGS {
+    for (name, value) in DEFAULT_SYSCTLS {
         match fs::write(path(name), value) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    for (name, value) in settings {
+    for (name, value) in sysctls {
         fs::write(path(name), value)
             .map_err(|error| io::Error::new(error.kind(), format!("{name}={value}: {error}")))?;
     }
@@ -160,14 +164,14 @@ fn remount(path: &CStr, flags: c_ulong) -> io::Result<()> {
     let flags = MS_REMOUNT_BIND | MS_NOSUID_NODEV_NOEXEC | flags;
     // SAFETY: the path is NUL-terminated, and a remount that only changes flags reads no other
     // pointer.
-    done(unsafe { mount(null(), path.as_ptr(), null(), flags, null()) })
+    check_errno(unsafe { mount(null(), path.as_ptr(), null(), flags, null()) })
 }
 
 /// Drops all capabilities, including the bounding set.
-fn give_up_capabilities() -> io::Result<()> {
+fn drop_capabilities() -> io::Result<()> {
     for capability in 0.. {
         // SAFETY: this `prctl` option takes only integers.
-        match done(unsafe { prctl(PR_CAPBSET_DROP, capability, 0, 0, 0) }) {
+        match check_errno(unsafe { prctl(PR_CAPBSET_DROP, capability, 0, 0, 0) }) {
             // Past the last capability that the kernel supports.
             Err(error) if error.raw_os_error() == Some(EINVAL) => break,
             dropped => dropped?,
@@ -175,33 +179,33 @@ fn give_up_capabilities() -> io::Result<()> {
     }
     // SAFETY: the header selects version 3 and this process, and version 3 data consists of six
     // `u32` values.
-    done(unsafe { capset([CAPABILITY_VERSION_3, 0].as_ptr(), [0; 6].as_ptr()) })
+    check_errno(unsafe { capset([CAPABILITY_VERSION_3, 0].as_ptr(), [0; 6].as_ptr()) })
 }
 
 /// An rtnetlink(7) socket, tied to the network namespace in which it was opened.
-struct Netlink(OwnedFd);
+struct NetlinkSocket(OwnedFd);
 
-impl Netlink {
+impl NetlinkSocket {
     fn open() -> io::Result<Self> {
         // SAFETY: `socket` takes only integers.
         let socket = unsafe { socket(AF_NETLINK, SOCK_RAW_CLOEXEC, NETLINK_ROUTE) };
-        done(socket)?;
+        check_errno(socket)?;
         // SAFETY: the descriptor was just opened and has no other owner.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(socket) }))
     }
 
     /// Sends a request and waits for the kernel's acknowledgement.
-    fn ask(&self, message: &[u8]) -> io::Result<()> {
-        let (socket, mut answer) = (self.0.as_raw_fd(), [0; 4096]);
+    fn request(&self, message: &[u8]) -> io::Result<()> {
+        let (socket, mut response) = (self.0.as_raw_fd(), [0; 4096]);
         // SAFETY: each length matches its buffer.
         let length = unsafe {
             if send(socket, message.as_ptr().cast(), message.len(), 0) < 0 {
                 return Err(io::Error::last_os_error());
             }
-            recv(socket, answer.as_mut_ptr().cast(), answer.len(), 0)
+            recv(socket, response.as_mut_ptr().cast(), response.len(), 0)
         };
         let length = usize::try_from(length).map_err(|_| io::Error::last_os_error())?;
-        match netlink::answer(&answer[..length]) {
+        match netlink::parse_ack(&response[..length]) {
             Some(0) => Ok(()),
             Some(number) => Err(io::Error::from_raw_os_error(number)),
             None => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -210,10 +214,11 @@ impl Netlink {
 }
 
 /// Converts a libc return value to a `Result`.
-fn done(answer: c_int) -> io::Result<()> {
-    if answer < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+fn check_errno(result: c_int) -> io::Result<()> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-fn because(what: &str) -> impl Fn(io::Error) -> String {
+/// Returns a function that prefixes an error with the failed operation.
+fn context(what: &str) -> impl Fn(io::Error) -> String {
     move |error| format!("{what}: {error}")
 }

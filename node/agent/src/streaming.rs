@@ -86,8 +86,8 @@ impl Agent {
                 send_response(output, Response::End).await
             }
             StreamKind::Port(port) => {
-                let (holder, address) = self.network(connect).await?;
-                let port = runtime.dial(&holder, address, *port).await.map_err(to_api_error)?;
+                let (sandbox, address) = self.network(connect).await?;
+                let port = runtime.dial(&sandbox, address, *port).await.map_err(to_api_error)?;
                 proxy_port(port, connect, input, output).await
             }
         }

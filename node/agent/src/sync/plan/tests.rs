@@ -48,7 +48,7 @@ fn case(spec: Value) -> Case {
 
 impl Case {
     fn with(mut self, role: Role, attempt: u32, state: RunState) -> Self {
-        let id = format!("{}-{attempt}", if let Role::Container { name, .. } = &role { name } else { "holder" });
+        let id = format!("{}-{attempt}", if let Role::Container { name, .. } = &role { name } else { "sandbox" });
         let pod = self.bound.reference.clone();
         self.observed.push(Container {
             id,
@@ -73,7 +73,7 @@ impl Case {
 
     fn container(self, name: &str, attempt: u32, state: RunState) -> Self {
         let hash = self.bound.hash(name).to_owned();
-        self.with(Role::Container { name: name.into(), hash, sandbox: "holder-0".into() }, attempt, state)
+        self.with(Role::Container { name: name.into(), hash, sandbox: "sandbox-0".into() }, attempt, state)
     }
 
     fn plan(&mut self) -> PodPlan {
@@ -102,7 +102,7 @@ impl Case {
 fn summarize(plan: &PodPlan) -> Vec<String> {
     let one = |action: &Action| match action {
         Action::Mount { .. } => "mount".to_owned(),
-        Action::StartSandbox(sandbox) => format!("start holder {}", sandbox.attempt),
+        Action::StartSandbox(sandbox) => format!("start sandbox {}", sandbox.attempt),
         Action::Start { container, .. } => format!("start {} {}", container.name, container.attempt),
         Action::PostStart { id, .. } => format!("begin {id}"),
         Action::UpdateLimits { id, .. } => format!("limit {id}"),
@@ -142,7 +142,7 @@ fn new_pod_gets_volumes_then_sandbox_then_containers() {
     let mounted = new.memory.mounted.take();
     assert_eq!(new.actions(), ["mount"]);
     new.memory.mounted = mounted;
-    assert_eq!(new.actions(), ["start holder 0"]);
+    assert_eq!(new.actions(), ["start sandbox 0"]);
     new.busy.insert(POD_SLOT.into());
     assert!(new.actions().is_empty(), "an in-flight action should not be planned again");
     assert_eq!(case(single_container("Always")).with_sandbox().actions(), ["start a 0"]);
@@ -179,7 +179,7 @@ fn restart_waits_for_backoff_and_reports_it() {
 
 #[test]
 fn changed_spec_replaces_container_without_backoff() {
-    let role = Role::Container { name: "a".into(), hash: "other".into(), sandbox: "holder-0".into() };
+    let role = Role::Container { name: "a".into(), hash: "other".into(), sandbox: "sandbox-0".into() };
     assert_eq!(
         case(single_container("Always")).with_sandbox().with(role.clone(), 0, running()).actions(),
         ["stop a-0"]
@@ -195,15 +195,15 @@ fn starting_sandbox_is_not_removed() {
     starting.busy.insert(POD_SLOT.into());
     assert_eq!(starting.actions(), [""; 0]);
     starting.busy.clear();
-    assert_eq!(starting.actions()[0], "remove holder-0", "an abandoned sandbox start should be cleaned up");
+    assert_eq!(starting.actions()[0], "remove sandbox-0", "an abandoned sandbox start should be cleaned up");
 }
 
 #[test]
 fn containers_of_lost_sandbox_stop_before_it_is_recreated() {
     let lost = || case(single_container("Always")).with(Role::Sandbox, 0, exited(137));
-    assert_eq!(lost().container("a", 0, running()).actions(), ["remove holder-0", "stop a-0"]);
-    assert_eq!(lost().container("a", 0, exited(143)).actions(), ["remove holder-0"]);
-    assert_eq!(case(single_container("Always")).container("a", 0, exited(143)).actions(), ["start holder 0"]);
+    assert_eq!(lost().container("a", 0, running()).actions(), ["remove sandbox-0", "stop a-0"]);
+    assert_eq!(lost().container("a", 0, exited(143)).actions(), ["remove sandbox-0"]);
+    assert_eq!(case(single_container("Always")).container("a", 0, exited(143)).actions(), ["start sandbox 0"]);
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn exit_together_with_sandbox_counts_as_interruption() {
     for second in [98, 100, 130] {
         assert_eq!(
             ended("OnFailure", second).actions(),
-            ["start holder 1"],
+            ["start sandbox 1"],
             "{second}: the old sandbox should be kept as evidence"
         );
         assert_eq!(
@@ -226,25 +226,25 @@ fn exit_together_with_sandbox_counts_as_interruption() {
         );
         assert_eq!(
             ended("Always", second).actions(),
-            ["remove holder-0"],
+            ["remove sandbox-0"],
             "{second}: the exit code is irrelevant under this policy"
         );
     }
     assert_eq!(
         ended("OnFailure", 50).actions(),
-        ["remove holder-0"],
+        ["remove sandbox-0"],
         "the container completed before the sandbox exited"
     );
 
     let mut again = ended("OnFailure", 100).with(Role::Sandbox, 1, running());
     assert_eq!(again.actions(), ["start a 1"]);
-    let joined = Role::Container { name: "a".into(), hash: again.bound.hash("a").into(), sandbox: "holder-1".into() };
+    let joined = Role::Container { name: "a".into(), hash: again.bound.hash("a").into(), sandbox: "sandbox-1".into() };
     again = again.with(joined.clone(), 1, running());
     assert_eq!(again.actions(), [""; 0]);
     again = again.with(joined, 2, running());
     assert_eq!(again.actions(), ["remove a-0"]);
     again.observed.retain(|container| container.id != "a-0");
-    assert_eq!(again.actions(), ["remove holder-0"], "no interrupted container is left to explain");
+    assert_eq!(again.actions(), ["remove sandbox-0"], "no interrupted container is left to explain");
 
     let mut lost = case(single_container("OnFailure")).with(Role::Sandbox, 0, exited(137)).container("a", 0, running());
     assert_eq!(lost.actions(), ["stop a-0"], "the container may still exit with code 0");
@@ -367,7 +367,7 @@ fn deleted_pod_is_drained_then_stopped_then_removed() {
     );
     let mut down = deleted().with_sandbox().container("a", 0, exited(143));
     down.memory.deleting = Some(NOW - Config::DRAIN_TIMEOUT);
-    assert_eq!(down.actions(), ["remove holder-0", "remove a-0"]);
+    assert_eq!(down.actions(), ["remove sandbox-0", "remove a-0"]);
     assert_eq!(deleted().actions(), ["unmount"]);
     let mut gone = deleted();
     gone.memory.unmounted = true;
@@ -378,7 +378,7 @@ fn deleted_pod_is_drained_then_stopped_then_removed() {
 fn finished_pod_releases_sandbox_and_keeps_logs() {
     let mut ended = case(single_container("Never")).with_sandbox().container("a", 0, exited(0));
     ended.bound.status = json!({"phase": "Succeeded"});
-    assert_eq!(ended.actions(), ["remove holder-0"]);
+    assert_eq!(ended.actions(), ["remove sandbox-0"]);
     ended.observed.remove(0);
     assert_eq!(ended.actions(), ["unmount"], "the volumes should be removed after the sandbox");
     ended.memory.unmounted = true;
@@ -432,7 +432,7 @@ fn resize_is_in_place_unless_policy_requires_restart() {
 
 #[test]
 fn replaced_container_restarts_but_finished_one_does_not() {
-    let changed = Role::Container { name: "a".into(), hash: "other".into(), sandbox: "holder-0".into() };
+    let changed = Role::Container { name: "a".into(), hash: "other".into(), sandbox: "sandbox-0".into() };
     let stopped = |policy: &str, unhealthy: bool| {
         let mut replaced = case(single_container(policy)).with_sandbox();
         replaced = if unhealthy {
@@ -473,7 +473,7 @@ fn evicted_pod_is_stopped_and_fully_removed() {
     stopped.memory.termination = Some(termination);
     assert_eq!(stopped.actions(), [""; 0], "the termination reason should be stored first");
     stopped.bound.status = json!({"phase": "Failed", "reason": "Evicted"});
-    assert_eq!(stopped.actions(), ["remove holder-0", "remove a-0"]);
+    assert_eq!(stopped.actions(), ["remove sandbox-0", "remove a-0"]);
     stopped.observed.clear();
     assert_eq!(stopped.actions(), ["unmount"]);
 }

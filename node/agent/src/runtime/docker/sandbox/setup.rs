@@ -28,12 +28,16 @@ use crate::runtime::{
 mod netlink;
 
 /// The sandbox binary, compiled separately, statically linked and embedded.
-const SANDBOX_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/holder"));
+const SANDBOX_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 /// Path of the binary in the sandbox image.
 pub(crate) const SANDBOX_BINARY_PATH: &str = "/holder";
 const SANDBOX_REPOSITORY: &str = "quorate/holder";
 
 /// Returns the name of the sandbox image. The tag is a checksum of the binary.
+///
+/// A release with a different binary uses its image only for new sandboxes. Running sandboxes are
+/// identified by their labels, and their image is never compared. Sandbox images have no ownership
+/// tag, so image garbage collection does not remove them.
 pub(crate) fn sandbox_image() -> String {
     format!("{SANDBOX_REPOSITORY}:{}", sandbox_tag())
 }
