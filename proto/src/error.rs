@@ -93,16 +93,14 @@ impl fmt::Display for ApiError {
 impl std::error::Error for ApiError {}
 
 /// Formats an error and its source chain on one line, for use as [`ApiError::because`].
+///
+/// A wrapper that only repeats the message of its source is omitted.
 #[must_use]
 pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
+    let chain = std::iter::successors(Some(error), |error| error.source());
+    let mut messages: Vec<String> = chain.map(ToString::to_string).collect();
+    messages.dedup();
+    messages.join(": ")
 }
 
 #[cfg(test)]
@@ -112,6 +110,15 @@ mod tests {
     #[derive(Debug, thiserror::Error)]
     #[error("failed to read the file")]
     struct Outer(#[source] std::io::Error);
+
+    #[test]
+    fn chain_omits_repeated_messages() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("{0}")]
+        struct Wrapper(#[source] std::io::Error);
+
+        assert_eq!(chain(&Wrapper(std::io::Error::other("connection reset"))), "connection reset");
+    }
 
     #[test]
     fn chain_includes_error_sources() {

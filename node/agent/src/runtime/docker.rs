@@ -28,7 +28,7 @@ use bollard::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use ipnet::Ipv4Net;
-use quorate_proto::{ids::ClusterId, rpc::streaming::TerminalSize};
+use quorate_proto::{error, ids::ClusterId, rpc::streaming::TerminalSize};
 use tokio::sync::watch;
 
 use super::{
@@ -260,9 +260,9 @@ fn convert_error(error: &ClientError, what: &str, socket: &Path) -> RuntimeError
         ClientError::DockerStreamError { error } => RuntimeError::Rejected(error.clone()),
         ClientError::RequestTimeoutError => timeout(what, OPERATION_TIMEOUT),
         ClientError::JsonDataError { .. } | ClientError::JsonSerdeError { .. } => {
-            unavailable(format!("invalid response: {}", error_chain(error)), socket)
+            unavailable(format!("invalid response: {}", error::chain(error)), socket)
         }
-        error => unavailable(error_chain(error), socket),
+        error => unavailable(error::chain(error), socket),
     }
 }
 
@@ -278,14 +278,6 @@ fn engine_description(socket: &Path) -> String {
 
 fn timeout(what: &str, deadline: Duration) -> RuntimeError {
     RuntimeError::Timeout { what: what.to_owned(), seconds: deadline.as_secs() }
-}
-
-/// Formats an error with its source chain.
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
-    texts.dedup();
-    texts.join(": ")
 }
 
 #[async_trait]
@@ -552,7 +544,7 @@ impl Runtime for Docker {
             .build();
         let stream = self.client().await?.logs(id, Some(options));
         Ok(stream
-            .map(|item| item.map(LogOutput::into_bytes).map_err(|error| RuntimeError::Rejected(error_chain(&error))))
+            .map(|item| item.map(LogOutput::into_bytes).map_err(|error| RuntimeError::Rejected(error::chain(&error))))
             .boxed())
     }
 

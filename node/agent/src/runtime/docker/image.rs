@@ -16,7 +16,7 @@ use bollard::{
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use quorate_proto::rpc::image::ImageName;
+use quorate_proto::{error, rpc::image::ImageName};
 use tokio::sync::watch;
 use tokio_util::{
     io::{StreamReader, SyncIoBridge},
@@ -25,8 +25,8 @@ use tokio_util::{
 
 use self::pull_progress::LayerTracker;
 use super::{
-    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, client::upload_stream, container::convert, diagnose, error_chain,
-    ignore_not_found, timeout, volume::disk_usage,
+    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, client::upload_stream, container::convert, diagnose, ignore_not_found,
+    timeout, volume::disk_usage,
 };
 use crate::runtime::{
     Archive, Credentials, DiskSpace, Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, RuntimeError,
@@ -152,7 +152,7 @@ impl Docker {
             return Err(RuntimeError::NotFound(format!("image {id} not found")));
         }
         let archive = self.client().await?.with_timeout(TRANSFER_TIMEOUT).export_image(&own);
-        Ok(archive.map(|piece| piece.map_err(|error| RuntimeError::Rejected(error_chain(&error)))).boxed())
+        Ok(archive.map(|piece| piece.map_err(|error| RuntimeError::Rejected(error::chain(&error)))).boxed())
     }
 
     pub(super) async fn import_archive(&self, archive: Archive) -> Result<Vec<ArchivedImage>, RuntimeError> {
@@ -175,7 +175,7 @@ impl Docker {
         // precedence because it is more specific than the engine's.
         drop(progress);
         let invalid_archive = |error: &dyn std::error::Error| {
-            RuntimeError::Rejected(format!("invalid image archive: {}", error_chain(error)))
+            RuntimeError::Rejected(format!("invalid image archive: {}", error::chain(error)))
         };
         let imported = match stripping.await.map_err(|error| invalid_archive(&error))? {
             Err(archive::ArchiveError::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => {

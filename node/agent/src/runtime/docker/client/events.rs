@@ -17,13 +17,14 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use quorate_proto::error;
 
 use crate::runtime::{
     RuntimeError,
     docker::{
         Docker,
         container::{cache::ContainerCache, convert},
-        engine_description, error_chain, lock,
+        engine_description, lock,
     },
 };
 
@@ -100,7 +101,7 @@ impl Docker {
                     listener.on_disconnect();
                     Some(Err(RuntimeError::Unavailable {
                         runtime: runtime.clone(),
-                        because: error_chain(&error),
+                        because: error::chain(&error),
                         hint: "see `journalctl -u docker`".to_owned(),
                     }))
                 }

@@ -20,13 +20,13 @@ use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
 };
+use quorate_proto::error;
 
 use crate::runtime::{
     ProbeResult, RuntimeError,
     docker::{
         Docker, QUERY_TIMEOUT,
         container::stats,
-        error_chain,
         streaming::exec::{EXEC_POLL_INTERVAL, wait_for_exit_code},
         timeout,
     },
@@ -89,7 +89,7 @@ pub(crate) async fn kill_command(client: &Client, container: &str, exec: &str) -
     let killed = async {
         loop {
             let inspected =
-                client.inspect_exec(exec).await.map_err(|error| RuntimeError::Rejected(error_chain(&error)))?;
+                client.inspect_exec(exec).await.map_err(|error| RuntimeError::Rejected(error::chain(&error)))?;
             if inspected.exit_code.is_some() {
                 return Ok(());
             }

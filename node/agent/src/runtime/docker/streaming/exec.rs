@@ -20,7 +20,7 @@ use futures_util::{
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, StatusCode, client::conn::http1, header};
 use hyper_util::rt::TokioIo;
-use quorate_proto::rpc::streaming::TerminalSize;
+use quorate_proto::{error, rpc::streaming::TerminalSize};
 use serde_json::Value;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, BufReader},
@@ -31,7 +31,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::runtime::{
     Command, Output, Process, ProcessId, RuntimeError,
-    docker::{Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, error_chain, probe::exec::kill_command, timeout, unavailable},
+    docker::{Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, probe::exec::kill_command, timeout, unavailable},
 };
 
 /// Maximum size of one read of process output.
@@ -109,7 +109,7 @@ impl Docker {
     /// Sends a request that upgrades the connection to a process's stdio.
     async fn hijack(&self, path: &str, body: String) -> Result<(Reader, OwnedWriteHalf), RuntimeError> {
         let version = self.client().await?.client_version();
-        let lost = |error: &dyn std::error::Error| unavailable(error_chain(error), &self.config.socket);
+        let lost = |error: &dyn std::error::Error| unavailable(error::chain(error), &self.config.socket);
         let request = Request::post(format!("/v{}.{}{path}", version.major_version, version.minor_version))
             .header(header::HOST, "docker")
             .header(header::CONNECTION, "Upgrade")
@@ -235,7 +235,7 @@ impl<R: AsyncRead + Unpin> OutputDecoder<R> {
 /// Waits for a command's exit code. A command may keep running after closing its output.
 pub(crate) async fn wait_for_exit_code(client: Client, id: String) -> Result<i32, RuntimeError> {
     loop {
-        let inspected = client.inspect_exec(&id).await.map_err(|error| RuntimeError::Rejected(error_chain(&error)))?;
+        let inspected = client.inspect_exec(&id).await.map_err(|error| RuntimeError::Rejected(error::chain(&error)))?;
         if inspected.running != Some(true)
             && let Some(code) = inspected.exit_code
         {
