@@ -25,6 +25,7 @@ use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason},
     ids::RequestId,
+    limits::backoff::Backoff,
     random::Random,
     rpc::{
         Request, Response,
@@ -122,7 +123,7 @@ impl Client {
     /// See [`Self::request`].
     pub(crate) async fn request_all(&self, request: Request) -> Result<Vec<Response>, ApiError> {
         let deadline = Instant::now() + self.request_timeout;
-        let (mut wait, mut last, mut lost) = (INITIAL_RETRY_DELAY, None, None);
+        let (mut backoff, mut last, mut lost) = (Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY), None, None);
         loop {
             let responses = match timeout_at(deadline, self.transport.send(&request)).await {
                 Ok(Ok(responses)) => responses,
@@ -136,15 +137,14 @@ impl Client {
                 Ok(Err(error)) => return Err(final_error(lost, error)),
                 Err(_) => return Err(last.map_or_else(|| self.timeout_error(), |last| retry_timed_out(&request, last))),
             };
-            if Instant::now() + wait >= deadline {
+            if Instant::now() + backoff.delay() >= deadline {
                 return Err(final_error(lost, error));
             }
             if error.reason == Reason::Timeout && request.is_mutating() {
                 lost = Some(error.clone());
             }
             last = Some(error);
-            sleep(wait).await;
-            wait = (wait * 2).min(MAX_RETRY_DELAY);
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -161,7 +161,11 @@ impl Client {
 
     /// Returns the reconnect backoff for a streaming request, bounded by the request timeout.
     pub(crate) const fn backoff(&self) -> ReconnectBackoff {
-        ReconnectBackoff { limit: self.request_timeout, failing_since: None, wait: INITIAL_RETRY_DELAY }
+        ReconnectBackoff {
+            limit: self.request_timeout,
+            failing_since: None,
+            backoff: Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY),
+        }
     }
 
     /// Starts a streaming request, such as a watch or a log, without retries. The stream yields any
@@ -212,14 +216,14 @@ pub(crate) struct ReconnectBackoff {
     limit: Duration,
     /// The time of the first failure since the last response.
     failing_since: Option<Instant>,
-    wait: Duration,
+    backoff: Backoff,
 }
 
 impl ReconnectBackoff {
     /// Resets the backoff after a response.
     pub(crate) const fn reset(&mut self) {
         self.failing_since = None;
-        self.wait = INITIAL_RETRY_DELAY;
+        self.backoff.reset();
     }
 
     /// Sleeps before the next attempt.
@@ -228,11 +232,10 @@ impl ReconnectBackoff {
     /// Returns the last attempt's error if there has been no response for too long.
     pub(crate) async fn wait(&mut self, error: ApiError) -> Result<(), ApiError> {
         let lost = *self.failing_since.get_or_insert_with(Instant::now);
-        if lost.elapsed() + self.wait >= self.limit {
+        if lost.elapsed() + self.backoff.delay() >= self.limit {
             return Err(error);
         }
-        sleep(self.wait).await;
-        self.wait = (self.wait * 2).min(MAX_RETRY_DELAY);
+        sleep(self.backoff.next_delay()).await;
         Ok(())
     }
 }

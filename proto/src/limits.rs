@@ -1,7 +1,8 @@
-//! Rate limits and concurrency limits that several crates share.
+//! Rate limits, concurrency limits and retry delays that several crates share.
 //!
 //! They are not part of the protocol. All are pure: the caller passes the time in.
 
+pub mod backoff;
 pub mod duty_cycle;
 pub mod fair_share;
 pub mod log_throttle;

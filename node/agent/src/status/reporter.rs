@@ -16,6 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_proto::{
     kv::txn::{Document, Revision},
+    limits::backoff::Backoff,
     rpc::StatusUpdate,
 };
 use serde_json::Value;
@@ -218,7 +219,7 @@ impl Outbox {
 
     /// Sends pending updates until shutdown.
     pub(crate) async fn run(self: Arc<Self>, reporter: Arc<dyn Reporter>, shutdown: CancellationToken) {
-        let mut wait = INITIAL_RETRY_DELAY;
+        let mut backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let batch = self.next_batch();
             if batch.updates.is_empty() {
@@ -234,7 +235,7 @@ impl Outbox {
             let because: Box<dyn std::error::Error + Send + Sync> = match result {
                 Ok(Ok(())) => {
                     self.mark_acknowledged(batch);
-                    wait = INITIAL_RETRY_DELAY;
+                    backoff.reset();
                     continue;
                 }
                 Ok(Err(ReportError(because))) => because,
@@ -244,9 +245,8 @@ impl Outbox {
             self.requeue_events(batch);
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(wait) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
-            wait = (wait * 2).min(MAX_RETRY_DELAY);
         }
     }
 }

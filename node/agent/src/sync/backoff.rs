@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::clock::Instant;
+use quorate_proto::{clock::Instant, limits::backoff::Backoff};
 
 /// The initial delay.
 pub(crate) const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
@@ -17,15 +17,19 @@ pub(crate) const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(600);
 
 /// Backoff state derived from recent failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Backoff {
-    wait: Duration,
+pub(crate) struct FailureBackoff {
+    /// `None` if nothing failed recently.
+    backoff: Option<Backoff>,
     last: Instant,
 }
 
-impl Backoff {
+impl FailureBackoff {
     /// Records a failure, or a restart after one, and doubles the next delay.
     pub(crate) fn record_failure(&mut self, now: Instant) {
-        self.wait = if self.wait.is_zero() { INITIAL_BACKOFF } else { (self.wait * 2).min(MAX_BACKOFF) };
+        match &mut self.backoff {
+            Some(backoff) => _ = backoff.next_delay(),
+            None => self.backoff = Some(Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF)),
+        }
         self.last = now;
     }
 
@@ -35,20 +39,20 @@ impl Backoff {
     /// healthy.
     pub(crate) fn reset_if_stable(&mut self, now: Instant) {
         if now.since(self.last) >= BACKOFF_RESET_AFTER {
-            self.wait = Duration::ZERO;
+            self.backoff = None;
         }
     }
 
     /// Returns the earliest retry time after a failure at `since`.
     #[must_use]
     pub(crate) fn retry_at(&self, since: Instant) -> Instant {
-        since + self.wait
+        since + self.wait()
     }
 
     /// Returns the current delay, which is zero if nothing failed recently.
     #[must_use]
-    pub(crate) const fn wait(&self) -> Duration {
-        self.wait
+    pub(crate) fn wait(&self) -> Duration {
+        self.backoff.as_ref().map_or(Duration::ZERO, Backoff::delay)
     }
 }
 
@@ -79,7 +83,7 @@ mod tests {
 
     #[test]
     fn delay_doubles_up_to_five_minutes() {
-        let mut backoff = Backoff::default();
+        let mut backoff = FailureBackoff::default();
         let waits: Vec<u64> = (0..7)
             .map(|second| {
                 backoff.record_failure(at(second));
@@ -91,12 +95,12 @@ mod tests {
 
     #[test]
     fn no_delay_before_first_failure() {
-        assert_eq!(Backoff::default().retry_at(at(5)), at(5));
+        assert_eq!(FailureBackoff::default().retry_at(at(5)), at(5));
     }
 
     #[test]
     fn delay_resets_after_ten_minutes_without_failure() {
-        let mut backoff = Backoff::default();
+        let mut backoff = FailureBackoff::default();
         backoff.record_failure(at(0));
         backoff.record_failure(at(10));
         backoff.reset_if_stable(at(609));
@@ -108,7 +112,7 @@ mod tests {
 
     #[test]
     fn time_in_backoff_does_not_count_towards_reset() {
-        let (mut backoff, mut now) = (Backoff::default(), at(0));
+        let (mut backoff, mut now) = (FailureBackoff::default(), at(0));
         for _ in 0..10 {
             let ended = now + Duration::from_secs(360);
             backoff.reset_if_stable(ended);

@@ -21,7 +21,7 @@ use crate::{
         inputs::{ContainerReadiness, Termination, Waiting},
         local_endpoints::is_ready,
     },
-    sync::{backoff::Backoff, lifecycle_hook},
+    sync::{backoff::FailureBackoff, lifecycle_hook},
 };
 
 /// A pending kill of a container.
@@ -39,9 +39,9 @@ pub(crate) struct ContainerTracker {
     /// ID of the instance that exited last, and when the exit was observed.
     pub(crate) exited: Option<(String, Instant)>,
     /// Backoff for restarts after an exit.
-    pub(crate) restarts: Backoff,
+    pub(crate) restarts: FailureBackoff,
     /// Backoff for failed starts, caused by the image or the configuration.
-    pub(crate) failures: Backoff,
+    pub(crate) failures: FailureBackoff,
     /// The cause of the last failed start, which will be retried.
     pub(crate) start_error: Option<Waiting>,
     /// ID of the instance whose `postStart` hook has completed.
@@ -73,7 +73,7 @@ pub(crate) struct PodState {
     pub(crate) unmounted: bool,
     /// The cause of the last failure to set up volumes or the sandbox, which will be retried.
     pub(crate) setup_error: Option<Waiting>,
-    pub(crate) failures: Backoff,
+    pub(crate) failures: FailureBackoff,
     /// When the deletion was first observed.
     pub(crate) deleting: Option<Instant>,
     /// Whether the pod was locally ready at that time.
@@ -174,7 +174,7 @@ impl PodState {
     /// Clears the error and backoff after volumes or the sandbox were set up.
     pub(crate) fn clear_setup_error(&mut self) {
         self.setup_error = None;
-        self.failures = Backoff::default();
+        self.failures = FailureBackoff::default();
     }
 
     /// Returns whether a container is running with its `postStart` hook still pending.

@@ -1,7 +1,7 @@
 //! Per-pod state of the sync loop: in-flight actions, backoff, and handling of action and probe
 //! results (pure).
 //!
-//! Invariant: a slot is in exactly one state: busy, in backoff or free. Backoff ends as soon as the
+//! Invariant: a slot is in exactly one state: busy, in backoff or free. FailureBackoff ends as soon as the
 //! pod's inputs change.
 
 use std::{
@@ -26,7 +26,7 @@ use crate::{
         inputs::{Termination, Waiting, WaitingReason},
     },
     sync::{
-        backoff::Backoff,
+        backoff::FailureBackoff,
         execute::Outcome,
         plan::{self, Action, POD_SLOT},
         pod_state::{PendingKill, PodState},
@@ -111,9 +111,9 @@ impl PodWorker {
         self.inputs_fingerprint = sources;
         self.backoff_until.clear();
         self.outdated.clone_from(&self.busy);
-        self.state.failures = Backoff::default();
+        self.state.failures = FailureBackoff::default();
         for container in self.state.containers.values_mut() {
-            container.failures = Backoff::default();
+            container.failures = FailureBackoff::default();
         }
     }
 
@@ -186,7 +186,7 @@ impl PodWorker {
                 self.backoff_until.retain(|slot, _| slot.split_once('/').is_none_or(|(of, _)| of != name));
                 let container = memory.containers.entry(name).or_default();
                 container.start_error = None;
-                container.failures = Backoff::default();
+                container.failures = FailureBackoff::default();
                 if attempt > 0 {
                     container.restarts.record_failure(now);
                 }

@@ -12,6 +12,7 @@ use quorate_proto::{
     codec::cap,
     ids::NodeId,
     kv::txn::Revision,
+    limits::backoff::Backoff,
     rpc::handshake::{Epoch, Hello, MAX_ADDRESSES, PeerInfo},
 };
 use thiserror::Error;
@@ -145,7 +146,7 @@ impl Inner {
 
     /// Dials until either side has established a connection or the peer is no longer a member.
     async fn reconnect_loop(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
             let error = match self.members.is_member(to) {
                 true => match self.dial(to, alpn).await {
@@ -170,11 +171,10 @@ impl Inner {
                 return;
             }
             tokio::select! {
-                () = sleep(self.jitter(backoff)) => {}
+                () = sleep(self.jitter(backoff.next_delay())) => {}
                 () = hurry.notified() => {}
                 _ = states.wait_for(|state| matches!(state, SlotState::Up(_))) => return,
             }
-            backoff = (backoff * 2).min(MAX_BACKOFF);
             let mut up = false;
             self.update_state(to, alpn, |state| {
                 up = matches!(state, SlotState::Up(_));

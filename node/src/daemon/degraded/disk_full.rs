@@ -9,7 +9,10 @@
 
 use std::time::Duration;
 
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    limits::backoff::Backoff,
+};
 use quorate_raft::{FLOOR, RESERVE, check_free_space};
 use tokio::time::{sleep, timeout};
 
@@ -24,15 +27,24 @@ const MIN_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Exponential backoff for restarts after a disk-full error.
-#[derive(Debug, Default)]
-pub(crate) struct RestartBackoff(Duration);
+#[derive(Debug)]
+pub(crate) struct RestartBackoff(Backoff);
+
+impl Default for RestartBackoff {
+    fn default() -> Self {
+        Self(Backoff::new(MIN_BACKOFF, MAX_BACKOFF))
+    }
+}
 
 impl RestartBackoff {
     /// Returns the next delay for a node that ran for `uptime`: zero after a long run, and
     /// otherwise twice the previous delay.
     pub(crate) fn next_delay(&mut self, uptime: Duration) -> Duration {
-        self.0 = if uptime < MAX_BACKOFF { (self.0 * 2).clamp(MIN_BACKOFF, MAX_BACKOFF) } else { Duration::ZERO };
-        self.0
+        if uptime < MAX_BACKOFF {
+            return self.0.next_delay();
+        }
+        self.0.reset();
+        Duration::ZERO
     }
 }
 

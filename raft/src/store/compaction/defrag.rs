@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use quorate_proto::limits::backoff::Backoff;
 use tokio::time::Instant;
 
 use super::MIN_RECLAIM_BYTES;
@@ -25,19 +26,20 @@ pub(super) struct DefragSchedule {
     /// Additional bytes that trigger the next defragmentation.
     threshold: u64,
     due: Instant,
-    delay: Duration,
+    backoff: Backoff,
 }
 
 impl DefragSchedule {
     /// Creates a schedule whose first attempt is due immediately.
     pub(super) const fn new(now: Instant, outdated: u64) -> Self {
-        Self { outdated, threshold: MIN_RECLAIM_BYTES, due: now, delay: INITIAL_DELAY }
+        Self { outdated, threshold: MIN_RECLAIM_BYTES, due: now, backoff: Backoff::new(INITIAL_DELAY, MAX_DELAY) }
     }
 
     /// Returns whether to defragment now, given the total `outdated` bytes.
     pub(super) fn is_due(&mut self, now: Instant, outdated: u64) -> bool {
         if outdated >= self.outdated + self.threshold {
-            (self.outdated, self.delay) = (outdated, INITIAL_DELAY);
+            self.outdated = outdated;
+            self.backoff.reset();
             self.due = self.due.min(now + INITIAL_DELAY);
         }
         now >= self.due
@@ -46,8 +48,7 @@ impl DefragSchedule {
     /// Records an attempt that wrote `written` bytes, or zero if there was not enough space.
     pub(super) fn record_attempt(&mut self, now: Instant, written: u64) {
         self.threshold = MIN_RECLAIM_BYTES.max(written / 4);
-        self.due = now + self.delay;
-        self.delay = MAX_DELAY.min(self.delay * 2);
+        self.due = now + self.backoff.next_delay();
     }
 }
 

@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::rpc::image::{ImageName, TemplateImage};
+use quorate_proto::{
+    limits::backoff::Backoff,
+    rpc::image::{ImageName, TemplateImage},
+};
 use tokio::{
     sync::{SemaphorePermit, watch},
     time::{Instant, sleep},
@@ -188,15 +191,14 @@ impl ActionExecutor {
         fetched: impl Fn() -> PullProgress,
     ) -> T {
         tokio::pin!(fetching);
-        let mut interval = INITIAL_PROGRESS_INTERVAL;
+        let mut interval = Backoff::new(INITIAL_PROGRESS_INTERVAL, MAX_PROGRESS_INTERVAL);
         loop {
             tokio::select! {
                 done = &mut fetching => return done,
-                () = sleep(interval) => {}
+                () = sleep(interval.next_delay()) => {}
             }
             let message = format!("Pulling image {:?}: {}", request.container.image, format_progress(fetched()));
             self.record_event(request.pod, Event::normal("Pulling", message).with_field_path(request.field)).await;
-            interval = (interval * 2).min(MAX_PROGRESS_INTERVAL);
         }
     }
 

@@ -1,0 +1,50 @@
+//! Exponential backoff for retries.
+
+use std::time::Duration;
+
+/// A delay that doubles after each attempt, up to a maximum. Callers add jitter if they need it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backoff {
+    initial: Duration,
+    max: Duration,
+    delay: Duration,
+}
+
+impl Backoff {
+    /// Creates a backoff whose first delay is `initial`.
+    #[must_use]
+    pub const fn new(initial: Duration, max: Duration) -> Self {
+        Self { initial, max, delay: initial }
+    }
+
+    /// Returns the current delay without advancing.
+    #[must_use]
+    pub const fn delay(&self) -> Duration {
+        self.delay
+    }
+
+    /// Returns the current delay and doubles it for the next attempt.
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.delay;
+        self.delay = delay.saturating_mul(2).min(self.max);
+        delay
+    }
+
+    /// Restores the initial delay.
+    pub const fn reset(&mut self) {
+        self.delay = self.initial;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_doubles_up_to_maximum_until_reset() {
+        let mut backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(10));
+        assert_eq!([(); 5].map(|()| backoff.next_delay().as_secs()), [2, 4, 8, 10, 10]);
+        backoff.reset();
+        assert_eq!(backoff.delay(), Duration::from_secs(2));
+    }
+}
