@@ -374,7 +374,7 @@ impl SyncLoop {
                     match runtime.remove_volume(&name).await {
                         Ok(()) => outbox.push_event(StatusUpdate::VolumeRemoved { volume: name, uid: removed }),
                         Err(error) => {
-                            tracing::warn!(%error, "failed to remove the data of a deleted persistent volume")
+                            tracing::warn!(%error, "failed to remove the data of a deleted persistent volume");
                         }
                     }
                 });

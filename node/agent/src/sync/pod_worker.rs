@@ -1,7 +1,7 @@
 //! Per-pod state of the sync loop: in-flight actions, backoff, and handling of action and probe
 //! results (pure).
 //!
-//! Invariant: a slot is in exactly one state: busy, in backoff or free. FailureBackoff ends as soon as the
+//! Invariant: a slot is in exactly one state: busy, in backoff or free. Backoff ends as soon as the
 //! pod's inputs change.
 
 use std::{

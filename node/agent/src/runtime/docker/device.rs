@@ -85,7 +85,7 @@ pub(super) fn discover(directories: &[PathBuf], engine: &[String]) -> Devices {
     if !offered.keys().any(|device| kind(device) == nvidia::KIND) {
         match nvidia::discover() {
             Ok(gpus) => {
-                offered.extend(gpus.into_iter().map(|id| (format!("{}={id}", nvidia::KIND), Injection::Nvidia)))
+                offered.extend(gpus.into_iter().map(|id| (format!("{}={id}", nvidia::KIND), Injection::Nvidia)));
             }
             Err(why) => _ = withheld.insert(nvidia::KIND.to_owned(), why),
         }
