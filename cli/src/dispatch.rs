@@ -18,7 +18,7 @@ use crate::{
     client::{
         cert_renewal, discovery,
         endpoints::{self, SelectedEndpoints},
-        transport::{self, unix},
+        transport,
     },
     commands::{
         apply::{self, WriteMode},
@@ -31,6 +31,7 @@ use crate::{
     error::CliError,
     output::Console,
     session::Session,
+    socket_url,
     terminal::InputSource,
 };
 
@@ -94,7 +95,7 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
     }
 
     let config = Config::read(&path).map_err(|error| error.to_api_error("failed to select a cluster"))?;
-    let selected = endpoints::select_endpoints(&global, &config, Path::new(unix::SOCKET).exists())?;
+    let selected = endpoints::select_endpoints(&global, &config, Path::new(socket_url::DAEMON_SOCKET).exists())?;
     let mut session = session(&global, &selected, console)?;
     let (client, wall) = (session.client.clone(), session.clock.wall());
     let background = async {

@@ -15,6 +15,7 @@ mod in_process;
 mod output;
 mod resource;
 mod session;
+mod socket_url;
 mod terminal;
 
 pub use dispatch::run;

@@ -4,5 +4,4 @@ pub(crate) mod cluster;
 mod cluster_status;
 pub(crate) mod images;
 pub(crate) mod kv;
-pub(crate) mod metrics;
 pub(crate) mod objects;

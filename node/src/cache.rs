@@ -21,6 +21,9 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+/// Receiver for this node's latest snapshot.
+pub(crate) type Snapshots = watch::Receiver<Arc<Snapshot>>;
+
 /// An error that stops the object cache.
 #[derive(Debug, Error)]
 pub enum CacheError {

@@ -34,17 +34,19 @@ use quorate_raft::Fault;
 pub use quorate_raft::OPENRAFT_LOG_FILTER;
 use tokio_util::sync::CancellationToken;
 
-use self::data_dir::{DataDir, NodeRecord};
 use crate::{
     clock::{SystemClock, SystemRandom},
     cluster_config::ClusterSettings,
+    data_dir::{self, DataDir, NodeRecord},
     local::probe_tls::ProbeTls,
-    membership::{bootstrap, registration},
+    membership::{
+        bootstrap::{self, BootstrapCredentials},
+        registration,
+    },
     peer::local_addresses,
 };
 
 mod cert_renewal;
-pub(crate) mod data_dir;
 mod degraded;
 mod initial_state;
 mod join;
@@ -101,17 +103,6 @@ pub struct Settings {
     pub max_voters: usize,
     /// The Unix socket for root's commands on this machine.
     pub socket: PathBuf,
-}
-
-/// The administrator's credentials for a new cluster. They are handed out only once.
-#[derive(Debug)]
-pub struct BootstrapCredentials {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The cluster's endpoints.
-    pub endpoints: Vec<SocketAddr>,
-    /// The administrator's identity.
-    pub administrator: UserIdentity,
 }
 
 /// Returns whether a data directory contains a node or part of one. No cluster is bootstrapped over

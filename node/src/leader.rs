@@ -14,7 +14,7 @@ pub mod voters;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use quorate_apiserver::ObjectStore as _;
+use quorate_apiserver::ObjectStore;
 use quorate_control::{Decision, ReadinessTracker, Recommendations, ReconcileContext, Scheduler, Settings};
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
@@ -38,9 +38,10 @@ use self::{
     voters::VoterPlanner,
 };
 use crate::{
-    backend::{metrics::MetricsReader, objects::RaftObjectStore},
+    cache::Snapshots,
     membership::registration,
-    reconcile_loop::{self, Snapshots, Trigger},
+    metrics::MetricsReader,
+    reconcile_loop::{self, Trigger},
 };
 
 /// Delay before reconciling again after a failed proposal.
@@ -58,7 +59,7 @@ pub(crate) struct LeaderTasks {
     /// The Raft store.
     pub store: Store,
     /// This node's object view of the store.
-    pub objects: RaftObjectStore,
+    pub objects: Arc<dyn ObjectStore>,
     /// The latest object snapshot.
     pub snapshots: Snapshots,
     /// Node heartbeats.

@@ -7,19 +7,20 @@
 //! reverse.
 
 mod backend;
+mod cache;
 pub mod clock;
 pub mod cluster_config;
 pub mod daemon;
-mod local;
+mod data_dir;
+pub mod leader;
+pub mod local;
 pub mod membership;
+mod metrics;
 pub mod node;
 pub mod peer;
+mod reconcile_loop;
 pub mod recovery;
 pub mod server;
-
-mod cache;
-pub mod leader;
-mod reconcile_loop;
 #[cfg(test)]
 mod testing;
 mod version;

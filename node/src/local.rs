@@ -1,4 +1,4 @@
-//! Background tasks that every node runs for itself, leader or not.
+//! The local node: its identity, and the background tasks that every node runs, leader or not.
 
 pub(crate) mod endpoint_drain;
 pub(crate) mod heartbeat;
@@ -7,3 +7,22 @@ pub(crate) mod probe_tls;
 pub(crate) mod resolv_conf;
 pub(crate) mod service_sync;
 pub(crate) mod status_reporter;
+
+use std::net::SocketAddr;
+
+use quorate_proto::ids::NodeId;
+
+/// Identity and addresses of the local node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalNode {
+    /// The node ID.
+    pub node: NodeId,
+    /// The node name.
+    pub name: String,
+    /// Number of times the node has started.
+    pub incarnation: u64,
+    /// The node's addresses, best first.
+    pub addresses: Vec<SocketAddr>,
+    /// Version and build, as returned by [`crate::version()`].
+    pub version: &'static str,
+}

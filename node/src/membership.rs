@@ -1,6 +1,6 @@
 //! Cluster membership: bootstrap, join tokens, node registration and removal.
 
-pub(crate) mod bootstrap;
+pub mod bootstrap;
 pub mod cluster_secrets;
 mod id_replacement;
 pub(crate) mod join_approval;

@@ -28,38 +28,24 @@ use crate::{
         cluster::NodeClusterBackend,
         images::{self, ImageService},
         kv::{KvBackend, frame_cache::FrameCache},
-        metrics::MetricsReader,
         objects::RaftObjectStore,
     },
-    cache::{self, SnapshotPublisher, agent_view, local_overlay::LocalOverlay},
+    cache::{self, SnapshotPublisher, Snapshots, agent_view, local_overlay::LocalOverlay},
     cluster_config::ClusterSettings,
     leader::{LeaderTasks, heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
     local::{
+        LocalNode,
         endpoint_drain::{DrainCoordinator, RouteProgress},
         heartbeat,
         service_sync::ServiceSync,
         status_reporter::{self, ApiReporter},
     },
     membership::{cluster_secrets::SecretSealer, member_state, registration},
+    metrics::MetricsReader,
     peer::{PeerTransport, local_addresses},
-    reconcile_loop::{Snapshots, Trigger},
+    reconcile_loop::Trigger,
     server::{Services, memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter},
 };
-
-/// Identity and addresses of the local node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LocalNode {
-    /// The node ID.
-    pub node: NodeId,
-    /// The node name.
-    pub name: String,
-    /// Number of times the node has started.
-    pub incarnation: u64,
-    /// The node's addresses, best first.
-    pub addresses: Vec<SocketAddr>,
-    /// Version and build, as returned by [`crate::version()`].
-    pub version: &'static str,
-}
 
 /// Dependencies of a [`Node`].
 pub struct NodeDeps {
@@ -209,7 +195,7 @@ impl Node {
         let (leader_contact, previous_leader) = watch::channel(None);
         let leading = LeaderTasks {
             store: store.clone(),
-            objects: objects.clone(),
+            objects: Arc::new(objects.clone()),
             snapshots: snapshots.clone(),
             heartbeats: Arc::clone(&heartbeats),
             previous_leader,

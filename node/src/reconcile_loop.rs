@@ -18,8 +18,7 @@ use quorate_proto::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Receiver for this node's latest snapshot.
-pub(crate) type Snapshots = watch::Receiver<Arc<Snapshot>>;
+use crate::cache::Snapshots;
 
 /// Wakes reconcile loops on events that no snapshot shows. Implemented as a counter.
 #[derive(Debug, Clone)]

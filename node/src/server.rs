@@ -9,6 +9,7 @@
 pub(crate) mod https;
 pub(crate) mod memory_limit;
 pub(crate) mod pod_streams;
+pub(crate) mod quic;
 pub(crate) mod unix_socket;
 pub(crate) mod watch_limit;
 
@@ -30,11 +31,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use self::{memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter};
 use crate::{
     backend::{images::ImageService, kv::frame_cache::FrameCache},
+    cache::Snapshots,
     leader::heartbeats::NodeHeartbeats,
     local::endpoint_drain::{self, RouteProgress},
     membership::registration,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, Writer, raft_transport},
-    reconcile_loop::Snapshots,
 };
 
 /// The services that handle incoming streams.

@@ -21,12 +21,11 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     clock::{SystemClock, SystemRandom},
     cluster_config::{ClusterSettings, MAX_VOTERS},
+    local::LocalNode,
     membership::cluster_secrets::SecretSealer,
-    node::{LocalNode, Node, NodeDeps},
-    peer::{
-        ConnectionClass, LinkError, PeerTransport, Reader, StreamPriority, Writer, mesh::StreamAcceptor,
-        raft_transport::RaftNetwork,
-    },
+    node::{Node, NodeDeps},
+    peer::{ConnectionClass, LinkError, PeerTransport, Reader, StreamPriority, Writer, raft_transport::RaftNetwork},
+    server::quic::StreamAcceptor,
 };
 
 /// The test cluster's ID.

@@ -12,7 +12,7 @@ use quorate_proto::{
 };
 
 use super::Output;
-use crate::{client::transport::unix, output::jsonpath::JsonPath};
+use crate::{output::jsonpath::JsonPath, socket_url};
 
 /// The maximum duration. A longer one is assumed to be a mistake.
 const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -117,10 +117,15 @@ pub(super) fn lease(text: &str) -> Result<LeaseId, String> {
 
 /// Parses a node endpoint: `HOST:PORT` or `unix:///PATH`.
 pub(super) fn endpoint(text: &str) -> Result<String, String> {
-    let is_endpoint = if text.starts_with(unix::SCHEME) { unix::path(text).is_some() } else { host_port(text).is_ok() };
+    let is_endpoint =
+        if text.starts_with(socket_url::SCHEME) { socket_url::path(text).is_some() } else { host_port(text).is_ok() };
     match is_endpoint {
         true => Ok(text.to_owned()),
-        false => Err(format!("invalid endpoint `{text}`: expected HOST:PORT or {}{}", unix::SCHEME, unix::SOCKET)),
+        false => Err(format!(
+            "invalid endpoint `{text}`: expected HOST:PORT or {}{}",
+            socket_url::SCHEME,
+            socket_url::DAEMON_SOCKET
+        )),
     }
 }
 

@@ -7,8 +7,8 @@ use quorate_proto::error::{ApiError, Reason};
 
 use crate::{
     args::Global,
-    client::transport::unix,
     config::{Config, Context},
+    socket_url,
 };
 
 /// The endpoints and identity that a command uses.
@@ -32,14 +32,14 @@ pub(crate) fn select_endpoints<'a>(
     is_node: bool,
 ) -> Result<SelectedEndpoints<'a>, ApiError> {
     let named = global.context();
-    let only_sockets = global.endpoint.iter().all(|endpoint| endpoint.starts_with(unix::SCHEME));
+    let only_sockets = global.endpoint.iter().all(|endpoint| endpoint.starts_with(socket_url::SCHEME));
     let (name, context) = match config.select(named) {
         Ok(chosen) => chosen,
         Err(_) if named.is_none() && !global.endpoint.is_empty() && only_sockets => {
             return Ok(SelectedEndpoints { context: None, name: None, endpoints: global.endpoint.clone() });
         }
         Err(_) if named.is_none() && global.endpoint.is_empty() && config.contexts.is_empty() && is_node => {
-            let endpoints = vec![format!("{}{}", unix::SCHEME, unix::SOCKET)];
+            let endpoints = vec![format!("{}{}", socket_url::SCHEME, socket_url::DAEMON_SOCKET)];
             return Ok(SelectedEndpoints { context: None, name: None, endpoints });
         }
         Err(error) => return Err(error),
@@ -49,7 +49,7 @@ pub(crate) fn select_endpoints<'a>(
         return Err(ApiError::new(Reason::Invalid, "failed to select a cluster", "the context has no endpoints")
             .hint("specify a node with --endpoint HOST:PORT"));
     }
-    let uses_identity = !endpoints.iter().any(|endpoint| endpoint.starts_with(unix::SCHEME));
+    let uses_identity = !endpoints.iter().any(|endpoint| endpoint.starts_with(socket_url::SCHEME));
     Ok(SelectedEndpoints { context: Some(context), name: uses_identity.then_some(name), endpoints: endpoints.clone() })
 }
 

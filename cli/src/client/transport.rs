@@ -33,6 +33,7 @@ use tokio::{
 use crate::{
     client::{Client, InputSender, ResponseStream, Transport, is_retryable, response_lost},
     config::Context,
+    socket_url,
 };
 
 /// Delay before the next endpoint is dialled in parallel.
@@ -97,7 +98,7 @@ pub(crate) fn client(
     let mut nodes: Vec<Arc<dyn Endpoint>> = Vec::new();
     let mut identity = None;
     for endpoint in endpoints {
-        if endpoint.starts_with(unix::SCHEME) {
+        if endpoint.starts_with(socket_url::SCHEME) {
             nodes.push(Arc::new(unix::UnixEndpoint::parse(endpoint)?));
             continue;
         }

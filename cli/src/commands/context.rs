@@ -13,14 +13,11 @@ use quorate_proto::{
 
 use crate::{
     args::{Context, Global},
-    client::{
-        Client, cert_renewal,
-        transport::{self, unix},
-        unexpected,
-    },
+    client::{Client, cert_renewal, transport, unexpected},
     config::{self, Config},
     error::CliError,
     output::{Console, TableWriter},
+    socket_url,
 };
 
 /// The summary line of renewal errors.
@@ -79,7 +76,7 @@ pub(crate) async fn run(
             Ok(())
         }
         Context::Renew => {
-            let own = [format!("{}{}", unix::SCHEME, unix::SOCKET)];
+            let own = [format!("{}{}", socket_url::SCHEME, socket_url::DAEMON_SOCKET)];
             let endpoints = if global.endpoint.is_empty() { own.as_slice() } else { global.endpoint.as_slice() };
             let client = transport::client(None, endpoints, global.request_timeout)?;
             renew(&client, path, global.context(), SystemClock::start().wall(), console).await

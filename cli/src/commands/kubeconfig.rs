@@ -18,7 +18,7 @@ use quorate_mesh::{ANY_NODE, UserIdentity};
 use quorate_proto::error::{ApiError, Reason, chain};
 use serde_json::Value;
 
-use crate::{args::Global, client::transport::unix, config::Config, error::CliError, output::Console};
+use crate::{args::Global, config::Config, error::CliError, output::Console, socket_url};
 
 /// The summary line of every error of this command.
 const EXPORT_FAILED: &str = "failed to generate a kubeconfig";
@@ -41,7 +41,8 @@ pub(crate) fn run(global: &Global, path: &Path, output: &impl AsFd, console: &mu
             .hint("run `quorate context renew` as root on a node to reissue it")
     })?;
     let known = if global.endpoint.is_empty() { &context.endpoints } else { &global.endpoint };
-    let nodes: Vec<&str> = known.iter().map(String::as_str).filter(|node| !node.starts_with(unix::SCHEME)).collect();
+    let nodes: Vec<&str> =
+        known.iter().map(String::as_str).filter(|node| !node.starts_with(socket_url::SCHEME)).collect();
     if nodes.is_empty() {
         let refusal = ApiError::new(Reason::Invalid, EXPORT_FAILED, "no node endpoint has a network address");
         return Err(refusal.hint("specify one with --endpoint HOST:PORT").into());

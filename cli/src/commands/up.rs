@@ -5,10 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_node::daemon::{rlimit, tokio_runtime};
 use quorate_node::{
     cluster_config::MAX_VOTERS,
-    daemon::{self, BootstrapCredentials, Engine, Settings},
+    daemon::{self, Engine, Settings, rlimit, tokio_runtime},
+    membership::bootstrap::BootstrapCredentials,
 };
 use quorate_proto::error::ApiError;
 use tokio::signal::unix::{SignalKind, signal};
@@ -17,9 +17,9 @@ use tracing_subscriber::{EnvFilter, filter::ParseError};
 
 use crate::{
     args::{Global, Join, Node, Up},
-    client::transport::unix,
     config::{self, Config, Context},
     error::CliError,
+    socket_url,
 };
 
 const START_FAILED: &str = "the daemon did not start";
@@ -77,7 +77,7 @@ fn log_filter(filter: &str) -> Result<EnvFilter, ParseError> {
 }
 
 fn settings(node: Node) -> Result<Settings, CliError> {
-    let socket = if node.simulated { node.data_dir.join("api.sock") } else { PathBuf::from(unix::SOCKET) };
+    let socket = if node.simulated { node.data_dir.join("api.sock") } else { PathBuf::from(socket_url::DAEMON_SOCKET) };
     let engine = if node.simulated { Engine::Simulated } else { Engine::Docker(engine_socket(&node.docker)?) };
     Ok(Settings {
         data: node.data_dir,
@@ -95,7 +95,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
 }
 
 fn engine_socket(url: &str) -> Result<PathBuf, CliError> {
-    match unix::path(url) {
+    match socket_url::path(url) {
         Some(path) => Ok(path.to_owned()),
         None => Err(CliError::usage(
             START_FAILED,

@@ -35,11 +35,12 @@ use quorate_raft::Store;
 use tokio::sync::{OnceCell, watch};
 
 use crate::{
-    backend::{cluster_status, images::ImageService, metrics::MetricsReader, objects::RaftObjectStore},
+    backend::{cluster_status, images::ImageService, objects::RaftObjectStore},
+    cache::Snapshots,
     leader::{heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
     membership::{cluster_secrets::SecretSealer, join_tokens, registration},
+    metrics::MetricsReader,
     peer::{self, ConnectionClass, PeerTransport, StreamHeader},
-    reconcile_loop::Snapshots,
 };
 
 /// Time that the pod's node or the leader has to start its response.

@@ -49,10 +49,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     backend::objects::RaftObjectStore,
+    cache::Snapshots,
     local::endpoint_drain,
     membership::registration,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, Writer},
-    reconcile_loop::Snapshots,
 };
 
 mod catalog;

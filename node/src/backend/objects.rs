@@ -22,7 +22,7 @@ use quorate_proto::{
 use quorate_raft::{ProposeError, ReadError, Store, WatchError};
 use tokio::sync::watch;
 
-use crate::{membership::registration, reconcile_loop::Snapshots};
+use crate::{cache::Snapshots, membership::registration};
 
 /// Time that the snapshot may take to catch up with the store.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);

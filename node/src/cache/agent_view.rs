@@ -16,7 +16,7 @@ use quorate_proto::{kv::txn::Change, rpc::cluster_status::MemberState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::reconcile_loop::Snapshots;
+use crate::cache::Snapshots;
 
 /// Returns the snapshot that the agent of node `own` sees.
 fn agent_view(own: &str, snapshot: &Arc<Snapshot>, member_state: MemberState) -> Arc<Snapshot> {

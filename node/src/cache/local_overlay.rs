@@ -19,7 +19,7 @@ use quorate_proto::kv::txn::{Change, Versioned};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::reconcile_loop::Snapshots;
+use crate::cache::Snapshots;
 
 /// Combines the latest snapshot with the agent's view of this node's pods.
 #[derive(Debug, Clone)]

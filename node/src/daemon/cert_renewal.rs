@@ -17,7 +17,7 @@ use quorate_proto::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{daemon::data_dir::DataDir, membership::cluster_secrets::SecretSealer, reconcile_loop::Snapshots};
+use crate::{cache::Snapshots, data_dir::DataDir, membership::cluster_secrets::SecretSealer};
 
 /// Remaining validity below which a certificate is renewed: half of its thirty days.
 const RENEW_BEFORE: Duration = Duration::from_secs(15 * 24 * 3600);

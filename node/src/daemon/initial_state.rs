@@ -17,7 +17,7 @@ use quorate_raft::Store;
 use super::{Daemon, NOT_STARTED, fatal_error, startup_error};
 use crate::{
     cache,
-    daemon::data_dir::NodeRecord,
+    data_dir::NodeRecord,
     membership::registration::{self, CreationContext},
     recovery::member_cleanup::{self, SuccessorNode},
 };

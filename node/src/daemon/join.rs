@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Daemon, NOT_STARTED};
 use crate::{
-    daemon::data_dir::{DataDirError, NodeRecord},
+    data_dir::{DataDirError, NodeRecord},
     membership::{join_approval::JoinSettings, registration},
 };
 

@@ -36,7 +36,7 @@ use super::{
     startup_error,
 };
 use crate::{
-    daemon::data_dir::{FenceRecord, NodeRecord},
+    data_dir::{FenceRecord, NodeRecord},
     membership::{cluster_secrets::SecretSealer, join_approval},
     peer::local_addresses,
     server::unix_socket,

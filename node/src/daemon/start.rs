@@ -30,22 +30,23 @@ use super::{
     startup_error,
 };
 use crate::{
-    daemon::data_dir::NodeRecord,
-    local::resolv_conf,
+    cache::Snapshots,
+    data_dir::NodeRecord,
+    local::{LocalNode, resolv_conf},
     membership::{
         cluster_secrets::SecretSealer,
         join_approval::{DeferredJoinApprover, JoinApprover},
         registration,
     },
-    node::{LocalNode, Node, NodeDeps},
+    node::{Node, NodeDeps},
     peer::{
         mdns::MdnsDiscovery,
-        mesh::{self, DoqHandler, MeshTransport, StreamAcceptor},
+        mesh::{self, MeshTransport},
         raft_transport::RaftNetwork,
     },
-    reconcile_loop::Snapshots,
     server::{
         https::{self, HttpsServer},
+        quic::{DoqHandler, StreamAcceptor},
         unix_socket,
     },
     version,
@@ -251,8 +252,13 @@ pub(super) async fn start(
     }
     tasks.spawn(mesh::sync_addresses(mesh, running.snapshots.clone(), stop.clone()));
     tasks.spawn(unix_socket::serve(listener, running.services.clone(), tasks.clone(), stop.clone()));
-    let approver =
-        JoinApprover::new(running.objects, sealer, record.epoch, Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
+    let approver = JoinApprover::new(
+        Arc::new(running.objects),
+        sealer,
+        record.epoch,
+        Arc::clone(&daemon.clock),
+        Arc::clone(&daemon.random),
+    );
     let (snapshots, member_state) = (running.snapshots.clone(), running.member_state);
     let set = [
         deferred.snapshots.set(running.snapshots).is_ok(),

@@ -12,10 +12,7 @@ use quorate_proto::{clock::Clock, rpc::metrics::Meter};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    backend::metrics::MetricsReader,
-    reconcile_loop::{Snapshots, Trigger},
-};
+use crate::{cache::Snapshots, metrics::MetricsReader, reconcile_loop::Trigger};
 
 /// Sampling interval, as in Kubernetes.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);

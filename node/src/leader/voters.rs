@@ -34,9 +34,9 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    cache::Snapshots,
     cluster_config::{ClusterSettings, MAX_VOTERS},
     membership::registration,
-    reconcile_loop::Snapshots,
 };
 
 /// Interval between planning passes.

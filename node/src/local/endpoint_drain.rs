@@ -23,9 +23,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    cache::Snapshots,
     membership::registration,
     peer::{self, LinkError, PeerTransport, StreamHeader},
-    reconcile_loop::Snapshots,
 };
 
 /// Maximum time to wait for a node.

@@ -10,6 +10,8 @@ use quorate_objects::{object::Object, pod::CONTAINERS_ENDED};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
+use crate::membership::registration;
+
 /// Maximum number of pods per node, as in Kubernetes.
 const MAX_PODS: u32 = 110;
 
@@ -55,7 +57,7 @@ pub(crate) struct LocalStatus<'a> {
 #[must_use]
 pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Option<Value> {
     let mut desired = json!({ "conditions": conditions(node, own, wall) });
-    set_addresses(&mut desired, own.addresses);
+    registration::set_addresses(&mut desired, own.addresses);
     if let Some(Value::Array(addresses)) = desired.get_mut("addresses") {
         addresses.push(json!({"type": "Hostname", "address": own.hostname}));
     }
@@ -97,15 +99,6 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
     let mut changed = node.clone();
     changed.merge(&json!({ "status": desired }));
     (changed != *node).then_some(desired)
-}
-
-/// Writes a node's addresses and their shared port into `status`.
-pub(crate) fn set_addresses(status: &mut Value, addresses: &[SocketAddr]) {
-    let entry = |address: &SocketAddr| json!({"type": "InternalIP", "address": address.ip().to_string()});
-    status["addresses"] = addresses.iter().map(entry).collect();
-    if let Some(address) = addresses.first() {
-        status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": address.port()}});
-    }
 }
 
 fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Value> {

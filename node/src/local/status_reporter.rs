@@ -22,9 +22,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    local::node_status::{self, LocalStatus},
-    node::LocalNode,
-    reconcile_loop::Snapshots,
+    cache::Snapshots,
+    local::{
+        LocalNode,
+        node_status::{self, LocalStatus},
+    },
 };
 
 /// Delay before retrying a failed node status report.

@@ -1,18 +1,23 @@
 //! Cluster bootstrap: generates the cluster's CA, key, first node and administrator.
 //!
-//! The transaction from [`crate::registration::found`] writes the result to the store.
+//! The transaction from [`super::registration::bootstrap`] writes the result to the store.
 //!
 //! Invariant: the CA's private key leaves this module only in sealed form.
 
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
 use quorate_mesh::{ClusterAuthority, ClusterKey, Identity, IdentityError, UserIdentity};
-use quorate_proto::{clock::Timestamp, ids::NodeId, random::Random, rpc::handshake::Epoch};
+use quorate_proto::{
+    clock::Timestamp,
+    ids::{ClusterId, NodeId},
+    random::Random,
+    rpc::handshake::Epoch,
+};
 use thiserror::Error;
 
 use crate::{
     cluster_config::{ClusterSettings, SettingsError},
-    daemon::data_dir::NodeRecord,
+    data_dir::NodeRecord,
     membership::cluster_secrets::{SecretError, SecretSealer},
 };
 
@@ -29,6 +34,17 @@ pub(crate) struct NewCluster {
     /// The first node's record.
     pub record: NodeRecord,
     /// The first user.
+    pub administrator: UserIdentity,
+}
+
+/// The administrator's credentials for a new cluster. They are handed out only once.
+#[derive(Debug)]
+pub struct BootstrapCredentials {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The cluster's endpoints.
+    pub endpoints: Vec<SocketAddr>,
+    /// The administrator's identity.
     pub administrator: UserIdentity,
 }
 
@@ -62,7 +78,7 @@ pub(crate) fn generate(
     let secrets = SecretSealer::new(key.clone(), Arc::clone(random)).seal_authority(&authority)?;
     let identity = Identity::issue(&authority, NodeId(random.id()), wall, &**random)?;
     let administrator = UserIdentity::issue(&authority, ADMINISTRATOR, wall, &**random)?;
-    // The first part of the pod range, which `registration::found` also assigns.
+    // The first part of the pod range, which `registration::bootstrap` also assigns.
     let pod_range = settings.node_ranges().next().unwrap_or(settings.pod_range);
     let record = NodeRecord {
         name: name.to_owned(),

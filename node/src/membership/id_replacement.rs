@@ -20,10 +20,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use crate::{
-    local::node_status,
-    membership::registration::{self, Registration},
-};
+use crate::membership::registration::{self, Registration};
 
 /// Annotation that records the retired ID and the request that retired it.
 const REPLACED: &str = "quorate.dev/replaced";
@@ -85,7 +82,7 @@ pub(crate) fn replace(
     }));
     if !replacement.addresses.is_empty() {
         let mut status = Value::Object(serde_json::Map::new());
-        node_status::set_addresses(&mut status, replacement.addresses);
+        registration::set_addresses(&mut status, replacement.addresses);
         object.merge(&json!({ "status": status }));
     }
     let txn = Txn::new().update(node.key.clone(), node.modified, object.to_document());

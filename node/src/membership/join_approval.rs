@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use data_encoding::HEXLOWER;
-use quorate_apiserver::ObjectStore as _;
+use quorate_apiserver::ObjectStore;
 use quorate_mesh::join::{self, JoinAdmission, JoinAttempt, JoinGrantParts, Peer, RejoinAttempt, errors};
 use quorate_objects::{
     kinds::{JOINTOKENS, NODES},
@@ -30,7 +30,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
 
 use crate::{
-    backend::objects::RaftObjectStore,
     cluster_config::ClusterSettings,
     membership::{
         cluster_secrets::SecretSealer,
@@ -58,7 +57,7 @@ pub(crate) struct JoinSettings {
 
 /// Approves join and replacement requests.
 pub(crate) struct JoinApprover {
-    objects: RaftObjectStore,
+    objects: Arc<dyn ObjectStore>,
     sealer: SecretSealer,
     epoch: Epoch,
     clock: Arc<dyn Clock>,
@@ -69,7 +68,7 @@ impl JoinApprover {
     /// Creates the approver for this node and the cluster's current epoch.
     #[must_use]
     pub(crate) const fn new(
-        objects: RaftObjectStore,
+        objects: Arc<dyn ObjectStore>,
         sealer: SecretSealer,
         epoch: Epoch,
         clock: Arc<dyn Clock>,

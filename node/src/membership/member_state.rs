@@ -15,7 +15,7 @@ use quorate_proto::{ids::NodeId, rpc::cluster_status::MemberState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{membership::registration, reconcile_loop::Snapshots};
+use crate::{cache::Snapshots, membership::registration};
 
 /// Time for which peers must keep rejecting this node before it accepts its removal. Another peer
 /// may not have responded yet.

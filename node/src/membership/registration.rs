@@ -24,10 +24,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use crate::{
-    cluster_config::{ClusterSettings, NODE_PREFIX},
-    local::node_status,
-};
+use crate::cluster_config::{ClusterSettings, NODE_PREFIX};
 
 /// Annotation that records the join token's ID and the hash of the join request.
 const JOINED_WITH: &str = "quorate.dev/joined-with";
@@ -214,7 +211,7 @@ pub(crate) fn allocate_node(
             "lastTransitionTime": rfc3339(context.wall),
         }]},
     });
-    node_status::set_addresses(&mut node["status"], candidate.addresses);
+    set_addresses(&mut node["status"], candidate.addresses);
     let txn = create(txn, &NODES, node, context)?;
     Ok(Registration { node: candidate.node, name: name.to_owned(), pod_range, txn })
 }
@@ -309,6 +306,15 @@ pub fn addresses(node: &Object) -> Vec<SocketAddr> {
         .filter_map(|entry| entry.get("address")?.as_str()?.parse().ok())
         .map(|address| SocketAddr::new(address, port))
         .collect()
+}
+
+/// Writes a node's addresses and their shared port into `status`.
+pub(crate) fn set_addresses(status: &mut Value, addresses: &[SocketAddr]) {
+    let entry = |address: &SocketAddr| json!({"type": "InternalIP", "address": address.ip().to_string()});
+    status["addresses"] = addresses.iter().map(entry).collect();
+    if let Some(address) = addresses.first() {
+        status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": address.port()}});
+    }
 }
 
 /// Returns a Node's share of the pod range.

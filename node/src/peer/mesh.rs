@@ -1,19 +1,11 @@
-//! Peer transport over the QUIC mesh, and dispatch of incoming mesh streams.
-//!
-//! The mesh starts before the services. A stream that arrives earlier waits for them for as long as
-//! its opener waits.
-//!
-//! A caller's identity always comes from its certificate. The service that handles the stream
-//! authorizes it.
+//! Peer transport over the QUIC mesh, and the tasks that maintain the mesh's view of its peers.
 
 mod allow_list;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use quorate_apiserver::Caller;
-use quorate_dns::{Responder, server::doq};
-use quorate_mesh::{Alpn, Handler, Mesh, Peers, Stream, Subject, WeakMesh};
+use quorate_mesh::{Alpn, Mesh, Peers, WeakMesh};
 use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision};
 use quorate_raft::{Status, Store};
 use tokio::{
@@ -23,12 +15,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    cache::Snapshots,
     membership::join_approval,
     peer::{
         self, ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority, Writer,
     },
-    reconcile_loop::Snapshots,
-    server::{Services, until_cancelled},
 };
 
 /// Interval between address lookups while there is no leader.
@@ -102,72 +93,6 @@ fn other_members(own: NodeId, members: &[NodeId], peers: &Peers) -> Vec<NodeId> 
 fn disconnected(others: &[NodeId], peers: &Peers) -> Vec<NodeId> {
     let is_up = |node: &NodeId| peers.get(node).is_some_and(|peer| peer.is_up);
     others.iter().copied().filter(|node| !is_up(node)).collect()
-}
-
-/// Dispatches incoming mesh streams to the services.
-pub(crate) struct StreamAcceptor {
-    services: Arc<SetOnce<Services>>,
-}
-
-impl StreamAcceptor {
-    /// Creates an acceptor for services that are set later.
-    #[must_use]
-    pub(crate) const fn new(services: Arc<SetOnce<Services>>) -> Self {
-        Self { services }
-    }
-}
-
-#[async_trait]
-impl Handler for StreamAcceptor {
-    async fn stream(&self, caller: quorate_mesh::Caller, stream: Stream) {
-        let services = self.services.wait().await;
-        let (send, receive) = stream.into_split();
-        // A client finishes its send side after the request, so cancellation shows only on the
-        // response side.
-        let cancelled = send.stopped();
-        let (writer, reader): (Writer, Reader) = (Box::new(send), Box::new(receive));
-        let class = match caller.alpn {
-            Alpn::Data => ConnectionClass::Data,
-            _ => ConnectionClass::Peer,
-        };
-        let served = match (caller.alpn, caller.subject) {
-            (Alpn::Peer | Alpn::Data, Some(Subject::Node(node))) => {
-                services.serve_peer(node, class, writer, reader, cancelled).await
-            }
-            (Alpn::Client, Some(Subject::User(name))) => {
-                let served = services.serve_request(Caller::User(name), Some(caller.address), writer, reader);
-                until_cancelled(served, cancelled).await
-            }
-            (Alpn::Client, Some(Subject::Node(node))) => {
-                until_cancelled(
-                    services.serve_request(Caller::Node { id: node, name: None }, None, writer, reader),
-                    cancelled,
-                )
-                .await
-            }
-            _ => return,
-        };
-        if let Err(error) = served {
-            tracing::debug!(error = %chain(&error), from = %caller.address, "stream failed");
-        }
-    }
-}
-
-/// Serves DNS over QUIC on the shared port.
-pub(crate) struct DoqHandler(pub Responder);
-
-#[async_trait]
-impl Handler for DoqHandler {
-    async fn stream(&self, caller: quorate_mesh::Caller, mut stream: Stream) {
-        let source = caller.address;
-        let Stream { send, receive } = &mut stream;
-        if let Err(error) = doq::serve(&self.0, send, receive, source).await {
-            tracing::debug!(%error, from = %source, "failed to serve DNS query");
-            if let Some(code) = error.close_code() {
-                stream.close_connection(code);
-            }
-        }
-    }
 }
 
 /// Syncs member addresses and removals from the Node objects to the mesh, and lets the mesh read

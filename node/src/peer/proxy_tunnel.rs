@@ -6,9 +6,9 @@ use async_trait::async_trait;
 use quorate_network::proxy::{Receiver, Sender, Tunnel, TunnelError};
 
 use crate::{
+    cache::Snapshots,
     membership::registration,
     peer::{self, ConnectionClass, PeerTransport, StreamHeader},
-    reconcile_loop::Snapshots,
 };
 
 /// Opens data streams over mesh links.

@@ -36,16 +36,13 @@ pub use quorate_raft::recovery::backup::{BackupOrigin, BackupSummary};
 pub use crate::recovery::member_cleanup::CleanupSummary;
 use crate::{
     cluster_config::ClusterSettings,
-    daemon::{
-        BootstrapCredentials,
-        data_dir::{self, DataDir, DataDirError},
-    },
+    data_dir::{self, DataDir, DataDirError, RecoveryKind},
     membership::{
-        bootstrap::{self, NewCluster},
+        bootstrap::{self, BootstrapCredentials, NewCluster},
         registration,
     },
     peer::local_addresses,
-    recovery::member_cleanup::{self, RecoveryKind, SuccessorNode},
+    recovery::member_cleanup::{self, SuccessorNode},
 };
 
 /// The summary line of restore errors.

@@ -24,26 +24,13 @@ use quorate_proto::{
     ids::NodeId,
     kv::txn::{MAX_OPERATIONS, MAX_TXN, Txn},
 };
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
     cluster_config::{CLUSTER, ClusterSettings},
+    data_dir::RecoveryKind,
     membership::registration::{self, CreationContext, JoinCandidate},
 };
-
-/// The way in which a state lost its members. Stored as JSON.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum RecoveryKind {
-    /// Restored from a backup into a new cluster.
-    Restored {
-        /// The new cluster's sealed secrets.
-        secrets: Value,
-    },
-    /// Recovered on a surviving member, in a new epoch of the same cluster.
-    Recovered,
-}
 
 /// The node that takes over the state.
 #[derive(Debug, Clone, Copy)]

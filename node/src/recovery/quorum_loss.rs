@@ -31,9 +31,8 @@ pub use crate::recovery::log_position::{LogSummary, SummaryError};
 
 use crate::{
     clock::SystemClock,
-    daemon::data_dir::{DataDir, DataDirError, NodeRecord},
+    data_dir::{DataDir, DataDirError, NodeRecord, RecoveryKind},
     membership::registration,
-    recovery::member_cleanup::RecoveryKind,
 };
 
 /// The `what` of every recovery error.

@@ -23,9 +23,9 @@ use tokio::{
 };
 
 use crate::{
+    cache::Snapshots,
     membership::registration,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, Writer},
-    reconcile_loop::Snapshots,
 };
 
 /// Timeout for reaching the node that runs a pod.

@@ -8,8 +8,7 @@ use tokio::sync::SetOnce;
 use super::*;
 use crate::{
     clock::{SystemClock, SystemRandom},
-    peer::mesh::StreamAcceptor,
-    server::watch_limit::MAX_WATCHES,
+    server::{quic::StreamAcceptor, watch_limit::MAX_WATCHES},
     testing::{CLUSTER, SingleNode, namespace, start_mesh, wait_until, watch, within},
 };
 

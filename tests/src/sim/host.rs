@@ -10,8 +10,9 @@ use quorate_agent::runtime::{
 };
 use quorate_mesh::ClusterKey;
 use quorate_node::{
+    local::LocalNode,
     membership::cluster_secrets::SecretSealer,
-    node::{LocalNode, Node, NodeDeps},
+    node::{Node, NodeDeps},
     peer::raft_transport::RaftNetwork,
     server::Services,
 };

@@ -2,11 +2,7 @@
 //!
 //! Invariant: each connection carries one request.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream};
@@ -19,18 +15,10 @@ use quorate_proto::{
 use tokio::{io::AsyncRead, net::UnixStream, sync::Mutex};
 
 use super::{CONNECT_FAILED, Connection, Endpoint, connection_lost, request_too_large};
-use crate::client::{InputSender, ResponseStream};
-
-/// The default path of the daemon's socket.
-pub(crate) const SOCKET: &str = "/run/quorate/api.sock";
-
-/// The URL scheme of socket endpoints.
-pub(crate) const SCHEME: &str = "unix://";
-
-/// Extracts the absolute path from `unix:///path`.
-pub(crate) fn path(url: &str) -> Option<&Path> {
-    url.strip_prefix(SCHEME).map(Path::new).filter(|path| path.is_absolute())
-}
+use crate::{
+    client::{InputSender, ResponseStream},
+    socket_url::{self, DAEMON_SOCKET, SCHEME},
+};
 
 /// A daemon's Unix socket.
 pub(crate) struct UnixEndpoint {
@@ -44,10 +32,10 @@ impl UnixEndpoint {
     /// # Errors
     /// Fails if the URL has another form.
     pub(crate) fn parse(url: &str) -> Result<Self, ApiError> {
-        match path(url) {
+        match socket_url::path(url) {
             Some(path) => Ok(Self { name: url.to_owned(), path: path.to_owned() }),
             None => Err(ApiError::new(Reason::BadRequest, CONNECT_FAILED, format!("invalid socket endpoint `{url}`"))
-                .hint(format!("use --endpoint {SCHEME}{SOCKET}"))),
+                .hint(format!("use --endpoint {SCHEME}{DAEMON_SOCKET}"))),
         }
     }
 

@@ -19,11 +19,8 @@ use quorate_proto::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    daemon::{
-        Daemon, NOT_STARTED,
-        data_dir::{DataDirError, FenceRecord, NodeRecord},
-        startup_error,
-    },
+    daemon::{Daemon, NOT_STARTED, startup_error},
+    data_dir::{DataDirError, FenceRecord, NodeRecord},
     peer::mdns,
 };
 

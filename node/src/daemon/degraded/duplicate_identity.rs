@@ -11,12 +11,14 @@
 
 use std::net::SocketAddr;
 
-use quorate_mesh::Identity;
-use quorate_mesh::find_duplicate;
+use quorate_mesh::{Identity, find_duplicate};
 use quorate_proto::error::{ApiError, Reason};
 use tokio_util::sync::CancellationToken;
 
-use crate::daemon::{Daemon, data_dir::NodeRecord, start::reject_local_requests};
+use crate::{
+    daemon::{Daemon, start::reject_local_requests},
+    data_dir::NodeRecord,
+};
 
 /// Returns the address of the original, if a node with this identity responds at a former address
 /// that this machine no longer has.

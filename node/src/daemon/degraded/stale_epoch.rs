@@ -31,11 +31,7 @@ use quorate_raft::{Fault, Store};
 use serde_json::{Value, json};
 use tokio::{sync::watch, time::sleep};
 
-use crate::{
-    backend::objects::RaftObjectStore,
-    daemon::{Daemon, data_dir::FenceRecord},
-    membership::registration,
-};
+use crate::{backend::objects::RaftObjectStore, daemon::Daemon, data_dir::FenceRecord, membership::registration};
 
 /// Annotation on a node that was recovered alone although the others had a quorum. The value is its
 /// epoch.

@@ -13,10 +13,10 @@ use crate::{
     cluster_config::{ClusterSettings, MAX_VOTERS},
     daemon::{
         Settings,
-        data_dir::DataDir,
         tests::{existing_node, settings, stopped},
         up,
     },
+    data_dir::DataDir,
     membership::{
         cluster_secrets::SecretSealer,
         join_approval::JoinApprover,

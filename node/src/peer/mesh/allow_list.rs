@@ -27,9 +27,9 @@ use tokio::{
 };
 
 use crate::{
+    cache::Snapshots,
     membership::registration,
     peer::{self, PeerTransport, StreamHeader},
-    reconcile_loop::Snapshots,
 };
 
 /// Time without a leader before an isolated node admits unknown nodes. It exceeds an election even

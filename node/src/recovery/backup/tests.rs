@@ -11,7 +11,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::*;
 use crate::{
     clock::{SystemClock, SystemRandom},
-    daemon::data_dir::FenceRecord,
+    data_dir::FenceRecord,
     membership::registration::CreationContext,
     recovery::quorum_loss::{self, RecoveryPoint},
 };

@@ -17,10 +17,10 @@ use quorate_proto::{
 use tokio::sync::OnceCell;
 
 use crate::{
+    cache::Snapshots,
+    local::LocalNode,
     membership::registration,
-    node::LocalNode,
     peer::{self, LinkError, PeerTransport, StreamHeader},
-    reconcile_loop::Snapshots,
 };
 
 /// Timeout for a node's response.

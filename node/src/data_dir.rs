@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use thiserror::Error;
 
-use crate::{cluster_config::ClusterSettings, recovery::member_cleanup::RecoveryKind};
+use crate::cluster_config::ClusterSettings;
 
 mod completeness;
 
@@ -90,6 +90,19 @@ pub(crate) struct NodeRecord {
     /// The pending cleanup of former members after a restore or recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<RecoveryKind>,
+}
+
+/// The way in which a state lost its members. Stored as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum RecoveryKind {
+    /// Restored from a backup into a new cluster.
+    Restored {
+        /// The new cluster's sealed secrets.
+        secrets: Value,
+    },
+    /// Recovered on a surviving member, in a new epoch of the same cluster.
+    Recovered,
 }
 
 /// Records why a node's store is unusable and how the node can rejoin. Stored as JSON, so fields

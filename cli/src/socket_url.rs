@@ -1,0 +1,14 @@
+//! `unix://` URLs, which name the sockets of the local daemon and of the Docker Engine.
+
+use std::path::Path;
+
+/// The default path of the daemon's socket.
+pub(crate) const DAEMON_SOCKET: &str = "/run/quorate/api.sock";
+
+/// The URL scheme of socket endpoints.
+pub(crate) const SCHEME: &str = "unix://";
+
+/// Extracts the absolute path from `unix:///path`.
+pub(crate) fn path(url: &str) -> Option<&Path> {
+    url.strip_prefix(SCHEME).map(Path::new).filter(|path| path.is_absolute())
+}
