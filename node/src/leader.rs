@@ -42,6 +42,7 @@ use crate::{
     membership::registration,
     metrics::MetricsReader,
     reconcile_loop::{self, Trigger},
+    task,
 };
 
 /// Delay before reconciling again after a failed proposal.
@@ -70,7 +71,7 @@ pub(crate) struct LeaderTasks {
     /// arrive.
     pub trigger: Trigger,
     /// Reads container resource usage.
-    pub gauge: MetricsReader,
+    pub metrics: MetricsReader,
     /// The reasons why objects are pending.
     pub reasons: Arc<PendingReasons>,
     /// Plans the voter set.
@@ -91,11 +92,11 @@ impl LeaderTasks {
             }
             let end = shutdown.child_token();
             let tasks = TaskTracker::new();
-            let (recommending, recommended) = watch::channel(Arc::default());
-            tasks.spawn(self.metrics_task(recommending).run(end.clone()));
-            tasks.spawn(self.clone().run_controllers(recommended, end.clone()));
-            tasks.spawn(self.clone().run_scheduler(end.clone()));
-            tasks.spawn(self.planner.clone().run(end.clone()));
+            let (recommendations_tx, recommended) = watch::channel(Arc::default());
+            task::spawn(&tasks, "autoscaler_metrics", self.metrics_task(recommendations_tx).run(end.clone()));
+            task::spawn(&tasks, "controllers", self.clone().run_controllers(recommended, end.clone()));
+            task::spawn(&tasks, "scheduler", self.clone().run_scheduler(end.clone()));
+            task::spawn(&tasks, "voters", self.planner.clone().run(end.clone()));
             tasks.close();
             let lost = wait_for_role(&mut status, false, &shutdown).await;
             end.cancel();
@@ -110,7 +111,7 @@ impl LeaderTasks {
 
     fn metrics_task(&self, recommended: watch::Sender<Arc<Recommendations>>) -> AutoscalerMetrics {
         AutoscalerMetrics {
-            gauge: self.gauge.clone(),
+            metrics: self.metrics.clone(),
             snapshots: self.snapshots.clone(),
             recommended,
             trigger: self.trigger.clone(),
@@ -125,7 +126,7 @@ impl LeaderTasks {
         }
         tracing::info!("became leader");
         self.create_missing_objects().await;
-        let (snapshots, news, clock) = (self.snapshots.clone(), self.trigger.subscribe(), Arc::clone(&self.clock));
+        let (snapshots, triggers, clock) = (self.snapshots.clone(), self.trigger.subscribe(), Arc::clone(&self.clock));
         let leading = Arc::new(self);
         let mut readiness = ReadinessTracker::default();
         let pass = move |snapshot: Arc<Snapshot>| {
@@ -134,7 +135,7 @@ impl LeaderTasks {
             let decision = leading.reconcile(&snapshot, &recommended, &readiness, since);
             async move { leading.apply_decision(DecisionSource::Controllers, decision).await }
         };
-        reconcile_loop::run(snapshots, news, clock, end, pass).await;
+        reconcile_loop::run(snapshots, triggers, clock, end, pass).await;
     }
 
     async fn run_scheduler(self, end: CancellationToken) {
@@ -166,8 +167,8 @@ impl LeaderTasks {
     /// Creates the built-in objects that a cluster from an earlier version lacks.
     async fn create_missing_objects(&self) {
         let Ok(snapshot) = self.objects.snapshot(ReadConsistency::Stale).await else { return };
-        let moment = registration::CreationContext { wall: self.clock.wall(), random: &*self.random };
-        if let Ok(txn) = registration::create_missing_classes(&snapshot, &moment)
+        let context = registration::CreationContext { wall: self.clock.wall(), random: &*self.random };
+        if let Ok(txn) = registration::create_missing_classes(&snapshot, &context)
             && !txn.writes.is_empty()
         {
             self.propose(txn).await;
@@ -209,7 +210,7 @@ impl LeaderTasks {
         ready: &ReadinessTracker,
         since: Instant,
     ) -> Decision {
-        let (heard, returned, last) =
+        let (last_heartbeat, returned, last) =
             (self.heartbeats.last(), self.heartbeats.returned(), *self.previous_leader.borrow());
         let last = last.and_then(|(leader, at)| Some((registration::name_of(snapshot, leader)?, at)));
         let has_had_time =
@@ -218,7 +219,7 @@ impl LeaderTasks {
         let stuck = stuck.filter_map(|node| registration::name_of(snapshot, node)).filter(has_had_time).collect();
         let known = quorate_control::ClusterState {
             objects: snapshot,
-            last_heartbeat: &heard,
+            last_heartbeat: &last_heartbeat,
             reconnected_at: &returned,
             stuck: &stuck,
             leading_since: since,
@@ -231,12 +232,12 @@ impl LeaderTasks {
     }
 
     /// Proposes a decision's operations. Returns when to reconcile again even if nothing changes.
-    async fn apply_decision(&self, decider: DecisionSource, decision: Decision) -> Option<Instant> {
+    async fn apply_decision(&self, source: DecisionSource, decision: Decision) -> Option<Instant> {
         let Decision { operations, wake_at, reasons } = decision;
         for (key, reason) in &reasons {
             tracing::debug!(%key, reason, "object is pending");
         }
-        self.reasons.record(decider, reasons);
+        self.reasons.record(source, reasons);
         if operations.is_empty() {
             return wake_at;
         }

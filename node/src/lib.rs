@@ -21,6 +21,7 @@ pub mod peer;
 mod reconcile_loop;
 pub mod recovery;
 pub mod server;
+mod task;
 #[cfg(test)]
 mod testing;
 mod version;

@@ -12,7 +12,7 @@ use std::{
 
 use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, Reporter, Runtime};
 use quorate_apiserver::{Api, ApiSettings, Caller};
-use quorate_dns::{Responder, Settings as NameSettings};
+use quorate_dns::{Responder, Settings as DnsSettings};
 use quorate_network::proxy::{Proxy, kernel::redirect::PodNetwork};
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
@@ -45,6 +45,7 @@ use crate::{
     peer::{PeerTransport, local_addresses},
     reconcile_loop::Trigger,
     server::{Services, memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter},
+    task::{self, OnChange},
 };
 
 /// Dependencies of a [`Node`].
@@ -66,7 +67,7 @@ pub struct NodeDeps {
     /// Number of CPU cores. More cores allow more concurrent container starts.
     pub cores: usize,
     /// The DNS responder and its settings. `None` in a single-process simulated cluster.
-    pub dns: Option<(Responder, Arc<NameSettings>)>,
+    pub dns: Option<(Responder, Arc<DnsSettings>)>,
     /// The pod network that connections are proxied to. `None` for simulated pods.
     pub pod_network: Option<PodNetwork>,
     /// Time source.
@@ -106,34 +107,38 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the store's contents cannot be loaded.
-    pub fn start(parts: NodeDeps, tasks: &TaskTracker, shutdown: &CancellationToken) -> Result<Self, StartError> {
-        let NodeDeps { local, settings, sealer, store, links, runtime, .. } = &parts;
+    pub fn start(deps: NodeDeps, tasks: &TaskTracker, shutdown: &CancellationToken) -> Result<Self, StartError> {
+        let NodeDeps { local, settings, sealer, store, links, runtime, .. } = &deps;
         let first = cache::load(store)?;
-        let (reaching, reached) = watch::channel(first.revision());
+        let (revision_tx, reached) = watch::channel(first.revision());
         let (sender, snapshots) = watch::channel(Arc::new(first));
-        let publisher = SnapshotPublisher { snapshots: sender, revision: reaching };
-        let (following, stopping) = (store.clone(), shutdown.clone());
-        tasks.spawn(async move {
-            if let Err(error) = cache::run(following, publisher, stopping.clone()).await {
+        let publisher = SnapshotPublisher { snapshots: sender, revision: revision_tx };
+        let (cache_store, cache_shutdown) = (store.clone(), shutdown.clone());
+        task::spawn(tasks, "object_cache", async move {
+            if let Err(error) = cache::run(cache_store, publisher, cache_shutdown.clone()).await {
                 // The downstream watches close, which stops everything that acts on the snapshots.
                 tracing::error!(error = %chain(&error), "object cache failed; shutting down");
-                stopping.cancel();
+                cache_shutdown.cancel();
             }
         });
 
         let (sender, member_state) = watch::channel(MemberState::Member);
         let (rejected, rejections) = watch::channel(false);
-        tasks.spawn(member_state::run(local.node, snapshots.clone(), rejections, sender, shutdown.clone()));
-        let (clock, random) = (Arc::clone(&parts.clock), Arc::clone(&parts.random));
+        task::spawn(
+            tasks,
+            "member_state",
+            member_state::run(local.node, snapshots.clone(), rejections, sender, shutdown.clone()),
+        );
+        let (clock, random) = (Arc::clone(&deps.clock), Arc::clone(&deps.random));
         let planner = VoterPlanner::new(store.clone(), snapshots.clone(), clock, random);
 
-        let returned = Trigger::new();
+        let trigger = Trigger::new();
         let timing_source = store.clone();
         let heartbeats =
-            Arc::new(NodeHeartbeats::new(move || heartbeat::lost_after(timing_source.timing()), returned.clone()));
+            Arc::new(NodeHeartbeats::new(move || heartbeat::lost_after(timing_source.timing()), trigger.clone()));
         let objects = RaftObjectStore::new(store.clone(), snapshots.clone(), reached);
         let agent = Arc::new(OnceCell::new());
-        let gauge = MetricsReader {
+        let metrics = MetricsReader {
             local: local.clone(),
             agent: Arc::clone(&agent),
             snapshots: snapshots.clone(),
@@ -148,18 +153,18 @@ impl Node {
                 snapshots: snapshots.clone(),
                 links: Arc::clone(links),
                 agent: Arc::clone(&agent),
-                clock: Arc::clone(&parts.clock),
-                random: Arc::clone(&parts.random),
+                clock: Arc::clone(&deps.clock),
+                random: Arc::clone(&deps.random),
             },
             tasks,
             shutdown,
         );
-        let membership = NodeClusterBackend {
+        let cluster_backend = NodeClusterBackend {
             cluster: settings.cluster_id,
             own: local.node,
             name: local.name.clone(),
             addresses: local.addresses.clone(),
-            simulated: parts.simulated,
+            simulated: deps.simulated,
             objects: objects.clone(),
             store: store.clone(),
             snapshots: snapshots.clone(),
@@ -169,18 +174,18 @@ impl Node {
             planner: planner.clone(),
             member_state: member_state.clone(),
             agent: Arc::clone(&agent),
-            gauge: gauge.clone(),
+            metrics: metrics.clone(),
             reasons: Arc::clone(&reasons),
             images: images.clone(),
-            clock: Arc::clone(&parts.clock),
-            random: Arc::clone(&parts.random),
+            clock: Arc::clone(&deps.clock),
+            random: Arc::clone(&deps.random),
         };
         let api = Api::new(
             Arc::new(objects.clone()),
-            Arc::new(membership),
+            Arc::new(cluster_backend),
             Arc::new(KvBackend::new(store.clone())),
-            Arc::clone(&parts.clock),
-            Arc::clone(&parts.random),
+            Arc::clone(&deps.clock),
+            Arc::clone(&deps.random),
             ApiSettings {
                 cluster: settings.cluster_id,
                 service_range: (settings.service_range.network(), settings.service_range.prefix_len()),
@@ -189,26 +194,26 @@ impl Node {
         let reporter: Arc<dyn Reporter> = Arc::new(ApiReporter::new(
             api.clone(),
             Caller::Node { id: local.node, name: Some(local.name.clone()) },
-            Arc::clone(&parts.random),
+            Arc::clone(&deps.random),
         ));
 
         let (leader_contact, previous_leader) = watch::channel(None);
-        let leading = LeaderTasks {
+        let leader_tasks = LeaderTasks {
             store: store.clone(),
             objects: Arc::new(objects.clone()),
             snapshots: snapshots.clone(),
             heartbeats: Arc::clone(&heartbeats),
             previous_leader,
-            trigger: returned,
-            gauge,
+            trigger,
+            metrics,
             reasons,
             planner,
-            clock: Arc::clone(&parts.clock),
-            random: Arc::clone(&parts.random),
+            clock: Arc::clone(&deps.clock),
+            random: Arc::clone(&deps.random),
         };
-        tasks.spawn(leading.run(shutdown.clone()));
+        task::spawn(tasks, "leader", leader_tasks.run(shutdown.clone()));
 
-        let (proxy, capture_error) = parts.start_proxy(&snapshots, tasks, shutdown).unzip();
+        let (proxy, capture_error) = deps.start_proxy(&snapshots, tasks, shutdown).unzip();
         let (route, revision) = watch::channel(Revision(0));
         let routed = RouteProgress { revision, proxy: proxy.clone() };
         let pods = PodStreams {
@@ -228,15 +233,15 @@ impl Node {
             route_progress: routed.clone(),
             images: images.clone(),
             heartbeats: Arc::clone(&heartbeats),
-            clock: Arc::clone(&parts.clock),
+            clock: Arc::clone(&deps.clock),
             receiver: RequestReceiver::default(),
             watch_limiter: WatchLimiter::default(),
             frames: FrameCache::default(),
         };
 
-        let (clock, name) = (Arc::clone(&parts.clock), local.name.clone());
+        let (clock, name) = (Arc::clone(&deps.clock), local.name.clone());
         let record_heartbeat = move || heartbeats.record_heartbeat(&name, clock.now());
-        let clock = Arc::clone(&parts.clock);
+        let clock = Arc::clone(&deps.clock);
         let on_leader_response = move |leader| {
             leader_contact.send_replace(Some((leader, clock.now())));
         };
@@ -249,33 +254,32 @@ impl Node {
             on_leader_response,
             shutdown.clone(),
         );
-        tasks.spawn(heartbeat_task);
+        task::spawn(tasks, "heartbeat", heartbeat_task);
 
-        let (presence, seen) = watch::channel(Vec::new());
-        let overlay = LocalOverlay::new(snapshots.clone(), seen);
-        match parts.dns.clone() {
+        let (presence, local_endpoints) = watch::channel(Vec::new());
+        let overlay = LocalOverlay::new(snapshots.clone(), local_endpoints);
+        match deps.dns.clone() {
             Some((responder, settings)) => {
-                let (node, clock) = (local.name.clone(), Arc::clone(&parts.clock));
-                let derived = ServiceSync { node, responder, settings, proxy, routed: route, clock };
-                let known = wait_until_registered(local.node, snapshots.clone());
-                tasks.spawn(derived.run(overlay.clone(), known, shutdown.clone()));
+                let (node, clock) = (local.name.clone(), Arc::clone(&deps.clock));
+                let service_sync = ServiceSync { node, responder, settings, proxy, routed: route, clock };
+                let registered = wait_until_registered(local.node, snapshots.clone());
+                task::spawn(tasks, "service_sync", service_sync.run(overlay.clone(), registered, shutdown.clone()));
             }
             // Without DNS and routes, the routed revision is simply the snapshot's revision.
-            None => drop(tasks.spawn(publish_revisions(snapshots.clone(), route, shutdown.clone()))),
+            None => task::spawn(tasks, "route_progress", publish_revisions(snapshots.clone(), route, shutdown.clone())),
         }
-        let (asking, withdrawals) = DrainCoordinator::new(local.node, routed, Arc::clone(links), snapshots.clone());
-        tasks.spawn(asking.run(shutdown.clone()));
+        let (drain_coordinator, drain_handle) =
+            DrainCoordinator::new(local.node, routed, Arc::clone(links), snapshots.clone());
+        task::spawn(tasks, "endpoint_drain", drain_coordinator.run(shutdown.clone()));
 
         let (sender, agent_snapshots) = watch::channel(Arc::clone(&snapshots.borrow()));
-        tasks.spawn(agent_view::run(
-            local.name.clone(),
-            snapshots.clone(),
-            member_state.clone(),
-            sender,
-            shutdown.clone(),
-        ));
-        let (runtime, withdrawal, peers) = (Arc::clone(runtime), Arc::new(withdrawals), Arc::new(images));
-        let running = AgentTask {
+        task::spawn(
+            tasks,
+            "agent_view",
+            agent_view::run(local.name.clone(), snapshots.clone(), member_state.clone(), sender, shutdown.clone()),
+        );
+        let (runtime, withdrawal, peers) = (Arc::clone(runtime), Arc::new(drain_handle), Arc::new(images));
+        let agent_task = AgentTask {
             runtime,
             reporter,
             withdrawal,
@@ -286,7 +290,7 @@ impl Node {
             capture_error,
             tasks: tasks.clone(),
         };
-        tasks.spawn(running.run(parts, snapshots.clone(), shutdown.clone()));
+        task::spawn(tasks, "node_status", agent_task.run(deps, snapshots.clone(), shutdown.clone()));
         Ok(Self { services, snapshots, overlay, objects, member_state, rejected })
     }
 }
@@ -307,13 +311,17 @@ impl NodeDeps {
             reserved: vec![std::net::SocketAddrV4::new(self.settings.dns_address(), 53)],
             limits: quorate_network::proxy::Limits::default(),
         };
-        let carrier = crate::peer::proxy_tunnel::LinkTunnel::new(Arc::clone(&self.links), snapshots.clone());
-        let traffic = Proxy::start(config, Arc::new(carrier), Arc::clone(&self.random), tasks, shutdown);
-        let open = traffic.clone();
-        let publish = move |addresses| open.publish_addresses(addresses);
-        tasks.spawn(local_addresses::watch_local(local_addresses::local, publish, shutdown.clone()));
-        let uncaptured = traffic.start_redirect(network, tasks);
-        Some((traffic, uncaptured))
+        let tunnel = crate::peer::proxy_tunnel::LinkTunnel::new(Arc::clone(&self.links), snapshots.clone());
+        let proxy = Proxy::start(config, Arc::new(tunnel), Arc::clone(&self.random), tasks, shutdown);
+        let listening = proxy.clone();
+        let publish = move |addresses| listening.publish_addresses(addresses);
+        task::spawn(
+            tasks,
+            "local_addresses",
+            local_addresses::watch_local(local_addresses::local, publish, shutdown.clone()),
+        );
+        let capture_error = proxy.start_redirect(network, tasks);
+        Some((proxy, capture_error))
     }
 
     fn agent_config(&self) -> quorate_agent::Config {
@@ -347,36 +355,34 @@ struct AgentTask {
 
 impl AgentTask {
     /// Waits until this node is registered, then runs the agent and reports the node's status.
-    async fn run(self, parts: NodeDeps, snapshots: Snapshots, shutdown: CancellationToken) {
-        let known = wait_until_registered(parts.local.node, self.agent_snapshots.clone());
-        if shutdown.run_until_cancelled(known).await != Some(true) {
+    async fn run(self, deps: NodeDeps, snapshots: Snapshots, shutdown: CancellationToken) {
+        let registered = wait_until_registered(deps.local.node, self.agent_snapshots.clone());
+        if shutdown.run_until_cancelled(registered).await != Some(true) {
             return;
         }
         let for_agent = quorate_agent::AgentDependencies {
-            config: parts.agent_config(),
+            config: deps.agent_config(),
             runtime: self.runtime,
             snapshots: self.agent_snapshots,
             reporter: Arc::clone(&self.reporter),
             withdrawal: self.withdrawal,
             peers: self.peers,
             presence: self.presence,
-            clock: Arc::clone(&parts.clock),
-            random: Arc::clone(&parts.random),
+            clock: Arc::clone(&deps.clock),
+            random: Arc::clone(&deps.random),
         };
         let agent = Agent::start(for_agent, &self.tasks, &shutdown);
         let agent = self.agent.get_or_init(async || agent).await;
-        let (own, reporter, clock) = (&parts.local, &*self.reporter, &*parts.clock);
+        let (own, reporter, clock) = (&deps.local, &*self.reporter, &*deps.clock);
         status_reporter::sync_node_status(own, snapshots, agent, self.capture_error, reporter, clock, &shutdown).await;
     }
 }
 
 /// Publishes the revision of each new snapshot.
 async fn publish_revisions(mut snapshots: Snapshots, revision: watch::Sender<Revision>, shutdown: CancellationToken) {
-    loop {
+    let mut passes = OnChange::new(&shutdown);
+    while passes.next_pass(snapshots.changed()).await {
         revision.send_replace(snapshots.borrow_and_update().revision());
-        if !matches!(shutdown.run_until_cancelled(snapshots.changed()).await, Some(Ok(()))) {
-            return;
-        }
     }
 }
 

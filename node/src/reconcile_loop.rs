@@ -1,5 +1,6 @@
-//! The shared reconcile loop: wait for a change, trigger or deadline, then run a pass on the latest
-//! snapshot.
+//! The reconcile loop of the controllers and the scheduler: wait for a change, trigger or deadline,
+//! then run a pass on the latest snapshot. Simpler background tasks use the forms in
+//! [`crate::task`].
 //!
 //! The loop is level-triggered. Startup and failover take the normal path: the first pass runs
 //! immediately on the current snapshot. A pass does not learn what changed. It returns the time at

@@ -82,22 +82,22 @@ impl Services {
     pub async fn serve_peer(
         &self,
         from: NodeId,
-        lane: ConnectionClass,
+        class: ConnectionClass,
         mut writer: Writer,
         mut reader: Reader,
         cancelled: impl Future<Output = ()> + Send,
     ) -> Result<(), LinkError> {
-        let opening = peer::receive::<StreamHeader>(&mut reader, cap::CONTROL).await?;
+        let header = peer::receive::<StreamHeader>(&mut reader, cap::CONTROL).await?;
         // Any peer stream counts as a heartbeat. Record it first, so that a following Ready report
         // is not rejected for a missing heartbeat. Address lookups do not count: their sender has
         // no leader and does not act on committed state, so its pods should be rescheduled soon.
-        if lane == ConnectionClass::Peer
-            && opening != StreamHeader::AddressLookup
+        if class == ConnectionClass::Peer
+            && header != StreamHeader::AddressLookup
             && let Some(name) = self.name_of(from)
         {
             self.heartbeats.record_heartbeat(&name, self.clock.now());
         }
-        match (lane, opening) {
+        match (class, header) {
             (ConnectionClass::Peer, StreamHeader::RaftCall) => {
                 let request = peer::receive_bytes(&mut reader, cap::APPEND).await?;
                 let response = self.store.handle_rpc(from, request).await;
@@ -124,16 +124,16 @@ impl Services {
             }
             (ConnectionClass::Data, StreamHeader::Tunnel) => {
                 let caller = self.name_of(from).unwrap_or_else(|| from.to_string());
-                if let Some(traffic) = &self.proxy
-                    && let Err(error) = traffic.accept(&caller, writer, reader).await
+                if let Some(proxy) = &self.proxy
+                    && let Err(error) = proxy.accept(&caller, writer, reader).await
                 {
                     tracing::debug!(error = %chain(&error), "tunnelled connection failed");
                 }
                 Ok(())
             }
             (ConnectionClass::Data, StreamHeader::Image) => self.images.serve_peer(from, writer, reader).await,
-            (lane, opening) => {
-                tracing::warn!(%from, %lane, ?opening, "rejected a stream on the wrong connection class");
+            (class, header) => {
+                tracing::warn!(%from, %class, ?header, "rejected a stream on the wrong connection class");
                 Ok(())
             }
         }

@@ -78,7 +78,7 @@ pub(crate) struct NodeClusterBackend {
     /// backend.
     pub agent: Arc<OnceCell<Agent>>,
     /// Reads the resource usage of containers.
-    pub gauge: MetricsReader,
+    pub metrics: MetricsReader,
     /// The reasons why objects are pending, while this node is the leader.
     pub reasons: Arc<PendingReasons>,
     /// Handles image requests.
@@ -190,7 +190,7 @@ impl ClusterBackend for NodeClusterBackend {
     }
 
     async fn usage(&self, forwarded: bool) -> Result<Vec<Document>, ApiError> {
-        let readings = if forwarded { vec![self.gauge.read_local().await] } else { self.gauge.read_all().await };
+        let readings = if forwarded { vec![self.metrics.read_local().await] } else { self.metrics.read_all().await };
         let written = readings.iter().map(|reading| Ok(Document(serde_json::to_vec(reading)?.into())));
         written.collect::<Result<_, serde_json::Error>>().map_err(|error| {
             ApiError::new(Reason::Internal, "failed to encode container resource usage", error.to_string())

@@ -16,7 +16,10 @@ use quorate_proto::{kv::txn::Change, rpc::cluster_status::MemberState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::cache::Snapshots;
+use crate::{
+    cache::Snapshots,
+    task::{OnChange, either_changed},
+};
 
 /// Returns the snapshot that the agent of node `own` sees.
 fn agent_view(own: &str, snapshot: &Arc<Snapshot>, member_state: MemberState) -> Arc<Snapshot> {
@@ -42,18 +45,10 @@ pub(crate) async fn run(
     agent: watch::Sender<Arc<Snapshot>>,
     shutdown: CancellationToken,
 ) {
-    loop {
+    let mut passes = OnChange::new(&shutdown);
+    while passes.next_pass(either_changed(&mut snapshots, &mut member_state)).await {
         let now = *member_state.borrow_and_update();
         agent.send_replace(agent_view(&own, &snapshots.borrow_and_update(), now));
-        let changes = async {
-            tokio::select! {
-                changed = snapshots.changed() => changed.is_ok(),
-                changed = member_state.changed() => changed.is_ok(),
-            }
-        };
-        if shutdown.run_until_cancelled(changes).await != Some(true) {
-            return;
-        }
     }
 }
 

@@ -17,7 +17,7 @@ use quorate_proto::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{cache::Snapshots, data_dir::DataDir, membership::cluster_secrets::SecretSealer};
+use crate::{cache::Snapshots, data_dir::DataDir, membership::cluster_secrets::SecretSealer, task::Periodic};
 
 /// Remaining validity below which a certificate is renewed: half of its thirty days.
 const RENEW_BEFORE: Duration = Duration::from_secs(15 * 24 * 3600);
@@ -39,7 +39,8 @@ impl CertRenewal {
     /// Renews the certificate whenever it is due, until `shutdown` is cancelled.
     pub(super) async fn run(mut self, shutdown: CancellationToken) {
         let mut last_logged = None;
-        loop {
+        let mut passes = Periodic::immediate(POLL_INTERVAL, &shutdown);
+        while passes.next_pass().await {
             let wall = self.clock.wall();
             if is_due(self.identity.credentials.not_after, wall) {
                 match self.renew(wall) {
@@ -56,9 +57,6 @@ impl CertRenewal {
                         }
                     }
                 }
-            }
-            if shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_none() {
-                return;
             }
         }
     }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use quorate_dns::{Responder, Settings as NameSettings};
+use quorate_dns::{Responder, Settings as DnsSettings};
 use quorate_mesh::{Handlers, Identity, LinkClass, Mesh, NewerIncarnation, WeakMesh};
 use quorate_network::proxy::kernel::redirect::PodNetwork;
 use quorate_objects::kinds::NODES;
@@ -49,7 +49,7 @@ use crate::{
         quic::{DoqHandler, StreamAcceptor},
         unix_socket,
     },
-    version,
+    task, version,
 };
 
 /// Time within which a store usually opens. Local requests wait this long before they are rejected.
@@ -205,7 +205,7 @@ pub(super) async fn start(
         addresses: daemon.addresses.clone(),
         version: version(),
     };
-    let parts = NodeDeps {
+    let deps = NodeDeps {
         local,
         settings: record.cluster.clone(),
         sealer: sealer.clone(),
@@ -219,7 +219,7 @@ pub(super) async fn start(
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
     };
-    let running = Node::start(parts, tasks, stop).map_err(|error| {
+    let running = Node::start(deps, tasks, stop).map_err(|error| {
         // The failure may come from reading corrupt data.
         let corruption = store.fault().filter(Fault::is_data_loss);
         corruption
@@ -234,24 +234,32 @@ pub(super) async fn start(
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
     };
-    tasks.spawn(renewal.run(stop.clone()));
-    tasks.spawn(mesh::watch_rejections(mesh.clone(), running.rejected.clone(), stop.clone()));
-    tasks.spawn(mesh::maintain_peers(mesh.clone(), links, store.clone(), running.snapshots.clone(), stop.clone()));
+    task::spawn(tasks, "cert_renewal", renewal.run(stop.clone()));
+    task::spawn(tasks, "peer_rejections", mesh::watch_rejections(mesh.clone(), running.rejected.clone(), stop.clone()));
+    task::spawn(
+        tasks,
+        "peer_maintenance",
+        mesh::maintain_peers(mesh.clone(), links, store.clone(), running.snapshots.clone(), stop.clone()),
+    );
     let seed_peers = daemon.settings.peers.clone();
-    tasks.spawn(mesh::probe_seeds(mesh.clone(), seed_peers, store.status(), stop.clone()));
+    task::spawn(tasks, "seed_probe", mesh::probe_seeds(mesh.clone(), seed_peers, store.status(), stop.clone()));
     let (cluster, addresses) = (record.cluster.cluster_id, daemon.addresses.clone());
-    let lan = MdnsDiscovery { cluster, addresses, mesh: mesh.clone(), status: store.status() };
-    tasks.spawn(lan.run(stop.clone()));
+    let mdns = MdnsDiscovery { cluster, addresses, mesh: mesh.clone(), status: store.status() };
+    task::spawn(tasks, "mdns", mdns.run(stop.clone()));
     let later_start = mesh.newer_incarnation();
     let epoch_monitor = EpochMonitor::new(&mesh, running.objects.clone(), Arc::clone(&daemon.random));
     if let Some(tcp) = tcp {
         let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
         let services = record.cluster.service_range;
-        let gateway = HttpsServer::new(mesh.https(), running.services.pods.clone(), services, clock, random);
-        tasks.spawn(gateway.serve(tcp, tasks.clone(), stop.clone()));
+        let https_server = HttpsServer::new(mesh.https(), running.services.pods.clone(), services, clock, random);
+        task::spawn(tasks, "https_server", https_server.serve(tcp, tasks.clone(), stop.clone()));
     }
-    tasks.spawn(mesh::sync_addresses(mesh, running.snapshots.clone(), stop.clone()));
-    tasks.spawn(unix_socket::serve(listener, running.services.clone(), tasks.clone(), stop.clone()));
+    task::spawn(tasks, "peer_addresses", mesh::sync_addresses(mesh, running.snapshots.clone(), stop.clone()));
+    task::spawn(
+        tasks,
+        "unix_socket_server",
+        unix_socket::serve(listener, running.services.clone(), tasks.clone(), stop.clone()),
+    );
     let approver = JoinApprover::new(
         Arc::new(running.objects),
         sealer,
@@ -285,12 +293,12 @@ async fn start_dns(
     simulated: bool,
     tasks: &TaskTracker,
     stop: &CancellationToken,
-) -> Result<(Responder, Arc<NameSettings>), ApiError> {
+) -> Result<(Responder, Arc<DnsSettings>), ApiError> {
     let cluster = &record.cluster;
     let (service, pods) = (cluster.service_range, cluster.pod_range);
     let server = cluster.dns_address();
     let settings =
-        NameSettings::new(&cluster.zone, service, pods, server, &record.name).map_err(|error| startup_error(&error))?;
+        DnsSettings::new(&cluster.zone, service, pods, server, &record.name).map_err(|error| startup_error(&error))?;
     let settings = Arc::new(settings);
     let listen = if simulated {
         Vec::new()
@@ -313,7 +321,7 @@ async fn start_dns(
              this address",
         )
     })?;
-    tasks.spawn(resolv_conf::run(file, upstreams, responder.clone(), stop.clone()));
+    task::spawn(tasks, "resolv_conf", resolv_conf::run(file, upstreams, responder.clone(), stop.clone()));
     Ok((responder, settings))
 }
 
@@ -339,11 +347,11 @@ fn start_mesh(
     handles: &ShutdownHandles,
 ) -> Result<Mesh, ApiError> {
     let ShutdownHandles { tasks, stop, port, .. } = handles;
-    let reception = Arc::new(StreamAcceptor::new(Arc::clone(&deferred.services)));
+    let acceptor = Arc::new(StreamAcceptor::new(Arc::clone(&deferred.services)));
     let handlers = Handlers {
-        peer: Arc::clone(&reception) as _,
-        data: Arc::clone(&reception) as _,
-        client: reception,
+        peer: Arc::clone(&acceptor) as _,
+        data: Arc::clone(&acceptor) as _,
+        client: acceptor,
         doq: Some(Arc::new(DoqHandler(responder))),
         admission: Some(Arc::new(DeferredJoinApprover(Arc::clone(&deferred.approver)))),
     };

@@ -20,7 +20,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 /// The task that collects metrics for autoscalers.
 pub(crate) struct AutoscalerMetrics {
     /// Reads container resource usage.
-    pub gauge: MetricsReader,
+    pub metrics: MetricsReader,
     /// Source of the autoscaler objects.
     pub snapshots: Snapshots,
     /// Publishes recommendations to the controllers.
@@ -41,10 +41,10 @@ impl AutoscalerMetrics {
         while self.snapshots.wait_for(has_autoscalers).await.is_ok() {
             let (mut meter, mut recommended) = (Meter::default(), Recommendations::default());
             // Usage is the difference between two readings, so take a baseline first.
-            meter.record(self.gauge.read_all().await);
+            meter.record(self.metrics.read_all().await);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             while has_autoscalers(&self.snapshots.borrow()) {
-                let used = meter.record(self.gauge.read_all().await);
+                let used = meter.record(self.metrics.read_all().await);
                 let snapshot = Arc::clone(&self.snapshots.borrow());
                 recommended.record(&snapshot, &used, self.clock.now(), self.clock.wall());
                 self.recommended.send_replace(Arc::new(recommended.clone()));

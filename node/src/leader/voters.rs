@@ -37,6 +37,7 @@ use crate::{
     cache::Snapshots,
     cluster_config::{ClusterSettings, MAX_VOTERS},
     membership::registration,
+    task::Periodic,
 };
 
 /// Interval between planning passes.
@@ -93,7 +94,8 @@ impl VoterPlanner {
 
     /// Plans and applies steps until `end` is cancelled.
     pub(crate) async fn run(self, end: CancellationToken) {
-        while end.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+        let mut passes = Periodic::delayed(POLL_INTERVAL, &end);
+        while passes.next_pass().await {
             if end.run_until_cancelled(self.reconcile()).await.is_none() {
                 return;
             }

@@ -13,7 +13,7 @@ use quorate_dns::Responder;
 use quorate_proto::error::chain;
 use tokio_util::sync::CancellationToken;
 
-use crate::peer::local_addresses;
+use crate::{peer::local_addresses, task::Periodic};
 
 /// Path of resolv.conf(5).
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -30,7 +30,8 @@ pub(crate) fn read_nameservers(file: &Path) -> Vec<SocketAddr> {
 /// Polls `file` and updates the DNS forwarder when the nameservers differ from `current`. Runs
 /// until `shutdown` is cancelled.
 pub(crate) async fn run(file: &Path, mut current: Vec<SocketAddr>, names: Responder, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    let mut passes = Periodic::delayed(POLL_INTERVAL, &shutdown);
+    while passes.next_pass().await {
         let now = read_nameservers(file);
         if now.is_empty() || now == current {
             continue;

@@ -60,7 +60,7 @@ impl Reporter for ApiReporter {
 }
 
 /// Reports the node's status whenever it differs from the Node object, until `shutdown` is
-/// cancelled. `uncaptured` carries the reason, if any, why remote pods are unreachable by pod IP.
+/// cancelled. `capture_error` carries the reason, if any, why remote pods are unreachable by pod IP.
 /// It is `None` on a simulated node.
 pub(crate) async fn sync_node_status(
     own: &LocalNode,

@@ -15,7 +15,11 @@ use quorate_proto::{ids::NodeId, rpc::cluster_status::MemberState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{cache::Snapshots, membership::registration};
+use crate::{
+    cache::Snapshots,
+    membership::registration,
+    task::{OnChange, either_changed},
+};
 
 /// Time for which peers must keep rejecting this node before it accepts its removal. Another peer
 /// may not have responded yet.
@@ -50,7 +54,8 @@ pub(crate) async fn run(
         node.map(|stored| stored.object.clone())
     };
     let mut known = false;
-    loop {
+    let mut passes = OnChange::new(&shutdown);
+    while passes.next_pass(either_changed(&mut snapshots, &mut rejected)).await {
         let object = find(&snapshots.borrow_and_update());
         known |= object.is_some();
         let before = *member_state.borrow();
@@ -85,15 +90,6 @@ pub(crate) async fn run(
             MemberState::Left if changed => tracing::info!("this node has left the cluster"),
             MemberState::Leaving if changed => tracing::info!("this node is leaving the cluster"),
             _ => {}
-        }
-        let changes = async {
-            tokio::select! {
-                changed = snapshots.changed() => changed.is_ok(),
-                changed = rejected.changed() => changed.is_ok(),
-            }
-        };
-        if shutdown.run_until_cancelled(changes).await != Some(true) {
-            return;
         }
     }
 }

@@ -15,6 +15,8 @@ use nix::{
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::task::Periodic;
+
 /// Name prefixes of interfaces that lead to containers instead of other machines.
 const CONTAINER_INTERFACES: [&str; 5] = ["docker", "br-", "veth", "quorate", "cni"];
 
@@ -62,16 +64,14 @@ pub(crate) async fn watch_local(
     shutdown: CancellationToken,
 ) {
     let mut before = BTreeSet::new();
-    loop {
+    let mut passes = Periodic::immediate(LOCAL_POLL_INTERVAL, &shutdown);
+    while passes.next_pass().await {
         let now = poll();
         // Loopback always exists, so an empty set means that the query failed, for example at the
         // open file limit.
         if !now.is_empty() && now != before {
             publish(now.iter().copied().collect());
             before = now;
-        }
-        if shutdown.run_until_cancelled(sleep(LOCAL_POLL_INTERVAL)).await.is_none() {
-            return;
         }
     }
 }

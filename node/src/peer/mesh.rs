@@ -20,6 +20,7 @@ use crate::{
     peer::{
         self, ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority, Writer,
     },
+    task::{OnChange, either_changed},
 };
 
 /// Interval between address lookups while there is no leader.
@@ -101,8 +102,8 @@ pub(crate) async fn sync_addresses(mesh: Mesh, mut snapshots: Snapshots, shutdow
     let newest = snapshots.clone();
     mesh.set_revision_source(move || newest.borrow().revision());
     let mut known = BTreeMap::new();
-    snapshots.mark_changed();
-    while let Some(Ok(())) = shutdown.run_until_cancelled(snapshots.changed()).await {
+    let mut passes = OnChange::new(&shutdown);
+    while passes.next_pass(snapshots.changed()).await {
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
         let peers = join_approval::peers(&snapshot).into_iter().map(|peer| (peer.node, peer.addresses));
         let next: BTreeMap<_, _> = peers.collect();
@@ -130,7 +131,8 @@ fn is_removal_confirmed(refused_by: &BTreeMap<NodeId, Revision>, own: Revision) 
 pub(crate) async fn watch_rejections(mesh: Mesh, refused: watch::Sender<bool>, shutdown: CancellationToken) {
     let (mut by, mut peers) = (mesh.rejected_by(), mesh.peers());
     let mut doubted = false;
-    loop {
+    let mut passes = OnChange::new(&shutdown);
+    while passes.next_pass(either_changed(&mut by, &mut peers)).await {
         let any_up = peers.borrow_and_update().values().any(|peer| peer.is_up);
         let refused_by = by.borrow_and_update().clone();
         let all = !any_up && is_removal_confirmed(&refused_by, mesh.revision());
@@ -144,15 +146,6 @@ pub(crate) async fn watch_rejections(mesh: Mesh, refused: watch::Sender<bool>, s
             );
         }
         doubted = doubts;
-        let changes = async {
-            tokio::select! {
-                changed = by.changed() => changed.is_ok(),
-                changed = peers.changed() => changed.is_ok(),
-            }
-        };
-        if shutdown.run_until_cancelled(changes).await != Some(true) {
-            return;
-        }
     }
 }
 
