@@ -6,12 +6,13 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Write as _},
+    io,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
 use nix::unistd::{User, geteuid};
+use quorate_mesh::atomic_file;
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::ClusterId,
@@ -183,10 +184,7 @@ impl Config {
         let text = toml::to_string_pretty(self).map_err(|error| file(io::Error::other(error)))?;
         let directory = path.parent().unwrap_or(Path::new("."));
         fs::create_dir_all(directory).map_err(file)?;
-        let mut temporary = tempfile::NamedTempFile::new_in(directory).map_err(file)?; // Created with mode 0600.
-        temporary.write_all(text.as_bytes()).and_then(|()| temporary.as_file().sync_all()).map_err(file)?;
-        temporary.persist(path).map_err(|error| file(error.error))?;
-        Ok(())
+        atomic_file::write(path, text.as_bytes()).map_err(file)
     }
 
     /// Modifies the config under an exclusive lock. Writes the file only if it changed.

@@ -21,14 +21,14 @@
 //! be misread have a checksum, and corrupt data is moved aside, never deleted.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError},
+    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, Read as _, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
 use ipnet::Ipv4Net;
-use quorate_mesh::{ClusterKey, join::Peer};
+use quorate_mesh::{ClusterKey, atomic_file, join::Peer};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::{NodeId, RequestId},
@@ -393,7 +393,7 @@ impl DataDir {
     /// Fails if it cannot be written.
     pub(crate) fn save_cluster_key(&self, key: &ClusterKey) -> Result<(), DataDirError> {
         let crc = crc32fast::hash(key.as_bytes());
-        self.write(&self.path.join("cluster.key"), &[key.as_bytes().as_slice(), &crc.to_be_bytes()].concat())
+        write(&self.path.join("cluster.key"), &[key.as_bytes().as_slice(), &crc.to_be_bytes()].concat())
     }
 
     fn load_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, DataDirError> {
@@ -420,20 +420,16 @@ impl DataDir {
             fields.insert(CHECKSUM.to_owned(), checksum.into());
         }
         let bytes = serde_json::to_vec_pretty(&value).map_err(failed)?;
-        self.write(&path, &bytes)
+        write(&path, &bytes)
     }
+}
 
-    fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), DataDirError> {
-        let write = || {
-            let mut file = tempfile::Builder::new().prefix(".new").tempfile_in(&self.path)?;
-            file.as_file().set_permissions(Permissions::from_mode(0o600))?;
-            file.write_all(bytes)?;
-            file.as_file().sync_all()?;
-            file.persist(path).map_err(|error| error.error)?;
-            File::open(&self.path)?.sync_all()
-        };
-        write().map_err(|source| DataDirError::File { path: path.to_owned(), doing: "write", source })
-    }
+fn write(path: &Path, bytes: &[u8]) -> Result<(), DataDirError> {
+    atomic_file::write_durable(path, bytes).map_err(|source| DataDirError::File {
+        path: path.to_owned(),
+        doing: "write",
+        source,
+    })
 }
 
 /// Treats `NotFound` from a removal as success.
@@ -468,6 +464,8 @@ fn read(path: &Path, max_bytes: u64) -> Result<Option<Vec<u8>>, DataDirError> {
 #[cfg(test)]
 mod tests {
     use quorate_proto::ids::ClusterId;
+
+    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
 

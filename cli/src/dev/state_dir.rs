@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quorate_mesh::atomic_file;
 use quorate_proto::error::{ApiError, Reason};
 
 use super::{
@@ -142,10 +143,6 @@ impl StateDir {
     pub(crate) fn write(&self, topology: &Topology, what: &str) -> Result<(), ApiError> {
         let path = self.topology_path();
         let text = toml::to_string(topology).map_err(|error| self.failed(what, &path, &io::Error::other(error)))?;
-        let mut file = tempfile::NamedTempFile::new_in(&self.base).map_err(|error| self.failed(what, &path, &error))?;
-        io::Write::write_all(&mut file, text.as_bytes())
-            .and_then(|()| file.as_file().sync_all())
-            .and_then(|()| file.persist(&path).map(|_| ()).map_err(|error| error.error))
-            .map_err(|error| self.failed(what, &path, &error))
+        atomic_file::write(&path, text.as_bytes()).map_err(|error| self.failed(what, &path, &error))
     }
 }

@@ -7,6 +7,7 @@
 //! Invariant: a node is identified by its key and ID, never by its address. No QUIC, TLS or
 //! certificate library type is exposed by this crate.
 
+pub mod atomic_file;
 mod client;
 mod close_reason;
 mod error;

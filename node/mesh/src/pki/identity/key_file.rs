@@ -4,8 +4,8 @@
 //! never read.
 
 use std::{
-    fs::{self, File, Permissions},
-    io::{self, Read, Write},
+    fs::{self, File},
+    io::{self, Read},
     os::unix::fs::PermissionsExt,
     path::Path,
 };
@@ -13,20 +13,16 @@ use std::{
 use zeroize::Zeroizing;
 
 use super::{IdentityError, MAX_FILE};
+use crate::atomic_file;
 
 /// Atomically creates or replaces the file `name` in `directory`.
 pub(crate) fn write(directory: &Path, name: &str, text: &str) -> Result<(), IdentityError> {
     let path = directory.join(name);
-    let write = || {
-        let mut file = tempfile::Builder::new().prefix(".identity").tempfile_in(directory)?;
-        file.as_file().set_permissions(Permissions::from_mode(0o600))?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(&path).map_err(|error| error.error)?;
-        // `fsync` the directory to make the rename durable.
-        File::open(directory)?.sync_all()
-    };
-    write().map_err(|source| IdentityError::File { path, doing: "written", source })
+    atomic_file::write_durable(&path, text.as_bytes()).map_err(|source| IdentityError::File {
+        path,
+        doing: "written",
+        source,
+    })
 }
 
 /// Reads a file, up to one byte beyond the size limit. Returns `None` if it does not exist.
