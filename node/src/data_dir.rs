@@ -34,7 +34,6 @@ use quorate_proto::{
     ids::{NodeId, RequestId},
     rpc::handshake::Epoch,
 };
-use quorate_raft::Fault;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use thiserror::Error;
@@ -178,7 +177,7 @@ impl DataDirError {
     #[must_use]
     pub(crate) fn to_api_error(&self, what: &str) -> ApiError {
         let because = chain(self);
-        let full = Fault::is_disk_full_message(&because);
+        let full = matches!(self, Self::File { source, .. } if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded));
         let hint = match self {
             Self::Locked(path) => {
                 format!(
@@ -465,7 +464,7 @@ fn read(path: &Path, max_bytes: u64) -> Result<Option<Vec<u8>>, DataDirError> {
 mod tests {
     use quorate_proto::ids::ClusterId;
 
-    use std::os::unix::fs::PermissionsExt as _;
+    use std::{fs::Permissions, os::unix::fs::PermissionsExt as _};
 
     use super::*;
 

@@ -15,7 +15,7 @@ use std::{
 use futures_util::StreamExt as _;
 use quorate_node::{
     clock::{SystemClock, SystemRandom},
-    recovery::backup::{self, BackupSummary, RestoreReport, RestoreTarget},
+    recovery::backup::{self, BackupError, BackupSummary, RestoreReport, RestoreTarget},
 };
 use quorate_proto::{
     clock::Timestamp,
@@ -107,9 +107,7 @@ async fn receive(
     let request = Request::Backup { read };
     let mut responses = session.client.stream(&request).await?;
     let (sender, receiver) = blocking_io::chunk_channel();
-    let check = tokio::task::spawn_blocking(move || {
-        backup::inspect(ChannelReader::new(receiver), "the received stream", SAVE_FAILED)
-    });
+    let check = tokio::task::spawn_blocking(move || backup::inspect(ChannelReader::new(receiver)));
     let sink: &mut dyn Write = match file {
         Some(file) => file,
         None => &mut *session.console.out,
@@ -134,13 +132,13 @@ async fn receive(
     sink.flush().map_err(|error| write_error(&error))?;
     drop(sender);
     let checked = check.await.map_err(|error| ApiError::new(Reason::Internal, SAVE_FAILED, error.to_string()))?;
-    if !ended && checked.as_ref().is_err_and(|refusal| refusal.because.contains("cut short")) {
-        let because = "the node closed the stream early";
-        return Err(ApiError::new(Reason::Timeout, SAVE_FAILED, because)
-            .hint("retry, or use --endpoint to contact another node")
-            .into());
-    }
-    Ok(checked.map_err(|refusal| refusal.hint("retry, or use --endpoint to contact another node"))?)
+    let checked = checked.map_err(|error| match error {
+        BackupError::Truncated(_) if !ended => {
+            ApiError::new(Reason::Timeout, SAVE_FAILED, "the node closed the stream early")
+        }
+        error => backup::backup_error(&error, "the received stream", SAVE_FAILED),
+    });
+    Ok(checked.map_err(|error| error.hint("retry, or use --endpoint to contact another node"))?)
 }
 
 fn write_error(error: &io::Error) -> CliError {
@@ -155,12 +153,13 @@ fn write_error(error: &io::Error) -> CliError {
 fn inspect(file: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
     let name = file.display().to_string();
     let summary = if file == Path::new("-") {
-        backup::inspect(io::stdin().lock(), "standard input", READ_FAILED)?
+        backup::inspect(io::stdin().lock())
+            .map_err(|error| backup::backup_error(&error, "standard input", READ_FAILED))?
     } else {
         let opened = File::open(file).map_err(|error| {
             ApiError::new(Reason::NotFound, READ_FAILED, format!("{name}: {error}")).hint("check the file name")
         })?;
-        backup::inspect(opened, &name, READ_FAILED)?
+        backup::inspect(opened).map_err(|error| backup::backup_error(&error, &name, READ_FAILED))?
     };
     print_summary(&summary, console.out)?;
     writeln!(console.out)?;

@@ -57,5 +57,25 @@ async fn pending_reason(session: &Session<'_>, node: &str) -> Option<String> {
     let response = session.client.request(Request::Overview { forwarded: false }).await.ok()?;
     let Response::Overview(document) = response else { return None };
     let overview: ClusterHealth = serde_json::from_slice(&document.0).ok()?;
-    overview.waits.into_iter().find(|wait| wait.starts_with(&format!("{node} ")))
+    overview.waits.into_iter().find(|wait| is_about_node(wait, node))
+}
+
+/// Returns whether an entry of [`ClusterHealth::waits`] concerns a node.
+///
+/// The leader sends these entries only as sentences. In every release, a sentence about a node
+/// starts with the node's name.
+fn is_about_node(wait: &str, node: &str) -> bool {
+    wait.split(' ').next() == Some(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_are_matched_in_current_and_previous_wording() {
+        for wait in ["n10 will leave once it is no longer a voter", "n10 leaves when its vote is taken"] {
+            assert!(is_about_node(wait, "n10") && !is_about_node(wait, "n1"), "{wait}");
+        }
+    }
 }

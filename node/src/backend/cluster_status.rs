@@ -67,15 +67,22 @@ pub(crate) fn from_local_state(
     }
 }
 
-/// Returns an alarm if a node is low on disk space. `add_alarms` deduplicates by the text before "
-/// has ".
+/// Returns an alarm if a node is low on disk space.
 fn disk_alarm(name: &str, space: DiskSpace) -> Option<String> {
     let (free, then) = match space {
         DiskSpace::Enough => return None,
         DiskSpace::Low { free } => (free, "new writes are blocked while it is the leader or is needed for quorum"),
         DiskSpace::None { free } => (free, "it accepts only writes that free space"),
     };
-    Some(format!("the disk of {name} has {} MiB left: {then}", free >> 20))
+    Some(format!("{} {} MiB left: {then}", disk_alarm_prefix(name), free >> 20))
+}
+
+/// Returns the text with which every disk alarm of a node starts.
+///
+/// The leader sends alarms only as sentences, so this prefix is the only way to recognize one. The
+/// previous release uses the same prefix, so it must not be reworded.
+fn disk_alarm_prefix(name: &str) -> String {
+    format!("the disk of {name} has")
 }
 
 /// Returns an alarm for each peer whose clock skew causes rejected connections. `clocks` holds each
@@ -165,7 +172,7 @@ pub(crate) async fn merge_leader_view(
     let response = response.map_err(|_| format!("no response within {} s", LEADER_TIMEOUT.as_secs()))?;
     let document = match response.map_err(|error: LinkError| chain(&error))? {
         Response::Overview(document) => document,
-        Response::Error(refusal) => return Err(refusal.because),
+        Response::Error(error) => return Err(error.because),
         _ => return Err("unexpected response".to_owned()),
     };
     let reported: ClusterHealth = serde_json::from_slice(&document.0).map_err(|error| error.to_string())?;
@@ -175,16 +182,20 @@ pub(crate) async fn merge_leader_view(
     overview.members = reported.members;
     (overview.tolerates, overview.tolerance) = (reported.tolerates, reported.tolerance);
     (overview.next, overview.waits) = (reported.next, reported.waits);
-    add_alarms(&mut overview.alarms, reported.alarms);
+    add_alarms(&mut overview.alarms, &overview.answered, reported.alarms);
     Ok(())
 }
 
-/// Adds the leader's alarms. The leader also reports this node's disk, so disk alarms are
-/// deduplicated by node.
-fn add_alarms(own: &mut Vec<String>, reported: Vec<String>) {
-    let disk = |alarm: &str| alarm.split(" has ").next().map(str::to_owned);
-    let known: Vec<_> = own.iter().map(|alarm| disk(alarm)).collect();
-    own.extend(reported.into_iter().filter(|alarm| !known.contains(&disk(alarm))));
+/// Adds the leader's alarms to those of the node `name`, without duplicates. The leader may report
+/// a different amount of free space for that node's disk, in which case the local alarm is kept.
+fn add_alarms(alarms: &mut Vec<String>, name: &str, mut reported: Vec<String>) {
+    let prefix = disk_alarm_prefix(name);
+    let is_local_disk = |alarm: &String| alarm.starts_with(&prefix);
+    if alarms.iter().any(is_local_disk) {
+        reported.retain(|alarm| !is_local_disk(alarm));
+    }
+    reported.retain(|alarm| !alarms.contains(alarm));
+    alarms.extend(reported);
 }
 
 fn leader_health(view: &MembershipView) -> Health {
@@ -240,7 +251,15 @@ mod tests {
     fn disk_alarm_is_not_duplicated_by_leader() {
         let full = |name, mebibytes: u64| disk_alarm(name, DiskSpace::Low { free: mebibytes << 20 }).unwrap();
         let mut alarms = vec![full("n1", 40)];
-        add_alarms(&mut alarms, vec![full("n1", 41), full("n2", 50)]);
+        add_alarms(&mut alarms, "n1", vec![full("n1", 41), full("n2", 50)]);
         assert_eq!(alarms, [full("n1", 40), full("n2", 50)]);
+    }
+
+    #[test]
+    fn disk_alarm_of_previous_release_is_recognized() {
+        let local: Vec<_> = disk_alarm("n1", DiskSpace::Low { free: 40 << 20 }).into_iter().collect();
+        let mut alarms = local.clone();
+        add_alarms(&mut alarms, "n1", vec!["the disk of n1 has 41 MiB left: any consequence".to_owned()]);
+        assert_eq!(alarms, local);
     }
 }

@@ -11,7 +11,7 @@ use quorate_apiserver::{ChangeStream, ObjectStore};
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
-    ids::RequestId,
+    ids::{NodeId, RequestId},
     kv::{
         key::Key,
         query::ReadConsistency,
@@ -19,7 +19,7 @@ use quorate_proto::{
     },
     rpc::kv::PREFIX,
 };
-use quorate_raft::{ProposeError, ReadError, Store, WatchError};
+use quorate_raft::{ProposeError, RESERVE, ReadError, Store, WatchError};
 use tokio::sync::watch;
 
 use crate::{cache::Snapshots, membership::registration};
@@ -66,14 +66,9 @@ impl ObjectStore for RaftObjectStore {
     }
 
     async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ApiError> {
-        self.store.propose(request, txn).await.map_err(|error| {
-            let mut refusal = propose_error(&error);
-            if let ProposeError::DiskFull { node, .. } | ProposeError::Rejected { node, .. } = error
-                && let Some(name) = registration::name_of(&self.snapshots.borrow(), node)
-            {
-                refusal.because = refusal.because.replace(&format!("node {node}"), &name);
-            }
-            refusal
+        let proposed = self.store.propose(request, txn).await;
+        proposed.map_err(|error| {
+            propose_error_with_names(&error, |node| registration::name_of(&self.snapshots.borrow(), node))
         })
     }
 
@@ -125,6 +120,22 @@ pub(crate) fn watch_error(error: &dyn std::error::Error) -> ApiError {
         .hint("list again, then watch from the revision of the list")
 }
 
+/// Like [`propose_error`], but identifies a node by its name instead of its ID, if `name_of` knows
+/// it.
+fn propose_error_with_names(error: &ProposeError, name_of: impl Fn(NodeId) -> Option<String>) -> ApiError {
+    let because = match error {
+        ProposeError::DiskFull { node, free } => name_of(*node).map(|name| {
+            format!("the disk of {name} has only {} MiB free, below the reserve of {} MiB", free >> 20, RESERVE >> 20)
+        }),
+        ProposeError::Rejected { node, because } => {
+            name_of(*node).map(|name| format!("the leader, {name}, rejected the request: {because}"))
+        }
+        _ => None,
+    };
+    let unnamed = propose_error(error);
+    ApiError { because: because.unwrap_or(unnamed.because), ..unnamed }
+}
+
 pub(crate) fn propose_error(error: &ProposeError) -> ApiError {
     let what = match error {
         ProposeError::Unknown | ProposeError::Stopped => "the change was not confirmed",
@@ -170,5 +181,17 @@ mod tests {
             assert!(refusal.hint.unwrap().contains("the outcome is unknown"));
         }
         assert_eq!(propose_error(&ProposeError::NoLeader).reason, Reason::Unavailable);
+    }
+
+    #[test]
+    fn write_errors_name_the_node_if_it_is_known() {
+        let node = NodeId(2);
+        let rejected = ProposeError::Rejected { node, because: "unknown command".to_owned() };
+        for error in [ProposeError::DiskFull { node, free: 3 << 20 }, rejected] {
+            let unnamed = propose_error(&error);
+            assert_eq!(propose_error_with_names(&error, |_| None), unnamed);
+            let named = propose_error_with_names(&error, |_| Some("n2".to_owned()));
+            assert_eq!(named, ApiError { because: unnamed.because.replace(&format!("node {node}"), "n2"), ..unnamed });
+        }
     }
 }

@@ -122,7 +122,7 @@ pub(super) async fn reject_local_requests(daemon: &Daemon, error: ApiError) {
     match bind(daemon) {
         Ok(listener) => drop(unix_socket::reject_all(&listener, error).await),
         Err(error) => {
-            tracing::warn!(because = error.because, "failed to open the local socket to report the node's state")
+            tracing::warn!(because = error.because, "failed to open the local socket to report the node's state");
         }
     }
 }

@@ -126,7 +126,7 @@ impl VoterPlanner {
         match self.store.step(view, step).await {
             Ok(()) => tracing::info!(because, "changed Raft membership: {description}"),
             Err(error) => {
-                tracing::warn!(because, error = %chain(&error), "failed to change Raft membership: {description}")
+                tracing::warn!(because, error = %chain(&error), "failed to change Raft membership: {description}");
             }
         }
         if settles {

@@ -39,7 +39,7 @@ pub(crate) async fn run(file: &Path, mut current: Vec<SocketAddr>, names: Respon
         match names.set_upstreams(&now) {
             Ok(()) => tracing::info!(resolvers = ?now, "upstream DNS servers changed"),
             Err(error) => {
-                tracing::warn!(error = %chain(&error), resolvers = ?now, "failed to switch upstream DNS servers")
+                tracing::warn!(error = %chain(&error), resolvers = ?now, "failed to switch upstream DNS servers");
             }
         }
         current = now;

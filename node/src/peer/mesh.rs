@@ -190,7 +190,7 @@ async fn look_up_peers(
             let lookup = peer::call::<_, PeerAddresses>(&*links, *peer, StreamHeader::AddressLookup, &sought, cap::API);
             match timeout(LOOKUP_TIMEOUT, lookup).await {
                 Ok(Ok(found)) => {
-                    found.into_iter().for_each(|(node, addresses)| mesh.set_peer_reported_addresses(node, addresses))
+                    found.into_iter().for_each(|(node, addresses)| mesh.set_peer_reported_addresses(node, addresses));
                 }
                 Ok(Err(error)) => tracing::debug!(error = %chain(&error), "failed to query peer for addresses"),
                 Err(_) => tracing::debug!(%peer, "address lookup timed out"),

@@ -29,9 +29,9 @@ use quorate_proto::{
     random::Random,
     rpc::kv,
 };
-use quorate_raft::recovery::backup::{self, Backup, BackupError};
+use quorate_raft::recovery::backup::{self, Backup};
 
-pub use quorate_raft::recovery::backup::{BackupOrigin, BackupSummary};
+pub use quorate_raft::recovery::backup::{BackupError, BackupOrigin, BackupSummary};
 
 pub use crate::recovery::member_cleanup::CleanupSummary;
 use crate::{
@@ -84,9 +84,8 @@ pub struct RestoreReport {
 ///
 /// # Errors
 /// Fails if the source is not a backup, or is truncated or corrupt.
-pub fn inspect(source: impl Read, name: &str, what: &str) -> Result<BackupSummary, ApiError> {
-    let read = Backup::open(BufReader::new(source)).and_then(|backup| backup.objects(|_, _| {}));
-    read.map_err(|error| backup_error(&error, name, what))
+pub fn inspect(source: impl Read) -> Result<BackupSummary, BackupError> {
+    Backup::open(BufReader::new(source))?.objects(|_, _| {})
 }
 
 /// Creates a single-node cluster from a backup. With `dry_run`, only reports what a restore would
@@ -208,7 +207,10 @@ fn data_dir_error(error: &DataDirError) -> ApiError {
     error.to_api_error(NOT_RESTORED)
 }
 
-fn backup_error(error: &BackupError, name: &str, what: &str) -> ApiError {
+/// Converts the error into an API error with a hint. `name` identifies the backup, and `what` is the
+/// summary line.
+#[must_use]
+pub fn backup_error(error: &BackupError, name: &str, what: &str) -> ApiError {
     let hint = match error {
         BackupError::Io(_) => "check the file and its disk",
         BackupError::NotABackup => "create a backup with `quorate backup save FILE`",

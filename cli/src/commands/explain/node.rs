@@ -12,11 +12,6 @@ pub(super) fn is_ready(node: &Object) -> bool {
     node.is_true("Ready") && !node.is_terminating()
 }
 
-/// Returns whether disk or memory pressure keeps new pods off the node.
-pub(super) fn has_pressure(node: &Object) -> bool {
-    node.is_true("DiskPressure") || node.is_true("MemoryPressure")
-}
-
 pub(super) fn explain(context: &ExplainContext, node: &Object, depth: usize, explanation: &mut Explanation) {
     let name = object_name(node);
     let headline = termination_summary(context, node).unwrap_or_else(|| match node.condition("Ready") {

@@ -21,10 +21,10 @@ pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, expl
     let Some(node_name) = pod.text(&["spec", "nodeName"]) else {
         let pending = pod.condition("PodScheduled").map_or("the scheduler has not processed it yet", condition_message);
         explanation.line(depth, &format!("{name} is waiting for a node: {pending}"));
-        let short = context.objects.list(&NODES).find(|stored| node::has_pressure(&stored.object));
         // The node's condition gives the remedy. Refer to it only if pressure is why the pod is
         // pending.
-        if let Some(node) = short.filter(|_| pending.contains(" pressure")) {
+        let is_cause = |node: &Object| pressure_conditions_in(pending).any(|condition| node.is_true(condition));
+        if let Some(node) = context.objects.list(&NODES).find(|stored| is_cause(&stored.object)) {
             explanation.line(depth + 1, &format!("see: quorate explain why node/{}", node.object.name()));
         }
         return;
@@ -67,6 +67,16 @@ pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, expl
     }
 }
 
+/// Returns the node pressure conditions that a `PodScheduled` message cites.
+///
+/// As in Kubernetes, the scheduler records why it rejected nodes only in this message. The phrases
+/// occur in the current wording (`node(s) had disk pressure`) and in that of the previous release
+/// (`under disk pressure`).
+fn pressure_conditions_in(message: &str) -> impl Iterator<Item = &'static str> {
+    let phrases = [("disk pressure", "DiskPressure"), ("memory pressure", "MemoryPressure")];
+    phrases.into_iter().filter_map(|(phrase, condition)| message.contains(phrase).then_some(condition))
+}
+
 /// Explains why a container is not ready, and how it last terminated.
 fn container(context: &ExplainContext, pod: &Object, status: &Value, depth: usize, explanation: &mut Explanation) {
     let name = text(status, "name");
@@ -98,8 +108,8 @@ fn container(context: &ExplainContext, pod: &Object, status: &Value, depth: usiz
     if before.is_some() && restarts > 0 || ended.is_some_and(|ended| ended["exitCode"] != 0) {
         let namespace = pod.namespace().unwrap_or("default");
         let command = format!("quorate logs {} -n {namespace} -c {name}{previous}", pod.name());
-        // The back-off message of a waiting container already contains this command.
-        if state("state", "waiting").is_none_or(|waiting| !text(waiting, "message").contains(&command)) {
+        // The agent's `CrashLoopBackOff` message already suggests this command.
+        if state("state", "waiting").is_none_or(|waiting| text(waiting, "reason") != "CrashLoopBackOff") {
             explanation.line(depth + 1, &format!("see: {command}"));
         }
     }

@@ -199,6 +199,25 @@ fn pod_pending_on_disk_pressure_refers_to_the_node() {
 }
 
 #[test]
+fn pressure_is_recognized_in_current_and_previous_scheduler_messages() {
+    let nodes = [("n1", "DiskPressure"), ("n2", "MemoryPressure")].map(|(name, condition)| {
+        let mut node = node(name, "True", "");
+        node["status"]["conditions"].as_array_mut().unwrap().push(json!({"type": condition, "status": "True"}));
+        node
+    });
+    for (message, cause) in [
+        ("0/2 nodes are available: 1 node(s) were unschedulable, 1 node(s) had disk pressure", "n1"),
+        ("0/2 nodes are available: 1 node(s) were unschedulable, 1 node(s) had memory pressure", "n2"),
+        ("0 of 2 nodes fit: 1 cordoned, 1 under disk pressure", "n1"),
+        ("0 of 2 nodes fit: 1 cordoned, 1 under memory pressure", "n2"),
+    ] {
+        let pending = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": message}]});
+        let explanation = explain_object(&pod("web", None, &pending), &nodes);
+        assert!(explanation.ends_with(&format!("see: quorate explain why node/{cause}\n")), "{explanation}");
+    }
+}
+
+#[test]
 fn node_shows_why_it_is_unschedulable() {
     let mut away = node("n1", "Unknown", "no heartbeat for 60s");
     away["spec"] = json!({"unschedulable": true, "taints": [

@@ -55,7 +55,7 @@ impl Cluster {
         alone.node.objects.propose(random.request_id(), first.txn).await.unwrap();
 
         let approver = JoinApprover::new(
-            alone.node.objects.clone(),
+            Arc::new(alone.node.objects.clone()),
             sealer.clone(),
             Epoch::default(),
             Arc::clone(&clock),

@@ -119,7 +119,7 @@ async fn dry_run_reports_restore_and_writes_nothing() {
     let dry = restore_to(&file, &target, true).unwrap();
     assert_eq!((dry.cluster, dry.cleanup.nodes, dry.summary.resources.get("configmaps")), (None, 1, Some(&1)));
     assert!(!target.data.exists());
-    assert_eq!(inspect(File::open(&file).unwrap(), "backup", "failed to read the backup").unwrap(), dry.summary);
+    assert_eq!(inspect(File::open(&file).unwrap()).unwrap(), dry.summary);
 }
 
 #[tokio::test]
@@ -238,7 +238,7 @@ async fn fenced_node_is_recoverable_only_after_manual_override() {
 
 #[test]
 fn non_backup_file_and_newer_format_have_distinct_errors() {
-    let message = |bytes: &[u8]| inspect(bytes, "f", "failed to read f").unwrap_err().to_string();
+    let message = |bytes: &[u8]| backup_error(&inspect(bytes).unwrap_err(), "f", "failed to read f").to_string();
     assert_eq!(
         message(b"kind: Pod"),
         "error: failed to read f\n  because: f: the file is not a backup: it does not start with `quorate backup`\n  hint: create a backup with `quorate backup save FILE`"
