@@ -13,7 +13,10 @@ use futures_util::{
 };
 use quorate_agent::Agent;
 use quorate_apiserver::{ClusterBackend, ObjectStore as _};
-use quorate_objects::kinds::{JOINTOKENS, NODES};
+use quorate_objects::{
+    kinds::{JOINTOKENS, NODES},
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     codec::cap,
@@ -26,12 +29,12 @@ use quorate_proto::{
     },
     random::Random,
     rpc::{
-        ClusterStatus, Logs, MAX_ENDPOINTS, Member, Request, Response, TokenInfo,
+        ClusterStatus, Logs, MAX_ENDPOINTS, Request, Response, TokenInfo,
         cluster_status::MemberState,
         image::{ImageRequest, ImageResponse},
     },
 };
-use quorate_raft::Store;
+use quorate_raft::{Status, Store};
 use tokio::sync::{OnceCell, watch};
 
 use crate::{
@@ -90,6 +93,11 @@ pub(crate) struct NodeClusterBackend {
 }
 
 impl NodeClusterBackend {
+    /// Returns the part that `Request::Status` and `Request::Overview` have in common.
+    fn local_status(&self, raft: &Status, snapshot: &Snapshot) -> ClusterStatus {
+        cluster_status::local_status(raft, snapshot, self.cluster, (self.own, &self.name), self.simulated)
+    }
+
     async fn remote_logs(
         &self,
         node: NodeId,
@@ -123,7 +131,7 @@ impl NodeClusterBackend {
         let data = responses.try_filter_map(|response| async move {
             match response {
                 Response::Data(bytes) => Ok(Some(bytes)),
-                Response::Error(refusal) => Err(refusal),
+                Response::Error(error) => Err(error),
                 _ => Ok(None),
             }
         });
@@ -134,22 +142,8 @@ impl NodeClusterBackend {
 #[async_trait]
 impl ClusterBackend for NodeClusterBackend {
     async fn status(&self) -> Result<ClusterStatus, ApiError> {
-        let status = self.store.status().borrow().clone();
-        let snapshot = Arc::clone(&self.snapshots.borrow());
-        let member = |member: &quorate_raft::Member| Member {
-            id: member.id,
-            name: registration::name_of(&snapshot, member.id),
-            voter: member.voter,
-        };
-        Ok(ClusterStatus {
-            cluster: self.cluster,
-            node: self.own,
-            node_name: self.name.clone(),
-            leader: status.leader,
-            revision: snapshot.revision(),
-            simulated: self.simulated,
-            members: status.members.iter().map(member).collect(),
-        })
+        let raft = self.store.status().borrow().clone();
+        Ok(self.local_status(&raft, &self.snapshots.borrow()))
     }
 
     fn endpoints(&self) -> Vec<String> {
@@ -164,10 +158,10 @@ impl ClusterBackend for NodeClusterBackend {
     }
 
     async fn overview(&self, forwarded: bool) -> Result<Document, ApiError> {
-        let status = self.store.status().borrow().clone();
+        let raft = self.store.status().borrow().clone();
         let snapshot = Arc::clone(&self.snapshots.borrow());
-        let own = (self.name.as_str(), *self.member_state.borrow());
-        let mut overview = cluster_status::from_local_state(&status, &snapshot, self.cluster, own, self.simulated);
+        let status = self.local_status(&raft, &snapshot);
+        let mut overview = cluster_status::from_local_state(&status, &raft, &snapshot, *self.member_state.borrow());
         overview.elections = Some(cluster_status::elections(self.store.timing()));
         overview.alarms.extend(cluster_status::clock_skew_alarms(&self.name, &self.links.clock_skews(), &snapshot));
         if let Some((view, plan)) = self.planner.current_plan() {
@@ -217,7 +211,7 @@ impl ClusterBackend for NodeClusterBackend {
             result.map_err(|_| unknown(format!("the leader did not respond within {} s", REMOTE_TIMEOUT.as_secs())))?;
         match response.map_err(|error: peer::LinkError| unknown(chain(&error)))? {
             Response::Reasons(reasons) => Ok(reasons),
-            Response::Error(refusal) => Err(refusal),
+            Response::Error(error) => Err(error),
             _ => Err(unknown("unexpected response from the leader".to_owned())),
         }
     }

@@ -15,10 +15,10 @@ use quorate_objects::{
 use quorate_proto::{
     codec::cap,
     error::chain,
-    ids::NodeId,
+    ids::{ClusterId, NodeId},
     kv::txn::Txn,
     rpc::{
-        Request, Response,
+        ClusterStatus, Member, Request, Response,
         cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState, Role},
     },
 };
@@ -36,32 +36,57 @@ use crate::{
 /// Timeout for the leader's response.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Builds the response to `Request::Status`, which [`from_local_state`] extends to the summary.
+#[must_use]
+pub(crate) fn local_status(
+    raft: &Status,
+    snapshot: &Snapshot,
+    cluster: ClusterId,
+    (node, name): (NodeId, &str),
+    simulated: bool,
+) -> ClusterStatus {
+    let member = |member: &quorate_raft::Member| Member {
+        id: member.id,
+        name: registration::name_of(snapshot, member.id),
+        voter: member.voter,
+    };
+    ClusterStatus {
+        cluster,
+        node,
+        node_name: name.to_owned(),
+        leader: raft.leader,
+        revision: snapshot.revision(),
+        simulated,
+        members: raft.members.iter().map(member).collect(),
+    }
+}
+
 /// Builds the summary from local state only.
 #[must_use]
 pub(crate) fn from_local_state(
-    status: &Status,
+    status: &ClusterStatus,
+    raft: &Status,
     snapshot: &Snapshot,
-    cluster: quorate_proto::ids::ClusterId,
-    (name, standing): (&str, MemberState),
-    simulated: bool,
+    member_state: MemberState,
 ) -> ClusterHealth {
+    let name = &status.node_name;
     let mut members: Vec<_> =
         status.members.iter().map(|member| describe_member(member, status.leader, snapshot)).collect();
     members.sort_by(|one, other| one.name.cmp(&other.name));
     ClusterHealth {
-        cluster,
-        answered: name.to_owned(),
-        standing,
+        cluster: status.cluster,
+        answered: name.clone(),
+        standing: member_state,
         leader: status.leader.map(|leader| name_of(snapshot, leader)),
-        term: status.term,
-        revision: snapshot.revision(),
-        simulated,
+        term: raft.term,
+        revision: status.revision,
+        simulated: status.simulated,
         members,
         tolerates: None,
         tolerance: None,
         next: None,
         waits: Vec::new(),
-        alarms: disk_alarm(name, status.disk_space).into_iter().collect(),
+        alarms: disk_alarm(name, raft.disk_space).into_iter().collect(),
         elections: None,
         problem: None,
     }
@@ -202,7 +227,7 @@ fn leader_health(view: &MembershipView) -> Health {
     Health { healthy_for: Some(Duration::ZERO), delay: view.delay, disk_space: view.disk_space, ..Health::default() }
 }
 
-fn describe_member(member: &quorate_raft::Member, leader: Option<NodeId>, snapshot: &Snapshot) -> MemberHealth {
+fn describe_member(member: &Member, leader: Option<NodeId>, snapshot: &Snapshot) -> MemberHealth {
     let stored = snapshot.list(&NODES).find(|stored| registration::node_id(&stored.object) == Some(member.id));
     let node = stored.map(|stored| &stored.object);
     let text = |path: &[&str]| node.and_then(|node| node.text(path)).map(str::to_owned);
