@@ -27,8 +27,8 @@ use crate::{cache::Snapshots, membership::registration};
 /// Time that the snapshot may take to catch up with the store.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Hint for errors from a lagging node.
-const LAGGING_HINT: &str = "try again, or use another node";
+/// Hint for errors that affect only this node.
+const RETRY_HINT: &str = "try again, or use another node";
 
 /// After this many revisions of user keys, one is delivered to object watchers as a bookmark to
 /// resume from.
@@ -96,7 +96,7 @@ impl ObjectStore for RaftObjectStore {
 
     fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
         self.store.get_at(key, revision).map_err(|error| match error {
-            ReadError::Compacted { .. } => watch_error(&error),
+            ReadError::Compacted { .. } => expired_error(&error),
             error => read_error(&error),
         })
     }
@@ -104,18 +104,29 @@ impl ObjectStore for RaftObjectStore {
 
 fn catch_up_error(revision: Revision) -> ApiError {
     let because = format!("this node did not catch up to revision {revision} within {} s", CATCH_UP_TIMEOUT.as_secs());
-    ApiError::new(Reason::Timeout, "failed to read the cluster state", because).hint(LAGGING_HINT)
+    ApiError::new(Reason::Timeout, "failed to read the cluster state", because).hint(RETRY_HINT)
 }
 
 pub(crate) fn read_error(error: &ReadError) -> ApiError {
     let hint = match error {
-        ReadError::Behind { .. } => LAGGING_HINT,
+        ReadError::Behind { .. } => RETRY_HINT,
         _ => "without a quorum only stale reads are possible: see `quorate status`",
     };
     ApiError::new(Reason::Unavailable, "failed to read the cluster state", chain(error)).hint(hint)
 }
 
-pub(crate) fn watch_error(error: &dyn std::error::Error) -> ApiError {
+/// Converts a watch error. Only an unusable revision requires the client to list again. After a
+/// failure of this node, the client can resume on another one.
+pub(crate) fn watch_error(error: &WatchError) -> ApiError {
+    match error {
+        WatchError::Compacted { .. } | WatchError::FutureRevision { .. } => expired_error(error),
+        WatchError::Stopped | WatchError::Storage(_) => {
+            ApiError::new(Reason::Unavailable, "failed to watch the store", chain(error)).hint(RETRY_HINT)
+        }
+    }
+}
+
+fn expired_error(error: &dyn std::error::Error) -> ApiError {
     ApiError::new(Reason::Expired, "the watch expired", chain(error))
         .hint("list again, then watch from the revision of the list")
 }
@@ -169,7 +180,7 @@ mod tests {
     fn lagging_node_is_not_reported_as_quorum_loss() {
         let behind = read_error(&ReadError::Behind { at: Revision(7), wanted: None });
         assert_eq!(behind.because, "this node is at revision 7 and did not reach the latest revision in time");
-        assert_eq!(behind.hint.as_deref(), Some(LAGGING_HINT));
+        assert_eq!(behind.hint.as_deref(), Some(RETRY_HINT));
         assert!(read_error(&ReadError::NoQuorum).hint.unwrap().contains("without a quorum"));
     }
 
@@ -192,6 +203,18 @@ mod tests {
             assert_eq!(propose_error_with_names(&error, |_| None), unnamed);
             let named = propose_error_with_names(&error, |_| Some("n2".to_owned()));
             assert_eq!(named, ApiError { because: unnamed.because.replace(&format!("node {node}"), "n2"), ..unnamed });
+        }
+    }
+
+    #[test]
+    fn only_an_unusable_revision_expires_a_watch() {
+        for (error, reason) in [
+            (WatchError::Compacted { oldest: Revision(9) }, Reason::Expired),
+            (WatchError::FutureRevision { asked: Revision(9), at: Revision(1) }, Reason::Expired),
+            (WatchError::Stopped, Reason::Unavailable),
+            (WatchError::Storage(std::io::Error::other("bad sector")), Reason::Unavailable),
+        ] {
+            assert_eq!(watch_error(&error).reason, reason, "{error}");
         }
     }
 }

@@ -62,14 +62,14 @@ pub(crate) fn bind(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Responds to every request with `error` until the future is dropped. Retries after accept errors.
-pub(crate) async fn reject_all(listener: &UnixListener, refusal: ApiError) -> ApiError {
+pub(crate) async fn reject_all(listener: &UnixListener, error: ApiError) -> ApiError {
     loop {
         let response = async {
             let (mut stream, _) = listener.accept().await?;
             let incoming = peer::receive::<Request>(&mut stream, cap::API);
             if tokio::time::timeout(REJECT_TIMEOUT, incoming).await.is_ok_and(|received| received.is_ok()) {
-                let refused = Response::Error(refusal.clone());
-                tokio::time::timeout(REJECT_TIMEOUT, peer::send(&mut stream, &refused, cap::API)).await.map(drop)?;
+                let rejection = Response::Error(error.clone());
+                tokio::time::timeout(REJECT_TIMEOUT, peer::send(&mut stream, &rejection, cap::API)).await.map(drop)?;
             }
             Ok::<_, io::Error>(())
         };
@@ -93,7 +93,7 @@ pub(crate) async fn serve(listener: UnixListener, services: Services, tasks: Tas
         };
         let own = nix::unistd::geteuid().as_raw();
         if !stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own) {
-            tracing::warn!("rejected local connection from a non-root user");
+            tracing::warn!("rejected local connection: the caller is neither root nor the daemon's user");
             continue;
         }
         let (services, shutdown) = (services.clone(), shutdown.clone());
