@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    processes, shell,
+    init, processes, shell,
     topology::{CONTROL_GROUP, Host, Topology},
 };
 
@@ -80,7 +80,7 @@ pub(crate) async fn power_on(host: &Host) -> Result<(), ApiError> {
     loop {
         match processes::find(host, false).init {
             // Nothing may enter the host before it has its own hostname and `/run`.
-            Some(init) if is_prepared(init.pid) => return Ok(()),
+            Some(process) if init::is_prepared(Path::new(&format!("/proc/{}/root", process.pid))) => return Ok(()),
             _ if Instant::now() >= deadline => {
                 return Err(failed(
                     host,
@@ -90,13 +90,6 @@ pub(crate) async fn power_on(host: &Host) -> Result<(), ApiError> {
             _ => sleep(Duration::from_millis(10)).await,
         }
     }
-}
-
-/// Returns whether the host has its own `/run`, which is the last setup step of its init process.
-fn is_prepared(init: i32) -> bool {
-    Path::new(&format!("/proc/{init}/root/run/lock")).exists()
-        && fs::read_to_string(format!("/proc/{init}/mounts"))
-            .is_ok_and(|mounts| mounts.lines().filter(|line| line.starts_with("tmpfs /run tmpfs")).count() > 0)
 }
 
 /// Starts the host's Docker Engine and waits until it responds.

@@ -5,7 +5,10 @@
 //! the host descends from it or enters these namespaces. Killing it therefore simulates a power
 //! failure: the kernel kills them all and removes their mounts.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use nix::{
     mount::{MsFlags, mount},
@@ -16,6 +19,10 @@ use quorate_proto::error::{ApiError, Reason};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::DevInit;
+
+/// The file that the init process creates last, relative to its root directory. Unlike `/run/lock`,
+/// it does not exist in the machine's own `/run`, which is visible until the private one is mounted.
+const PREPARED_MARKER: &str = "run/quorate-dev.prepared";
 
 pub(crate) fn run(arguments: &DevInit) -> Result<(), ApiError> {
     let failed = |because: io::Error| {
@@ -37,12 +44,24 @@ fn prepare(host: &str) -> io::Result<()> {
     let resolver = resolver.and_then(|path| fs::read(&path).ok().map(|text| (path, text)));
     // Docker, containerd and the daemon use the same socket and lock paths in `/run` on every host.
     mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=755"))?;
-    fs::create_dir("/run/lock")?;
-    if let Some((path, text)) = resolver.filter(|(path, _)| path.starts_with("/run")) {
-        fs::create_dir_all(path.parent().unwrap_or(Path::new("/run")))?;
+    populate_run(Path::new("/"), resolver)
+}
+
+/// Fills the empty `/run` below `root`, and then marks the host as prepared. `resolver` is the path
+/// and contents of `resolv.conf`.
+fn populate_run(root: &Path, resolver: Option<(PathBuf, Vec<u8>)>) -> io::Result<()> {
+    let run = root.join("run");
+    fs::create_dir(run.join("lock"))?;
+    if let Some((path, text)) = resolver.filter(|(path, _)| path.starts_with(&run)) {
+        fs::create_dir_all(path.parent().unwrap_or(&run))?;
         fs::write(path, text)?;
     }
-    Ok(())
+    fs::write(root.join(PREPARED_MARKER), "")
+}
+
+/// Returns whether the init process whose root directory is `root` has finished its setup.
+pub(super) fn is_prepared(root: &Path) -> bool {
+    root.join(PREPARED_MARKER).exists()
 }
 
 async fn reap() -> io::Result<()> {
@@ -54,5 +73,25 @@ async fn reap() -> io::Result<()> {
             }
         }
         sigchld.recv().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_is_prepared_only_after_resolv_conf_is_restored() {
+        for is_writable in [true, false] {
+            let root = tempfile::tempdir().unwrap();
+            let path = root.path().join("run/systemd/resolv.conf");
+            fs::create_dir(root.path().join("run")).unwrap();
+            if !is_writable {
+                fs::create_dir_all(&path).unwrap();
+            }
+            let populated = populate_run(root.path(), Some((path.clone(), b"nameserver 192.0.2.1\n".to_vec())));
+            assert!(root.path().join("run/lock").is_dir());
+            assert_eq!([populated.is_ok(), path.is_file(), is_prepared(root.path())], [is_writable; 3]);
+        }
     }
 }
