@@ -12,6 +12,8 @@ mod edit;
 mod image;
 mod kv;
 mod parse;
+#[cfg(test)]
+mod reference;
 mod rollout;
 mod streaming;
 mod top;
