@@ -9,6 +9,7 @@
 //! an error.
 
 pub(crate) mod bounded_vec;
+pub mod protobuf;
 
 use std::cell::Cell;
 

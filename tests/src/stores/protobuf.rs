@@ -1,30 +1,10 @@
-//! Minimal protobuf codec for etcd's API: length-delimited and varint fields (pure).
+//! gRPC framing and field lookup for the protobuf messages of etcd's API.
 //!
-//! Invariant: decoding stops at a truncated field or an unknown wire type, and never reads past the
-//! end.
+//! Invariant: a lookup stops at the first malformed field.
 
 use bytes::{BufMut, Bytes, BytesMut};
-
-/// Appends a length-delimited field.
-pub fn put_bytes(message: &mut BytesMut, number: u8, value: &[u8]) {
-    message.put_u8(number << 3 | 2);
-    put_varint(message, value.len() as u64);
-    message.put_slice(value);
-}
-
-/// Appends a varint field.
-pub fn put_number(message: &mut BytesMut, number: u8, value: u64) {
-    message.put_u8(number << 3);
-    put_varint(message, value);
-}
-
-fn put_varint(message: &mut BytesMut, mut value: u64) {
-    while value >= 0x80 {
-        message.put_u8((value & 0x7f) as u8 | 0x80);
-        value >>= 7;
-    }
-    message.put_u8(value as u8);
-}
+use quorate_proto::codec::protobuf::{WireValue, take_field};
+pub use quorate_proto::codec::protobuf::{put_bytes, put_number};
 
 /// Wraps a message in an uncompressed gRPC frame.
 #[must_use]
@@ -36,84 +16,27 @@ pub fn frame(message: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// The value of a field.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Value<'a> {
-    /// A varint.
-    Number(u64),
-    /// A length-delimited value.
-    Bytes(&'a [u8]),
+/// Iterates over the values of all fields with the given number, in order.
+fn values(mut message: &[u8], number: u64) -> impl Iterator<Item = WireValue<'_>> {
+    std::iter::from_fn(move || take_field(&mut message)).filter(move |(at, _)| *at == number).map(|(_, value)| value)
 }
 
-/// Returns the first field with the given number.
+/// Returns all length-delimited fields with the given number, in order.
 #[must_use]
-pub fn field(mut message: &[u8], number: u64) -> Option<Value<'_>> {
-    loop {
-        let (at, value) = decode_field(&mut message)?;
-        if at == number {
-            return Some(value);
-        }
-    }
-}
-
-/// Decodes the next field's number and value.
-fn decode_field<'a>(message: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
-    let tag = varint(message)?;
-    let value = match tag & 7 {
-        0 => Value::Number(varint(message)?),
-        2 => {
-            let length = usize::try_from(varint(message)?).ok()?;
-            let (value, rest) = message.split_at_checked(length)?;
-            *message = rest;
-            Value::Bytes(value)
-        }
-        _ => return None,
-    };
-    Some((tag >> 3, value))
-}
-
-/// Returns all length-delimited fields with the given number, in order. Stops at the first
-/// malformed field.
-#[must_use]
-pub fn repeated_bytes(mut message: &[u8], number: u64) -> Vec<&[u8]> {
-    let mut found = Vec::new();
-    while let Some((at, value)) = decode_field(&mut message) {
-        if let (true, Value::Bytes(bytes)) = (at == number, value) {
-            found.push(bytes);
-        }
-    }
-    found
+pub fn repeated_bytes(message: &[u8], number: u64) -> Vec<&[u8]> {
+    values(message, number).filter_map(WireValue::bytes).collect()
 }
 
 /// Returns a length-delimited field.
 #[must_use]
 pub fn bytes(message: &[u8], number: u64) -> Option<&[u8]> {
-    match field(message, number)? {
-        Value::Bytes(bytes) => Some(bytes),
-        Value::Number(_) => None,
-    }
+    values(message, number).next()?.bytes()
 }
 
 /// Returns a varint field, or protobuf's default of 0 if it is absent.
 #[must_use]
 pub fn number(message: &[u8], number: u64) -> u64 {
-    match field(message, number) {
-        Some(Value::Number(value)) => value,
-        _ => 0,
-    }
-}
-
-fn varint(message: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = message.split_first()?;
-        *message = rest;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
+    values(message, number).next().and_then(WireValue::number).map_or(0, i64::cast_unsigned)
 }
 
 #[cfg(test)]

@@ -8,16 +8,16 @@
 //! Invariant: a non-zero field is decoded or rejected, never dropped. Recursion is bounded, because
 //! no type in the table contains itself.
 
-mod wire;
-
 use std::{collections::BTreeMap, sync::LazyLock};
 
 use data_encoding::BASE64;
 use quorate_objects::schema::FieldType;
-use quorate_proto::clock::Timestamp;
+use quorate_proto::{
+    clock::Timestamp,
+    codec::protobuf::{WireValue, take_field},
+};
 use serde_json::{Map, Value, json};
 
-use self::wire::WireValue;
 use crate::rest::status::{HttpError, truncate};
 
 /// Prefix of a Kubernetes protobuf body.
@@ -69,8 +69,8 @@ pub(crate) fn decode(body: &[u8]) -> Result<Value, HttpError> {
 
 /// Returns the API version, kind and message of an envelope.
 fn envelope(body: &[u8]) -> Option<(&str, &str, &[u8])> {
-    let [type_meta, message, _] = wire::first_three_fields(body)?;
-    let [version, kind, _] = wire::first_three_fields(type_meta.bytes()?)?;
+    let [type_meta, message, _] = first_three_fields(body)?;
+    let [version, kind, _] = first_three_fields(type_meta.bytes()?)?;
     Some((version.text()?, kind.text()?, message.bytes()?))
 }
 
@@ -80,7 +80,7 @@ fn decode_message(name: &str, mut message: &[u8], object: &mut Map<String, Value
         return Err(HttpError::bad_request(format!("kind `{}` is not supported in protobuf requests", truncate(name))));
     };
     while !message.is_empty() {
-        let (number, raw) = wire::take_field(&mut message).ok_or_else(malformed)?;
+        let (number, raw) = take_field(&mut message).ok_or_else(malformed)?;
         let Some(field) = fields.get(&number) else {
             // Newer clients send zero values for all fields that they know.
             if raw.is_zero() {
@@ -102,7 +102,7 @@ fn decode_message(name: &str, mut message: &[u8], object: &mut Map<String, Value
                 }
             }
             FieldType::Map(item) => {
-                let [key, raw_value, _] = raw.bytes().and_then(wire::first_three_fields).ok_or_else(malformed)?;
+                let [key, raw_value, _] = raw.bytes().and_then(first_three_fields).ok_or_else(malformed)?;
                 let (key, item) = (key.text().ok_or_else(malformed)?, value(item, raw_value)?);
                 if let Some(items) = object.entry(field.name).or_insert_with(|| json!({})).as_object_mut() {
                     items.insert(key.to_owned(), item);
@@ -136,21 +136,21 @@ fn scalar(type_: &FieldType, raw: WireValue<'_>) -> Option<Value> {
         FieldType::String => raw.text()?.into(),
         FieldType::Bytes => BASE64.encode(raw.bytes()?).into(),
         FieldType::Quantity => {
-            let [amount, ..] = wire::first_three_fields(raw.bytes()?)?;
+            let [amount, ..] = first_three_fields(raw.bytes()?)?;
             amount.text()?.into()
         }
         FieldType::IntOrString => {
-            let [is_text, number, text] = wire::first_three_fields(raw.bytes()?)?;
+            let [is_text, number, text] = first_three_fields(raw.bytes()?)?;
             if is_text.number()? == 0 { number.number()?.into() } else { text.text()?.into() }
         }
         FieldType::Time | FieldType::Any if raw.is_zero() => Value::Null,
         FieldType::Time => {
-            let [seconds, nanos, _] = wire::first_three_fields(raw.bytes()?)?;
+            let [seconds, nanos, _] = first_three_fields(raw.bytes()?)?;
             let nanos = i32::try_from(nanos.number()?).ok()?;
             Timestamp::new(seconds.number()?, nanos).ok()?.to_string().into()
         }
         FieldType::Any => {
-            let [json, ..] = wire::first_three_fields(raw.bytes()?)?;
+            let [json, ..] = first_three_fields(raw.bytes()?)?;
             serde_json::from_slice(json.bytes()?).ok()?
         }
         FieldType::Number | FieldType::List(_) | FieldType::Map(_) | FieldType::Object(_) => return None,
@@ -169,6 +169,20 @@ fn is_zero(value: &Value) -> bool {
 
 fn malformed() -> HttpError {
     HttpError::bad_request("the request body is not valid Kubernetes protobuf")
+}
+
+/// Returns the values of fields 1, 2 and 3 of a message.
+fn first_three_fields(mut message: &[u8]) -> Option<[WireValue<'_>; 3]> {
+    let [mut first, mut second, mut third] = [WireValue::Bytes(&[]); 3];
+    while !message.is_empty() {
+        match take_field(&mut message)? {
+            (1, value) => first = value,
+            (2, value) => second = value,
+            (3, value) => third = value,
+            _ => {}
+        }
+    }
+    Some([first, second, third])
 }
 
 #[cfg(test)]

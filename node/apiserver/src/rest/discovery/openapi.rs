@@ -17,6 +17,7 @@ use quorate_objects::{
     meta::version_conversion::{self, OLDER_VERSIONS},
     schema,
 };
+use quorate_proto::codec::protobuf;
 use serde_json::{Map, Value, json};
 
 use crate::rest::{discovery::kinds, route::GroupVersion};
@@ -99,16 +100,10 @@ fn path(kind: &Kind) -> String {
     format!("/{root}/{}/{namespace}{}/{{name}}", kind.version, kind.plural)
 }
 
-/// Encodes a length-delimited protobuf field. `number` must be below 16.
-fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
-    let mut field = vec![(number << 3) | 2];
-    let mut length = bytes.len();
-    while length > 0x7f {
-        field.push((length & 0x7f) as u8 | 0x80);
-        length >>= 7;
-    }
-    field.push(length as u8);
-    field.extend_from_slice(bytes);
+/// Encodes a length-delimited protobuf field.
+fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
+    let mut field = Vec::new();
+    protobuf::put_bytes(&mut field, number, bytes);
     field
 }
 

@@ -1,8 +1,7 @@
 //! gRPC probe (`grpc.health.v1.Health/Check`), with the kubelet's messages
 //! (`pkg/probe/grpc/grpc.go`).
 //!
-//! Both messages are a few bytes and are encoded by hand: the request holds a service name and the
-//! response one number
+//! Both messages are a few bytes: the request holds a service name and the response one number
 //! (<https://github.com/grpc/grpc-proto/blob/master/grpc/health/v1/health.proto>).
 //!
 //! Invariant: at most `MAX_RESPONSE_BYTES` of a response are read.
@@ -12,6 +11,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use hyper::{HeaderMap, Request, StatusCode, header};
+use quorate_proto::codec::protobuf;
 use tokio::net::TcpStream;
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
@@ -81,14 +81,7 @@ fn parse_status(headers: &HeaderMap) -> Option<CallStatus> {
 fn encode_request(service: &str) -> Bytes {
     let mut message = Vec::with_capacity(service.len() + HEADER);
     if !service.is_empty() {
-        message.push(0x0a); // field 1, length-delimited
-        let mut length = service.len();
-        while length > 0x7f {
-            message.push(0x80 | (length & 0x7f) as u8);
-            length >>= 7;
-        }
-        message.push(length as u8);
-        message.extend_from_slice(service.as_bytes());
+        protobuf::put_bytes(&mut message, 1, service.as_bytes());
     }
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
     [&[0], &length.to_be_bytes()[..], &message].concat().into()
