@@ -5,7 +5,11 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
-use quorate_objects::{kinds::Kind, object::Object, patch::difference};
+use quorate_objects::{
+    kinds::Kind,
+    object::Object,
+    patch::{difference, strategic},
+};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason},
@@ -14,7 +18,10 @@ use quorate_proto::{
         query::ReadConsistency,
         txn::{Document, Revision},
     },
-    rpc::{ChangeKind, OutputFormat, Reference, Request, Response, Selection, Table},
+    rpc::{
+        ChangeKind, OutputFormat, Reference, Request, Response, Selection, Table,
+        write::{Patch, PatchType, WriteOperation, WriteRequest},
+    },
 };
 use serde_json::Value;
 
@@ -173,8 +180,34 @@ impl Session<'_> {
         self.write(Request::Patch { request, object: self.reference(kind, name), patch, dry_run }).await
     }
 
-    /// Updates an object with a read-modify-write, retrying on conflict. A merge patch replaces
-    /// whole lists, so it carries a `resourceVersion` precondition.
+    /// Applies a strategic merge patch to one object.
+    pub(crate) async fn strategic_patch(
+        &self,
+        kind: &Kind,
+        name: &str,
+        patch: &Value,
+        dry_run: bool,
+    ) -> Result<WriteResult, ApiError> {
+        let body = Document(Bytes::from(patch.to_string()));
+        let operation = WriteOperation::Patch(self.reference(kind, name), Patch::new(PatchType::Strategic, body));
+        match self.write(Request::Write(WriteRequest::new(self.client.request_id(), operation, dry_run))).await {
+            // A node of release 0.1 cannot decode the request, so merge the patch here. If the
+            // request was bad for another reason, this fails too.
+            Err(error) if error.reason == Reason::BadRequest => {
+                let merge = |object: &Object| {
+                    Object::from_value(strategic(kind, patch, &object.clone().into_value())).map_err(|error| {
+                        let what = format!("failed to patch {}", output::qualified_name(kind, name));
+                        ApiError::new(Reason::Invalid, what, error.to_string())
+                    })
+                };
+                self.edit(kind, name, dry_run, merge).await
+            }
+            result => result,
+        }
+    }
+
+    /// Updates an object with a read-modify-write, for changes that depend on its current state.
+    /// The write carries a `resourceVersion` precondition, and `change` runs again on conflict.
     pub(crate) async fn edit(
         &self,
         kind: &Kind,

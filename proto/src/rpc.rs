@@ -13,6 +13,7 @@ pub mod image;
 pub mod kv;
 pub mod metrics;
 pub mod streaming;
+pub mod write;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use self::{
     image::{ImageRequest, ImageResponse, TemplateImage},
     kv::{KvRequest, KvResponse},
     streaming::Connect,
+    write::WriteRequest,
 };
 use crate::{
     clock::Timestamp,
@@ -222,6 +224,8 @@ pub enum Request {
         /// The start time as a Unix timestamp.
         since: i64,
     },
+    /// Any write to an object, with all options. Release 0.1 cannot decode it. Response: `Changed`.
+    Write(WriteRequest),
 }
 
 impl Request {
@@ -241,6 +245,7 @@ impl Request {
             | Self::RevokeToken { .. }
             | Self::Report { .. }
             | Self::Leave { .. } => true,
+            Self::Write(write) => !write.dry_run,
             Self::Store(request) => matches!(request, KvRequest::Execute(_)),
             Self::Image(request) => !matches!(request, ImageRequest::List),
             Self::Get { .. }

@@ -3,19 +3,15 @@
 //! Fields that the patch does not name are unchanged. A strategic patch also preserves other list
 //! items.
 
-use quorate_objects::{kinds::Kind, manifest, object::Object, patch::strategic};
-use quorate_proto::{
-    error::{ApiError, Reason},
-    rpc::ChangeKind,
-};
-use serde_json::Value;
+use quorate_objects::{kinds::Kind, manifest};
+use quorate_proto::{error::ApiError, rpc::ChangeKind};
 
 use crate::{
     args::{DryRunArgs, Patch, PatchType},
     error::CliError,
     output::qualified_name,
     resource::targets,
-    session::Session,
+    session::{Session, WriteResult},
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(), CliError> {
@@ -24,37 +20,30 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(
         let hint = r#"use an object such as {"spec": {"replicas": 3}}"#;
         return Err(CliError::usage("invalid patch", "the patch is not an object", hint));
     }
-    let patched = |kind: &Kind, title: &str, object: &Object| {
-        let merged = match arguments.patch_type {
-            PatchType::Strategic => strategic(kind, &patch, &Value::Object(object.as_map().clone())),
-            PatchType::Merge => {
-                let mut merged = object.clone();
-                merged.merge(&patch);
-                merged.into_value()
-            }
-        };
-        Object::from_value(merged)
-            .map_err(|error| ApiError::new(Reason::Invalid, format!("failed to patch {title}"), error.to_string()))
+    let dry_run = arguments.trial.dry_run;
+    let patched = async |session: &Session<'_>, kind: &Kind, name: &str| match arguments.patch_type {
+        PatchType::Strategic => session.strategic_patch(kind, name, &patch, dry_run).await,
+        PatchType::Merge => session.patch(kind, name, &patch, dry_run).await,
     };
-    edit_each(session, &arguments.what, "patched", ["patched", "patched (no change)"], &arguments.trial, patched).await
+    write_each(session, &arguments.what, "patched", ["patched", "patched (no change)"], &arguments.trial, patched).await
 }
 
-/// Applies `change` to each object in turn. `outcome` holds the words printed for a changed and for
+/// Calls `write` for each object in turn. `outcome` holds the words printed for a changed and for
 /// an unchanged object.
-pub(super) async fn edit_each(
+pub(super) async fn write_each(
     session: &mut Session<'_>,
     what: &[String],
     done: &str,
     outcome: [&str; 2],
     trial: &DryRunArgs,
-    change: impl Fn(&Kind, &str, &Object) -> Result<Object, ApiError>,
+    write: impl AsyncFn(&Session<'_>, &Kind, &str) -> Result<WriteResult, ApiError>,
 ) -> Result<(), CliError> {
     let note = if trial.dry_run { " (dry run)" } else { "" };
     let mut errors = Vec::new();
     for target in targets::parse(what)? {
         let (kind, name) = target.require_name(done)?;
         let title = qualified_name(kind, &name);
-        match session.edit(kind, &name, trial.dry_run, |object| change(kind, &title, object)).await {
+        match write(session, kind, &name).await {
             Ok(changed) => {
                 session.warn(&changed.warnings)?;
                 let outcome = outcome[usize::from(changed.change == ChangeKind::Unchanged)];
@@ -70,8 +59,14 @@ pub(super) async fn edit_each(
 mod tests {
     use std::sync::Arc;
 
-    use quorate_proto::rpc::Request;
-    use serde_json::json;
+    use quorate_proto::{
+        error::Reason,
+        rpc::{
+            Request, Response,
+            write::{self, WriteOperation, WriteRequest},
+        },
+    };
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::{
@@ -99,7 +94,35 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn strategic_patch_merges_containers_and_merge_replaces_them() {
+    async fn patch_is_sent_unchanged_in_one_request() {
+        let image = r#"{"spec":{"template":{"spec":{"containers":[{"image":"web:2","name":"web"}]}}}}"#;
+        let transport = MockTransport::new([0, 1].map(|_| changed(ChangeKind::Configured, &web())));
+        run_with_transport(&transport, &format!("quorate patch deploy/web -p {image}"), "").await;
+        run_with_transport(&transport, &format!("quorate patch deploy/web --type=merge -p {image}"), "").await;
+        let [
+            Request::Write(WriteRequest { operation: WriteOperation::Patch(_, strategic), .. }),
+            Request::Patch { patch: merge, .. },
+        ] = &transport.requests()[..]
+        else {
+            panic!("unexpected requests")
+        };
+        assert_eq!(strategic.patch_type, write::PatchType::Strategic);
+        assert_eq!([&strategic.body.0, &merge.0], [image; 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn strategic_patch_is_merged_locally_for_an_older_node() {
+        let sent_patch = async |line: &str| {
+            let undecodable = ApiError::new(Reason::BadRequest, "failed to decode the request", "unknown variant");
+            let transport = MockTransport::new([
+                Ok(vec![Response::Error(undecodable)]),
+                Ok(vec![objects(&[web()])]),
+                changed(ChangeKind::Configured, &web()),
+            ]);
+            run_with_transport(&transport, line, "").await;
+            let [_, _, Request::Patch { patch, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
+            serde_json::from_slice::<Value>(&patch.0).unwrap()
+        };
         let fields = sent_patch(r#"quorate patch deploy web -p {"spec":{"replicas":3,"paused":null}}"#).await;
         assert_eq!(fields, json!({"metadata": {"resourceVersion": "7"}, "spec": {"replicas": 3, "paused": null}}));
         let image = r#"{"spec":{"template":{"spec":{"containers":[{"name":"web","image":"web:2"}]}}}}"#;
@@ -107,8 +130,6 @@ mod tests {
         let merged = sent_patch(&format!("quorate patch deploy/web -p {image}")).await;
         let web = json!({"name": "web", "image": "web:2", "env": [{"name": "A"}]});
         assert_eq!(containers(&merged), json!([{"name": "log", "image": "log:1"}, web]));
-        let replaced = sent_patch(&format!("quorate patch deploy/web --type=merge -p {image}")).await;
-        assert_eq!(containers(&replaced), json!([{"name": "web", "image": "web:2"}]));
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,10 +8,11 @@ use quorate_objects::{kinds::Kind, object::Object};
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
-use super::{label, patch::edit_each};
+use super::{label, patch::write_each};
 use crate::{
     args::{DryRunArgs, ResourceAmount, Set, SetEnv, SetImage, SetResources},
     error::CliError,
+    output::qualified_name,
     session::Session,
 };
 
@@ -109,7 +110,11 @@ async fn update_each(
             ApiError::new(Reason::Invalid, format!("failed to update the {setting} of {title}"), because).hint(hint)
         })
     };
-    edit_each(session, what, "changed", [done, "unchanged"], trial, changed).await
+    let edit = async |session: &Session<'_>, kind: &Kind, name: &str| {
+        let title = qualified_name(kind, name);
+        session.edit(kind, name, trial.dry_run, |object| changed(kind, &title, object)).await
+    };
+    write_each(session, what, "changed", [done, "unchanged"], trial, edit).await
 }
 
 /// Returns the object with its containers changed, or an error's cause and hint.

@@ -51,7 +51,8 @@ pub(crate) fn authorize(
         | Request::Evict { .. }
         | Request::Scale { .. }
         | Request::Leave { .. }
-        | Request::CreateToken { .. }
+        | Request::Write(_) => authorize_write(caller),
+        Request::CreateToken { .. }
         | Request::ListTokens
         | Request::RevokeToken { .. }
         | Request::Backup { .. }
@@ -79,6 +80,11 @@ pub(crate) fn authorize(
             updates.iter().try_for_each(|update| authorize_status_update(caller, update, snapshot, cluster))
         }
     }
+}
+
+/// Authorizes a write to an object. The pipeline then checks the kind with [`authorize_verb`].
+pub(crate) fn authorize_write(caller: &Caller) -> Result<(), ApiError> {
+    only_users(caller)
 }
 
 /// Checks whether users may apply `verb` to objects of `kind`.

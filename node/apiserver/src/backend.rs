@@ -8,7 +8,7 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{object::Object, snapshot::Snapshot};
 use quorate_proto::{
     clock::Timestamp,
     error::ApiError,
@@ -21,7 +21,7 @@ use quorate_proto::{
         watch::WatchSpec,
     },
     rpc::{
-        ClusterStatus, Logs, TokenInfo,
+        ChangeKind, ClusterStatus, Logs, Response, TokenInfo,
         image::{ImageRequest, ImageResponse},
     },
 };
@@ -256,6 +256,34 @@ pub enum Caller {
         /// The node name, if known. Used only in messages, because authorization uses the ID.
         name: Option<String>,
     },
+}
+
+/// The result of a successful write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteResult {
+    /// The effect of the write.
+    pub change: ChangeKind,
+    /// The resulting object, or its last state if it was deleted.
+    pub object: Document,
+    /// Warnings for the client.
+    pub warnings: Vec<String>,
+}
+
+impl WriteResult {
+    /// Creates a result. `revision` becomes the object's `resourceVersion`.
+    pub(crate) fn new(change: ChangeKind, object: Object, revision: Option<Revision>, warnings: Vec<String>) -> Self {
+        let object = match revision {
+            Some(revision) => object.with_resource_version(revision),
+            None => object,
+        };
+        Self { change, object: object.to_document(), warnings }
+    }
+}
+
+impl From<WriteResult> for Response {
+    fn from(WriteResult { change, object, warnings }: WriteResult) -> Self {
+        Self::Changed { change, object, warnings }
+    }
 }
 
 /// Cluster-wide settings that are fixed at bootstrap.

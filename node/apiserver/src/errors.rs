@@ -4,10 +4,67 @@
 //! Invariant: user input in a message is quoted in backticks and truncated.
 
 use quorate_objects::kinds::{Access, KINDS, Kind, SERVICEACCOUNTS};
-use quorate_proto::error::{ApiError, Reason};
+use quorate_objects::patch::ApplyConflict;
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::key::Key,
+};
 
 /// Maximum number of characters of user input quoted in a message.
 const MAX_QUOTED_CHARS: usize = 128;
+
+/// An [`ApiError`] with the causes that a Kubernetes `Status` lists in `details.causes`. The causes
+/// exist only in process: QUIC clients receive the `ApiError`, whose text includes them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StatusError {
+    /// The error.
+    pub error: ApiError,
+    pub(crate) causes: Vec<Cause>,
+}
+
+/// One field that made a request fail.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Cause {
+    pub(crate) reason: CauseReason,
+    /// The field's path, or `None` if the cause applies to the whole object.
+    pub(crate) field: Option<String>,
+    pub(crate) message: String,
+}
+
+/// The category of a [`Cause`], named as in Kubernetes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+pub(crate) enum CauseReason {
+    FieldValueInvalid,
+    FieldManagerConflict,
+}
+
+impl StatusError {
+    /// Creates the error for a server-side apply that conflicts with other field managers. The
+    /// wording is that of Kubernetes.
+    pub(crate) fn apply_conflict(conflicts: &[ApplyConflict]) -> Self {
+        let (mut causes, mut because) = (Vec::new(), Vec::new());
+        for ApplyConflict { manager, api_version, path } in conflicts {
+            let message = format!("conflict with {manager:?} using {api_version}");
+            because.push(format!("{message}: {path}"));
+            causes.push(Cause { reason: CauseReason::FieldManagerConflict, field: Some(path.clone()), message });
+        }
+        let plural = if conflicts.len() == 1 { "" } else { "s" };
+        let what = format!("Apply failed with {} conflict{plural}", conflicts.len());
+        Self { error: ApiError::new(Reason::Conflict, what, because.join("; ")), causes }
+    }
+}
+
+impl From<ApiError> for StatusError {
+    fn from(error: ApiError) -> Self {
+        Self { error, causes: Vec::new() }
+    }
+}
+
+impl From<StatusError> for ApiError {
+    fn from(failure: StatusError) -> Self {
+        failure.error
+    }
+}
 
 /// The attempted operation, which the first line of every error names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,9 +118,8 @@ impl ErrorSubject {
         ApiError::new(reason, format!("failed to {} {}", self.verb.as_str(), self.name), because)
     }
 
-    /// Combines all field errors of an object into one API error. The REST layer splits the message
-    /// again to build `Status.details.causes`.
-    pub(crate) fn invalid(&self, problems: &[FieldError]) -> ApiError {
+    /// Combines all field errors of an object into one error, with a cause for each.
+    pub(crate) fn invalid(&self, problems: &[FieldError]) -> StatusError {
         let because = problems.iter().map(|problem| problem.text.as_str()).collect::<Vec<_>>().join("; ");
         let mut hints: Vec<&str> = Vec::new();
         for hint in problems.iter().filter_map(|problem| problem.hint.as_deref()) {
@@ -72,13 +128,16 @@ impl ErrorSubject {
             }
         }
         let error = self.error(Reason::Invalid, because);
-        if hints.is_empty() { error } else { error.hint(hints.join("; ")) }
+        let error = if hints.is_empty() { error } else { error.hint(hints.join("; ")) };
+        StatusError { error, causes: problems.iter().map(FieldError::to_cause).collect() }
     }
 }
 
 /// A validation error whose message names the field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FieldError {
+    /// The field's path, or `None` if the error applies to the whole object.
+    pub(crate) field: Option<String>,
     pub(crate) text: String,
     pub(crate) hint: Option<String>,
 }
@@ -86,13 +145,20 @@ pub(crate) struct FieldError {
 impl FieldError {
     /// Creates an error such as `` `spec.replicas` must not be negative ``.
     pub(crate) fn new(path: &str, sentence: impl AsRef<str>) -> Self {
-        Self { text: format!("`{path}` {}", sentence.as_ref()), hint: None }
+        Self { field: Some(path.to_owned()), text: format!("`{path}` {}", sentence.as_ref()), hint: None }
     }
 
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    fn to_cause(&self) -> Cause {
+        // Clients print the path in front of the message, so do not repeat it.
+        let without_path = self.field.as_ref().and_then(|path| self.text.strip_prefix(&format!("`{path}` ")));
+        let message = without_path.unwrap_or(&self.text).to_owned();
+        Cause { reason: CauseReason::FieldValueInvalid, field: self.field.clone(), message }
     }
 }
 
@@ -136,4 +202,10 @@ pub(crate) fn not_found(subject: &ErrorSubject, kind: &Kind, namespace: Option<&
         return error.hint("pods use this account even though it is not stored; apply it to add `imagePullSecrets`");
     }
     error
+}
+
+/// Builds the error for a transaction that conflicted on every attempt.
+pub(crate) fn contention_error(what: &str, key: &Key, attempts: u32) -> ApiError {
+    ApiError::new(Reason::Conflict, what, format!("`{key}` was modified concurrently {attempts} times"))
+        .hint("try again")
 }

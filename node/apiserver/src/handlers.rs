@@ -1,8 +1,6 @@
-//! Request handlers: read a snapshot, plan with the pure pipeline, propose, and retry on conflict.
+//! Request handlers: authorize a request and dispatch it to the handler for its operation.
 //!
-//! A client's retry carries the request ID of its first attempt. Each internal attempt uses an ID
-//! derived from it, so the store deduplicates both kinds of retry. A new object's UID is also
-//! derived from it, so a retry recognizes the object that its first attempt created.
+//! Request variants that overlap, because later ones were appended to add options, share a handler.
 //!
 //! Invariant: every request gets at least one response other than an end marker, and an error is
 //! always the last response.
@@ -15,6 +13,7 @@ mod pod_location;
 mod selection;
 mod status_report;
 mod watch;
+mod write;
 
 use std::sync::Arc;
 
@@ -23,34 +22,35 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use quorate_objects::{object::Object, snapshot::Snapshot};
+use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     clock::{Clock, Timestamp},
     error::{ApiError, Reason},
-    ids::RequestId,
     kv::{
-        key::Key,
         query::ReadConsistency,
         txn::{Outcome, Revision},
     },
     random::Random,
-    rpc::{ChangeKind, Logs, Reference, Request, Response, Selection, StatusUpdate, streaming::Connect},
+    rpc::{
+        Logs, Reference, Request, Response, Selection, StatusUpdate,
+        streaming::Connect,
+        write::{DeleteOptions, Patch, PatchType, WriteOperation, WriteRequest},
+    },
 };
 
 use self::{
-    idempotency::RetriedRequest,
     status_report::ReportContext,
     watch::{ObjectWatch, VersionCache},
 };
 use crate::{
     authorization,
-    backend::{ApiSettings, Caller, ClusterBackend, KeyValue, ObjectStore},
-    errors::Verb,
-    pipeline::{self, RequestContext, WritePlan, delete, eviction, node_leave},
+    backend::{ApiSettings, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
+    errors::{StatusError, Verb, contention_error},
+    pipeline,
 };
 
-/// Maximum number of retries of a request whose transaction conflicts with concurrent writes.
-pub(crate) const MAX_CONFLICT_RETRIES: u128 = 16;
+/// Maximum number of retries of a status report whose transaction conflicts with concurrent writes.
+const MAX_REPORT_RETRIES: u32 = 16;
 
 /// One node's API server. Any node can handle any request. Cheap to clone.
 #[derive(Clone)]
@@ -100,6 +100,15 @@ impl Api {
         .boxed()
     }
 
+    /// Handles a write exactly like [`Request::Write`], but keeps the causes of an error, which the
+    /// wire format cannot carry.
+    ///
+    /// # Errors
+    /// Fails if the write is rejected or cannot be committed.
+    pub async fn write(&self, caller: &Caller, write: &WriteRequest) -> Result<WriteResult, StatusError> {
+        self.shared.write(caller, write).await
+    }
+
     /// Authorizes a pod connection and resolves its target. Returns the name of the pod's node, and
     /// the request with `container` and `asked_by` filled in.
     ///
@@ -123,21 +132,20 @@ pub(crate) fn single_response(response: Response) -> ResponseStream {
 }
 
 impl Shared {
-    /// Handles a request. If it fails with `NotFound` because an earlier attempt succeeded, returns
-    /// that attempt's response.
+    /// Handles a request. If the removal of a token or an image fails with `NotFound` because an
+    /// earlier attempt succeeded, returns that attempt's response.
     async fn dispatch_idempotent(
         self: &Arc<Self>,
         caller: Caller,
         request: Request,
     ) -> Result<ResponseStream, ApiError> {
-        let change = RetriedRequest::from_request(&request);
-        let error = match Arc::clone(self).dispatch(caller, request).await {
-            Err(error) if error.reason == Reason::NotFound => error,
-            result => return result,
-        };
-        match change {
-            Some(change) => change.earlier_response(&*self.objects).await?.map(single_response).ok_or(error),
-            None => Err(error),
+        let removal = idempotency::removal(&request);
+        match (Arc::clone(self).dispatch(caller, request).await, removal) {
+            (Err(error), Some((request, response))) if error.reason == Reason::NotFound => {
+                let applied = idempotency::applied_revision(&*self.objects, request).await?;
+                applied.map(|_| single_response(response)).ok_or(error)
+            }
+            (result, _) => result,
         }
     }
 
@@ -155,97 +163,57 @@ impl Shared {
                 _ => Arc::default(),
             };
             authorization::authorize(&caller, &request, &snapshot, self.settings.cluster)?;
+            // Only a node can have forwarded a request.
+            let from_node = matches!(caller, Caller::Node { .. });
+            let write = |request, operation, dry_run| {
+                self.respond_to_write(&caller, WriteRequest::new(request, operation, dry_run))
+            };
             match request {
                 Request::Get { object, read } => self.get(&object, read).await,
                 Request::List(selection) => {
                     let snapshot = self.objects.snapshot(selection.read).await?;
                     Ok(list::responses(&selection, &snapshot, self.clock.wall())?.boxed())
                 }
-                Request::Watch(selection) => {
-                    let snapshot = self.objects.snapshot(selection.read).await?;
-                    let changes = self.objects.changes(snapshot.revision(), selection.read);
-                    Ok(self.watch(&selection)?.without_bookmarks(&snapshot, changes).boxed())
-                }
-                Request::WatchFrom { selection, after: None } => {
-                    let snapshot = self.objects.snapshot(selection.read).await?;
-                    let changes = self.objects.changes(snapshot.revision(), selection.read);
-                    Ok(self.watch(&selection)?.resumable(&snapshot, changes).boxed())
-                }
-                Request::WatchFrom { selection, after: Some(after) } => {
-                    // The snapshot must satisfy the requested consistency, which a partitioned node
-                    // may not, and must not be older than the resume revision.
-                    self.objects.snapshot(selection.read).await?;
-                    let snapshot = self.objects.snapshot(ReadConsistency::AtLeast(after)).await?;
-                    let changes = self.objects.changes(after, selection.read);
-                    Ok(self.watch(&selection)?.resume(&snapshot, after, changes, Arc::clone(&self.objects)).boxed())
-                }
+                Request::Watch(selection) => Ok(watch::without_bookmarks(self.watch(&selection, None).await?).boxed()),
+                Request::WatchFrom { selection, after } => self.watch(&selection, after).await,
+                Request::Write(request) => self.respond_to_write(&caller, request).await,
                 Request::Apply { request, object, dry_run } => {
-                    self.write(request, dry_run, move |snapshot, context| pipeline::apply(&object, snapshot, context))
-                        .await
+                    write(request, WriteOperation::Apply(object), dry_run).await
                 }
                 Request::Create { request, object, dry_run } => {
-                    self.write(request, dry_run, move |snapshot, context| pipeline::create(&object, snapshot, context))
-                        .await
+                    write(request, WriteOperation::Create(object), dry_run).await
                 }
                 Request::Replace { request, object, dry_run } => {
-                    self.write(request, dry_run, move |snapshot, context| pipeline::replace(&object, snapshot, context))
-                        .await
+                    write(request, WriteOperation::Replace(object), dry_run).await
                 }
                 Request::Patch { request, object, patch, dry_run } => {
-                    let decide = move |snapshot: &Snapshot, context: &RequestContext<'_>| {
-                        pipeline::patch(&object, &patch, snapshot, context)
-                    };
-                    self.write(request, dry_run, decide).await
+                    write(request, WriteOperation::Patch(object, Patch::new(PatchType::Merge, patch)), dry_run).await
                 }
                 Request::Delete { request, object, grace_seconds, propagation } => {
-                    let decide = move |snapshot: &Snapshot, context: &RequestContext<'_>| {
-                        delete::plan(&object, grace_seconds, propagation, snapshot, context)
-                    };
-                    self.write(request, false, decide).await
+                    let options = DeleteOptions { grace_seconds, propagation, ..DeleteOptions::default() };
+                    write(request, WriteOperation::Delete(object, options), false).await
                 }
                 Request::Evict { request, object, grace_seconds, dry_run } => {
-                    let decide = move |snapshot: &Snapshot, context: &RequestContext<'_>| {
-                        eviction::plan(&object, grace_seconds, snapshot, context)
-                    };
-                    self.write(request, dry_run, decide).await
+                    let options = DeleteOptions { grace_seconds, ..DeleteOptions::default() };
+                    write(request, WriteOperation::Evict(object, options), dry_run).await
                 }
                 Request::Scale { request, object, replicas } => {
-                    let decide = move |snapshot: &Snapshot, context: &RequestContext<'_>| {
-                        pipeline::scale(&object, replicas, snapshot, context)
-                    };
-                    self.write(request, false, decide).await
+                    write(request, WriteOperation::Scale(object, replicas), false).await
                 }
-                Request::Leave { request, node } => {
-                    let decide = move |snapshot: &Snapshot, context: &RequestContext<'_>| {
-                        node_leave::plan(&node, snapshot, context)
-                    };
-                    self.write(request, false, decide).await
-                }
-                Request::Logs(logs) => self.logs(&caller, logs, None).await,
-                Request::LogsSince { logs, since } => {
-                    let since = Timestamp::from_second(since).map_err(|error| {
-                        ApiError::new(
-                            Reason::BadRequest,
-                            "failed to read logs",
-                            format!("invalid timestamp {since}: {error}"),
-                        )
-                    })?;
-                    self.logs(&caller, logs, Some(since)).await
-                }
+                Request::Leave { request, node } => write(request, WriteOperation::Leave(node), false).await,
+                Request::Logs(logs) => self.logs(from_node, logs, None).await,
+                Request::LogsSince { logs, since } => self.logs(from_node, logs, Some(since)).await,
                 Request::Status => Ok(single_response(Response::Status(self.cluster.status().await?))),
                 Request::Endpoints => Ok(single_response(Response::Endpoints(self.cluster.endpoints()))),
                 Request::Overview { forwarded } => {
-                    // Only a node can have forwarded the request.
-                    let forwarded = forwarded && matches!(caller, Caller::Node { .. });
-                    Ok(single_response(Response::Overview(self.cluster.overview(forwarded).await?)))
+                    Ok(single_response(Response::Overview(self.cluster.overview(forwarded && from_node).await?)))
                 }
                 Request::Usage { forwarded } => {
-                    let readings = self.cluster.usage(forwarded && matches!(caller, Caller::Node { .. })).await?;
+                    let readings = self.cluster.usage(forwarded && from_node).await?;
                     Ok(stream::iter(readings.into_iter().map(Response::Usage)).boxed())
                 }
                 Request::Reasons { object, forwarded } => {
-                    let forwarded = forwarded && matches!(caller, Caller::Node { .. });
-                    Ok(single_response(Response::Reasons(self.cluster.reasons(object, forwarded).await?)))
+                    Ok(single_response(Response::Reasons(self.cluster.reasons(object, forwarded && from_node).await?)))
                 }
                 Request::CreateToken { request, lifetime_seconds, uses } => {
                     let lifetime = std::time::Duration::from_secs(lifetime_seconds);
@@ -273,9 +241,7 @@ impl Shared {
                     Err(ApiError::new(Reason::BadRequest, connect.failure_summary(), because))
                 }
                 Request::Image(request) => {
-                    // Only a node can have forwarded the request.
-                    let forwarded = matches!(caller, Caller::Node { .. });
-                    let responses = self.cluster.image(request, forwarded).await?;
+                    let responses = self.cluster.image(request, from_node).await?;
                     Ok(responses.map(|response| response.map_or_else(Response::Error, Response::Image)).boxed())
                 }
                 Request::Certify { signing_request } => {
@@ -287,8 +253,18 @@ impl Shared {
         })
     }
 
-    fn watch(&self, selection: &Selection) -> Result<ObjectWatch, ApiError> {
-        ObjectWatch::new(selection, Arc::clone(&self.clock), self.version_cache.clone())
+    /// Starts a watch after a revision, or with the existing objects if `after` is `None`.
+    async fn watch(&self, selection: &Selection, after: Option<Revision>) -> Result<ResponseStream, ApiError> {
+        // A resumed watch needs this read too: a partitioned node must fail it.
+        let snapshot = self.objects.snapshot(selection.read).await?;
+        let watch = ObjectWatch::new(selection, Arc::clone(&self.clock), self.version_cache.clone())?;
+        let Some(after) = after else {
+            let changes = self.objects.changes(snapshot.revision(), selection.read);
+            return Ok(watch.resumable(&snapshot, changes).boxed());
+        };
+        let snapshot = self.objects.snapshot(ReadConsistency::AtLeast(after)).await?;
+        let changes = self.objects.changes(after, selection.read);
+        Ok(watch.resume(&snapshot, after, changes, Arc::clone(&self.objects)).boxed())
     }
 
     async fn get(&self, reference: &Reference, read: ReadConsistency) -> Result<ResponseStream, ApiError> {
@@ -298,49 +274,24 @@ impl Shared {
         Ok(single_response(Response::Objects { revision: snapshot.revision(), objects }))
     }
 
-    /// Plans and proposes a write, retrying on the latest state while the transaction conflicts.
-    async fn write<F>(&self, request: RequestId, dry_run: bool, decide: F) -> Result<ResponseStream, ApiError>
-    where
-        F: Fn(&Snapshot, &RequestContext<'_>) -> Result<WritePlan, ApiError> + Send,
-    {
-        let mut attempt = 0;
-        loop {
-            let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await.map_err(as_write_error)?;
-            let plan =
-                decide(&snapshot, &RequestContext { wall: self.clock.wall(), request, settings: &self.settings })?;
-            if dry_run || plan.txn.writes.is_empty() {
-                return Ok(single_response(changed_response(
-                    plan.change,
-                    plan.object,
-                    plan.previous_revision,
-                    plan.warnings,
-                )));
-            }
-            let id = RequestId(request.0.wrapping_add(attempt));
-            match self.objects.propose(id, plan.txn).await? {
-                Outcome::Applied(revision) => {
-                    return Ok(single_response(changed_response(
-                        plan.change,
-                        plan.object,
-                        Some(revision),
-                        plan.warnings,
-                    )));
-                }
-                Outcome::Stale(_) if attempt < MAX_CONFLICT_RETRIES => attempt += 1,
-                Outcome::Stale(key) => return Err(contention_error("failed to apply the write", &key)),
-            }
-        }
+    async fn respond_to_write(&self, caller: &Caller, write: WriteRequest) -> Result<ResponseStream, ApiError> {
+        Ok(single_response(self.write(caller, &write).await?.into()))
     }
 
-    async fn logs(
-        &self,
-        caller: &Caller,
-        mut logs: Logs,
-        since: Option<Timestamp>,
-    ) -> Result<ResponseStream, ApiError> {
-        // Only a node can have forwarded the request. Trusting a user's flag would keep the request
-        // from reaching the pod's node.
-        logs.forwarded &= matches!(caller, Caller::Node { .. });
+    /// Streams a container's log, optionally from the Unix timestamp `since`.
+    async fn logs(&self, from_node: bool, mut logs: Logs, since: Option<i64>) -> Result<ResponseStream, ApiError> {
+        let parse = |seconds| {
+            Timestamp::from_second(seconds).map_err(|error| {
+                ApiError::new(
+                    Reason::BadRequest,
+                    "failed to read logs",
+                    format!("invalid timestamp {seconds}: {error}"),
+                )
+            })
+        };
+        let since = since.map(parse).transpose()?;
+        // Trusting a user's flag would keep the request from reaching the pod's node.
+        logs.forwarded &= from_node;
         let location = self.lookup(|snapshot| pod_location::locate_log(&logs, snapshot)).await?;
         logs.container = Some(location.container);
         Ok(logs::responses(self.cluster.logs(location.node, logs, since).await?).boxed())
@@ -377,45 +328,17 @@ impl Shared {
             if !batch.txn.writes.is_empty() {
                 match self.objects.propose(self.random.request_id(), batch.txn).await? {
                     Outcome::Applied(revision) => read = ReadConsistency::AtLeast(revision),
-                    Outcome::Stale(_) if tries < MAX_CONFLICT_RETRIES => {
+                    Outcome::Stale(_) if tries < MAX_REPORT_RETRIES => {
                         (read, tries) = (ReadConsistency::Linearizable, tries + 1);
                         continue;
                     }
-                    Outcome::Stale(key) => return Err(contention_error("status report rejected", &key)),
+                    Outcome::Stale(key) => return Err(contention_error("status report rejected", &key, tries)),
                 }
             }
             rest = &rest[batch.consumed..];
         }
         Ok(())
     }
-}
-
-pub(crate) fn changed_response(
-    change: ChangeKind,
-    object: Object,
-    revision: Option<Revision>,
-    warnings: Vec<String>,
-) -> Response {
-    let shown = match revision {
-        Some(revision) => object.with_resource_version(revision),
-        None => object,
-    };
-    Response::Changed { change, object: shown.to_document(), warnings }
-}
-
-/// Rewords a failed read as a failed write, which is the operation that the client requested.
-fn as_write_error(error: ApiError) -> ApiError {
-    let unavailable = error.reason == Reason::Unavailable;
-    let error = ApiError { what: "failed to apply the write".to_owned(), ..error };
-    match unavailable {
-        true => error.hint("try again; `quorate status` shows which nodes are reachable"),
-        false => error,
-    }
-}
-
-fn contention_error(what: &str, key: &Key) -> ApiError {
-    let because = format!("`{key}` was modified concurrently {MAX_CONFLICT_RETRIES} times");
-    ApiError::new(Reason::Conflict, what, because).hint("try again")
 }
 
 #[cfg(test)]

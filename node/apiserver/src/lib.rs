@@ -1,7 +1,7 @@
 //! The API server: turns requests into transactions, and store state into responses.
 //!
-//! All clients (the CLI, the REST layer, other nodes and status reports) go through [`Api::handle`]
-//! and the same pure pipeline. Storage and node services sit behind the traits [`ObjectStore`],
+//! All clients (the CLI, the REST layer, other nodes and status reports) go through [`Api`] and the
+//! same pure pipeline. Storage and node services sit behind the traits [`ObjectStore`],
 //! [`KeyValue`] and [`ClusterBackend`], which `node/` implements.
 //!
 //! Invariant: every proposed write has been authorized, strictly decoded, defaulted, admitted and
@@ -22,6 +22,8 @@ pub mod validation;
 pub use self::{
     backend::{
         ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
+        WriteResult,
     },
+    errors::StatusError,
     handlers::Api,
 };

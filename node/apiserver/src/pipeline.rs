@@ -13,8 +13,8 @@ pub(crate) mod eviction;
 mod metadata;
 pub mod node_leave;
 pub(crate) mod patch;
-pub(crate) mod server_side_apply;
-pub(crate) mod service_allocator;
+mod server_side_apply;
+mod service_allocator;
 mod update;
 
 use quorate_objects::{
@@ -29,7 +29,10 @@ use quorate_proto::{
     ids::RequestId,
     kv::txn::{Document, MAX_OPERATIONS, MAX_TXN, Revision, Txn},
     random::Random,
-    rpc::{ChangeKind, Reference},
+    rpc::{
+        ChangeKind, Reference,
+        write::{Preconditions, WriteOperation, WriteRequest},
+    },
 };
 use serde_json::Value;
 
@@ -38,7 +41,7 @@ use crate::{
     authorization,
     backend::ApiSettings,
     defaults,
-    errors::{ErrorSubject, Verb, not_found},
+    errors::{ErrorSubject, StatusError, Verb, not_found, truncate},
     validation,
 };
 
@@ -107,6 +110,34 @@ impl WritePlan {
         warnings.extend(self.warnings);
         Self { warnings, ..self }
     }
+
+    /// Reports an unchanged object as created if an earlier attempt of this request created it.
+    fn or_created_earlier(self, stored: &Stored, context: &RequestContext<'_>) -> Self {
+        let is_retry = self.change == ChangeKind::Unchanged
+            && stored.created == stored.modified
+            && stored.object.uid() == context.rng().uid();
+        if is_retry { Self { change: ChangeKind::Created, ..self } } else { self }
+    }
+}
+
+/// Plans any write.
+pub(crate) fn plan(
+    write: &WriteRequest,
+    snapshot: &Snapshot,
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, StatusError> {
+    match &write.operation {
+        WriteOperation::Create(object) => create(object, snapshot, context),
+        WriteOperation::Replace(object) => replace(object, snapshot, context),
+        WriteOperation::Apply(object) => apply(object, snapshot, context),
+        WriteOperation::Patch(object, patch) => {
+            patch::plan(object, patch, write.field_manager.as_deref(), snapshot, context)
+        }
+        WriteOperation::Delete(object, options) => Ok(delete::plan(object, options, snapshot, context)?),
+        WriteOperation::Evict(object, options) => Ok(eviction::plan(object, options, snapshot, context)?),
+        WriteOperation::Scale(object, replicas) => scale(object, *replicas, snapshot, context),
+        WriteOperation::Leave(node) => Ok(node_leave::plan(node, snapshot, context)?),
+    }
 }
 
 /// Plans a client-side apply: creates the object, or does a three-way merge into the existing one.
@@ -114,8 +145,8 @@ pub(crate) fn apply(
     document: &Document,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
-) -> Result<WritePlan, ApiError> {
-    let mut incoming = decode::object(Verb::Apply, document, context)?;
+) -> Result<WritePlan, StatusError> {
+    let mut incoming = decode::object(Verb::Apply, document, snapshot, context)?;
     incoming.object.unset(&["metadata", "annotations", LAST_APPLIED]);
     let manifest = Value::Object(incoming.object.as_map().clone());
     let Some(stored) = snapshot.find(incoming.kind, incoming.object.namespace(), incoming.object.name()) else {
@@ -134,14 +165,9 @@ pub(crate) fn apply(
     let merged = three_way(incoming.kind, last.as_ref(), &manifest, &live);
     let mut next = parse_object(&incoming.subject, merged)?;
     next.set(&["metadata", "annotations", LAST_APPLIED], format!("{manifest}\n"));
-    let created_by_this_request = stored.created == stored.modified && stored.object.uid() == context.rng().uid();
     let DecodedObject { kind, subject, warnings, expected_version, .. } = incoming;
-    let mut plan =
-        update::plan(&subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings);
-    if created_by_this_request && plan.change == ChangeKind::Unchanged {
-        plan.change = ChangeKind::Created;
-    }
-    Ok(plan)
+    let plan = update::plan(&subject, kind, stored, next, expected_version, snapshot, context)?;
+    Ok(plan.with_warnings(warnings).or_created_earlier(stored, context))
 }
 
 /// Plans a create.
@@ -149,14 +175,15 @@ pub(crate) fn create(
     document: &Document,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
-) -> Result<WritePlan, ApiError> {
-    let incoming = decode::object(Verb::Create, document, context)?;
+) -> Result<WritePlan, StatusError> {
+    let incoming = decode::object(Verb::Create, document, snapshot, context)?;
     if incoming.expected_version.is_some() {
         let because = "`metadata.resourceVersion` must not be set on objects to be created";
         return Err(incoming
             .subject
             .error(Reason::BadRequest, because)
-            .hint("remove the field, or replace the object instead"));
+            .hint("remove the field, or replace the object instead")
+            .into());
     }
     plan_create(incoming, snapshot, context)
 }
@@ -166,29 +193,15 @@ pub(crate) fn replace(
     document: &Document,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
-) -> Result<WritePlan, ApiError> {
-    let DecodedObject { kind, subject, object, warnings, expected_version } =
-        decode::object(Verb::Replace, document, context)?;
+) -> Result<WritePlan, StatusError> {
+    let DecodedObject { kind, subject, object, warnings, expected_version, expected_uid } =
+        decode::object(Verb::Replace, document, snapshot, context)?;
     let stored = snapshot
         .find(kind, object.namespace(), object.name())
         .ok_or_else(|| not_found(&subject, kind, object.namespace(), object.name()).hint("create or apply it"))?;
+    // The update checks the revision, but only if the object changes, so that a retry succeeds.
+    check_preconditions(&subject, stored, &Preconditions { uid: expected_uid, resource_version: None })?;
     let next = parse_object(&subject, without_nulls(&object.into_value()))?;
-    Ok(update::plan(&subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings))
-}
-
-/// Plans a merge patch (RFC 7386).
-pub(crate) fn patch(
-    reference: &Reference,
-    patch: &Document,
-    snapshot: &Snapshot,
-    context: &RequestContext<'_>,
-) -> Result<WritePlan, ApiError> {
-    let (kind, subject, stored) = existing(Verb::Patch, reference, snapshot)?;
-    let (patch, mut warnings) = decode::patch(kind, &subject, patch)?;
-    let mut next = stored.object.clone();
-    next.merge(&patch);
-    warnings.extend(decode::check_patched(&subject, &stored.object, &next)?);
-    let expected_version = decode::resource_version(&subject, &next)?;
     Ok(update::plan(&subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings))
 }
 
@@ -198,12 +211,12 @@ pub(crate) fn scale(
     replicas: u32,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
-) -> Result<WritePlan, ApiError> {
+) -> Result<WritePlan, StatusError> {
     let (kind, subject, stored) = existing(Verb::Scale, reference, snapshot)?;
     if !SCALABLE.contains(&kind) {
         let because = format!("a {} cannot be scaled", kind.singular);
         let hint = "only deployments, replicasets and statefulsets can be scaled";
-        return Err(subject.error(Reason::BadRequest, because).hint(hint));
+        return Err(subject.error(Reason::BadRequest, because).hint(hint).into());
     }
     let mut next = stored.object.clone();
     next.set(&["spec", "replicas"], replicas);
@@ -225,11 +238,27 @@ pub(crate) fn existing<'a>(
     }
 }
 
+/// Fails with `Conflict` unless the stored object satisfies the preconditions.
+fn check_preconditions(subject: &ErrorSubject, stored: &Stored, preconditions: &Preconditions) -> Result<(), ApiError> {
+    if let Some(uid) = preconditions.uid.as_deref().filter(|uid| *uid != stored.object.uid()) {
+        let because =
+            format!("the object has UID `{}`, but the request requires `{}`", stored.object.uid(), truncate(uid));
+        return Err(subject
+            .error(Reason::Conflict, because)
+            .hint("the object may have been deleted and created again"));
+    }
+    if let Some(revision) = preconditions.resource_version.filter(|revision| *revision != stored.modified) {
+        let because = format!("the object is at revision {}, but the request requires {revision}", stored.modified);
+        return Err(subject.error(Reason::Conflict, because).hint("read the object and try again"));
+    }
+    Ok(())
+}
+
 fn plan_create(
     incoming: DecodedObject,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
-) -> Result<WritePlan, ApiError> {
+) -> Result<WritePlan, StatusError> {
     let DecodedObject { kind, subject, object, mut warnings, .. } = incoming;
     authorization::authorize_verb(Verb::Create, kind, &subject)?;
     if let Some(stored) = snapshot.find(kind, object.namespace(), object.name()) {
@@ -237,7 +266,10 @@ fn plan_create(
             return Ok(WritePlan::unchanged(stored, ChangeKind::Created, warnings));
         }
         let because = format!("a {} with this name already exists", kind.singular);
-        return Err(subject.error(Reason::AlreadyExists, because).hint("apply or replace it, or choose another name"));
+        return Err(subject
+            .error(Reason::AlreadyExists, because)
+            .hint("apply or replace it, or choose another name")
+            .into());
     }
     let mut object = parse_object(&subject, without_nulls(&object.into_value()))?;
     defaults::set_defaults(kind, &mut object);

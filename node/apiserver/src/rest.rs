@@ -9,16 +9,16 @@
 
 mod conversion;
 mod discovery;
-pub(crate) mod handler;
+mod handler;
 mod negotiation;
 mod protobuf;
-pub(crate) mod query;
+mod query;
 mod resources;
-pub(crate) mod response;
-pub(crate) mod route;
-pub(crate) mod server;
-pub(crate) mod status;
+mod response;
+mod route;
+mod server;
+mod status;
 mod streaming;
-pub(crate) mod verbs;
+mod verbs;
 
 pub use self::server::{Backend, serve};

@@ -33,8 +33,9 @@ use quorate_proto::{
     },
     random::Random,
     rpc::{
-        ClusterStatus, Logs, Propagation, Reference, TokenInfo,
+        ClusterStatus, Logs, Reference, TokenInfo,
         image::{ImageRequest, ImageResponse, LoadedImage},
+        write::{DeleteOptions, Patch, PatchType},
     },
 };
 use serde_json::{Value, json};
@@ -44,6 +45,7 @@ use crate::{
     backend::{
         ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
     },
+    handlers::Api,
     pipeline::{RequestContext, WritePlan},
 };
 
@@ -127,18 +129,18 @@ impl TestCluster {
     }
 
     /// Plans a request without committing it.
-    pub(crate) fn dry_run(
+    pub(crate) fn dry_run<E: Into<ApiError>>(
         &self,
-        decide: impl FnOnce(&Snapshot, &RequestContext<'_>) -> Result<WritePlan, ApiError>,
+        decide: impl FnOnce(&Snapshot, &RequestContext<'_>) -> Result<WritePlan, E>,
     ) -> Result<WritePlan, ApiError> {
         let context = RequestContext { wall: self.wall, request: self.random.request_id(), settings: &self.settings };
-        decide(&self.snapshot, &context)
+        decide(&self.snapshot, &context).map_err(Into::into)
     }
 
     /// Plans and commits a request.
-    pub(crate) fn run(
+    pub(crate) fn run<E: Into<ApiError>>(
         &mut self,
-        decide: impl FnOnce(&Snapshot, &RequestContext<'_>) -> Result<WritePlan, ApiError>,
+        decide: impl FnOnce(&Snapshot, &RequestContext<'_>) -> Result<WritePlan, E>,
     ) -> Result<WritePlan, ApiError> {
         let plan = self.dry_run(decide)?;
         self.snapshot.commit(&plan.txn).unwrap();
@@ -158,8 +160,9 @@ impl TestCluster {
     }
 
     pub(crate) fn patch(&mut self, kind: &str, name: &str, patch: &Value) -> Result<WritePlan, ApiError> {
+        let patch = Patch::new(PatchType::Merge, document(patch));
         self.run(|snapshot, context| {
-            crate::pipeline::patch(&reference(kind, name), &document(patch), snapshot, context)
+            crate::pipeline::patch::plan(&reference(kind, name), &patch, None, snapshot, context)
         })
     }
 
@@ -168,10 +171,8 @@ impl TestCluster {
     }
 
     pub(crate) fn delete(&mut self, kind: &str, name: &str, grace: Option<u32>) -> Result<WritePlan, ApiError> {
-        let plan = |snapshot: &Snapshot, context: &RequestContext<'_>| {
-            crate::pipeline::delete::plan(&reference(kind, name), grace, Propagation::Background, snapshot, context)
-        };
-        self.run(plan)
+        let options = DeleteOptions { grace_seconds: grace, ..DeleteOptions::default() };
+        self.run(|snapshot, context| crate::pipeline::delete::plan(&reference(kind, name), &options, snapshot, context))
     }
 
     /// Returns a stored object that is cluster-scoped or in `default`.
@@ -464,6 +465,18 @@ impl ClusterBackend for StubBackend {
     fn certify(&self, user: &str, signing_request: &[u8]) -> Result<(Bytes, Bytes), ApiError> {
         Ok((Bytes::from(user.to_owned()), Bytes::copy_from_slice(signing_request)))
     }
+}
+
+/// Creates an API server on top of an in-memory store.
+pub(crate) fn api(memory: &Arc<MemoryStore>) -> Api {
+    Api::new(
+        Arc::clone(memory) as _,
+        Arc::new(StubBackend),
+        Arc::new(StubBackend),
+        Arc::new(FixedClock),
+        Arc::new(CounterRandom::default()),
+        settings(),
+    )
 }
 
 pub(crate) fn user() -> Caller {

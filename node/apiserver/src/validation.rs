@@ -34,6 +34,9 @@ use serde::de::DeserializeOwned;
 
 use crate::errors::{FieldError, truncate};
 
+/// The node port range, as in Kubernetes.
+pub(crate) const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+
 /// Validates a complete, defaulted object.
 pub(crate) fn object(kind: &Kind, object: &Object) -> Vec<FieldError> {
     let mut errors = Vec::new();
@@ -137,7 +140,9 @@ fn immutable_field(stored: &Object, next: &Object, path: &[&str], errors: &mut V
 fn typed<T: DeserializeOwned>(object: &Object, errors: &mut Vec<FieldError>, validate: fn(&T, &mut Vec<FieldError>)) {
     match object.view::<T>() {
         Ok(view) => validate(&view, errors),
-        Err(error) => errors.push(FieldError { text: format!("failed to parse the object: {error}"), hint: None }),
+        Err(error) => {
+            errors.push(FieldError { field: None, text: format!("failed to parse the object: {error}"), hint: None });
+        }
     }
 }
 

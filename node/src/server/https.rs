@@ -21,14 +21,14 @@ use futures_util::{
 };
 use ipnet::Ipv4Net;
 use quorate_agent::InputStream;
-use quorate_apiserver::{Caller, rest::Backend};
+use quorate_apiserver::{Caller, StatusError, WriteResult, rest::Backend};
 use quorate_mesh::Https;
 use quorate_proto::{
     clock::Clock,
     error::chain,
     limits::fair_share::{FairShareLimiter, Permit},
     random::Random,
-    rpc::{Request, Response, streaming::Connect},
+    rpc::{Request, Response, streaming::Connect, write::WriteRequest},
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -203,6 +203,10 @@ impl Backend for ConnectionBackend {
             Some((responses.next().await?, (responses, counted)))
         };
         stream::unfold((responses, counted), next).boxed()
+    }
+
+    fn write<'a>(&'a self, user: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
+        async move { self.pods.api.write(&Caller::User(user.to_owned()), write).await }.boxed()
     }
 
     fn connect(

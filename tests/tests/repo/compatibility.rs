@@ -5,11 +5,15 @@
 //! its text (tokens, documents). `UPDATE=1` adds lines for new values and never changes existing
 //! ones. A mismatch means that a node of that release would not understand this build. Add a
 //! variant at the end of the enum, or a new version, instead. A release's lines may be deleted and
-//! regenerated only before it is published.
+//! regenerated only before it is published. Lines for values that no release has sent yet are in
+//! `tests/golden-next/`, where `UPDATE=1` puts them, and move to `tests/golden/` with the next
+//! release.
 //!
 //! Invariant: every variant of every enum that is sent or stored has a line.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod requests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,6 +50,7 @@ use quorate_proto::{
         image::{ImageRequest, ImageResponse, LoadedImage, TemplateImage},
         kv::{KvRequest, KvResponse},
         streaming::{Connect, Input, StreamKind, TerminalSize},
+        write::{DeleteOptions, Patch, PatchType, Preconditions, WriteOperation, WriteRequest},
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -54,18 +59,30 @@ const RELEASE: &str = "0.1";
 
 /// A golden file of `name value` lines, and the names compared so far.
 struct Golden {
+    /// The file of the unreleased lines.
     path: PathBuf,
+    /// The names of the released lines.
+    released: BTreeSet<String>,
+    /// The released and the unreleased lines.
     lines: BTreeMap<String, String>,
     compared: BTreeSet<String>,
 }
 
 impl Golden {
     fn open(name: &str) -> Self {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(RELEASE).join(name);
-        let text = fs::read_to_string(&path).unwrap_or_default();
-        let lines =
-            text.lines().filter_map(|line| line.split_once(' ')).map(|(name, value)| (name.into(), value.into()));
-        Self { path, lines: lines.collect(), compared: BTreeSet::new() }
+        let read = |path: &Path| -> BTreeMap<String, String> {
+            let text = fs::read_to_string(path).unwrap_or_default();
+            text.lines()
+                .filter_map(|line| line.split_once(' '))
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect()
+        };
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let path = root.join("golden-next").join(name);
+        let (mut lines, released) = (read(&path), read(&root.join("golden").join(RELEASE).join(name)));
+        let names = released.keys().cloned().collect();
+        lines.extend(released);
+        Self { path, released: names, lines, compared: BTreeSet::new() }
     }
 
     /// Returns the golden value for `name`. With `UPDATE` set, a missing value is initialised to
@@ -114,8 +131,9 @@ impl Golden {
     fn close(self) {
         let unused: Vec<_> = self.lines.keys().filter(|name| !self.compared.contains(*name)).collect();
         assert!(unused.is_empty(), "unused golden lines: {unused:?}");
-        if env::var_os("UPDATE").is_some() {
-            let text: String = self.lines.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
+        let unreleased = self.lines.iter().filter(|(name, _)| !self.released.contains(*name));
+        let text: String = unreleased.map(|(name, value)| format!("{name} {value}\n")).collect();
+        if env::var_os("UPDATE").is_some() && !text.is_empty() {
             fs::create_dir_all(self.path.parent().unwrap()).unwrap();
             fs::write(&self.path, text).unwrap();
         }
@@ -350,7 +368,17 @@ fn request_encoding_is_stable() {
     golden.variants("fact", &status_updates());
     golden.variants("store-request", &store_requests());
     golden.variants("image-request", &image_requests());
-    golden.variants("request", &requests());
+    golden.variants(
+        "patch-type",
+        &[
+            ("merge", PatchType::Merge),
+            ("strategic", PatchType::Strategic),
+            ("json", PatchType::Json),
+            ("apply", PatchType::Apply { force: true }),
+        ],
+    );
+    golden.variants("write-operation", &requests::write_operations());
+    golden.variants("request", &requests::requests());
     golden.close();
 }
 
@@ -374,64 +402,6 @@ fn status_updates() -> [(&'static str, StatusUpdate); 6] {
         ("event", StatusUpdate::Event { event: document("{\"reason\":\"Started\"}") }),
         ("removed", StatusUpdate::VolumeRemoved { volume: "pvc-1".to_owned(), uid: "u-1".to_owned() }),
         ("image", StatusUpdate::Image { namespace, name, uid, container: "app".into(), image }),
-    ]
-}
-
-fn requests() -> Vec<(&'static str, Request)> {
-    let (request, object, dry_run) = (REQUEST, document("{}"), true);
-    vec![
-        ("get", Request::Get { object: reference(), read: ReadConsistency::Linearizable }),
-        ("list", Request::List(selection(ReadConsistency::AtLeast(Revision(42)), OutputFormat::Table))),
-        ("watch", Request::Watch(selection(ReadConsistency::Stale, OutputFormat::Objects))),
-        ("apply", Request::Apply { request, object: object.clone(), dry_run }),
-        ("create", Request::Create { request, object: object.clone(), dry_run }),
-        ("replace", Request::Replace { request, object: object.clone(), dry_run }),
-        ("patch", Request::Patch { request, object: reference(), patch: object, dry_run }),
-        (
-            "delete",
-            Request::Delete {
-                request,
-                object: reference(),
-                grace_seconds: Some(0),
-                propagation: Propagation::Background,
-            },
-        ),
-        ("scale", Request::Scale { request, object: reference(), replicas: 300 }),
-        ("logs", Request::Logs(logs())),
-        ("status", Request::Status),
-        ("create-token", Request::CreateToken { request, lifetime_seconds: 3600, uses: 1 }),
-        ("list-tokens", Request::ListTokens),
-        ("revoke-token", Request::RevokeToken { request, id: "aebagbaf".into() }),
-        ("heartbeat", Request::Heartbeat { incarnation: 7 }),
-        ("report", Request::Report { request, updates: status_updates().map(|(_, fact)| fact)[..4].to_vec() }),
-        (
-            "watch-from",
-            Request::WatchFrom {
-                selection: selection(ReadConsistency::Linearizable, OutputFormat::Table),
-                after: Some(Revision(42)),
-            },
-        ),
-        ("endpoints", Request::Endpoints),
-        ("overview", Request::Overview { forwarded: true }),
-        ("leave", Request::Leave { request, node: "n2".into() }),
-        ("backup", Request::Backup { read: ReadConsistency::Linearizable }),
-        ("store", Request::Store(KvRequest::KeepAlive(lease()))),
-        ("evict", Request::Evict { request, object: reference(), grace_seconds: Some(5), dry_run }),
-        (
-            "connect",
-            Request::Connect(Connect {
-                namespace: "shop".into(),
-                pod: "web-1".into(),
-                container: Some("web".into()),
-                purpose: StreamKind::Port(8080),
-                requested_by: Some("ada".into()),
-            }),
-        ),
-        ("usage", Request::Usage { forwarded: true }),
-        ("reasons", Request::Reasons { object: key("web"), forwarded: true }),
-        ("image", Request::Image(ImageRequest::List)),
-        ("certify", Request::Certify { signing_request: Bytes::from_static(b"request") }),
-        ("logs-since", Request::LogsSince { logs: logs(), since: 1_800_000_000 }),
     ]
 }
 

@@ -14,6 +14,7 @@ use quorate_proto::{
         Logs, OutputFormat, Propagation, Reference, Selection,
         kv::{KvRequest, MAX_LEASE},
         streaming::{Connect, StreamKind},
+        write::{WriteOperation, WriteRequest},
     },
 };
 use serde_json::json;
@@ -35,6 +36,7 @@ fn requests() -> Vec<Request> {
         | Request::Patch { .. }
         | Request::Delete { .. }
         | Request::Evict { .. }
+        | Request::Write(_)
         | Request::Scale { .. }
         | Request::Logs(_)
         | Request::LogsSince { .. }
@@ -111,6 +113,7 @@ fn requests() -> Vec<Request> {
         Request::Reasons { object: Key::new("", "pods", Some("default"), "p").unwrap(), forwarded: false },
         Request::Image(ImageRequest::List),
         Request::Certify { signing_request: Bytes::new() },
+        Request::Write(WriteRequest::new(request, WriteOperation::Leave("n1".into()), false)),
     ];
     all.iter().for_each(named);
     all
@@ -142,7 +145,7 @@ fn every_request_is_authorized_for_users_and_nodes() {
     assert_eq!(
         allowed(&user()),
         "Get List Watch WatchFrom Endpoints Apply Create Replace Patch Delete Evict Scale Logs LogsSince Status \
-         CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify"
+         CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify Write"
     );
     assert_eq!(
         allowed(&caller(1)),

@@ -1,7 +1,7 @@
 //! Idempotent retries.
 //!
 //! A client that loses the response to a delete retries it and would get `NotFound`, because the
-//! first attempt succeeded. The object state does not show who deleted it. Before returning that
+//! first attempt succeeded. The object state does not show who deleted it. Before returning such an
 //! error, the handler looks up the request ID in the store's deduplication table.
 //!
 //! Invariant: the lookup changes no object. For a request that was never proposed, the store
@@ -12,7 +12,7 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_proto::{
-    error::ApiError,
+    error::{ApiError, Reason},
     ids::RequestId,
     kv::{
         key::Key,
@@ -22,81 +22,90 @@ use quorate_proto::{
     rpc::{
         ChangeKind, Reference, Request, Response,
         image::{ImageRequest, ImageResponse},
+        write::{PatchType, Preconditions, WriteOperation, WriteRequest},
     },
 };
 
-use crate::{
-    backend::ObjectStore,
-    handlers::{MAX_CONFLICT_RETRIES, changed_response},
-};
+use crate::backend::{ObjectStore, WriteResult};
 
-/// A request whose target must exist and may no longer exist afterwards.
-pub(crate) struct RetriedRequest {
-    request: RequestId,
-    target: RetryTarget,
+/// Maximum number of attempts of a write whose transaction conflicts with concurrent writes. Of `n`
+/// writers to one object only one succeeds per round, so this must be many times `n`.
+pub(super) const MAX_WRITE_ATTEMPTS: u32 = 1000;
+
+/// Returns the ID under which an attempt of a request is proposed. Attempts are counted from 0.
+pub(super) fn attempt_id(request: RequestId, attempt: u32) -> RequestId {
+    RequestId(request.0.wrapping_add(attempt.into()))
 }
 
-enum RetryTarget {
-    Object(ChangeKind, Reference),
-    Token,
-    Image,
+/// Returns the ID and the successful response of a request that removes a token or an image.
+pub(super) fn removal(request: &Request) -> Option<(RequestId, Response)> {
+    match request {
+        Request::RevokeToken { request, .. } => Some((*request, Response::Done)),
+        Request::Image(ImageRequest::Remove { request, .. }) => Some((*request, Response::Image(ImageResponse::Done))),
+        _ => None,
+    }
 }
 
-impl RetriedRequest {
-    /// Returns `Some` if `request` is of a type that needs this lookup.
-    pub(crate) fn from_request(request: &Request) -> Option<Self> {
-        let (request, target) = match request {
-            Request::Delete { request, object, .. } | Request::Evict { request, object, dry_run: false, .. } => {
-                (request, RetryTarget::Object(ChangeKind::Deleted, object.clone()))
-            }
-            Request::Patch { request, object, dry_run: false, .. } | Request::Scale { request, object, .. } => {
-                (request, RetryTarget::Object(ChangeKind::Configured, object.clone()))
-            }
-            Request::Leave { request, node } => {
-                let node = Reference { kind: NODES.qualified(), namespace: None, name: node.clone() };
-                (request, RetryTarget::Object(ChangeKind::Configured, node))
-            }
-            Request::RevokeToken { request, .. } => (request, RetryTarget::Token),
-            Request::Image(ImageRequest::Remove { request, .. }) => (request, RetryTarget::Image),
-            _ => return None,
-        };
-        Some(Self { request: *request, target })
+/// Returns whether a write can fail for `reason` because an earlier attempt of it succeeded.
+pub(super) fn may_follow_success(write: &WriteRequest, reason: Reason) -> bool {
+    use WriteOperation::{Apply, Create, Delete, Evict, Patch, Replace};
+    match (&write.operation, reason) {
+        _ if write.dry_run => false,
+        (Create(_) | Replace(_) | Apply(_), _) => false,
+        (_, Reason::NotFound) => true,
+        (Delete(_, options) | Evict(_, options), Reason::Conflict) => options.preconditions != Preconditions::default(),
+        // A `test` or `remove` operation fails when it is repeated.
+        (Patch(_, patch), Reason::Invalid | Reason::Conflict) => patch.patch_type == PatchType::Json,
+        _ => false,
     }
+}
 
-    /// Reconstructs the response to an earlier attempt, if one succeeded and its object can still
-    /// be read.
-    ///
-    /// # Errors
-    /// Fails like [`ObjectStore::propose`].
-    pub(crate) async fn earlier_response(&self, store: &dyn ObjectStore) -> Result<Option<Response>, ApiError> {
-        let Some(revision) = self.applied_revision(store).await? else { return Ok(None) };
-        let (change, Reference { kind, namespace, name }) = match &self.target {
-            RetryTarget::Object(change, reference) => (*change, reference),
-            RetryTarget::Token => return Ok(Some(Response::Done)),
-            RetryTarget::Image => return Ok(Some(Response::Image(ImageResponse::Done))),
-        };
-        store.snapshot(ReadConsistency::AtLeast(revision)).await?;
-        let key = Kind::from_name(kind).and_then(|kind| kind.key(namespace.as_deref(), name).ok());
-        let object_at = |at: u64| key.as_ref().and_then(|key| store.get_at(key, Revision(at)).ok().flatten());
-        // For a deleted object, return its last state.
-        let last_state = object_at(revision.0).or_else(|| object_at(revision.0.saturating_sub(1)));
-        let object = last_state.and_then(|last_state| Object::from_document(&last_state.document).ok());
-        Ok(object.map(|object| changed_response(change, object, Some(revision), Vec::new())))
-    }
+/// Reconstructs the result of an earlier attempt, if one succeeded and its object can still be
+/// read. Fails like [`ObjectStore::propose`].
+pub(super) async fn earlier_result(
+    store: &dyn ObjectStore,
+    write: &WriteRequest,
+) -> Result<Option<WriteResult>, ApiError> {
+    let Some(revision) = applied_revision(store, write.request).await? else { return Ok(None) };
+    store.snapshot(ReadConsistency::AtLeast(revision)).await?;
+    Ok(result_at(store, write, revision))
+}
 
-    /// Returns the revision at which an earlier attempt was applied.
-    async fn applied_revision(&self, store: &dyn ObjectStore) -> Result<Option<Revision>, ApiError> {
-        // This key never exists, so a transaction that expects it is a no-op.
-        let Ok(absent_key) = Key::new("", "requests", None, "none") else { return Ok(None) };
-        for attempt in 0..=MAX_CONFLICT_RETRIES {
-            let id = RequestId(self.request.0.wrapping_add(attempt));
-            match store.propose(id, Txn::new().expect(absent_key.clone(), Some(Revision(0)))).await? {
-                Outcome::Applied(revision) => return Ok(Some(revision)),
-                Outcome::Stale(key) if key == absent_key => return Ok(None),
-                // That attempt conflicted and was retried under the next ID.
-                Outcome::Stale(_) => {}
-            }
+/// Reconstructs the result of a write that was applied at `revision`, which this node has reached.
+/// Returns `None` if the revision was compacted or the write does not address an object by name.
+pub(super) fn result_at(store: &dyn ObjectStore, write: &WriteRequest, revision: Revision) -> Option<WriteResult> {
+    let key_of =
+        |object: &Reference| Kind::from_name(&object.kind)?.key(object.namespace.as_deref(), &object.name).ok();
+    let (change, key) = match &write.operation {
+        WriteOperation::Create(_) | WriteOperation::Replace(_) | WriteOperation::Apply(_) => return None,
+        WriteOperation::Delete(object, _) | WriteOperation::Evict(object, _) => (ChangeKind::Deleted, key_of(object)?),
+        WriteOperation::Patch(object, _) | WriteOperation::Scale(object, _) => {
+            (ChangeKind::Configured, key_of(object)?)
         }
-        Ok(None)
+        WriteOperation::Leave(node) => (ChangeKind::Configured, NODES.key(None, node).ok()?),
+    };
+    let object_at = |at: u64| store.get_at(&key, Revision(at)).ok().flatten();
+    // For a deleted object, return its last state.
+    let last_state = object_at(revision.0).or_else(|| object_at(revision.0.saturating_sub(1)))?;
+    let object = Object::from_document(&last_state.document).ok()?;
+    Some(WriteResult::new(change, object, Some(revision), Vec::new()))
+}
+
+/// Returns the revision at which an earlier attempt of a request was applied.
+pub(super) async fn applied_revision(
+    store: &dyn ObjectStore,
+    request: RequestId,
+) -> Result<Option<Revision>, ApiError> {
+    // This key never exists, so a transaction that expects it is a no-op.
+    let Ok(absent_key) = Key::new("", "requests", None, "none") else { return Ok(None) };
+    for attempt in 0..MAX_WRITE_ATTEMPTS {
+        let no_op = Txn::new().expect(absent_key.clone(), Some(Revision(0)));
+        match store.propose(attempt_id(request, attempt), no_op).await? {
+            Outcome::Applied(revision) => return Ok(Some(revision)),
+            Outcome::Stale(key) if key == absent_key => return Ok(None),
+            // That attempt conflicted and was retried under the next ID.
+            Outcome::Stale(_) => {}
+        }
     }
+    Ok(None)
 }

@@ -1,31 +1,20 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use quorate_objects::kinds::{ADDRESSES, CONFIGMAPS, PODS, SERVICES};
+use quorate_objects::{
+    kinds::{ADDRESSES, CONFIGMAPS, PODS, SERVICES},
+    object::Object,
+};
 use quorate_proto::{
     codec,
-    ids::NodeId,
+    ids::{NodeId, RequestId},
     kv::txn::Txn,
-    rpc::{OutputFormat, Propagation, Selection, streaming::StreamKind},
+    rpc::{ChangeKind, OutputFormat, Propagation, Selection, streaming::StreamKind, write::Preconditions},
 };
 use serde_json::{Value, json};
 
 use super::*;
-use crate::testing::{
-    CounterRandom, FixedClock, MemoryStore, StubBackend, TestCluster, caller, config_map, document, pod, reference,
-    service, settings, user,
-};
-
-fn api(memory: &Arc<MemoryStore>) -> Api {
-    Api::new(
-        Arc::clone(memory) as _,
-        Arc::new(StubBackend),
-        Arc::new(StubBackend),
-        Arc::new(FixedClock),
-        Arc::new(CounterRandom::default()),
-        settings(),
-    )
-}
+use crate::testing::{MemoryStore, TestCluster, api, caller, config_map, document, pod, reference, service, user};
 
 fn memory() -> Arc<MemoryStore> {
     MemoryStore::new(TestCluster::new().snapshot)
@@ -120,6 +109,62 @@ async fn retried_delete_gets_first_response() {
     assert_eq!(call(&api, user(), delete(1 << 64)).await, first);
     let others = call(&api, user(), delete(2 << 64)).await;
     assert_eq!((last_error(&others).reason, memory.current().revision()), (Reason::NotFound, revision));
+}
+
+fn patch_request(request: u128, patch_type: PatchType, body: &Value) -> Request {
+    let operation = WriteOperation::Patch(reference("cm", "c"), Patch::new(patch_type, document(body)));
+    Request::Write(WriteRequest::new(RequestId(request << 64), operation, false))
+}
+
+#[tokio::test]
+async fn concurrent_patches_without_resource_version_all_succeed() {
+    const CLIENTS: u128 = 40;
+    let memory = memory();
+    let api = api(&memory);
+    call(&api, user(), apply(1, &config_map("c", &json!({"a": "1"})))).await;
+    let patches = (1..=CLIENTS).map(|client| {
+        let patch = json!({"data": {(format!("k{client}")): "1"}});
+        call(&api, user(), patch_request(client, PatchType::Strategic, &patch))
+    });
+    for responses in join_all(patches).await {
+        assert_eq!(change(&responses).0, ChangeKind::Configured);
+    }
+    let keys = memory.current().find(&CONFIGMAPS, None, "c").unwrap().object.strings(&["data"]).len();
+    assert_eq!(keys as u128, CLIENTS + 1);
+}
+
+#[tokio::test]
+async fn retried_json_patch_gets_first_response() {
+    let memory = memory();
+    let api = api(&memory);
+    let mut object = config_map("c", &json!({"a": "1"}));
+    object["metadata"]["finalizers"] = json!(["example.com/a"]);
+    call(&api, user(), apply(1, &object)).await;
+    // The first patch fails when it is repeated, and the second has a different result.
+    let remove = json!([{"op": "remove", "path": "/data/a"}]);
+    let append = json!([{"op": "add", "path": "/metadata/finalizers/-", "value": "example.com/b"}]);
+    for request in [patch_request(1, PatchType::Json, &remove), patch_request(2, PatchType::Json, &append)] {
+        let first = change(&call(&api, user(), request.clone()).await);
+        assert_eq!(change(&call(&api, user(), request).await), first);
+    }
+}
+
+#[tokio::test]
+async fn retried_delete_with_precondition_gets_first_response() {
+    let memory = memory();
+    let api = api(&memory);
+    let mut object = config_map("c", &json!({}));
+    object["metadata"]["finalizers"] = json!(["example.com/a"]);
+    call(&api, user(), apply(1, &object)).await;
+    let preconditions = Preconditions { uid: None, resource_version: Some(memory.current().revision()) };
+    let delete = |request: u128| {
+        let options = DeleteOptions { preconditions: preconditions.clone(), ..DeleteOptions::default() };
+        let operation = WriteOperation::Delete(reference("cm", "c"), options);
+        Request::Write(WriteRequest::new(RequestId(request << 64), operation, false))
+    };
+    let first = change(&call(&api, user(), delete(1)).await);
+    assert_eq!(change(&call(&api, user(), delete(1)).await), first);
+    assert_eq!(last_error(&call(&api, user(), delete(2)).await).reason, Reason::Conflict);
 }
 
 #[tokio::test]

@@ -46,6 +46,11 @@ pub(crate) use encode_cache::VersionCache;
 /// read them again.
 const BOOKMARK_INTERVAL: u64 = 100;
 
+/// Removes the bookmarks from a watch, for clients that did not request a resumable one.
+pub(crate) fn without_bookmarks(watch: impl Stream<Item = Response>) -> impl Stream<Item = Response> {
+    watch.filter(|response| std::future::ready(!matches!(response, Response::Bookmark(_))))
+}
+
 /// A watch on a selection of objects.
 #[derive(Clone)]
 pub(crate) struct ObjectWatch {
@@ -58,16 +63,6 @@ impl ObjectWatch {
     /// Creates a watch. Fails if the selection is invalid.
     pub(crate) fn new(selection: &Selection, clock: Arc<dyn Clock>, versions: VersionCache) -> Result<Self, ApiError> {
         Ok(Self { selected: Arc::new(ParsedSelection::parse(selection)?), clock, versions })
-    }
-
-    /// Streams the watch without bookmarks. `changes` must start directly after `snapshot`.
-    pub(crate) fn without_bookmarks(
-        self,
-        snapshot: &Snapshot,
-        changes: ChangeStream,
-    ) -> impl Stream<Item = Response> + Send + use<> {
-        self.resumable(snapshot, changes)
-            .filter(|response| std::future::ready(!matches!(response, Response::Bookmark(_))))
     }
 
     /// Streams the watch with bookmarks. `changes` must start directly after `snapshot`.

@@ -7,9 +7,11 @@
 
 use quorate_objects::{
     kinds::{Access, Kind},
+    meta::version_conversion::{self, OLDER_VERSIONS},
     object::{Object, ObjectError},
     patch::MANAGED_FIELDS,
     schema,
+    snapshot::Snapshot,
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -17,11 +19,11 @@ use quorate_proto::{
     random::Random,
     rpc::Reference,
 };
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::{
     authorization, defaults,
-    errors::{ErrorSubject, FieldError, Verb, truncate, unknown_kind},
+    errors::{ErrorSubject, FieldError, StatusError, Verb, truncate, unknown_kind},
     pipeline::{RequestContext, metadata},
 };
 
@@ -41,11 +43,19 @@ pub(crate) struct DecodedObject {
     pub(crate) warnings: Vec<String>,
     /// The `metadata.resourceVersion` precondition, if the client sent one.
     pub(crate) expected_version: Option<Revision>,
+    /// The `metadata.uid` that the client sent, which is a precondition of a replace.
+    pub(crate) expected_uid: Option<String>,
 }
 
-/// Decodes a complete object.
-pub(crate) fn object(verb: Verb, document: &Document, context: &RequestContext<'_>) -> Result<DecodedObject, ApiError> {
-    let mut value = json(&ErrorSubject::unknown(verb), "the object", document)?;
+/// Decodes a complete object and converts it to the storage version.
+pub(crate) fn object(
+    verb: Verb,
+    document: &Document,
+    snapshot: &Snapshot,
+    context: &RequestContext<'_>,
+) -> Result<DecodedObject, StatusError> {
+    let value = json(&ErrorSubject::unknown(verb), "the object", document)?;
+    let mut value = to_storage_version(verb, value, snapshot);
     let kind = kind_of(verb, &value)?;
     generate_name(verb, kind, &mut value, context)?;
     let named = value.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
@@ -54,6 +64,7 @@ pub(crate) fn object(verb: Verb, document: &Document, context: &RequestContext<'
     authorization::authorize_verb(verb, kind, &subject)?;
     resolve_namespace(kind, &subject, &mut object)?;
     let expected_version = resource_version(&subject, &object)?;
+    let expected_uid = Some(object.uid()).filter(|uid| !uid.is_empty()).map(str::to_owned);
     metadata::strip(&mut object);
     // Server-side apply creates an object together with its managed fields.
     if verb != Verb::Create {
@@ -63,7 +74,78 @@ pub(crate) fn object(verb: Verb, document: &Document, context: &RequestContext<'
     let mut value = object.into_value();
     defaults::normalize(kind, &mut value);
     let object = Object::from_value(value).map_err(|error| malformed(&subject, &error))?;
-    Ok(DecodedObject { kind, subject, object, warnings, expected_version })
+    Ok(DecodedObject { kind, subject, object, warnings, expected_version, expected_uid })
+}
+
+/// Converts an object from an older API version. A replace keeps the stored fields that the older
+/// version cannot express.
+fn to_storage_version(verb: Verb, value: Value, snapshot: &Snapshot) -> Value {
+    let text = |pointer| value.pointer(pointer).and_then(Value::as_str).filter(|text| !text.is_empty());
+    let is_version_of =
+        |kind: &&Kind| text("/kind") == Some(kind.kind) && text("/apiVersion") == Some(&kind.api_version());
+    let Some(older) = OLDER_VERSIONS.iter().find(is_version_of) else { return value };
+    let name = text("/metadata/name").filter(|_| verb == Verb::Replace);
+    let stored = name.and_then(|name| snapshot.find(older, text("/metadata/namespace"), name));
+    let live = stored.map(|stored| stored.object.clone().into_value());
+    version_conversion::to_storage_version(older, value, live.as_ref())
+}
+
+/// Resolves the API version that a request names. `None` selects the storage version, `kind`.
+pub(crate) fn served_version(
+    kind: &'static Kind,
+    subject: &ErrorSubject,
+    api_version: Option<&str>,
+) -> Result<&'static Kind, ApiError> {
+    let Some(api_version) = api_version else { return Ok(kind) };
+    let mut versions = std::iter::once(kind).chain(&OLDER_VERSIONS);
+    versions.find(|served| served.kind == kind.kind && served.api_version() == api_version).ok_or_else(|| {
+        let because = format!("kind `{}` is not served in version `{}`", kind.kind, truncate(api_version));
+        subject.error(Reason::BadRequest, because)
+    })
+}
+
+/// Fills in an object's type, namespace and name from the target of the request, because typed
+/// clients omit them. Fails if the object has other values.
+pub(crate) fn with_identity(
+    subject: &ErrorSubject,
+    kind: &Kind,
+    namespace: Option<&str>,
+    name: Option<&str>,
+    mut object: Value,
+) -> Result<Value, ApiError> {
+    let Value::Object(fields) = &mut object else {
+        return Err(subject.error(Reason::BadRequest, "the request body is not an object"));
+    };
+    set_identity_field(subject, fields, "apiVersion", &kind.api_version())?;
+    set_identity_field(subject, fields, "kind", kind.kind)?;
+    let Value::Object(metadata) = fields.entry("metadata").or_insert_with(|| Map::new().into()) else {
+        return Err(subject.error(Reason::BadRequest, "`metadata` is not an object"));
+    };
+    for (field, value) in [("namespace", namespace), ("name", name)] {
+        if let Some(value) = value {
+            set_identity_field(subject, metadata, field, value)?;
+        }
+    }
+    Ok(object)
+}
+
+/// Sets an empty field to `expected`. Fails if the field has another value.
+fn set_identity_field(
+    subject: &ErrorSubject,
+    fields: &mut Map<String, Value>,
+    field: &str,
+    expected: &str,
+) -> Result<(), ApiError> {
+    let found = fields.entry(field).or_insert(Value::Null);
+    if found.is_null() || *found == "" {
+        *found = expected.into();
+    }
+    if *found == expected {
+        return Ok(());
+    }
+    let (expected, found) = (truncate(expected), truncate(&found.to_string()));
+    let because = format!("`{field}` must be \"{expected}\" to match the request path, but is {found}");
+    Err(subject.error(Reason::BadRequest, because))
 }
 
 /// Decodes a merge patch. Also returns warnings for fields that are ignored.
@@ -86,13 +168,17 @@ pub(crate) fn patch(
 
 /// Checks the result of a patch. The object's identity must be unchanged, and the patch must add no
 /// schema errors. Existing errors, such as fields written by a newer version, are tolerated.
-pub(crate) fn check_patched(subject: &ErrorSubject, before: &Object, after: &Object) -> Result<Vec<String>, ApiError> {
+pub(crate) fn check_patched(
+    subject: &ErrorSubject,
+    before: &Object,
+    after: &Object,
+) -> Result<Vec<String>, StatusError> {
     let identity = |object: &Object| {
         [object.api_version(), object.kind(), object.name(), object.namespace().unwrap_or_default()].map(str::to_owned)
     };
     if identity(before) != identity(after) {
         let because = "a patch must not change `apiVersion`, `kind`, `metadata.name` or `metadata.namespace`";
-        return Err(subject.error(Reason::Invalid, because));
+        return Err(subject.error(Reason::Invalid, because).into());
     }
     let known = check_schema(before);
     match check_schema(after) {
@@ -145,7 +231,8 @@ fn invalid_resource_version(subject: &ErrorSubject, text: &str) -> ApiError {
     )
 }
 
-fn json(subject: &ErrorSubject, what: &str, document: &Document) -> Result<Value, ApiError> {
+/// Parses a request body, which `what` names in errors.
+pub(super) fn json(subject: &ErrorSubject, what: &str, document: &Document) -> Result<Value, ApiError> {
     let size = document.0.len();
     if size > MAX_TXN {
         let because = format!("{what} is {size} bytes, which exceeds the limit of {MAX_TXN} (1.5 MiB)");
@@ -159,11 +246,11 @@ fn malformed(subject: &ErrorSubject, error: &ObjectError) -> ApiError {
     subject.error(Reason::Invalid, error.to_string())
 }
 
-fn kind_of(verb: Verb, value: &Value) -> Result<&'static Kind, ApiError> {
+fn kind_of(verb: Verb, value: &Value) -> Result<&'static Kind, StatusError> {
     let subject = ErrorSubject::unknown(verb);
     let text = |field: &'static str| match value.get(field) {
         Some(Value::String(text)) if !text.is_empty() => Ok(text.as_str()),
-        _ => Err(subject.error(Reason::Invalid, format!("`{field}` is missing or not a string"))),
+        _ => Err(subject.invalid(&[FieldError::new(field, "is missing or not a string")])),
     };
     let (api_version, kind) = (text("apiVersion")?, text("kind")?);
     if let Some(found) = Kind::from_type_meta(api_version, kind).filter(|kind| kind.access != Access::Internal) {
@@ -178,11 +265,12 @@ fn kind_of(verb: Verb, value: &Value) -> Result<&'static Kind, ApiError> {
             )
             .hint(format!("use `apiVersion: {}` and `kind: {}`", meant.api_version(), meant.kind)),
         None => unknown_kind(&subject, kind),
-    })
+    }
+    .into())
 }
 
 /// Generates a name from `metadata.generateName` if the object has none.
-fn generate_name(verb: Verb, kind: &Kind, value: &mut Value, context: &RequestContext<'_>) -> Result<(), ApiError> {
+fn generate_name(verb: Verb, kind: &Kind, value: &mut Value, context: &RequestContext<'_>) -> Result<(), StatusError> {
     let Some(Value::Object(metadata)) = value.get_mut("metadata") else { return Ok(()) };
     if metadata.get("name").is_some_and(|name| name.as_str() != Some("") && !name.is_null()) {
         return Ok(());
@@ -190,9 +278,9 @@ fn generate_name(verb: Verb, kind: &Kind, value: &mut Value, context: &RequestCo
     let Some(base) = metadata.get("generateName").and_then(Value::as_str).map(str::to_owned) else { return Ok(()) };
     let subject = ErrorSubject::new(verb, kind, &base);
     if verb != Verb::Create {
-        let because = "`metadata.generateName` generates a new name each time, so it can only be used to create an \
-            object";
-        return Err(subject.error(Reason::Invalid, because).hint("use `quorate create`, or set `metadata.name`"));
+        let sentence = "generates a new name each time, so it can only be used to create an object";
+        let problem = FieldError::new("metadata.generateName", sentence);
+        return Err(subject.invalid(&[problem.hint("use `quorate create`, or set `metadata.name`")]));
     }
     let end = base.char_indices().map(|(index, _)| index).take_while(|index| *index <= MAX_GENERATE_NAME).last();
     let base = if base.len() <= MAX_GENERATE_NAME { base.as_str() } else { &base[..end.unwrap_or_default()] };
@@ -201,7 +289,7 @@ fn generate_name(verb: Verb, kind: &Kind, value: &mut Value, context: &RequestCo
 }
 
 /// Resolves the object's namespace, which defaults to `default`, and checks that its key is valid.
-fn resolve_namespace(kind: &Kind, subject: &ErrorSubject, object: &mut Object) -> Result<(), ApiError> {
+fn resolve_namespace(kind: &Kind, subject: &ErrorSubject, object: &mut Object) -> Result<(), StatusError> {
     let namespace = object.at(&["metadata", "namespace"]);
     match namespace {
         None | Some(Value::Null) if kind.namespaced => object.set(&["metadata", "namespace"], "default"),
@@ -210,7 +298,7 @@ fn resolve_namespace(kind: &Kind, subject: &ErrorSubject, object: &mut Object) -
         }
         Some(Value::String(text)) if !text.is_empty() && !kind.namespaced => {
             let because = format!("a {} is cluster-scoped: `metadata.namespace` must not be set", kind.singular);
-            return Err(subject.error(Reason::Invalid, because));
+            return Err(subject.error(Reason::Invalid, because).into());
         }
         _ => {}
     }
@@ -218,7 +306,7 @@ fn resolve_namespace(kind: &Kind, subject: &ErrorSubject, object: &mut Object) -
         object.unset(&["metadata", "namespace"]);
     }
     kind.key(object.namespace(), object.name()).map(|_| ()).map_err(|error| {
-        subject.error(Reason::Invalid, format!("`metadata` does not form a valid storage key: {error}"))
+        subject.invalid(&[FieldError::new("metadata", format!("does not form a valid storage key: {error}"))])
     })
 }
 
@@ -227,8 +315,13 @@ fn resolve_namespace(kind: &Kind, subject: &ErrorSubject, object: &mut Object) -
 fn check_schema(object: &Object) -> Result<Vec<String>, Vec<FieldError>> {
     match schema::check(object) {
         Ok(warnings) => Ok(warnings.into_iter().map(|warning| warning.message).collect()),
-        Err(problems) => {
-            Err(problems.into_iter().map(|problem| FieldError { text: problem.message, hint: problem.hint }).collect())
-        }
+        Err(problems) => Err(problems
+            .into_iter()
+            .map(|problem| FieldError {
+                field: Some(problem.path.to_string()),
+                text: problem.message,
+                hint: problem.hint,
+            })
+            .collect()),
     }
 }

@@ -26,7 +26,7 @@ use quorate_proto::{
     clock::{Timestamp, rfc3339},
     error::{ApiError, Reason},
     kv::txn::Txn,
-    rpc::{ChangeKind, Propagation, Reference},
+    rpc::{ChangeKind, Propagation, Reference, write::DeleteOptions},
 };
 use serde_json::Value;
 
@@ -41,14 +41,14 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 /// Plans a deletion.
 pub(crate) fn plan(
     reference: &Reference,
-    grace_seconds: Option<u32>,
-    propagation: Propagation,
+    options: &DeleteOptions,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, ApiError> {
     let (kind, subject, stored) = pipeline::existing(Verb::Delete, reference, snapshot)?;
+    pipeline::check_preconditions(&subject, stored, &options.preconditions)?;
     check_deletable(kind, &subject, &stored.object)?;
-    let object = &stored.object;
+    let (object, grace_seconds) = (&stored.object, options.grace_seconds);
     if kind == &PODS
         && let Some(node) = bound_node(object, snapshot)
     {
@@ -68,7 +68,7 @@ pub(crate) fn plan(
     if kind == &NAMESPACES {
         return Ok(mark_terminating(stored, context.wall, true));
     }
-    let first = match propagation {
+    let first = match options.propagation {
         Propagation::Background => None,
         Propagation::Foreground => Some(finalizers::FOREGROUND),
         Propagation::Orphan => Some(finalizers::ORPHAN),

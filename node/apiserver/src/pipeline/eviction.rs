@@ -11,7 +11,7 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Txn,
-    rpc::{Propagation, Reference},
+    rpc::{Reference, write::DeleteOptions},
 };
 
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
 /// Plans an eviction.
 pub(crate) fn plan(
     reference: &Reference,
-    grace_seconds: Option<u32>,
+    options: &DeleteOptions,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, ApiError> {
@@ -31,9 +31,11 @@ pub(crate) fn plan(
         let because = format!("a {} does not run on a node", kind.singular);
         return Err(subject.error(Reason::BadRequest, because).hint("only pods can be evicted"));
     }
+    pipeline::check_preconditions(&subject, stored, &options.preconditions)?;
     // An eviction always waits for the node, even with a grace period of zero.
-    let grace_seconds = grace_seconds.map(|seconds| seconds.max(1));
-    let mut plan = delete::plan(reference, grace_seconds, Propagation::Background, snapshot, context)?;
+    let grace_seconds = options.grace_seconds.map(|seconds| seconds.max(1));
+    let options = DeleteOptions { grace_seconds, ..DeleteOptions::default() };
+    let mut plan = delete::plan(reference, &options, snapshot, context)?;
     if plan.object.is_terminating() && !stored.object.is_terminating() && !is_finished(&stored.object) {
         disruption_budget::mark_disrupted(
             &mut plan.object,

@@ -1,20 +1,32 @@
-//! Kubernetes patch types, selected by content type.
+//! Patching: merge, strategic merge and JSON patches, and the entry to server-side apply.
 //!
-//! A patch is applied to the current object. The difference is then submitted as a merge patch, on
-//! condition that the object is unchanged.
+//! A patch is applied to the object in the snapshot, in the API version that the client used. The
+//! difference to the stored object is a merge patch, so all types share its limits and checks.
 //!
 //! Invariant: a patch that cannot be applied in full changes nothing.
 
 use json_patch::PatchOperation;
 use quorate_objects::{
     kinds::Kind,
-    object::Object,
+    meta::version_conversion,
     patch::{difference, strategic},
+    snapshot::{Snapshot, Stored},
 };
-use quorate_proto::error::{ApiError, Reason};
-use serde_json::{Map, Value};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::txn::Document,
+    rpc::{
+        Reference,
+        write::{Patch, PatchType},
+    },
+};
+use serde::Deserialize as _;
+use serde_json::Value;
 
-use crate::rest::status::{HttpError, HttpErrorKind};
+use crate::{
+    errors::{ErrorSubject, StatusError, Verb, truncate},
+    pipeline::{self, RequestContext, WritePlan, decode, server_side_apply, update},
+};
 
 /// Maximum number of operations in a JSON patch.
 const MAX_OPERATIONS: usize = 1_000;
@@ -25,82 +37,89 @@ const READ_DEPTH: usize = 128;
 /// would abort the node.
 const MAX_DEPTH: usize = 2 * READ_DEPTH;
 
-/// The format of a patch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PatchType {
-    /// RFC 7386.
-    Merge,
-    /// Strategic merge patch, as sent by `kubectl apply`, `edit`, `set` and `patch`.
-    Strategic,
-    /// RFC 6902, as sent by `kubectl rollout undo`.
-    Json,
-}
-
-impl PatchType {
-    pub(crate) fn from_content_type(content_type: &str) -> Result<Self, HttpError> {
-        match content_type {
-            "application/merge-patch+json" => Ok(Self::Merge),
-            "application/strategic-merge-patch+json" => Ok(Self::Strategic),
-            "application/json-patch+json" => Ok(Self::Json),
-            other => {
-                let because = format!("unsupported patch type `{other}`");
-                let hint = "send a merge patch: application/merge-patch+json";
-                Err(HttpError::new(HttpErrorKind::UnsupportedMediaType, because, hint))
-            }
+/// Plans a patch of any type.
+pub(crate) fn plan(
+    reference: &Reference,
+    patch: &Patch,
+    field_manager: Option<&str>,
+    snapshot: &Snapshot,
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, StatusError> {
+    let apply = match patch.patch_type {
+        PatchType::Merge => apply_merge_patch,
+        PatchType::Strategic => apply_strategic_patch,
+        PatchType::Json => apply_json_patch,
+        PatchType::Apply { force } => {
+            return server_side_apply::plan(reference, patch, field_manager, force, snapshot, context);
         }
+    };
+    let (kind, subject, stored) = pipeline::existing(Verb::Patch, reference, snapshot)?;
+    let served = decode::served_version(kind, &subject, patch.api_version.as_deref())?;
+    if patch.patch_type == PatchType::Merge && served == kind {
+        return plan_merge(&subject, kind, stored, &patch.body, snapshot, context);
     }
-
-    /// Applies a patch to `live` and returns the result.
-    pub(crate) fn apply(self, kind: &Kind, patch: &Value, live: &Value) -> Result<Value, HttpError> {
-        match self {
-            Self::Merge => {
-                let mut object = Object::from_value(live.clone()).map_err(|error| invalid(&error))?;
-                object.merge(patch);
-                Ok(object.into_value())
-            }
-            Self::Strategic if patch.is_object() => Ok(strategic(kind, patch, live)),
-            Self::Strategic => Err(HttpError::bad_request("a strategic merge patch must be a JSON object")),
-            Self::Json => apply_json_patch(patch, live),
-        }
-    }
+    let body = decode::json(&subject, "the patch", &patch.body)?;
+    let live = stored.to_served_object().into_value();
+    let patched = apply(&subject, served, &body, &version_conversion::to_served_version(served, live.clone()))?;
+    let desired = version_conversion::to_storage_version(served, patched, Some(&live));
+    plan_merge(&subject, kind, stored, &to_merge_patch(&subject, &live, desired)?, snapshot, context)
 }
 
-/// Computes the merge patch from `live` to `desired`, conditional on a `resourceVersion`. Also
-/// returns whether the client specified a version other than that of `live`, in which case a retry
-/// cannot succeed.
-pub(crate) fn conditional_diff(live: &Value, desired: Value) -> Result<(Value, bool), HttpError> {
-    const REVISION: &str = "/metadata/resourceVersion";
-    let desired = Object::from_value(desired).map_err(|error| invalid(&error))?.into_value();
-    let live_version = live.pointer(REVISION);
-    let expected = desired.pointer(REVISION).or(live_version).cloned().unwrap_or_default();
-    let has_precondition = Some(&expected) != live_version;
-    let mut change = difference(live, &desired);
-    if let Value::Object(fields) = &mut change
-        && let Value::Object(metadata) = fields.entry("metadata").or_insert_with(|| Value::Object(Map::new()))
-    {
-        metadata.insert("resourceVersion".to_owned(), expected);
+/// Plans a merge patch in the storage version.
+pub(super) fn plan_merge(
+    subject: &ErrorSubject,
+    kind: &'static Kind,
+    stored: &Stored,
+    patch: &Document,
+    snapshot: &Snapshot,
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, StatusError> {
+    let (patch, mut warnings) = decode::patch(kind, subject, patch)?;
+    let mut next = stored.object.clone();
+    next.merge(&patch);
+    warnings.extend(decode::check_patched(subject, &stored.object, &next)?);
+    let expected_version = decode::resource_version(subject, &next)?;
+    Ok(update::plan(subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings))
+}
+
+/// Computes the merge patch from `live` to `desired`. It is returned as text, because decoding it
+/// enforces the limits on size and nesting that make the stored object readable again.
+pub(super) fn to_merge_patch(subject: &ErrorSubject, live: &Value, desired: Value) -> Result<Document, ApiError> {
+    let desired = pipeline::parse_object(subject, desired)?.into_value();
+    Ok(Document(difference(live, &desired).to_string().into()))
+}
+
+fn apply_merge_patch(subject: &ErrorSubject, _: &Kind, patch: &Value, live: &Value) -> Result<Value, ApiError> {
+    if !patch.is_object() {
+        return Err(subject.error(Reason::BadRequest, "a merge patch must be a JSON object (RFC 7386)"));
     }
-    Ok((change, has_precondition))
+    let mut object = pipeline::parse_object(subject, live.clone())?;
+    object.merge(patch);
+    Ok(object.into_value())
 }
 
-fn invalid(error: &dyn std::error::Error) -> HttpError {
-    let because = format!("the result of the patch is not a valid object: {error}");
-    ApiError::new(Reason::Invalid, "failed to patch the object", because).into()
+fn apply_strategic_patch(subject: &ErrorSubject, kind: &Kind, patch: &Value, live: &Value) -> Result<Value, ApiError> {
+    if !patch.is_object() {
+        return Err(subject.error(Reason::BadRequest, "a strategic merge patch must be a JSON object"));
+    }
+    Ok(strategic(kind, patch, live))
 }
 
-fn apply_json_patch(patch: &Value, live: &Value) -> Result<Value, HttpError> {
-    let operations: Vec<PatchOperation> = serde_json::from_value(patch.clone())
-        .map_err(|error| HttpError::bad_request(format!("invalid JSON patch (RFC 6902): {error}")))?;
+fn apply_json_patch(subject: &ErrorSubject, _: &Kind, patch: &Value, live: &Value) -> Result<Value, ApiError> {
+    let operations = Vec::<PatchOperation>::deserialize(patch).map_err(|error| {
+        subject.error(Reason::BadRequest, format!("invalid JSON patch (RFC 6902): {}", truncate(&error.to_string())))
+    })?;
     if operations.len() > MAX_OPERATIONS {
         let because = format!("the patch has {} operations, the limit is {MAX_OPERATIONS}", operations.len());
-        return Err(ApiError::new(Reason::TooLarge, "failed to patch the object", because).into());
+        return Err(subject.error(Reason::TooLarge, because));
     }
     let levels = |path: &str| path.matches('/').count();
     let (mut patched, mut depth) = (live.clone(), READ_DEPTH);
     for operation in &operations {
         // Nested copies can expand to gigabytes.
         if matches!(operation, PatchOperation::Copy(_)) {
-            return Err(HttpError::bad_request("the `copy` operation is not supported in a JSON patch")
+            return Err(subject
+                .error(Reason::BadRequest, "the `copy` operation is not supported in a JSON patch")
                 .hint("use `add` with the value instead"));
         }
         // Each operation can nest below the result of the previous one.
@@ -111,59 +130,72 @@ fn apply_json_patch(patch: &Value, live: &Value) -> Result<Value, HttpError> {
         };
         if depth > MAX_DEPTH {
             let because = format!("the patch could nest the object deeper than the limit of {MAX_DEPTH} levels");
-            return Err(ApiError::new(Reason::TooLarge, "failed to patch the object", because).into());
+            return Err(subject.error(Reason::TooLarge, because));
         }
-        json_patch::patch(&mut patched, std::slice::from_ref(operation)).map_err(|error| {
-            ApiError::new(
-                Reason::Invalid,
-                "failed to patch the object",
-                format!("the JSON patch does not apply: {error}"),
-            )
-        })?;
+        json_patch::patch(&mut patched, std::slice::from_ref(operation))
+            .map_err(|error| subject.error(Reason::Invalid, format!("the JSON patch does not apply: {error}")))?;
     }
     Ok(patched)
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::DEPLOYMENTS;
     use serde_json::json;
 
     use super::*;
+    use crate::testing::{TestCluster, autoscaler, deployment, document, reference};
 
-    fn live() -> Value {
-        json!({
-            "apiVersion": "apps/v1", "kind": "Deployment",
-            "metadata": {"name": "web", "resourceVersion": "7", "annotations": {"a": "1"}},
-            "spec": {"replicas": 3, "paused": true},
-        })
-    }
-
-    /// Returns the merge patch that is submitted for a patch, and whether it has a client
-    /// precondition.
-    fn submitted(patch_type: PatchType, patch: &Value) -> Result<(Value, bool), HttpError> {
-        conditional_diff(&live(), patch_type.apply(&DEPLOYMENTS, patch, &live())?)
+    /// Plans a patch of a paused deployment with three replicas.
+    fn patched(patch_type: PatchType, body: &Value) -> Result<WritePlan, ApiError> {
+        let mut world = TestCluster::new();
+        let mut manifest = deployment("web");
+        manifest["spec"]["paused"] = json!(true);
+        world.create(&manifest).unwrap();
+        let patch = Patch::new(patch_type, document(body));
+        world.run(|snapshot, context| plan(&reference("deploy", "web"), &patch, None, snapshot, context))
     }
 
     #[test]
-    fn patch_is_reduced_to_a_conditional_diff() {
-        let expected = json!({"metadata": {"resourceVersion": "7"}, "spec": {"paused": null, "replicas": 4}});
-        let strategic = json!({"spec": {"replicas": 4, "paused": null}});
-        assert_eq!(submitted(PatchType::Strategic, &strategic), Ok((expected.clone(), false)));
-        assert_eq!(submitted(PatchType::Merge, &strategic), Ok((expected.clone(), false)));
+    fn all_patch_types_give_the_same_result() {
+        let fields = json!({"spec": {"replicas": 4, "paused": null}});
+        let merged = patched(PatchType::Merge, &fields).unwrap().object;
+        assert_eq!((merged.at(&["spec", "replicas"]), merged.at(&["spec", "paused"])), (Some(&json!(4)), None));
+        assert_eq!(patched(PatchType::Strategic, &fields).unwrap().object, merged);
         let operations = json!([
             {"op": "test", "path": "/spec/replicas", "value": 3},
             {"op": "replace", "path": "/spec/replicas", "value": 4},
             {"op": "remove", "path": "/spec/paused"},
         ]);
-        assert_eq!(submitted(PatchType::Json, &operations), Ok((expected, false)));
+        assert_eq!(patched(PatchType::Json, &operations).unwrap().object, merged);
     }
 
     #[test]
     fn patch_with_resource_version_keeps_its_precondition() {
-        let patch = json!({"metadata": {"resourceVersion": "5"}, "spec": {"replicas": 4}});
-        let expected = json!({"metadata": {"resourceVersion": "5"}, "spec": {"replicas": 4}});
-        assert_eq!(submitted(PatchType::Strategic, &patch), Ok((expected, true)));
+        let fields = json!({"metadata": {"resourceVersion": "99"}, "spec": {"replicas": 4}});
+        let operations = json!([
+            {"op": "replace", "path": "/metadata/resourceVersion", "value": "99"},
+            {"op": "replace", "path": "/spec/replicas", "value": 4},
+        ]);
+        for (patch_type, body) in
+            [(PatchType::Merge, &fields), (PatchType::Strategic, &fields), (PatchType::Json, &operations)]
+        {
+            assert_eq!(patched(patch_type, body).unwrap_err().reason, Reason::Conflict, "{patch_type:?}");
+        }
+    }
+
+    #[test]
+    fn patch_in_older_version_is_converted() {
+        let mut world = TestCluster::new();
+        world.create(&autoscaler("web")).unwrap();
+        let mut patch_in = |version: &str| {
+            let body = document(&json!({"spec": {"targetCPUUtilizationPercentage": 50}}));
+            let patch = Patch { api_version: Some(version.to_owned()), ..Patch::new(PatchType::Merge, body) };
+            world.run(|snapshot, context| plan(&reference("hpa", "web"), &patch, None, snapshot, context))
+        };
+        let stored = patch_in("autoscaling/v1").unwrap().object.into_value();
+        assert_eq!(stored["apiVersion"], "autoscaling/v2");
+        assert_eq!(stored["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
+        assert_eq!(patch_in("autoscaling/v9").unwrap_err().reason, Reason::BadRequest);
     }
 
     #[test]
@@ -179,20 +211,19 @@ mod tests {
         };
         let moved = [add(1)].into_iter().chain((0..MAX_DEPTH).flat_map(wrap)).collect();
         for patch in [Value::Array(added), Value::Array(moved)] {
-            assert_eq!(submitted(PatchType::Json, &patch).unwrap_err().code().1, "RequestEntityTooLarge");
+            assert_eq!(patched(PatchType::Json, &patch).unwrap_err().reason, Reason::TooLarge);
         }
     }
 
     #[test]
     fn failing_or_copying_json_patch_is_rejected() {
         for (operation, reason) in [
-            (json!({"op": "test", "path": "/spec/replicas", "value": 1}), "Invalid"),
-            (json!({"op": "replace", "path": "", "value": 1}), "Invalid"),
-            (json!({"op": "copy", "from": "", "path": "/spec/x"}), "BadRequest"),
-            (json!({"op": "move"}), "BadRequest"),
+            (json!({"op": "test", "path": "/spec/replicas", "value": 1}), Reason::Invalid),
+            (json!({"op": "replace", "path": "", "value": 1}), Reason::Invalid),
+            (json!({"op": "copy", "from": "", "path": "/spec/x"}), Reason::BadRequest),
+            (json!({"op": "move"}), Reason::BadRequest),
         ] {
-            let failure = submitted(PatchType::Json, &json!([operation])).unwrap_err();
-            assert_eq!(failure.code().1, reason, "{operation}");
+            assert_eq!(patched(PatchType::Json, &json!([operation])).unwrap_err().reason, reason, "{operation}");
         }
     }
 }

@@ -1,128 +1,113 @@
 //! Server-side apply, as used by `kubectl apply --server-side`, Helm and controllers.
 //!
-//! Like a patch, the manifest is merged into the current object, and the result is written only if
-//! the object is unchanged. Field ownership is stored in the object's `managedFields`.
-//! `proto/objects/src/patch/server_side_apply.rs` implements the merge.
+//! The manifest is merged into the object in the snapshot, or creates the object. Field ownership
+//! is stored in the object's `managedFields`. [`server_side_apply`] implements the merge.
 //!
 //! Invariant: a field owned by another manager is taken over only if the request sets `force`.
 
-use hyper::StatusCode;
-use quorate_objects::{manifest, meta::version_conversion, patch::server_side_apply};
-use quorate_proto::{error::Reason, kv::query::ReadConsistency, rpc::Request};
-use serde_json::Value;
-
-use crate::{
-    pipeline::patch,
-    rest::{
-        handler::RestHandler,
-        query::Query,
-        response::Reply,
-        route::Target,
-        status::HttpError,
-        verbs::mutate::{MAX_PATCH_RETRIES, document, parse_body, with_path_identity},
-    },
+use quorate_objects::{meta::version_conversion, patch::server_side_apply, snapshot::Snapshot};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::txn::Document,
+    rpc::{Reference, write::Patch},
 };
 
-/// Content type of an apply request. The body is YAML or JSON.
-pub(crate) const APPLY_CONTENT_TYPE: &str = "application/apply-patch+yaml";
+use crate::{
+    authorization,
+    errors::{ErrorSubject, StatusError, Verb},
+    pipeline::{self, RequestContext, WritePlan, decode, patch},
+};
 
 /// Maximum length of a field manager's name in characters, as in Kubernetes.
 const MAX_MANAGER: usize = 128;
 
-impl RestHandler {
-    /// Applies a manifest to the current object, or creates the object.
-    pub(crate) async fn apply(
-        &self,
-        target: &Target,
-        query: &Query,
-        body: &[u8],
-        dry_run: bool,
-    ) -> Result<Reply, HttpError> {
-        let manager = manager(query)?;
-        let kind = version_conversion::storage_version(target.kind);
-        let manifest = version_conversion::to_storage_version(
-            target.kind,
-            with_path_identity(target, parse_manifest(body)?)?,
-            None,
-        );
-        if manifest.pointer("/metadata/managedFields").is_some_and(|entries| !entries.is_null()) {
-            return Err(HttpError::bad_request("`metadata.managedFields` must not be set in an apply request"));
-        }
-        let mut tries = 0;
-        loop {
-            let live = match self.get_object(target.reference(), ReadConsistency::Linearizable).await {
-                Ok(live) => Some(parse_body(&live.0)?),
-                Err(failure) if failure.error.reason == Reason::NotFound => None,
-                Err(failure) => return Err(failure),
-            };
-            let applied = server_side_apply(kind, &manifest, live.as_ref(), manager, query.flag("force"));
-            let applied = applied.map_err(|fields| HttpError::apply_conflict(&fields))?;
-            let request = self.random.request_id();
-            let (write, code, has_precondition) = match &live {
-                Some(live) => {
-                    let (change, has_precondition) = patch::conditional_diff(live, applied)?;
-                    let (object, patch) = (target.reference(), document(&change));
-                    (Request::Patch { request, object, patch, dry_run }, StatusCode::OK, has_precondition)
-                }
-                None => {
-                    let object = document(&applied);
-                    (Request::Create { request, object, dry_run }, StatusCode::CREATED, false)
-                }
-            };
-            match self.submit_write(&write).await {
-                Err(failure)
-                    if matches!(failure.error.reason, Reason::Conflict | Reason::AlreadyExists)
-                        && !has_precondition
-                        && tries < MAX_PATCH_RETRIES =>
-                {
-                    tries += 1;
-                }
-                done => return Ok(done?.reply(target.kind, code)),
-            }
-        }
+/// Plans a server-side apply.
+pub(super) fn plan(
+    reference: &Reference,
+    patch: &Patch,
+    field_manager: Option<&str>,
+    force: bool,
+    snapshot: &Snapshot,
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, StatusError> {
+    let (kind, subject) = decode::reference(Verb::Apply, reference)?;
+    authorization::authorize_verb(Verb::Apply, kind, &subject)?;
+    let manager = check_manager(&subject, field_manager.unwrap_or_default())?;
+    let served = decode::served_version(kind, &subject, patch.api_version.as_deref())?;
+    let namespace = kind.namespaced.then(|| reference.namespace.as_deref().unwrap_or("default"));
+    let manifest = decode::json(&subject, "the manifest", &patch.body)?;
+    let manifest = decode::with_identity(&subject, served, namespace, Some(&reference.name), manifest)?;
+    let manifest = version_conversion::to_storage_version(served, manifest, None);
+    if manifest.pointer("/metadata/managedFields").is_some_and(|entries| !entries.is_null()) {
+        let because = "`metadata.managedFields` must not be set in an apply request";
+        return Err(subject.error(Reason::BadRequest, because).into());
     }
+    let merge_into = |live| {
+        server_side_apply(kind, &manifest, live, manager, force)
+            .map_err(|conflicts| StatusError::apply_conflict(&conflicts))
+    };
+    let Some(stored) = snapshot.find(kind, namespace, &reference.name) else {
+        return pipeline::create(&Document(merge_into(None)?.to_string().into()), snapshot, context);
+    };
+    let live = stored.to_served_object().into_value();
+    let change = patch::to_merge_patch(&subject, &live, merge_into(Some(&live))?)?;
+    Ok(patch::plan_merge(&subject, kind, stored, &change, snapshot, context)?.or_created_earlier(stored, context))
 }
 
-/// Returns the validated `fieldManager` parameter.
-fn manager(query: &Query) -> Result<&str, HttpError> {
-    match query.text("fieldManager") {
-        "" => {
-            Err(HttpError::bad_request("`fieldManager` is required for apply requests")
-                .hint("add `?fieldManager=NAME`"))
-        }
-        name if name.chars().count() > MAX_MANAGER || name.chars().any(char::is_control) => {
-            Err(HttpError::bad_request(format!("`fieldManager` must be at most {MAX_MANAGER} printable characters")))
-        }
-        name => Ok(name),
+fn check_manager<'a>(subject: &ErrorSubject, name: &'a str) -> Result<&'a str, ApiError> {
+    if name.is_empty() {
+        let because = "`fieldManager` is required for apply requests";
+        return Err(subject.error(Reason::BadRequest, because).hint("add `?fieldManager=NAME`"));
     }
-}
-
-/// Parses a manifest. Most clients send JSON, so that is tried before the slower YAML parser.
-fn parse_manifest(body: &[u8]) -> Result<Value, HttpError> {
-    if let Ok(value) = serde_json::from_slice(body) {
-        return Ok(value);
+    if name.chars().count() > MAX_MANAGER || name.chars().any(char::is_control) {
+        let because = format!("`fieldManager` must be at most {MAX_MANAGER} printable characters");
+        return Err(subject.error(Reason::BadRequest, because));
     }
-    let text = str::from_utf8(body).map_err(|_| HttpError::bad_request("the request body is not valid UTF-8"))?;
-    manifest::parse_value(text, "the request body").map_err(|error| HttpError::bad_request(error.to_string()))
+    Ok(name)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use quorate_proto::rpc::{ChangeKind, write::PatchType};
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::testing::{TestCluster, document, reference};
 
-    #[test]
-    fn manifest_can_be_json_or_yaml() {
-        let expected = json!({"kind": "Pod", "metadata": {"name": "web"}});
-        assert_eq!(parse_manifest(br#"{"kind": "Pod", "metadata": {"name": "web"}}"#), Ok(expected.clone()));
-        assert_eq!(parse_manifest(b"kind: Pod\nmetadata:\n  name: web\n"), Ok(expected));
-        assert!(parse_manifest(b"kind: [").is_err());
+    fn apply(
+        world: &mut TestCluster,
+        manager: Option<&str>,
+        force: bool,
+        manifest: &Value,
+    ) -> Result<WritePlan, ApiError> {
+        let patch = Patch::new(PatchType::Apply { force }, document(manifest));
+        world.run(|snapshot, context| patch::plan(&reference("cm", "c"), &patch, manager, snapshot, context))
     }
 
     #[test]
     fn field_manager_is_required() {
-        assert_eq!(manager(&Query::parse(Some("fieldManager=helm&force=true"))), Ok("helm"));
-        assert_eq!(manager(&Query::parse(None)).unwrap_err().code().1, "BadRequest");
+        let mut world = TestCluster::new();
+        for manager in [None, Some(""), Some("a\nb"), Some(&*"a".repeat(MAX_MANAGER + 1))] {
+            assert_eq!(apply(&mut world, manager, false, &json!({})).unwrap_err().reason, Reason::BadRequest);
+        }
+        assert_eq!(apply(&mut world, Some("helm"), false, &json!({})).unwrap().change, ChangeKind::Created);
+    }
+
+    #[test]
+    fn field_of_another_manager_changes_only_with_force() {
+        let mut world = TestCluster::new();
+        let (first, second) = (json!({"data": {"a": "1"}}), json!({"data": {"a": "2"}}));
+        apply(&mut world, Some("helm"), false, &first).unwrap();
+        assert_eq!(apply(&mut world, Some("helm"), false, &first).unwrap().change, ChangeKind::Unchanged);
+        assert_eq!(apply(&mut world, Some("flux"), false, &second).unwrap_err().reason, Reason::Conflict);
+        assert_eq!(apply(&mut world, Some("flux"), true, &second).unwrap().object.text(&["data", "a"]), Some("2"));
+    }
+
+    #[test]
+    fn manifest_must_describe_the_addressed_object() {
+        for manifest in [json!({"kind": "Secret"}), json!({"metadata": {"name": "other"}})] {
+            let error = apply(&mut TestCluster::new(), Some("helm"), false, &manifest).unwrap_err();
+            assert_eq!(error.reason, Reason::BadRequest, "{manifest}");
+        }
     }
 }

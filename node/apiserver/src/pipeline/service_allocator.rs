@@ -25,12 +25,10 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 use crate::{
-    errors::{ErrorSubject, FieldError, truncate},
+    errors::{ErrorSubject, FieldError, StatusError, truncate},
     pipeline::RequestContext,
+    validation::NODE_PORTS,
 };
-
-/// The node port range, as in Kubernetes.
-pub(crate) const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
 /// Reserved offsets in the service range: the API server's service and cluster DNS.
 const RESERVED_OFFSETS: [u32; 2] = [1, 10];
@@ -97,7 +95,7 @@ pub(crate) fn allocate(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
     mut txn: Txn,
-) -> Result<Txn, ApiError> {
+) -> Result<Txn, StatusError> {
     if kind != &SERVICES {
         return Ok(txn);
     }
@@ -132,7 +130,7 @@ struct ServiceAllocator<'a> {
 }
 
 impl ServiceAllocator<'_> {
-    fn allocate_cluster_ip(&self, service: &mut Object) -> Result<(), ApiError> {
+    fn allocate_cluster_ip(&self, service: &mut Object) -> Result<(), StatusError> {
         let given = service.text(&["spec", "clusterIP"]).unwrap_or_default().to_owned();
         let address = match given.as_str() {
             "" => self.free_address()?.to_string(),
@@ -226,7 +224,7 @@ impl ServiceAllocator<'_> {
     }
 
     /// Records that the address belongs to `service`. Fails if another service owns it.
-    fn record(&self, name: &str, service: &Object, txn: Txn) -> Result<Txn, ApiError> {
+    fn record(&self, name: &str, service: &Object, txn: Txn) -> Result<Txn, StatusError> {
         let internal = |error: &dyn std::fmt::Display| self.subject.error(Reason::Internal, error.to_string());
         let key = ADDRESSES.key(None, name).map_err(|error| internal(&error))?;
         let present = self.snapshot.get(&key);

@@ -14,6 +14,7 @@ use crate::testing::{
 mod defaults;
 mod ineffective_fields;
 mod managed_fields;
+mod quota;
 mod resize;
 mod security;
 mod service_account;
@@ -179,7 +180,7 @@ fn replanning_a_request_is_idempotent() {
         let again = decide(&manifest, &snapshot, &context).unwrap();
         assert_eq!(changes(&[first, again]), [ChangeKind::Created; 2]);
         let other = RequestContext { request: RequestId(100), ..context };
-        let by_another = decide(&manifest, &snapshot, &other).map(|plan| plan.change);
+        let by_another = decide(&manifest, &snapshot, &other).map(|plan| plan.change).map_err(ApiError::from);
         assert!(matches!(by_another, Ok(ChangeKind::Unchanged) | Err(ApiError { reason: Reason::AlreadyExists, .. })));
     }
 }
@@ -689,18 +690,4 @@ proptest! {
         }
         prop_assert_eq!(both, alone);
     }
-}
-
-#[test]
-fn quota_rejects_objects_over_the_limit() {
-    let mut world = TestCluster::new();
-    let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "shop"}, "spec": {"hard": {"pods": "1"}}});
-    world.apply(&quota).unwrap();
-    world.apply(&pod("a")).unwrap();
-    assert_snapshot!(world.apply(&pod("b")).unwrap_err(), @r"
-    error: failed to apply pod/b
-      because: exceeded quota: shop, requested: pods=1, used: 1, limited: 1
-      hint: see `quorate get quota,limits -n default`
-    ");
-    assert_eq!(world.get("quota", "shop").unwrap().text(&["status", "used", "pods"]), Some("1"));
 }

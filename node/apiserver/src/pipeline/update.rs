@@ -9,14 +9,14 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
-    error::{ApiError, Reason},
+    error::Reason,
     kv::txn::{Revision, Txn},
     rpc::ChangeKind,
 };
 
 use crate::{
     defaults,
-    errors::ErrorSubject,
+    errors::{ErrorSubject, StatusError},
     pipeline::{
         RequestContext, WritePlan,
         admission::{self, node_capacity},
@@ -35,7 +35,7 @@ pub(crate) fn plan(
     expected_version: Option<Revision>,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
-) -> Result<WritePlan, ApiError> {
+) -> Result<WritePlan, StatusError> {
     metadata::preserve(&stored.object, &mut next, context);
     if kind == &NODES {
         restrict_spec_update(&stored.object, &mut next, &["unschedulable", "taints"]);
@@ -61,7 +61,8 @@ pub(crate) fn plan(
         );
         return Err(subject
             .error(Reason::Conflict, because)
-            .hint("apply your changes to the latest version and try again, or omit `metadata.resourceVersion`"));
+            .hint("apply your changes to the latest version and try again, or omit `metadata.resourceVersion`")
+            .into());
     }
     let mut problems = validation::update(kind, &known, &next);
     problems.extend(validation::object(kind, &next));

@@ -25,12 +25,13 @@ use quorate_proto::{
     error::{ApiError, Reason},
     kv::{query::ReadConsistency, txn::Document},
     random::Random,
-    rpc::{Reference, Request, Response, Selection},
+    rpc::{Reference, Request, Response, Selection, write::WriteRequest},
 };
 use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::backend::WriteResult;
 use crate::rest::{
     conversion, discovery,
     negotiation::{self, ResponseFormat},
@@ -270,11 +271,20 @@ impl RestHandler {
             if awaits_revision(request) {
                 return Err(HttpError::from(error).into_revision_too_large());
             }
-            let no_leader = matches!(error.reason, Reason::Unavailable | Reason::Timeout);
-            if !no_leader || Instant::now() >= deadline {
+            if !wait_to_retry(error.reason, deadline).await {
                 return Err(error.into());
             }
-            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Executes a write, retrying while there is no leader.
+    pub(crate) async fn write(&self, write: &WriteRequest) -> Result<WriteResult, HttpError> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        loop {
+            match self.backend.write(&self.user, write).await {
+                Err(failure) if wait_to_retry(failure.error.reason, deadline).await => {}
+                result => return Ok(result?),
+            }
         }
     }
 
@@ -291,6 +301,16 @@ impl RestHandler {
             }
         }
     }
+}
+
+/// Waits before the next attempt of a request that failed for `reason`. Returns `false` at once if
+/// the request must not be retried.
+async fn wait_to_retry(reason: Reason, deadline: Instant) -> bool {
+    let retry = matches!(reason, Reason::Unavailable | Reason::Timeout) && Instant::now() < deadline;
+    if retry {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    retry
 }
 
 /// Streams a list response.

@@ -93,7 +93,7 @@ fn decode_message(name: &str, mut message: &[u8], object: &mut Map<String, Value
         };
         match &field.type_ {
             FieldType::Object(inner) if field.name == "-" => {
-                decode_message(inner, raw.bytes().ok_or_else(malformed)?, object)?
+                decode_message(inner, raw.bytes().ok_or_else(malformed)?, object)?;
             }
             FieldType::List(item) => {
                 let item = value(item, raw)?;

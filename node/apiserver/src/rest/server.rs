@@ -26,6 +26,7 @@ use quorate_proto::{
     rpc::{
         Request, Response,
         streaming::{Connect, Input},
+        write::WriteRequest,
     },
 };
 use tokio::{
@@ -35,9 +36,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::write_timeout::WriteTimeout;
-use crate::rest::{
-    handler::{RestHandler, Upgrade},
-    streaming::pump,
+use crate::{
+    backend::WriteResult,
+    errors::StatusError,
+    rest::{
+        handler::{RestHandler, Upgrade},
+        streaming::pump,
+    },
 };
 
 /// Timeout for reading a request head, which also limits idle connections. It exceeds the 90 s idle
@@ -46,7 +51,7 @@ use crate::rest::{
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// Size of the read and write buffers. A larger request head is rejected without an error message.
-/// See [`crate::limits`] for the other limits.
+/// See [`limits`] for the other limits.
 const MAX_BUFFER_SIZE: usize = 64 << 10;
 
 /// Time that in-flight responses get to finish when the node shuts down.
@@ -57,6 +62,9 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the responses to a user's request. The stream is lazy, and dropping it cancels the
     /// request.
     fn handle(&self, user: &str, request: Request) -> BoxStream<'static, Response>;
+
+    /// Executes a user's write, as [`crate::Api::write`] does.
+    fn write<'a>(&'a self, user: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>>;
 
     /// Connects a user to a pod until either side disconnects.
     ///
@@ -85,7 +93,7 @@ pub async fn serve<C>(
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (pending_upgrade, last_endpoints_list) = (Mutex::default(), Mutex::default());
-    let gateway = Arc::new(RestHandler {
+    let handler = Arc::new(RestHandler {
         user,
         backend,
         clock,
@@ -94,10 +102,10 @@ pub async fn serve<C>(
         pending_upgrade,
         last_endpoints_list,
     });
-    let shared = Arc::clone(&gateway);
+    let shared = Arc::clone(&handler);
     let service = service_fn(move |request: HttpRequest<Incoming>| {
-        let gateway = Arc::clone(&shared);
-        async move { Ok::<_, Infallible>(gateway.handle(request).await) }
+        let handler = Arc::clone(&shared);
+        async move { Ok::<_, Infallible>(handler.handle(request).await) }
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(MAX_BUFFER_SIZE);
@@ -115,7 +123,7 @@ pub async fn serve<C>(
     if let Err(error) = result {
         tracing::debug!(error = %chain(&error), "Kubernetes API connection failed");
     }
-    let pending_upgrade = gateway.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let pending_upgrade = handler.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner).take();
     if let Some(pending_upgrade) = pending_upgrade {
         // Boxed because the future is large and few connections need it.
         Box::pin(serve_upgraded::<C>(pending_upgrade, &shutdown)).await;

@@ -4,16 +4,20 @@
 //! message from the causes. Both forms include the cause and the hint.
 
 use hyper::StatusCode;
-use quorate_objects::{kinds::Kind, patch::ApplyConflict, schema};
+use quorate_objects::{kinds::Kind, schema};
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
+
+use crate::errors::{Cause, CauseReason, StatusError};
 
 /// A failed HTTP request.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct HttpError {
     pub(crate) error: ApiError,
     error_kind: HttpErrorKind,
-    object: Option<(&'static Kind, String)>,
+    causes: Vec<Cause>,
+    /// The kind and name of the object. Boxed to keep results small.
+    object: Option<Box<(&'static Kind, String)>>,
 }
 
 /// Error classes of HTTP and Kubernetes that an `ApiError` cannot express.
@@ -27,16 +31,19 @@ pub(crate) enum HttpErrorKind {
     UnsupportedMediaType,
     /// The request head is too large.
     HeadersTooLarge,
-    /// Server-side apply conflict: another field manager applied different values to the same
-    /// fields.
-    ApplyConflict,
     /// This node has not reached the requested revision. Clients relist on this error.
     ResourceVersionTooLarge,
 }
 
 impl From<ApiError> for HttpError {
     fn from(error: ApiError) -> Self {
-        Self { error, error_kind: HttpErrorKind::Api, object: None }
+        StatusError::from(error).into()
+    }
+}
+
+impl From<StatusError> for HttpError {
+    fn from(StatusError { error, causes }: StatusError) -> Self {
+        Self { error, error_kind: HttpErrorKind::Api, causes, object: None }
     }
 }
 
@@ -49,22 +56,6 @@ impl HttpError {
     /// Creates an error whose HTTP status has no `ApiError` equivalent.
     pub(crate) fn new(error_kind: HttpErrorKind, because: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { error_kind, ..Self::bad_request(because).hint(hint) }
-    }
-
-    /// Creates the error for a server-side apply that conflicts with other field managers.
-    pub(crate) fn apply_conflict(fields: &[ApplyConflict]) -> Self {
-        let s = if fields.len() == 1 { "" } else { "s" };
-        let what = format!("Apply failed with {} conflict{s}", fields.len());
-        let because: Vec<_> = fields
-            .iter()
-            .map(|ApplyConflict { manager, api_version, path }| {
-                format!("conflict with {manager:?} using {api_version}: {path}")
-            })
-            .collect();
-        Self {
-            error_kind: HttpErrorKind::ApplyConflict,
-            ..Self::from(ApiError::new(Reason::Conflict, what, because.join("; ")))
-        }
     }
 
     /// Creates the `NotFound` error for a path without a route.
@@ -95,7 +86,7 @@ impl HttpError {
     /// Sets the object that the error refers to, unless one is already set.
     pub(crate) fn with_object(mut self, kind: &'static Kind, name: &str) -> Self {
         if self.object.is_none() {
-            self.object = Some((kind, name.to_owned()));
+            self.object = Some(Box::new((kind, name.to_owned())));
         }
         self
     }
@@ -119,7 +110,6 @@ impl HttpError {
             HttpErrorKind::HeadersTooLarge => {
                 (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "RequestHeaderFieldsTooLarge")
             }
-            HttpErrorKind::ApplyConflict => (StatusCode::CONFLICT, "Conflict"),
             HttpErrorKind::ResourceVersionTooLarge => (StatusCode::GATEWAY_TIMEOUT, "Timeout"),
             HttpErrorKind::Api => match self.error.reason {
                 Reason::BadRequest => (StatusCode::BAD_REQUEST, "BadRequest"),
@@ -145,7 +135,7 @@ impl HttpError {
         let (code, reason) = self.code();
         let ApiError { what, because, hint, .. } = &self.error;
         let hint = hint.as_ref().map_or_else(String::new, |hint| format!(" (hint: {hint})"));
-        let details = match &self.object {
+        let details = match self.object.as_deref() {
             // `kubectl` prints the kind here: `The Deployment "web" is invalid`.
             Some((kind, name)) => {
                 let kind_name = if reason == "Invalid" { kind.kind } else { kind.plural };
@@ -160,15 +150,22 @@ impl HttpError {
     }
 
     fn causes(&self) -> Value {
-        match (self.error_kind, self.error.reason) {
+        if self.error_kind == HttpErrorKind::ResourceVersionTooLarge {
             // Clients match on this reason and message.
-            (HttpErrorKind::ResourceVersionTooLarge, _) => {
-                json!([{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}])
-            }
-            (HttpErrorKind::ApplyConflict, _) => conflict_causes(&self.error),
-            (HttpErrorKind::Api, Reason::Invalid) => field_causes(&self.error),
-            _ => json!([]),
+            return json!([{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}]);
         }
+        let encode = |reason: CauseReason, field: Option<&str>, message: &str| json!({"reason": reason, "field": field.unwrap_or("object"), "message": message});
+        let mut causes: Vec<_> =
+            self.causes.iter().map(|cause| encode(cause.reason, cause.field.as_deref(), &cause.message)).collect();
+        // `kubectl` prints only the causes of an `Invalid` error, so they must be complete.
+        if self.error.reason == Reason::Invalid {
+            if causes.is_empty() {
+                causes.push(encode(CauseReason::FieldValueInvalid, None, &self.error.because));
+            }
+            let hint = self.error.hint.as_deref();
+            causes.extend(hint.map(|hint| encode(CauseReason::FieldValueInvalid, Some("hint"), hint)));
+        }
+        causes.into()
     }
 }
 
@@ -177,37 +174,15 @@ pub(crate) fn truncate(text: &str) -> String {
     text.chars().take(500).collect()
 }
 
-/// Splits a validation error into one cause per field. The error joins the field errors with `; `,
-/// and each starts with its field path in backticks.
-fn field_causes(error: &ApiError) -> Value {
-    let because = error.because.as_str();
-    let split_field = |problem| str::split_once(problem, "` ").unwrap_or(("object", problem));
-    let problems: Vec<_> = match because.strip_prefix('`') {
-        Some(problems) => problems.split("; `").map(split_field).collect(),
-        None => vec![("object", because)],
-    };
-    let hint = error.hint.as_deref().map(|hint| ("hint", hint));
-    let cause = |(field, message)| json!({"reason": "FieldValueInvalid", "field": field, "message": message});
-    problems.into_iter().chain(hint).map(cause).collect()
-}
-
-/// Splits an apply conflict into one cause per field, with its manager. Clients recognise the
-/// conflict by these causes.
-fn conflict_causes(error: &ApiError) -> Value {
-    let fields = error.because.split("; conflict").filter_map(|field| field.rsplit_once(": "));
-    fields
-        .map(|(with, path)| {
-            let message = format!("conflict{}", with.strip_prefix("conflict").unwrap_or(with));
-            json!({"reason": "FieldManagerConflict", "field": path, "message": message})
-        })
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::{DEPLOYMENTS, PODS};
+    use quorate_objects::{
+        kinds::{DEPLOYMENTS, PODS},
+        patch::ApplyConflict,
+    };
 
     use super::*;
+    use crate::errors::{ErrorSubject, FieldError, Verb};
 
     #[test]
     fn status_message_includes_cause_and_hint() {
@@ -235,8 +210,11 @@ mod tests {
 
     #[test]
     fn invalid_status_has_one_cause_per_field() {
-        let because = "`spec.replicas` must not be negative; `spec.selector` is missing";
-        let error = ApiError::new(Reason::Invalid, "failed to create deployment.apps/web", because).hint("write 3");
+        let problems = [
+            FieldError::new("spec.replicas", "must not be negative").hint("write 3"),
+            FieldError::new("spec.selector", "is missing; `app` would do"),
+        ];
+        let error = ErrorSubject::new(Verb::Create, &DEPLOYMENTS, "web").invalid(&problems);
         let status = HttpError::from(error).with_object(&DEPLOYMENTS, "web").status();
         assert_eq!((&status["details"]["kind"], &status["code"]), (&json!("Deployment"), &json!(422)));
         let causes = status["details"]["causes"].as_array().unwrap();
@@ -244,7 +222,10 @@ mod tests {
             .iter()
             .map(|cause| format!("{}: {}", cause["field"].as_str().unwrap(), cause["message"].as_str().unwrap()))
             .collect();
-        assert_eq!(printed, ["spec.replicas: must not be negative", "spec.selector: is missing", "hint: write 3"]);
+        assert_eq!(
+            printed,
+            ["spec.replicas: must not be negative", "spec.selector: is missing; `app` would do", "hint: write 3"]
+        );
 
         let whole = HttpError::from(ApiError::new(Reason::Invalid, "x", "a pod of `web` is too large")).status();
         assert_eq!(whole["details"]["causes"][0]["message"], "a pod of `web` is too large");
@@ -257,9 +238,11 @@ mod tests {
             api_version: "apps/v1".to_owned(),
             path: path.to_owned(),
         };
-        let status =
-            HttpError::apply_conflict(&[contested("helm", ".spec.replicas"), contested("flux", ".spec.paused")])
-                .status();
+        let status = HttpError::from(StatusError::apply_conflict(&[
+            contested("helm", ".spec.replicas"),
+            contested("flux", ".spec.paused"),
+        ]))
+        .status();
         assert_eq!((&status["code"], &status["reason"]), (&json!(409), &json!("Conflict")));
         let with = [r#"conflict with "helm" using apps/v1"#, r#"conflict with "flux" using apps/v1"#];
         let message = format!("Apply failed with 2 conflicts: {}: .spec.replicas; {}: .spec.paused", with[0], with[1]);

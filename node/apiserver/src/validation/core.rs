@@ -11,11 +11,8 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-use super::{labels, names, rules};
-use crate::{
-    errors::{FieldError, truncate},
-    pipeline::service_allocator::NODE_PORTS,
-};
+use super::{NODE_PORTS, labels, names, rules};
+use crate::errors::{FieldError, truncate};
 
 /// Maximum data size of a config map or secret in bytes, as in Kubernetes.
 const MAX_DATA: usize = 1 << 20;

@@ -60,7 +60,7 @@ fn new_watch(selection: &Selection) -> ObjectWatch {
 async fn watch(memory: &Arc<MemoryStore>, selection: &Selection) -> BoxStream<'static, Response> {
     let snapshot = memory.snapshot(ReadConsistency::Stale).await.unwrap();
     let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
-    new_watch(selection).without_bookmarks(&snapshot, changes).boxed()
+    without_bookmarks(new_watch(selection).resumable(&snapshot, changes)).boxed()
 }
 
 fn selected(memory: &MemoryStore) -> BTreeMap<String, String> {
@@ -248,8 +248,9 @@ fn failed_watch_ends_with_error() {
         let snapshot = TestCluster::new().snapshot;
         let compacted = ApiError::new(Reason::Expired, "the watch ended", "revision 1 is no longer kept");
         for (changes, reason) in [(vec![Err(compacted)], Reason::Expired), (vec![], Reason::Unavailable)] {
-            let events = new_watch(&selection("", OutputFormat::Objects))
-                .without_bookmarks(&snapshot, stream::iter(changes).boxed());
+            let events = without_bookmarks(
+                new_watch(&selection("", OutputFormat::Objects)).resumable(&snapshot, stream::iter(changes).boxed()),
+            );
             let events: Vec<_> = events.collect().await;
             assert!(matches!(&events[..], [Response::Error(error)] if error.reason == reason), "{events:?}");
         }
@@ -263,10 +264,8 @@ fn ten_thousand_watches_share_encoded_events() {
         let begin = |labels| {
             let (selection, snapshot) = (selection(labels, OutputFormat::Objects), memory.current());
             let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
-            ObjectWatch::new(&selection, Arc::new(FixedClock), versions.clone())
-                .unwrap()
-                .without_bookmarks(&snapshot, changes)
-                .boxed()
+            let watch = ObjectWatch::new(&selection, Arc::new(FixedClock), versions.clone()).unwrap();
+            without_bookmarks(watch.resumable(&snapshot, changes)).boxed()
         };
         let mut labelled: Vec<_> = (0..5000).map(|_| begin("app=1")).collect();
         let mut all: Vec<_> = (0..5000).map(|_| begin("")).collect();

@@ -24,7 +24,7 @@ fn world_with_budget(pods: &[(&str, bool)]) -> TestCluster {
 }
 
 fn evict(world: &mut TestCluster, name: &str) -> Result<WritePlan, ApiError> {
-    world.run(|snapshot, moment| plan(&reference("pod", name), None, snapshot, moment))
+    world.run(|snapshot, moment| plan(&reference("pod", name), &DeleteOptions::default(), snapshot, moment))
 }
 
 fn allowed(world: &TestCluster) -> Option<i64> {
@@ -54,14 +54,20 @@ fn eviction_succeeds_until_budget_is_exhausted() {
 fn concurrent_evictions_cannot_exceed_budget() {
     let mut world = world_with_budget(&[("a", true), ("b", true), ("c", true)]);
     let plans = ["a", "b"].map(|name| {
-        world.dry_run(|snapshot, moment| plan(&reference("pod", name), None, snapshot, moment)).unwrap().txn
+        world
+            .dry_run(|snapshot, moment| plan(&reference("pod", name), &DeleteOptions::default(), snapshot, moment))
+            .unwrap()
+            .txn
     });
     let done = plans.map(|txn| world.snapshot.commit(&txn).is_ok());
     assert_eq!(done, [true, false]);
     // This also holds if the budget's status lags and its numbers end up unchanged.
     world.put(pod("d", true));
     let plans = ["b", "c"].map(|name| {
-        world.dry_run(|snapshot, moment| plan(&reference("pod", name), None, snapshot, moment)).unwrap().txn
+        world
+            .dry_run(|snapshot, moment| plan(&reference("pod", name), &DeleteOptions::default(), snapshot, moment))
+            .unwrap()
+            .txn
     });
     assert_eq!(plans.map(|txn| world.snapshot.commit(&txn).is_ok()), [true, false]);
 }
@@ -86,7 +92,9 @@ fn pending_and_finished_pods_are_always_evictable() {
         world.put(other);
         evict(&mut world, "b").unwrap();
     }
-    let error = world.dry_run(|snapshot, moment| plan(&reference("pdb", "web"), None, snapshot, moment)).unwrap_err();
+    let error = world
+        .dry_run(|snapshot, moment| plan(&reference("pdb", "web"), &DeleteOptions::default(), snapshot, moment))
+        .unwrap_err();
     assert_eq!(error.because, "a poddisruptionbudget does not run on a node");
     assert_eq!(evict(&mut world, "nobody").unwrap_err().what, "failed to evict pod/nobody");
 }

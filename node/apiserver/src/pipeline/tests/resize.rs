@@ -2,7 +2,10 @@
 
 use insta::assert_snapshot;
 use quorate_objects::kinds::NODES;
-use quorate_proto::error::ApiError;
+use quorate_proto::{
+    error::ApiError,
+    rpc::write::{Patch, PatchType},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -32,7 +35,9 @@ fn running(names: &[&str]) -> TestCluster {
 
 fn plan(world: &TestCluster, name: &str, memory: &str) -> Result<WritePlan, ApiError> {
     let patch = document(&requesting(memory));
-    world.dry_run(|snapshot, moment| pipeline::patch(&reference("pod", name), &patch, snapshot, moment))
+    world.dry_run(|snapshot, moment| {
+        pipeline::patch::plan(&reference("pod", name), &Patch::new(PatchType::Merge, patch), None, snapshot, moment)
+    })
 }
 
 #[test]

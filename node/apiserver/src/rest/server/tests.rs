@@ -1,10 +1,9 @@
-use std::sync::{
-    Mutex,
-    atomic::{AtomicU8, Ordering},
-};
+mod writes;
+
+use std::sync::Mutex;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{StatusCode, client::conn::http1 as client, header};
 use quorate_objects::kinds::PODS;
@@ -15,6 +14,7 @@ use quorate_proto::{
     rpc::{
         ChangeKind, EventKind, Table, TableColumn, TableRow,
         metrics::{ContainerCounters, MetricsSample},
+        write::WriteOperation,
     },
 };
 use serde_json::{Value, json};
@@ -22,6 +22,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::task::TaskTracker;
 
 use super::*;
+use crate::testing::{self, CounterRandom, MemoryStore, TestCluster};
 
 /// The `Accept` header of `kubectl get`.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
@@ -31,16 +32,23 @@ type Responses = BoxStream<'static, Response>;
 /// Produces the responses to a request, given the number of earlier requests.
 type Responder = dyn Fn(usize, &Request) -> Responses + Send + Sync;
 
-/// A backend that records requests and returns scripted responses.
+/// A backend that records requests and returns scripted responses. A write without a scripted
+/// response goes to the real handler.
 struct FakeBackend {
     requests: Mutex<Vec<Request>>,
     responder: Box<Responder>,
+    store: Arc<MemoryStore>,
+    /// Shared by all connections, so that request IDs are unique.
+    random: Arc<CounterRandom>,
 }
 
 impl FakeBackend {
     /// `responses` receives the number of earlier requests.
     fn new(responses: impl Fn(usize, &Request) -> Responses + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Self { requests: Mutex::default(), responder: Box::new(responses) })
+        let mut cluster = TestCluster::new();
+        cluster.put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "uid": "shop"}}));
+        let store = MemoryStore::new(cluster.snapshot);
+        Arc::new(Self { requests: Mutex::default(), responder: Box::new(responses), store, random: Arc::default() })
     }
 
     fn requests(&self) -> Vec<Request> {
@@ -57,6 +65,19 @@ impl Backend for FakeBackend {
         responses
     }
 
+    fn write<'a>(&'a self, user: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
+        let mut scripted = self.handle(user, Request::Write(write.clone()));
+        async move {
+            match scripted.next().await {
+                Some(Response::Changed { change, object, warnings }) => Ok(WriteResult { change, object, warnings }),
+                Some(Response::Error(error)) => Err(error.into()),
+                Some(other) => panic!("{other:?}"),
+                None => testing::api(&self.store).write(&testing::user(), write).await,
+            }
+        }
+        .boxed()
+    }
+
     fn connect(
         &self,
         _: &str,
@@ -65,16 +86,6 @@ impl Backend for FakeBackend {
         _: mpsc::Sender<Response>,
     ) -> BoxFuture<'static, ()> {
         panic!("{connect:?}")
-    }
-}
-
-/// A random source that returns a different value on each call.
-#[derive(Default)]
-struct Counter(AtomicU8);
-
-impl Random for Counter {
-    fn fill(&self, buffer: &mut [u8]) {
-        buffer.fill(self.0.fetch_add(1, Ordering::Relaxed));
     }
 }
 
@@ -95,7 +106,7 @@ impl Clock for FixedClock {
 fn connect(node: &Arc<FakeBackend>) -> (tokio::io::DuplexStream, CancellationToken) {
     let (client, server) = tokio::io::duplex(64 << 10);
     let (backend, shutdown): (Arc<dyn Backend>, _) = (Arc::clone(node) as _, CancellationToken::new());
-    let (clock, random) = (Arc::new(FixedClock), Arc::new(Counter::default()));
+    let (clock, random) = (Arc::new(FixedClock), Arc::clone(&node.random));
     TaskTracker::new().spawn(serve(server, "ada".into(), backend, clock, random, shutdown.clone()));
     (client, shutdown)
 }
@@ -183,55 +194,10 @@ async fn impersonation_is_forbidden() {
     assert_eq!((code, &status["reason"]), (403, &json!("Forbidden")));
 }
 
-#[tokio::test]
-async fn strategic_merge_patch_retries_on_conflict() {
-    let node = FakeBackend::new(|before, request| match request {
-        Request::Get { .. } => respond(vec![objects()]),
-        _ if before < 2 => fail(Reason::Conflict),
-        _ => changed(&["`spec.x` does nothing \"yet\""]),
-    });
-    let patch = json!({"spec": {"containers": [{"name": "a", "image": "a:2"}], "$setElementOrder/containers": [{"name": "a"}]}});
-    let strategic = [("content-type", "application/strategic-merge-patch+json")];
-    let (code, warnings, object) =
-        send(&node, "PATCH", "/api/v1/namespaces/shop/pods/web?fieldManager=kubectl", &strategic, &patch).await;
-    assert_eq!((code, &object["kind"]), (200, &json!("Pod")));
-    assert_eq!(warnings, r#"299 - "`spec.x` does nothing \"yet\"""#);
-    let requests = node.requests();
-    let [_, Request::Patch { request: first, .. }, _, Request::Patch { request: second, patch, dry_run: false, .. }] =
-        &requests[..]
-    else {
-        panic!("{requests:?}")
-    };
-    assert_ne!(first, second, "a recomputed patch needs a new request ID");
-    let expected =
-        json!({"metadata": {"resourceVersion": "7"}, "spec": {"containers": [{"name": "a", "image": "a:2"}]}});
-    assert_eq!(serde_json::from_slice::<Value>(&patch.0).unwrap(), expected);
-}
-
-#[tokio::test]
-async fn server_side_apply_creates_or_patches() {
-    let apply = [("content-type", "application/apply-patch+yaml")];
-    let path = "/api/v1/namespaces/shop/pods/web?fieldManager=helm&force=false";
-    let manifest = json!({"spec": {"containers": [{"name": "a", "image": "a:2"}]}});
-    let node = FakeBackend::new(|before, _| if before == 0 { fail(Reason::NotFound) } else { changed(&[]) });
-    assert_eq!(send(&node, "PATCH", path, &apply, &manifest).await.0, 201);
-    let [_, Request::Create { object, .. }] = &node.requests()[..] else { panic!("expected a create request") };
-    let created: Value = serde_json::from_slice(&object.0).unwrap();
-    assert_eq!((&created["kind"], &created["metadata"]["name"]), (&json!("Pod"), &json!("web")));
-    assert_eq!(created["metadata"]["managedFields"][0]["manager"], "helm");
-
-    let node = FakeBackend::new(|before, _| if before == 0 { respond(vec![objects()]) } else { changed(&[]) });
-    assert_eq!(send(&node, "PATCH", path, &apply, &manifest).await.0, 200);
-    let [_, Request::Patch { patch, .. }] = &node.requests()[..] else { panic!("expected a patch request") };
-    let patch: Value = serde_json::from_slice(&patch.0).unwrap();
-    assert_eq!((&patch["metadata"]["resourceVersion"], &patch["spec"]), (&json!("7"), &manifest["spec"]));
-}
-
 #[tokio::test(start_paused = true)]
 async fn create_retries_during_election_with_same_request_id() {
-    let node = FakeBackend::new(|before, _| if before < 3 { fail(Reason::Unavailable) } else { changed(&[]) });
-    let (code, ..) =
-        send(&node, "POST", "/api/v1/namespaces/shop/pods", &[], &json!({"metadata": {"name": "web"}})).await;
+    let node = FakeBackend::new(|before, _| if before < 3 { fail(Reason::Unavailable) } else { respond(Vec::new()) });
+    let (code, ..) = send(&node, "POST", "/api/v1/namespaces/shop/pods", &[], &testing::pod("web")).await;
     assert_eq!(code, 201);
     let requests = node.requests();
     assert_eq!(requests.len(), 4);
@@ -240,7 +206,8 @@ async fn create_retries_during_election_with_same_request_id() {
 
 #[tokio::test]
 async fn protobuf_create_returns_json() {
-    let node = FakeBackend::new(|_, _| changed(&[]));
+    let created = Response::Changed { change: ChangeKind::Created, object: document(&pod()), warnings: Vec::new() };
+    let node = FakeBackend::new(move |_, _| respond(vec![created.clone()]));
     let (connection, _shutdown) = connect(&node);
     let (mut sender, connection) = client::handshake(TokioIo::new(connection)).await.unwrap();
     TaskTracker::new().spawn(connection);
@@ -253,7 +220,9 @@ async fn protobuf_create_returns_json() {
     let response = sender.send_request(request.unwrap()).await.unwrap();
     assert_eq!(response.status(), StatusCode::CREATED);
     assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json");
-    let [Request::Create { object, .. }] = &node.requests()[..] else { panic!("expected a create request") };
+    let [Request::Write(WriteRequest { operation: WriteOperation::Create(object), .. })] = &node.requests()[..] else {
+        panic!("expected a create request")
+    };
     let expected = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
     assert_eq!(serde_json::from_slice::<Value>(&object.0).unwrap(), expected);
 }
@@ -289,43 +258,6 @@ async fn pod_metrics_are_computed_from_two_samples() {
     assert_eq!(pod["timestamp"], "2027-01-15T12:00:00Z");
     let (code, _, pod) = send(&node, "GET", &format!("{path}/web"), &[], &Value::Null).await;
     assert_eq!((code, &pod["kind"]), (200, &json!("PodMetrics")));
-}
-
-#[tokio::test]
-async fn create_converts_older_version_to_storage_version() {
-    let node = FakeBackend::new(|_, request| {
-        let Request::Create { object, .. } = request else { panic!("{request:?}") };
-        respond(vec![Response::Changed { change: ChangeKind::Created, object: object.clone(), warnings: vec![] }])
-    });
-    let spec = json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50});
-    let sent = json!({"metadata": {"name": "web"}, "spec": spec});
-    let path = "/apis/autoscaling/v1/namespaces/shop/horizontalpodautoscalers";
-    let (code, _, response) = send(&node, "POST", path, &[], &sent).await;
-    assert_eq!((code, &response["apiVersion"], &response["spec"]), (201, &json!("autoscaling/v1"), &spec));
-    let [Request::Create { object, .. }] = &node.requests()[..] else { panic!("expected a create request") };
-    let stored: Value = serde_json::from_slice(&object.0).unwrap();
-    assert_eq!(stored["apiVersion"], "autoscaling/v2");
-    assert_eq!(stored["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
-}
-
-#[tokio::test]
-async fn apply_converts_older_version_to_storage_version() {
-    let node = FakeBackend::new(|_, request| match request {
-        Request::Create { object, .. } => {
-            respond(vec![Response::Changed { change: ChangeKind::Created, object: object.clone(), warnings: vec![] }])
-        }
-        _ => fail(Reason::NotFound),
-    });
-    let spec = json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50});
-    let path = "/apis/autoscaling/v1/namespaces/shop/horizontalpodautoscalers/web?fieldManager=helm";
-    let apply = [("content-type", "application/apply-patch+yaml")];
-    let (code, _, response) = send(&node, "PATCH", path, &apply, &json!({"spec": spec})).await;
-    assert_eq!((code, &response["apiVersion"], &response["spec"]), (201, &json!("autoscaling/v1"), &spec));
-    let [_, Request::Create { object, .. }] = &node.requests()[..] else { panic!("expected a create request") };
-    let stored: Value = serde_json::from_slice(&object.0).unwrap();
-    assert_eq!(stored["apiVersion"], "autoscaling/v2");
-    assert_eq!(stored["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
-    assert_eq!(stored["metadata"]["managedFields"][0]["apiVersion"], "autoscaling/v2");
 }
 
 #[tokio::test]

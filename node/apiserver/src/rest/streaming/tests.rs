@@ -7,7 +7,7 @@ use futures_util::{
 };
 use quorate_proto::{
     random::Random,
-    rpc::{Request, streaming::Connect},
+    rpc::{Request, streaming::Connect, write::WriteRequest},
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -18,7 +18,11 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::*;
-use crate::rest::server::{Backend, serve, tests::FixedClock};
+use crate::{
+    backend::WriteResult,
+    errors::StatusError,
+    rest::server::{Backend, serve, tests::FixedClock},
+};
 
 /// A backend whose pods echo their input until it ends. Processes then exit with code 3. Nothing
 /// listens on port 81.
@@ -30,6 +34,10 @@ struct EchoBackend {
 impl Backend for EchoBackend {
     fn handle(&self, _: &str, _: Request) -> BoxStream<'static, Response> {
         stream::empty().boxed()
+    }
+
+    fn write<'a>(&'a self, _: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
+        panic!("{write:?}")
     }
 
     fn connect(

@@ -214,7 +214,7 @@ mod tests {
                 match event {
                     WebSocketEvent::Chunk { begins: true, bytes } => messages.push(bytes.to_vec()),
                     WebSocketEvent::Chunk { begins: false, bytes } => {
-                        messages.last_mut().unwrap().extend_from_slice(&bytes)
+                        messages.last_mut().unwrap().extend_from_slice(&bytes);
                     }
                     WebSocketEvent::Close => messages.push(b"bye".to_vec()),
                 }

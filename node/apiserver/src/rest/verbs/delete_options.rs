@@ -1,6 +1,6 @@
 //! Kubernetes `DeleteOptions`, read from the request body or the query string.
 //!
-//! Invariant: a request with an invalid or unsupported option deletes nothing.
+//! Invariant: a request with an invalid option deletes nothing.
 
 use quorate_objects::{
     kinds::{
@@ -9,7 +9,14 @@ use quorate_objects::{
     },
     object::Object,
 };
-use quorate_proto::rpc::Propagation;
+use quorate_proto::{
+    kv::txn::Revision,
+    rpc::{
+        Propagation,
+        write::{DeleteOptions, Preconditions},
+    },
+};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::rest::{query::Query, status::HttpError};
@@ -19,56 +26,60 @@ use crate::rest::{query::Query, status::HttpError};
 const RETURNS_OBJECT: [&Kind; 7] =
     [&PODS, &SERVICES, &SERVICEACCOUNTS, &PERSISTENTVOLUMECLAIMS, &PERSISTENTVOLUMES, &RESOURCEQUOTAS, &STORAGECLASSES];
 
-/// The options of a delete request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct DeleteOptions {
-    /// Termination grace period of a pod, in seconds.
-    pub(crate) grace_seconds: Option<u32>,
-    /// The propagation policy for dependents.
-    pub(crate) propagation: Propagation,
-    pub(crate) dry_run: bool,
+/// Parses the options, and whether the request is a dry run. The body takes precedence over the
+/// query.
+pub(crate) fn parse(options: &Value, query: &Query) -> Result<(DeleteOptions, bool), HttpError> {
+    let policy = options.get("propagationPolicy").and_then(Value::as_str);
+    let grace_seconds = match options.get("gracePeriodSeconds") {
+        None | Some(Value::Null) => query.number("gracePeriodSeconds")?,
+        Some(seconds) => match seconds.as_u64().and_then(|seconds| u32::try_from(seconds).ok()) {
+            Some(seconds) => Some(seconds),
+            None => {
+                return Err(HttpError::bad_request(format!(
+                    "`gracePeriodSeconds` must be a number of seconds, not {seconds}"
+                )));
+            }
+        },
+    };
+    let orphans = options.get("orphanDependents") == Some(&Value::Bool(true)) || query.flag("orphanDependents");
+    let propagation = match policy.unwrap_or_else(|| query.text("propagationPolicy")) {
+        "" if orphans => Propagation::Orphan,
+        "" | "Background" => Propagation::Background,
+        "Foreground" => Propagation::Foreground,
+        "Orphan" => Propagation::Orphan,
+        other => {
+            let because = format!("`propagationPolicy` must be Background, Foreground or Orphan, not `{other}`");
+            return Err(HttpError::bad_request(because));
+        }
+    };
+    let dry_run = match options.get("dryRun") {
+        None | Some(Value::Null) => query.dry_run()?,
+        Some(Value::Array(stages)) if stages.is_empty() => query.dry_run()?,
+        Some(stages) if *stages == json!(["All"]) => true,
+        Some(other) => {
+            return Err(HttpError::bad_request(format!("`dryRun` must be [\"All\"] or empty, not {other}")));
+        }
+    };
+    let preconditions = parse_preconditions(options.get("preconditions").unwrap_or(&Value::Null))?;
+    Ok((DeleteOptions { grace_seconds, propagation, preconditions }, dry_run))
 }
 
-impl DeleteOptions {
-    /// Parses the options. The body takes precedence over the query.
-    pub(crate) fn parse(options: &Value, query: &Query) -> Result<Self, HttpError> {
-        let policy = options.get("propagationPolicy").and_then(Value::as_str);
-        let grace_seconds = match options.get("gracePeriodSeconds") {
-            None | Some(Value::Null) => query.number("gracePeriodSeconds")?,
-            Some(seconds) => match seconds.as_u64().and_then(|seconds| u32::try_from(seconds).ok()) {
-                Some(seconds) => Some(seconds),
-                None => {
-                    return Err(HttpError::bad_request(format!(
-                        "`gracePeriodSeconds` must be a number of seconds, not {seconds}"
-                    )));
-                }
-            },
-        };
-        let orphans = options.get("orphanDependents") == Some(&Value::Bool(true)) || query.flag("orphanDependents");
-        let propagation = match policy.unwrap_or_else(|| query.text("propagationPolicy")) {
-            "" if orphans => Propagation::Orphan,
-            "" | "Background" => Propagation::Background,
-            "Foreground" => Propagation::Foreground,
-            "Orphan" => Propagation::Orphan,
-            other => {
-                let because = format!("`propagationPolicy` must be Background, Foreground or Orphan, not `{other}`");
-                return Err(HttpError::bad_request(because));
-            }
-        };
-        let dry_run = match options.get("dryRun") {
-            None | Some(Value::Null) => query.dry_run()?,
-            Some(Value::Array(stages)) if stages.is_empty() => query.dry_run()?,
-            Some(stages) if *stages == json!(["All"]) => true,
-            Some(other) => {
-                return Err(HttpError::bad_request(format!("`dryRun` must be [\"All\"] or empty, not {other}")));
-            }
-        };
-        if options.get("preconditions").is_some_and(|conditions| !conditions.is_null()) {
-            let because = "`preconditions` are not supported: objects are deleted by name only";
-            return Err(HttpError::bad_request(because).hint("check the object before deleting it"));
-        }
-        Ok(Self { grace_seconds, propagation, dry_run })
+fn parse_preconditions(preconditions: &Value) -> Result<Preconditions, HttpError> {
+    #[derive(Default, Deserialize)]
+    #[serde(rename_all = "camelCase", deny_unknown_fields)]
+    struct Fields {
+        uid: Option<String>,
+        resource_version: Option<String>,
     }
+    let fields = Option::<Fields>::deserialize(preconditions)
+        .map_err(|error| HttpError::bad_request(format!("`preconditions` is invalid: {error}")))?;
+    let Fields { uid, resource_version } = fields.unwrap_or_default();
+    let parse_revision = |text: String| {
+        text.parse().map(Revision).map_err(|_| {
+            HttpError::bad_request(format!("`preconditions.resourceVersion` must be a number, got `{text}`"))
+        })
+    };
+    Ok(Preconditions { uid, resource_version: resource_version.map(parse_revision).transpose()? })
 }
 
 /// Builds the response body for a deleted object.
@@ -100,23 +111,25 @@ mod tests {
     #[test]
     fn options_are_read_from_body_or_query() {
         let force = json!({"gracePeriodSeconds": 0, "propagationPolicy": "Background"});
-        let deletion = DeleteOptions::parse(&force, &Query::default()).unwrap();
+        let (deletion, _) = parse(&force, &Query::default()).unwrap();
         assert_eq!((deletion.grace_seconds, deletion.propagation), (Some(0), Propagation::Background));
         let query = Query::parse(Some("gracePeriodSeconds=5&propagationPolicy=Foreground&dryRun=All"));
-        let deletion = DeleteOptions::parse(&Value::Null, &query).unwrap();
+        let (deletion, dry_run) = parse(&Value::Null, &query).unwrap();
         assert_eq!((deletion.grace_seconds, deletion.propagation), (Some(5), Propagation::Foreground));
-        assert!(deletion.dry_run);
+        assert!(dry_run);
     }
 
     #[test]
-    fn invalid_or_unsupported_options_are_rejected() {
+    fn invalid_options_are_rejected() {
         for options in [
             json!({"propagationPolicy": "Never"}),
             json!({"dryRun": "All"}),
             json!({"gracePeriodSeconds": -1}),
-            json!({"preconditions": {"uid": "u-1"}}),
+            json!({"preconditions": {"uid": 1}}),
+            json!({"preconditions": {"UID": "u-1"}}),
+            json!({"preconditions": {"resourceVersion": "latest"}}),
         ] {
-            assert!(DeleteOptions::parse(&options, &Query::default()).is_err(), "{options}");
+            assert!(parse(&options, &Query::default()).is_err(), "{options}");
         }
     }
 

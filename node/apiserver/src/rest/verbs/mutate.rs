@@ -1,26 +1,28 @@
 //! Mutating REST verbs: POST, PUT, PATCH and DELETE.
 //!
-//! Invariant: a write that is recomputed after a conflict gets a new request ID. A retry of the
-//! same request keeps its ID.
+//! Each verb is decoded into a [`WriteRequest`] for the write handler, which does all the work.
 
 use hyper::{Method, StatusCode};
 use quorate_objects::{
     kinds::{Kind, NAMESPACES},
-    meta::version_conversion::{self, OLDER_VERSIONS},
+    manifest,
+    meta::version_conversion,
     object::Object,
 };
 use quorate_proto::{
     error::Reason,
     kv::{query::ReadConsistency, txn::Document},
-    rpc::{OutputFormat, Reference, Request, Response},
+    rpc::{
+        ChangeKind, OutputFormat, Reference,
+        write::{Patch, PatchType, WriteOperation, WriteRequest},
+    },
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::{
-    pipeline::{
-        patch::{self, PatchType},
-        server_side_apply,
-    },
+    backend::WriteResult,
+    errors::{ErrorSubject, Verb},
+    pipeline::decode,
     rest::{
         handler::RestHandler,
         protobuf,
@@ -29,15 +31,9 @@ use crate::{
         response::{self, JSON, Reply},
         route::{Subresource, Target},
         status::{HttpError, HttpErrorKind},
-        verbs::{
-            delete_options::{self, DeleteOptions},
-            get,
-        },
+        verbs::{delete_options, get},
     },
 };
-
-/// Maximum number of times that a patch is recomputed after a conflict.
-pub(crate) const MAX_PATCH_RETRIES: u32 = 16;
 
 /// The requested mutation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,10 +61,8 @@ impl Mutation {
         match (method.as_str(), target.subresource, target.name.is_some()) {
             ("POST", Subresource::Main, false) if !all_namespaces => Ok(Self::Create),
             ("PUT", Subresource::Main, true) => Ok(Self::Replace),
-            ("PATCH", Subresource::Main, true) if content_type == server_side_apply::APPLY_CONTENT_TYPE => {
-                Ok(Self::Apply)
-            }
-            ("PATCH", Subresource::Main, true) => PatchType::from_content_type(content_type).map(Self::Patch),
+            ("PATCH", Subresource::Main, true) if content_type == "application/apply-patch+yaml" => Ok(Self::Apply),
+            ("PATCH", Subresource::Main, true) => patch_type(content_type).map(Self::Patch),
             ("DELETE", Subresource::Main, true) => Ok(Self::Delete),
             // Programs omit names by mistake. As in Kubernetes, that must not delete all namespaces
             // and their contents.
@@ -93,122 +87,93 @@ impl Mutation {
     }
 }
 
+/// Maps a content type to a patch type.
+fn patch_type(content_type: &str) -> Result<PatchType, HttpError> {
+    match content_type {
+        "application/merge-patch+json" => Ok(PatchType::Merge),
+        "application/strategic-merge-patch+json" => Ok(PatchType::Strategic),
+        "application/json-patch+json" => Ok(PatchType::Json),
+        other => {
+            let because = format!("unsupported patch type `{other}`");
+            let hint = "send a merge patch: application/merge-patch+json";
+            Err(HttpError::new(HttpErrorKind::UnsupportedMediaType, because, hint))
+        }
+    }
+}
+
 impl RestHandler {
     /// Executes a mutation.
     pub(crate) async fn mutate(
         &self,
-        operation: Mutation,
+        mutation: Mutation,
         target: &Target,
         query: &Query,
         body: &[u8],
     ) -> Result<Reply, HttpError> {
-        let (request, object, dry_run) = (self.random.request_id(), target.reference(), query.dry_run()?);
-        match operation {
+        let (kind, dry_run) = (target.kind, query.dry_run()?);
+        let patch = |patch_type, body: &Value| {
+            let patch = Patch { patch_type, body: document(body), api_version: Some(kind.api_version()) };
+            WriteOperation::Patch(target.reference(), patch)
+        };
+        match mutation {
             Mutation::Create => {
-                let object = with_path_identity(target, parse_body(body)?)?;
+                let object = with_path_identity(Verb::Create, target, parse_body(body)?)?;
                 let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default().to_owned();
-                let object = document(&version_conversion::to_storage_version(target.kind, object, None));
-                let create = Request::Create { request, object, dry_run };
-                let done =
-                    self.submit_write(&create).await.map_err(|failure| failure.with_object(target.kind, &name))?;
-                Ok(done.reply(target.kind, StatusCode::CREATED))
+                let operation = WriteOperation::Create(document(&object));
+                let result = self.submit(operation, query, dry_run).await;
+                Ok(object_reply(kind, result.map_err(|failure| failure.with_object(kind, &name))?))
             }
             Mutation::Replace => {
-                let desired = with_path_identity(target, parse_body(body)?)?;
-                let live = match OLDER_VERSIONS.contains(target.kind) {
-                    true => Some(parse_body(&self.get_object(object, ReadConsistency::Linearizable).await?.0)?),
-                    false => None,
-                };
-                let object = document(&version_conversion::to_storage_version(target.kind, desired, live.as_ref()));
-                let done = self.submit_write(&Request::Replace { request, object, dry_run }).await?;
-                Ok(done.reply(target.kind, StatusCode::OK))
+                let object = document(&with_path_identity(Verb::Replace, target, parse_body(body)?)?);
+                Ok(object_reply(kind, self.submit(WriteOperation::Replace(object), query, dry_run).await?))
             }
             Mutation::Patch(patch_type) => {
-                let patch = parse_body(body)?;
-                Ok(self.patch(patch_type, target, &patch, dry_run).await?.reply(target.kind, StatusCode::OK))
+                let operation = patch(patch_type, &parse_body(body)?);
+                Ok(object_reply(kind, self.submit(operation, query, dry_run).await?))
             }
-            Mutation::Apply => self.apply(target, query, body, dry_run).await,
+            Mutation::Apply => {
+                let operation = patch(PatchType::Apply { force: query.flag("force") }, &parse_manifest(body)?);
+                Ok(object_reply(kind, self.submit(operation, query, dry_run).await?))
+            }
             Mutation::Scale { full } => {
-                let patch = document(&scale::patch(&parse_body(body)?, full)?);
-                let done = self.submit_write(&Request::Patch { request, object, patch, dry_run }).await?;
-                Ok(response::json(StatusCode::OK, &scale::from_object(&parse_object(&done.object)?)))
+                let operation = patch(PatchType::Merge, &scale::patch(&parse_body(body)?, full)?);
+                let result = self.submit(operation, query, dry_run).await?;
+                Ok(response::json(StatusCode::OK, &scale::from_object(&parse_object(&result.object)?)))
             }
             Mutation::Evict => {
                 let eviction = parse_body(body)?;
-                let options = DeleteOptions::parse(eviction.get("deleteOptions").unwrap_or(&Value::Null), query)?;
-                let details = json!({"name": object.name, "kind": target.kind.plural});
-                let grace_seconds = options.grace_seconds;
-                self.submit_write(&Request::Evict { request, object, grace_seconds, dry_run: options.dry_run }).await?;
+                let (options, dry_run) =
+                    delete_options::parse(eviction.get("deleteOptions").unwrap_or(&Value::Null), query)?;
+                self.submit(WriteOperation::Evict(target.reference(), options), query, dry_run).await?;
+                let details = json!({"name": target.name, "kind": kind.plural});
                 Ok(response::json(StatusCode::CREATED, &delete_options::success(&details)))
             }
             Mutation::Delete => {
-                let done = self.delete(object, &DeleteOptions::parse(&parse_body(body)?, query)?).await?;
-                let response = delete_options::response_body(target.kind, parse_object(&done.object)?);
-                Ok(response::with_warnings(response::json(StatusCode::OK, &response), &done.warnings))
+                let (options, dry_run) = delete_options::parse(&parse_body(body)?, query)?;
+                let result = self.submit(WriteOperation::Delete(target.reference(), options), query, dry_run).await?;
+                let response = delete_options::response_body(kind, parse_object(&result.object)?);
+                Ok(response::with_warnings(response::json(StatusCode::OK, &response), &result.warnings))
             }
             Mutation::DeleteAll => {
-                let options = DeleteOptions::parse(&parse_body(body)?, query)?;
+                let (options, dry_run) = delete_options::parse(&parse_body(body)?, query)?;
                 for object in self.selected_references(target, query).await? {
                     // Another client may have deleted the object already.
-                    if let Err(failure) = self.delete(object, &options).await
+                    if let Err(failure) =
+                        self.submit(WriteOperation::Delete(object, options.clone()), query, dry_run).await
                         && failure.error.reason != Reason::NotFound
                     {
                         return Err(failure);
                     }
                 }
-                Ok(response::json(StatusCode::OK, &delete_options::success(&json!({"kind": target.kind.plural}))))
+                Ok(response::json(StatusCode::OK, &delete_options::success(&json!({"kind": kind.plural}))))
             }
         }
     }
 
-    pub(crate) async fn submit_write(&self, request: &Request) -> Result<WriteResult, HttpError> {
-        match self.call(request).await?.0 {
-            Response::Changed { object, warnings, .. } => Ok(WriteResult { object, warnings }),
-            _ => Err(HttpError::unexpected()),
-        }
-    }
-
-    /// Applies a patch to the current object and writes the result if the object is unchanged,
-    /// retrying on conflict.
-    async fn patch(
-        &self,
-        patch_type: PatchType,
-        target: &Target,
-        patch: &Value,
-        dry_run: bool,
-    ) -> Result<WriteResult, HttpError> {
-        let mut tries = 0;
-        loop {
-            let live = parse_body(&self.get_object(target.reference(), ReadConsistency::Linearizable).await?.0)?;
-            let desired = patch_type.apply(
-                target.kind,
-                patch,
-                &version_conversion::to_served_version(target.kind, live.clone()),
-            )?;
-            let (operation, has_precondition) = patch::conditional_diff(
-                &live,
-                version_conversion::to_storage_version(target.kind, desired, Some(&live)),
-            )?;
-            let (request, object) = (self.random.request_id(), target.reference());
-            match self.submit_write(&Request::Patch { request, object, patch: document(&operation), dry_run }).await {
-                Err(failure)
-                    if failure.error.reason == Reason::Conflict && !has_precondition && tries < MAX_PATCH_RETRIES =>
-                {
-                    tries += 1
-                }
-                done => return done,
-            }
-        }
-    }
-
-    async fn delete(&self, object: Reference, options: &DeleteOptions) -> Result<WriteResult, HttpError> {
-        if options.dry_run {
-            let object = self.get_object(object, ReadConsistency::Linearizable).await?;
-            return Ok(WriteResult { object, warnings: Vec::new() });
-        }
-        let DeleteOptions { grace_seconds, propagation, .. } = *options;
-        let request = self.random.request_id();
-        self.submit_write(&Request::Delete { request, object, grace_seconds, propagation }).await
+    /// Executes an operation under a new request ID.
+    async fn submit(&self, operation: WriteOperation, query: &Query, dry_run: bool) -> Result<WriteResult, HttpError> {
+        let field_manager = Some(query.text("fieldManager")).filter(|name| !name.is_empty()).map(str::to_owned);
+        self.write(&WriteRequest { request: self.random.request_id(), operation, field_manager, dry_run }).await
     }
 
     /// Returns references to all objects that a request selects.
@@ -223,20 +188,21 @@ impl RestHandler {
     }
 }
 
-/// The result of a write.
-pub(crate) struct WriteResult {
-    object: Document,
-    warnings: Vec<String>,
+/// Builds the response to a write, with the object converted to the requested version of its kind.
+fn object_reply(kind: &Kind, WriteResult { change, object, warnings }: WriteResult) -> Reply {
+    let code = if change == ChangeKind::Created { StatusCode::CREATED } else { StatusCode::OK };
+    let object = version_conversion::convert_document(kind, object);
+    response::with_warnings(response::buffered(code, JSON, object.0), &warnings)
 }
 
-impl WriteResult {
-    /// Builds the response, converted to the requested version of the kind.
-    pub(crate) fn reply(self, kind: &Kind, code: StatusCode) -> Reply {
-        response::with_warnings(
-            response::buffered(code, JSON, version_conversion::convert_document(kind, self.object).0),
-            &self.warnings,
-        )
+/// Parses the body of a server-side apply. Most clients send JSON, so that is tried before the
+/// slower YAML parser.
+fn parse_manifest(body: &[u8]) -> Result<Value, HttpError> {
+    if let Ok(value) = serde_json::from_slice(body) {
+        return Ok(value);
     }
+    let text = str::from_utf8(body).map_err(|_| HttpError::bad_request("the request body is not valid UTF-8"))?;
+    manifest::parse_value(text, "the request body").map_err(|error| HttpError::bad_request(error.to_string()))
 }
 
 /// Parses a JSON or protobuf body. An empty body is `null`.
@@ -251,7 +217,7 @@ pub(crate) fn parse_body(body: &[u8]) -> Result<Value, HttpError> {
         .map_err(|error| HttpError::bad_request(format!("the request body is not valid JSON: {error}")))
 }
 
-pub(crate) fn document(value: &Value) -> Document {
+fn document(value: &Value) -> Document {
     Document(value.to_string().into())
 }
 
@@ -260,34 +226,11 @@ pub(crate) fn parse_object(document: &Document) -> Result<Object, HttpError> {
     Object::from_document(document).map_err(|_| HttpError::unexpected())
 }
 
-/// Fills in an object's type, namespace and name from the path, because typed clients omit them.
-pub(crate) fn with_path_identity(target: &Target, mut object: Value) -> Result<Value, HttpError> {
-    let Value::Object(fields) = &mut object else {
-        return Err(HttpError::bad_request("the request body is not an object"));
-    };
-    set_from_path(fields, "apiVersion", &target.kind.api_version())?;
-    set_from_path(fields, "kind", target.kind.kind)?;
-    let metadata = fields.entry("metadata").or_insert_with(|| json!({}));
-    let Value::Object(metadata) = metadata else { return Err(HttpError::bad_request("`metadata` is not an object")) };
-    for (field, value) in [("namespace", &target.namespace), ("name", &target.name)] {
-        if let Some(value) = value {
-            set_from_path(metadata, field, value)?;
-        }
-    }
-    Ok(object)
-}
-
-/// Sets an empty field to its value from the path. Fails if the field has another value.
-fn set_from_path(fields: &mut Map<String, Value>, field: &str, expected: &str) -> Result<(), HttpError> {
-    if fields.get(field).is_none_or(|found| found.is_null() || found == "") {
-        fields.insert(field.to_owned(), expected.into());
-    }
-    match fields.get(field) {
-        Some(found) if found != expected => Err(HttpError::bad_request(format!(
-            "`{field}` must be \"{expected}\" to match the request path, but is {found}"
-        ))),
-        _ => Ok(()),
-    }
+/// Fills in an object's type, namespace and name from the request path.
+fn with_path_identity(verb: Verb, target: &Target, object: Value) -> Result<Value, HttpError> {
+    let (namespace, name) = (target.namespace.as_deref(), target.name.as_deref());
+    let subject = ErrorSubject::new(verb, target.kind, name.unwrap_or_default());
+    Ok(decode::with_identity(&subject, target.kind, namespace, name, object)?)
 }
 
 #[cfg(test)]
@@ -330,6 +273,14 @@ mod tests {
     }
 
     #[test]
+    fn manifest_can_be_json_or_yaml() {
+        let expected = json!({"kind": "Pod", "metadata": {"name": "web"}});
+        assert_eq!(parse_manifest(br#"{"kind": "Pod", "metadata": {"name": "web"}}"#), Ok(expected.clone()));
+        assert_eq!(parse_manifest(b"kind: Pod\nmetadata:\n  name: web\n"), Ok(expected));
+        assert!(parse_manifest(b"kind: [").is_err());
+    }
+
+    #[test]
     fn object_is_completed_from_path_and_must_match_it() {
         let target = |kind, name: Option<&str>| Target {
             kind,
@@ -341,14 +292,17 @@ mod tests {
         let expected = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": "web-", "namespace": "shop"}, "spec": {},
         });
-        assert_eq!(with_path_identity(&target(&PODS, None), typed), Ok(expected));
+        assert_eq!(with_path_identity(Verb::Create, &target(&PODS, None), typed), Ok(expected));
         for wrong in [
             json!({"kind": "Pod"}),
             json!({"metadata": {"namespace": "default"}}),
             json!({"metadata": {"name": "db"}}),
             json!([]),
         ] {
-            assert!(with_path_identity(&target(&DEPLOYMENTS, Some("web")), wrong.clone()).is_err(), "{wrong}");
+            assert!(
+                with_path_identity(Verb::Replace, &target(&DEPLOYMENTS, Some("web")), wrong.clone()).is_err(),
+                "{wrong}"
+            );
         }
     }
 }

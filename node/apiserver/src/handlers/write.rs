@@ -1,0 +1,77 @@
+//! The write handler: reads a snapshot, plans with the pure pipeline, proposes, and retries on
+//! conflict. All REST and QUIC writes go through it.
+//!
+//! A client's retry carries the request ID of its first attempt. Each internal attempt uses an ID
+//! derived from it, so the store deduplicates both kinds of retry. A new object's UID is also
+//! derived from it, so a retry recognizes the object that its first attempt created.
+//!
+//! Invariant: a dry run is planned like any other write and proposes nothing.
+
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::{query::ReadConsistency, txn::Outcome},
+    rpc::write::WriteRequest,
+};
+
+use crate::{
+    authorization,
+    backend::{Caller, WriteResult},
+    errors::{StatusError, contention_error},
+    handlers::{
+        Shared,
+        idempotency::{self, MAX_WRITE_ATTEMPTS},
+    },
+    pipeline::{self, RequestContext},
+};
+
+/// The first line of an error that does not depend on the object.
+const WRITE_FAILED: &str = "failed to apply the write";
+
+impl Shared {
+    /// Authorizes and executes a write.
+    pub(super) async fn write(&self, caller: &Caller, write: &WriteRequest) -> Result<WriteResult, StatusError> {
+        authorization::authorize_write(caller)?;
+        match self.plan_and_propose(write).await {
+            Err(failure) if idempotency::may_follow_success(write, failure.error.reason) => {
+                idempotency::earlier_result(&*self.objects, write).await?.ok_or(failure)
+            }
+            result => result,
+        }
+    }
+
+    /// Plans and proposes a write, replanning on the latest state while the transaction conflicts.
+    async fn plan_and_propose(&self, write: &WriteRequest) -> Result<WriteResult, StatusError> {
+        let mut attempt = 0;
+        loop {
+            let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await.map_err(as_write_error)?;
+            let context = RequestContext { wall: self.clock.wall(), request: write.request, settings: &self.settings };
+            let plan = pipeline::plan(write, &snapshot, &context)?;
+            if write.dry_run || plan.txn.writes.is_empty() {
+                return Ok(WriteResult::new(plan.change, plan.object, plan.previous_revision, plan.warnings));
+            }
+            match self.objects.propose(idempotency::attempt_id(write.request, attempt), plan.txn).await? {
+                Outcome::Applied(revision) => {
+                    // If the snapshot already contains the write, the store has deduplicated a
+                    // retry, and the plan shows the change applied twice.
+                    if revision <= snapshot.revision()
+                        && let Some(result) = idempotency::result_at(&*self.objects, write, revision)
+                    {
+                        return Ok(WriteResult { warnings: plan.warnings, ..result });
+                    }
+                    return Ok(WriteResult::new(plan.change, plan.object, Some(revision), plan.warnings));
+                }
+                Outcome::Stale(_) if attempt + 1 < MAX_WRITE_ATTEMPTS => attempt += 1,
+                Outcome::Stale(key) => return Err(contention_error(WRITE_FAILED, &key, MAX_WRITE_ATTEMPTS).into()),
+            }
+        }
+    }
+}
+
+/// Rewords a failed read as a failed write, which is the operation that the client requested.
+fn as_write_error(error: ApiError) -> ApiError {
+    let error = ApiError { what: WRITE_FAILED.to_owned(), ..error };
+    match error.reason {
+        Reason::Unavailable => error.hint("try again; `quorate status` shows which nodes are reachable"),
+        _ => error,
+    }
+}

@@ -1,0 +1,86 @@
+//! One value of every request variant and write operation, for the golden tests.
+
+use super::*;
+
+pub(super) fn requests() -> Vec<(&'static str, Request)> {
+    let (request, object, dry_run) = (REQUEST, document("{}"), true);
+    vec![
+        ("get", Request::Get { object: reference(), read: ReadConsistency::Linearizable }),
+        ("list", Request::List(selection(ReadConsistency::AtLeast(Revision(42)), OutputFormat::Table))),
+        ("watch", Request::Watch(selection(ReadConsistency::Stale, OutputFormat::Objects))),
+        ("apply", Request::Apply { request, object: object.clone(), dry_run }),
+        ("create", Request::Create { request, object: object.clone(), dry_run }),
+        ("replace", Request::Replace { request, object: object.clone(), dry_run }),
+        ("patch", Request::Patch { request, object: reference(), patch: object, dry_run }),
+        (
+            "delete",
+            Request::Delete {
+                request,
+                object: reference(),
+                grace_seconds: Some(0),
+                propagation: Propagation::Background,
+            },
+        ),
+        ("scale", Request::Scale { request, object: reference(), replicas: 300 }),
+        ("logs", Request::Logs(logs())),
+        ("status", Request::Status),
+        ("create-token", Request::CreateToken { request, lifetime_seconds: 3600, uses: 1 }),
+        ("list-tokens", Request::ListTokens),
+        ("revoke-token", Request::RevokeToken { request, id: "aebagbaf".into() }),
+        ("heartbeat", Request::Heartbeat { incarnation: 7 }),
+        ("report", Request::Report { request, updates: status_updates().map(|(_, fact)| fact)[..4].to_vec() }),
+        (
+            "watch-from",
+            Request::WatchFrom {
+                selection: selection(ReadConsistency::Linearizable, OutputFormat::Table),
+                after: Some(Revision(42)),
+            },
+        ),
+        ("endpoints", Request::Endpoints),
+        ("overview", Request::Overview { forwarded: true }),
+        ("leave", Request::Leave { request, node: "n2".into() }),
+        ("backup", Request::Backup { read: ReadConsistency::Linearizable }),
+        ("store", Request::Store(KvRequest::KeepAlive(lease()))),
+        ("evict", Request::Evict { request, object: reference(), grace_seconds: Some(5), dry_run }),
+        (
+            "connect",
+            Request::Connect(Connect {
+                namespace: "shop".into(),
+                pod: "web-1".into(),
+                container: Some("web".into()),
+                purpose: StreamKind::Port(8080),
+                requested_by: Some("ada".into()),
+            }),
+        ),
+        ("usage", Request::Usage { forwarded: true }),
+        ("reasons", Request::Reasons { object: key("web"), forwarded: true }),
+        ("image", Request::Image(ImageRequest::List)),
+        ("certify", Request::Certify { signing_request: Bytes::from_static(b"request") }),
+        ("logs-since", Request::LogsSince { logs: logs(), since: 1_800_000_000 }),
+        (
+            "write",
+            Request::Write(WriteRequest {
+                request,
+                operation: WriteOperation::Leave("n2".into()),
+                field_manager: Some("helm".into()),
+                dry_run,
+            }),
+        ),
+    ]
+}
+
+pub(super) fn write_operations() -> [(&'static str, WriteOperation); 8] {
+    let patch = Patch { patch_type: PatchType::Strategic, body: document("{}"), api_version: Some("apps/v1".into()) };
+    let preconditions = Preconditions { uid: Some("u-1".into()), resource_version: Some(Revision(42)) };
+    let options = DeleteOptions { grace_seconds: Some(5), propagation: Propagation::Orphan, preconditions };
+    [
+        ("create", WriteOperation::Create(document("{}"))),
+        ("replace", WriteOperation::Replace(document("{}"))),
+        ("apply", WriteOperation::Apply(document("{}"))),
+        ("patch", WriteOperation::Patch(reference(), patch)),
+        ("delete", WriteOperation::Delete(reference(), options)),
+        ("evict", WriteOperation::Evict(reference(), DeleteOptions::default())),
+        ("scale", WriteOperation::Scale(reference(), 300)),
+        ("leave", WriteOperation::Leave("n2".into())),
+    ]
+}
