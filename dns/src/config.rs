@@ -1,4 +1,5 @@
-//! Authoritative zones: the cluster domain and the reverse zones of the service and pod ranges.
+//! DNS server configuration: listen addresses, limits and the authoritative zones, which are the
+//! cluster domain and the reverse zones of the service and pod ranges.
 //!
 //! The server is authoritative for both reverse zones in full, so queries about the cluster's
 //! private addresses are never forwarded.
@@ -6,7 +7,10 @@
 //! Invariant: every name belongs to at most one of these zones, and the settings alone determine
 //! which.
 
-use std::net::Ipv4Addr;
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
 use hickory_proto::{
     ProtoError,
@@ -14,6 +18,43 @@ use hickory_proto::{
 };
 use ipnet::Ipv4Net;
 use thiserror::Error;
+
+/// Configuration of the DNS server.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The zone and address ranges that the server is authoritative for.
+    pub settings: Arc<Settings>,
+    /// Addresses to listen on over UDP and TCP. Do not use the wildcard address, or responses may
+    /// leave from a different address than the one queried. Port 0 selects a free port.
+    pub listen: Vec<SocketAddr>,
+    /// The host's upstream servers for external names. This server's own addresses are ignored.
+    pub upstreams: Vec<SocketAddr>,
+    /// Public networks that may query the server. Private networks are always allowed.
+    pub clients: Vec<Ipv4Net>,
+    /// Resource limits.
+    pub limits: Limits,
+}
+
+/// Limits on the resources that clients can consume.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Maximum forwarded queries in flight. Further queries fail immediately.
+    pub forwards: usize,
+    /// Maximum forwarded queries in flight per client address.
+    pub forwards_per_client: usize,
+    /// Number of cached responses per upstream server.
+    pub cache: u64,
+    /// Maximum open TCP connections per listen address. Further connections are closed immediately.
+    pub connections: usize,
+    /// Maximum open TCP connections per client address.
+    pub connections_per_client: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { forwards: 1024, forwards_per_client: 256, cache: 8192, connections: 256, connections_per_client: 16 }
+    }
+}
 
 /// The cluster's DNS settings.
 #[derive(Debug, Clone)]

@@ -33,7 +33,7 @@ use quorate_proto::{
 };
 use tokio::time::{self, timeout};
 
-use crate::{answer::ResponseSections, responder::Limits};
+use crate::{answer::ResponseSections, config::Limits};
 
 /// Timeout for one upstream server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);

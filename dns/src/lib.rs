@@ -3,7 +3,8 @@
 //!
 //! Zone construction and query resolution are pure functions ([`zone`], [`answer`]). [`Responder`]
 //! holds the current zone and handles one message from any transport: UDP, TCP, or a DNS over QUIC
-//! stream passed in by the daemon ([`doq`]).
+//! stream passed in by the daemon ([`server::doq`]). [`server::start`] binds the UDP and TCP
+//! sockets.
 //!
 //! Invariant: cluster names resolve without blocking, and never get NXDOMAIN before the zone is
 //! loaded.
@@ -19,8 +20,8 @@ mod responder;
 pub mod server;
 mod shuffle;
 
-pub use config::{Settings, SettingsError};
-pub use error::StartError;
-pub use responder::{Config, Limits, Responder, Transport};
-pub use server::BindError;
+pub use config::{Config, Limits, Settings, SettingsError};
+pub use error::{BindError, StartError};
+pub use message::Transport;
+pub use responder::Responder;
 pub use zone::{Sources, Zone};

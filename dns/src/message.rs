@@ -17,7 +17,7 @@ use hickory_server::{
     zone_handler::{MessageResponse, MessageResponseBuilder, Queries},
 };
 
-use crate::{answer::ResponseSections, responder::Transport};
+use crate::answer::ResponseSections;
 
 /// Maximum query size in bytes. A name takes at most 255, and the rest is for EDNS options.
 pub(crate) const MAX_QUERY_SIZE: usize = 4096;
@@ -28,6 +28,17 @@ const MAX_UDP_PAYLOAD: u16 = 1232;
 const MIN_UDP_PAYLOAD: u16 = 512;
 /// Maximum number of additional records in a query: EDNS, a cookie, a signature.
 const MAX_ADDITIONAL: u16 = 4;
+
+/// The transport on which a query arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Transport {
+    /// A UDP datagram. The response may be truncated.
+    Udp,
+    /// A TCP connection.
+    Tcp,
+    /// A QUIC stream.
+    Quic,
+}
 
 /// Classification of a message by its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,69 +16,19 @@ use hickory_proto::op::{Query, ResponseCode};
 use hickory_server::server::Request;
 use ipnet::Ipv4Net;
 use quorate_proto::random::Random;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    StartError,
     answer::{self, Resolution, ResponseSections},
-    config::Settings,
+    config::{Config, Limits, Settings},
+    error::StartError,
     forward::Forwarder,
-    message::{self, HeaderCheck, Response},
-    server,
+    message::{self, HeaderCheck, Response, Transport},
     shuffle::ShuffleRng,
     zone::Zone,
 };
 
 /// Shared address space for carrier-grade NAT (RFC 6598), treated as private.
 const CGNAT_RANGE: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(100, 64, 0, 0), 10);
-
-/// Configuration of the DNS server.
-#[derive(Debug, Clone)]
-pub struct Config {
-    /// The zone and address ranges that the server is authoritative for.
-    pub settings: Arc<Settings>,
-    /// Addresses to listen on over UDP and TCP. Do not use the wildcard address, or responses may
-    /// leave from a different address than the one queried. Port 0 selects a free port.
-    pub listen: Vec<SocketAddr>,
-    /// The host's upstream servers for external names. This server's own addresses are ignored.
-    pub upstreams: Vec<SocketAddr>,
-    /// Public networks that may query the server. Private networks are always allowed.
-    pub clients: Vec<Ipv4Net>,
-    /// Resource limits.
-    pub limits: Limits,
-}
-
-/// Limits on the resources that clients can consume.
-#[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// Maximum forwarded queries in flight. Further queries fail immediately.
-    pub forwards: usize,
-    /// Maximum forwarded queries in flight per client address.
-    pub forwards_per_client: usize,
-    /// Number of cached responses per upstream server.
-    pub cache: u64,
-    /// Maximum open TCP connections per listen address. Further connections are closed immediately.
-    pub connections: usize,
-    /// Maximum open TCP connections per client address.
-    pub connections_per_client: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { forwards: 1024, forwards_per_client: 256, cache: 8192, connections: 256, connections_per_client: 16 }
-    }
-}
-
-/// The transport on which a query arrived.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Transport {
-    /// A UDP datagram. The response may be truncated.
-    Udp,
-    /// A TCP connection.
-    Tcp,
-    /// A QUIC stream.
-    Quic,
-}
 
 /// The DNS responder. Cheap to clone.
 #[derive(Clone)]
@@ -97,17 +47,8 @@ struct Inner {
 }
 
 impl Responder {
-    /// Starts the server. Cluster names get `SERVFAIL` until the first [`Responder::publish`].
-    ///
-    /// # Errors
-    /// Fails if an address cannot be bound or the upstream servers cannot be configured.
-    pub fn start(
-        config: Config,
-        random: &dyn Random,
-        tasks: &TaskTracker,
-        shutdown: &CancellationToken,
-    ) -> Result<Self, StartError> {
-        let sockets = server::bind(&config.listen)?;
+    /// Creates a responder without a zone for a server that listens on `listening`.
+    pub(crate) fn new(config: Config, listening: Vec<SocketAddr>, random: &dyn Random) -> Result<Self, StartError> {
         let responder = Self {
             inner: Arc::new(Inner {
                 settings: config.settings,
@@ -116,11 +57,10 @@ impl Responder {
                 upstream: ArcSwapOption::empty(),
                 limits: config.limits,
                 shuffle: ShuffleRng::new(random.number()),
-                listening: sockets.iter().map(|socket| socket.address).collect(),
+                listening,
             }),
         };
         responder.set_upstreams(&config.upstreams)?;
-        server::serve(&responder, sockets, config.limits, tasks, shutdown);
         Ok(responder)
     }
 

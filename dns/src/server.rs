@@ -28,66 +28,53 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo, Server},
     zone_handler::MessageResponseBuilder,
 };
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::random::Random;
 use socket2::{Domain, SockAddr, Socket, Type};
-use thiserror::Error;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    message::{self, HeaderCheck},
-    responder::{Limits, Responder, Transport},
+    config::Config,
+    error::{BindError, StartError},
+    message::{self, HeaderCheck, Transport},
+    responder::Responder,
 };
 
 /// Size of the kernel receive buffer, which queues queries while the server is busy.
 const RECEIVE_BUFFER: usize = 4 << 20;
 
-/// Failure to bind a listen address.
-#[derive(Debug, Error)]
-#[error("failed to bind the DNS server to {address} over {transport}")]
-pub struct BindError {
-    /// The address.
-    pub address: SocketAddr,
-    /// `UDP` or `TCP`.
-    pub transport: &'static str,
-    /// The underlying I/O error.
-    #[source]
-    pub source: io::Error,
-}
-
-impl BindError {
-    /// Converts the error into a user-facing error with a hint.
-    #[must_use]
-    pub fn to_api_error(&self) -> ApiError {
-        let error = ApiError::new(Reason::Unavailable, self.to_string(), self.source.to_string());
-        let port = self.address.port();
-        match self.source.kind() {
-            io::ErrorKind::AddrInUse => error.hint(format!(
-                "another server is listening on port {port} of all addresses: find it with `ss -lnup sport = \
-                 {port}` and restrict it to its own addresses (dnsmasq: `bind-dynamic`, bind: `listen-on`)"
-            )),
-            io::ErrorKind::AddrNotAvailable => {
-                error.hint("the address is not local to this node: the route for the service range is missing")
-            }
-            io::ErrorKind::PermissionDenied => error.hint("ports below 1024 require root or CAP_NET_BIND_SERVICE"),
-            _ => error,
-        }
-    }
-}
-
 /// The UDP and TCP sockets of one listen address.
-pub(crate) struct Sockets {
-    pub(crate) address: SocketAddr,
+struct Sockets {
+    address: SocketAddr,
     udp: UdpSocket,
     tcp: TcpListener,
 }
 
-/// Binds all addresses, or none if any of them fails.
-pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<Vec<Sockets>, BindError> {
-    addresses.iter().map(|address| bind_one(*address)).collect()
+/// Starts the DNS server, which serves until `shutdown` is cancelled. Cluster names get `SERVFAIL`
+/// until the first [`Responder::publish`].
+///
+/// # Errors
+/// Fails if an address cannot be bound or the upstream servers cannot be configured.
+pub fn start(
+    config: Config,
+    random: &dyn Random,
+    tasks: &TaskTracker,
+    shutdown: &CancellationToken,
+) -> Result<Responder, StartError> {
+    let sockets: Vec<Sockets> = config.listen.iter().copied().map(bind).collect::<Result<_, _>>()?;
+    let limits = config.limits;
+    let responder = Responder::new(config, sockets.iter().map(|socket| socket.address).collect(), random)?;
+    for Sockets { address, udp, tcp } in sockets {
+        // Each socket has its own server, so that the exit of any one is detected.
+        let mut over_udp = Server::new(Handler(responder.clone()));
+        over_udp.register_socket(udp);
+        tasks.spawn(run(over_udp, address, shutdown.clone()));
+        tasks.spawn(tcp::serve(responder.clone(), tcp, limits, tasks.clone(), shutdown.clone()));
+    }
+    Ok(responder)
 }
 
-fn bind_one(address: SocketAddr) -> Result<Sockets, BindError> {
+fn bind(address: SocketAddr) -> Result<Sockets, BindError> {
     let failed = |transport| move |source| BindError { address, transport, source };
     let udp = bind_udp(address).map_err(failed("UDP"))?;
     // If the port was 0, the kernel has chosen one, and TCP must use the same.
@@ -117,23 +104,6 @@ fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     socket.bind(&SockAddr::from(address))?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
-}
-
-/// Serves all sockets until `shutdown` is cancelled. Each socket has its own server, so that the
-/// exit of any one is detected.
-pub(crate) fn serve(
-    responder: &Responder,
-    sockets: Vec<Sockets>,
-    limits: Limits,
-    tasks: &TaskTracker,
-    shutdown: &CancellationToken,
-) {
-    for Sockets { address, udp, tcp } in sockets {
-        let mut over_udp = Server::new(Handler(responder.clone()));
-        over_udp.register_socket(udp);
-        tasks.spawn(run(over_udp, address, shutdown.clone()));
-        tasks.spawn(tcp::serve(responder.clone(), tcp, limits, tasks.clone(), shutdown.clone()));
-    }
 }
 
 async fn run(mut server: Server<Handler>, address: SocketAddr, shutdown: CancellationToken) {

@@ -13,12 +13,16 @@ use tokio::{
     net::{TcpStream, UdpSocket},
     time::timeout,
 };
-use tokio_util::sync::DropGuard;
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use super::*;
 use crate::{
     answer::tests::{pod, service, settings},
+    server,
     zone::Sources,
 };
 
@@ -45,7 +49,7 @@ fn config(settings: Arc<Settings>, upstreams: &[SocketAddr]) -> Config {
 
 fn start(config: Config) -> (Responder, DropGuard) {
     let shutdown = CancellationToken::new();
-    let responder = Responder::start(config, &ConstantRng, &TaskTracker::new(), &shutdown).unwrap();
+    let responder = server::start(config, &ConstantRng, &TaskTracker::new(), &shutdown).unwrap();
     (responder, shutdown.drop_guard())
 }
 
@@ -474,7 +478,7 @@ async fn port_in_use_error_has_a_hint() {
     let (first, _guard) = start_with_zone(&[]);
     let taken = first.addresses()[0];
     let config = Config { listen: vec![taken], ..config(settings(), &[]) };
-    let error = Responder::start(config, &ConstantRng, &TaskTracker::new(), &CancellationToken::new()).unwrap_err();
+    let error = server::start(config, &ConstantRng, &TaskTracker::new(), &CancellationToken::new()).unwrap_err();
     let StartError::Bind(error) = error else { panic!("{error}") };
     let api_error = error.to_api_error();
     assert_eq!(api_error.what, format!("failed to bind the DNS server to {taken} over UDP"));
@@ -484,7 +488,7 @@ async fn port_in_use_error_has_a_hint() {
 #[tokio::test]
 async fn shutdown_stops_all_tasks() {
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
-    let responder = Responder::start(config(settings(), &[]), &ConstantRng, &tasks, &shutdown).unwrap();
+    let responder = server::start(config(settings(), &[]), &ConstantRng, &tasks, &shutdown).unwrap();
     let idle = TcpStream::connect(responder.addresses()[0]).await.unwrap();
     shutdown.cancel();
     tasks.close();

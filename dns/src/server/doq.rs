@@ -14,10 +14,7 @@ use tokio::{
 };
 
 pub use crate::server::framing::FrameError;
-use crate::{
-    responder::{Responder, Transport},
-    server::framing,
-};
+use crate::{message::Transport, responder::Responder, server::framing};
 
 /// The ALPN of DNS over QUIC.
 pub const ALPN: &[u8] = b"doq";

@@ -18,7 +18,9 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    responder::{Limits, Responder, Transport},
+    config::Limits,
+    message::Transport,
+    responder::Responder,
     server::framing::{self, FrameError},
 };
 

@@ -315,7 +315,7 @@ async fn start_dns(
         clients: Vec::new(),
         limits: quorate_dns::Limits::default(),
     };
-    let responder = Responder::start(config, &*daemon.random, tasks, stop).map_err(|error| {
+    let responder = quorate_dns::server::start(config, &*daemon.random, tasks, stop).map_err(|error| {
         ApiError::new(Reason::Invalid, NOT_STARTED, chain(&error)).hint(
             "configure any other DNS server that listens on port 53 of all addresses (dnsmasq, bind) to exclude \
              this address",

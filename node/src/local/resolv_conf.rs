@@ -79,7 +79,7 @@ mod tests {
             limits: Limits::default(),
         };
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let names = Responder::start(config, &SystemRandom, &tasks, &stop).unwrap();
+        let names = quorate_dns::server::start(config, &SystemRandom, &tasks, &stop).unwrap();
         let (watched, names_too, stopped) = (file.clone(), names.clone(), stop.clone());
         tasks.spawn(async move { run(&watched, Vec::new(), names_too, stopped).await });
         let minute = Duration::from_secs(60);
