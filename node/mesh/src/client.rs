@@ -12,12 +12,11 @@ use thiserror::Error;
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    close_reason::stale_epoch,
+    alpn::Alpn,
+    close_reason::{CloseReason, stale_epoch},
     error::{FailedAttempt, describe_close, list},
-    mesh::connection::CloseReason,
     pki::identity::{Credentials, Identity, IdentityError, UserIdentity},
     quic::{
-        alpn::Alpn,
         outbound::{DialError, Outbound, resolve},
         stream::Stream,
     },

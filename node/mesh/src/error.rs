@@ -5,7 +5,7 @@ use std::{fmt, io, net::SocketAddr};
 use quorate_proto::ids::NodeId;
 use thiserror::Error;
 
-use crate::pki::identity::IdentityError;
+use crate::{alpn::Alpn, pki::identity::IdentityError};
 
 /// The reason the UDP port could not be opened.
 #[derive(Debug, Error)]
@@ -90,7 +90,7 @@ pub enum MeshError {
     },
     /// The ALPN is not a node-to-node protocol.
     #[error("{0} is not a node-to-node protocol")]
-    UnsupportedAlpn(crate::Alpn),
+    UnsupportedAlpn(Alpn),
     /// Peers have seen a newer incarnation of this node.
     #[error("duplicate node identity: peers have seen a newer incarnation of this node and reject this one")]
     StaleIncarnation,

@@ -7,11 +7,13 @@
 //! Invariant: a node is identified by its key and ID, never by its address. No QUIC, TLS or
 //! certificate library type is exposed by this crate.
 
+mod alpn;
 pub mod atomic_file;
 mod client;
 mod close_reason;
 mod error;
 pub mod join;
+mod listener;
 mod mesh;
 mod pki;
 pub mod quic;
@@ -19,18 +21,19 @@ pub mod quic;
 mod testing;
 mod tls;
 
+pub use alpn::Alpn;
 pub use client::{Client, ClientError};
 pub use close_reason::superseded::NewerIncarnation;
 pub use error::{HttpsError, MeshError, PortError};
+pub use listener::allow_list::Membership;
+pub use listener::https::{Https, HttpsUser};
+pub use listener::{Caller, Handler, Handlers, PortInUse};
 pub use mesh::duplicate_check::find_duplicate;
-pub use mesh::{Config, Handlers, Membership, Mesh, PeerState, Peers, WeakMesh};
+pub use mesh::{Config, Mesh, PeerState, Peers, WeakMesh};
 pub use pki::ca::ClusterAuthority;
 pub use pki::certificate::{ANY_NODE, Subject};
 pub use pki::identity::{Credentials, Identity, IdentityError, PrivateKey, UserIdentity};
 pub use pki::seal::{ClusterKey, SealError};
-pub use quic::alpn::Alpn;
-pub use quic::listener::{Caller, Handler, PortInUse};
 pub use quic::stream::{ReceiveStream, SendStream, Stream};
 pub use quic::transport_config::LinkClass;
-pub use tls::https::{Https, HttpsUser};
 pub use tls::insecure::connect_insecure;

@@ -32,28 +32,29 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     address_book::{AddressBook, AddressSource},
-    allow_list::AllowList,
     connection::Link,
 };
 use crate::{
+    alpn::Alpn,
     close_reason::superseded::NewerIncarnation,
     error::{FailedAttempt, MeshError, PortError},
-    join::{JoinAdmission, server::Acceptor},
+    join::server::Acceptor,
+    listener::{
+        Dispatcher, Handlers, ListenerConfig, PortInUse, QuicListener,
+        allow_list::{AllowList, Membership},
+        https::Https,
+    },
     pki::identity::Identity,
     quic::{
-        alpn::Alpn,
-        listener::{Dispatcher, Handler, ListenerConfig, PortInUse, QuicListener},
         outbound::resolve,
         rate_limit::CONNECTIONS_PER_ADDRESS,
         stream::Stream,
         transport_config::{self, MAX_HANDSHAKES},
     },
-    tls::https::Https,
 };
 
-pub(crate) mod address_book;
-pub(crate) mod allow_list;
-pub(crate) mod connection;
+mod address_book;
+mod connection;
 mod dial;
 pub(crate) mod duplicate_check;
 mod tie_break;
@@ -82,34 +83,6 @@ pub struct Config {
     /// Enables generic segmentation offload (GSO). It triples throughput but is broken on some NICs
     /// and tunnels.
     pub segmentation_offload: bool,
-}
-
-/// The handlers for incoming streams. An ALPN without a handler is not offered.
-#[derive(Clone)]
-pub struct Handlers {
-    /// Streams opened by nodes on `quorate-peer/1`.
-    pub peer: Arc<dyn Handler>,
-    /// Streams opened by nodes on `quorate-data/1`.
-    pub data: Arc<dyn Handler>,
-    /// Streams of clients.
-    pub client: Arc<dyn Handler>,
-    /// DNS over QUIC.
-    pub doq: Option<Arc<dyn Handler>>,
-    /// Joins.
-    pub admission: Option<Arc<dyn JoinAdmission>>,
-}
-
-/// The source of cluster membership.
-pub trait Membership: Send + Sync + 'static {
-    /// Returns whether `node` is currently a member. Called for every connection and before every
-    /// dial.
-    fn is_member(&self, node: NodeId) -> bool;
-}
-
-impl<F: Fn(NodeId) -> bool + Send + Sync + 'static> Membership for F {
-    fn is_member(&self, node: NodeId) -> bool {
-        self(node)
-    }
 }
 
 /// The current state of a peer.

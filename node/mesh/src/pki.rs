@@ -1,6 +1,8 @@
-//! Public key infrastructure: the cluster CA, certificates, identities and sealed secrets.
+//! Public key infrastructure: the cluster CA, certificates and their verification, identities and
+//! sealed secrets.
 
 pub(crate) mod ca;
 pub(crate) mod certificate;
 pub(crate) mod identity;
 pub(crate) mod seal;
+pub(crate) mod verify;

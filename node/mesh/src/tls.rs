@@ -2,12 +2,11 @@
 //!
 //! The standard WebPKI verifiers check chains, validity periods and signatures. Authorisation and
 //! the expiry of a caller's certificate are checked after the handshake, in
-//! `node/mesh/src/quic/listener.rs`.
+//! `node/mesh/src/listener.rs`.
 //!
 //! Invariant: every connection is verified individually, and rejected if verification fails.
 //! Sessions are never resumed, because resumption skips the client verifier.
 
-pub(crate) mod https;
 pub(crate) mod insecure;
 
 use std::{
@@ -16,7 +15,7 @@ use std::{
 };
 
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
-use quorate_proto::clock::{Clock, Timestamp};
+use quorate_proto::clock::Clock;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
     client::{
@@ -28,38 +27,30 @@ use rustls::{
         NoServerSessionStorage, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
-    sign::{CertifiedKey, SingleCertAndKey},
+    sign::SingleCertAndKey,
     time_provider::TimeProvider,
 };
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
+    alpn::Alpn,
     pki::{
-        certificate::{self, ANY_NODE, Leaf, Subject, server_name},
+        certificate::{self, ANY_NODE, Leaf},
         identity::{Credentials, IdentityError},
+        verify::{certified_key, parse_server_name, provider, roots, server_verifier, unix_time},
     },
-    quic::alpn::Alpn,
 };
 
 /// ALPN identifier of HTTP/1.1 (RFC 7301).
 const HTTP: &str = "http/1.1";
-
-/// Returns the ring provider explicitly, so that nothing depends on a process-wide default. QUIC
-/// Initial packets require AES-128-GCM.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    // TLS 1.2 suites are compiled in only for container probes.
-    provider.cipher_suites.retain(|suite| suite.tls13().is_some());
-    Arc::new(provider)
-}
 
 /// Adapts the injected wall clock to rustls' `TimeProvider`.
 pub(crate) struct WallClock(pub(crate) Arc<dyn Clock>);
 
 impl TimeProvider for WallClock {
     fn current_time(&self) -> Option<UnixTime> {
-        unix(self.0.wall())
+        unix_time(self.0.wall())
     }
 }
 
@@ -67,63 +58,6 @@ impl fmt::Debug for WallClock {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("WallClock")
     }
-}
-
-fn unix(time: Timestamp) -> Option<UnixTime> {
-    let seconds = u64::try_from(time.as_second()).ok()?;
-    Some(UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds)))
-}
-
-/// Returns the key and the chain to present. The chain includes the issuing CA, so that a joining
-/// node can find the one it pinned.
-pub(crate) fn certified_key(credentials: &Credentials) -> Result<Arc<CertifiedKey>, IdentityError> {
-    let chain = std::iter::once(&credentials.leaf).chain(credentials.authorities.first()).map(der).collect();
-    let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(credentials.key.der().to_vec()));
-    CertifiedKey::from_der(chain, key, &provider()).map(Arc::new).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => IdentityError::KeyMismatch,
-        other => IdentityError::Untrusted(other),
-    })
-}
-
-/// Verifies that the leaf was signed by the first CA and is valid at `wall`, as a server
-/// certificate for a node or a client certificate for a user.
-pub(crate) fn check_leaf(credentials: &Credentials, wall: Timestamp) -> Result<(), rustls::Error> {
-    let unknown = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    let leaf = certificate::read_leaf(&credentials.leaf).map_err(|_| unknown())?;
-    let now = unix(wall).ok_or(rustls::Error::FailedToGetCurrentTime)?;
-    let first = credentials.authorities.first().ok_or_else(unknown)?;
-    let roots = roots(std::slice::from_ref(first))?;
-    match &leaf.subject {
-        Subject::Node(node) => {
-            let name = name(server_name(leaf.cluster, *node))?;
-            let verifier = server_verifier(roots)?;
-            verifier.verify_server_cert(&der(&credentials.leaf), &[], &name, &[], now).map(drop)
-        }
-        Subject::User(_) => client_verifier(roots)?.verify_client_cert(&der(&credentials.leaf), &[], now).map(drop),
-    }
-}
-
-pub(crate) fn roots(authorities: &[bytes::Bytes]) -> Result<Arc<RootCertStore>, rustls::Error> {
-    let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(der(authority))?;
-    }
-    Ok(Arc::new(roots))
-}
-
-pub(crate) fn server_verifier(roots: Arc<RootCertStore>) -> Result<Arc<WebPkiServerVerifier>, rustls::Error> {
-    WebPkiServerVerifier::builder_with_provider(roots, provider())
-        .build()
-        .map_err(|error| rustls::Error::General(error.to_string()))
-}
-
-/// Returns a verifier that also accepts callers without a certificate: joining nodes and DNS
-/// clients. `node/mesh/src/quic/listener.rs` authorises them.
-pub(crate) fn client_verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
-    WebPkiClientVerifier::builder_with_provider(roots, provider())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| rustls::Error::General(error.to_string()))
 }
 
 /// Verifies a client certificate as of its `notAfter` time, which defers the expiry check to the
@@ -146,7 +80,7 @@ impl ClientCertVerifier for VerifyAtExpiry {
         chain: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let end = certificate::read_leaf(leaf).ok().and_then(|leaf| unix(leaf.not_after));
+        let end = certificate::read_leaf(leaf).ok().and_then(|leaf| unix_time(leaf.not_after));
         let end = end.ok_or(rustls::Error::InvalidCertificate(CertificateError::BadEncoding))?;
         self.0.verify_client_cert(leaf, chain, end)
     }
@@ -302,7 +236,7 @@ impl AnyNodeVerifier {
                 server_verifier(roots(&[bytes::Bytes::copy_from_slice(pinned)])?)?
             }
         };
-        verifier.verify_server_cert(leaf, chain, &name(ANY_NODE.to_owned())?, &[], now)
+        verifier.verify_server_cert(leaf, chain, &parse_server_name(ANY_NODE.to_owned())?, &[], now)
     }
 }
 
@@ -348,14 +282,6 @@ impl fmt::Debug for AnyNodeVerifier {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("AnyNodeVerifier")
     }
-}
-
-fn name(name: String) -> Result<ServerName<'static>, rustls::Error> {
-    ServerName::try_from(name).map_err(|error| rustls::Error::General(error.to_string()))
-}
-
-fn der(bytes: &bytes::Bytes) -> CertificateDer<'static> {
-    CertificateDer::from(bytes.to_vec())
 }
 
 #[cfg(test)]

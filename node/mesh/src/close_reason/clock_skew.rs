@@ -13,7 +13,7 @@
 use quinn::ConnectionError;
 use quorate_proto::clock::{Timestamp, rfc3339};
 
-use crate::mesh::connection::CloseReason;
+use crate::close_reason::CloseReason;
 
 /// The clock skew in seconds above which a warning is logged.
 pub(crate) const SKEW_WARNING_SECS: u64 = 60;

@@ -10,7 +10,7 @@
 use quinn::ConnectionError;
 use quorate_proto::{kv::txn::Revision, rpc::handshake::Epoch};
 
-use crate::mesh::{allow_list::revision_suffix, connection::CloseReason};
+use crate::close_reason::{CloseReason, not_member::revision_suffix};
 
 /// Closes a connection to a node from another epoch. `known` is this node's revision, or zero if it
 /// is not the basis of the decision.

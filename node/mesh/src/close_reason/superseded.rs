@@ -12,7 +12,7 @@
 
 use quinn::ConnectionError;
 
-use crate::mesh::connection::CloseReason;
+use crate::close_reason::CloseReason;
 
 /// A newer incarnation of this node, as reported by a peer. In the ordering, the greater report
 /// takes precedence.

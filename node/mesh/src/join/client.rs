@@ -22,10 +22,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{JoinFrame, JoinGrant, JoinGrantParts, JoinResponse, Verifier, errors, exporter, pending::PendingJoin};
 use crate::{
+    alpn::Alpn,
     error::{FailedAttempt, describe_close},
     pki::{certificate::pin, identity::Identity},
     quic::{
-        alpn::Alpn,
         frame,
         outbound::{DialError, Outbound, resolve},
         stream::Stream,

@@ -18,12 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{JoinFrame, JoinGrant, JoinGrantParts, JoinResponse, client::exchange, errors};
 use crate::{
+    alpn::Alpn,
     error::FailedAttempt,
     pki::identity::{Identity, PrivateKey},
-    quic::{
-        alpn::Alpn,
-        outbound::{DialError, Outbound},
-    },
+    quic::outbound::{DialError, Outbound},
     tls::AnyNodeVerifier,
 };
 

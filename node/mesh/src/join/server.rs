@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{JoinAdmission, JoinAttempt, JoinFrame, JoinResponse, errors, exporter, rejoin::RejoinAttempt};
 use crate::{
-    mesh::connection::CloseReason,
+    close_reason::CloseReason,
     quic::{
         frame,
         rate_limit::{JoinRateLimiter, MAX_JOIN_CONNECTIONS, MAX_JOIN_CONNECTIONS_PER_ADDRESS, MAX_PENDING_JOINS},

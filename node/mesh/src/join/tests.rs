@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{pending::PendingJoin, *};
 use crate::{
     Alpn, ClusterAuthority,
-    mesh::connection::CloseReason,
+    close_reason::CloseReason,
     quic::{outbound::Outbound, rate_limit::MAX_JOIN_CONNECTIONS_PER_ADDRESS, stream::Stream},
     testing::{
         ManualClock, SeededRng, TestNode, TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout,

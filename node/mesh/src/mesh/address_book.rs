@@ -8,6 +8,8 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use quorate_proto::clock::Instant;
 
+use crate::quic::bind::canonical;
+
 /// Maximum number of addresses stored per source.
 const MAX_ADDRESSES: usize = 16;
 
@@ -72,11 +74,6 @@ impl AddressBook {
         }
         candidates
     }
-}
-
-/// Converts an IPv4-mapped IPv6 address to IPv4.
-pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 fn is_dialable(address: &SocketAddr) -> bool {

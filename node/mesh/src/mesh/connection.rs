@@ -1,97 +1,23 @@
-//! An established peer connection, and the QUIC close codes.
+//! An established peer connection.
 //!
 //! Invariant: a superseded connection opens no new local streams, and is closed only after its
 //! streams have finished.
 
-use std::{net::SocketAddr, str::FromStr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
-use quinn::VarInt;
 use quorate_proto::ids::NodeId;
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    mesh::{address_book::canonical, tie_break::Rank},
-    quic::{alpn::Alpn, stream::Stream},
+    alpn::Alpn,
+    close_reason::CloseReason,
+    mesh::tie_break::Rank,
+    quic::{bind::canonical, stream::Stream},
 };
 
 /// Grace period of a superseded connection, for streams that the peer opened before it noticed and
 /// for data in flight.
 const LINGER: Duration = Duration::from_secs(2);
-
-/// The reason for closing a connection, sent to the peer as a QUIC application close.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CloseReason {
-    Done,
-    Superseded,
-    Forbidden,
-    NotMember,
-    Expired,
-    Protocol,
-    Busy,
-    Stopping,
-    OtherEpoch,
-    LeftBehind,
-    DuplicateIdentity,
-    StaleIncarnation,
-}
-
-impl CloseReason {
-    pub(crate) const fn code(self) -> VarInt {
-        VarInt::from_u32(match self {
-            Self::Done => 0,
-            Self::Superseded => 0x101,
-            Self::Forbidden => 0x102,
-            Self::NotMember => 0x103,
-            Self::Expired => 0x104,
-            Self::Protocol => 0x105,
-            Self::Busy => 0x106,
-            Self::Stopping => 0x107,
-            Self::OtherEpoch => 0x110,
-            Self::LeftBehind => 0x111,
-            Self::DuplicateIdentity => 0x112,
-            Self::StaleIncarnation => 0x113,
-        })
-    }
-
-    pub(crate) const fn reason(self) -> &'static str {
-        match self {
-            Self::Done => "done",
-            Self::Superseded => "a newer connection replaced this one",
-            Self::Forbidden => "the caller is not allowed to use this protocol",
-            Self::NotMember => "the caller is not a member of this cluster, or not any more",
-            Self::Expired => "the caller's certificate has expired",
-            Self::Protocol => "the handshake does not match the certificate",
-            Self::Busy => "too many connections from this address",
-            Self::Stopping => "the node is stopping",
-            Self::OtherEpoch => {
-                "the cluster was recovered and the caller is not part of the new epoch: it must rejoin as a new node"
-            }
-            Self::LeftBehind => "this node was left behind when the cluster was recovered",
-            Self::DuplicateIdentity => "a newer incarnation of this node is connected",
-            Self::StaleIncarnation => "a newer incarnation of this node was seen",
-        }
-    }
-
-    pub(crate) fn close(self, connection: &quinn::Connection) {
-        connection.close(self.code(), self.reason().as_bytes());
-    }
-
-    /// Whether the other side closed the connection for this reason.
-    pub(crate) fn is(self, error: &quinn::ConnectionError) -> bool {
-        matches!(error, quinn::ConnectionError::ApplicationClosed(close) if close.error_code == self.code())
-    }
-
-    /// Parses the number or timestamp in the last word of the peer's close reason, if the close
-    /// code matches.
-    pub(crate) fn parse_detail<T: FromStr>(self, error: &quinn::ConnectionError) -> Option<T> {
-        match error {
-            quinn::ConnectionError::ApplicationClosed(close) if self.is(error) => {
-                std::str::from_utf8(&close.reason).ok()?.rsplit_once(' ')?.1.parse().ok()
-            }
-            _ => None,
-        }
-    }
-}
 
 /// An established connection to a peer.
 #[derive(Debug)]

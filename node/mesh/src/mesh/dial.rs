@@ -19,21 +19,17 @@ use thiserror::Error;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::{Inner, Membership, Slot, SlotState};
+use super::{Inner, Slot, SlotState};
 use crate::{
-    close_reason::{clock_skew, stale_epoch, superseded::NewerIncarnation},
+    alpn::Alpn,
+    close_reason::{CloseReason, clock_skew, not_member, stale_epoch, superseded::NewerIncarnation},
     error::{FailedAttempt, MeshError, describe_close},
-    mesh::{
-        address_book::{AddressSource, canonical},
-        allow_list,
-        connection::{CloseReason, Link},
-        tie_break::Rank,
-    },
+    listener::{Caller, PeerConnections, allow_list::Membership, close_on_expiry, serve_stream},
+    mesh::{address_book::AddressSource, connection::Link, tie_break::Rank},
     pki::certificate::Subject,
     quic::{
-        alpn::Alpn,
+        bind::canonical,
         frame::{self, FrameError},
-        listener::{Caller, PeerConnections, close_on_expiry, serve_stream},
         stream::Stream,
         transport_config::{HELLO_TIMEOUT, StreamLimit},
     },
@@ -245,7 +241,7 @@ impl Inner {
             // The peer has moved on to a newer epoch.
             Some(theirs) if theirs > self.epoch.number => self.record_peer_epoch(by, theirs),
             _ if CloseReason::OtherEpoch.is(reason) || CloseReason::NotMember.is(reason) => {
-                self.record_membership_verdict(by, Some(allow_list::parse_peer_revision(reason)));
+                self.record_membership_verdict(by, Some(not_member::parse_peer_revision(reason)));
             }
             _ => {}
         }
@@ -410,7 +406,7 @@ impl Inner {
         let mut other = None;
         self.table().slots.entry((link.peer, link.alpn)).or_default().state.send_modify(|state| match state {
             SlotState::Up(present) if present.is_alive() && present.rank >= link.rank => {
-                other = Some(Arc::clone(&link))
+                other = Some(Arc::clone(&link));
             }
             SlotState::Up(present) => {
                 other = Some(Arc::clone(present));
@@ -485,7 +481,7 @@ impl Inner {
         tracing::debug!(peer = %link.peer, alpn = %link.alpn, because = reason.as_ref().map(describe_close), "connection to peer lost");
         self.publish_peer(link.peer, |_| {});
         match reason.filter(|reason| CloseReason::NotMember.is(reason)) {
-            Some(reason) => self.record_membership_verdict(link.peer, Some(allow_list::parse_peer_revision(&reason))),
+            Some(reason) => self.record_membership_verdict(link.peer, Some(not_member::parse_peer_revision(&reason))),
             None => self.ensure_connecting(link.peer, link.alpn),
         }
     }

@@ -11,8 +11,8 @@ use tokio::{io::AsyncWriteExt as _, sync::Semaphore};
 
 use super::*;
 use crate::{
-    Caller,
-    mesh::connection::CloseReason,
+    Caller, Handler,
+    close_reason::CloseReason,
     testing::{
         ManualClock, SeededRng, TestNode, TestNodeBuilder, authority, days, echo_request, identity, wait_for_peers,
         with_timeout,

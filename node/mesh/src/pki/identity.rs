@@ -22,12 +22,10 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::{
-    pki::{
-        ca::ClusterAuthority,
-        certificate::{Leaf, Subject, pin, read_authority, read_leaf},
-    },
-    tls,
+use crate::pki::{
+    ca::ClusterAuthority,
+    certificate::{Leaf, Subject, pin, read_authority, read_leaf},
+    verify,
 };
 
 pub(crate) mod key_file;
@@ -210,8 +208,8 @@ impl Credentials {
             });
         }
         let credentials = Self { key, leaf, authorities, not_after: read.not_after };
-        tls::certified_key(&credentials)?;
-        tls::check_leaf(&credentials, wall.unwrap_or(read.not_after)).map_err(IdentityError::Untrusted)?;
+        verify::certified_key(&credentials)?;
+        verify::check_leaf(&credentials, wall.unwrap_or(read.not_after)).map_err(IdentityError::Untrusted)?;
         Ok((credentials, read))
     }
 

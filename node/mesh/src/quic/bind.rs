@@ -45,3 +45,9 @@ fn enlarge_buffers(socket: &Socket) {
         ),
     }
 }
+
+/// Converts an IPv4-mapped IPv6 address to IPv4. A dual-stack socket reports IPv4 peers in the
+/// mapped form.
+pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}

@@ -1,4 +1,4 @@
-//! Reading and writing length-prefixed frames (`quorate_proto::wire`) on a stream.
+//! Reading and writing length-prefixed frames (`quorate_proto::codec`) on a stream.
 //!
 //! Invariant: a length is checked before any allocation, and the buffer grows only as bytes arrive,
 //! 64 KiB at a time.

@@ -12,14 +12,14 @@ use rustls::CertificateError;
 use tokio::{net::lookup_host, time::timeout};
 
 use crate::{
+    alpn::Alpn,
+    close_reason::CloseReason,
     error::{FailedAttempt, describe_close},
-    mesh::connection::CloseReason,
     pki::{
         certificate::{ANY_NODE, Leaf, Subject},
         identity::Credentials,
     },
     quic::{
-        alpn::Alpn,
         bind,
         transport_config::{self, HANDSHAKE_TIMEOUT, LinkClass},
         udp_socket::QuicUdpSocket,

@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use quinn::{IdleTimeout, TransportConfig, VarInt};
 
-use crate::quic::alpn::Alpn;
+use crate::alpn::Alpn;
 
 /// The type of network between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -8,7 +8,10 @@ use std::{
 use quinn::{ClientConfig, Endpoint, ServerConfig};
 
 use super::*;
-use crate::testing::{ManualClock, authority, identity, with_timeout};
+use crate::{
+    pki::{certificate::server_name, verify::client_verifier},
+    testing::{ManualClock, authority, identity, with_timeout},
+};
 
 /// Counts client certificate verifications.
 #[derive(Debug)]

@@ -1,9 +1,8 @@
 //! The peer allow list: members in the committed state, plus the Raft group and temporarily
 //! admitted nodes.
 //!
-//! A node's copy of the committed state may be stale. The close reason for a non-member therefore
-//! includes this node's revision, so that the peer does not conclude from outdated information that
-//! it was removed. Rejected nodes are also recorded, because other members may know about them.
+//! Rejected nodes are recorded, because this node's copy of the committed state may be stale and
+//! other members may know about them.
 //!
 //! Invariant: an additionally allowed node is treated as a full member and must present a
 //! certificate of this cluster.
@@ -14,17 +13,26 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use quinn::ConnectionError;
 use quorate_proto::{ids::NodeId, kv::txn::Revision};
 use tokio::sync::Notify;
 
-use crate::mesh::{Membership, connection::CloseReason};
+use crate::close_reason::not_member;
 
 /// Maximum number of rejected nodes recorded until the list is drained.
 const MAX_REJECTED: usize = 64;
 
-/// The text before the revision in a close reason. Peers parse it, so it must not change.
-const REVISION_MARKER: &str = "; this is revision ";
+/// The source of cluster membership.
+pub trait Membership: Send + Sync + 'static {
+    /// Returns whether `node` is currently a member. Called for every connection and before every
+    /// dial.
+    fn is_member(&self, node: NodeId) -> bool;
+}
+
+impl<F: Fn(NodeId) -> bool + Send + Sync + 'static> Membership for F {
+    fn is_member(&self, node: NodeId) -> bool {
+        self(node)
+    }
+}
 
 /// The set of nodes that may connect as members.
 pub(crate) struct AllowList {
@@ -70,8 +78,7 @@ impl AllowList {
 
     /// Closes a connection to a non-member.
     pub(crate) fn reject(&self, connection: &quinn::Connection) {
-        let close = CloseReason::NotMember;
-        connection.close(close.code(), format!("{}{}", close.reason(), revision_suffix(self.revision())).as_bytes());
+        not_member::reject(connection, self.revision());
     }
 
     /// Records that a node of this cluster was rejected as a non-member.
@@ -98,43 +105,5 @@ impl AllowList {
 
     fn lock_rejected(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
         self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Formats the close reason suffix for `revision`. Empty for revision 0.
-pub(crate) fn revision_suffix(revision: Revision) -> String {
-    if revision == Revision::default() { String::new() } else { format!("{REVISION_MARKER}{revision}") }
-}
-
-/// Parses the peer's revision from a non-member close reason. Returns 0 if it has none.
-pub(crate) fn parse_peer_revision(error: &ConnectionError) -> Revision {
-    let number = || {
-        let ConnectionError::ApplicationClosed(close) = error else { return None };
-        let (_, number) = std::str::from_utf8(&close.reason).ok()?.split_once(REVISION_MARKER)?;
-        number.split(';').next()?.parse::<u64>().ok()
-    };
-    Revision(number().unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use quinn::ApplicationClose;
-
-    use super::*;
-
-    #[test]
-    fn peer_revision_round_trips_through_close_reason() {
-        let parse = |reason: String| {
-            let close = ApplicationClose { error_code: CloseReason::NotMember.code(), reason: reason.into() };
-            parse_peer_revision(&ConnectionError::ApplicationClosed(close)).0
-        };
-        let at = |revision| revision_suffix(Revision(revision));
-        assert_eq!(parse(format!("the caller is not a cluster member{}", at(42))), 42);
-        assert_eq!(parse(format!("the cluster was recovered{}; this is epoch 7", at(42))), 42);
-        assert_eq!(parse(format!("the caller is not a cluster member{}", at(0))), 0);
-        for reason in ["", "; this is epoch 7", "; this is revision ", "; this is revision -7"] {
-            assert_eq!(parse(reason.to_owned()), 0, "{reason}");
-        }
-        assert_eq!(super::parse_peer_revision(&ConnectionError::TimedOut), Revision(0));
     }
 }

@@ -4,7 +4,7 @@
 //! connections.
 //!
 //! Invariant: only users of this cluster are accepted, as decided by
-//! `node/mesh/src/quic/listener.rs`.
+//! `node/mesh/src/listener.rs`.
 
 use std::sync::Arc;
 
@@ -16,12 +16,10 @@ use quorate_proto::{
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink};
 
 use crate::{
+    alpn::Alpn,
     error::HttpsError,
+    listener::{ConnectionRole, TlsState, admit, wait_for_expiry},
     pki::certificate::{Subject, read_leaf},
-    quic::{
-        alpn::Alpn,
-        listener::{ConnectionRole, TlsState, admit, wait_for_expiry},
-    },
 };
 
 /// Maximum number of bytes drained from a rejected client.

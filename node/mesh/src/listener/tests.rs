@@ -15,14 +15,14 @@ use crate::{
 /// Dials a node with the given credentials and ALPN. Returns the response, or the stage at which
 /// the connection failed.
 async fn call(to: &TestNode, alpn: &str, credentials: Option<&Credentials>, name: &str) -> String {
-    let roots = tls::roots(&to.authorities).unwrap();
-    let builder = rustls::ClientConfig::builder_with_details(tls::provider(), Arc::new(FixedTime))
+    let roots = verify::roots(&to.authorities).unwrap();
+    let builder = rustls::ClientConfig::builder_with_details(verify::provider(), Arc::new(FixedTime))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_root_certificates(roots);
     let mut config = match credentials {
         Some(credentials) => {
-            let key = rustls::sign::SingleCertAndKey::from(tls::certified_key(credentials).unwrap());
+            let key = rustls::sign::SingleCertAndKey::from(verify::certified_key(credentials).unwrap());
             builder.with_client_cert_resolver(Arc::new(key))
         }
         None => builder.with_no_client_auth(),
@@ -228,7 +228,7 @@ async fn unfinished_stream_is_reset_on_drop() {
 fn key_mismatch_is_detected_before_binding() {
     let mut identity = identity(&authority(1), 1);
     identity.credentials.key = PrivateKey::generate().unwrap();
-    assert!(matches!(tls::certified_key(&identity.credentials), Err(IdentityError::KeyMismatch)));
+    assert!(matches!(verify::certified_key(&identity.credentials), Err(IdentityError::KeyMismatch)));
 }
 
 fn now() -> std::time::Instant {
@@ -237,7 +237,7 @@ fn now() -> std::time::Instant {
 
 /// Starts a handshake with a node.
 fn handshake(to: &TestNode) -> (quinn_proto::Endpoint, quinn_proto::Connection) {
-    let roots = tls::server_verifier(tls::roots(&to.authorities).unwrap()).unwrap();
+    let roots = verify::server_verifier(verify::roots(&to.authorities).unwrap()).unwrap();
     let crypto = tls::client(None, roots, Alpn::Doq, Arc::new(ManualClock::default())).unwrap();
     let config = quinn::ClientConfig::new(Arc::new(crypto));
     let mut endpoint = quinn_proto::Endpoint::new(Arc::default(), None, true, None);

@@ -25,24 +25,32 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::{
+    allow_list::{AllowList, Membership},
+    https::Https,
+};
 use crate::{
-    close_reason::{clock_skew, stale_epoch},
+    alpn::Alpn,
+    close_reason::{CloseReason, clock_skew, stale_epoch},
     error::PortError,
-    join::server::Acceptor,
-    mesh::{Handlers, Membership, address_book::canonical, allow_list::AllowList, connection::CloseReason},
+    join::{JoinAdmission, server::Acceptor},
     pki::{
         certificate::{Leaf, Subject, server_name},
         identity::{Identity, IdentityError},
+        verify,
     },
     quic::{
-        alpn::Alpn,
-        bind, outbound,
+        bind::{self, canonical},
+        outbound,
         stream::Stream,
         transport_config::{self, HANDSHAKE_TIMEOUT, RETRY_THRESHOLD},
         udp_socket::QuicUdpSocket,
     },
-    tls::{self, https::Https},
+    tls,
 };
+
+pub(crate) mod allow_list;
+pub(crate) mod https;
 
 /// The remote party that opened a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +80,21 @@ impl Caller {
 pub trait Handler: Send + Sync + 'static {
     /// Serves one stream. Dropping the stream before finishing it resets it.
     async fn stream(&self, caller: Caller, stream: Stream);
+}
+
+/// The handlers for incoming streams. An ALPN without a handler is not offered.
+#[derive(Clone)]
+pub struct Handlers {
+    /// Streams opened by nodes on `quorate-peer/1`.
+    pub peer: Arc<dyn Handler>,
+    /// Streams opened by nodes on `quorate-data/1`.
+    pub data: Arc<dyn Handler>,
+    /// Streams of clients.
+    pub client: Arc<dyn Handler>,
+    /// DNS over QUIC.
+    pub doq: Option<Arc<dyn Handler>>,
+    /// Joins.
+    pub admission: Option<Arc<dyn JoinAdmission>>,
 }
 
 /// The handling that an authorised connection receives.
@@ -431,8 +454,8 @@ fn build_tls_state(
     clock: &Arc<dyn Clock>,
 ) -> Result<(TlsState, quinn::ServerConfig), IdentityError> {
     let credentials = &identity.credentials;
-    let roots = tls::roots(&credentials.authorities).map_err(IdentityError::Untrusted)?;
-    let verifier = tls::client_verifier(Arc::clone(&roots)).map_err(IdentityError::Untrusted)?;
+    let roots = verify::roots(&credentials.authorities).map_err(IdentityError::Untrusted)?;
+    let verifier = verify::client_verifier(Arc::clone(&roots)).map_err(IdentityError::Untrusted)?;
     let verifier = Arc::new(tls::VerifyAtExpiry(verifier));
     let server = tls::server(credentials, verifier, &config.alpns, Arc::clone(clock))?;
     let https = tls::https(credentials, Arc::clone(&roots), Arc::clone(clock))?;
@@ -440,7 +463,7 @@ fn build_tls_state(
     server.transport_config(transport_config::inbound(config.link, config.segmentation_offload));
     transport_config::limit_incoming(&mut server);
     let client = |alpn| {
-        let verifier = tls::server_verifier(Arc::clone(&roots)).map_err(IdentityError::Untrusted)?;
+        let verifier = verify::server_verifier(Arc::clone(&roots)).map_err(IdentityError::Untrusted)?;
         let client = tls::client(Some(credentials), verifier, alpn, Arc::clone(clock))?;
         let mut client = quinn::ClientConfig::new(Arc::new(client));
         client.transport_config(transport_config::outbound(alpn, config.link, config.segmentation_offload));

@@ -9,9 +9,9 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::{
     ClusterAuthority, Credentials, Identity, UserIdentity,
-    pki::certificate::ANY_NODE,
+    pki::{certificate::ANY_NODE, verify},
     testing::{ManualClock, SeededRng, TestNode, TestNodeBuilder, authority, days, identity, wall, with_timeout},
-    tls::{self, WallClock},
+    tls::WallClock,
 };
 
 fn ada(authority: &ClusterAuthority, day: i64) -> Credentials {
@@ -22,13 +22,13 @@ fn ada(authority: &ClusterAuthority, day: i64) -> Credentials {
 /// or error, and the client's response or error.
 async fn call(to: &TestNode, who: Option<&Credentials>) -> (String, String) {
     let clock = Arc::new(WallClock(Arc::new(ManualClock::default())));
-    let builder = ClientConfig::builder_with_details(tls::provider(), clock)
+    let builder = ClientConfig::builder_with_details(verify::provider(), clock)
         .with_protocol_versions(&[&TLS13])
         .unwrap()
-        .with_root_certificates(tls::roots(&to.authorities).unwrap());
+        .with_root_certificates(verify::roots(&to.authorities).unwrap());
     let mut config = match who {
         Some(who) => {
-            let key = SingleCertAndKey::from(tls::certified_key(who).unwrap());
+            let key = SingleCertAndKey::from(verify::certified_key(who).unwrap());
             builder.with_client_cert_resolver(Arc::new(key))
         }
         None => builder.with_no_client_auth(),
