@@ -30,8 +30,8 @@ use quorate_proto::{
     join_token::Token,
     random::Random,
 };
-use quorate_raft::Fault;
 pub use quorate_raft::OPENRAFT_LOG_FILTER;
+use quorate_raft::is_disk_full;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -352,9 +352,9 @@ fn rename_hint(requested: Option<&str>, name: &str) -> Option<String> {
     ))
 }
 
-fn startup_error(error: &dyn std::error::Error) -> ApiError {
+fn startup_error(error: &(dyn std::error::Error + 'static)) -> ApiError {
     let because = chain(error);
-    let (reason, hint) = if Fault::is_disk_full_message(&because) {
+    let (reason, hint) = if is_disk_full(error) {
         (Reason::StorageFull, "free up space on the disk of --data-dir, then start the daemon again")
     } else {
         (Reason::Internal, "check --data-dir, or join as a new node: `quorate join TOKEN --fresh`")

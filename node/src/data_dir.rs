@@ -34,6 +34,7 @@ use quorate_proto::{
     ids::{NodeId, RequestId},
     rpc::handshake::Epoch,
 };
+use quorate_raft::is_disk_full;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use thiserror::Error;
@@ -177,7 +178,7 @@ impl DataDirError {
     #[must_use]
     pub(crate) fn to_api_error(&self, what: &str) -> ApiError {
         let because = chain(self);
-        let full = matches!(self, Self::File { source, .. } if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded));
+        let full = is_disk_full(self);
         let hint = match self {
             Self::Locked(path) => {
                 format!(

@@ -1,4 +1,4 @@
-//! Store configuration: identity, election timing and log compaction limits.
+//! Store configuration: identity, election timing, MVCC retention and log compaction limits.
 //!
 //! Invariant: in every timing profile, the minimum election timeout is at least 2.5 heartbeat
 //! intervals. Otherwise the leader loses leadership under load.
@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use quorate_proto::ids::{ClusterId, NodeId};
-
-use crate::{consensus::timing_profile::TimingProfile, store::Retention};
+use serde::{Deserialize, Serialize};
 
 /// Configuration of a store.
 #[derive(Debug, Clone)]
@@ -82,6 +81,49 @@ impl Timing {
     /// Time that a proposal or a read waits for a leader before it fails: one complete failover.
     pub(crate) fn leader_wait_timeout(&self) -> Duration {
         self.election_max * 4
+    }
+}
+
+/// Election timing profile, fastest first. The variant index is sent to peers, so do not insert
+/// variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum TimingProfile {
+    /// Fast disks on a fast local network.
+    Quick,
+    /// A local network with ordinary disks.
+    Lan,
+    /// Slow disks, or links between cities.
+    Careful,
+    /// Slower disks, or links between countries.
+    Wan,
+    /// Memory cards, and intercontinental or wireless links.
+    Edge,
+}
+
+impl TimingProfile {
+    /// Returns the factor applied to the durations of the fastest profile. It doubles with each
+    /// profile.
+    pub(crate) const fn scale_factor(self) -> u32 {
+        1 << self as u32
+    }
+}
+
+/// Retention policy for MVCC history: a number of revisions or a period, whichever retains more,
+/// capped by size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    /// Time for which a revision can be read and watched after the next one was written.
+    pub time: Duration,
+    /// Number of most recent revisions that are retained regardless of age.
+    pub revisions: u64,
+    /// Approximate size limit for replaced and deleted values. Without it, one large key that is
+    /// rewritten repeatedly would fill the disk.
+    pub bytes: u64,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self { time: Duration::from_secs(300), revisions: 10_000, bytes: 1 << 30 }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Detection of corruption, replica divergence and disk rollback.
 
 pub(crate) mod ack_history;
-pub(crate) mod fault;
 pub(crate) mod scrub;
 pub(crate) mod state_hash;

@@ -9,6 +9,16 @@
 //! engine: WAL and RocksDB, or memory
 //! ```
 //!
+//! The modules form layers, and none imports from a layer above its own:
+//!
+//! | layer | modules |
+//! |---|---|
+//! | public interface | `store` |
+//! | lifecycle | `open`, `recovery`, `status`, `membership` |
+//! | replication | `consensus`, `transport` |
+//! | state | `storage` (WAL, RocksDB), `mvcc`, `snapshot`, `integrity`, `watch` |
+//! | leaves | `config`, `record`, `fault` |
+//!
 //! This is the only crate that depends on openraft and RocksDB.
 //!
 //! Invariant: an acknowledged write is durable on a majority, reads are monotonic, and an idle
@@ -21,9 +31,11 @@ compile_error!(
 
 mod config;
 mod consensus;
+mod fault;
 mod integrity;
 pub mod membership;
 mod mvcc;
+mod open;
 mod record;
 pub mod recovery;
 mod snapshot;
@@ -34,13 +46,13 @@ pub mod testing;
 mod transport;
 mod watch;
 
-pub use config::{Config, LogLimits, Timing};
-pub use integrity::fault::Fault;
+pub use config::{Config, LogLimits, Retention, Timing};
+pub use fault::{Fault, is_disk_full};
+pub use open::{OpenError, Storage, is_store};
 pub use status::{Member, Status};
 pub use storage::disk_space::{BALLAST, DiskSpace, FLOOR, RESERVE, check_free_space};
 pub use storage::{DiskFault, MemoryEngine};
-pub use store::open::{OpenError, Storage, is_store};
-pub use store::{CommandError, OPENRAFT_LOG_FILTER, ProposeError, ReadError, Retention, StepError, Store};
+pub use store::{CommandError, OPENRAFT_LOG_FILTER, ProposeError, ReadError, StepError, Store};
 pub use transport::{FrameSink, FrameStream, MessagePriority, Network, NetworkError, Pipe};
 pub use watch::{ChangeBatch, RangeWatch, RangeWatchEvent, SharedUpdate, Watch, WatchError};
 

@@ -49,7 +49,7 @@ pub(crate) use dedup::MAX_OUTCOMES;
 pub(crate) use key_count::KeyCounter;
 pub(crate) use key_meta::KeyMeta;
 pub(crate) use leases::{LeaseChange, LeaseRow, attached_keys, leases};
-pub(crate) use meta::Meta;
+pub(crate) use meta::{MIN_REVISION_BUMP, Meta};
 pub(crate) use read::{
     HistoricalRead, Replay, check, current_version, for_each_current, query, read_at, replay, rows, rows_outside,
     single_key_page,

@@ -8,9 +8,7 @@
 //! published by an atomic rename. Snapshots exist only for other nodes and duplicate the state, so
 //! an unreadable one is simply removed.
 
-pub(crate) mod builder;
 pub(crate) mod log_retention;
-pub(crate) mod receiver;
 
 use std::{
     fs::{self, File},
@@ -166,7 +164,7 @@ impl SnapshotStore {
                 File::open(directory)?.sync_all()?;
                 snapshot.path = Some(path);
             }
-            (Location::Memory(memory), Target::Memory(_)) => memory.set_snapshot(Some(snapshot.clone())),
+            (Location::Memory(memory), Target::Memory(blocks)) => memory.set_snapshot(Some(Arc::new(blocks))),
             _ => return Err(io::Error::other("a snapshot must be saved in the store that created it")),
         }
         Ok(snapshot)
@@ -186,7 +184,11 @@ impl SnapshotStore {
                     Err(error) => Err(error),
                 }
             }
-            Location::Memory(memory) => Ok(memory.stored_snapshot()),
+            Location::Memory(memory) => Ok(memory.stored_snapshot().map(|blocks| SnapshotFile {
+                blocks: blocks.len() as u64,
+                data: Data::Memory(blocks),
+                path: None,
+            })),
         }
     }
 
@@ -631,7 +633,7 @@ mod tests {
             partial.push(Bytes::from_static(b"x")).unwrap();
         }
         let error = partial.push(Bytes::from_static(b"x")).unwrap_err();
-        assert!(!crate::integrity::fault::is_corruption(&error), "{error}");
+        assert!(!crate::fault::is_corruption(&error), "{error}");
     }
 
     #[test]

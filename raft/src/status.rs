@@ -20,17 +20,19 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     config::LogLimits,
     consensus::{
-        leader_contact::LeaderContact, log_store::LogStore, runtime::TimeScaler, sync_latency::PeerLatencies,
-        type_config::TypeConfig,
+        leader_contact::LeaderContact,
+        log_store::LogStore,
+        runtime::TimeScaler,
+        sync_latency::PeerLatencies,
+        type_config::{Raft, TypeConfig},
     },
-    integrity::fault::{Fault, Fence},
+    fault::{Fault, Fence},
     membership::Health,
     snapshot::log_retention::SnapshotTransfers,
     storage::{
         Engine,
         disk_space::{DiskSpace, FLOOR, LimitingDisk, PeerDiskSpace},
     },
-    store::Raft,
     watch::Progress,
 };
 
@@ -355,7 +357,11 @@ impl PeerHealthTracker {
     }
 
     /// Returns the health of each peer, as input for the membership planner.
-    pub(crate) fn report(&self, delays: &PeerLatencies, peer_space: &PeerDiskSpace) -> BTreeMap<NodeId, Health> {
+    pub(crate) fn report(
+        &self,
+        peer_latencies: &PeerLatencies,
+        peer_space: &PeerDiskSpace,
+    ) -> BTreeMap<NodeId, Health> {
         let now = Instant::now();
         let health = |(peer, seen): (&NodeId, &PeerProgress)| {
             let health = Health {
@@ -363,7 +369,7 @@ impl PeerHealthTracker {
                 unhealthy_for: now.duration_since(seen.last_healthy),
                 silent_for: now.duration_since(seen.last_contact),
                 lag: seen.lag,
-                delay: delays.get(*peer),
+                delay: peer_latencies.get(*peer),
                 disk_space: peer_space.get(*peer),
             };
             (*peer, health)

@@ -21,6 +21,7 @@ pub(crate) mod disk_space;
 mod fenced;
 pub(crate) mod format;
 mod memory;
+mod rocksdb_error;
 pub(crate) mod wal;
 mod write_buffer;
 

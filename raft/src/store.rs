@@ -26,27 +26,22 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::{
-    lease::expiry::LeaseExpiry,
-    open::{OpenError, OpenedStorage, Storage},
-};
+use self::lease::expiry::LeaseExpiry;
 use crate::{
     config::{self, Config, Timing},
     consensus::{
         leader_contact::LeaderContact,
         log_store::AckedStateReader,
         runtime::TimeScaler,
+        snapshot_builder::SnapshotBuilder,
         state_machine::{StateMachine, progress},
         sync_latency::{LocalLatency, PeerLatencies},
-        type_config::{Runtime, TypeConfig},
+        type_config::{Raft, Runtime, TypeConfig},
     },
-    integrity::{
-        ack_history::AckHistory,
-        fault::{Fault, Fence},
-        scrub,
-    },
+    fault::{Fault, Fence},
+    integrity::{ack_history::AckHistory, scrub},
     mvcc::{self, KeyCache},
-    snapshot::{builder::SnapshotBuilder, receiver::SnapshotReceiver},
+    open::{self, OpenError, OpenedStorage, Storage},
     status::{MetricsReceiver, PeerHealthTracker, Status, StatusTracker},
     storage::{
         Engine,
@@ -57,6 +52,7 @@ use crate::{
         MessagePriority, Network, NetworkError,
         client::PeerClientFactory,
         rpc::{self, RpcRequest, RpcResponse},
+        snapshot_receiver::SnapshotReceiver,
     },
     watch::Feed,
 };
@@ -68,31 +64,26 @@ mod disk_quota;
 mod forward;
 mod hash_check;
 mod latency_monitor;
-pub(crate) mod lease;
+mod lease;
 mod membership;
-pub(crate) mod open;
 mod proposal_batch;
 mod propose;
 mod read;
 mod read_index;
-mod replay;
 mod rollback_check;
+mod rpc_server;
 
 pub use command::CommandError;
 #[cfg(test)]
 pub(crate) use command::MAX_LEASES;
 #[cfg(test)]
 pub(crate) use compaction::CompactionCursor;
-pub use compaction::Retention;
-pub(crate) use disk_quota::follower_shortage;
 use forward::Forwarder;
 pub use membership::StepError;
 pub use proposal_batch::OPENRAFT_LOG_FILTER;
-pub(crate) use propose::ProposalAttempt;
+use propose::ProposalAttempt;
 pub use propose::ProposeError;
 pub use read::ReadError;
-
-pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// Timeout for a proposal. After it, the outcome is unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -117,14 +108,14 @@ pub(crate) struct Inner {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) feed: Arc<Feed>,
     /// Cache of current key values.
-    present: Arc<KeyCache>,
+    key_cache: Arc<KeyCache>,
     network: Arc<dyn Network>,
     pub(crate) raft: Raft,
     pub(crate) metrics: MetricsReceiver,
-    pub(crate) images: SnapshotBuilder,
-    pub(crate) inbound: Mutex<SnapshotReceiver>,
-    pub(crate) random: Arc<dyn Random>,
-    pub(crate) shutdown: CancellationToken,
+    pub(crate) snapshot_builder: SnapshotBuilder,
+    snapshot_receiver: Mutex<SnapshotReceiver>,
+    random: Arc<dyn Random>,
+    shutdown: CancellationToken,
     status: watch::Receiver<Status>,
     health: Arc<Mutex<PeerHealthTracker>>,
     /// Proposals waiting for the next log batch.
@@ -135,16 +126,16 @@ pub(crate) struct Inner {
     reads: mpsc::Sender<read_index::PendingRead>,
     lease_expiry: Mutex<LeaseExpiry>,
     /// The time that peers and this node take to persist entries.
-    delays: Arc<PeerLatencies>,
-    own_delay: Arc<LocalLatency>,
+    peer_latencies: Arc<PeerLatencies>,
+    local_latency: Arc<LocalLatency>,
     /// The acknowledgement history of all nodes, this node's own durable state, and the progress of
     /// the rollback check.
-    pub(crate) ack_history: Arc<AckHistory>,
+    ack_history: Arc<AckHistory>,
     durable_state: AckedStateReader,
     rollback_check: watch::Sender<rollback_check::RollbackCheck>,
-    pub(crate) fence: Fence,
-    pub(crate) leader_contact: Arc<LeaderContact>,
-    pub(crate) disk_space: watch::Receiver<DiskSpace>,
+    fence: Fence,
+    leader_contact: Arc<LeaderContact>,
+    disk_space: watch::Receiver<DiskSpace>,
     /// The disk space of peers, and the disk that limits writes.
     peer_space: Arc<PeerDiskSpace>,
     limiting_disk: watch::Receiver<LimitingDisk>,
@@ -186,21 +177,28 @@ impl Store {
             tasks.spawn(writer);
         }
         let leases = with_view(&*engine, |view| mvcc::leases(view));
-        let leases = leases.map_err(|error| OpenError::Raft(error.to_string()))?;
+        let leases = leases.map_err(|error| OpenError::from_startup(&error, &fence))?;
         let feed = Arc::new(Feed::new(progress(&meta), leases.into_iter().collect()));
         let (space_sender, disk_space) = watch::channel(DiskSpace::Enough);
-        let images = SnapshotBuilder::new(Arc::clone(&engine), snapshots.clone(), tasks.clone(), log.purged(), &meta);
-        let images = images.with_disk_space(disk_space.clone());
-        let state = StateMachine::new(Arc::clone(&engine), images.clone(), Arc::clone(&feed), log.sync_waiter(), meta);
-        let present = state.present();
-        let delays = Arc::new(PeerLatencies::default());
+        let snapshot_builder =
+            SnapshotBuilder::new(Arc::clone(&engine), snapshots.clone(), tasks.clone(), log.purged(), &meta);
+        let snapshot_builder = snapshot_builder.with_disk_space(disk_space.clone());
+        let state = StateMachine::new(
+            Arc::clone(&engine),
+            snapshot_builder.clone(),
+            Arc::clone(&feed),
+            log.sync_waiter(),
+            meta,
+        );
+        let key_cache = state.key_cache();
+        let peer_latencies = Arc::new(PeerLatencies::default());
         let ack_history = Arc::new(AckHistory::default());
         let peer_space = Arc::new(PeerDiskSpace::default());
         let transfers = Arc::default();
         let peers = PeerClientFactory {
             node: config.node,
             network: Arc::clone(&network),
-            delays: Arc::clone(&delays),
+            peer_latencies: Arc::clone(&peer_latencies),
             ack_history: Arc::clone(&ack_history),
             peer_space: Arc::clone(&peer_space),
             transfers: Arc::clone(&transfers),
@@ -208,7 +206,8 @@ impl Store {
         };
         let starting = Raft::new(config.node, settings, peers, log.clone(), state);
         let scaler = Arc::new(TimeScaler::new(config.timing));
-        let raft = Runtime::scope(random.number(), Arc::clone(&scaler), starting).await?;
+        let raft = Runtime::scope(random.number(), Arc::clone(&scaler), starting).await;
+        let raft = raft.map_err(|error| OpenError::from_startup(&error, &fence))?;
         if blocking {
             let (engine, snapshots, shutdown) = (Arc::clone(&engine), snapshots.clone(), shutdown.clone());
             tasks.spawn(scrub::run(engine, snapshots, unclean_shutdown, tasks.clone(), shutdown));
@@ -219,7 +218,7 @@ impl Store {
             watch::channel(LimitingDisk { node: config.node, disk_space: DiskSpace::Enough });
         let health = Arc::new(Mutex::new(PeerHealthTracker::default()));
         let leader_contact = Arc::new(LeaderContact::new(Arc::clone(&scaler)));
-        let (own_delay, durable_state, leases) = (log.latency(), log.acked_state_reader(), feed.leases());
+        let (local_latency, durable_state, leases) = (log.latency(), log.acked_state_reader(), feed.leases());
         let (sender, status) = watch::channel(Status::default());
         let tracker = StatusTracker {
             node: config.node,
@@ -254,12 +253,12 @@ impl Store {
             blocking,
             engine,
             feed,
-            present,
+            key_cache,
             network,
             raft,
             metrics,
-            images,
-            inbound: Mutex::new(SnapshotReceiver::new(snapshots)),
+            snapshot_builder,
+            snapshot_receiver: Mutex::new(SnapshotReceiver::new(snapshots)),
             random,
             shutdown: shutdown.clone(),
             status,
@@ -269,8 +268,8 @@ impl Store {
             proposing: TaskTracker::new(),
             reads,
             lease_expiry: Mutex::new(LeaseExpiry::new(leases)),
-            delays,
-            own_delay,
+            peer_latencies,
+            local_latency,
             ack_history,
             durable_state,
             rollback_check: watch::Sender::default(),

@@ -1,14 +1,15 @@
-//! Transport interface for Raft consensus.
+//! Transport for Raft consensus: the [`Network`] interface, the RPC messages and their client.
 //!
-//! `node` implements it over the mesh, and the simulator implements it in memory. The
-//! implementation authenticates peers, so a caller's node ID can be trusted.
+//! `node` implements the interface over the mesh, and the simulator implements it in memory. The
+//! implementation authenticates peers, so a caller's node ID can be trusted. The server side is in
+//! `raft/src/store/rpc_server.rs`.
 //!
 //! Invariant: every response matches its request, and a pipe either delivers its frames intact, in
 //! order and exactly once, or fails.
 
 pub(crate) mod client;
 pub(crate) mod rpc;
-mod server;
+pub(crate) mod snapshot_receiver;
 
 use std::{pin::Pin, time::Duration};
 
@@ -48,8 +49,8 @@ pub enum NetworkError {
 /// for replication.
 pub type FrameSink = Pin<Box<dyn Sink<Bytes, Error = NetworkError> + Send>>;
 
-/// Stream of incoming frames, each at most `proto::wire::cap::APPEND` bytes. It ends when the peer
-/// finishes sending.
+/// Stream of incoming frames, each at most `quorate_proto::codec::cap::APPEND` bytes. It ends when
+/// the peer finishes sending.
 pub type FrameStream = Pin<Box<dyn Stream<Item = Result<Bytes, NetworkError>> + Send>>;
 
 /// A long-lived, ordered, bidirectional stream of frames.
@@ -66,7 +67,7 @@ pub trait Network: Send + Sync + 'static {
     /// Sends one request on a dedicated stream and returns the response.
     ///
     /// Neither message is delivered twice, so a rejection means that the request has had no effect
-    /// and never will. Both are at most `proto::wire::cap::APPEND` bytes.
+    /// and never will. Both are at most `quorate_proto::codec::cap::APPEND` bytes.
     ///
     /// The peer passes the request to [`Store::handle_rpc`](crate::Store::handle_rpc).
     async fn call(

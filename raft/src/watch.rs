@@ -27,9 +27,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     integrity::state_hash::HashHistory,
-    mvcc::{self, ApplyResult, LeaseRow, MAX_RECENT_BYTES, Replay},
+    mvcc::{self, ApplyResult, LeaseRow, MAX_RECENT_BYTES, MIN_REVISION_BUMP, Replay},
     record::LogId,
-    recovery::force_new_cluster::MIN_REVISION_BUMP,
     storage::{Engine, with_view},
     testing::mutants::{self, Mutant},
 };

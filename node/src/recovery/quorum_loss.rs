@@ -23,7 +23,7 @@ use quorate_proto::{
     ids::{ClusterId, NodeId},
     rpc::handshake::Epoch,
 };
-use quorate_raft::{Fault, OpenError, recovery::quorum_loss};
+use quorate_raft::{OpenError, is_disk_full, recovery::quorum_loss};
 
 pub use quorate_raft::recovery::quorum_loss::{Position, RecoveryPoint, SurvivorState};
 
@@ -137,7 +137,7 @@ impl StoppedNode {
 /// to free space instead of abandoning the data.
 fn open_error(error: &OpenError) -> ApiError {
     let because = chain(error);
-    let hint = if Fault::is_disk_full_message(&because) {
+    let hint = if is_disk_full(error) {
         "free space on that disk and run the command again"
     } else {
         "try another surviving node; if none is intact, restore a backup: `quorate backup restore FILE`"

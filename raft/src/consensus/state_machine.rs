@@ -15,14 +15,11 @@ use openraft::{
 use crate::{
     consensus::{
         log_store::SyncWaiter,
+        snapshot_builder::{LazySnapshot, SnapshotBuilder},
         type_config::{self, Entry, Payload, Reply, Snapshot, SnapshotMeta, TypeConfig},
     },
     mvcc::{self, ApplyBatch, ApplyCache, ApplyResult, KeyCache, KeyCounter, Meta},
-    record,
-    snapshot::{
-        self,
-        builder::{LazySnapshot, SnapshotBuilder},
-    },
+    record, snapshot,
     storage::{Batch, Engine, Row, View, columns::Column, format, with_lazy_view, with_view},
     testing::mutants::{self, Mutant},
     watch::{Feed, Progress},
@@ -39,31 +36,31 @@ const SMALL_BATCH: usize = 16;
 /// The state machine.
 pub(crate) struct StateMachine {
     engine: Arc<dyn Engine>,
-    images: SnapshotBuilder,
+    snapshot_builder: SnapshotBuilder,
     feed: Arc<Feed>,
     synced: SyncWaiter,
     meta: Meta,
     /// In-memory cache of the state, loaded when the first entries are applied.
     cache: Option<ApplyCache>,
     /// The part of the cache that is shared with readers.
-    present: Arc<KeyCache>,
+    key_cache: Arc<KeyCache>,
 }
 
 impl StateMachine {
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
-        images: SnapshotBuilder,
+        snapshot_builder: SnapshotBuilder,
         feed: Arc<Feed>,
         synced: SyncWaiter,
         meta: Meta,
     ) -> Self {
-        let present = Arc::new(KeyCache::new(meta.revision));
-        Self { engine, images, feed, synced, meta, cache: None, present }
+        let key_cache = Arc::new(KeyCache::new(meta.revision));
+        Self { engine, snapshot_builder, feed, synced, meta, cache: None, key_cache }
     }
 
     /// Returns the shared cache of current key values.
-    pub(crate) fn present(&self) -> Arc<KeyCache> {
-        Arc::clone(&self.present)
+    pub(crate) fn key_cache(&self) -> Arc<KeyCache> {
+        Arc::clone(&self.key_cache)
     }
 
     async fn apply_batch(&mut self, entries: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> io::Result<()> {
@@ -75,7 +72,9 @@ impl StateMachine {
         }
         let mut cache = match self.cache.take() {
             Some(cache) => cache,
-            None => with_view(&*self.engine, |view| ApplyCache::load(view, &self.meta))?.with_key_cache(self.present()),
+            None => {
+                with_view(&*self.engine, |view| ApplyCache::load(view, &self.meta))?.with_key_cache(self.key_cache())
+            }
         };
         let previous = self.feed.wants_previous();
         let apply = |view: &dyn View| -> io::Result<(ApplyResult, Vec<_>)> {
@@ -141,7 +140,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        self.images.clone()
+        self.snapshot_builder.clone()
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: LazySnapshot) -> io::Result<()> {
@@ -158,9 +157,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // leave both them and the snapshot.
         self.synced.wait_for_truncation().await?;
         let engine = Arc::clone(&self.engine);
-        let mut installed = self.images.installed().await;
+        let mut installed = self.snapshot_builder.installed().await;
         *installed += 1;
-        self.present.reset(None);
+        self.key_cache.reset(None);
         let install = move || -> io::Result<Option<u64>> {
             let mut count = KeyCounter::default();
             let counted = |row: io::Result<Row>| {
@@ -172,18 +171,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             engine.replace(&mut rows.filter(snapshot::should_install).map(counted), batch)?;
             Ok(count.keys())
         };
-        let keys = self.images.run_blocking(install).await?;
+        let keys = self.snapshot_builder.run_blocking(install).await?;
         let (meta, leases) = with_view(&*self.engine, |view| Ok((Meta::load(view)?, mvcc::leases(view)?)))?;
-        self.images.record_persisted(&meta);
+        self.snapshot_builder.record_persisted(&meta);
         // The next batch persists the key count.
         self.meta = Meta { keys, ..meta };
         self.cache = None;
-        self.present.reset(Some(self.meta.revision));
+        self.key_cache.reset(Some(self.meta.revision));
         self.feed.reset(progress(&self.meta), leases.into_iter().collect());
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        self.images.current()
+        self.snapshot_builder.current()
     }
 }

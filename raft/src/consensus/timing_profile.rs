@@ -11,30 +11,13 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::config::Timing;
+use crate::config::{Timing, TimingProfile};
 
 /// Time for which a faster profile must fit with headroom before the node moves to the next faster
 /// one.
 const SPEEDUP_DELAY: Duration = Duration::from_secs(60);
-
-/// Election timing profile, fastest first. The variant index is sent to peers, so do not insert
-/// variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum TimingProfile {
-    /// Fast disks on a fast local network.
-    Quick,
-    /// A local network with ordinary disks.
-    Lan,
-    /// Slow disks, or links between cities.
-    Careful,
-    /// Slower disks, or links between countries.
-    Wan,
-    /// Memory cards, and intercontinental or wireless links.
-    Edge,
-}
 
 /// A node's view of disk and network latency in its cluster.
 #[derive(Debug, Clone, Default)]
@@ -68,19 +51,13 @@ pub(crate) struct ProfileSelection {
 impl TimingProfile {
     const ALL: [Self; 5] = [Self::Quick, Self::Lan, Self::Careful, Self::Wan, Self::Edge];
 
-    /// Returns the factor applied to the durations of the fastest profile. It doubles with each
-    /// profile.
-    pub(crate) const fn scale_factor(self) -> u32 {
-        1 << self as u32
-    }
-
     const fn faster(self) -> Self {
         Self::ALL[(self as usize).saturating_sub(1)]
     }
 
     /// Returns the fastest profile that fits, or the slowest if none does.
     fn fastest_fitting(fastest: Timing, fits: impl Fn(Timing) -> bool) -> Self {
-        Self::ALL.into_iter().find(|pace| fits(fastest.scaled(*pace))).unwrap_or(Self::Edge)
+        Self::ALL.into_iter().find(|profile| fits(fastest.scaled(*profile))).unwrap_or(Self::Edge)
     }
 }
 
@@ -98,8 +75,8 @@ impl ClusterLatency {
         // Every member must get its heartbeat responses back in time, or it could never become a
         // voter. If failover is possible, however, a learner must not delay it by many seconds.
         let reachable = self.members.iter().map(|member| {
-            let pace = TimingProfile::fastest_fitting(fastest, |at| member.fits_heartbeat(at, headroom));
-            if member.voter || self.voters == 1 { pace } else { pace.min(TimingProfile::Careful) }
+            let profile = TimingProfile::fastest_fitting(fastest, |at| member.fits_heartbeat(at, headroom));
+            if member.voter || self.voters == 1 { profile } else { profile.min(TimingProfile::Careful) }
         });
         majority.max(reachable.max()).max(self.leader).unwrap_or(TimingProfile::Quick)
     }
@@ -249,9 +226,9 @@ mod tests {
 
     #[test]
     fn late_heartbeat_fits_lease_of_next_faster_profile() {
-        for pace in TimingProfile::ALL {
-            let (before, after) = (Timing::QUICK.scaled(pace), Timing::QUICK.scaled(pace.faster()));
-            assert!(before.heartbeat * 3 / 2 < after.election_max, "{pace:?}");
+        for profile in TimingProfile::ALL {
+            let (before, after) = (Timing::QUICK.scaled(profile), Timing::QUICK.scaled(profile.faster()));
+            assert!(before.heartbeat * 3 / 2 < after.election_max, "{profile:?}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Type configuration for openraft.
 //!
 //! These types are never stored or sent, because openraft's serde output is not a stable format.
-//! `record.rs` defines the types for that.
+//! `raft/src/record.rs` defines the types for that.
 
 use std::fmt;
 
@@ -11,6 +11,7 @@ use quorate_proto::{ids::NodeId, kv::txn::CommandOutcome};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use crate::consensus::runtime::Runtime;
+use crate::consensus::{snapshot_builder::LazySnapshot, state_machine::StateMachine};
 
 openraft::declare_raft_types!(
     /// The membership has no addresses, because they change and are discovered at run time. Random
@@ -23,6 +24,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
 pub(crate) type LeaderId = alias::LeaderIdOf<TypeConfig>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
@@ -31,7 +33,7 @@ pub(crate) type Payload = alias::PayloadOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<NodeId, openraft::EmptyNode>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, crate::snapshot::builder::LazySnapshot>;
+pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, LazySnapshot>;
 
 /// A command as the log stores it: its envelope, encoded once by the proposing node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

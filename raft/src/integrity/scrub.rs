@@ -13,7 +13,7 @@ use tokio::{runtime::Handle, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    integrity::fault::is_corruption,
+    fault::is_corruption,
     mvcc::{self, KeyCounter, KeyVersion, Meta},
     record,
     snapshot::{MAX_BYTES, SnapshotFile, SnapshotStore},

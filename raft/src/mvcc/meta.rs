@@ -18,6 +18,11 @@ use crate::{
 /// snapshots, it holds only the hash.
 const HASH_ROW: &[u8] = b"hash";
 
+/// Minimum revision bump in a disaster recovery: eleven days at 1,000 revisions per second. It is
+/// less than half of 2³², because the DNS zone serial is the revision's low 32 bits and a larger
+/// step would appear to go backwards.
+pub(crate) const MIN_REVISION_BUMP: u64 = 1_000_000_000;
+
 /// The rows of `sm_meta`, except the generation, which belongs to the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Meta {

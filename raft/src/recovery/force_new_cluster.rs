@@ -19,7 +19,7 @@ use bytes::Bytes;
 use quorate_proto::{ids::NodeId, kv::txn::Revision};
 
 use crate::{
-    mvcc::Meta,
+    mvcc::{MIN_REVISION_BUMP, Meta},
     record::{self, LogId, Membership, StoredMembership, Vote},
     storage::{
         Batch,
@@ -32,11 +32,6 @@ pub(crate) const MEMBERSHIP_ROWS: [&[u8]; 2] = [b"applied", b"membership"];
 
 /// The `sm_meta` rows that hold the current and the compacted revision.
 const REVISION_ROWS: [&[u8]; 2] = [b"rev", b"compacted_rev"];
-
-/// Minimum revision bump: eleven days at 1,000 revisions per second. It is less than half of 2³²,
-/// because the DNS zone serial is the revision's low 32 bits and a larger step would appear to go
-/// backwards.
-pub(crate) const MIN_REVISION_BUMP: u64 = 1_000_000_000;
 
 /// The node-specific part of the bump is a multiple of 2³², which leaves the zone serial unchanged.
 /// At 1,000 revisions per second, a recovered member needs fifty days to reach the next slot.

@@ -21,10 +21,10 @@ use crate::{
     config::{Config, Timing},
     consensus::log_store::high_water_mark::HighWaterMark,
     mvcc::{self, ApplyBatch, ApplyCache, Meta},
+    open::{self, OpenError, OpenedStorage, Storage},
     record::{self, LogId, Vote},
     recovery::force_new_cluster,
     storage::{Batch, with_view},
-    store::open::{self, OpenError, OpenedStorage, Storage},
 };
 
 /// A log position. Newer positions compare greater, which is how surviving members are ranked.

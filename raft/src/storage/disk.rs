@@ -34,16 +34,16 @@ use nix::sys::statvfs::statvfs;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBAccess,
     DBCompressionType, DBPath, DBRawIteratorWithThreadMode, DBRecoveryMode, DBWithThreadMode,
-    DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, MultiThreaded, Options, ReadOptions, SliceTransform,
+    DEFAULT_COLUMN_FAMILY_NAME, FlushOptions, MultiThreaded, Options, ReadOptions, SliceTransform,
     SnapshotWithThreadMode, WriteBatch, WriteOptions, properties,
 };
 
 use super::{Batch, Engine, Op, Row, RowVisitor, View};
 use crate::{
-    integrity::fault::Fault,
     record,
     storage::{
         columns::{self, Column},
+        rocksdb_error::io_error,
         wal::{Wal, WalIndex},
     },
 };
@@ -369,8 +369,8 @@ impl Engine for DiskEngine {
 
     fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<Row>>, mut meta: Batch) -> io::Result<()> {
         let open = self.get()?;
-        let present = *open.generation();
-        let next = present + 1;
+        let current = *open.generation();
+        let next = current + 1;
         for column in Column::STATE {
             let name = family(column, next);
             // Left over from an earlier failed install in this process.
@@ -399,7 +399,7 @@ impl Engine for DiskEngine {
             *generation = next;
         }
         for column in Column::STATE {
-            open.db.drop_cf(&family(column, present)).map_err(io_error)?;
+            open.db.drop_cf(&family(column, current)).map_err(io_error)?;
         }
         Ok(())
     }
@@ -593,23 +593,6 @@ fn family_options(name: &str, cache: &Cache) -> Options {
     options.set_periodic_compaction_seconds(0);
     options.set_ttl(0);
     options
-}
-
-pub(super) fn io_error(error: rocksdb::Error) -> io::Error {
-    let kind = match error.kind() {
-        ErrorKind::Corruption => io::ErrorKind::InvalidData,
-        // Writers get `Incomplete` when the memtables fill up because flushing has stopped.
-        ErrorKind::IOError | ErrorKind::Incomplete if Fault::is_disk_full_message(error.as_ref()) => {
-            io::ErrorKind::StorageFull
-        }
-        // RocksDB deletes its files only when it no longer needs them, so a missing file means data
-        // loss.
-        ErrorKind::IOError if error.to_string().contains("No such file") => io::ErrorKind::InvalidData,
-        ErrorKind::ShutdownInProgress => io::ErrorKind::NotConnected,
-        ErrorKind::TryAgain => io::ErrorKind::WouldBlock,
-        _ => io::ErrorKind::Other,
-    };
-    io::Error::new(kind, error)
 }
 
 #[cfg(test)]

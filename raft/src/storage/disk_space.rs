@@ -231,7 +231,7 @@ fn publish(disk_space: &watch::Sender<DiskSpace>, free: u64, ballast_deficit: u6
                 DiskSpace::Enough => tracing::info!(mebibytes, "disk space recovered"),
                 DiskSpace::Low { .. } => tracing::error!(mebibytes, "disk is nearly full: rejecting new data"),
                 DiskSpace::None { .. } => {
-                    tracing::error!(mebibytes, "disk is full: accepting only writes that free space")
+                    tracing::error!(mebibytes, "disk is full: accepting only writes that free space");
                 }
             }
         }

@@ -6,7 +6,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use super::{Batch, Engine, Row, View};
-use crate::{integrity::fault::Fence, storage::columns::Column};
+use crate::{fault::Fence, storage::columns::Column};
 
 /// An engine wrapped with a fence.
 pub(crate) struct FencedEngine {

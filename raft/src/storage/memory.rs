@@ -15,10 +15,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 
 use super::{Batch, Engine, Op, Row, RowVisitor, View};
-use crate::{
-    snapshot::SnapshotFile,
-    storage::columns::{self, Column},
-};
+use crate::storage::columns::{self, Column};
 
 type Rows = OrdMap<(Column, Bytes), Bytes>;
 
@@ -42,7 +39,8 @@ struct SimulatedDisk {
     unsynced: Vec<DiskImage>,
     /// Whether the next sync also covers the state, because a log write changed it.
     sync_includes_state: bool,
-    snapshot: Option<SnapshotFile>,
+    /// The blocks of the latest Raft snapshot.
+    snapshot: Option<Arc<Vec<Bytes>>>,
     free: u64,
     broken: Option<io::ErrorKind>,
     syncs: u64,
@@ -134,11 +132,11 @@ impl MemoryEngine {
         self.lock().syncs
     }
 
-    pub(crate) fn set_snapshot(&self, snapshot: Option<SnapshotFile>) {
+    pub(crate) fn set_snapshot(&self, snapshot: Option<Arc<Vec<Bytes>>>) {
         self.lock().snapshot = snapshot;
     }
 
-    pub(crate) fn stored_snapshot(&self) -> Option<SnapshotFile> {
+    pub(crate) fn stored_snapshot(&self) -> Option<Arc<Vec<Bytes>>> {
         self.lock().snapshot.clone()
     }
 

@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use quorate_proto::kv::txn::Revision;
 
 use super::{wal::Wal, *};
-use crate::{integrity::fault::Fence, record, storage::columns, tests::fixture::copy_tree};
+use crate::{fault::Fence, record, storage::columns, tests::fixture::copy_tree};
 
 fn each_engine(scenario: impl Fn(&dyn Engine)) {
     let directory = tempfile::tempdir().unwrap();

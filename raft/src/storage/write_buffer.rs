@@ -18,7 +18,7 @@ use std::{
 };
 
 use super::{Batch, Engine, Op, Row, View};
-use crate::{integrity::fault::Fence, storage::columns::Column};
+use crate::{fault::Fence, storage::columns::Column};
 
 /// The buffer is flushed at this size in bytes, which is about thirty small writes.
 const CAPACITY: usize = 16 << 10;

@@ -27,8 +27,8 @@ const BUFFERED_CHUNKS: usize = 4;
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Store {
-    /// Streams a backup of one revision, in chunks of at most [`backup::PIECE`] bytes. `read`
-    /// specifies how fresh the revision must be.
+    /// Streams a backup of one revision, in chunks of at most [`backup::MAX_CHUNK_SIZE`] bytes.
+    /// `read` specifies how fresh the revision must be.
     ///
     /// `taken` is the wall-clock time to record in the backup. The stream ends with an error if the
     /// state cannot be read completely, if the reader pauses for more than a minute, or if the

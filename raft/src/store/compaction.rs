@@ -1,4 +1,4 @@
-//! MVCC compaction: the retention policy, its background tasks, and space reclamation on a nearly
+//! MVCC compaction: the background tasks that enforce [`Retention`] and reclaim space on a nearly
 //! full disk.
 //!
 //! The leader decides when to compact. Every node then removes the compacted rows locally in small
@@ -18,8 +18,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Inner, PROPOSE_TIMEOUT};
 use crate::{
+    config::Retention,
+    consensus::snapshot_builder::{self, SnapshotBuilder},
     mvcc, record,
-    snapshot::builder::{self, SnapshotBuilder},
     storage::{Engine, columns::Column, disk_space::FLOOR, with_view},
 };
 
@@ -45,25 +46,6 @@ const LOW_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Minimum bytes of replaced or deleted values that are worth reclaiming.
 const MIN_RECLAIM_BYTES: u64 = 4 << 20;
-
-/// Retention policy for MVCC history: a number of revisions or a period, whichever retains more,
-/// capped by size.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Retention {
-    /// Time for which a revision can be read and watched after the next one was written.
-    pub time: Duration,
-    /// Number of most recent revisions that are retained regardless of age.
-    pub revisions: u64,
-    /// Approximate size limit for replaced and deleted values. Without it, one large key that is
-    /// rewritten repeatedly would fill the disk.
-    pub bytes: u64,
-}
-
-impl Default for Retention {
-    fn default() -> Self {
-        Self { time: Duration::from_secs(300), revisions: 10_000, bytes: 1 << 30 }
-    }
-}
 
 /// Approximate write times of revisions.
 #[derive(Debug)]
@@ -198,8 +180,8 @@ impl CompactionCursor {
     ///
     /// The cursor restarts after a snapshot installation, because the new state may contain more
     /// history. If some of it were skipped, deleted keys would reappear in historical reads.
-    pub(crate) async fn step(&mut self, engine: &dyn Engine, images: &SnapshotBuilder) -> io::Result<bool> {
-        let installed = images.installed().await;
+    pub(crate) async fn step(&mut self, engine: &dyn Engine, snapshot_builder: &SnapshotBuilder) -> io::Result<bool> {
+        let installed = snapshot_builder.installed().await;
         if self.installed != *installed {
             *self = Self { installed: *installed, next: Vec::new() };
         }
@@ -223,7 +205,7 @@ pub(super) async fn run_physical_compaction(inner: Arc<Inner>) {
             Some(Err(_)) | None => return,
         };
         loop {
-            let step = cursor.step(&*inner.engine, &inner.images);
+            let step = cursor.step(&*inner.engine, &inner.snapshot_builder);
             let delay = match inner.shutdown.run_until_cancelled(step).await {
                 None => return,
                 Some(Ok(true)) => STEP_INTERVAL,
@@ -264,7 +246,7 @@ pub(super) async fn run_space_reclamation(inner: Arc<Inner>) {
         }
         let engine = Arc::clone(&inner.engine);
         // Deleting log files needs no disk space.
-        if let Err(error) = inner.images.run_blocking(move || engine.reclaim(Column::RaftLog)).await {
+        if let Err(error) = inner.snapshot_builder.run_blocking(move || engine.reclaim(Column::RaftLog)).await {
             tracing::debug!(%error, "failed to delete unused log files");
         }
         if defrag.is_due(Instant::now(), inner.feed.outdated()) {
@@ -283,7 +265,8 @@ impl Inner {
             let mut written = 0;
             for column in Column::STATE {
                 let disk_space = engine.free_space()?.saturating_sub(FLOOR);
-                let live_bytes = with_view(&*engine, |view| builder::estimate_size(view, &[column], disk_space))?;
+                let live_bytes =
+                    with_view(&*engine, |view| snapshot_builder::estimate_size(view, &[column], disk_space))?;
                 if live_bytes > disk_space {
                     let because =
                         format!("rewriting the live data needs more than the available {} MiB", disk_space >> 20);
@@ -298,7 +281,7 @@ impl Inner {
             engine.persist_state()?;
             Ok(written)
         };
-        self.images.run_blocking(reclaim).await.unwrap_or_else(|error| {
+        self.snapshot_builder.run_blocking(reclaim).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to reclaim disk space of deleted data");
             0
         })

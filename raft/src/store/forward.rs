@@ -18,10 +18,13 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Raft, call_leader};
-use crate::transport::{
-    Network, NetworkError,
-    rpc::{RpcRequest, RpcResponse},
+use super::call_leader;
+use crate::{
+    consensus::type_config::Raft,
+    transport::{
+        Network, NetworkError,
+        rpc::{RpcRequest, RpcResponse},
+    },
 };
 
 /// Capacity of the proposal queue. A full queue applies backpressure to callers.

@@ -14,10 +14,8 @@ use tokio::time::{sleep, timeout};
 
 use super::Inner;
 use crate::{
-    integrity::{
-        fault::Fault,
-        state_hash::{self, HashVerdict},
-    },
+    fault::Fault,
+    integrity::state_hash::{self, HashVerdict},
     transport::{
         MessagePriority,
         rpc::{self, RpcRequest, RpcResponse},

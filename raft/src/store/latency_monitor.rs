@@ -80,7 +80,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
 impl Inner {
     fn begin_round(&self) {
         let mut monitor = self.lock_monitor();
-        if let Some(sync) = self.own_delay.take_mean() {
+        if let Some(sync) = self.local_latency.take_mean() {
             monitor.syncs.record(sync);
         }
         self.update_profile(&mut monitor, Instant::now());

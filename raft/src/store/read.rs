@@ -191,7 +191,7 @@ impl Inner {
         // engine in that case, which returns the proper error.
         let is_running = !self.shutdown.is_cancelled() && self.fence.check().is_ok();
         if is_running
-            && let Some(row) = self.present.get(key)
+            && let Some(row) = self.key_cache.get(key)
             && (query.select != Select::Rows || row.1.as_ref().is_none_or(KeyMeta::has_value))
         {
             return Ok(row);
@@ -199,7 +199,7 @@ impl Inner {
         let row = with_view(&*self.engine, |view| {
             Ok((Meta::revision(view)?, mvcc::current_version(view, key)?.map(KeyMeta::from)))
         })?;
-        self.present.insert_read(key, &row);
+        self.key_cache.insert_read(key, &row);
         Ok(row)
     }
 

@@ -30,7 +30,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::{Inner, RETRY_DELAY};
 use crate::{
     config::Timing,
-    integrity::{ack_history::AckedState, fault::Fault},
+    fault::Fault,
+    integrity::ack_history::AckedState,
     membership::is_majority,
     record::LogId,
     testing::mutants::{self, Mutant},

@@ -13,7 +13,7 @@ use std::{fmt, io};
 use quorate_proto::codec::{self, cap};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{integrity::fault::is_corruption, mvcc::tests::differential};
+use crate::{fault::is_corruption, mvcc::tests::differential};
 
 pub(crate) mod files;
 mod frames;

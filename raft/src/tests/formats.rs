@@ -29,10 +29,10 @@ use super::fixture::{
 use crate::{
     MemoryEngine, Store, record,
     recovery::quorum_loss::inspect_store,
-    snapshot::{BlockSink, Header, SnapshotStore, SnapshotWriter, receiver::SnapshotReceiver},
+    snapshot::{BlockSink, Header, SnapshotStore, SnapshotWriter},
     storage::format::{self, FORMAT},
     testing::fuzz::files::snapshot_file,
-    transport::rpc::SnapshotId,
+    transport::{rpc::SnapshotId, snapshot_receiver::SnapshotReceiver},
 };
 
 /// The latest revision of every golden store.
@@ -180,7 +180,7 @@ async fn snapshot_of_newer_format_is_rejected_at_first_block() {
     cluster.start(1).await;
     cluster.store(1).initialize().await.unwrap();
     cluster.put(1, "a").await;
-    let snapshot = cluster.store(1).inner.images.clone().build_snapshot().await.unwrap();
+    let snapshot = cluster.store(1).inner.snapshot_builder.clone().build_snapshot().await.unwrap();
     let (header, _) = snapshot.snapshot.file().await.unwrap().read().unwrap();
     // Release 0.1 reads rows up to this format, and must be able to install a snapshot from this
     // version.
@@ -191,9 +191,9 @@ async fn snapshot_of_newer_format_is_rejected_at_first_block() {
         let header = Header { meta: row.into_iter().collect(), ..header.clone() };
         let SingleBlock(block) = SnapshotWriter::new(SingleBlock::default(), &header).unwrap().finish().unwrap();
         let id = SnapshotId { last: header.last, digest: 0, blocks: 1 };
-        let mut inbound = SnapshotReceiver::new(SnapshotStore::memory(MemoryEngine::new()));
-        inbound.announce(id.clone()).unwrap();
-        inbound.receive_block(&id, 0, crc32fast::hash(&block), block).map_err(|error| error.to_string())
+        let mut receiver = SnapshotReceiver::new(SnapshotStore::memory(MemoryEngine::new()));
+        receiver.announce(id.clone()).unwrap();
+        receiver.receive_block(&id, 0, crc32fast::hash(&block), block).map_err(|error| error.to_string())
     };
     // Snapshots without a format version predate the field.
     assert_eq!([None, Some(1), Some(format::STATE)].map(receive), [Ok(1), Ok(1), Ok(1)]);

@@ -96,7 +96,7 @@ proptest! {
         let torn = mutated(&sealed, &mutations);
         match record::decode_checksummed::<Entry>(&torn) {
             Ok(read) => prop_assert_eq!((&read, &torn[..]), (entry, &sealed[..])),
-            Err(error) => prop_assert!(crate::integrity::fault::is_corruption(&error) || error.kind() == std::io::ErrorKind::Unsupported),
+            Err(error) => prop_assert!(crate::fault::is_corruption(&error) || error.kind() == std::io::ErrorKind::Unsupported),
         }
     }
 }
@@ -130,7 +130,7 @@ proptest! {
         fs::write(&path, mutated(&fs::read(&path).unwrap(), &mutations)).unwrap();
         match HighWaterMark::open(&path) {
             Ok(read) => prop_assert!([&before, &last].contains(&read.contents())),
-            Err(error) => prop_assert!(crate::integrity::fault::is_corruption(&error)),
+            Err(error) => prop_assert!(crate::fault::is_corruption(&error)),
         }
     }
 }

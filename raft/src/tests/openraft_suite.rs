@@ -18,11 +18,11 @@ use crate::{
     Config, MemoryEngine, Storage, Timing,
     consensus::{
         log_store::{LogStore, SyncWaiter},
+        snapshot_builder::SnapshotBuilder,
         state_machine::{StateMachine, progress},
         type_config::TypeConfig,
     },
-    snapshot::builder::SnapshotBuilder,
-    store::open,
+    open,
     watch::Feed,
 };
 
@@ -48,14 +48,14 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
             tasks.spawn(opened.writer);
         }
         let feed = Arc::new(Feed::new(progress(&opened.meta), [].into()));
-        let images = SnapshotBuilder::new(
+        let snapshot_builder = SnapshotBuilder::new(
             Arc::clone(&opened.engine),
             opened.snapshots,
             tasks,
             opened.log.purged(),
             &opened.meta,
         );
-        let state = StateMachine::new(opened.engine, images, feed, SyncWaiter::all_durable(), opened.meta);
+        let state = StateMachine::new(opened.engine, snapshot_builder, feed, SyncWaiter::all_durable(), opened.meta);
         Ok((directory, opened.log, state))
     }
 }

@@ -22,7 +22,7 @@ use super::fixture::{CLUSTER, Cluster, StorageKind, document, key, open_with, wa
 use crate::{
     Config, DiskFault, MemoryEngine, RangeWatch, RangeWatchEvent, ReadError, Retention, SharedUpdate, Storage, Timing,
     WatchError,
-    recovery::force_new_cluster::MIN_REVISION_BUMP,
+    mvcc::MIN_REVISION_BUMP,
     storage::{columns::Column, with_view},
     watch::{Feed, Leases, Progress},
 };

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::fixture::{CLUSTER, Cluster, StorageKind, copy_tree, document, key, open_with, wait_until};
 use crate::{
-    Config, LogLimits, MemoryEngine, OpenError, RESERVE, Storage, Timing,
+    Config, LogLimits, MemoryEngine, OpenError, RESERVE, Storage, Timing, open,
     record::{self, Body, Entry, LogId},
     recovery::quorum_loss::inspect_store,
     storage::{
@@ -21,7 +21,6 @@ use crate::{
         columns::{self, Column},
         disk_space::FOLLOWER_LIMIT,
     },
-    store::open,
     transport::rpc::{self, RpcRejection, RpcRequest, RpcResponse, SnapshotId},
 };
 
@@ -122,7 +121,7 @@ async fn interrupted_snapshot_transfer_resumes_under_writes() {
     let cluster = slow_snapshot_transfer().await;
     let sent = || cluster.switch.snapshot_blocks.load(Ordering::Relaxed);
     wait_until("part of the snapshot has arrived", || async { (sent() > 10).then_some(()) }).await;
-    let total = cluster.memory(1).stored_snapshot().unwrap().blocks();
+    let total = cluster.memory(1).stored_snapshot().unwrap().len() as u64;
     assert!(total > 15, "the snapshot is too small to be interrupted");
 
     cluster.isolate(2);
@@ -143,7 +142,7 @@ async fn slow_snapshot_install_is_not_retransmitted() {
     cluster.put(1, "web").await;
     cluster.start(2).await;
     let leader = &cluster.store(1).inner;
-    let file = leader.images.clone().build_snapshot().await.unwrap().snapshot.file().await.unwrap();
+    let file = leader.snapshot_builder.clone().build_snapshot().await.unwrap().snapshot.file().await.unwrap();
     let snapshot =
         SnapshotId { last: file.read().unwrap().0.last, digest: file.digest().unwrap(), blocks: file.blocks() };
     let install = |vote| RpcRequest::Install { snapshot: snapshot.clone(), vote };
@@ -186,7 +185,7 @@ async fn corrupt_snapshot_file_is_rebuilt_without_fencing() {
     cluster.limits = LogLimits::default();
     cluster.start(1).await;
     cluster.leader().await;
-    cluster.store(1).inner.images.current().unwrap().unwrap().snapshot.file().await.unwrap();
+    cluster.store(1).inner.snapshot_builder.current().unwrap().unwrap().snapshot.file().await.unwrap();
     let path = cluster.path(1).join("snapshots/current");
     let mut bytes = std::fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;

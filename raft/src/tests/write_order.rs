@@ -22,21 +22,20 @@ use crate::{
     Config, DiskFault, MemoryEngine, Storage, Timing,
     consensus::{
         log_store::{LogStore, high_water_mark::HighWaterMark},
+        snapshot_builder::{self, LazySnapshot, SnapshotBuilder, snapshot_meta},
         state_machine::{StateMachine, progress},
         type_config,
     },
-    integrity::fault::is_corruption,
+    fault::is_corruption,
     mvcc::{self, Meta},
+    open,
     record::{self, Body, Entry, LogId, Vote},
-    snapshot::{
-        Header, SnapshotStore, SnapshotWriter,
-        builder::{self, LazySnapshot, SnapshotBuilder, snapshot_meta},
-    },
+    snapshot::{Header, SnapshotStore, SnapshotWriter},
     storage::{
         columns::{self, Column},
         with_view,
     },
-    store::{CompactionCursor, open},
+    store::CompactionCursor,
     watch::Feed,
 };
 
@@ -89,9 +88,9 @@ fn parts(disk: &MemoryEngine) -> (LogStore, StateMachine) {
     let tasks = TaskTracker::new();
     tasks.spawn(opened.writer);
     let feed = Arc::new(Feed::new(progress(&opened.meta), [].into()));
-    let images =
+    let snapshot_builder =
         SnapshotBuilder::new(Arc::clone(&opened.engine), opened.snapshots, tasks, opened.log.purged(), &opened.meta);
-    let state = StateMachine::new(opened.engine, images, feed, opened.log.sync_waiter(), opened.meta);
+    let state = StateMachine::new(opened.engine, snapshot_builder, feed, opened.log.sync_waiter(), opened.meta);
     (opened.log, state)
 }
 
@@ -137,21 +136,25 @@ async fn snapshot_during_compaction_does_not_revive_deleted_keys() {
         .collect();
     log.append(entries.clone(), IOFlushed::noop()).await.unwrap();
     state.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
-    let mut images = state.get_snapshot_builder().await;
-    let sent = images.build_snapshot().await.unwrap();
+    let mut snapshot_builder = state.get_snapshot_builder().await;
+    let sent = snapshot_builder.build_snapshot().await.unwrap();
     let file = LazySnapshot::Written(sent.snapshot.file().await.unwrap());
 
     let mut cursor = CompactionCursor::default();
     for _ in 0..2 {
-        assert!(cursor.step(&disk, &images).await.unwrap(), "compaction finished before the snapshot was installed");
+        assert!(
+            cursor.step(&disk, &snapshot_builder).await.unwrap(),
+            "compaction finished before the snapshot was installed"
+        );
     }
     state.install_snapshot(&sent.meta, file).await.unwrap();
-    while cursor.step(&disk, &images).await.unwrap() {
+    while cursor.step(&disk, &snapshot_builder).await.unwrap() {
         let past = Query::new(KeyRange::all()).at(last);
         assert_eq!(with_view(&disk, |view| mvcc::query(view, &past)).unwrap().unwrap().rows, []);
     }
     let left =
-        with_view(&disk, |view| builder::estimate_size(view, &[Column::History, Column::Revisions], u64::MAX)).unwrap();
+        with_view(&disk, |view| snapshot_builder::estimate_size(view, &[Column::History, Column::Revisions], u64::MAX))
+            .unwrap();
     assert_eq!(left, 0, "compacted rows remain");
 }
 
@@ -206,7 +209,8 @@ async fn store_starts_after_crash_between_snapshot_and_truncation() {
     append(&mut log, 1, 0..9).await;
     log.sync_waiter().wait(8).await.unwrap();
     drop((log, state));
-    disk.set_snapshot(Some(snapshot.snapshot.file().await.unwrap()));
+    let file = snapshot.snapshot.file().await.unwrap();
+    disk.set_snapshot(Some(Arc::new((0..file.blocks()).map(|index| file.block(index).unwrap()).collect())));
     let store = open_with(config(), Storage::Memory(disk)).await.unwrap();
     store.shutdown().await;
 }

@@ -40,12 +40,13 @@ use tokio::{
 use crate::{
     consensus::{
         log_store::CommittedReader,
+        snapshot_builder::LazySnapshot,
         sync_latency::{InFlightTracker, PeerLatencies, STALL_THRESHOLD},
         type_config::{self, LogId, Runtime, Snapshot, TypeConfig},
     },
     integrity::ack_history::{AckHistory, AckedState},
     record,
-    snapshot::{SnapshotFile, builder::LazySnapshot, log_retention::SnapshotTransfers},
+    snapshot::{SnapshotFile, log_retention::SnapshotTransfers},
     storage::disk_space::PeerDiskSpace,
     testing::mutants::{self, Mutant},
     transport::{
@@ -83,7 +84,7 @@ pub(crate) struct PeerClientFactory {
     pub(crate) node: NodeId,
     pub(crate) network: Arc<dyn Network>,
     /// Records acknowledgement latencies.
-    pub(crate) delays: Arc<PeerLatencies>,
+    pub(crate) peer_latencies: Arc<PeerLatencies>,
     /// Records the votes and acknowledgements of peers.
     pub(crate) ack_history: Arc<AckHistory>,
     /// Records the free disk space of peers.
@@ -100,7 +101,7 @@ pub(crate) struct PeerClient {
     node: NodeId,
     target: NodeId,
     network: Arc<dyn Network>,
-    delays: Arc<PeerLatencies>,
+    peer_latencies: Arc<PeerLatencies>,
     ack_history: Arc<AckHistory>,
     peer_space: Arc<PeerDiskSpace>,
     transfers: Arc<SnapshotTransfers>,
@@ -111,14 +112,14 @@ pub(crate) struct PeerClient {
 
 impl PeerClientFactory {
     fn client(&self, target: NodeId, heartbeats_only: bool) -> PeerClient {
-        let (network, delays) = (Arc::clone(&self.network), Arc::clone(&self.delays));
+        let (network, peer_latencies) = (Arc::clone(&self.network), Arc::clone(&self.peer_latencies));
         let (ack_history, peer_space) = (Arc::clone(&self.ack_history), Arc::clone(&self.peer_space));
         let (transfers, committed) = (Arc::clone(&self.transfers), Arc::clone(&self.committed));
         PeerClient {
             node: self.node,
             target,
             network,
-            delays,
+            peer_latencies,
             ack_history,
             peer_space,
             transfers,
@@ -343,7 +344,7 @@ impl PeerClient {
                 }
             };
             if let Some(took) = outstanding.acknowledge() {
-                self.delays.record(self.target, took);
+                self.peer_latencies.record(self.target, took);
             }
             Some((decode_ack(&frame), Some((receive, outstanding, all_sent, overdue))))
         });
@@ -579,7 +580,7 @@ mod tests {
         let peers = PeerClientFactory {
             node: NodeId(1),
             network: Arc::new(FakeNetwork(Mutex::new(Some(acknowledgements)), sent)),
-            delays: Arc::default(),
+            peer_latencies: Arc::default(),
             ack_history: Arc::default(),
             peer_space: Arc::default(),
             transfers: Arc::default(),

@@ -17,7 +17,7 @@ use quorate_proto::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    consensus::timing_profile::TimingProfile,
+    config::TimingProfile,
     integrity::ack_history::AckedState,
     record::{Entry, LogId, Vote},
     storage::disk_space::DiskSpace,
@@ -41,7 +41,8 @@ pub(crate) enum RpcRequest {
     Block { snapshot: SnapshotId, index: u64, crc: u32, bytes: Bytes },
     /// Installs a fully received snapshot. Response: `Installed`.
     Install { snapshot: SnapshotId, vote: Vote },
-    /// Forwards the envelope of a `proto::txn::Command` to the leader. Response: `Outcome`.
+    /// Forwards the envelope of a `quorate_proto::kv::txn::Command` to the leader. Response:
+    /// `Outcome`.
     Propose(Bytes),
     /// Requests from the leader the entry that must be applied before a linearizable read.
     /// Response: `ReadAt`.

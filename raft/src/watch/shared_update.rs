@@ -53,8 +53,8 @@ impl SharedUpdate {
     /// Returns the envelope of its [`Delivery`], which is encoded at most once for all watches.
     ///
     /// # Errors
-    /// Fails if it exceeds `proto::wire::cap::APPEND`, as a deletion of many keys with previous
-    /// values can.
+    /// Fails if it exceeds `quorate_proto::codec::cap::APPEND`, as a deletion of many keys with
+    /// previous values can.
     pub fn frame(&self) -> Result<Bytes, WireError> {
         if let Some(frame) = self.frame.get() {
             return Ok(frame.clone());

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use crate::{
-    integrity::fault::Fence,
+    fault::Fence,
     record::{self, LogId, Vote},
 };
 
@@ -157,7 +157,7 @@ mod tests {
     use std::time::SystemTime;
 
     use super::*;
-    use crate::integrity::fault::Fault;
+    use crate::fault::Fault;
 
     fn id(index: u64) -> Option<LogId> {
         Some(LogId { term: 1, node: NodeId(1), index })

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{config::Timing, consensus::timing_profile::TimingProfile};
+use crate::config::{Timing, TimingProfile};
 
 tokio::task_local! {
     static TIME_SCALER: Option<Arc<TimeScaler>>;

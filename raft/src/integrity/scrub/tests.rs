@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::{
-    integrity::fault::{Fault, Fence},
+    fault::{Fault, Fence},
     mvcc::{ApplyBatch, ApplyCache},
     record::{Body, Entry, LogId},
     storage::{Batch, Engine, FencedEngine, MemoryEngine, with_view},

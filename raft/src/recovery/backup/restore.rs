@@ -21,11 +21,11 @@ use crate::{
     config::{Config, Timing},
     consensus::log_store::high_water_mark::HighWaterMark,
     mvcc,
+    open::{self, OpenError, OpenedStorage, Storage},
     record::{LogId, Vote},
     recovery::force_new_cluster,
     snapshot,
     storage::{Batch, columns::Column, format, with_view},
-    store::open::{self, OpenError, OpenedStorage, Storage},
 };
 
 /// Failure to restore a backup.

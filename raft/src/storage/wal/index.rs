@@ -85,7 +85,7 @@ impl WalIndex {
                     self.metadata.insert(key.to_vec(), Bytes::copy_from_slice(value));
                 }
                 Change::DeleteRange { column: Column::RaftLog, from, to } => {
-                    self.remove_range(index(from)?, index(to)?)?
+                    self.remove_range(index(from)?, index(to)?)?;
                 }
                 Change::DeleteRange { .. } => {
                     return Err(record::corruption_error("unexpected range delete of WAL metadata".to_owned()));

@@ -20,8 +20,9 @@ use crate::{
     storage::{
         Batch, Op,
         columns::{self, Column},
-        disk::{Db, io_error, remove, synced, visit_rows},
+        disk::{Db, remove, synced, visit_rows},
         format,
+        rocksdb_error::io_error,
     },
 };
 

@@ -219,7 +219,7 @@ fn corruption_is_detected_except_in_torn_last_frame() {
         let file = OpenOptions::new().write(true).open(corrupt.join(path.file_name().unwrap())).unwrap();
         file.write_all_at(&[bytes[at] ^ 0x10], at as u64).unwrap();
         match Wal::open(&corrupt) {
-            Err(error) => assert!(crate::integrity::fault::is_corruption(&error) && at < last, "byte {at}: {error}"),
+            Err(error) => assert!(crate::fault::is_corruption(&error) && at < last, "byte {at}: {error}"),
             Ok(wal) => assert!(at >= last && entries(&wal).len() == 3, "byte {at}"),
         }
         fs::remove_dir_all(&corrupt).unwrap();
@@ -335,10 +335,7 @@ fn missing_segment_is_detected_and_empty_one_ignored() {
     assert_eq!(all.iter().filter(|path| path.extension().is_some_and(|kind| kind == "log")).count(), 3);
     let refused = || {
         let error = Wal::open(directory.path()).err().unwrap();
-        assert!(
-            crate::integrity::fault::is_corruption(&error) && error.to_string().contains("is missing frames"),
-            "{error}"
-        );
+        assert!(crate::fault::is_corruption(&error) && error.to_string().contains("is missing frames"), "{error}");
     };
     // A zeroed header makes the segment look as if it was never written.
     OpenOptions::new().write(true).open(&all[1]).unwrap().write_all_at(&[0; 512], 0).unwrap();

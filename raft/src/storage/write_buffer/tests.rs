@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    integrity::fault::Fault,
+    fault::Fault,
     storage::{
         DiskFault, MemoryEngine,
         tests::{append_entry, keys, put},

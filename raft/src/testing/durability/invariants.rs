@@ -18,7 +18,7 @@
 //! Each entry is read once per incarnation of a node, so frequent checks are cheap.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry as Place},
+    collections::{BTreeMap, BTreeSet, btree_map},
     io,
     ops::ControlFlow,
 };
@@ -29,6 +29,7 @@ use super::{contains_entry, entry, purged};
 use crate::{
     mvcc::Meta,
     record::{self, Body, Entry, LogId, StoredMembership, Vote},
+    snapshot::SnapshotStore,
     storage::{
         MemoryEngine, View,
         columns::{self, Column},
@@ -158,11 +159,11 @@ impl Invariants {
             let voters = if let Body::Membership(membership) = body { Some(membership.voters) } else { None };
             let known = SeenEntry { previous: disk.last, checksum: crc32fast::hash(row), voters };
             match self.entries.entry(id) {
-                Place::Vacant(slot) => {
+                btree_map::Entry::Vacant(slot) => {
                     slot.insert(known);
                 }
-                Place::Occupied(slot) if *slot.get() == known => {}
-                Place::Occupied(slot) => {
+                btree_map::Entry::Occupied(slot) if *slot.get() == known => {}
+                btree_map::Entry::Occupied(slot) => {
                     let what = if known.previous == slot.get().previous {
                         "has different content"
                     } else {
@@ -272,7 +273,7 @@ fn applied_beyond_log(disk: &MemoryEngine) -> io::Result<Option<LogId>> {
     if index(applied) <= last {
         return Ok(None);
     }
-    let received = disk.stored_snapshot().map(|snapshot| snapshot.read()).transpose()?;
+    let received = SnapshotStore::memory(disk.clone()).current()?.map(|snapshot| snapshot.read()).transpose()?;
     Ok(applied.filter(|_| received.is_none_or(|(header, _)| header.last < applied)))
 }
 

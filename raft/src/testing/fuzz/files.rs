@@ -16,11 +16,11 @@ use tempfile::TempDir;
 
 use super::ok_or_corrupt;
 use crate::{
-    consensus::log_store::high_water_mark::HighWaterMark,
+    consensus::{log_store::high_water_mark::HighWaterMark, snapshot_builder},
     mvcc::Meta,
     record::{LogId, StoredMembership},
     recovery::backup::{Backup, BackupError},
-    snapshot::{self, BLOCK, Header, SnapshotStore, SnapshotWriter, builder},
+    snapshot::{self, BLOCK, Header, SnapshotStore, SnapshotWriter},
     storage::{
         Op,
         columns::{self, Column},
@@ -41,7 +41,7 @@ pub(super) fn snapshot(bytes: &[u8]) {
         });
         ok_or_corrupt(verified);
     } else if let Some((header, rows)) = ok_or_corrupt(snapshot::read::<Header, _>(bytes)) {
-        ok_or_corrupt(builder::snapshot_meta(&header));
+        ok_or_corrupt(snapshot_builder::snapshot_meta(&header));
         let (mut count, mut size) = (0, 0);
         for row in rows {
             let Some(row) = ok_or_corrupt(row) else { return };

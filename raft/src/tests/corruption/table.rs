@@ -25,8 +25,8 @@ use crate::{
     Config, LogLimits, OpenError, Storage, Store, Timing,
     integrity::scrub,
     mvcc,
+    open::{self, OpenedStorage},
     storage::with_view,
-    store::open::{self, OpenedStorage},
     tests::fixture::{CLUSTER, document, key, open_with, wait_until},
 };
 
@@ -74,7 +74,7 @@ async fn directories(directory: &Path) -> (BTreeMap<&'static str, PathBuf>, Mode
             }
             3 => {
                 // Write a snapshot file, as if a peer had requested one.
-                store.inner.images.current().unwrap().unwrap().snapshot.file().await.unwrap();
+                store.inner.snapshot_builder.current().unwrap().unwrap().snapshot.file().await.unwrap();
                 copy_tree(&live, &killed);
             }
             _ => {}

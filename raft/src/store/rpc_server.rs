@@ -24,17 +24,18 @@ use openraft::{
 use quorate_proto::{ids::NodeId, kv::txn::CommandOutcome};
 use tokio::time::timeout;
 
+use super::{ProposalAttempt, Store, disk_quota::follower_shortage, lease::expiry::LeaseLookup};
 use crate::{
     consensus::type_config::{self, LogId, TypeConfig},
     integrity::ack_history::AckedState,
     record,
-    snapshot::{PartialSnapshot, receiver::InstallFuture},
+    snapshot::PartialSnapshot,
     storage::disk_space::RESERVE,
-    store::{ProposalAttempt, Store, follower_shortage, lease::expiry::LeaseLookup},
     testing::mutants::{self, Mutant},
     transport::{
         FrameSink, Pipe,
         rpc::{self, AppendRequest, AppendResult, Ballot, RpcRejection, RpcRequest, RpcResponse},
+        snapshot_receiver::InstallFuture,
     },
 };
 
@@ -47,8 +48,8 @@ impl Store {
     /// Handles a request from another node. This is the server side of
     /// [`Network::call`](crate::Network::call).
     ///
-    /// `from` is the caller's authenticated ID. Requests larger than `proto::wire::cap::APPEND`
-    /// bytes are rejected.
+    /// `from` is the caller's authenticated ID. Requests larger than
+    /// `quorate_proto::codec::cap::APPEND` bytes are rejected.
     pub async fn handle_rpc(&self, from: NodeId, request: Bytes) -> Bytes {
         let decoded = rpc::decode(&request);
         // The decoded request owns its data, so free the buffer now.
@@ -172,7 +173,7 @@ impl Store {
             RpcRequest::Snapshot(_) | RpcRequest::Block { .. }
                 if let Some(free) = self.inner.disk_space().shortage() =>
             {
-                self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner).clear();
+                self.inner.snapshot_receiver.lock().unwrap_or_else(PoisonError::into_inner).clear();
                 RpcResponse::Rejected(RpcRejection::DiskFull(free))
             }
             RpcRequest::Snapshot(ref id) | RpcRequest::Install { snapshot: ref id, .. }
@@ -180,9 +181,9 @@ impl Store {
             {
                 RpcResponse::Rejected(RpcRejection::DiskFull(free))
             }
-            RpcRequest::Snapshot(id) => self.with_inbound(|inbound| inbound.announce(id)),
+            RpcRequest::Snapshot(id) => self.with_snapshot_receiver(|receiver| receiver.announce(id)),
             RpcRequest::Block { snapshot, index, crc, bytes } => {
-                self.with_inbound(|inbound| inbound.receive_block(&snapshot, index, crc, bytes))
+                self.with_snapshot_receiver(|receiver| receiver.receive_block(&snapshot, index, crc, bytes))
             }
             RpcRequest::Install { snapshot, vote } => self.handle_install(&snapshot, vote).await,
             RpcRequest::Propose(_)
@@ -275,15 +276,15 @@ impl Store {
         }
     }
 
-    fn with_inbound(
+    fn with_snapshot_receiver(
         &self,
-        arrive: impl FnOnce(&mut crate::snapshot::receiver::SnapshotReceiver) -> std::io::Result<u64>,
+        arrive: impl FnOnce(&mut crate::transport::snapshot_receiver::SnapshotReceiver) -> std::io::Result<u64>,
     ) -> RpcResponse {
-        let mut inbound = self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner);
-        match arrive(&mut inbound) {
+        let mut receiver = self.inner.snapshot_receiver.lock().unwrap_or_else(PoisonError::into_inner);
+        match arrive(&mut receiver) {
             Ok(blocks) => RpcResponse::BlocksReceived(blocks),
             Err(error) => {
-                inbound.log_rejection(&error);
+                receiver.log_rejection(&error);
                 RpcResponse::Rejected(RpcRejection::Malformed(error.to_string()))
             }
         }
@@ -293,22 +294,22 @@ impl Store {
     fn snapshot_space_shortage(&self, id: &rpc::SnapshotId) -> Option<u64> {
         // If free space cannot be queried, a shortage surfaces as a write error.
         let free = self.inner.engine.free_space().ok()?;
-        let mut inbound = self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner);
-        let needs = inbound.space_needed(id);
+        let mut receiver = self.inner.snapshot_receiver.lock().unwrap_or_else(PoisonError::into_inner);
+        let needs = receiver.space_needed(id);
         (free.saturating_sub(RESERVE) < needs).then(|| {
             let because = format!("waiting for {} MiB of free disk space in addition to the reserve", needs >> 20);
-            inbound.log_rejection(&std::io::Error::new(std::io::ErrorKind::StorageFull, because));
+            receiver.log_rejection(&std::io::Error::new(std::io::ErrorKind::StorageFull, because));
             free
         })
     }
 
     /// Installs a fully received snapshot. A repeated request waits for the same installation.
     async fn handle_install(&self, id: &rpc::SnapshotId, vote: record::Vote) -> RpcResponse {
-        let lock = || self.inner.inbound.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.inner.snapshot_receiver.lock().unwrap_or_else(PoisonError::into_inner);
         let begun = lock().install(id, vote, |draft| self.start_install(draft, vote));
         let (by, installing) = match begun {
             Ok(begun) => begun,
-            Err(error) => return self.with_inbound(|_| Err(error)),
+            Err(error) => return self.with_snapshot_receiver(|_| Err(error)),
         };
         let installed = installing.await;
         lock().finish_install(id);
@@ -317,16 +318,20 @@ impl Store {
             // that leader's vote. A retry reveals whether the state covers the snapshot.
             Ok(_) if by != vote => RpcResponse::Rejected(RpcRejection::Unknown),
             Ok(vote) => RpcResponse::Installed(vote),
-            Err(RpcRejection::Malformed(because)) => self.with_inbound(|_| Err(std::io::Error::other(because))),
+            Err(RpcRejection::Malformed(because)) => {
+                self.with_snapshot_receiver(|_| Err(std::io::Error::other(because)))
+            }
             Err(rejection) => RpcResponse::Rejected(rejection),
         }
     }
 
     fn start_install(&self, draft: PartialSnapshot, vote: record::Vote) -> InstallFuture {
-        let (images, raft) = (self.inner.images.clone(), self.inner.raft.clone());
+        let (snapshot_builder, raft) = (self.inner.snapshot_builder.clone(), self.inner.raft.clone());
         let installing = async move {
-            let snapshot =
-                images.save_received(draft).await.map_err(|error| RpcRejection::Malformed(error.to_string()))?;
+            let snapshot = snapshot_builder
+                .save_received(draft)
+                .await
+                .map_err(|error| RpcRejection::Malformed(error.to_string()))?;
             let installed = raft.install_full_snapshot(vote.into(), snapshot).await;
             installed.map(|response| record::Vote::from(response.vote)).map_err(|_| RpcRejection::Stopped)
         };

@@ -10,6 +10,7 @@
 //! peers.
 
 use std::{
+    fmt,
     fs::{self, File, Permissions},
     io,
     os::unix::fs::PermissionsExt as _,
@@ -17,20 +18,15 @@ use std::{
     sync::Arc,
 };
 
-use openraft::errors::Fatal;
 use quorate_proto::ids::{ClusterId, NodeId};
 use thiserror::Error;
 
+use self::replay::replay_committed;
 use crate::{
     config::Config,
-    consensus::{
-        log_store::{LogStore, WriterLoop, high_water_mark::HighWaterMark},
-        type_config::TypeConfig,
-    },
-    integrity::{
-        fault::{Fence, is_corruption},
-        scrub,
-    },
+    consensus::log_store::{LogStore, WriterLoop, high_water_mark::HighWaterMark},
+    fault::{Fault, Fence, is_corruption},
+    integrity::scrub,
     mvcc::{self, Meta},
     record,
     snapshot::SnapshotStore,
@@ -38,9 +34,10 @@ use crate::{
         self, Batch, BufferedEngine, DiskEngine, Engine, FencedEngine, MemoryEngine, columns::Column,
         disk_space::ballast, format, with_view,
     },
-    store::replay::replay_committed,
     testing::mutants::{self, Mutant},
 };
+
+mod replay;
 
 /// Subdirectory that holds the temporary copy of a store.
 const COPY_DIR: &str = "copy";
@@ -49,7 +46,7 @@ const COPY_DIR: &str = "copy";
 pub enum Storage {
     /// A directory dedicated to this store. It is created if it does not exist.
     Disk(PathBuf),
-    /// In-memory storage for the simulator. [`Memory::crash`] discards unsynced writes.
+    /// In-memory storage for the simulator. [`MemoryEngine::crash`] discards unsynced writes.
     Memory(MemoryEngine),
 }
 
@@ -110,6 +107,9 @@ pub enum OpenError {
     /// Raft failed to start from the stored data.
     #[error("failed to start Raft: {0}")]
     Raft(String),
+    /// The store was fenced while Raft was starting.
+    #[error("failed to start Raft")]
+    Fenced(#[source] Fault),
 }
 
 impl OpenError {
@@ -120,6 +120,12 @@ impl OpenError {
         matches!(self, Self::Corrupt { .. } | Self::DataLoss { .. })
     }
 
+    /// Converts a failure to start Raft. openraft reduces storage errors to text, so the fence's
+    /// fault takes precedence as the cause.
+    pub(crate) fn from_startup(error: &dyn fmt::Display, fence: &Fence) -> Self {
+        fence.fault().map_or_else(|| Self::Raft(error.to_string()), Self::Fenced)
+    }
+
     /// Replaces the path, so that an error from a temporary copy names the original directory.
     pub(crate) fn with_path(mut self, directory: &Path) -> Self {
         match &mut self {
@@ -128,15 +134,9 @@ impl OpenError {
             | Self::Corrupt { path, .. }
             | Self::DataLoss { path, .. }
             | Self::NewerFormat { path, .. } => directory.clone_into(path),
-            Self::Timing(_) | Self::Raft(_) => {}
+            Self::Timing(_) | Self::Raft(_) | Self::Fenced(_) => {}
         }
         self
-    }
-}
-
-impl From<Fatal<TypeConfig>> for OpenError {
-    fn from(fatal: Fatal<TypeConfig>) -> Self {
-        Self::Raft(fatal.to_string())
     }
 }
 
@@ -336,10 +336,10 @@ fn verify_and_replay(
 /// Discards a Raft snapshot that is ahead of the applied state. openraft would install it while the
 /// log may still hold conflicting entries. The leader sends it again. An unreadable snapshot is
 /// discarded too.
-fn discard_unapplied_snapshot(vault: &SnapshotStore, meta: &Meta) -> io::Result<()> {
-    match vault.current()?.map(|snapshot| snapshot.read()) {
+fn discard_unapplied_snapshot(snapshots: &SnapshotStore, meta: &Meta) -> io::Result<()> {
+    match snapshots.current()?.map(|snapshot| snapshot.read()) {
         Some(Ok((snapshot, _))) if snapshot.last <= meta.applied => Ok(()),
-        Some(_) => vault.discard(),
+        Some(_) => snapshots.discard(),
         None => Ok(()),
     }
 }

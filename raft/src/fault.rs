@@ -7,15 +7,14 @@
 //!
 //! Invariant: a raised fence stays raised and retains its first fault.
 
-use std::{io, sync::Arc};
+use std::{error::Error, io, iter, sync::Arc};
 
 use quorate_proto::kv::txn::Revision;
-use thiserror::Error;
 use tokio::sync::watch;
 
 /// The reason why a store no longer participates in the Raft group. The process, or at least the
 /// store, must be restarted.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// A file is corrupt. Participating again could undo acknowledged writes.
     #[error("store data is corrupt: {0}")]
@@ -63,13 +62,6 @@ impl Fault {
     #[must_use]
     pub const fn is_data_loss(&self) -> bool {
         matches!(self, Self::Corrupt(_) | Self::Diverged { .. } | Self::Outdated { .. })
-    }
-
-    /// Returns `true` if an error message indicates a full disk or an exceeded quota. RocksDB
-    /// reports these only as text.
-    #[must_use]
-    pub fn is_disk_full_message(message: &str) -> bool {
-        ["No space left on device", "Disk quota exceeded"].iter().any(|full| message.contains(full))
     }
 }
 
@@ -126,7 +118,7 @@ impl Fence {
         result.inspect_err(|error| match error.kind() {
             // The engine is closing, which is not a fault.
             io::ErrorKind::NotConnected => {}
-            _ if is_full(error) => self.raise(Fault::Full(error.to_string())),
+            _ if is_disk_full(error) => self.raise(Fault::Full(error.to_string())),
             _ if is_corruption(error) => self.raise(Fault::Corrupt(error.to_string())),
             _ => self.raise(Fault::Disk(error.to_string())),
         })
@@ -138,9 +130,18 @@ pub(crate) fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-/// Returns `true` if an error indicates a full disk or an exceeded quota.
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+/// Returns `true` if a full disk or an exceeded quota caused `error` or any error in its source
+/// chain.
+#[must_use]
+pub fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
+    iter::successors(Some(error), |&error| error.source()).any(|error| match error.downcast_ref::<io::Error>() {
+        // `io::Error::source` skips the wrapped error, so check that separately.
+        Some(error) => {
+            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+                || error.get_ref().is_some_and(|wrapped| is_disk_full(wrapped))
+        }
+        None => matches!(error.downcast_ref(), Some(Fault::Full(_))),
+    })
 }
 
 #[cfg(test)]
@@ -148,6 +149,7 @@ mod tests {
     use nix::errno::Errno;
 
     use super::*;
+    use crate::open::OpenError;
 
     #[test]
     fn fence_retains_its_first_fault() {
@@ -176,10 +178,21 @@ mod tests {
         for full in [Errno::ENOSPC, Errno::EDQUOT] {
             let fence = Fence::new();
             let error = io::Error::from(full);
-            assert!(Fault::is_disk_full_message(&format!("IO error: While appending to file: db/000012.sst: {error}")));
             assert!(fence.guard_write::<()>(Err(error)).is_err());
             assert!(matches!(fence.fault(), Some(Fault::Full(_))), "{full}: {:?}", fence.fault());
         }
-        assert!(!Fault::is_disk_full_message(&io::Error::from(Errno::EIO).to_string()));
+    }
+
+    #[test]
+    fn full_disk_is_detected_anywhere_in_source_chain() {
+        let chained = |source| OpenError::Io { path: "store".into(), source };
+        for (errno, expected) in [(Errno::ENOSPC, true), (Errno::EDQUOT, true), (Errno::EIO, false)] {
+            assert_eq!(is_disk_full(&chained(errno.into())), expected, "{errno}");
+            let fence = Fence::new();
+            assert!(fence.guard_write::<()>(Err(errno.into())).is_err());
+            assert_eq!(is_disk_full(&chained(fence.check().unwrap_err())), expected, "{errno}");
+            assert_eq!(is_disk_full(&OpenError::from_startup(&"Raft stopped", &fence)), expected, "{errno}");
+        }
+        assert!(!is_disk_full(&io::Error::other("No space left on device")), "message text is not parsed");
     }
 }
