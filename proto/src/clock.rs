@@ -1,7 +1,7 @@
-//! Traits for time and randomness.
+//! The `Clock` trait, through which monotonic and wall time are injected.
 //!
-//! The daemon (`node/src/clock.rs`) and the simulator each implement them. No other code reads a
-//! clock or generates random numbers.
+//! The daemon (`node/src/clock.rs`) and the simulator each implement it. No other code reads a
+//! clock.
 //!
 //! Invariant: an [`Instant`] is compared only with instants from the same process. Wall time is
 //! used only for display, metadata and certificates.

@@ -1,11 +1,11 @@
 //! Userspace service proxy for cluster IPs, node ports and pod-to-pod connections between nodes.
 //!
-//! Service addresses are local on every node ([`route`]), so an ordinary listener accepts the
-//! connection and selects an endpoint ([`pick`]). It dials a local pod directly, and reaches a
-//! remote pod through a tunnel to that pod's node. This works on any kernel and over any network.
-//! While a service has no endpoints, its port is closed and the kernel refuses connections.
-//! Connections to the IP of a remote pod are redirected to a listener of the same kind
-//! ([`capture`]).
+//! Service addresses are local on every node ([`kernel::local_route`]), so an ordinary listener
+//! accepts the connection and selects an endpoint ([`balancer`]). It dials a local pod directly,
+//! and reaches a remote pod through a tunnel to that pod's node. This works on any kernel and over
+//! any network. While a service has no endpoints, its port is closed and the kernel refuses
+//! connections. Connections to the IP of a remote pod are redirected to a listener of the same kind
+//! ([`kernel::redirect`]).
 //!
 //! Invariant: a service never opens a connection to an unready pod, unless it sets
 //! `publishNotReadyAddresses`. An open connection is never closed because its pod is terminating.

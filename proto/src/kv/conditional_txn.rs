@@ -1,7 +1,7 @@
 //! Conditional transactions with etcd's `Txn` semantics.
 //!
 //! A conditional transaction compares any property of any key range, runs one of two operation
-//! lists, and may nest. Quorate's own components use the simpler [`crate::txn::Txn`]. All compares,
+//! lists, and may nest. Quorate's own components use the simpler [`super::txn::Txn`]. All compares,
 //! including nested ones, are evaluated against the state before the transaction. The selected
 //! operations then run in order under one revision, and each sees the effects of earlier ones.
 //!

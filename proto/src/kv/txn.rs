@@ -1,7 +1,7 @@
 //! Store commands and transactions: the only ways to change the store.
 //!
 //! They are stored in the Raft log and sent between nodes in a versioned envelope
-//! ([`crate::wire`]), so new variants must be appended.
+//! ([`crate::codec`]), so new variants must be appended.
 //!
 //! Invariant: applying a command is deterministic. It reads no clock, uses no randomness and does
 //! not depend on object kinds.
