@@ -1,6 +1,8 @@
-//! Repository checks: conventions, released formats, examples and generated pages.
+//! Repository checks: conventions, import cycles, released formats, examples and generated pages.
 
 mod compatibility;
+mod cycles;
 mod examples;
 mod fields;
+mod sources;
 mod tidy;

@@ -8,13 +8,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::{Path, PathBuf},
     sync::Arc,
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use quorate_node::clock::{SystemClock, SystemRandom};
 use toml::Table;
+
+use crate::sources::{files, root};
 
 /// The workspace crates that each crate may depend on, by directory. The tests crate may depend on
 /// all.
@@ -109,32 +110,6 @@ const BANNED_WORDS: &[&str] = &["TODO", "FIXME", "XXX", "HACK", "helper", "helpe
 /// File names that do not describe a responsibility.
 const BANNED_FILES: &[&str] = &["util.rs", "utils.rs", "helpers.rs", "common.rs", "misc.rs", "manager.rs"];
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
-}
-
-/// Reads all files in the repository whose path ends with `suffix`, keyed by relative path.
-fn files(suffix: &str) -> BTreeMap<String, String> {
-    fn walk(root: &Path, directory: &Path, suffix: &str, found: &mut BTreeMap<String, String>) {
-        for entry in fs::read_dir(directory).unwrap() {
-            let path = entry.unwrap().path();
-            let name = path.file_name().unwrap().to_str().unwrap();
-            if path.is_dir() && !name.starts_with('.') && name != "target" {
-                walk(root, &path, suffix, found);
-                continue;
-            }
-            let from_root = path.strip_prefix(root).unwrap().to_str().unwrap();
-            if path.is_file() && from_root.ends_with(suffix) {
-                found.insert(from_root.to_owned(), fs::read_to_string(&path).unwrap());
-            }
-        }
-    }
-    let mut found = BTreeMap::new();
-    walk(&root(), &root(), suffix, &mut found);
-    assert!(!found.is_empty(), "no {suffix} files under {}", root().display());
-    found
-}
-
 /// Returns the test-only sources: those in `tests/`, and modules with one of the
 /// [`TEST_ONLY_ATTRIBUTES`].
 fn test_sources(sources: &BTreeMap<String, String>) -> BTreeSet<String> {
@@ -154,8 +129,9 @@ fn test_sources(sources: &BTreeMap<String, String>) -> BTreeSet<String> {
     found
 }
 
-/// Attributes of modules that are compiled only for tests or for `make fuzz`.
-const TEST_ONLY_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, feature = \"fuzz\"))]"];
+/// Attributes of modules that are compiled only for tests, the simulator or `make fuzz`.
+const TEST_ONLY_ATTRIBUTES: [&str; 3] =
+    ["#[cfg(test)]", "#[cfg(any(test, feature = \"simulation\"))]", "#[cfg(any(test, feature = \"fuzz\"))]"];
 
 /// Returns the test-only modules of a source, each with its zero-based line and the text after
 /// `mod`.
