@@ -316,7 +316,7 @@ impl SnapshotFile {
                 let at = index * (BLOCK + BLOCK_HEADER) as u64;
                 let cut = |error: io::Error| match error.kind() {
                     io::ErrorKind::UnexpectedEof => {
-                        record::corruption_error(format!("snapshot block {index} is cut short"))
+                        record::corruption_error(format!("snapshot block {index} is truncated"))
                     }
                     _ => error,
                 };

@@ -181,7 +181,7 @@ pub enum ConditionalTxnError {
     )]
     TotalOperations(usize),
     /// Too large.
-    #[error("transaction is {0} bytes, exceeding the limit of {MAX_TXN}")]
+    #[error("transaction has {0} bytes, exceeding the limit of {MAX_TXN}")]
     Bytes(usize),
     /// Nested too deeply.
     #[error("transaction exceeds the maximum nesting depth of {MAX_DEPTH}")]

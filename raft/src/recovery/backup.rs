@@ -86,7 +86,7 @@ pub enum BackupError {
     #[error("the file was written by a newer version: {0}")]
     NewerFormat(String),
     /// The file is truncated.
-    #[error("the file is cut short: it ends after {0} bytes")]
+    #[error("the file is truncated: it ends after {0} bytes")]
     Truncated(u64),
     /// A checksum does not match.
     #[error("the file is corrupt: checksum mismatch in the data ending at byte {0}")]

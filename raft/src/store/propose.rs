@@ -45,7 +45,7 @@ pub enum ProposeError {
     #[error("outcome unknown: the change may or may not have been applied")]
     Unknown,
     /// The transaction exceeds a limit.
-    #[error("transaction of {found} {what} exceeds the limit of {limit}")]
+    #[error("transaction has {found} {what}, exceeding the limit of {limit}")]
     TooLarge {
         /// `operations` or `bytes`.
         what: &'static str,

@@ -86,7 +86,7 @@ async fn wal_corruption_never_loses_data_silently() {
         let mut zeroed = intact.clone();
         zeroed[at..(at + 512).min(intact.len())].fill(0);
         for (what, bytes) in
-            [("a flipped bit", flipped), ("a zeroed sector", zeroed), ("cut short", intact[..at].to_vec())]
+            [("a flipped bit", flipped), ("a zeroed sector", zeroed), ("truncated", intact[..at].to_vec())]
         {
             let target = directory.path().join("damaged");
             copy_tree(&copy, &target);

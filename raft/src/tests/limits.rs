@@ -81,7 +81,7 @@ async fn each_limit_has_a_distinct_error() {
         "lease TTL must be between 1 and 31536000 seconds, got 31536001",
         "invalid key range: end `/a` must be greater than start `/b`",
         "snapshot of 65537 blocks exceeds the limit of 65536",
-        "snapshot block 0 is cut short",
+        "snapshot block 0 is truncated",
         "snapshot block 0 is corrupt",
         "the file has format version 2, but this binary reads only version 1",
     ];

@@ -135,7 +135,7 @@ async fn failed_sessions_report_the_cause() {
     }
     assert_eq!(
         incoming.join("\n"),
-        "error: no command was run in pod/done\n  because: container `web` does not run\n  hint: `quorate describe pod done` says how it is\nerror: no command was run in pod/gone\n  because: pod gone is not on node n1\nerror: /etc was not copied from pod/web\n  because: /etc not found in the simulated pod\nerror: nothing was copied to /etc in pod/web\n  because: /etc not found in the simulated pod\nerror: port 80 of pod/web was not connected\n  because: the simulated pod is not listening on this port"
+        "error: failed to exec in pod/done\n  because: container `web` is not running\n  hint: run `quorate describe pod done` to see its state\nerror: failed to exec in pod/gone\n  because: pod gone is not on node n1\nerror: failed to copy /etc from pod/web\n  because: /etc not found in the simulated pod\nerror: failed to copy to /etc in pod/web\n  because: /etc not found in the simulated pod\nerror: failed to connect to port 80 of pod/web\n  because: the simulated pod is not listening on this port"
     );
     running.stop().await;
 }

@@ -63,8 +63,8 @@ async fn unreachable_error_lists_all_attempts() {
     assert_eq!(error.exit_code(), 3);
     assert!(
         error.because.starts_with(
-            "failed to connect to any cluster member (127.0.0.1:9: no response; nowhere.invalid:7443: the name cannot \
-             be resolved"
+            "failed to connect to any cluster member (127.0.0.1:9: no response; nowhere.invalid:7443: failed to \
+             resolve the host name"
         ),
         "{error}"
     );

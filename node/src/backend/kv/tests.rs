@@ -126,7 +126,7 @@ async fn oversized_txn_and_branch_are_rejected_as_too_large() {
         else {
             panic!("the write was accepted")
         };
-        let because = "transaction is 1572877 bytes, exceeding the limit of 1572864";
+        let because = "transaction has 1572877 bytes, exceeding the limit of 1572864";
         assert_eq!((error.reason, error.because.as_str()), (Reason::TooLarge, because));
         assert_eq!(error.hint.as_deref(), Some("reduce its size or split it"));
     }

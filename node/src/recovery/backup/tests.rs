@@ -178,7 +178,7 @@ async fn truncated_backup_creates_nothing() {
     let intact = fs::read(&file).unwrap();
     fs::write(&file, &intact[..intact.len() / 2]).unwrap();
     let failure = restore_to(&file, &target, false).unwrap_err();
-    assert!(failure.because.contains("is cut short") && failure.hint.unwrap().contains("another copy"));
+    assert!(failure.because.contains("is truncated") && failure.hint.unwrap().contains("another copy"));
     assert!(!target.data.exists());
 }
 

@@ -81,11 +81,11 @@ fn each_kind_of_corruption_has_its_own_error() {
     assert_eq!(
         messages,
         [
-            "the file is cut short: it ends after 0 bytes".to_owned(),
+            "the file is truncated: it ends after 0 bytes".to_owned(),
             "the file is not a backup: it does not start with `quorate backup`".to_owned(),
-            "the file is cut short: it ends after 7 bytes".to_owned(),
+            "the file is truncated: it ends after 7 bytes".to_owned(),
             "the file has format version 2, but this binary reads only version 1".to_owned(),
-            format!("the file is cut short: it ends after {middle} bytes"),
+            format!("the file is truncated: it ends after {middle} bytes"),
             format!(
                 "the file is corrupt: checksum mismatch in the data ending at byte {}",
                 end - DIGEST_LEN - BLOCK_HEADER
@@ -115,7 +115,7 @@ fn unknown_record_version_is_not_reported_as_corruption() {
     content[4] = 9;
     let messages = read(&wrap_as_backup(&content)).unwrap_err().to_string();
     assert!(
-        messages.starts_with("the file has valid checksums but malformed contents: version 9 is not known here"),
+        messages.starts_with("the file has valid checksums but malformed contents: unsupported wire version 9"),
         "{messages}"
     );
 }
