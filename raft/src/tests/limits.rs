@@ -73,7 +73,7 @@ async fn each_limit_has_a_distinct_error() {
         Backup::open(another.as_slice()).map(drop).unwrap_err().to_string(),
     ];
     let expected = [
-        "transaction of 1572892 bytes exceeds the limit of 1572864",
+        "transaction has 1572892 bytes, exceeding the limit of 1572864",
         "transaction has 129 operations, exceeding the limit of 128",
         "frame is 4194305 bytes, exceeding the limit of 4194304",
         "unsupported wire version 9 (this node supports 1): upgrade the older side",

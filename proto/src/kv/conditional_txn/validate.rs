@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(error.to_string(), "transaction has 129 operations, exceeding the limit of 128");
         let large = ConditionalTxn::new().then(Operation::put(key("a"), Document(vec![b'x'; MAX_TXN].into())));
         let error = large.check().unwrap_err();
-        assert_eq!(error.to_string(), "transaction is 1572878 bytes, exceeding the limit of 1572864");
+        assert_eq!(error.to_string(), "transaction has 1572878 bytes, exceeding the limit of 1572864");
     }
 
     #[test]
