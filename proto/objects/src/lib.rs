@@ -3,6 +3,7 @@
 //! The API server, the controllers, the agent and the CLI share this crate. It is pure: it does no
 //! I/O, reads no clock and draws no random numbers.
 
+pub mod accessors;
 pub mod admission;
 pub mod endpoints;
 pub mod kinds;

@@ -1,0 +1,37 @@
+//! Typed, zero-copy accessors for pods and nodes.
+//!
+//! [`Object::as_pod`](crate::object::Object::as_pod) and
+//! [`Object::as_node`](crate::object::Object::as_node) return views that borrow the JSON document.
+//! A misspelt field then fails to compile, where a misspelt path would be read as absent. Unlike
+//! decoding into a `k8s-openapi` type, a read allocates nothing, and one malformed field does not
+//! make the others unreadable.
+//!
+//! The return type of an accessor determines its result if the field is absent or has another type:
+//!
+//! | Return type | Result |
+//! |---|---|
+//! | `Option<_>` | `None` |
+//! | `bool` | `false` |
+//! | [`Items`] or a map | empty |
+//! | a view | a view in which every field is absent |
+//!
+//! To add a field, add a line to its `views!` declaration. A generated test checks the path and the
+//! type against `k8s-openapi`.
+
+#[macro_use]
+mod field;
+mod condition;
+mod container;
+mod node;
+mod pod;
+
+pub use self::{
+    condition::Condition,
+    container::{Container, ContainerPort, ContainerState, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, EnvVar, VolumeMount},
+    field::Items,
+    node::{ContainerImage, Node, NodeAddress, NodeSpec, NodeStatus, Taint},
+    pod::{Pod, PodSpec, PodStatus, Toleration, Volume},
+};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,104 @@
+//! Accessors for nodes.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::{Condition, Items, field::Field};
+use crate::object::Object;
+
+/// A view of an [`Object`] as a node.
+#[derive(Debug, Clone, Copy)]
+pub struct Node<'a>(&'a Object);
+
+impl Object {
+    /// Views the object as a node, without checking its kind.
+    #[must_use]
+    pub const fn as_node(&self) -> Node<'_> {
+        Node(self)
+    }
+}
+
+impl<'a> Node<'a> {
+    /// Returns `spec`.
+    #[must_use]
+    pub fn spec(self) -> NodeSpec<'a> {
+        Field::read(self.0.at(&["spec"]))
+    }
+
+    /// Returns `status`.
+    #[must_use]
+    pub fn status(self) -> NodeStatus<'a> {
+        Field::read(self.0.at(&["status"]))
+    }
+
+    /// Returns whether the `Ready` condition is `True`, from the object's field cache.
+    #[must_use]
+    pub fn is_ready(self) -> bool {
+        self.0.cached().ready
+    }
+
+    /// Returns the status of the `Ready` condition: `True`, `False` or `Unknown`.
+    #[must_use]
+    pub fn ready_status(self) -> Option<&'a str> {
+        self.status().condition("Ready")?.status()
+    }
+}
+
+views! {
+    /// The spec of a node.
+    struct NodeSpec: NodeSpec {
+        provider_id: Option<&'a str> = ["providerID"];
+        pod_cidr: Option<&'a str> = ["podCIDR"];
+        unschedulable: bool = ["unschedulable"];
+        taints: Items<'a, Taint<'a>> = ["taints"];
+    }
+
+    /// A taint of a node.
+    struct Taint: Taint {
+        key: Option<&'a str> = ["key"];
+        value: Option<&'a str> = ["value"];
+        effect: Option<&'a str> = ["effect"];
+        time_added: Option<&'a str> = ["timeAdded"];
+    }
+
+    /// The status of a node.
+    struct NodeStatus: NodeStatus {
+        conditions: Items<'a, Condition<'a>> = ["conditions"];
+        addresses: Items<'a, NodeAddress<'a>> = ["addresses"];
+        kubelet_port: Option<u64> = ["daemonEndpoints", "kubeletEndpoint", "Port"];
+        capacity: BTreeMap<&'a str, &'a str> = ["capacity"];
+        allocatable: BTreeMap<&'a str, &'a str> = ["allocatable"];
+        allocatable_json: Option<&'a Value> = ["allocatable"];
+        images: Items<'a, ContainerImage<'a>> = ["images"];
+        /// It is absent until the node first reports its status.
+        node_info: Option<&'a Value> = ["nodeInfo"];
+        architecture: Option<&'a str> = ["nodeInfo", "architecture"];
+        kubelet_version: Option<&'a str> = ["nodeInfo", "kubeletVersion"];
+    }
+
+    /// An address of a node.
+    struct NodeAddress: NodeAddress {
+        type_: Option<&'a str> = ["type"];
+        address: Option<&'a str> = ["address"];
+    }
+
+    /// An image that is present on a node.
+    struct ContainerImage: ContainerImage {
+        names: &'a [Value] = ["names"];
+        size_bytes: Option<u64> = ["sizeBytes"];
+    }
+}
+
+impl<'a> NodeStatus<'a> {
+    /// Returns the condition of a type.
+    #[must_use]
+    pub fn condition(self, type_: &str) -> Option<Condition<'a>> {
+        self.conditions().find(|condition| condition.type_() == Some(type_))
+    }
+
+    /// Returns the addresses of type `InternalIP`.
+    pub fn internal_ips(self) -> impl Iterator<Item = &'a str> {
+        self.addresses().filter(|address| address.type_() == Some("InternalIP")).filter_map(NodeAddress::address)
+    }
+}

@@ -1,0 +1,180 @@
+//! Accessors for pods.
+//!
+//! Invariant: a pod whose phase is not yet known is not finished.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use serde_json::Value;
+
+use super::{Condition, Container, ContainerStatus, Items, field::Field};
+use crate::object::Object;
+
+/// A view of an [`Object`] as a pod. Its predicates, node name and IP address come from the object's
+/// field cache, so they are cheap enough for a scan of all pods.
+#[derive(Debug, Clone, Copy)]
+pub struct Pod<'a>(&'a Object);
+
+impl Object {
+    /// Views the object as a pod, without checking its kind.
+    #[must_use]
+    pub const fn as_pod(&self) -> Pod<'_> {
+        Pod(self)
+    }
+}
+
+impl<'a> Pod<'a> {
+    /// Returns `spec`.
+    #[must_use]
+    pub fn spec(self) -> PodSpec<'a> {
+        Field::read(self.0.at(&["spec"]))
+    }
+
+    /// Returns `status`.
+    #[must_use]
+    pub fn status(self) -> PodStatus<'a> {
+        Field::read(self.0.at(&["status"]))
+    }
+
+    /// Returns the node that the pod is bound to. An empty `spec.nodeName` counts as unbound.
+    #[must_use]
+    pub fn node_name(self) -> Option<&'a str> {
+        self.0.cached().node.as_deref()
+    }
+
+    /// Returns the pod's IP address, once it has one.
+    #[must_use]
+    pub fn ip(self) -> Option<Ipv4Addr> {
+        self.0.cached().address
+    }
+
+    /// Returns whether the `Ready` condition is `True`.
+    #[must_use]
+    pub fn is_ready(self) -> bool {
+        self.0.cached().ready
+    }
+
+    /// Returns whether the pod's state is unknown because its node is unreachable.
+    #[must_use]
+    pub fn is_lost(self) -> bool {
+        self.0.cached().lost
+    }
+
+    /// Returns whether the pod's containers have terminated permanently, or its agent has reported
+    /// that none are left. Finalizers may retain such a pod, but it no longer uses node resources.
+    #[must_use]
+    pub fn is_finished(self) -> bool {
+        self.0.cached().finished
+    }
+
+    /// Returns whether the pod is finished, or was deleted before it was bound to a node.
+    #[must_use]
+    pub fn is_terminated(self) -> bool {
+        self.is_finished() || self.0.is_terminating() && self.node_name().is_none()
+    }
+
+    /// Returns whether the pod counts as a replica: it is neither terminating nor finished.
+    #[must_use]
+    pub fn is_active(self) -> bool {
+        !self.0.is_terminating() && !self.is_finished()
+    }
+}
+
+views! {
+    /// The spec of a pod or pod template.
+    struct PodSpec: PodSpec {
+        /// Unlike [`Pod::node_name`], it may be empty.
+        node_name: Option<&'a str> = ["nodeName"];
+        containers: Items<'a, Container<'a>> = ["containers"];
+        init_containers: Items<'a, Container<'a>> = ["initContainers"];
+        volumes: Items<'a, Volume<'a>> = ["volumes"];
+        hostname: Option<&'a str> = ["hostname"];
+        subdomain: Option<&'a str> = ["subdomain"];
+        host_network: bool = ["hostNetwork"];
+        service_account_name: Option<&'a str> = ["serviceAccountName"];
+        image_pull_secrets: &'a [Value] = ["imagePullSecrets"];
+        run_as_user: Option<u64> = ["securityContext", "runAsUser"];
+        run_as_group: Option<u64> = ["securityContext", "runAsGroup"];
+        active_deadline_seconds: Option<i64> = ["activeDeadlineSeconds"];
+        termination_grace_period_seconds: Option<i64> = ["terminationGracePeriodSeconds"];
+        scheduler_name: Option<&'a str> = ["schedulerName"];
+        scheduling_gates: &'a [Value] = ["schedulingGates"];
+        priority: Option<i64> = ["priority"];
+        priority_class_name: Option<&'a str> = ["priorityClassName"];
+        preemption_policy: Option<&'a str> = ["preemptionPolicy"];
+        overhead: Option<&'a Value> = ["overhead"];
+        tolerations: Items<'a, Toleration<'a>> = ["tolerations"];
+        node_selector: BTreeMap<&'a str, &'a str> = ["nodeSelector"];
+        node_selector_json: Option<&'a Value> = ["nodeSelector"];
+        affinity: Option<&'a Value> = ["affinity"];
+        node_affinity: Option<&'a Value> = ["affinity", "nodeAffinity"];
+        required_node_affinity: Option<&'a Value> =
+            ["affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution"];
+        preferred_node_affinity: Option<&'a Value> =
+            ["affinity", "nodeAffinity", "preferredDuringSchedulingIgnoredDuringExecution"];
+        pod_affinity: Option<&'a Value> = ["affinity", "podAffinity"];
+        pod_anti_affinity: Option<&'a Value> = ["affinity", "podAntiAffinity"];
+        topology_spread_constraints: Option<&'a Value> = ["topologySpreadConstraints"];
+    }
+
+    /// A volume of a pod.
+    struct Volume: Volume {
+        name: Option<&'a str> = ["name"];
+        claim_name: Option<&'a str> = ["persistentVolumeClaim", "claimName"];
+        empty_dir: Option<&'a Value> = ["emptyDir"];
+    }
+
+    /// A toleration of a pod.
+    struct Toleration: Toleration {
+        key: Option<&'a str> = ["key"];
+        operator: Option<&'a str> = ["operator"];
+        value: Option<&'a str> = ["value"];
+        effect: Option<&'a str> = ["effect"];
+        toleration_seconds: Option<i64> = ["tolerationSeconds"];
+    }
+
+    /// The status of a pod.
+    struct PodStatus: PodStatus {
+        phase: Option<&'a str> = ["phase"];
+        reason: Option<&'a str> = ["reason"];
+        message: Option<&'a str> = ["message"];
+        start_time: Option<&'a str> = ["startTime"];
+        pod_ip: Option<&'a str> = ["podIP"];
+        host_ip: Option<&'a str> = ["hostIP"];
+        qos_class: Option<&'a str> = ["qosClass"];
+        nominated_node_name: Option<&'a str> = ["nominatedNodeName"];
+        conditions: Items<'a, Condition<'a>> = ["conditions"];
+        container_statuses: Items<'a, ContainerStatus<'a>> = ["containerStatuses"];
+        init_container_statuses: Items<'a, ContainerStatus<'a>> = ["initContainerStatuses"];
+    }
+}
+
+impl<'a> PodSpec<'a> {
+    /// Returns the init containers, followed by the regular containers.
+    pub fn all_containers(self) -> impl Iterator<Item = Container<'a>> {
+        self.init_containers().chain(self.containers())
+    }
+
+    /// Returns the containers that run for the pod's lifetime: the regular ones, then the sidecars.
+    pub fn long_running_containers(self) -> impl Iterator<Item = Container<'a>> {
+        self.containers().chain(self.init_containers().filter(|container| container.is_sidecar()))
+    }
+}
+
+impl<'a> PodStatus<'a> {
+    /// Returns the condition of a type.
+    #[must_use]
+    pub fn condition(self, type_: &str) -> Option<Condition<'a>> {
+        self.conditions().find(|condition| condition.type_() == Some(type_))
+    }
+
+    /// Returns the time of the `Ready` condition's last transition, in either direction.
+    #[must_use]
+    pub fn ready_transition_time(self) -> Option<&'a str> {
+        self.condition("Ready")?.last_transition_time()
+    }
+
+    /// Returns the statuses of the regular containers, followed by those of the init containers.
+    pub fn all_container_statuses(self) -> impl Iterator<Item = ContainerStatus<'a>> {
+        self.container_statuses().chain(self.init_container_statuses())
+    }
+}
