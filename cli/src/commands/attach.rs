@@ -4,7 +4,6 @@
 //! emulating them.
 
 use quorate_proto::rpc::streaming::StreamKind;
-use serde_json::Value;
 
 use crate::{
     args::Attach,
@@ -20,15 +19,14 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Attach, keyboard: 
     let container = pod_selection::select_container(session, &pod, container)?;
     let specified = pod_selection::container_spec(&pod, container.as_deref());
     // If the container does not exist, the node reports that and lists the pod's containers.
-    let enabled = |field: &str| specified.is_none_or(|container| container[field] == Value::Bool(true));
-    if stdin && !enabled("stdin") {
+    let (has_stdin, has_tty) = specified.map_or((true, true), |container| (container.stdin(), container.tty()));
+    if stdin && !has_stdin {
         let because = "the container does not set `stdin: true`, so it accepts no input";
         return Err(CliError::usage(format!("failed to attach to pod/{}", pod.name()), because, "omit `-i`"));
     }
-    let terminal = tty && enabled("tty") && keyboard.terminal().is_some();
+    let terminal = tty && has_tty && keyboard.terminal().is_some();
     if tty && !terminal {
-        let because =
-            if enabled("tty") { "the input is not a terminal" } else { "the container does not set `tty: true`" };
+        let because = if has_tty { "the input is not a terminal" } else { "the container does not set `tty: true`" };
         writeln!(session.console.err, "note: unable to use a TTY: {because}")?;
     }
     if stdin && terminal {

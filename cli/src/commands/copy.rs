@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
-use quorate_objects::object::Object;
+use quorate_objects::{accessors::Container, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
@@ -266,12 +266,11 @@ fn too_many_links(remote: &ContainerRef, path: &str) -> ApiError {
 
 /// Returns the owner for files copied to a container: its `runAsUser` and `runAsGroup`, if set.
 fn owner(pod: &Object, container: Option<&str>) -> Owner {
-    let own = pod_selection::container_spec(pod, container).map(|container| &container["securityContext"]);
-    let id = |field: &str| {
-        let own = own.and_then(|own| own[field].as_u64());
-        own.or_else(|| pod.at(&["spec", "securityContext", field])?.as_u64()).unwrap_or_default()
-    };
-    Owner { user: id("runAsUser"), group: id("runAsGroup") }
+    let (own, spec) = (pod_selection::container_spec(pod, container), pod.as_pod().spec());
+    Owner {
+        user: own.and_then(Container::run_as_user).or(spec.run_as_user()).unwrap_or_default(),
+        group: own.and_then(Container::run_as_group).or(spec.run_as_group()).unwrap_or_default(),
+    }
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ fn describe(kind: &'static Kind, object: &Object, events: &[Object], pods: &[Obj
         }
     }
     if kind == &NODES {
-        let bound = pods.iter().filter(|pod| pod.text(&["spec", "nodeName"]) == Some(object.name()));
+        let bound = pods.iter().filter(|pod| pod.as_pod().spec().node_name() == Some(object.name()));
         node::describe(object, &bound.cloned().collect::<Vec<_>>(), now, &mut lines);
     }
     if kind == &PERSISTENTVOLUMECLAIMS {

@@ -12,7 +12,7 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _, future,
     stream::{self, BoxStream},
 };
-use quorate_objects::{kinds::PODS, pod::default_container};
+use quorate_objects::{accessors::Container, kinds::PODS};
 use quorate_proto::{
     error::ApiError,
     rpc::{self, Response},
@@ -112,8 +112,7 @@ async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<LogS
     let mut sources = Vec::new();
     for pod in &pods {
         let containers: Vec<_> = if arguments.all_containers {
-            let all =
-                ["initContainers", "containers"].into_iter().flat_map(|list| default_container::names_in(pod, list));
+            let all = pod.as_pod().spec().all_containers().filter_map(Container::name);
             all.map(|name| Some(name.to_owned())).collect()
         } else {
             vec![pod_selection::select_container(session, pod, arguments.container.clone())?]

@@ -179,7 +179,7 @@ async fn wait_for_pod_exit(watcher: &mut ObjectWatcher, pod: &Object) -> ApiErro
             if *kind == EventKind::Deleted || now.uid() != pod.uid() {
                 return lost("the pod was deleted");
             }
-            if let Some(phase @ ("Succeeded" | "Failed")) = now.text(&["status", "phase"]) {
+            if let Some(phase @ ("Succeeded" | "Failed")) = now.as_pod().status().phase() {
                 return lost(&format!("the pod has terminated: {phase}"));
             }
         }

@@ -3,7 +3,7 @@
 //! The cluster also writes the taint list, so the update is a read-modify-write with a
 //! `resourceVersion` precondition.
 
-use quorate_objects::{kinds::NODES, object::Object};
+use quorate_objects::{accessors, kinds::NODES, object::Object};
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
@@ -89,13 +89,18 @@ async fn taint(session: &Session<'_>, name: &str, changes: &[TaintChange], overw
     session.edit(&NODES, name, false, change).await.map(drop)
 }
 
+fn value_of(taint: &Value) -> &str {
+    accessors::Taint::new(taint).value().unwrap_or_default()
+}
+
 /// Returns a node's taints with the changes applied, or an error's cause and hint.
 fn apply_changes(node: &Object, changes: &[TaintChange], overwrite: bool) -> Result<Vec<Value>, (String, String)> {
-    let mut taints = node.items(&["spec", "taints"]).to_vec();
+    let mut taints = node.as_node().spec().taints().as_json().to_vec();
     for TaintChange { key, value, effect } in changes {
-        let text = |taint: &Value, field: &str| taint.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
         let is_match = |taint: &Value| {
-            text(taint, "key") == *key && effect.as_ref().is_none_or(|effect| text(taint, "effect") == *effect)
+            let taint = accessors::Taint::new(taint);
+            taint.key().unwrap_or_default() == key
+                && effect.as_ref().is_none_or(|effect| taint.effect().unwrap_or_default() == effect)
         };
         let present = taints.iter().find(|taint| is_match(taint));
         match (value, present) {
@@ -105,13 +110,13 @@ fn apply_changes(node: &Object, changes: &[TaintChange], overwrite: bool) -> Res
                     "`quorate describe node` lists the taints".to_owned(),
                 ));
             }
-            (Some(value), Some(present)) if text(present, "value") != *value && !overwrite => {
+            (Some(value), Some(present)) if value_of(present) != value && !overwrite => {
                 return Err((
                     format!("taint `{key}` already has a different value"),
                     "use --overwrite to change it".to_owned(),
                 ));
             }
-            (Some(value), Some(present)) if text(present, "value") == *value => continue,
+            (Some(value), Some(present)) if value_of(present) == value => continue,
             _ => {}
         }
         taints.retain(|taint| !is_match(taint));

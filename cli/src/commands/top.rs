@@ -95,7 +95,7 @@ async fn pods(session: &mut Session<'_>, arguments: TopPods) -> Result<(), CliEr
             ));
         }
     }
-    let pod_nodes: BTreeSet<&str> = pods.iter().filter_map(|pod| pod.text(&["spec", "nodeName"])).collect();
+    let pod_nodes: BTreeSet<&str> = pods.iter().filter_map(|pod| pod.as_pod().spec().node_name()).collect();
     report_unavailable_nodes(session, &measurement, |node| pod_nodes.contains(node), "its pods are omitted")?;
     if rows.is_empty() {
         writeln!(session.console.err, "No metrics are available yet for these pods")?;
@@ -138,7 +138,7 @@ async fn nodes(session: &mut Session<'_>, arguments: TopNodes) -> Result<(), Cli
         let node = nodes.iter().find(|node| node.name() == name_cells[0]);
         let share = |resource: &str, used: i64, unit: fn(Quantity) -> i64| {
             let allocatable =
-                node.and_then(|node| node.text(&["status", "allocatable", resource])?.parse().ok()).map(unit);
+                node.and_then(|node| node.as_node().status().allocatable().get(resource)?.parse().ok()).map(unit);
             let share = allocatable
                 .filter(|allocatable| *allocatable > 0)
                 .map(|allocatable| used.saturating_mul(100) / allocatable);

@@ -129,10 +129,12 @@ fn unready(hosts: &[&str], views: &[Result<NodeView, ApiError>]) -> Option<Strin
         let node = newest?.nodes.iter().find(|node| node.name() == *host);
         let because = match node {
             None => "it has not joined",
-            Some(node) if node.is_true("Ready") => return None,
+            Some(node) if node.as_node().is_ready() => return None,
             Some(node) => node
+                .as_node()
+                .status()
                 .condition("Ready")
-                .and_then(|ready| ready.get("message")?.as_str())
+                .and_then(|ready| ready.message())
                 .unwrap_or("it has not reported its status"),
         };
         Some(format!("{host} is not ready: {because}"))

@@ -5,6 +5,7 @@
 use std::io;
 
 use quorate_objects::{
+    accessors::Container,
     k8s::apimachinery::pkg::apis::meta::v1::LabelSelector,
     kinds::{PODS, SERVICES},
     meta::selector::Selector,
@@ -16,7 +17,6 @@ use quorate_proto::{
     kv::query::ReadConsistency,
     rpc::streaming::{Connect, StreamKind},
 };
-use serde_json::Value;
 
 use crate::{
     error::CliError,
@@ -80,9 +80,9 @@ pub(crate) fn select_container(
 }
 
 /// Returns the spec of a container or init container.
-pub(crate) fn container_spec<'a>(pod: &'a Object, container: Option<&str>) -> Option<&'a Value> {
-    let mut all = ["containers", "initContainers"].into_iter().flat_map(|list| pod.items(&["spec", list]));
-    all.find(|found| found["name"].as_str() == container)
+pub(crate) fn container_spec<'a>(pod: &'a Object, container: Option<&str>) -> Option<Container<'a>> {
+    let spec = pod.as_pod().spec();
+    spec.containers().chain(spec.init_containers()).find(|found| found.name() == container)
 }
 
 /// Builds a connect request for a pod in the session's namespace.
@@ -122,8 +122,8 @@ pub(crate) async fn list_pods(
         None => Vec::new(),
     };
     pods.sort_by_key(|pod| {
-        let is_running = pod.text(&["status", "phase"]) == Some("Running");
-        (!is_running, !pod.is_true("Ready"), pod.name().to_owned())
+        let is_running = pod.as_pod().status().phase() == Some("Running");
+        (!is_running, !pod.as_pod().is_ready(), pod.name().to_owned())
     });
     if pods.is_empty() {
         let what = summary(&qualified_name(target.kind, name));

@@ -13,10 +13,11 @@ pub(crate) mod run_as;
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_objects::{
+    accessors::{self, PodStatus},
     admission::ResourceList,
     k8s::api::core::v1::{Container, Pod, PodSpec},
     object::Object,
-    pod::{node_capacity::is_increase, node_name},
+    pod::node_capacity::is_increase,
     snapshot::Stored,
 };
 use quorate_proto::kv::txn::Revision;
@@ -79,7 +80,7 @@ impl BoundPod {
     /// deletion completes.
     pub(crate) fn from_stored(stored: &Stored, node: &str) -> Option<Self> {
         let object = &stored.object;
-        if node_name(object) != Some(node) {
+        if object.as_pod().node_name() != Some(node) {
             return None;
         }
         let pod = match object.view::<Pod>().or_else(|error| minimal_deleted_pod(object).ok_or(error)) {
@@ -89,11 +90,11 @@ impl BoundPod {
                 return None;
             }
         };
-        let hashes = ["initContainers", "containers"]
-            .into_iter()
-            .filter_map(|list| object.at(&["spec", list])?.as_array())
-            .flatten()
-            .filter_map(|container| Some((container.get("name")?.as_str()?.to_owned(), fingerprints(container))))
+        let hashes = object
+            .as_pod()
+            .spec()
+            .all_containers()
+            .filter_map(|container| Some((container.name()?.to_owned(), fingerprints(container.as_json()))))
             .collect();
         let requests = ResourceList::from_pod(object, "requests");
         Some(Self {
@@ -109,7 +110,7 @@ impl BoundPod {
             spec: pod.spec.clone()?,
             pod,
             limits: ResourceList::from_pod(object, "limits"),
-            status: object.at(&["status"]).cloned().unwrap_or(Value::Null),
+            status: object.as_pod().status().as_json().clone(),
             hashes,
         })
     }
@@ -166,7 +167,7 @@ impl BoundPod {
 
     /// Returns whether the pod is in a terminal phase and never runs again.
     pub(crate) fn is_finished(&self) -> bool {
-        matches!(self.status.get("phase").and_then(Value::as_str), Some("Succeeded" | "Failed"))
+        matches!(PodStatus::new(&self.status).phase(), Some("Succeeded" | "Failed"))
     }
 
     /// Returns the grace period of the deletion if there is one, or else the pod's own.
@@ -196,14 +197,19 @@ impl PreResize {
     /// Returns `Some` if the pod requests more than its container statuses report.
     fn from_pod(pod: &Object, requests: &ResourceList) -> Option<Self> {
         let mut before = pod.clone();
-        for (list, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
-            let statuses = pod.items(&["status", statuses]);
-            let mut containers = pod.items(&["spec", list]).to_vec();
-            for container in &mut containers {
-                if let Some(statuses) = statuses.iter().find(|statuses| statuses.get("name") == container.get("name")) {
-                    container["resources"] = statuses.get("resources").cloned().unwrap_or_else(|| json!({}));
+        let (spec, status) = (pod.as_pod().spec(), pod.as_pod().status());
+        for (list, containers, statuses) in [
+            ("containers", spec.containers(), status.container_statuses()),
+            ("initContainers", spec.init_containers(), status.init_container_statuses()),
+        ] {
+            let with_reported_resources = |container: accessors::Container<'_>| {
+                let mut json = container.as_json().clone();
+                if let Some(status) = statuses.clone().find(|status| status.name() == container.name()) {
+                    json["resources"] = status.resources().cloned().unwrap_or_else(|| json!({}));
                 }
-            }
+                json
+            };
+            let containers: Vec<_> = containers.map(with_reported_resources).collect();
             if !containers.is_empty() {
                 before.set(&["spec", list], containers);
             }

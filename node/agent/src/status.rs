@@ -17,7 +17,11 @@ use std::{
     sync::Arc,
 };
 
-use quorate_objects::{k8s::api::core::v1 as core, pod::resources::QosClass};
+use quorate_objects::{
+    accessors::{ContainerStatus, PodStatus},
+    k8s::api::core::v1 as core,
+    pod::resources::QosClass,
+};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Map, Value, json};
 
@@ -82,32 +86,29 @@ pub(crate) fn compute(inputs: StatusInputs<'_>, last: Option<&ReportedStatus>, w
 }
 
 /// Returns the entry for a container name in a pod status.
-fn container_status<'a>(status: &'a Value, name: &str) -> Option<&'a Value> {
-    let lists = ["containerStatuses", "initContainerStatuses"];
-    let mut statuses = lists.iter().filter_map(|list| status.get(list)?.as_array()).flatten();
-    statuses.find(|status| status.get("name").and_then(Value::as_str) == Some(name))
+fn container_status<'a>(status: &'a Value, name: &str) -> Option<ContainerStatus<'a>> {
+    PodStatus::new(status).all_container_statuses().find(|status| status.name() == Some(name))
 }
 
 /// Returns the next attempt number according to the stored status, for a container that no longer
 /// exists locally.
 pub(crate) fn next_attempt(status: &Value, name: &str) -> u32 {
     let Some(known) = container_status(status, name) else { return 0 };
-    let count =
-        known.get("restartCount").and_then(Value::as_u64).and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
-    let started = known.get("containerID").and_then(Value::as_str).is_some_and(|id| !id.is_empty());
+    let count = known.restart_count().and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
+    let started = known.container_id().is_some_and(|id| !id.is_empty());
     count.saturating_add(u32::from(started))
 }
 
 /// Returns the ID of the previous container instance, from `lastState`.
 pub(crate) fn last_terminated_id<'a>(status: &'a Value, name: &str) -> Option<&'a str> {
-    let id = container_status(status, name)?.pointer("/lastState/terminated/containerID")?.as_str()?;
+    let id = container_status(status, name)?.last_state().terminated()?.container_id()?;
     Some(id.split_once("://")?.1)
 }
 
 /// Returns the image ID that a container last used, unless the pod now specifies a different image.
 pub(crate) fn last_image<'a>(status: &'a Value, name: &str, image: &str) -> Option<&'a str> {
-    let text = |field: &str| container_status(status, name)?.get(field)?.as_str();
-    text("imageID").filter(|id| !id.is_empty() && text("image") == Some(image))
+    let known = container_status(status, name)?;
+    known.image_id().filter(|id| !id.is_empty() && known.image() == Some(image))
 }
 
 /// Returns the pod's earlier statuses: the `last` one computed here, then the stored one.
@@ -117,7 +118,7 @@ fn previous_statuses<'a>(bound: &'a BoundPod, last: Option<&'a Value>) -> impl I
 
 /// Returns when the pod was first seen on this node (RFC 3339).
 pub(crate) fn start_time<'a>(bound: &'a BoundPod, last: Option<&'a Value>) -> Option<&'a str> {
-    previous_statuses(bound, last).find_map(|status| status["startTime"].as_str())
+    previous_statuses(bound, last).find_map(|status| PodStatus::new(status).start_time())
 }
 
 /// Returns the last status and exit code of a terminated container. The container itself may be
@@ -128,8 +129,8 @@ pub(crate) fn terminated_status<'a>(
     name: &str,
 ) -> Option<(&'a Value, i32)> {
     let known = previous_statuses(bound, last).find_map(|status| container_status(status, name))?;
-    let code = known.pointer("/state/terminated/exitCode")?.as_i64()?;
-    Some((known, i32::try_from(code).ok()?))
+    let code = known.state().terminated()?.exit_code()?;
+    Some((known.as_json(), i32::try_from(code).ok()?))
 }
 
 /// Builds a status, taking timestamps from the previous one.
@@ -221,14 +222,10 @@ fn actual_resources(
     let desired = cgroup_limits::limits(&bound.spec, container, machine.memory);
     if current.is_some_and(|current| resize::decide(container, current.limits, desired) != Resize::Done) {
         return previous_statuses(bound, before)
-            .find_map(|status| container_status(status, &container.name)?.get("resources").cloned());
+            .find_map(|status| container_status(status, &container.name)?.resources().cloned());
     }
     let resources = serde_json::to_value(container.resources.as_ref()?).ok()?;
     Some(resources).filter(|resources| resources.as_object().is_some_and(|resources| !resources.is_empty()))
-}
-
-fn text(status: Option<&Value>, field: &str) -> Option<String> {
-    Some(status?.get(field)?.as_str()?.to_owned())
 }
 
 fn id(container: &Container, scheme: &str) -> String {
@@ -397,11 +394,11 @@ fn conditions(
     let own =
         [("Initialized", initialized), ("Ready", ready.clone()), ("ContainersReady", ready), ("PodScheduled", yes())];
     // Preserve the conditions that other components set.
-    let others = bound.status.get("conditions").and_then(Value::as_array).into_iter().flatten().filter(|condition| {
-        let kind = condition.get("type").and_then(Value::as_str);
+    let others = PodStatus::new(&bound.status).conditions().filter(|condition| {
+        let kind = condition.type_();
         kind != Some(RESIZE_PENDING) && !own.iter().any(|(own, _)| kind == Some(own))
     });
-    let others: Vec<Value> = others.cloned().collect();
+    let others: Vec<Value> = others.map(|condition| condition.as_json().clone()).collect();
     let deferred = bound.deferred.as_ref().map(|why| (RESIZE_PENDING, (true, "Deferred", why.clone())));
     own.iter().chain(&deferred).map(|(kind, value)| condition(bound, kind, value, before, wall)).chain(others).collect()
 }
@@ -414,14 +411,11 @@ fn condition(
     wall: Timestamp,
 ) -> Value {
     let status = if *holds { "True" } else { "False" };
-    let known = previous_statuses(bound, before).find_map(|status| {
-        let conditions = status.get("conditions")?.as_array()?;
-        conditions.iter().find(|condition| condition.get("type").and_then(Value::as_str) == Some(kind))
-    });
+    let known = previous_statuses(bound, before).find_map(|status| PodStatus::new(status).condition(kind));
     let since = known
-        .filter(|known| known.get("status").and_then(Value::as_str) == Some(status))
-        .and_then(|known| text(Some(known), "lastTransitionTime"))
-        .unwrap_or_else(|| rfc3339(wall));
+        .filter(|known| known.status() == Some(status))
+        .and_then(|known| known.last_transition_time())
+        .map_or_else(|| rfc3339(wall), str::to_owned);
     let mut condition = json!({"type": kind, "status": status, "lastTransitionTime": since});
     if !reason.is_empty() {
         condition["reason"] = json!(reason);

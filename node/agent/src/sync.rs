@@ -28,7 +28,6 @@ use std::{
 use futures_util::StreamExt as _;
 use quorate_objects::{
     kinds::{NODES, PODS},
-    pod::node_name,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -388,7 +387,7 @@ impl SyncLoop {
     fn read_pods(&mut self, snapshot: &Snapshot, now: Instant) -> BTreeSet<String> {
         let mut bound_here = BTreeSet::new();
         for stored in snapshot.list(&PODS) {
-            if node_name(&stored.object) != Some(&self.config.node) {
+            if stored.object.as_pod().node_name() != Some(&self.config.node) {
                 continue;
             }
             let uid = stored.object.uid();

@@ -9,7 +9,6 @@
 use quorate_objects::{
     kinds::{Access, Kind, NODES, PERSISTENTVOLUMES, PODS},
     object::Object,
-    pod::node_name,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -125,7 +124,7 @@ pub(crate) fn caller_node<'a>(caller: &Caller, snapshot: &'a Snapshot, cluster: 
     let Caller::Node { id, .. } = caller else { return None };
     let provider = format!("quorate://{cluster}/{id}");
     let mut nodes = snapshot.list(&NODES).map(|stored| &stored.object);
-    nodes.find(|node| node.text(&["spec", "providerID"]) == Some(&provider))
+    nodes.find(|node| node.as_node().spec().provider_id() == Some(&provider))
 }
 
 /// Returns the calling user's name, or an error if the caller is a node.
@@ -160,7 +159,7 @@ fn authorize_status_update(
         let bound = snapshot
             .find(&PODS, Some(namespace), name)
             .filter(|stored| stored.object.uid() == uid)
-            .map(|stored| node_name(&stored.object));
+            .map(|stored| stored.object.as_pod().node_name());
         match bound {
             Some(node) if node.is_none() || node != own => Err(forbidden(
                 caller,

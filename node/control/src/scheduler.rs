@@ -46,7 +46,7 @@ use crate::{
     controllers::load_balancer,
     decision::{Decision, ReconcileContext, add_step},
     object::{
-        edit::{Condition, condition_field, set_condition, update},
+        edit::{Condition, set_condition, update},
         event::{self, Event},
         pod::mark_terminating,
     },
@@ -189,7 +189,7 @@ impl SchedulingPass<'_> {
     fn bind(&mut self, pod: &Arc<PodInfo>, volumes: &PodVolumes<'_>, slot: usize) {
         let mut bound = pod.stored.object.clone();
         bound.set(&["spec", "nodeName"], &*self.node(slot));
-        if bound.at(&["spec", "priority"]).is_none()
+        if bound.as_pod().spec().priority().is_none()
             && let Err(error) = priority::admit(&mut bound, &self.cache.objects)
         {
             return self.mark_unschedulable(pod, error.to_string(), None);
@@ -265,8 +265,9 @@ impl SchedulingPass<'_> {
 /// empty if both are unchanged.
 fn unschedulable_update(pod: &PodInfo, reason: &str, nominated: Option<&str>, context: &ReconcileContext<'_>) -> Txn {
     let before = &pod.stored.object;
-    if condition_field(before, "PodScheduled", "message") == Some(reason)
-        && before.text(&["status", NOMINATED]) == nominated
+    let status = before.as_pod().status();
+    if status.condition("PodScheduled").is_some_and(|scheduled| scheduled.message() == Some(reason))
+        && status.nominated_node_name() == nominated
     {
         return Txn::new();
     }

@@ -15,7 +15,6 @@ use std::{
 use quorate_objects::{
     kinds::{DEPLOYMENTS, JOBS, Kind, NODES, PODS},
     object::Object,
-    pod::is_lost,
     snapshot::{Snapshot, Stored},
     workload::job::generate_selector,
 };
@@ -32,10 +31,7 @@ use serde_json::{Value, json};
 use crate::{
     controllers::{Controller, reconcile_all},
     decision::{Decision, ReconcileContext},
-    object::{
-        edit::{Condition, set_condition},
-        pod::{is_active, is_finished, is_ready, is_terminating, node_name},
-    },
+    object::edit::{Condition, set_condition},
     scheduler::Scheduler,
     state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},
 };
@@ -265,7 +261,8 @@ impl Cluster {
         let mut acted = false;
         let pods: Vec<_> = self.objects.list(&PODS).cloned().collect();
         for pod in pods {
-            let Some(node) = node_name(&pod.object).filter(|node| !self.partitioned.iter().any(|cut| cut == node))
+            let Some(node) =
+                pod.object.as_pod().node_name().filter(|node| !self.partitioned.iter().any(|cut| cut == node))
             else {
                 continue;
             };
@@ -273,9 +270,12 @@ impl Cluster {
                 continue;
             }
             let broken = pod.object.annotation("test/broken").is_some();
-            if is_terminating(&pod.object) {
+            if pod.object.is_terminating() {
                 acted |= self.finish_termination(&pod);
-            } else if !is_finished(&pod.object) && (!is_ready(&pod.object) || is_lost(&pod.object)) && !broken {
+            } else if !pod.object.as_pod().is_finished()
+                && (!pod.object.as_pod().is_ready() || pod.object.as_pod().is_lost())
+                && !broken
+            {
                 self.make_ready(&pod);
                 acted = true;
             }
@@ -347,18 +347,18 @@ impl Cluster {
             let object = &pod.object;
             let name = object.name().split('-').next().unwrap_or_default();
             let state = match object.text(&["status", "phase"]) {
-                _ if is_terminating(object) => "Terminating",
-                Some("Running") if is_ready(object) => "Ready",
+                _ if object.is_terminating() => "Terminating",
+                Some("Running") if object.as_pod().is_ready() => "Ready",
                 phase => phase.unwrap_or("Pending"),
             };
-            format!("{name} {} {state}", node_name(object).unwrap_or("-"))
+            format!("{name} {} {state}", object.as_pod().node_name().unwrap_or("-"))
         };
         pods.into_iter().map(|pod| line(pod)).collect()
     }
 
     pub(crate) fn active(&self, owner: &str) -> Vec<&Stored> {
         let pods = self.objects.list(&PODS).map(AsRef::as_ref);
-        pods.filter(|pod: &&Stored| pod.object.name().starts_with(owner) && is_active(&pod.object)).collect()
+        pods.filter(|pod: &&Stored| pod.object.name().starts_with(owner) && pod.object.as_pod().is_active()).collect()
     }
 
     pub(crate) fn deployment(&self, name: &str) -> &Object {
@@ -367,8 +367,8 @@ impl Cluster {
 
     fn assert_no_overcommit(&self) {
         let mut taken: BTreeMap<&str, u64> = BTreeMap::new();
-        for pod in self.objects.list(&PODS).filter(|pod| !is_finished(&pod.object)) {
-            let Some(node) = node_name(&pod.object) else { continue };
+        for pod in self.objects.list(&PODS).filter(|pod| !pod.object.as_pod().is_finished()) {
+            let Some(node) = pod.object.as_pod().node_name() else { continue };
             let memory = pod.object.at(&["spec", "containers"]).and_then(|containers| {
                 containers[0]["resources"]["requests"]["memory"].as_str()?.strip_suffix("Gi")?.parse::<u64>().ok()
             });

@@ -8,7 +8,6 @@ use std::time::Duration;
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
     kinds::{NODES, PODS},
-    pod::node_name,
     snapshot::Snapshot,
     workload::disruption_budget,
 };
@@ -177,7 +176,7 @@ pub(crate) fn add_plan(overview: &mut ClusterHealth, view: &MembershipView, plan
 /// Describes what blocks the eviction of a leaving node's pods, or returns an empty string.
 fn eviction_blocker(snapshot: &Snapshot, node: &str) -> String {
     let pods = snapshot.list(&PODS).map(|pod| &pod.object);
-    let mut bound = pods.filter(|pod| node_name(pod) == Some(node));
+    let mut bound = pods.filter(|pod| pod.as_pod().node_name() == Some(node));
     let forbidden = bound.find_map(|pod| disruption_budget::charge_eviction(Txn::new(), pod, snapshot).err());
     forbidden.map(|forbidden| format!("; {forbidden}")).unwrap_or_default()
 }
@@ -230,7 +229,7 @@ fn leader_health(view: &MembershipView) -> Health {
 fn describe_member(member: &Member, leader: Option<NodeId>, snapshot: &Snapshot) -> MemberHealth {
     let stored = snapshot.list(&NODES).find(|stored| registration::node_id(&stored.object) == Some(member.id));
     let node = stored.map(|stored| &stored.object);
-    let text = |path: &[&str]| node.and_then(|node| node.text(path)).map(str::to_owned);
+
     MemberHealth {
         name: node.map_or_else(|| member.id.to_string(), |node| node.name().to_owned()),
         id: member.id,
@@ -239,13 +238,13 @@ fn describe_member(member: &Member, leader: Option<NodeId>, snapshot: &Snapshot)
             true => Role::Voter,
             false => Role::Learner,
         },
-        ready: node.and_then(|node| node.condition("Ready")?.get("status")?.as_str().map(str::to_owned)),
+        ready: node.and_then(|node| node.as_node().ready_status()).map(str::to_owned),
         leaving: node.is_some_and(node_leave::is_leaving),
         lag: None,
         heard_millis: None,
         disk_millis: None,
         zone: node.and_then(|node| node.label(voters::ZONE_LABEL)).map(str::to_owned),
-        version: text(&["status", "nodeInfo", "kubeletVersion"]),
+        version: node.and_then(|node| node.as_node().status().kubelet_version()).map(str::to_owned),
     }
 }
 

@@ -10,11 +10,7 @@
 use std::sync::Arc;
 
 use quorate_agent::LocalEndpoint;
-use quorate_objects::{
-    kinds::PODS,
-    pod::{address, is_ready},
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::PODS, snapshot::Snapshot};
 use quorate_proto::kv::txn::{Change, Versioned};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -71,13 +67,13 @@ fn apply_overlay(snapshot: &Arc<Snapshot>, own: &[LocalEndpoint]) -> Arc<Snapsho
 fn override_for(snapshot: &Snapshot, presence: &LocalEndpoint) -> Option<Change> {
     let stored = snapshot.find(&PODS, Some(&presence.pod.namespace), &presence.pod.name)?;
     let pod = &stored.object;
-    let known = address(pod) == presence.address && is_ready(pod) == presence.ready;
+    let known = pod.as_pod().ip() == presence.address && pod.as_pod().is_ready() == presence.ready;
     if known || pod.uid() != presence.pod.uid {
         return None;
     }
-    let others = pod.items(&["status", "conditions"]).iter().filter(|condition| condition["type"] != "Ready");
+    let others = pod.as_pod().status().conditions().filter(|condition| condition.type_() != Some("Ready"));
     let ready = json!({"type": "Ready", "status": if presence.ready { "True" } else { "False" }});
-    let conditions: Vec<Value> = others.cloned().chain([ready]).collect();
+    let conditions: Vec<Value> = others.map(|condition| condition.as_json().clone()).chain([ready]).collect();
     let address = presence.address.map(|address| address.to_string());
     let mut pod = pod.clone();
     pod.merge(&json!({"status": {"podIP": address, "conditions": conditions}}));

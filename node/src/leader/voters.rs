@@ -16,7 +16,6 @@ use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
     kinds::{NODES, PODS},
     object::Object,
-    pod::{is_terminated, node_name},
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -30,7 +29,7 @@ use quorate_raft::{
     Store, Timing,
     membership::{MembershipView, Plan, Policy, Reason, RegisteredNode, Step, plan},
 };
-use serde_json::Value;
+
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -184,26 +183,27 @@ fn departures(snapshot: &Snapshot, voters: &BTreeSet<NodeId>) -> Vec<(String, Tx
 /// taint are removed with the node.
 pub(crate) fn blocking_pod_count(snapshot: &Snapshot, node: &str) -> usize {
     let runs = |pod: &Object| {
-        node_name(pod) == Some(node) && !is_terminated(pod) && (pod.is_terminating() || !tolerates_leaving(pod))
+        pod.as_pod().node_name() == Some(node)
+            && !pod.as_pod().is_terminated()
+            && (pod.is_terminating() || !tolerates_leaving(pod))
     };
     snapshot.list(&PODS).filter(|pod| runs(&pod.object)).count()
 }
 
 /// Returns whether a pod tolerates the leaving taint indefinitely.
 fn tolerates_leaving(pod: &Object) -> bool {
-    pod.items(&["spec", "tolerations"]).iter().any(|toleration| {
-        let text = |field: &str| toleration.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
-        text("key").is_none_or(|key| key == node_leave::TAINT)
-            && text("operator") == Some("Exists")
-            && text("effect").is_none_or(|effect| effect == "NoExecute")
-            && toleration.get("tolerationSeconds").is_none()
+    pod.as_pod().spec().tolerations().any(|toleration| {
+        toleration.key().is_none_or(|key| key.is_empty() || key == node_leave::TAINT)
+            && toleration.operator() == Some("Exists")
+            && matches!(toleration.effect(), None | Some("" | "NoExecute"))
+            && toleration.toleration_seconds().is_none()
     })
 }
 
 #[cfg(test)]
 mod tests {
     use quorate_objects::kinds::CLUSTERS;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -134,10 +134,7 @@ impl DrainCoordinator {
 /// Returns the other nodes whose heartbeats reach the leader. They proxy connections and can be
 /// queried.
 pub(crate) fn live_peers(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
-    let nodes = snapshot.list(&NODES).filter(|node| {
-        let ready = node.object.condition("Ready").and_then(|ready| ready.get("status")?.as_str().map(str::to_owned));
-        ready.as_deref() != Some("Unknown")
-    });
+    let nodes = snapshot.list(&NODES).filter(|node| node.object.as_node().ready_status() != Some("Unknown"));
     nodes.filter_map(|node| registration::node_id(&node.object)).filter(|node| *node != own).collect()
 }
 

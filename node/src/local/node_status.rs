@@ -70,7 +70,8 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
         });
         // The node reports its complete set of devices, so remove previously reported resources
         // that it no longer has.
-        let reported = ["allocatable", "capacity"].into_iter().flat_map(|list| node.strings(&["status", list]));
+        let reported =
+            [node.as_node().status().allocatable(), node.as_node().status().capacity()].into_iter().flatten();
         let reported = reported.map(|(resource, _)| resource).filter(|resource| resource.contains('/'));
         for kind in reported.chain(info.devices.iter().map(|device| kind_of_device(device))) {
             let count = info.devices.iter().filter(|device| kind_of_device(device) == kind).count();
@@ -127,24 +128,25 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
         };
         [memory, disk].map(|fields| condition(node, fields, wall))
     });
-    let is_replaced = |kind: &Value| {
+    let is_replaced = |kind: &str| {
         kind == "Ready"
             || kind == PODS_UNREACHABLE
             || kind == DEVICES_WITHHELD && own.info.is_some()
             || (kind == MEMORY_PRESSURE || kind == DISK_PRESSURE) && own.pressure.is_some()
     };
-    let others = node.items(&["status", "conditions"]).iter().filter(|condition| !is_replaced(&condition["type"]));
-    others.cloned().chain(withheld).chain(unreachable).chain(pressures).chain([ready]).collect()
+    let others = node.as_node().status().conditions().filter(|condition| !condition.type_().is_some_and(is_replaced));
+    others
+        .map(|condition| condition.as_json().clone())
+        .chain(withheld)
+        .chain(unreachable)
+        .chain(pressures)
+        .chain([ready])
+        .collect()
 }
 
 fn condition(node: &Object, [kind, status, reason, message]: [&str; 4], wall: Timestamp) -> Value {
-    let before = node.condition(kind);
-    let same = before.and_then(|condition| condition.get("status")).and_then(Value::as_str) == Some(status);
-    let since = before
-        .filter(|_| same)
-        .and_then(|condition| condition.get("lastTransitionTime"))
-        .cloned()
-        .unwrap_or_else(|| rfc3339(wall).into());
+    let before = node.as_node().status().condition(kind).filter(|before| before.status() == Some(status));
+    let since = before.and_then(|before| before.last_transition_time()).map_or_else(|| rfc3339(wall), str::to_owned);
     json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
 }
 

@@ -12,7 +12,6 @@ use quorate_network::proxy::{PodAddresses, Proxy};
 use quorate_objects::{
     endpoints::{self, Endpoints, HostPort, ServiceEndpoints},
     kinds::{NODES, PODS},
-    pod::{address, is_finished, node_name},
     snapshot::Snapshot,
 };
 use quorate_proto::{clock::Clock, kv::txn::Revision, limits::duty_cycle::DutyCycle};
@@ -93,9 +92,9 @@ impl ServiceSync {
 }
 
 fn derive(snapshot: &Snapshot, services: &mut Endpoints, node: &str) -> PublishedState {
-    let pods = snapshot.list(&PODS).map(|stored| &stored.object).filter(|pod| !is_finished(pod));
+    let pods = snapshot.list(&PODS).map(|stored| &stored.object).filter(|pod| !pod.as_pod().is_finished());
     let pods = pods.filter_map(|pod| {
-        let address = address(pod)?;
+        let address = pod.as_pod().ip()?;
         Some((pod.namespace()?.to_owned(), address))
     });
     let nodes = snapshot
@@ -116,7 +115,9 @@ fn pod_addresses(snapshot: &Snapshot, node: &str) -> PodAddresses {
     let nodes = snapshot.list(&NODES).map(|stored| &stored.object);
     let nodes = nodes.filter_map(|node| Some((node.name().to_owned(), registration::pod_range(node)?)));
     let pods = snapshot.list(&PODS).map(|stored| &stored.object);
-    let own = pods.filter(|pod| node_name(pod) == Some(node) && !is_finished(pod)).filter_map(address);
+    let own = pods
+        .filter(|pod| pod.as_pod().node_name() == Some(node) && !pod.as_pod().is_finished())
+        .filter_map(|pod| pod.as_pod().ip());
     PodAddresses { nodes: nodes.collect(), local: own.collect() }
 }
 

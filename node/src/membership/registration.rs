@@ -102,7 +102,7 @@ fn uses_left(token: &Stored) -> u64 {
 #[must_use]
 pub fn find_existing(snapshot: &Snapshot, candidate: &JoinCandidate<'_>) -> Option<Registration> {
     let joined_with = candidate.joined_with();
-    let mut nodes = snapshot.list(&NODES).filter(|stored| stored.object.at(&["status", "nodeInfo"]).is_none());
+    let mut nodes = snapshot.list(&NODES).filter(|stored| stored.object.as_node().status().node_info().is_none());
     let node = nodes.find(|stored| stored.object.annotation(JOINED_WITH) == Some(&joined_with))?;
     let pod_range = pod_range(&node.object)?;
     Some(Registration { node: node_id(&node.object)?, name: node.object.name().to_owned(), pod_range, txn: Txn::new() })
@@ -279,7 +279,7 @@ pub fn provider_id(cluster: ClusterId, node: NodeId) -> String {
 /// The node id in a node object's `spec.providerID`.
 #[must_use]
 pub fn node_id(node: &Object) -> Option<NodeId> {
-    node.text(&["spec", "providerID"])?.rsplit('/').next()?.parse().ok()
+    node.as_node().spec().provider_id()?.rsplit('/').next()?.parse().ok()
 }
 
 /// Looks up a node's name by its ID.
@@ -298,12 +298,11 @@ pub fn id_of(snapshot: &Snapshot, name: &str) -> Option<NodeId> {
 /// Returns a Node's reported addresses in order, each with the node's port.
 #[must_use]
 pub fn addresses(node: &Object) -> Vec<SocketAddr> {
-    let port = node.at(&["status", "daemonEndpoints", "kubeletEndpoint", "Port"]).and_then(Value::as_u64);
-    let Some(port) = port.and_then(|port| u16::try_from(port).ok()) else { return Vec::new() };
-    let listed = node.items(&["status", "addresses"]).iter();
-    listed
-        .filter(|entry| entry.get("type").and_then(Value::as_str) == Some("InternalIP"))
-        .filter_map(|entry| entry.get("address")?.as_str()?.parse().ok())
+    let status = node.as_node().status();
+    let Some(port) = status.kubelet_port().and_then(|port| u16::try_from(port).ok()) else { return Vec::new() };
+    status
+        .internal_ips()
+        .filter_map(|address| address.parse().ok())
         .map(|address| SocketAddr::new(address, port))
         .collect()
 }
@@ -320,7 +319,7 @@ pub(crate) fn set_addresses(status: &mut Value, addresses: &[SocketAddr]) {
 /// Returns a Node's share of the pod range.
 #[must_use]
 pub fn pod_range(node: &Object) -> Option<Ipv4Net> {
-    node.text(&["spec", "podCIDR"])?.parse().ok()
+    node.as_node().spec().pod_cidr()?.parse().ok()
 }
 
 /// Returns a Node's first IPv4 address, which `<node>.node.<zone>` resolves to.

@@ -15,7 +15,6 @@ use std::collections::BTreeSet;
 use quorate_objects::{
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, NODES, PODS},
     object::Object,
-    pod::node_name,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
@@ -113,7 +112,10 @@ fn orphaned_pods<'a>(
 ) -> impl Iterator<Item = &'a Stored> + use<'a> {
     let former: BTreeSet<&str> = former_nodes(snapshot, successor).map(|node| node.object.name()).collect();
     let is_stranded = move |pod: &&Stored| {
-        node_name(&pod.object).is_some_and(|node| former.contains(node) || snapshot.find(&NODES, None, node).is_none())
+        pod.object
+            .as_pod()
+            .node_name()
+            .is_some_and(|node| former.contains(node) || snapshot.find(&NODES, None, node).is_none())
     };
     snapshot.list(&PODS).map(AsRef::as_ref).filter(is_stranded)
 }

@@ -27,7 +27,10 @@ mod pod;
 
 pub use self::{
     condition::Condition,
-    container::{Container, ContainerPort, ContainerState, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, EnvVar, VolumeMount},
+    container::{
+        Container, ContainerPort, ContainerState, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
+        EnvVar, VolumeMount,
+    },
     field::Items,
     node::{ContainerImage, Node, NodeAddress, NodeSpec, NodeStatus, Taint},
     pod::{Pod, PodSpec, PodStatus, Toleration, Volume},

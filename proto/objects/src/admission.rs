@@ -16,6 +16,7 @@ use quorate_proto::kv::txn::Txn;
 use thiserror::Error;
 
 use crate::{
+    accessors::Container,
     kinds::{Kind, LIMITRANGES, NAMESPACES, PODS, RESOURCEQUOTAS},
     object::Object,
     snapshot::Snapshot,
@@ -89,18 +90,19 @@ impl<'a> Admission<'a> {
     /// # Errors
     /// Same as [`Self::admit_create`].
     pub fn admit_update(&mut self, kind: &Kind, before: &Object, after: &Object) -> Result<(), AdmissionError> {
-        let each = |pod: &Object, field: &str| -> Vec<_> {
-            let all =
-                ["initContainers", "containers"].into_iter().flat_map(|list| resource_list::containers(pod, list));
-            all.map(|container| container[field].clone()).collect()
-        };
         // A new image changes what the pod runs, so check it like a new pod.
-        if kind == &PODS && each(before, "image") != each(after, "image") {
+        if kind == &PODS
+            && !before.as_pod().spec().all_containers().map(Container::image).eq(after
+                .as_pod()
+                .spec()
+                .all_containers()
+                .map(Container::image))
+        {
             self.check_pod_security(after)?;
         }
         // Existing usage is exempt from limits added later. Only increases are checked.
-        let resources_of = |pod| each(pod, "resources");
-        if before.at(&["spec"]) == after.at(&["spec"]) || kind == &PODS && resources_of(before) == resources_of(after) {
+        let resources = |pod| Object::as_pod(pod).spec().all_containers().map(Container::resources);
+        if before.at(&["spec"]) == after.at(&["spec"]) || kind == &PODS && resources(before).eq(resources(after)) {
             return Ok(());
         }
         limit_range::check(&self.ranges, kind, after).map_err(AdmissionError::LimitExceeded)?;

@@ -17,9 +17,9 @@ use quorate_proto::kv::key::Key;
 use serde_json::Value;
 
 use crate::{
+    accessors::{Container, ContainerPort},
     kinds::{PODS, SERVICES},
     object::Object,
-    pod::{address, is_finished, is_ready, node_name},
     snapshot::{Difference, Snapshot, Stored},
 };
 
@@ -141,17 +141,16 @@ pub struct HostPort {
 pub fn host_ports(snapshot: &Snapshot, node: &str) -> Vec<HostPort> {
     let mut ports = Vec::new();
     for pod in snapshot.list(&PODS).map(|stored| &stored.object) {
-        let uses_host_network = || pod.at(&["spec", "hostNetwork"]) == Some(&Value::Bool(true));
-        if node_name(pod) != Some(node) || pod.is_terminating() || uses_host_network() {
+        if pod.as_pod().node_name() != Some(node) || pod.is_terminating() || pod.as_pod().spec().host_network() {
             continue;
         }
         for port in pod_ports(pod) {
-            let (Some(on_node), Some(own)) = (number(&port["hostPort"]), number(&port["containerPort"])) else {
+            let (Some(on_node), Some(own)) = (number(port.host_port()), number(port.container_port())) else {
                 continue;
             };
             let (Some(namespace), Some(endpoint)) = (pod.namespace(), endpoint("", pod)) else { continue };
-            let Some(protocol) = protocol(port["protocol"].as_str()) else { continue };
-            let address = port["hostIP"].as_str().and_then(|text| text.parse().ok());
+            let Some(protocol) = protocol(port.protocol()) else { continue };
+            let address = port.host_ip().and_then(|text| text.parse().ok());
             ports.push(HostPort {
                 namespace: namespace.to_owned(),
                 protocol,
@@ -351,16 +350,17 @@ fn service_endpoints(namespace: &str, service: &Service, pods: &[Candidate<'_>])
 }
 
 fn endpoint(service: &str, pod: &Object) -> Option<Endpoint> {
-    if is_finished(pod) {
+    if pod.as_pod().is_finished() {
         return None;
     }
-    let hostname = pod.text(&["spec", "hostname"]).filter(|_| pod.text(&["spec", "subdomain"]) == Some(service));
+    let spec = pod.as_pod().spec();
+    let hostname = spec.hostname().filter(|_| spec.subdomain() == Some(service));
     let terminating = pod.is_terminating();
     Some(Endpoint {
         pod: pod.name().to_owned(),
-        address: address(pod)?,
-        node: node_name(pod)?.to_owned(),
-        ready: is_ready(pod) && !terminating,
+        address: pod.as_pod().ip()?,
+        node: pod.as_pod().node_name()?.to_owned(),
+        ready: pod.as_pod().is_ready() && !terminating,
         terminating,
         hostname: hostname.map(str::to_owned),
     })
@@ -405,23 +405,19 @@ fn resolve_target_port(port: &ServicePort, pod: &Object) -> Option<u16> {
 /// Resolves a named container port of a pod.
 #[must_use]
 pub fn named_port(pod: &Object, name: &str) -> Option<u16> {
-    number(&pod_ports(pod).find(|port| port["name"] == name)?["containerPort"])
+    number(pod_ports(pod).find(|port| port.name() == Some(name))?.container_port())
 }
 
 /// Iterates over the ports of a pod's containers and sidecars (restartable init containers).
-fn pod_ports(pod: &Object) -> impl Iterator<Item = &Value> {
-    let sidecars = pod.items(&["spec", "initContainers"]).iter().filter(|init| !init["restartPolicy"].is_null());
-    pod.items(&["spec", "containers"]).iter().chain(sidecars).flat_map(container_ports)
-}
-
-/// Returns the ports that a container declares.
-fn container_ports(container: &Value) -> &[Value] {
-    container["ports"].as_array().map_or(&[], Vec::as_slice)
+fn pod_ports(pod: &Object) -> impl Iterator<Item = ContainerPort<'_>> {
+    let spec = pod.as_pod().spec();
+    let sidecars = spec.init_containers().filter(|init| init.restart_policy().is_some());
+    spec.containers().chain(sidecars).flat_map(Container::ports)
 }
 
 /// Parses a non-zero port number.
-fn number(port: &Value) -> Option<u16> {
-    port.as_u64().and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0)
+fn number(port: Option<u64>) -> Option<u16> {
+    port.and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0)
 }
 
 #[cfg(test)]

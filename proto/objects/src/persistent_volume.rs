@@ -10,6 +10,7 @@
 use serde_json::{Value, json};
 
 use crate::{
+    accessors::Volume,
     kinds::{PERSISTENTVOLUMES, STORAGECLASSES},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -55,8 +56,7 @@ pub fn path(volume: &str) -> String {
 
 /// The names of the claims that a pod mounts.
 pub fn claims(pod: &Object) -> impl Iterator<Item = &str> {
-    let volumes = pod.items(&["spec", "volumes"]).iter();
-    volumes.filter_map(|volume| volume.pointer("/persistentVolumeClaim/claimName")?.as_str())
+    pod.as_pod().spec().volumes().filter_map(Volume::claim_name)
 }
 
 /// Whether a node has a volume.

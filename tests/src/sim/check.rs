@@ -16,7 +16,6 @@ use quorate_objects::{
     kinds::{DEPLOYMENTS, NODES, PODS, REPLICASETS},
     meta::quantity::Quantity,
     object::Object,
-    pod::is_finished,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
@@ -197,7 +196,7 @@ fn digest(snapshot: &Snapshot) -> u64 {
 /// Reports nodes whose pods request more than the node's allocatable resources.
 fn overcommitted(snapshot: &Snapshot) -> impl Iterator<Item = String> {
     let mut requested: BTreeMap<(&str, &str), i64> = BTreeMap::new();
-    for pod in snapshot.list(&PODS).filter(|pod| !is_finished(&pod.object)) {
+    for pod in snapshot.list(&PODS).filter(|pod| !pod.object.as_pod().is_finished()) {
         let Some(node) = pod.object.text(&["spec", "nodeName"]) else { continue };
         for resource in ["cpu", "memory"] {
             let containers = pod.object.items(&["spec", "containers"]).iter();
@@ -232,7 +231,7 @@ fn max_pod_count(deployment: &Object) -> u64 {
 }
 
 fn is_active(pod: &Stored) -> bool {
-    !pod.object.is_terminating() && !is_finished(&pod.object)
+    !pod.object.is_terminating() && !pod.object.as_pod().is_finished()
 }
 
 fn pods_of<'a>(snapshot: &'a Snapshot, deployment: &Object) -> impl Iterator<Item = &'a Arc<Stored>> {

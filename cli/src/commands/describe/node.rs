@@ -6,7 +6,6 @@ use quorate_objects::{
     admission::ResourceList,
     meta::{age, quantity::Quantity},
     object::Object,
-    pod::is_finished,
 };
 use quorate_proto::clock::Timestamp;
 
@@ -17,7 +16,7 @@ const RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// Writes a node's pods with their requests and limits.
 pub(super) fn describe(node: &Object, pods: &[Object], now: Timestamp, lines: &mut DescribeWriter) {
-    let mut pods: Vec<_> = pods.iter().filter(|pod| !is_finished(pod)).collect();
+    let mut pods: Vec<_> = pods.iter().filter(|pod| !pod.as_pod().is_finished()).collect();
     pods.sort_by_key(|pod| (pod.namespace().unwrap_or_default().to_owned(), pod.name().to_owned()));
     let mut rows = vec![
         ["Namespace", "Name", "CPU Requests", "CPU Limits", "Memory Requests", "Memory Limits", "Age"]
@@ -45,7 +44,7 @@ pub(super) fn describe(node: &Object, pods: &[Object], now: Timestamp, lines: &m
             pods.iter().map(|pod| pod_amount(pod, field, resource)).fold(0, i64::saturating_add),
         )
     };
-    let allocatable = node.strings(&["status", "allocatable"]);
+    let allocatable = node.as_node().status().allocatable();
     let others = allocatable.keys().copied().filter(|resource| *resource != "pods" && !RESOURCES.contains(resource));
     let amounts = RESOURCES.into_iter().chain(others);
     let amounts =
@@ -64,7 +63,7 @@ fn pod_amount(pod: &Object, field: &str, resource: &str) -> i64 {
 fn format_share(node: &Object, resource: &str, amount: i64) -> String {
     let quantity = Quantity::from_amount(resource, amount);
     let allocatable =
-        ResourceList::from_quantities(node.at(&["status", "allocatable"])).get(resource).unwrap_or_default();
+        ResourceList::from_quantities(node.as_node().status().allocatable_json()).get(resource).unwrap_or_default();
     let percent = i128::from(amount) * 100 / i128::from(allocatable.max(1));
     format!("{quantity} ({}%)", if allocatable > 0 { percent } else { 0 })
 }

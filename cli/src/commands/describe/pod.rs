@@ -2,26 +2,32 @@
 //!
 //! Every container is shown with its current state, the reason for it, and its last termination.
 
-use quorate_objects::{k8s::api::core::v1::Pod, object::Object, pod::resources::QosClass, workload::rollout};
+use quorate_objects::{
+    accessors::{Container, ContainerState, ContainerStatus, EnvVar, Toleration},
+    k8s::api::core::v1::Pod,
+    object::Object,
+    pod::resources::QosClass,
+    workload::rollout,
+};
 use quorate_proto::clock::Timestamp;
 use serde_json::Value;
 
 use super::fields::{DescribeWriter, scalar};
 
 pub(super) fn describe(pod: &Object, now: Timestamp, lines: &mut DescribeWriter) {
-    let text = |path: &[&str]| pod.text(path).unwrap_or("<none>");
+    let (spec, status) = (pod.as_pod().spec(), pod.as_pod().status());
     lines.pair(0, "Name", pod.name());
     lines.pair(0, "Namespace", pod.namespace().unwrap_or_default());
-    if let Some(account) = pod.text(&["spec", "serviceAccountName"]) {
+    if let Some(account) = spec.service_account_name() {
         lines.pair(0, "Service Account", account);
     }
-    let node = match (pod.text(&["spec", "nodeName"]), pod.text(&["status", "hostIP"])) {
+    let node = match (spec.node_name(), status.host_ip()) {
         (Some(node), Some(address)) => format!("{node}/{address}"),
         (Some(node), None) => node.to_owned(),
         (None, _) => "<none>".to_owned(),
     };
     lines.pair(0, "Node", &node);
-    lines.pair(0, "Start Time", text(&["status", "startTime"]));
+    lines.pair(0, "Start Time", status.start_time().unwrap_or("<none>"));
     lines.map(0, "Labels", pod.at(&["metadata", "labels"]), "=");
     lines.map(0, "Annotations", pod.at(&["metadata", "annotations"]), ": ");
     if pod.is_terminating() {
@@ -30,24 +36,23 @@ pub(super) fn describe(pod: &Object, now: Timestamp, lines: &mut DescribeWriter)
             lines.pair(0, "Termination Grace Period", &format!("{}s", scalar(grace)));
         }
     } else {
-        lines.pair(0, "Status", pod.text(&["status", "phase"]).unwrap_or("Pending"));
+        lines.pair(0, "Status", status.phase().unwrap_or("Pending"));
     }
-    for (name, field) in [("Reason", "reason"), ("Message", "message")] {
-        if let Some(value) = pod.text(&["status", field]) {
+    for (name, value) in [("Reason", status.reason()), ("Message", status.message())] {
+        if let Some(value) = value {
             lines.pair(0, name, value);
         }
     }
-    lines.pair(0, "IP", text(&["status", "podIP"]));
+    lines.pair(0, "IP", status.pod_ip().unwrap_or("<none>"));
     if let Some(owner) = pod.controller() {
         lines.pair(0, "Controlled By", &format!("{}/{}", owner.kind, owner.name));
     }
-    containers("Init Containers", "initContainers", "initContainerStatuses", pod, lines);
-    containers("Containers", "containers", "containerStatuses", pod, lines);
+    containers(pod, lines);
     lines.conditions(pod.at(&["status", "conditions"]), now);
     volumes(pod, lines);
     lines.pair(0, "QoS Class", qos_class(pod).unwrap_or("<none>"));
-    lines.map(0, "Node-Selectors", pod.at(&["spec", "nodeSelector"]), "=");
-    let tolerations: Vec<_> = list(pod.at(&["spec", "tolerations"])).map(toleration).collect();
+    lines.map(0, "Node-Selectors", spec.node_selector_json(), "=");
+    let tolerations: Vec<_> = spec.tolerations().map(toleration).collect();
     lines.pair(0, "Tolerations", &or_none(&tolerations, "\n"));
 }
 
@@ -60,15 +65,14 @@ pub(super) fn template(owner: &Object, lines: &mut DescribeWriter) {
     pod.unset(&["status"]);
     lines.map(0, "Labels", pod.at(&["metadata", "labels"]), "=");
     lines.map(0, "Annotations", pod.at(&["metadata", "annotations"]), ": ");
-    containers("Init Containers", "initContainers", "initContainerStatuses", &pod, lines);
-    containers("Containers", "containers", "containerStatuses", &pod, lines);
+    containers(&pod, lines);
     volumes(&pod, lines);
 }
 
 /// Returns the QoS class from the status, or computes it if no node has reported it yet.
 fn qos_class(pod: &Object) -> Option<&str> {
     let computed = || Some(QosClass::from_pod_spec(&pod.view::<Pod>().ok()?.spec?).name());
-    pod.text(&["status", "qosClass"]).or_else(computed)
+    pod.as_pod().status().qos_class().or_else(computed)
 }
 
 fn list(value: Option<&Value>) -> impl Iterator<Item = &Value> {
@@ -83,82 +87,84 @@ fn str_field<'a>(value: &'a Value, field: &str) -> &'a str {
     value.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn containers(heading: &str, spec: &str, status: &str, pod: &Object, lines: &mut DescribeWriter) {
-    let mut specs = list(pod.at(&["spec", spec])).peekable();
-    if specs.peek().is_none() {
-        return;
-    }
-    lines.line(0, &format!("{heading}:"));
-    for container in specs {
-        let name = str_field(container, "name");
-        let status = list(pod.at(&["status", status])).find(|status| str_field(status, "name") == name);
-        self::container(container, status, lines);
+fn containers(pod: &Object, lines: &mut DescribeWriter) {
+    let (spec, status) = (pod.as_pod().spec(), pod.as_pod().status());
+    for (heading, containers, statuses) in [
+        ("Init Containers:", spec.init_containers(), status.init_container_statuses()),
+        ("Containers:", spec.containers(), status.container_statuses()),
+    ] {
+        if !containers.as_json().is_empty() {
+            lines.line(0, heading);
+        }
+        for container in containers {
+            self::container(container, statuses.clone().find(|status| status.name() == container.name()), lines);
+        }
     }
 }
 
-fn container(container: &Value, status: Option<&Value>, lines: &mut DescribeWriter) {
-    lines.line(1, &format!("{}:", str_field(container, "name")));
+fn container(container: Container<'_>, status: Option<ContainerStatus<'_>>, lines: &mut DescribeWriter) {
+    lines.line(1, &format!("{}:", container.name().unwrap_or_default()));
     if let Some(status) = status {
-        lines.pair(2, "Container ID", str_field(status, "containerID"));
+        lines.pair(2, "Container ID", status.container_id().unwrap_or_default());
     }
-    lines.pair(2, "Image", str_field(container, "image"));
+    lines.pair(2, "Image", container.image().unwrap_or_default());
     if let Some(status) = status {
-        lines.pair(2, "Image ID", str_field(status, "imageID"));
+        lines.pair(2, "Image ID", status.image_id().unwrap_or_default());
     }
-    let ports: Vec<_> = list(container.get("ports"))
+    let ports: Vec<_> = container
+        .ports()
         .map(|port| {
-            let protocol = Some(str_field(port, "protocol")).filter(|text| !text.is_empty()).unwrap_or("TCP");
-            format!("{}/{protocol}", port.get("containerPort").map(scalar).unwrap_or_default())
+            let protocol = port.protocol().filter(|text| !text.is_empty()).unwrap_or("TCP");
+            format!("{}/{protocol}", port.container_port().map(|number| number.to_string()).unwrap_or_default())
         })
         .collect();
     lines.pair(2, "Ports", &or_none(&ports, ", "));
-    for (name, field) in [("Command", "command"), ("Args", "args")] {
-        let words: Vec<_> = list(container.get(field)).map(scalar).collect();
+    for (name, words) in [("Command", container.command()), ("Args", container.args())] {
+        let words: Vec<_> = words.iter().map(scalar).collect();
         if !words.is_empty() {
             lines.pair(2, name, &words.join("\n"));
         }
     }
     if let Some(status) = status {
-        state("State", status.get("state"), lines);
-        state(
-            "Last State",
-            status.get("lastState").filter(|state| *state != &Value::Object(serde_json::Map::new())),
-            lines,
-        );
-        let ready = status.get("ready").and_then(Value::as_bool).unwrap_or_default();
-        lines.pair(2, "Ready", if ready { "True" } else { "False" });
-        lines.pair(2, "Restart Count", &status.get("restartCount").map_or_else(|| "0".to_owned(), scalar));
+        state("State", status.state(), lines);
+        state("Last State", status.last_state(), lines);
+        lines.pair(2, "Ready", if status.ready() { "True" } else { "False" });
+        lines.pair(2, "Restart Count", &status.restart_count().unwrap_or_default().to_string());
     }
-    for (name, field) in [("Limits", "limits"), ("Requests", "requests")] {
-        if let Some(Value::Object(amounts)) = container.get("resources").and_then(|resources| resources.get(field)) {
+    for (name, amounts) in [("Limits", container.limits()), ("Requests", container.requests())] {
+        if let Some(Value::Object(amounts)) = amounts {
             let amounts: Vec<_> = amounts.iter().map(|(name, amount)| format!("{name}: {}", scalar(amount))).collect();
             lines.pair(2, name, &or_none(&amounts, "\n"));
         }
     }
-    for (name, field) in [("Liveness", "livenessProbe"), ("Readiness", "readinessProbe"), ("Startup", "startupProbe")] {
-        if let Some(probe) = container.get(field) {
+    for (name, probe) in [
+        ("Liveness", container.liveness_probe()),
+        ("Readiness", container.readiness_probe()),
+        ("Startup", container.startup_probe()),
+    ] {
+        if let Some(probe) = probe {
             lines.pair(2, name, &self::probe(probe));
         }
     }
-    let sources: Vec<_> = list(container.get("envFrom")).filter_map(env_from_row).collect();
+    let sources: Vec<_> = container.env_from().iter().filter_map(env_from_row).collect();
     if !sources.is_empty() {
         lines.line(2, "Environment Variables from:");
         lines.table(3, &sources);
     }
-    let variables: Vec<_> = list(container.get("env")).map(variable).collect();
+    let variables: Vec<_> = container.env().map(variable).collect();
     lines.pair(2, "Environment", &or_none(&variables, "\n"));
-    let mounts: Vec<_> = list(container.get("volumeMounts"))
+    let mounts: Vec<_> = container
+        .volume_mounts()
         .map(|mount| {
-            let read_only = mount.get("readOnly").and_then(Value::as_bool).unwrap_or_default();
-            let mode = if read_only { "ro" } else { "rw" };
-            format!("{} from {} ({mode})", str_field(mount, "mountPath"), str_field(mount, "name"))
+            let mode = if mount.read_only() { "ro" } else { "rw" };
+            format!("{} from {} ({mode})", mount.mount_path().unwrap_or_default(), mount.name().unwrap_or_default())
         })
         .collect();
     lines.pair(2, "Mounts", &or_none(&mounts, "\n"));
 }
 
-fn state(heading: &str, state: Option<&Value>, lines: &mut DescribeWriter) {
-    let Some((kind, detail)) = state.and_then(Value::as_object).and_then(|state| state.iter().next()) else {
+fn state(heading: &str, state: ContainerState<'_>, lines: &mut DescribeWriter) {
+    let Some((kind, detail)) = state.as_json().as_object().and_then(|state| state.iter().next()) else {
         if heading == "State" {
             lines.pair(2, heading, "Waiting");
         }
@@ -210,10 +216,10 @@ fn env_from_row(source: &Value) -> Option<Vec<String>> {
     Some(vec![str_field(named, "name").to_owned(), kind, format!("Optional: {optional}")])
 }
 
-fn variable(variable: &Value) -> String {
-    let name = str_field(variable, "name");
-    let Some(Value::Object(from)) = variable.get("valueFrom") else {
-        return format!("{name}: {}", str_field(variable, "value"));
+fn variable(variable: EnvVar<'_>) -> String {
+    let name = variable.name().unwrap_or_default();
+    let Some(Value::Object(from)) = variable.value_from() else {
+        return format!("{name}: {}", variable.value().unwrap_or_default());
     };
     let source = from.iter().next().map(|(kind, source)| match kind.as_str() {
         "configMapKeyRef" => {
@@ -227,14 +233,14 @@ fn variable(variable: &Value) -> String {
 }
 
 fn volumes(pod: &Object, lines: &mut DescribeWriter) {
-    let mut volumes = list(pod.at(&["spec", "volumes"])).peekable();
+    let mut volumes = pod.as_pod().spec().volumes().peekable();
     if volumes.peek().is_none() {
         return;
     }
     lines.line(0, "Volumes:");
     for volume in volumes {
-        lines.line(1, &format!("{}:", str_field(volume, "name")));
-        for (kind, source) in volume.as_object().into_iter().flatten().filter(|(field, _)| *field != "name") {
+        lines.line(1, &format!("{}:", volume.name().unwrap_or_default()));
+        for (kind, source) in volume.as_json().as_object().into_iter().flatten().filter(|(field, _)| *field != "name") {
             let detail = match kind.as_str() {
                 "configMap" => format!("ConfigMap {}", str_field(source, "name")),
                 "secret" => format!("Secret {}", str_field(source, "secretName")),
@@ -248,19 +254,18 @@ fn volumes(pod: &Object, lines: &mut DescribeWriter) {
     }
 }
 
-fn toleration(toleration: &Value) -> String {
-    let mut text = str_field(toleration, "key").to_owned();
-    if !str_field(toleration, "value").is_empty() {
-        text.push_str(&format!("={}", str_field(toleration, "value")));
+fn toleration(toleration: Toleration<'_>) -> String {
+    let mut text = toleration.key().unwrap_or_default().to_owned();
+    for (separator, part) in [('=', toleration.value()), (':', toleration.effect())] {
+        if let Some(part) = part.filter(|part| !part.is_empty()) {
+            text.push_str(&format!("{separator}{part}"));
+        }
     }
-    if !str_field(toleration, "effect").is_empty() {
-        text.push_str(&format!(":{}", str_field(toleration, "effect")));
-    }
-    if str_field(toleration, "operator") == "Exists" {
+    if toleration.operator() == Some("Exists") {
         text.push_str(" op=Exists");
     }
-    if let Some(seconds) = toleration.get("tolerationSeconds") {
-        text.push_str(&format!(" for {}s", scalar(seconds)));
+    if let Some(seconds) = toleration.toleration_seconds() {
+        text.push_str(&format!(" for {seconds}s"));
     }
     text
 }

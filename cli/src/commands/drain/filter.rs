@@ -2,7 +2,7 @@
 //!
 //! Invariant: each pod is skipped, is evicted, or blocks the drain of its node.
 
-use quorate_objects::{kinds::DAEMONSETS, object::Object, pod::is_finished};
+use quorate_objects::{kinds::DAEMONSETS, object::Object};
 
 use super::namespaced_name;
 use crate::args::Drain;
@@ -23,7 +23,7 @@ pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<Filtered
     let (mut daemons, mut unmanaged, mut local) = (Vec::new(), Vec::new(), Vec::new());
     let mut filtered = FilteredPods::default();
     for pod in pods {
-        let has_ended = is_finished(&pod);
+        let has_ended = pod.as_pod().is_finished();
         let controller = pod.controller().map(|owner| owner.kind);
         if controller.as_deref() == Some(DAEMONSETS.kind) && !has_ended {
             daemons.push(namespaced_name(&pod));
@@ -55,5 +55,5 @@ pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<Filtered
 }
 
 fn has_local_data(pod: &Object) -> bool {
-    pod.items(&["spec", "volumes"]).iter().any(|volume| volume.get("emptyDir").is_some())
+    pod.as_pod().spec().volumes().any(|volume| volume.empty_dir().is_some())
 }

@@ -5,13 +5,13 @@
 use std::fmt::Write as _;
 
 use quorate_objects::{
+    accessors::Condition,
     kinds::{EVENTS, Kind, NODES, PODS, SERVICES},
     meta::age,
     object::Object,
     snapshot::Snapshot,
 };
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
-use serde_json::Value;
 
 use super::{node, pod, service, workload};
 use crate::{
@@ -96,9 +96,12 @@ impl ExplainContext {
 }
 
 /// Returns a condition's message, or its reason if it has no message.
-pub(super) fn condition_message(condition: &Value) -> &str {
-    let text = |field: &str| condition.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
-    text("message").or_else(|| text("reason")).unwrap_or("no reason given")
+pub(super) fn condition_message(condition: Condition<'_>) -> &str {
+    [condition.message(), condition.reason()]
+        .into_iter()
+        .flatten()
+        .find(|text| !text.is_empty())
+        .unwrap_or("no reason given")
 }
 
 /// Describes a terminating object and the finalizers that block its deletion.

@@ -2,8 +2,11 @@
 //!
 //! Causes are reported in order: scheduling, the node's health, then each container.
 
-use quorate_objects::{kinds::NODES, object::Object};
-use serde_json::Value;
+use quorate_objects::{
+    accessors::{ContainerStateTerminated, ContainerStatus},
+    kinds::NODES,
+    object::Object,
+};
 
 use super::{
     context::{ExplainContext, Explanation, condition_message, termination_summary},
@@ -13,36 +16,42 @@ use crate::output::object_name;
 
 /// Returns whether a pod is ready or has succeeded, and is not terminating.
 pub(super) fn is_healthy(pod: &Object) -> bool {
-    !pod.is_terminating() && (pod.is_true("Ready") || pod.text(&["status", "phase"]) == Some("Succeeded"))
+    !pod.is_terminating() && (pod.as_pod().is_ready() || pod.as_pod().status().phase() == Some("Succeeded"))
 }
 
 pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, explanation: &mut Explanation) {
     let name = object_name(pod);
-    let Some(node_name) = pod.text(&["spec", "nodeName"]) else {
-        let pending = pod.condition("PodScheduled").map_or("the scheduler has not processed it yet", condition_message);
+    let (spec, status) = (pod.as_pod().spec(), pod.as_pod().status());
+    let Some(node_name) = spec.node_name() else {
+        let pending =
+            status.condition("PodScheduled").map_or("the scheduler has not processed it yet", condition_message);
         explanation.line(depth, &format!("{name} is waiting for a node: {pending}"));
         // The node's condition gives the remedy. Refer to it only if pressure is why the pod is
         // pending.
-        let is_cause = |node: &Object| pressure_conditions_in(pending).any(|condition| node.is_true(condition));
+        let is_cause = |node: &Object| {
+            pressure_conditions_in(pending)
+                .filter_map(|type_| node.as_node().status().condition(type_))
+                .any(|condition| condition.is_true())
+        };
         if let Some(node) = context.objects.list(&NODES).find(|stored| is_cause(&stored.object)) {
             explanation.line(depth + 1, &format!("see: quorate explain why node/{}", node.object.name()));
         }
         return;
     };
     let node = context.objects.find(&NODES, None, node_name).map(|stored| &stored.object);
-    let phase = pod.text(&["status", "phase"]).unwrap_or("Pending");
+    let phase = status.phase().unwrap_or("Pending");
     let headline = match (termination_summary(context, pod), phase) {
         (Some(leaving), _) => leaving,
         (None, "Succeeded") => format!("{name} has completed on {node_name}"),
         (None, "Failed") => format!("{name} has failed on {node_name}"),
-        (None, _) if pod.is_true("Ready") => format!("{name} is running on {node_name} and is ready"),
+        (None, _) if pod.as_pod().is_ready() => format!("{name} is running on {node_name} and is ready"),
         (None, _) => format!("{name} is on {node_name} and is not ready"),
     };
     explanation.line(depth, &headline);
-    if let Some(message) = pod.text(&["status", "message"]).or_else(|| pod.text(&["status", "reason"])) {
+    if let Some(message) = status.message().or(status.reason()) {
         explanation.line(depth + 1, message);
     }
-    if let Some(pending) = pod.condition("PodResizePending") {
+    if let Some(pending) = status.condition("PodResizePending") {
         explanation.line(depth + 1, &format!("its resize is pending: {}", condition_message(pending)));
     }
     match node {
@@ -51,13 +60,14 @@ pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, expl
         Some(_) => {}
     }
     let mut restarted = false;
-    for (specs, statuses) in [("initContainers", "initContainerStatuses"), ("containers", "containerStatuses")] {
-        for container in list(pod.at(&["spec", specs])) {
-            let container = text(container, "name");
-            let status = list(pod.at(&["status", statuses])).find(|status| text(status, "name") == container);
+    for (containers, statuses) in
+        [(spec.init_containers(), status.init_container_statuses()), (spec.containers(), status.container_statuses())]
+    {
+        for container in containers {
+            let status = statuses.clone().find(|status| status.name() == container.name());
             if let Some(status) = status {
                 self::container(context, pod, status, depth + 1, explanation);
-                restarted |= restarts(status) > 0;
+                restarted |= status.restart_count().unwrap_or_default() > 0;
             }
         }
     }
@@ -78,22 +88,29 @@ fn pressure_conditions_in(message: &str) -> impl Iterator<Item = &'static str> {
 }
 
 /// Explains why a container is not ready, and how it last terminated.
-fn container(context: &ExplainContext, pod: &Object, status: &Value, depth: usize, explanation: &mut Explanation) {
-    let name = text(status, "name");
-    let state = |field: &str, state: &str| status.get(field).and_then(|states| states.get(state));
-    let ready = status.get("ready").and_then(Value::as_bool).unwrap_or_default();
-    let restarts = restarts(status);
-    let ended = state("state", "terminated");
-    if let Some(waiting) = state("state", "waiting") {
-        let message = Some(text(waiting, "message")).filter(|message| !message.is_empty());
+fn container(
+    context: &ExplainContext,
+    pod: &Object,
+    status: ContainerStatus<'_>,
+    depth: usize,
+    explanation: &mut Explanation,
+) {
+    let name = status.name().unwrap_or_default();
+    let restarts = status.restart_count().unwrap_or_default();
+    let state = status.state();
+    let ended = state.terminated();
+    let failed = ended.filter(|ended| ended.exit_code() != Some(0));
+    if let Some(waiting) = state.waiting() {
+        let message = waiting.message().filter(|message| !message.is_empty());
         let message = message.map(|message| format!(": {message}")).unwrap_or_default();
-        explanation.line(depth, &format!("container {name} is waiting: {}{message}", text(waiting, "reason")));
-    } else if let Some(ended) = ended.filter(|ended| ended["exitCode"] != 0) {
+        explanation
+            .line(depth, &format!("container {name} is waiting: {}{message}", waiting.reason().unwrap_or_default()));
+    } else if let Some(ended) = failed {
         explanation.line(depth, &format!("container {name} terminated {}", format_termination(context, ended)));
-    } else if state("state", "running").is_some() && !ready {
+    } else if state.running().is_some() && !status.ready() {
         explanation.line(depth, &format!("container {name} is running but not ready"));
     }
-    let before = state("lastState", "terminated");
+    let before = status.last_state().terminated();
     if let Some(before) = before.filter(|_| restarts > 0) {
         let times = if restarts == 1 { "once".to_owned() } else { format!("{restarts} times") };
         explanation.line(
@@ -105,35 +122,23 @@ fn container(context: &ExplainContext, pod: &Object, status: &Value, depth: usiz
         );
     }
     let previous = if ended.is_none() && before.is_some() { " --previous" } else { "" };
-    if before.is_some() && restarts > 0 || ended.is_some_and(|ended| ended["exitCode"] != 0) {
+    if before.is_some() && restarts > 0 || failed.is_some() {
         let namespace = pod.namespace().unwrap_or("default");
         let command = format!("quorate logs {} -n {namespace} -c {name}{previous}", pod.name());
         // The agent's `CrashLoopBackOff` message already suggests this command.
-        if state("state", "waiting").is_none_or(|waiting| text(waiting, "reason") != "CrashLoopBackOff") {
+        if state.waiting().and_then(|waiting| waiting.reason()) != Some("CrashLoopBackOff") {
             explanation.line(depth + 1, &format!("see: {command}"));
         }
     }
 }
 
-fn restarts(status: &Value) -> u64 {
-    status.get("restartCount").and_then(Value::as_u64).unwrap_or_default()
-}
-
 /// Formats a termination, as in `12s ago with exit code 137 (OOMKilled): last message line`.
-fn format_termination(context: &ExplainContext, terminated: &Value) -> String {
-    let ago = context.ago(terminated.get("finishedAt").and_then(Value::as_str));
-    let code = terminated.get("exitCode").and_then(Value::as_i64).unwrap_or_default();
-    let reason = Some(text(terminated, "reason")).filter(|reason| !["", "Error", "Completed"].contains(reason));
+fn format_termination(context: &ExplainContext, terminated: ContainerStateTerminated<'_>) -> String {
+    let ago = context.ago(terminated.finished_at());
+    let code = terminated.exit_code().unwrap_or_default();
+    let reason = terminated.reason().filter(|reason| !["", "Error", "Completed"].contains(reason));
     let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
-    let words = text(terminated, "message").trim_end().lines().last().unwrap_or_default();
+    let words = terminated.message().unwrap_or_default().trim_end().lines().last().unwrap_or_default();
     let words = if words.is_empty() { String::new() } else { format!(": {words}") };
     format!("{ago} with exit code {code}{reason}{words}")
-}
-
-fn list(value: Option<&Value>) -> impl Iterator<Item = &Value> {
-    value.and_then(Value::as_array).into_iter().flatten()
-}
-
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value.get(field).and_then(Value::as_str).unwrap_or_default()
 }

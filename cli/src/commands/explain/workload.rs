@@ -4,6 +4,7 @@
 //! Only unhealthy dependents are shown. Pods beyond a limit are counted instead of listed.
 
 use quorate_objects::{
+    accessors::Condition,
     kinds::{DEPLOYMENTS, KINDS, PODS},
     object::Object,
 };
@@ -48,7 +49,11 @@ pub(super) fn explain(context: &ExplainContext, object: &Object, depth: usize, e
         if condition["status"] != desired && !is_copy {
             explanation.line(
                 depth + 1,
-                &format!("{kind} is {}: {}", condition["status"].as_str().unwrap_or("?"), condition_message(condition)),
+                &format!(
+                    "{kind} is {}: {}",
+                    condition["status"].as_str().unwrap_or("?"),
+                    condition_message(Condition::new(condition))
+                ),
             );
         }
     }

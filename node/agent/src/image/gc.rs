@@ -25,7 +25,6 @@ use std::{
 use quorate_objects::{
     kinds::{IMAGES, JOBS, PODS},
     object::Object,
-    pod,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -119,14 +118,14 @@ fn is_finished_workload(object: &Object) -> bool {
     if object.kind() == JOBS.kind {
         return object.is_true("Complete") || object.is_true("Failed");
     }
-    object.kind() == PODS.kind && pod::is_finished(object)
+    object.kind() == PODS.kind && object.as_pod().is_finished()
 }
 
 /// Returns the finish time, by UID, of each finished pod that still has containers here. A running
 /// container counts as finishing now.
 fn finish_times<'a>(listed: &'a [Container], snapshot: &Snapshot, clock: &dyn Clock) -> BTreeMap<&'a str, Instant> {
     let finished_uids: BTreeSet<&str> =
-        snapshot.list(&PODS).filter(|pod| pod::is_finished(&pod.object)).map(|pod| pod.object.uid()).collect();
+        snapshot.list(&PODS).filter(|pod| pod.object.as_pod().is_finished()).map(|pod| pod.object.uid()).collect();
     let (now, wall) = (clock.now(), clock.wall());
     let mut finished_at = BTreeMap::new();
     for container in listed.iter().filter(|container| finished_uids.contains(container.pod.uid.as_str())) {

@@ -7,6 +7,7 @@
 
 use std::net::Ipv4Addr;
 
+use quorate_objects::accessors::PodStatus;
 use serde_json::Value;
 
 use crate::runtime::PodRef;
@@ -25,13 +26,12 @@ pub struct LocalEndpoint {
 impl LocalEndpoint {
     /// Builds the endpoint from the pod's most recently computed status.
     pub(crate) fn from_status(pod: &PodRef, status: &Value) -> Self {
-        let address = status["podIP"].as_str().and_then(|address| address.parse().ok());
+        let address = PodStatus::new(status).pod_ip().and_then(|address| address.parse().ok());
         Self { pod: pod.clone(), address, ready: is_ready(status) }
     }
 }
 
 /// Returns whether the status has `Ready=True`.
 pub(crate) fn is_ready(status: &Value) -> bool {
-    let mut conditions = status["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    PodStatus::new(status).conditions().any(|condition| condition.type_() == Some("Ready") && condition.is_true())
 }

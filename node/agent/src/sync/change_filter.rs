@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, EVENTS, JOBS, Kind, PODS, REPLICASETS, STATEFULSETS},
-    pod::node_name,
     snapshot::{Difference, Snapshot, Stored},
 };
 use serde_json::Value;
@@ -26,7 +25,7 @@ fn is_relevant(Difference { before, after }: Difference<'_>, node: &str) -> bool
     let Some(Stored { key, .. }) = after.or(before).map(AsRef::as_ref) else { return false };
     let is = |kind: &Kind| kind.matches_key(key);
     if is(&PODS) {
-        let is_here = |pod: &Arc<Stored>| node_name(&pod.object) == Some(node);
+        let is_here = |pod: &Arc<Stored>| pod.object.as_pod().node_name() == Some(node);
         return before.is_some_and(is_here) || after.is_some_and(is_here);
     }
     if OWNERS.into_iter().any(is) {

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::{k8s::api::core::v1 as core, snapshot::Snapshot};
+use quorate_objects::{accessors::ContainerStatus, k8s::api::core::v1 as core, snapshot::Snapshot};
 use quorate_proto::clock::{Instant, rfc3339};
 use serde_json::Value;
 
@@ -331,7 +331,7 @@ fn decide_container(
 /// Returns whether a removed container ran in the current sandbox, judging by its recorded start
 /// time.
 fn ran_in_sandbox(known: &Value, sandbox: Option<&Container>) -> bool {
-    let started = known.pointer("/state/terminated/startedAt").and_then(Value::as_str);
+    let started = ContainerStatus::new(known).state().terminated().and_then(|terminated| terminated.started_at());
     let since = sandbox.and_then(|sandbox| match sandbox.state {
         RunState::Running { started } => Some(rfc3339(started)),
         _ => None,

@@ -8,7 +8,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::k8s::api::core::v1 as core;
+use quorate_objects::{
+    accessors::{ContainerStatus, PodStatus},
+    k8s::api::core::v1 as core,
+};
 use quorate_proto::clock::{Instant, Timestamp};
 use serde_json::Value;
 
@@ -206,22 +209,19 @@ impl PodState {
 }
 
 /// Returns the stored status of the container with this ID.
-fn stored_status<'a>(status: &'a Value, id: &str) -> Option<&'a Value> {
-    let lists = ["containerStatuses", "initContainerStatuses"];
-    let mut statuses = lists.iter().filter_map(|list| status.get(list)?.as_array()).flatten();
-    statuses.find(|status| {
-        status.get("containerID").and_then(Value::as_str).is_some_and(|known| known.ends_with(&format!("://{id}")))
-    })
+fn stored_status<'a>(status: &'a Value, id: &str) -> Option<ContainerStatus<'a>> {
+    PodStatus::new(status)
+        .all_container_statuses()
+        .find(|status| status.container_id().is_some_and(|known| known.ends_with(&format!("://{id}"))))
 }
 
 /// Returns whether the stored status shows this container as running.
 fn is_stored_as_running(status: &Value, id: &str) -> bool {
-    stored_status(status, id).is_some_and(|status| status.pointer("/state/running").is_some())
+    stored_status(status, id).is_some_and(|status| status.state().running().is_some())
 }
 
 /// Returns the stored `started` and `ready` flags of this container.
 fn stored_readiness(status: &Value, id: &str) -> Option<(bool, bool)> {
     let found = stored_status(status, id)?;
-    let flag = |field: &str| found.get(field).and_then(Value::as_bool).unwrap_or_default();
-    Some((flag("started"), flag("ready")))
+    Some((found.started(), found.ready()))
 }

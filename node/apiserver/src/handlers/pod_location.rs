@@ -2,12 +2,7 @@
 //!
 //! Invariant: the returned container belongs to the pod, and the pod is bound to the returned node.
 
-use quorate_objects::{
-    kinds::PODS,
-    object::Object,
-    pod::{default_container, node_name},
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::PODS, object::Object, pod::default_container, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
@@ -68,7 +63,7 @@ fn resolve_container(subject: &ErrorSubject, pod: &Object, named: Option<&str>) 
 }
 
 fn node(subject: &ErrorSubject, pod: &Object) -> Result<String, ApiError> {
-    node_name(pod).map(str::to_owned).ok_or_else(|| {
+    pod.as_pod().node_name().map(str::to_owned).ok_or_else(|| {
         subject
             .error(Reason::Conflict, "the pod is not scheduled to a node yet")
             .hint(format!("`quorate describe pod {}` shows why it is pending", pod.name()))

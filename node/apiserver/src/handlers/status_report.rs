@@ -251,7 +251,7 @@ fn phase_rank(phase: Option<&str>) -> u8 {
 /// pod discards the update.
 fn with_status(mut pod: Object, mut patch: Value) -> Option<Object> {
     if let Some(next) = patch.get("phase") {
-        let (now, next) = (phase_rank(pod.text(&["status", "phase"])), phase_rank(next.as_str()));
+        let (now, next) = (phase_rank(pod.as_pod().status().phase()), phase_rank(next.as_str()));
         if now == 2 && next < 2 {
             return None;
         }
@@ -268,11 +268,11 @@ fn with_status(mut pod: Object, mut patch: Value) -> Option<Object> {
 
 /// Preserves the `DisruptionTarget` condition, which the reporting node may not have seen yet.
 fn preserve_disruption_condition(pod: &Object, patch: &mut Value) {
-    if let Some(known) = pod.condition(disruption_budget::DISRUPTION_TARGET)
+    if let Some(known) = pod.as_pod().status().condition(disruption_budget::DISRUPTION_TARGET)
         && let Some(Value::Array(conditions)) = patch.get_mut("conditions")
         && conditions.iter().all(|condition| condition["type"] != disruption_budget::DISRUPTION_TARGET)
     {
-        conditions.push(known.clone());
+        conditions.push(known.as_json().clone());
     }
 }
 

@@ -19,7 +19,7 @@ use quorate_objects::{
     kinds::{Kind, NAMESPACES, NODES, PODS},
     meta::finalizers,
     object::Object,
-    pod::{self, FORCED, node_name},
+    pod::FORCED,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
@@ -52,7 +52,7 @@ pub(crate) fn plan(
     if kind == &PODS
         && let Some(node) = bound_node(object, snapshot)
     {
-        let has_ended = pod::is_finished(object);
+        let has_ended = object.as_pod().is_finished();
         let is_forced = has_ended || grace_seconds == Some(0);
         if !is_forced || !object.finalizers().is_empty() || !is_overdue(object, node, context.wall) {
             return Ok(terminate_gracefully(stored, grace_seconds, context.wall));
@@ -104,7 +104,7 @@ fn check_deletable(kind: &Kind, subject: &ErrorSubject, object: &Object) -> Resu
         let because = "namespace `default` cannot be deleted: it holds the objects that specify no namespace";
         return Err(subject.error(Reason::Forbidden, because).hint("delete the objects in it instead"));
     }
-    if kind == &NODES && object.is_true("Ready") {
+    if kind == &NODES && object.as_node().is_ready() {
         let because = "the node is Ready and would keep running outside the cluster";
         return Err(subject.error(Reason::Conflict, because).hint(format!(
             "run `quorate leave {}` to remove it gracefully; if it is permanently lost, stop its daemon first",
@@ -116,13 +116,13 @@ fn check_deletable(kind: &Kind, subject: &ErrorSubject, object: &Object) -> Resu
 
 /// Returns the node that a pod is bound to, if it exists.
 fn bound_node<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a Object> {
-    snapshot.find(&NODES, None, node_name(pod)?).map(|stored| &stored.object)
+    snapshot.find(&NODES, None, pod.as_pod().node_name()?).map(|stored| &stored.object)
 }
 
 /// Returns whether the node is unlikely to confirm that the pod stopped, because it is not ready or
 /// has missed the deadline.
 fn is_overdue(pod: &Object, node: &Object, wall: Timestamp) -> bool {
-    !node.is_true("Ready") || pod.deletion_timestamp().is_some_and(|end| end < rfc3339(wall).as_str())
+    !node.as_node().is_ready() || pod.deletion_timestamp().is_some_and(|end| end < rfc3339(wall).as_str())
 }
 
 fn deletion_grace(object: &Object) -> Option<i64> {
@@ -132,11 +132,7 @@ fn deletion_grace(object: &Object) -> Option<i64> {
 /// Marks a pod for graceful termination. A repeated request never extends the grace period, and
 /// shortens it only if it specifies a shorter one.
 fn terminate_gracefully(stored: &Stored, requested: Option<u32>, wall: Timestamp) -> WritePlan {
-    let own = stored
-        .object
-        .at(&["spec", "terminationGracePeriodSeconds"])
-        .and_then(Value::as_i64)
-        .unwrap_or(DEFAULT_GRACE_SECONDS);
+    let own = stored.object.as_pod().spec().termination_grace_period_seconds().unwrap_or(DEFAULT_GRACE_SECONDS);
     let present = deletion_grace(&stored.object).filter(|_| stored.object.is_terminating());
     let seconds = requested.map(i64::from).or(present).unwrap_or(own).max(1);
     let mut object = stored.object.clone();

@@ -4,7 +4,6 @@
 
 use quorate_objects::{
     kinds::PODS,
-    pod::is_finished,
     snapshot::Snapshot,
     workload::disruption_budget::{self, EvictionError},
 };
@@ -36,7 +35,7 @@ pub(crate) fn plan(
     let grace_seconds = options.grace_seconds.map(|seconds| seconds.max(1));
     let options = DeleteOptions { grace_seconds, ..DeleteOptions::default() };
     let mut plan = delete::plan(reference, &options, snapshot, context)?;
-    if plan.object.is_terminating() && !stored.object.is_terminating() && !is_finished(&stored.object) {
+    if plan.object.is_terminating() && !stored.object.is_terminating() && !stored.object.as_pod().is_finished() {
         disruption_budget::mark_disrupted(
             &mut plan.object,
             disruption_budget::DisruptionReason::Eviction,

@@ -57,7 +57,7 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
             .error(Reason::Conflict, because)
             .hint("add another node first, or stop its daemon instead"));
     }
-    if !others().any(|other| other.is_true("Ready") && !is_leaving(other)) {
+    if !others().any(|other| other.as_node().is_ready() && !is_leaving(other)) {
         let because = "no Ready node would remain to take over its work";
         return Err(subject
             .error(Reason::Conflict, because)
@@ -78,7 +78,7 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
     object.add_finalizer(FINALIZER);
     object.set(&["spec", "unschedulable"], true);
     let taint = json!({"key": TAINT, "effect": "NoExecute", "timeAdded": rfc3339(context.wall)});
-    let taints = object.items(&["spec", "taints"]).to_vec();
+    let taints = object.as_node().spec().taints().as_json().to_vec();
     object.set(&["spec", "taints"], taints.into_iter().chain([taint]).collect::<Vec<_>>());
     let txn = Txn::new().update(stored.key.clone(), stored.modified, object.to_document());
     Ok(WritePlan {

@@ -114,16 +114,12 @@ fn label_selector(object: &Object) -> String {
 }
 
 fn node_status(node: &Object) -> String {
-    let ready = node.condition("Ready").and_then(|condition| condition.get("status")).and_then(Value::as_str);
-    let ready = match ready {
+    let ready = match node.as_node().ready_status() {
         Some("True") => "Ready",
         Some(_) => "NotReady",
         None => "Unknown",
     };
-    match node.at(&["spec", "unschedulable"]) {
-        Some(Value::Bool(true)) => format!("{ready},SchedulingDisabled"),
-        _ => ready.to_owned(),
-    }
+    if node.as_node().spec().unschedulable() { format!("{ready},SchedulingDisabled") } else { ready.to_owned() }
 }
 
 fn node_roles(node: &Object) -> String {
@@ -132,9 +128,7 @@ fn node_roles(node: &Object) -> String {
 }
 
 fn node_internal_ip(node: &Object) -> String {
-    let addresses = node.at(&["status", "addresses"]).and_then(Value::as_array);
-    let internal = addresses.into_iter().flatten().find(|address| address["type"] == "InternalIP");
-    internal.and_then(|address| address["address"].as_str()).unwrap_or(NONE).to_owned()
+    node.as_node().status().internal_ips().next().unwrap_or(NONE).to_owned()
 }
 
 fn service_ports(object: &Object) -> String {

@@ -38,14 +38,14 @@ pub(super) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError
         }
         allowed.set(&["spec", list], containers);
     }
-    let tolerations = |pod: &Object| pod.items(&["spec", "tolerations"]).to_vec();
+    let tolerations = |pod: &Object| pod.as_pod().spec().tolerations().as_json().to_vec();
     let after = tolerations(next);
     if tolerations(stored).iter().all(|toleration| after.contains(toleration))
         && let Some(tolerations) = next.at(&["spec", "tolerations"])
     {
         allowed.set(&["spec", "tolerations"], tolerations.clone());
     }
-    let deadline = |pod: &Object| pod.at(&["spec", "activeDeadlineSeconds"]).and_then(Value::as_i64);
+    let deadline = |pod: &Object| pod.as_pod().spec().active_deadline_seconds();
     if let Some(after) = deadline(next).filter(|after| deadline(stored).is_none_or(|before| *after < before)) {
         allowed.set(&["spec", "activeDeadlineSeconds"], after);
     }

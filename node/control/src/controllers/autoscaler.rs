@@ -26,7 +26,6 @@ use crate::{
     object::{
         edit::{number, set_spec, update},
         event::{self, Event},
-        pod::is_terminating,
     },
     state::{ClusterState, recommendations::Recommendation},
 };
@@ -41,7 +40,7 @@ mod status;
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let (mut decision, mut scaled) = (Decision::default(), BTreeSet::new());
     for autoscaler in state.objects.list(&HORIZONTALPODAUTOSCALERS) {
-        if is_terminating(&autoscaler.object) {
+        if autoscaler.object.is_terminating() {
             continue;
         }
         match Spec::parse(&autoscaler.object) {
@@ -65,7 +64,7 @@ fn scale_target<'a>(objects: &'a Snapshot, autoscaler: &Stored, spec: &Spec) -> 
     // A ReplicaSet owned by a Deployment is not a valid target, because the Deployment would revert
     // the change.
     let is_managed = |target: &Object| target.controller().is_some_and(|owner| owner.kind == "Deployment");
-    Some(found.as_ref()).filter(|target| !is_terminating(&target.object) && !is_managed(&target.object))
+    Some(found.as_ref()).filter(|target| !target.object.is_terminating() && !is_managed(&target.object))
 }
 
 /// Returns the desired replica count of a target.

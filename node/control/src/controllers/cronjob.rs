@@ -32,7 +32,6 @@ use crate::{
     object::{
         edit::{delete, time, update_as_lock},
         event::{self, Event},
-        pod::is_terminating,
     },
     state::ClusterState,
     workload::{
@@ -57,7 +56,7 @@ const MAX_REPLACED_JOBS: usize = 32;
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let owned = by_controller(state.objects, &JOBS);
-    for cron in state.objects.list(&CRONJOBS).filter(|cron| !is_terminating(&cron.object)) {
+    for cron in state.objects.list(&CRONJOBS).filter(|cron| !cron.object.is_terminating()) {
         let jobs = owned.get(cron.object.uid()).map_or(&[][..], Vec::as_slice);
         match Spec::parse(&cron.object, context.wall) {
             Ok(spec) => reconcile_cronjob(state, context, cron, &spec, jobs, &mut decision),

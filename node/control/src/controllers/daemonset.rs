@@ -22,11 +22,7 @@ use quorate_proto::kv::txn::{MAX_OPERATIONS, Txn};
 use self::spec::Spec;
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{
-        edit::update_as_lock,
-        event,
-        pod::{delete_pod, is_terminating},
-    },
+    object::{edit::update_as_lock, event, pod::delete_pod},
     state::ClusterState,
     workload::{
         adoption::{ControllerIndex, selector},
@@ -64,7 +60,7 @@ struct NodeAction<'a> {
 /// Reconciles DaemonSets: creates and deletes pods, and updates each set's status.
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut sets = state.objects.list(&DAEMONSETS).filter(|set| !is_terminating(&set.object)).peekable();
+    let mut sets = state.objects.list(&DAEMONSETS).filter(|set| !set.object.is_terminating()).peekable();
     if sets.peek().is_none() {
         return decision;
     }

@@ -32,7 +32,6 @@ use crate::{
     object::{
         edit::{delete, number, set_spec, update},
         event,
-        pod::is_terminating,
     },
     state::ClusterState,
     workload::{
@@ -58,7 +57,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     let mut sets = ControllerIndex::new(state, &REPLICASETS);
     let pods = by_controller(state.objects, &PODS);
     for deployment in state.objects.list(&DEPLOYMENTS) {
-        if is_terminating(&deployment.object) {
+        if deployment.object.is_terminating() {
             continue;
         }
         let parsed = selector(&deployment.object)
@@ -71,7 +70,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
             }
         };
         let owned = sets.claim(deployment, &selector, &mut decision);
-        let owned = owned.iter().filter(|set| !is_terminating(&set.object));
+        let owned = owned.iter().filter(|set| !set.object.is_terminating());
         let mut owned: Vec<SetState<'_>> = owned.map(|set| SetState::new(set, &pods, state, context)).collect();
         owned.sort_by_key(|set| (set.created(), set.before.object.name().to_owned()));
         reconcile_deployment(state, context, deployment, &spec, owned, &mut decision);

@@ -11,10 +11,7 @@ use quorate_proto::kv::txn::Txn;
 
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{
-        edit::{Condition, set_condition, update},
-        pod::is_terminating,
-    },
+    object::edit::{Condition, set_condition, update},
     state::ClusterState,
 };
 
@@ -22,7 +19,7 @@ use crate::{
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let (mut decision, mut pods) = (Decision::default(), PodIndex::new(state.objects));
     for budget in state.objects.list(&DISRUPTIONBUDGETS) {
-        if is_terminating(&budget.object) {
+        if budget.object.is_terminating() {
             continue;
         }
         let budget_status = match BudgetStatus::compute(&budget.object, &mut pods) {

@@ -20,7 +20,7 @@ use crate::{
     decision::{Decision, ReconcileContext},
     object::{
         edit::delete,
-        pod::{delete_pod, force_delete, is_terminating, node_name},
+        pod::{delete_pod, force_delete},
     },
     state::ClusterState,
 };
@@ -40,7 +40,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
             if is_pod { delete_pod(absences, stored, context.wall) } else { delete(absences, stored, context.wall) }
         } else if is_pod {
             continue;
-        } else if is_terminating(&stored.object)
+        } else if stored.object.is_terminating()
             && !NAMESPACES.matches_key(&stored.key)
             && stored.object.finalizers().is_empty()
         {
@@ -125,7 +125,7 @@ fn pod_cidr_unused(objects: &Snapshot, range: &Object) -> Option<Txn> {
     let node = owner("name").filter(|_| owner("kind") == Some(NODES.kind))?;
     let key = NODES.key(None, node).ok()?;
     let found = objects.get(&key);
-    let own = found.map(|node| range_name(node.object.text(&["spec", "podCIDR"]).unwrap_or_default()));
+    let own = found.map(|node| range_name(node.object.as_node().spec().pod_cidr().unwrap_or_default()));
     let is_free = own.is_none_or(|own| !own.is_empty() && own != range.name());
     is_free.then(|| Txn::new().expect(key, found.map(|node| node.modified)))
 }
@@ -133,12 +133,12 @@ fn pod_cidr_unused(objects: &Snapshot, range: &Object) -> Option<Txn> {
 /// Returns compares which assert that no agent will ever report on a pod: its node is deleted, or
 /// it was deleted before being bound.
 fn node_absent(objects: &Snapshot, pod: &Object) -> Option<Txn> {
-    match node_name(pod) {
+    match pod.as_pod().node_name() {
         Some(node) => {
             let key = NODES.key(None, node).ok()?;
             objects.get(&key).is_none().then(|| Txn::new().expect(key, None))
         }
-        None => is_terminating(pod).then(Txn::new),
+        None => pod.is_terminating().then(Txn::new),
     }
 }
 

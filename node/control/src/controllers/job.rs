@@ -31,7 +31,6 @@ use crate::{
     object::{
         edit::{delete, update_as_lock},
         event,
-        pod::{is_ready, is_terminated, is_terminating, node_name},
     },
     state::ClusterState,
     workload::{
@@ -58,7 +57,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     let mut decision = Decision::default();
     let owned = by_controller(state.objects, &PODS);
     let mut counting: BTreeSet<&str> = BTreeSet::new();
-    for job in state.objects.list(&JOBS).filter(|job| !is_terminating(&job.object)) {
+    for job in state.objects.list(&JOBS).filter(|job| !job.object.is_terminating()) {
         if let Some(finished) = completion::finished_at(&job.object) {
             delete_after_ttl(job, finished, context, &mut decision);
             continue;
@@ -168,8 +167,8 @@ fn reconcile_job(
     let remaining = || pods.active.iter().filter(|pod| !is_deleted(pod));
     let counts = status::Counts {
         active: remaining().count() + created,
-        ready: remaining().filter(|pod| is_ready(&pod.object)).count(),
-        terminating: pods.terminating + deleted.iter().filter(|pod| node_name(&pod.object).is_some()).count(),
+        ready: remaining().filter(|pod| pod.object.as_pod().is_ready()).count(),
+        terminating: pods.terminating + deleted.iter().filter(|pod| pod.object.as_pod().node_name().is_some()).count(),
         all_counted,
     };
     let changed = status::updated(job, &spec, outcome.as_ref(), &counts, &written, context.wall);
@@ -193,7 +192,9 @@ fn plan_pods<'a>(spec: &Spec, pods: &JobPods<'a>, tally: &CompletionCounts, owne
     let count = |pods: usize| i64::try_from(pods).unwrap_or(i64::MAX);
     let target = spec.desired_active(count(useful.len()), tally.succeeded);
     // Sort the pods to keep first: bound, then ready, then older.
-    useful.sort_by_key(|pod| (node_name(&pod.object).is_none(), !is_ready(&pod.object), pod.created, pod.key.clone()));
+    useful.sort_by_key(|pod| {
+        (pod.object.as_pod().node_name().is_none(), !pod.object.as_pod().is_ready(), pod.created, pod.key.clone())
+    });
     let keep = usize::try_from(target).unwrap_or_default().min(useful.len());
     surplus.extend(useful.split_off(keep));
 
@@ -212,7 +213,7 @@ fn covered_indexes(spec: &Spec, tally: &CompletionCounts, active: &[&Stored], ow
     let mut taken = tally.completed.clone();
     active.iter().filter_map(|pod| index(&pod.object)).for_each(|index| taken.insert(index));
     if spec.replace_only_terminated {
-        let ending = owned.iter().filter(|pod| is_terminating(&pod.object) && !is_terminated(&pod.object));
+        let ending = owned.iter().filter(|pod| pod.object.is_terminating() && !pod.object.as_pod().is_terminated());
         ending.filter_map(|pod| index(&pod.object)).for_each(|index| taken.insert(index));
     }
     taken

@@ -24,7 +24,6 @@ use crate::{
     object::{
         edit::update,
         host_port::{HostPort, host_ports},
-        pod::{is_active, is_ready, node_name},
     },
     state::ClusterState,
 };
@@ -49,13 +48,14 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>) -> D
             let pod_ports: Vec<_> =
                 pod_ports.iter().filter(|(port, pod)| requested.contains(port) && conflicts(pod)).collect();
             if let Some(((_, port), pod)) = pod_ports.first() {
-                let node = node_name(pod).unwrap_or_default();
+                let node = pod.as_pod().node_name().unwrap_or_default();
                 decision.explain(
                     &service.key,
                     format!("port {port} on node {node} is used by pod {}", namespaced_name(pod)),
                 );
             }
-            let is_free = |node: &Object| pod_ports.iter().all(|(_, pod)| node_name(pod) != Some(node.name()));
+            let is_free =
+                |node: &Object| pod_ports.iter().all(|(_, pod)| pod.as_pod().node_name() != Some(node.name()));
             ingress = addresses(state.objects, &service.object, is_free);
         }
         let current = service.object.items(&["status", "loadBalancer", "ingress"]);
@@ -82,7 +82,7 @@ pub(crate) fn host_port_conflict(
     objects: &Snapshot,
 ) -> Option<String> {
     let owners = load_balancer_port_owners(objects);
-    let listens = pod.at(&["spec", "hostNetwork"]) == Some(&Value::Bool(true));
+    let listens = pod.as_pod().spec().host_network();
     requested_ports.iter().filter_map(HostPort::external_port).find_map(|port| {
         let owner = &owners.get(&port)?.object;
         (listens || !selects(owner, pod)).then(|| conflict_message(port.1, owner))
@@ -107,7 +107,7 @@ fn selects(service: &Object, pod: &Object) -> bool {
 /// Returns the host ports of all active, bound pods.
 fn pod_host_ports(objects: &Snapshot) -> Vec<((Protocol, u16), &Object)> {
     let pods = objects.list(&PODS).map(|pod| &pod.object);
-    let bound = pods.filter(|pod| is_active(pod) && node_name(pod).is_some());
+    let bound = pods.filter(|pod| pod.as_pod().is_active() && pod.as_pod().node_name().is_some());
     let ports =
         bound.flat_map(|pod| host_ports(pod).into_iter().filter_map(move |port| Some((port.external_port()?, pod))));
     ports.collect()
@@ -118,16 +118,15 @@ fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> 
     let is_local = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
     let endpoint_nodes: Option<BTreeSet<&str>> = is_local.then(|| {
         let pods = objects.list_in(&PODS, service.namespace().unwrap_or_default()).map(|pod| &pod.object);
-        pods.filter(|pod| is_active(pod) && is_ready(pod) && selects(service, pod)).filter_map(node_name).collect()
+        pods.filter(|pod| pod.as_pod().is_active() && pod.as_pod().is_ready() && selects(service, pod))
+            .filter_map(|pod| pod.as_pod().node_name())
+            .collect()
     });
     let has_pod = |node: &Object| endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(node.name()));
     let nodes = objects.list(&NODES).map(|node| &node.object).filter(|node| node.label(EXCLUDED).is_none());
-    let open = nodes.filter(|node| node.is_true("Ready") && is_free(node) && has_pod(node));
-    let first = |node: &Object| {
-        let mut internal = node.items(&["status", "addresses"]).iter().filter(|entry| entry["type"] == "InternalIP");
-        internal.find_map(|entry| entry["address"].as_str().filter(|address| !address.contains(':')).map(str::to_owned))
-    };
-    open.filter_map(|node| Some(json!({"ip": first(node)?}))).collect()
+    let open = nodes.filter(|node| node.as_node().is_ready() && is_free(node) && has_pod(node));
+    let ipv4 = open.filter_map(|node| node.as_node().status().internal_ips().find(|address| !address.contains(':')));
+    ipv4.map(|address| json!({"ip": address})).collect()
 }
 
 #[cfg(test)]

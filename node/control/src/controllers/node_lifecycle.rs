@@ -17,13 +17,13 @@ use quorate_proto::{
     clock::{Instant, Timestamp},
     kv::txn::Txn,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::mass_outage::NodeLiveness;
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{
-        edit::{Condition, condition_field, set_condition, update},
+        edit::{Condition, set_condition, update},
         taint::{self, DISK_PRESSURE, MEMORY_PRESSURE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, UNREACHABLE},
     },
     state::ClusterState,
@@ -64,7 +64,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
             }
             if state.stuck.contains(name) {
                 decision.explain(&stored.key, mark_stuck(&mut node, context.wall));
-            } else if condition_field(&node, "Ready", "status") == Some("False") {
+            } else if node.as_node().ready_status() == Some("False") {
                 let wait = mark_not_ready(&mut node, unknown_after, outage.mass_outage.is_some(), context.wall);
                 if let Some(reason) = outage.mass_outage.as_ref().filter(|_| !taint::has_failure_eviction_taint(&node))
                 {
@@ -73,7 +73,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
                 if let Some(wait) = wait {
                     decision.wake_at(deadline_after(context.now, wait));
                 }
-            } else if condition_field(&node, "Ready", "status") == Some("True") {
+            } else if node.as_node().ready_status() == Some("True") {
                 // Remove the taints only when the node reports `Ready`. A new leader has no
                 // heartbeat history, so the absence of a timeout proves nothing.
                 for (key, effect) in [
@@ -101,7 +101,7 @@ fn deadline_after(now: Instant, wait: Duration) -> Instant {
 /// is left unchanged.
 fn mark_pressures(node: &mut Object, wall: Timestamp) {
     for (condition, key) in PRESSURES {
-        match condition_field(node, condition, "status") {
+        match node.as_node().status().condition(condition).and_then(|condition| condition.status()) {
             Some("True") => taint::add(node, key, NO_SCHEDULE, wall),
             Some("False") => taint::remove(node, key, NO_SCHEDULE),
             _ => {}
@@ -112,8 +112,7 @@ fn mark_pressures(node: &mut Object, wall: Timestamp) {
 /// Sets the architecture label from the node's status, overwriting any other value as the kubelet
 /// does.
 fn label_architecture(node: &mut Object) {
-    let reported =
-        node.text(&["status", "nodeInfo", "architecture"]).filter(|reported| !reported.is_empty()).map(str::to_owned);
+    let reported = node.as_node().status().architecture().filter(|reported| !reported.is_empty()).map(str::to_owned);
     if let Some(reported) = reported.filter(|reported| node.label(ARCHITECTURE) != Some(reported)) {
         node.merge(&json!({"metadata": {"labels": {ARCHITECTURE: reported}}}));
     }
@@ -148,10 +147,8 @@ fn mark_not_ready(node: &mut Object, unknown_after: Duration, mass_outage: bool,
         taint::remove(node, UNREACHABLE, effect);
     }
     taint::add(node, NOT_READY, NO_SCHEDULE, wall);
-    let since = taint::find(node, NOT_READY, NO_SCHEDULE)
-        .and_then(|taint| taint.get("timeAdded"))
-        .and_then(Value::as_str)
-        .and_then(|text| text.parse::<Timestamp>().ok());
+    let since =
+        taint::find(node, NOT_READY, NO_SCHEDULE).and_then(|taint| taint.time_added()?.parse::<Timestamp>().ok());
     let elapsed =
         since.map_or(unknown_after, |since| Duration::try_from(wall.duration_since(since)).unwrap_or_default());
     let evicting = taint::find(node, NOT_READY, NO_EXECUTE).is_some();

@@ -20,7 +20,6 @@ use quorate_objects::{
 pub(crate) use self::{claim::data_loss_reason, provision::provision};
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::pod::is_finished,
     state::ClusterState,
 };
 
@@ -52,7 +51,7 @@ impl<'a> ClaimUsers<'a> {
     /// Indexes all pods.
     pub(crate) fn new(objects: &'a Snapshot) -> Self {
         let mut users: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for pod in objects.list(&PODS).map(|pod| &pod.object).filter(|pod| !is_finished(pod)) {
+        for pod in objects.list(&PODS).map(|pod| &pod.object).filter(|pod| !pod.as_pod().is_finished()) {
             for claim in persistent_volume::claims(pod) {
                 users.entry((pod.namespace().unwrap_or_default(), claim)).or_default().push(pod);
             }

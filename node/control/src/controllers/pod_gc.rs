@@ -8,10 +8,7 @@ use quorate_proto::kv::txn::Txn;
 
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{
-        edit::time,
-        pod::{delete_pod, is_finished, is_terminating},
-    },
+    object::{edit::time, pod::delete_pod},
     state::ClusterState,
 };
 
@@ -24,8 +21,8 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     let mut evicted: Vec<_> = state
         .objects
         .list(&PODS)
-        .filter(|pod| is_finished(&pod.object) && !is_terminating(&pod.object))
-        .filter(|pod| pod.object.text(&["status", "reason"]) == Some("Evicted"))
+        .filter(|pod| pod.object.as_pod().is_finished() && !pod.object.is_terminating())
+        .filter(|pod| pod.object.as_pod().status().reason() == Some("Evicted"))
         .collect();
     if evicted.len() > MAX_EVICTED_PODS {
         evicted.sort_by_cached_key(|pod| (time(&pod.object, &["metadata", "creationTimestamp"]), pod.modified));

@@ -24,7 +24,7 @@ use crate::{
     object::{
         edit::{Condition, number, set_condition, unset_condition, update_as_lock},
         event,
-        pod::{available_in, delete_pod, is_active, is_ready, is_terminating},
+        pod::{available_in, delete_pod},
     },
     state::ClusterState,
     workload::{
@@ -64,9 +64,9 @@ fn reconcile_set<'a>(
     pods: &mut ControllerIndex<'a>,
     decision: &mut Decision,
 ) {
-    let terminating = is_terminating(&set.object);
+    let terminating = set.object.is_terminating();
     let mut active = pods.claim(set, selector, decision);
-    active.retain(|pod| is_active(&pod.object));
+    active.retain(|pod| pod.object.as_pod().is_active());
 
     let desired = usize::try_from(number(&set.object, &["spec", "replicas"]).unwrap_or(1)).unwrap_or_default();
     let mut txn = Txn::new();
@@ -120,7 +120,7 @@ fn create_pods(
 
 fn sort_for_scale_down(pods: &mut [&Stored]) {
     let mut per_node: BTreeMap<String, usize> = BTreeMap::new();
-    for node in pods.iter().filter_map(|pod| crate::object::pod::node_name(&pod.object)) {
+    for node in pods.iter().filter_map(|pod| pod.object.as_pod().node_name()) {
         *per_node.entry(node.to_owned()).or_default() += 1;
     }
     pods.sort_by_cached_key(|pod| -> ScaleDownKey { scale_down_key(pod, &per_node) });
@@ -141,7 +141,7 @@ fn with_status(
     let labelled = |pod: &Object| template.iter().all(|(label, value)| pod.label(label) == Some(value));
     let (mut ready, mut available) = (0, 0);
     for pod in active {
-        ready += u32::from(is_ready(&pod.object));
+        ready += u32::from(pod.object.as_pod().is_ready());
         match available_in(pod, min_ready, state, context) {
             Some(wait) if wait.is_zero() => available += 1,
             Some(wait) => decision.wake_at(context.now + wait),

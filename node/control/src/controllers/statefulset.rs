@@ -24,11 +24,7 @@ use quorate_proto::kv::txn::{MAX_OPERATIONS, Txn};
 use self::{ordinal::Ordinal, spec::Spec};
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{
-        edit::update_as_lock,
-        event,
-        pod::{is_finished, is_terminating},
-    },
+    object::{edit::update_as_lock, event},
     state::ClusterState,
     workload::{
         adoption::{ControllerIndex, selector},
@@ -56,7 +52,7 @@ const OPERATION_LIMIT: usize = MAX_OPERATIONS - 2 * (MAX_CLAIMS + 2);
 /// Reconciles StatefulSets: creates and deletes pods, and updates each set's status.
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut sets = state.objects.list(&STATEFULSETS).filter(|set| !is_terminating(&set.object)).peekable();
+    let mut sets = state.objects.list(&STATEFULSETS).filter(|set| !set.object.is_terminating()).peekable();
     if sets.peek().is_none() {
         return decision;
     }
@@ -178,7 +174,7 @@ impl SetReconciler<'_> {
                     ordinals[index].mark_created(revision.name().to_owned());
                     acted += 1;
                 }
-                Some(pod) if is_finished(&pod.object) && !is_terminating(&pod.object) => {
+                Some(pod) if pod.object.as_pod().is_finished() && !pod.object.is_terminating() => {
                     acted += usize::from(ordinals[index].delete(txn, budget, context));
                 }
                 Some(_) => {}

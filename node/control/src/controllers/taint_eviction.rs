@@ -41,8 +41,8 @@ use crate::{
     },
     decision::{Decision, ReconcileContext},
     object::{
-        edit::{condition_field, update},
-        pod::{force_delete, is_active, is_finished, is_terminating, mark_terminating, node_name},
+        edit::update,
+        pod::{force_delete, mark_terminating},
         taint::{self, NO_EXECUTE, NOT_READY, OUT_OF_SERVICE, UNREACHABLE, taints, tolerates, tolerations},
     },
     state::ClusterState,
@@ -78,9 +78,9 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     }
     let mut recounted = BTreeSet::new();
     for pod in state.objects.list(&PODS) {
-        let Some(tainted) = node_name(&pod.object).and_then(|node| tainted.get(node)) else { continue };
+        let Some(tainted) = pod.object.as_pod().node_name().and_then(|node| tainted.get(node)) else { continue };
         let tolerations = tainted.effective_tolerations(&pod.object);
-        if !is_terminating(&pod.object)
+        if !pod.object.is_terminating()
             && tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some())
             && let Some(counted) = taint::restart_timers(&tainted.node.object, began)
         {
@@ -91,7 +91,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         }
         let suspended = outage.mass_outage.as_ref().filter(|_| tainted.is_failed());
         let outcome = match suspended {
-            _ if is_terminating(&pod.object) => LostPodOutcome::Evicted,
+            _ if pod.object.is_terminating() => LostPodOutcome::Evicted,
             Some(reason) => {
                 decision.explain(&pod.key, reason);
                 LostPodOutcome::Suspended(reason)
@@ -108,14 +108,14 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         // Compare the Node, so that the transaction fails if the node has reported since the
         // snapshot.
         let node_unchanged = Txn::new().expect(tainted.node.key.clone(), Some(tainted.node.modified));
-        let is_forced = || pod.object.annotation(FORCED).is_some() && is_terminating(&pod.object);
+        let is_forced = || pod.object.annotation(FORCED).is_some() && pod.object.is_terminating();
         if outcome == LostPodOutcome::Evicted && (tainted.is_out_of_service() || tainted.is_failed() && is_forced()) {
             decision.propose(force_delete(node_unchanged, pod, context.wall));
             continue;
         }
         let mut changed = pod.object.clone();
         if outcome == LostPodOutcome::Evicted {
-            if is_active(&pod.object) {
+            if pod.object.as_pod().is_active() {
                 let why = "Taint manager: deleting due to NoExecute taint";
                 disruption_budget::mark_disrupted(
                     &mut changed,
@@ -126,7 +126,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
             }
             mark_terminating(&mut changed, context.wall);
         }
-        if let Some(outage) = tainted.unreachable.as_ref().filter(|_| !is_finished(&pod.object)) {
+        if let Some(outage) = tainted.unreachable.as_ref().filter(|_| !pod.object.as_pod().is_finished()) {
             let why = lost_pod_status::status_message(&pod.object, outage, outcome);
             lost_pod_status::mark_lost(&mut changed, &why, outcome, context.wall);
             decision.explain(&pod.key, why);
@@ -147,7 +147,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
 impl<'a> TaintedNode<'a> {
     fn new(node: &'a Stored, outage: &NodeLiveness<'_>, state: &ClusterState<'_>) -> Self {
         let mut taints = taints(&node.object);
-        let unknown = condition_field(&node.object, "Ready", "status") == Some("Unknown");
+        let unknown = node.object.as_node().ready_status() == Some("Unknown");
         let name = node.object.name();
         let acted_on = outage.mass_outage.is_some() || taint::find(&node.object, UNREACHABLE, NO_EXECUTE).is_some();
         let silent = unknown && acted_on && outage.has_timed_out(name);
@@ -164,9 +164,10 @@ impl<'a> TaintedNode<'a> {
     fn effective_tolerations(&self, pod: &Object) -> Vec<Toleration> {
         let mut all = tolerations(pod);
         // Older agents report neither `MemoryPressure` nor whether their containers have stopped.
-        let reports_containers = self.node.object.condition("MemoryPressure").is_some();
+        let status = self.node.object.as_node().status();
+        let reports_containers = status.condition("MemoryPressure").is_some();
         let ended =
-            !reports_containers || condition_field(&self.node.object, "Ready", "reason") == Some(CONTAINERS_ENDED);
+            !reports_containers || status.condition("Ready").and_then(|ready| ready.reason()) == Some(CONTAINERS_ENDED);
         for (key, seconds, applies) in
             [(NOT_READY, RUNTIME_DOWN_TOLERATION, !ended), (UNREACHABLE, BOOT_TOLERATION, self.starting)]
         {

@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use quorate_objects::{
+    accessors::Container,
     endpoints::{self, Protocol},
     object::Object,
 };
-use serde_json::Value;
 
 /// A host port of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,20 +36,18 @@ impl HostPort {
 /// Returns the host ports of a pod's containers and sidecars. With `hostNetwork`, every container
 /// port is a host port.
 pub(crate) fn host_ports(pod: &Object) -> BTreeSet<HostPort> {
-    let on_host = pod.at(&["spec", "hostNetwork"]).and_then(Value::as_bool) == Some(true);
-    let is_sidecar = |init: &&Value| init.get("restartPolicy").and_then(Value::as_str) == Some("Always");
-    let sidecars = pod.items(&["spec", "initContainers"]).iter().filter(is_sidecar);
-    let containers = sidecars.chain(pod.items(&["spec", "containers"]));
-    let ports = containers.filter_map(|container| container.get("ports").and_then(Value::as_array)).flatten();
-    ports
+    let spec = pod.as_pod().spec();
+    let is_set = |number: &u64| *number > 0;
+    spec.long_running_containers()
+        .flat_map(Container::ports)
         .filter_map(|port| {
-            let number = |field: &str| port.get(field).and_then(Value::as_u64).filter(|number| *number > 0);
-            let number = number("hostPort").or_else(|| number("containerPort").filter(|_| on_host))?;
-            let text = |field: &str| port.get(field).and_then(Value::as_str);
-            let address = text("hostIP").and_then(|address| address.parse().ok());
+            let implicit = || port.container_port().filter(|number| is_set(number) && spec.host_network());
+            let number = port.host_port().filter(is_set).or_else(implicit)?;
+
+            let address = port.host_ip().and_then(|address| address.parse().ok());
             Some(HostPort {
                 number,
-                protocol: text("protocol").unwrap_or("TCP").to_owned(),
+                protocol: port.protocol().unwrap_or("TCP").to_owned(),
                 address: address.filter(|address: &Ipv4Addr| !address.is_unspecified()),
             })
         })

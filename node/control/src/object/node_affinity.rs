@@ -11,13 +11,10 @@ use quorate_objects::{
 };
 use serde_json::{Value, json};
 
-use crate::object::edit::view;
+use crate::object::edit::decode;
 
 /// Path of the required node affinity in a pod.
 const REQUIRED: [&str; 4] = ["spec", "affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution"];
-
-/// Path of the preferred node affinity in a pod.
-const PREFERRED: [&str; 4] = ["spec", "affinity", "nodeAffinity", "preferredDuringSchedulingIgnoredDuringExecution"];
 
 /// The only node field that `matchFields` supports.
 const NAME: &str = "metadata.name";
@@ -53,14 +50,16 @@ impl NodeAffinity {
     /// Returns a message if the affinity is malformed or invalid.
     pub(crate) fn from_pod(pod: &Object) -> Result<Self, String> {
         let unreadable = |error| format!("failed to parse node affinity: {error}");
-        let selector = Selector::from_labels(pod.strings(&["spec", "nodeSelector"]));
-        let terms = if pod.at(&REQUIRED).is_none_or(Value::is_null) {
+        let spec = pod.as_pod().spec();
+        let selector = Selector::from_labels(spec.node_selector());
+        let terms = if spec.required_node_affinity().is_none_or(Value::is_null) {
             None
         } else {
-            let required: NodeSelector = view(pod, &REQUIRED).map_err(unreadable)?;
+            let required: NodeSelector = decode(spec.required_node_affinity()).map_err(unreadable)?;
             Some(required.node_selector_terms.into_iter().map(Term::parse).collect::<Result<_, String>>()?)
         };
-        let preferred: Option<Vec<PreferredSchedulingTerm>> = view(pod, &PREFERRED).map_err(unreadable)?;
+        let preferred: Option<Vec<PreferredSchedulingTerm>> =
+            decode(spec.preferred_node_affinity()).map_err(unreadable)?;
         let preferred = preferred.into_iter().flatten();
         let preferred = preferred.map(|rule| Ok((i64::from(rule.weight), Term::parse(rule.preference)?)));
         Ok(Self { selector, terms, preferred: preferred.collect::<Result<_, String>>()? })
@@ -124,8 +123,8 @@ pub(crate) fn pin(pod: &mut Object, node: &str) {
 
 /// Returns the node that a pod is pinned to.
 pub(crate) fn pinned_to(pod: &Object) -> Option<&str> {
-    let path: Vec<&str> = REQUIRED.into_iter().chain(["nodeSelectorTerms"]).collect();
-    let [term] = pod.items(&path) else { return None };
+    let terms = pod.as_pod().spec().required_node_affinity()?.get("nodeSelectorTerms")?;
+    let [term] = terms.as_array()?.as_slice() else { return None };
     let [field] = term.get("matchFields")?.as_array()?.as_slice() else { return None };
     let is = |name: &str, text: &str| field.get(name).and_then(Value::as_str) == Some(text);
     match field.get("values")?.as_array()?.as_slice() {
@@ -179,7 +178,8 @@ mod tests {
     fn preference_sums_weights_of_matching_terms() {
         let mut pod = Object::from_value(pod("a")).unwrap();
         let rule = |weight: i64, zone: &str| json!({"weight": weight, "preference": {"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]}});
-        pod.set(&PREFERRED, json!([rule(10, "a"), rule(5, "a"), rule(20, "b"), {"weight": 100, "preference": {}}]));
+        let path = ["spec", "affinity", "nodeAffinity", "preferredDuringSchedulingIgnoredDuringExecution"];
+        pod.set(&path, json!([rule(10, "a"), rule(5, "a"), rule(20, "b"), {"weight": 100, "preference": {}}]));
         let mut labelled = node("n1");
         labelled["metadata"]["labels"] = json!({"zone": "a"});
         assert_eq!(NodeAffinity::from_pod(&pod).unwrap().preference(&Object::from_value(labelled).unwrap()), 15);

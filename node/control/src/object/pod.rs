@@ -1,4 +1,4 @@
-//! Pod predicates and graceful pod deletion for controllers.
+//! Pod finish times, availability and graceful deletion.
 //!
 //! A controller never removes a bound pod while its node exists. It sets `deletionTimestamp`, and
 //! the agent confirms termination. The only exceptions are out-of-service nodes and force deletion,
@@ -6,36 +6,30 @@
 
 use std::time::Duration;
 
-pub(crate) use quorate_objects::pod::{is_finished, is_ready, is_terminated, node_name};
 use quorate_objects::{object::Object, snapshot::Stored, workload::disruption_budget};
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
     kv::txn::Txn,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
     decision::ReconcileContext,
-    object::edit::{condition_field, delete, number, time, update},
+    object::edit::{delete, time, update},
     state::ClusterState,
 };
 
 /// Default `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_PERIOD: i64 = 30;
 
-/// Returns whether a pod has a deletion timestamp.
-pub(crate) fn is_terminating(pod: &Object) -> bool {
-    pod.is_terminating()
-}
-
 /// Returns the time at which a pod's last container exited, or else its last `Ready` transition.
 /// The time comes from the node's clock and may be in the future.
 pub(crate) fn finished_at(pod: &Object) -> Option<Timestamp> {
-    let ends = pod.items(&["status", "containerStatuses"]).iter().filter_map(|container| {
-        let finished = container.pointer("/state/terminated/finishedAt").and_then(Value::as_str)?;
-        finished.parse::<Timestamp>().ok()
-    });
-    ends.max().or_else(|| condition_field(pod, "Ready", "lastTransitionTime")?.parse().ok())
+    let status = pod.as_pod().status();
+    let ends = status
+        .container_statuses()
+        .filter_map(|container| container.state().terminated()?.finished_at()?.parse::<Timestamp>().ok());
+    ends.max().or_else(|| status.ready_transition_time()?.parse().ok())
 }
 
 /// Returns a pod's finish time, no later than `wall`.
@@ -48,11 +42,6 @@ pub(crate) fn clamped_finish_time(pod: &Object, wall: Timestamp) -> Timestamp {
     [finished_at(pod), created].into_iter().flatten().find(|reported| *reported <= wall).unwrap_or(Timestamp::MIN)
 }
 
-/// Returns whether a pod counts as a replica: it is neither terminating nor finished.
-pub(crate) fn is_active(pod: &Object) -> bool {
-    !is_terminating(pod) && !is_finished(pod)
-}
-
 /// Returns the time until a pod has been ready for `min_ready`. Returns zero if it is already
 /// available and `None` if it is not ready.
 pub(crate) fn available_in(
@@ -61,7 +50,7 @@ pub(crate) fn available_in(
     state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
 ) -> Option<Duration> {
-    if !is_ready(&pod.object) {
+    if !pod.object.as_pod().is_ready() {
         return None;
     }
     if min_ready.is_zero() {
@@ -73,7 +62,7 @@ pub(crate) fn available_in(
 /// Deletes a pod: immediately if it is unbound, and otherwise gracefully through its agent. Does
 /// nothing if it is already terminating.
 pub(crate) fn delete_pod(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn {
-    if node_name(&pod.object).is_none() {
+    if pod.object.as_pod().node_name().is_none() {
         return delete(txn, pod, wall);
     }
     let mut terminating = pod.object.clone();
@@ -86,7 +75,7 @@ pub(crate) fn delete_pod(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn {
 /// count it.
 pub(crate) fn force_delete(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn {
     let mut pod = pod.clone();
-    if node_name(&pod.object).is_some() && !is_finished(&pod.object) {
+    if pod.object.as_pod().node_name().is_some() && !pod.object.as_pod().is_finished() {
         disruption_budget::mark_disrupted(
             &mut pod.object,
             disruption_budget::DisruptionReason::NodeGone,
@@ -100,10 +89,10 @@ pub(crate) fn force_delete(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn {
 /// Starts the graceful termination of a bound pod, unless it is already terminating. The grace
 /// period is at least one second, because zero means that the containers have stopped.
 pub(crate) fn mark_terminating(pod: &mut Object, wall: Timestamp) {
-    if is_terminating(pod) {
+    if pod.is_terminating() {
         return;
     }
-    let grace = number(pod, &["spec", "terminationGracePeriodSeconds"]).unwrap_or(DEFAULT_GRACE_PERIOD).max(1);
+    let grace = pod.as_pod().spec().termination_grace_period_seconds().unwrap_or(DEFAULT_GRACE_PERIOD).max(1);
     let deadline = wall.checked_add(Duration::from_secs(grace.unsigned_abs())).unwrap_or(wall);
     pod.merge(&json!({"metadata": {"deletionTimestamp": rfc3339(deadline), "deletionGracePeriodSeconds": grace}}));
 }

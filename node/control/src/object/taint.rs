@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use quorate_objects::{
+    accessors,
     k8s::api::core::v1::{Taint, Toleration},
     object::Object,
 };
 use quorate_proto::clock::{Timestamp, rfc3339};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-
-use crate::object::edit::view;
 
 /// The node's heartbeats have stopped.
 pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -41,12 +41,16 @@ pub(crate) const NO_EXECUTE: &str = "NoExecute";
 
 /// Returns a node's taints, or none if they are malformed.
 pub(crate) fn taints(node: &Object) -> Vec<Taint> {
-    view(node, &["spec", "taints"]).unwrap_or_default()
+    decode_all(node.as_node().spec().taints().as_json())
 }
 
 /// Returns a pod's tolerations, or none if they are malformed.
 pub(crate) fn tolerations(pod: &Object) -> Vec<Toleration> {
-    view(pod, &["spec", "tolerations"]).unwrap_or_default()
+    decode_all(pod.as_pod().spec().tolerations().as_json())
+}
+
+fn decode_all<T: DeserializeOwned>(items: &[Value]) -> Vec<T> {
+    items.iter().map(T::deserialize).collect::<Result<_, _>>().unwrap_or_default()
 }
 
 /// Returns whether a toleration matches a taint.
@@ -71,14 +75,14 @@ pub(crate) fn has_failure_eviction_taint(node: &Object) -> bool {
 }
 
 /// Returns the taint with this key and effect.
-pub(crate) fn find<'a>(node: &'a Object, key: &str, effect: &str) -> Option<&'a Value> {
-    node.items(&["spec", "taints"]).iter().find(|taint| has_key_and_effect(taint, key, effect))
+pub(crate) fn find<'a>(node: &'a Object, key: &str, effect: &str) -> Option<accessors::Taint<'a>> {
+    node.as_node().spec().taints().find(|taint| has_key_and_effect(*taint, key, effect))
 }
 
 /// Adds a taint unless it exists.
 pub(crate) fn add(node: &mut Object, key: &str, effect: &str, wall: Timestamp) {
     if find(node, key, effect).is_none() {
-        let mut taints = node.items(&["spec", "taints"]).to_vec();
+        let mut taints = node.as_node().spec().taints().as_json().to_vec();
         taints.push(json!({"key": key, "effect": effect, "timeAdded": rfc3339(wall)}));
         node.set(&["spec", "taints"], taints);
     }
@@ -87,8 +91,8 @@ pub(crate) fn add(node: &mut Object, key: &str, effect: &str, wall: Timestamp) {
 /// Removes a taint if it exists.
 pub(crate) fn remove(node: &mut Object, key: &str, effect: &str) {
     if find(node, key, effect).is_some() {
-        let mut taints = node.items(&["spec", "taints"]).to_vec();
-        taints.retain(|taint| !has_key_and_effect(taint, key, effect));
+        let mut taints = node.as_node().spec().taints().as_json().to_vec();
+        taints.retain(|taint| !has_key_and_effect(accessors::Taint::new(taint), key, effect));
         if taints.is_empty() {
             node.unset(&["spec", "taints"]);
         } else {
@@ -100,12 +104,13 @@ pub(crate) fn remove(node: &mut Object, key: &str, effect: &str) {
 /// Sets `timeAdded`, from which `tolerationSeconds` counts, on every `NoExecute` taint that lacks
 /// it. Also resets a time in the future, which came from a wrong clock and would delay eviction.
 pub(crate) fn set_time_added(node: &mut Object, wall: Timestamp) {
-    let mut taints = node.items(&["spec", "taints"]).to_vec();
+    let mut taints = node.as_node().spec().taints().as_json().to_vec();
     let mut stamped = false;
     for taint in &mut taints {
-        let added = taint.get("timeAdded").and_then(Value::as_str);
+        let view = accessors::Taint::new(taint);
+        let added = view.time_added();
         let is_ahead = added.and_then(|added| added.parse::<Timestamp>().ok()).is_some_and(|added| added > wall);
-        let is_missing = added.is_none() && taint.get("effect").and_then(Value::as_str) == Some(NO_EXECUTE);
+        let is_missing = added.is_none() && view.effect() == Some(NO_EXECUTE);
         if is_ahead || is_missing {
             taint["timeAdded"] = rfc3339(wall).into();
             stamped = true;
@@ -122,24 +127,24 @@ pub(crate) fn restart_timers(node: &Object, leader_start: Timestamp) -> Option<O
     // Allow slack, because the timestamp has whole seconds and the two clocks are not read at the
     // same instant.
     let earliest = leader_start.checked_sub(Duration::from_secs(2)).ok()?;
-    let mut taints = node.items(&["spec", "taints"]).to_vec();
+    let mut taints = node.as_node().spec().taints().as_json().to_vec();
     for taint in &mut taints {
-        let added = taint.get("timeAdded").and_then(Value::as_str).and_then(|added| added.parse::<Timestamp>().ok());
-        let is_no_execute = taint.get("effect").and_then(Value::as_str) == Some(NO_EXECUTE);
+        let view = accessors::Taint::new(taint);
+        let added = view.time_added().and_then(|added| added.parse::<Timestamp>().ok());
+        let is_no_execute = view.effect() == Some(NO_EXECUTE);
         if is_no_execute && added.is_some_and(|added| added < earliest) {
             taint["timeAdded"] = rfc3339(leader_start).into();
         }
     }
-    (taints != node.items(&["spec", "taints"])).then(|| {
+    (taints != node.as_node().spec().taints().as_json()).then(|| {
         let mut counted = node.clone();
         counted.set(&["spec", "taints"], taints);
         counted
     })
 }
 
-fn has_key_and_effect(taint: &Value, key: &str, effect: &str) -> bool {
-    let text = |field: &str| taint.get(field).and_then(Value::as_str);
-    text("key") == Some(key) && text("effect") == Some(effect)
+fn has_key_and_effect(taint: accessors::Taint<'_>, key: &str, effect: &str) -> bool {
+    taint.key() == Some(key) && taint.effect() == Some(effect)
 }
 
 #[cfg(test)]

@@ -16,11 +16,11 @@ use std::{
 
 use quorate_objects::{
     kinds::{IMAGES, Kind, NAMESPACES, NODES, PODS, PRIORITYCLASSES},
-    object::Object,
     pod::resources::is_best_effort,
     snapshot::{Difference, Snapshot, Stored},
 };
 use quorate_proto::kv::key::Key;
+use serde_json::Value;
 
 use self::interner::Interner;
 use super::{
@@ -33,7 +33,6 @@ use super::{
     node_info::{NodeInfo, NodeOrderKey, RegisteredNode},
     pod_info::{PodInfo, QueueKey, is_relevant},
 };
-use crate::object::pod::node_name;
 
 /// All state that scheduling a pod needs.
 #[derive(Debug, Default)]
@@ -101,7 +100,7 @@ impl SchedulerCache {
             }
         }
         let Some(pod) = next else { return };
-        let slot = node_name(&pod.stored.object).map(|name| self.nodes.acquire(name, NodeInfo::default).0);
+        let slot = pod.stored.object.as_pod().node_name().map(|name| self.nodes.acquire(name, NodeInfo::default).0);
         match slot {
             Some(slot) => self.add_to_node(&pod, slot, pod.presence()),
             None => drop(self.pending.insert(pod.queue_key(), Arc::clone(&pod))),
@@ -111,14 +110,14 @@ impl SchedulerCache {
 
     fn parse_pod(&mut self, stored: &Arc<Stored>) -> PodInfo {
         let pod = &stored.object;
-        let mut class_key = intern_key(pod, &equivalence_class::KEY_FIELDS, pod.controller_uid().unwrap_or_default());
+        let mut class_key = intern_key(equivalence_class::key_fields(pod), pod.controller_uid().unwrap_or_default());
         image_locality::image_names(pod).for_each(|image| class_key.extend(["\n", image]));
         let (class, new) = self.classes.acquire(&class_key, || EquivalenceClass::from_pod(pod));
         self.class_generation += u64::from(new);
         let qos = if is_best_effort(pod) { "best effort" } else { "" };
         let (constraints, _) = self
             .constraints
-            .acquire(&intern_key(pod, &node_constraints::KEY_FIELDS, qos), || NodeConstraints::from_pod(pod));
+            .acquire(&intern_key(node_constraints::key_fields(pod), qos), || NodeConstraints::from_pod(pod));
         PodInfo::new(stored, &self.objects, class, constraints)
     }
 
@@ -209,12 +208,12 @@ impl SchedulerCache {
     }
 }
 
-/// Builds an interning key from `more` and the pod's values at `paths`.
-fn intern_key(pod: &Object, paths: &[&[&str]], more: &str) -> String {
+/// Builds an interning key from `more` and the given fields of a pod.
+fn intern_key<'a>(fields: impl IntoIterator<Item = Option<&'a Value>>, more: &str) -> String {
     let mut text = more.to_owned();
-    for path in paths {
+    for field in fields {
         text.push('\n');
-        if let Some(value) = pod.at(path) {
+        if let Some(value) = field {
             text.push_str(&value.to_string());
         }
     }

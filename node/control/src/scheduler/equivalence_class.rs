@@ -18,9 +18,10 @@ use quorate_objects::{
     object::Object,
     snapshot::Snapshot,
 };
+use serde_json::Value;
 
 use super::{filter::pod_affinity::ClassRelations, image_locality};
-use crate::object::edit::view;
+use crate::object::edit::decode;
 
 /// A class of equivalent pods and their locations.
 #[derive(Debug, Default)]
@@ -108,14 +109,17 @@ pub(super) struct SpreadConstraint {
     pub(super) honours_taints: bool,
 }
 
-/// The pod fields that define its class, in addition to its controller and images.
-pub(super) const KEY_FIELDS: [&[&str]; 5] = [
-    &["metadata", "namespace"],
-    &["metadata", "labels"],
-    &["spec", "affinity", "podAffinity"],
-    &["spec", "affinity", "podAntiAffinity"],
-    &["spec", "topologySpreadConstraints"],
-];
+/// Returns the pod fields that define its class, in addition to its controller and images.
+pub(super) fn key_fields(pod: &Object) -> [Option<&Value>; 5] {
+    let spec = pod.as_pod().spec();
+    [
+        pod.at(&["metadata", "namespace"]),
+        pod.at(&["metadata", "labels"]),
+        spec.pod_affinity(),
+        spec.pod_anti_affinity(),
+        spec.topology_spread_constraints(),
+    ]
+}
 
 impl EquivalenceClass {
     /// Creates the class of a pod.
@@ -140,7 +144,7 @@ impl EquivalenceClass {
 impl InterPodRules {
     fn from_pod(pod: &Object) -> Result<Self, String> {
         let unreadable = |error| format!("failed to parse pod affinity: {error}");
-        let affinity: Affinity = view(pod, &["spec", "affinity"]).map_err(unreadable)?;
+        let affinity: Affinity = decode(pod.as_pod().spec().affinity()).map_err(unreadable)?;
         let near = affinity.pod_affinity.unwrap_or_default();
         let PodAntiAffinity {
             required_during_scheduling_ignored_during_execution: apart,
@@ -157,8 +161,9 @@ impl InterPodRules {
         };
         let mut preferred = weighted(near.preferred_during_scheduling_ignored_during_execution, 1)?;
         preferred.extend(weighted(preferred_anti, -1)?);
-        let constraints: Option<Vec<TopologySpreadConstraint>> = view(pod, &["spec", "topologySpreadConstraints"])
-            .map_err(|error| format!("failed to parse topology spread constraints: {error}"))?;
+        let constraints: Option<Vec<TopologySpreadConstraint>> =
+            decode(pod.as_pod().spec().topology_spread_constraints())
+                .map_err(|error| format!("failed to parse topology spread constraints: {error}"))?;
         Ok(Self {
             affinity: terms(near.required_during_scheduling_ignored_during_execution)?,
             anti_affinity: terms(apart)?,

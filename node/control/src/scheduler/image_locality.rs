@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use quorate_objects::object::Object;
+use quorate_objects::{accessors::Container, object::Object};
 use quorate_proto::rpc::image::ImageName;
 use serde_json::Value;
 
@@ -19,9 +19,6 @@ const MIN_THRESHOLD: u64 = 23 << 20;
 
 /// Weighted size per container at which the bonus is at its maximum.
 const MAX_CONTAINER_THRESHOLD: u64 = 1000 << 20;
-
-/// Path of the image list in a Node.
-const IMAGES_PATH: [&str; 2] = ["status", "images"];
 
 /// An index of the images on all nodes.
 #[derive(Debug, Default)]
@@ -52,7 +49,7 @@ pub(super) struct Locality<'a> {
 impl ImageIndex {
     /// Updates the index for a node that was added, changed or removed.
     pub(super) fn update_node(&mut self, slot: usize, before: Option<&Object>, after: Option<&Object>) {
-        let [was, is] = [before, after].map(|node| node.and_then(|node| node.at(&IMAGES_PATH)));
+        let [was, is] = [before, after].map(|node| node.map(|node| node.as_node().status().images().as_json()));
         if was == is {
             return;
         }
@@ -121,8 +118,7 @@ impl Locality<'_> {
 
 /// Returns a pod's image names as written in its spec.
 pub(super) fn image_names(pod: &Object) -> impl Iterator<Item = &str> {
-    let containers = ["initContainers", "containers"].into_iter().flat_map(move |list| pod.items(&["spec", list]));
-    containers.filter_map(|container| container.get("image")?.as_str())
+    pod.as_pod().spec().all_containers().filter_map(Container::image)
 }
 
 /// Returns the fully qualified names of a pod's images.
@@ -132,10 +128,9 @@ pub(super) fn qualified_names(pod: &Object) -> Vec<String> {
 
 /// Returns the name and size of each image that a node reports.
 fn reported_images(node: &Object) -> impl Iterator<Item = (&str, u64)> {
-    node.items(&IMAGES_PATH).iter().flat_map(|image| {
-        let size = image.get("sizeBytes").and_then(Value::as_u64).unwrap_or_default();
-        let names = image.get("names").and_then(Value::as_array).into_iter().flatten();
-        names.filter_map(Value::as_str).map(move |name| (name, size))
+    node.as_node().status().images().flat_map(|image| {
+        let size = image.size_bytes().unwrap_or_default();
+        image.names().iter().filter_map(Value::as_str).map(move |name| (name, size))
     })
 }
 

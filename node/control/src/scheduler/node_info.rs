@@ -5,7 +5,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_objects::{k8s::api::core::v1::Taint, object::Object, snapshot::Stored};
-use serde_json::Value;
 
 use super::{
     pod_info::{PodInfo, QueueKey},
@@ -51,8 +50,8 @@ impl RegisteredNode {
         Self {
             stored: Arc::clone(stored),
             name: node.name().into(),
-            ready: node.is_true("Ready") && !node.is_terminating(),
-            cordoned: node.at(&["spec", "unschedulable"]).and_then(Value::as_bool) == Some(true),
+            ready: node.as_node().is_ready() && !node.is_terminating(),
+            cordoned: node.as_node().spec().unschedulable(),
             taints: taints(node),
             allocatable: Resources::from_node(node),
         }

@@ -13,10 +13,7 @@ use quorate_objects::{
 use quorate_proto::kv::{key::Key, txn::Revision};
 
 use super::{equivalence_class::Presence, resources::Resources};
-use crate::object::{
-    host_port::{HostPort, host_ports},
-    pod::{is_active, is_finished, is_terminating, node_name},
-};
+use crate::object::host_port::{HostPort, host_ports};
 
 /// The `schedulerName` that selects bin packing, like a Kubernetes scheduler profile with the
 /// `MostAllocated` strategy.
@@ -76,12 +73,12 @@ impl PodInfo {
 
     /// Returns whether both pods have the same priority and spec.
     pub(super) fn has_same_spec(&self, other: &Self) -> bool {
-        self.priority == other.priority && self.stored.object.at(&["spec"]) == other.stored.object.at(&["spec"])
+        self.priority == other.priority && self.stored.object.as_pod().spec() == other.stored.object.as_pod().spec()
     }
 
     /// Returns whether the pod is being deleted.
     pub(super) fn is_terminating(&self) -> bool {
-        is_terminating(&self.stored.object)
+        self.stored.object.is_terminating()
     }
 
     /// Returns the state in which the pod occupies its node.
@@ -91,17 +88,17 @@ impl PodInfo {
 
     /// Returns whether the pod uses bin packing instead of spreading.
     pub(super) fn uses_bin_packing(&self) -> bool {
-        self.stored.object.text(&["spec", "schedulerName"]) == Some(BIN_PACKING_SCHEDULER)
+        self.stored.object.as_pod().spec().scheduler_name() == Some(BIN_PACKING_SCHEDULER)
     }
 }
 
 /// Returns whether the scheduler tracks a pod: it is unfinished, and either bound or pending.
 pub(super) fn is_relevant(pod: &Object) -> bool {
-    !is_finished(pod) && (node_name(pod).is_some() || is_pending(pod))
+    !pod.as_pod().is_finished() && (pod.as_pod().node_name().is_some() || is_pending(pod))
 }
 
 fn is_pending(pod: &Object) -> bool {
-    is_active(pod)
-        && pod.items(&["spec", "schedulingGates"]).is_empty()
-        && matches!(pod.text(&["spec", "schedulerName"]), None | Some("" | "default-scheduler" | BIN_PACKING_SCHEDULER))
+    pod.as_pod().is_active()
+        && pod.as_pod().spec().scheduling_gates().is_empty()
+        && matches!(pod.as_pod().spec().scheduler_name(), None | Some("" | "default-scheduler" | BIN_PACKING_SCHEDULER))
 }

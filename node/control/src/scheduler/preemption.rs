@@ -17,7 +17,7 @@ use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
 use quorate_objects::{snapshot::Snapshot, workload::disruption_budget::Budgets};
 use quorate_proto::kv::key::Key;
 
-use super::{NOMINATED, cache::SchedulerCache, node_info::NodeInfo, pod_info::PodInfo, volume_binding::PodVolumes};
+use super::{cache::SchedulerCache, node_info::NodeInfo, pod_info::PodInfo, volume_binding::PodVolumes};
 
 /// A planned preemption.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ pub(super) fn find_preemption(
     if pod.priority.never_preempts {
         return None;
     }
-    let nominated = pod.stored.object.text(&["status", NOMINATED]).unwrap_or_default();
+    let nominated = pod.stored.object.as_pod().status().nominated_node_name().unwrap_or_default();
     let mut candidates: Vec<_> = cache
         .feasible_nodes(pod)
         .into_iter()

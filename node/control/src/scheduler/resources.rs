@@ -6,6 +6,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use quorate_objects::{
+    accessors::Container,
     meta::quantity::{Quantity, QuantityError},
     object::Object,
 };
@@ -38,7 +39,7 @@ impl Resources {
     /// Parses a node's allocatable resources, skipping invalid quantities.
     pub(super) fn from_node(node: &Object) -> Self {
         let mut allocatable = Self::default();
-        for (name, text) in node.strings(&["status", "allocatable"]) {
+        for (name, text) in node.as_node().status().allocatable() {
             if let Ok(amount) = amount(name, text) {
                 allocatable.change(name, |_| amount);
             }
@@ -56,13 +57,14 @@ impl Resources {
     /// Returns a message if a quantity is invalid.
     pub(super) fn from_pod(pod: &Object) -> Result<Self, String> {
         let mut total = Self::default();
-        for container in pod.items(&["spec", "containers"]) {
+        let spec = pod.as_pod().spec();
+        for container in spec.containers() {
             total.add(&container_request(container)?);
         }
         let (mut sidecars, mut largest) = (Self::default(), Self::default());
-        for container in pod.items(&["spec", "initContainers"]) {
+        for container in spec.init_containers() {
             let mut request = container_request(container)?;
-            if container.get("restartPolicy").and_then(Value::as_str) == Some("Always") {
+            if container.is_sidecar() {
                 sidecars.add(&request);
                 request = sidecars.clone();
             } else {
@@ -72,7 +74,7 @@ impl Resources {
         }
         total.add(&sidecars);
         total.raise_to(&largest);
-        if let Some(overhead) = pod.at(&["spec", "overhead"]) {
+        if let Some(overhead) = spec.overhead() {
             total.add(&parse_quantities(Some(overhead), None)?);
         }
         total.pods = 1;
@@ -145,9 +147,8 @@ impl Resources {
 /// The utilisation of a fully allocated node.
 pub(super) const FULL: u32 = 3000;
 
-fn container_request(container: &Value) -> Result<Resources, String> {
-    let Some(resources) = container.get("resources") else { return Ok(Resources::default()) };
-    parse_quantities(resources.get("limits"), resources.get("requests"))
+fn container_request(container: Container<'_>) -> Result<Resources, String> {
+    parse_quantities(container.limits(), container.requests())
 }
 
 /// Parses two maps of quantities. Entries in the second override the first.

@@ -14,10 +14,7 @@ use quorate_objects::{
 };
 
 use super::{cache::SchedulerCache, pod_info::PodInfo, volume_binding::PodVolumes};
-use crate::{
-    controllers::deployment,
-    object::{edit::number, pod::node_name},
-};
+use crate::{controllers::deployment, object::edit::number};
 
 /// The hint that is appended to the `Unschedulable` message.
 pub(super) const ADVICE: &str = "the rollout is deadlocked because this pod does not fit until an old pod is \
@@ -40,7 +37,7 @@ pub(super) fn is_deadlocked(
         let on_node = cache.nodes[slot].pods.values().filter(|on_node| {
             let on_node = &on_node.stored.object;
             // Skip pods that this pass has only assumed onto the node.
-            node_name(on_node).is_some() && on_node.controller_uid().is_some_and(|set| sets.contains(set))
+            on_node.as_pod().node_name().is_some() && on_node.controller_uid().is_some_and(|set| sets.contains(set))
         });
         old.extend(on_node.map(|on_node| (Arc::clone(on_node), slot)));
     }

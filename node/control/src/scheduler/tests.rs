@@ -4,10 +4,7 @@ use quorate_objects::kinds::NODES;
 use quorate_proto::kv::{key::Key, txn::Txn};
 use serde_json::{Value, json};
 
-use crate::{
-    object::pod::node_name,
-    testing::{Cluster, daemonset, deployment, large_pod, node, pod, replicaset},
-};
+use crate::testing::{Cluster, daemonset, deployment, large_pod, node, pod, replicaset};
 
 mod image_locality;
 mod pod_affinity;
@@ -176,7 +173,7 @@ fn deadlocked_rollout_gets_a_hint() {
         cluster.run();
         let waiting = |cluster: &Cluster| {
             let active = cluster.active("web");
-            active.iter().find(|pod| node_name(&pod.object).is_none()).map(|pod| pod.key.clone())
+            active.iter().find(|pod| pod.object.as_pod().node_name().is_none()).map(|pod| pod.key.clone())
         };
         let pending_message = |cluster: &Cluster| unschedulable_message(cluster, &waiting(cluster).unwrap());
         cluster.patch(&key, &json!({"spec": {"replicas": 4}}));

@@ -20,7 +20,6 @@ use super::filter::FitError;
 use crate::{
     controllers::persistent_volume::{ClaimUsers, data_loss_reason, provision, storage_class},
     decision::ReconcileContext,
-    object::pod::{is_terminating, node_name},
 };
 
 /// The claims of one pod.
@@ -83,13 +82,13 @@ impl<'a> Claim<'a> {
     fn resolve(objects: &'a Snapshot, pod: &Object, name: &str) -> Result<Self, String> {
         let claim: &Stored = objects.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name).ok_or("not found")?;
         let object = &claim.object;
-        if is_terminating(object) {
+        if object.is_terminating() {
             return Err("is being deleted".to_owned());
         }
         let exclusive = object.items(&["spec", "accessModes"]).iter().any(|mode| mode == "ReadWriteOncePod");
         if exclusive
             && let Some(other) =
-                ClaimUsers::new(objects).for_claim(object).iter().find(|user| node_name(user).is_some())
+                ClaimUsers::new(objects).for_claim(object).iter().find(|user| user.as_pod().node_name().is_some())
         {
             return Err(format!("has access mode ReadWriteOncePod and is already used by pod {}", other.name()));
         }

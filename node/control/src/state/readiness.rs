@@ -15,7 +15,6 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_objects::{
     kinds::PODS,
     object::Object,
-    pod::is_ready,
     snapshot::{Difference, Snapshot},
 };
 use quorate_proto::{
@@ -74,7 +73,7 @@ impl ReadinessTracker {
 
 /// Returns the node-reported time at which a pod became ready, or `None` if it is not ready.
 fn ready_since(pod: &Object) -> Option<Timestamp> {
-    pod.condition("Ready")?["lastTransitionTime"].as_str().filter(|_| is_ready(pod))?.parse().ok()
+    pod.as_pod().status().ready_transition_time().filter(|_| pod.as_pod().is_ready())?.parse().ok()
 }
 
 #[cfg(test)]

@@ -18,10 +18,7 @@ use serde_json::Value;
 
 use crate::{
     decision::Decision,
-    object::{
-        edit::{update, view},
-        pod::{is_active, is_terminating},
-    },
+    object::edit::{update, view},
     state::ClusterState,
     workload::owner_index::{by_controller, controlled_by},
 };
@@ -39,7 +36,7 @@ impl<'a> ControllerIndex<'a> {
     /// Indexes all objects of a kind.
     pub(crate) fn new(state: &ClusterState<'a>, kind: &Kind) -> Self {
         let mut orphans: BTreeMap<&str, Vec<&Stored>> = BTreeMap::new();
-        let is_orphan = |pod: &Object| pod.controller_uid().is_none() && is_active(pod);
+        let is_orphan = |pod: &Object| pod.controller_uid().is_none() && pod.as_pod().is_active();
         for pod in state.objects.list(kind).filter(|pod| is_orphan(&pod.object)) {
             if let Some(namespace) = pod.object.namespace() {
                 orphans.entry(namespace).or_default().push(pod);
@@ -65,11 +62,11 @@ impl<'a> ControllerIndex<'a> {
         let owned = self.owned.get(owner.object.uid()).map_or(&[][..], Vec::as_slice);
         let (mut pods, mismatched): (Vec<&Stored>, Vec<&Stored>) =
             owned.iter().partition(|pod| selector.selects(&pod.object));
-        for pod in mismatched.into_iter().filter(|pod| is_active(&pod.object)) {
+        for pod in mismatched.into_iter().filter(|pod| pod.object.as_pod().is_active()) {
             decision.propose(release(pod, &owner.object));
         }
         let fits = |pod: &Object| selector.selects(pod) && is_member_name(pod.name());
-        let adopt_from = owner.object.namespace().filter(|_| !is_terminating(&owner.object));
+        let adopt_from = owner.object.namespace().filter(|_| !owner.object.is_terminating());
         if let Some(orphans) = adopt_from.and_then(|namespace| self.orphans.get_mut(namespace)) {
             for pod in orphans.extract_if(.., |pod| fits(&pod.object)) {
                 decision.propose(adopt(pod, owner));

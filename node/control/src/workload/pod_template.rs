@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::{
     decision::{ReconcileContext, add_step},
-    object::{node_affinity::pin, pod::node_name, taint::NO_SCHEDULE},
+    object::{node_affinity::pin, taint::NO_SCHEDULE},
     workload::owner_index::controlled_by,
 };
 
@@ -71,7 +71,7 @@ pub(crate) fn named_pod(
         metadata.extend(own);
     }
     let mut pod = Object::from_value(pod).ok()?;
-    if let Some(node) = node_name(&pod).map(str::to_owned) {
+    if let Some(node) = pod.as_pod().node_name().map(str::to_owned) {
         pin_to_node(&mut pod, &node);
     }
     Some(pod)
@@ -82,7 +82,7 @@ pub(crate) fn named_pod(
 fn pin_to_node(pod: &mut Object, node: &str) {
     pod.unset(&["spec", "nodeName"]);
     pin(pod, node);
-    let mut tolerations = pod.items(&["spec", "tolerations"]).to_vec();
+    let mut tolerations = pod.as_pod().spec().tolerations().as_json().to_vec();
     tolerations.push(json!({"operator": "Exists", "effect": NO_SCHEDULE}));
     pod.set(&["spec", "tolerations"], tolerations);
 }

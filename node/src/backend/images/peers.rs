@@ -15,7 +15,6 @@ use quorate_agent::{RuntimeError, runtime::Archive};
 use quorate_objects::{
     image::template_owner,
     kinds::{IMAGES, NODES, PODS},
-    pod::node_name,
     snapshot::Snapshot,
 };
 use quorate_proto::{codec::cap, ids::NodeId, kv::txn::Revision};
@@ -95,12 +94,12 @@ pub(super) async fn fetch_from_peers(
 /// per node to spread the load.
 fn candidates(snapshot: &Snapshot, own: NodeId, id: &str) -> Vec<(String, NodeId)> {
     let runs = |pod: &quorate_objects::object::Object| {
-        pod.items(&["status", "containerStatuses"]).iter().any(|status| status["imageID"] == id)
+        pod.as_pod().status().container_statuses().any(|status| status.image_id() == Some(id))
     };
     let running: BTreeSet<&str> = snapshot
         .list(&PODS)
         .filter(|stored| runs(&stored.object))
-        .filter_map(|stored| node_name(&stored.object))
+        .filter_map(|stored| stored.object.as_pod().node_name())
         .collect();
     let others = endpoint_drain::live_peers(snapshot, own).into_iter();
     let mut nodes: Vec<_> = others.filter_map(|node| Some((registration::name_of(snapshot, node)?, node))).collect();
@@ -148,13 +147,13 @@ async fn read(reader: &mut Reader) -> std::io::Result<BytesMut> {
 /// Returns the architecture that a node reported, or an empty string.
 pub(super) fn architecture<'a>(snapshot: &'a Snapshot, node: &str) -> &'a str {
     let node = snapshot.find(&NODES, None, node);
-    node.and_then(|stored| stored.object.text(&["status", "nodeInfo", "architecture"])).unwrap_or_default()
+    node.and_then(|stored| stored.object.as_node().status().architecture()).unwrap_or_default()
 }
 
 /// Returns whether `node` may fetch the image.
 pub(super) fn is_authorized(snapshot: &Snapshot, node: &str, id: &str) -> bool {
     let loaded = snapshot.list(&IMAGES).any(|stored| stored.object.text(&["spec", "id"]) == Some(id));
-    let bound = snapshot.list(&PODS).filter(|stored| node_name(&stored.object) == Some(node));
+    let bound = snapshot.list(&PODS).filter(|stored| stored.object.as_pod().node_name() == Some(node));
     loaded
         || bound.filter_map(|pod| template_owner(&pod.object, snapshot)).any(|owner| {
             let pinned = quorate_objects::image::all_pinned(&owner.object);

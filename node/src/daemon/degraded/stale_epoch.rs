@@ -28,7 +28,7 @@ use quorate_proto::{
     random::Random,
 };
 use quorate_raft::{Fault, Store};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{backend::objects::RaftObjectStore, daemon::Daemon, data_dir::FenceRecord, membership::registration};
@@ -117,8 +117,7 @@ impl EpochMonitor {
 
 /// Returns whether the leader has stopped receiving a node's heartbeats (`Ready=Unknown`).
 fn is_lost(node: &Object) -> bool {
-    let ready = node.condition("Ready").and_then(|ready| ready.get("status"));
-    ready.and_then(Value::as_str) == Some("Unknown")
+    node.as_node().ready_status() == Some("Unknown")
 }
 
 /// Fences this node: first its store, then persistently on disk.
@@ -148,6 +147,7 @@ pub(crate) fn stale_epoch_error(fenced: &FenceRecord) -> ApiError {
 mod tests {
     use quorate_mesh::PeerState;
     use quorate_proto::ids::RequestId;
+    use serde_json::Value;
 
     use super::*;
     use crate::{

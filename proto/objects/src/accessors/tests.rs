@@ -16,12 +16,12 @@ fn has_field<'a, K: DeserializeOwned + Serialize, T: Field<'a>>(path: &[&str]) -
     let samples = if T::SAMPLE.is_empty() { &["{}", "[]"][..] } else { &[T::SAMPLE] };
     samples.iter().any(|sample| {
         let sample: Value = serde_json::from_str(sample).unwrap();
-        let document = path.iter().rev().fold(sample, |inner, field| json!({*field: inner}));
+        let document = path.iter().rev().fold(sample.clone(), |inner, field| json!({*field: inner}));
         let pointer = format!("/{}", path.join("/"));
         K::deserialize(document).is_ok_and(|decoded| {
             let found = serde_json::to_value(decoded).unwrap().pointer(&pointer).cloned();
             // A required field is encoded even if it was absent, so scalars must keep their value.
-            found.is_some_and(|found| found.is_object() || found.is_array() || found.to_string() == T::SAMPLE)
+            found.is_some_and(|found| found.is_object() || found.is_array() || found == sample)
         })
     })
 }

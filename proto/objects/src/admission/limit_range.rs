@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::resource_list::{ResourceList, containers, format_amount, parse_amount};
+use super::resource_list::{ResourceList, format_amount, parse_amount};
 use crate::{
     kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
@@ -32,8 +32,9 @@ pub(super) fn set_defaults(ranges: &[&Object], pod: &mut Object) {
         limits.extend(given(&["default", "max"]));
         requests.extend(given(&["defaultRequest", "default", "max", "min"]));
     }
-    for list in ["initContainers", "containers"] {
-        let mut filled: Vec<Value> = containers(pod, list).cloned().collect();
+    let spec = pod.as_pod().spec();
+    let lists = [("initContainers", spec.init_containers()), ("containers", spec.containers())];
+    for (list, mut filled) in lists.map(|(list, containers)| (list, containers.as_json().to_vec())) {
         for container in filled.iter_mut().filter_map(Value::as_object_mut) {
             default_requests_to_limits(container);
             insert_missing(container, "limits", &limits);
@@ -60,12 +61,10 @@ fn insert_missing(container: &mut Map<String, Value>, field: &str, amounts: &BTr
 pub(super) fn check(ranges: &[&Object], kind: &Kind, object: &Object) -> Result<(), String> {
     if kind == &PODS {
         for item in items(ranges, "Container") {
-            for container in containers(object, "initContainers").chain(containers(object, "containers")) {
-                let resources = |field: &str| {
-                    ResourceList::from_quantities(container.get("resources").and_then(|all| all.get(field)))
-                };
-                let name = container["name"].as_str().unwrap_or_default();
-                check_limits(item, &format!("container {name}"), &resources("requests"), &resources("limits"))?;
+            for container in object.as_pod().spec().all_containers() {
+                let [requests, limits] = [container.requests(), container.limits()].map(ResourceList::from_quantities);
+                let name = container.name().unwrap_or_default();
+                check_limits(item, &format!("container {name}"), &requests, &limits)?;
             }
         }
         for item in items(ranges, "Pod") {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::{meta::quantity::Quantity, object::Object};
+use crate::{accessors::Container, meta::quantity::Quantity, object::Object};
 
 /// Amounts keyed by resource name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,14 +55,15 @@ impl ResourceList {
     /// concurrently, or the peak during initialisation if that is larger.
     #[must_use]
     pub fn from_pod(pod: &Object, field: &str) -> Self {
-        let resources_of = |container: &Value| {
-            Self::from_quantities(container.get("resources").and_then(|resources| resources.get(field)))
+        let resources_of = |container: Container<'_>| {
+            Self::from_quantities(container.resources().and_then(|resources| resources.get(field)))
         };
+        let spec = pod.as_pod().spec();
         let mut total = Self::default();
-        containers(pod, "containers").for_each(|container| total.add_all(&resources_of(container)));
+        spec.containers().for_each(|container| total.add_all(&resources_of(container)));
         let (mut sidecars, mut largest) = (Self::default(), Self::default());
-        for container in containers(pod, "initContainers") {
-            if container.get("restartPolicy").and_then(Value::as_str) == Some("Always") {
+        for container in spec.init_containers() {
+            if container.is_sidecar() {
                 sidecars.add_all(&resources_of(container));
                 largest.raise_to(&sidecars);
             } else {
@@ -75,11 +76,6 @@ impl ResourceList {
         total.raise_to(&largest);
         total
     }
-}
-
-/// Iterates over one container list of a pod.
-pub(super) fn containers<'a>(pod: &'a Object, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    pod.items(&["spec", list]).iter()
 }
 
 /// Parses a quantity into an integer in the unit of resource `name`.

@@ -5,12 +5,12 @@
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
-use super::resource_list::{ResourceList, containers, format_amount};
+use super::resource_list::{ResourceList, format_amount};
 use crate::{
     endpoints::has_node_ports,
     kinds::{KINDS, Kind, PERSISTENTVOLUMECLAIMS, PODS, SERVICES},
     object::Object,
-    pod::{is_finished, is_lost, resources::is_best_effort},
+    pod::resources::is_best_effort,
     snapshot::{Snapshot, Stored},
 };
 
@@ -129,8 +129,8 @@ fn object_usage(hard: &ResourceList, kind: &Kind, object: &Object) -> ResourceLi
         amounts.add("services.nodeports", i64::try_from(ports).unwrap_or(i64::MAX));
     }
     // A terminating pod on an unreachable node must not block its replacement (`QuotaV1Pod`).
-    let is_abandoned = object.is_terminating() && is_lost(object);
-    if kind == &PODS && !is_finished(object) && !is_abandoned {
+    let is_abandoned = object.is_terminating() && object.as_pod().is_lost();
+    if kind == &PODS && !object.as_pod().is_finished() && !is_abandoned {
         amounts.add("pods", 1);
         for (name, amount) in ResourceList::from_pod(object, "requests").0 {
             amounts.add(&format!("requests.{name}"), amount);
@@ -196,8 +196,8 @@ pub fn is_valid_for_scope(scope: &str, name: &str) -> bool {
 /// Kubernetes rejects such pods too.
 fn unspecified_resource(hard: &ResourceList, kind: &Kind, pod: &Object) -> Option<String> {
     let named = |field: &str, name: &str| {
-        let mut all = containers(pod, "initContainers").chain(containers(pod, "containers"));
-        all.all(|container| container["resources"][field].get(name).is_some())
+        let mut all = pod.as_pod().spec().all_containers();
+        all.all(|container| container.resources().is_some_and(|resources| resources[field].get(name).is_some()))
     };
     let bounded = hard.0.keys().filter(|_| kind == &PODS).find(|bounded| {
         let (field, name) = bounded.split_once('.').unwrap_or(("requests", bounded));
@@ -214,7 +214,7 @@ fn in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
         return true;
     }
     let best_effort = is_best_effort(object);
-    let terminating = object.at(&["spec", "activeDeadlineSeconds"]).is_some();
+    let terminating = object.as_pod().spec().active_deadline_seconds().is_some();
     kind == &PODS
         && scopes.all(|scope| match scope {
             "BestEffort" => best_effort,

@@ -16,12 +16,13 @@ const DEFAULT: &str = "default";
 /// # Errors
 /// Returns the account name if the account does not exist.
 pub(super) fn admit(pod: &mut Object, snapshot: &Snapshot) -> Result<(), String> {
-    let name = pod.text(&["spec", "serviceAccountName"]).filter(|name| !name.is_empty()).unwrap_or(DEFAULT);
+    let spec = pod.as_pod().spec();
+    let name = spec.service_account_name().filter(|name| !name.is_empty()).unwrap_or(DEFAULT);
     let Some(account) = snapshot.find(&SERVICEACCOUNTS, pod.namespace(), name) else {
         return if name == DEFAULT { Ok(()) } else { Err(name.to_owned()) };
     };
     let secrets = account.object.items(&["imagePullSecrets"]);
-    if pod.items(&["spec", "imagePullSecrets"]).is_empty() && !secrets.is_empty() {
+    if spec.image_pull_secrets().is_empty() && !secrets.is_empty() {
         pod.set(&["spec", "imagePullSecrets"], secrets.to_vec());
     }
     Ok(())

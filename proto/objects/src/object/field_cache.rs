@@ -30,7 +30,7 @@ pub(crate) struct FieldCache {
     pub(crate) node: Option<Box<str>>,
     /// A pod's IP address.
     pub(crate) address: Option<Ipv4Addr>,
-    /// Whether a pod is finished, ready, or lost with its node. See [`crate::pod`].
+    /// Whether a pod is finished, ready, or lost with its node. See [`crate::accessors::Pod`].
     pub(crate) finished: bool,
     pub(crate) ready: bool,
     pub(crate) lost: bool,
@@ -100,7 +100,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod::{address, is_finished, is_lost, is_ready, node_name};
 
     fn pod() -> Object {
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": {"nodeName": ""}});
@@ -110,30 +109,34 @@ mod tests {
     #[test]
     fn mutation_invalidates_cache() {
         let mut pod = pod();
-        assert_eq!((node_name(&pod), address(&pod), pod.controller_uid()), (None, None, None));
-        assert!(!pod.is_terminating() && !is_finished(&pod) && !is_ready(&pod) && !is_lost(&pod));
+        assert_eq!((pod.as_pod().node_name(), pod.as_pod().ip(), pod.controller_uid()), (None, None, None));
+        assert!(
+            !pod.is_terminating() && !pod.as_pod().is_finished() && !pod.as_pod().is_ready() && !pod.as_pod().is_lost()
+        );
 
         pod.set(&["spec", "nodeName"], "n1");
-        assert_eq!(node_name(&pod), Some("n1"));
+        assert_eq!(pod.as_pod().node_name(), Some("n1"));
         let owners = json!([{"uid": "other"}, {"uid": "set", "controller": true}]);
         pod.merge(&json!({
             "metadata": {"ownerReferences": owners, "deletionTimestamp": "2027-01-15T08:00:00Z"},
             "status": {"podIP": "10.214.1.5", "reason": LOST, "conditions": [{"type": "Ready", "status": "True"}]},
         }));
-        assert_eq!((address(&pod), pod.controller_uid()), (Some(Ipv4Addr::new(10, 214, 1, 5)), Some("set")));
-        assert!(pod.is_terminating() && !is_finished(&pod) && is_ready(&pod) && is_lost(&pod));
+        assert_eq!((pod.as_pod().ip(), pod.controller_uid()), (Some(Ipv4Addr::new(10, 214, 1, 5)), Some("set")));
+        assert!(
+            pod.is_terminating() && !pod.as_pod().is_finished() && pod.as_pod().is_ready() && pod.as_pod().is_lost()
+        );
 
         let mut ended = pod.clone();
         ended.set(&["metadata", "deletionGracePeriodSeconds"], 0);
-        assert!(is_finished(&ended) && !is_finished(&pod));
+        assert!(ended.as_pod().is_finished() && !pod.as_pod().is_finished());
         ended.unset(&["metadata", "deletionTimestamp"]);
-        assert!(!is_finished(&ended) && !ended.is_terminating());
+        assert!(!ended.as_pod().is_finished() && !ended.is_terminating());
     }
 
     #[test]
     fn equality_ignores_cache() {
         let cached_pod = pod();
-        assert!(!is_ready(&cached_pod));
+        assert!(!cached_pod.as_pod().is_ready());
         assert_eq!(cached_pod, pod());
     }
 }

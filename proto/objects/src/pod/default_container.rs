@@ -2,7 +2,7 @@
 //!
 //! The choice matches `kubectl` and is the same for every client.
 
-use crate::object::Object;
+use crate::{accessors::Container, object::Object};
 
 /// The pod annotation that names the default container.
 const DEFAULT: &str = "kubectl.kubernetes.io/default-container";
@@ -27,9 +27,10 @@ pub fn default_container(pod: &Object) -> Option<DefaultContainer<'_>> {
         }
         notes.push(format!("Default container name {name:?} not found in pod {}", pod.name()));
     }
-    let name = names_in(pod, "containers").next()?;
-    let init = names_in(pod, "initContainers").map(|name| format!("{name} (init)"));
-    let all: Vec<_> = names_in(pod, "containers").map(str::to_owned).chain(init).collect();
+    let spec = pod.as_pod().spec();
+    let name = spec.containers().filter_map(Container::name).next()?;
+    let init = spec.init_containers().filter_map(Container::name).map(|name| format!("{name} (init)"));
+    let all: Vec<_> = spec.containers().filter_map(Container::name).map(str::to_owned).chain(init).collect();
     if all.len() > 1 {
         notes.push(format!("Defaulted container {name:?} out of: {}", all.join(", ")));
     }
@@ -38,12 +39,8 @@ pub fn default_container(pod: &Object) -> Option<DefaultContainer<'_>> {
 
 /// Iterates over a pod's container names, init containers last.
 pub fn names(pod: &Object) -> impl Iterator<Item = &str> {
-    names_in(pod, "containers").chain(names_in(pod, "initContainers"))
-}
-
-/// Iterates over the container names in one list, such as `initContainers`.
-pub fn names_in<'a>(pod: &'a Object, list: &'static str) -> impl Iterator<Item = &'a str> {
-    pod.items(&["spec", list]).iter().filter_map(|container| container["name"].as_str())
+    let spec = pod.as_pod().spec();
+    spec.containers().chain(spec.init_containers()).filter_map(Container::name)
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ impl NodeCapacity {
     /// Creates the capacity of `node` with nothing allocated.
     #[must_use]
     pub fn from_node(node: &Object) -> Self {
-        let allocatable = ResourceList::from_quantities(node.at(&["status", "allocatable"]));
+        let allocatable = ResourceList::from_quantities(node.as_node().status().allocatable_json());
         Self { node: node.name().to_owned(), allocatable, allocated: ResourceList::default() }
     }
 

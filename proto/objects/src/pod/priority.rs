@@ -53,10 +53,11 @@ pub enum PriorityError {
 /// # Errors
 /// Fails if the class does not exist.
 pub fn resolve(pod: &Object, objects: &Snapshot) -> Result<Priority, PriorityError> {
-    if pod.at(&["spec", "priority"]).is_some() {
-        return Ok(read(pod, &["spec", "priority"], &["spec", "preemptionPolicy"]));
+    let spec = pod.as_pod().spec();
+    if let Some(value) = spec.priority() {
+        return Ok(Priority::new(value, spec.preemption_policy()));
     }
-    Ok(class(pod, objects)?.map_or_else(Priority::default, |class| read(class, &["value"], &["preemptionPolicy"])))
+    Ok(class(pod, objects)?.map_or_else(Priority::default, Priority::from_class))
 }
 
 /// Sets `priority` and `preemptionPolicy` from the pod's class, and `priorityClassName` if the
@@ -86,19 +87,25 @@ pub fn admit(pod: &mut Object, objects: &Snapshot) -> Result<(), PriorityError> 
 
 /// Returns the pod's class, or else the global default with the lowest value.
 fn class<'a>(pod: &Object, objects: &'a Snapshot) -> Result<Option<&'a Object>, PriorityError> {
-    if let Some(name) = pod.text(&["spec", "priorityClassName"]).filter(|name| !name.is_empty()) {
+    if let Some(name) = pod.as_pod().spec().priority_class_name().filter(|name| !name.is_empty()) {
         let class = objects.find(&PRIORITYCLASSES, None, name);
         return class.map(|class| Some(&class.object)).ok_or_else(|| PriorityError::ClassNotFound(name.to_owned()));
     }
     let classes = objects.list(&PRIORITYCLASSES).map(|class| &class.object);
     let defaults = classes.filter(|class| class.at(&["globalDefault"]) == Some(&Value::Bool(true)));
-    Ok(defaults.min_by_key(|class| read(class, &["value"], &[]).value))
+    Ok(defaults.min_by_key(|class| Priority::from_class(class).value))
 }
 
-fn read(object: &Object, value: &[&str], policy: &[&str]) -> Priority {
-    let value = object.at(value).and_then(Value::as_i64).unwrap_or_default();
-    let value = i32::try_from(value).unwrap_or(if value < 0 { i32::MIN } else { i32::MAX });
-    Priority { value, never_preempts: object.text(policy) == Some("Never") }
+impl Priority {
+    /// Saturates `value` to the range of `i32`.
+    fn new(value: i64, preemption_policy: Option<&str>) -> Self {
+        let value = i32::try_from(value).unwrap_or(if value < 0 { i32::MIN } else { i32::MAX });
+        Self { value, never_preempts: preemption_policy == Some("Never") }
+    }
+
+    fn from_class(class: &Object) -> Self {
+        Self::new(class.at(&["value"]).and_then(Value::as_i64).unwrap_or_default(), class.text(&["preemptionPolicy"]))
+    }
 }
 
 #[cfg(test)]
@@ -131,7 +138,7 @@ mod tests {
             let mut pod = pod(&spec);
             assert_eq!(resolve(&pod, &objects), Ok(Priority { value, never_preempts: true }));
             admit(&mut pod, &objects).unwrap();
-            assert_eq!(pod.text(&["spec", "priorityClassName"]), Some(name));
+            assert_eq!(pod.as_pod().spec().priority_class_name(), Some(name));
             assert_eq!(resolve(&pod, &Snapshot::default()), Ok(Priority { value, never_preempts: true }));
         }
         let mut plain = pod(&json!({}));

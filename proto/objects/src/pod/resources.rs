@@ -62,17 +62,15 @@ impl QosClass {
 /// that scan many pods.
 #[must_use]
 pub fn is_best_effort(pod: &Object) -> bool {
-    let amount = |container: &Value, list: &str, name: &str| {
-        let amount = container.get("resources")?.get(list)?.get(name)?;
+    let amount = |list: Option<&Value>, name: &str| {
+        let amount = list?.get(name)?;
         // Manifests may contain unquoted integers.
         let quantity = amount.as_str().map_or_else(|| amount.to_string().parse(), str::parse::<Quantity>);
         quantity.ok().filter(|quantity| *quantity > Quantity::ZERO)
     };
-    let has_some = |container: &Value| {
-        let named = |list: &str| ["cpu", "memory"].into_iter().any(|name| amount(container, list, name).is_some());
-        named("requests") || named("limits")
-    };
-    !["initContainers", "containers"].into_iter().any(|list| pod.items(&["spec", list]).iter().any(has_some))
+    let mut lists =
+        pod.as_pod().spec().all_containers().flat_map(|container| [container.requests(), container.limits()]);
+    !lists.any(|list| ["cpu", "memory"].into_iter().any(|name| amount(list, name).is_some()))
 }
 
 /// Defaults a container's missing requests to its limits (`SetDefaults_Pod`).

@@ -29,7 +29,6 @@ use crate::{
         selector::Selector,
     },
     object::Object,
-    pod::{is_finished, is_ready},
     snapshot::{Snapshot, Stored},
 };
 
@@ -77,7 +76,7 @@ impl<'a> PodIndex<'a> {
             }
             None => existing.collect(),
         };
-        pods.retain(|pod| !is_finished(pod) && selector.selects(pod));
+        pods.retain(|pod| !pod.as_pod().is_finished() && selector.selects(pod));
         Ok(pods)
     }
 }
@@ -191,7 +190,8 @@ impl DisruptionReason {
 
 /// Adds the `DisruptionTarget` condition to a pod. An existing condition is preserved.
 pub fn mark_disrupted(pod: &mut Object, reason: DisruptionReason, message: &str, wall: Timestamp) {
-    if pod.condition(DISRUPTION_TARGET).is_some() {
+    let status = pod.as_pod().status();
+    if status.condition(DISRUPTION_TARGET).is_some() {
         return;
     }
     let target = json!({
@@ -201,7 +201,7 @@ pub fn mark_disrupted(pod: &mut Object, reason: DisruptionReason, message: &str,
         "message": message,
         "lastTransitionTime": rfc3339(wall),
     });
-    let conditions: Vec<_> = pod.items(&["status", "conditions"]).iter().cloned().chain([target]).collect();
+    let conditions: Vec<_> = status.conditions().as_json().iter().cloned().chain([target]).collect();
     pod.set(&["status", "conditions"], conditions);
 }
 
@@ -329,11 +329,11 @@ fn is_exempt(pod: &Object) -> bool {
 }
 
 fn is_healthy(pod: &Object) -> bool {
-    is_ready(pod) && !pod.is_terminating()
+    pod.as_pod().is_ready() && !pod.is_terminating()
 }
 
 fn is_in_progress(pod: &Object) -> bool {
-    !matches!(pod.text(&["status", "phase"]), None | Some("Pending" | "Succeeded" | "Failed"))
+    !matches!(pod.as_pod().status().phase(), None | Some("Pending" | "Succeeded" | "Failed"))
 }
 
 /// Parses the selector. As in `policy/v1`, an empty selector matches all pods in the namespace and

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use quorate_objects::accessors::PodStatus;
 
 use super::{Action, Context, POD_SLOT, PodPlan};
 use crate::{
@@ -71,7 +71,7 @@ pub(super) fn plan_termination(
     if running(observed).next().is_some() || !context.busy.is_empty() || !bound.is_finished() {
         return plan;
     }
-    let evicted = bound.status.get("reason").and_then(Value::as_str) == Some("Evicted");
+    let evicted = PodStatus::new(&bound.status).reason() == Some("Evicted");
     for container in observed.iter().filter(|container| evicted || container.role == Role::Sandbox) {
         plan.push_action(context, Action::Remove { id: container.id.clone() });
     }

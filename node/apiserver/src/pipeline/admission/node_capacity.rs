@@ -12,11 +12,7 @@ use quorate_objects::{
     admission::ResourceList,
     kinds::{Kind, NODES, PODS},
     object::Object,
-    pod::{
-        is_finished,
-        node_capacity::{NodeCapacity, is_increase},
-        node_name,
-    },
+    pod::node_capacity::{NodeCapacity, is_increase},
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -35,7 +31,7 @@ pub(crate) fn reserve(
     snapshot: &Snapshot,
     txn: Txn,
 ) -> Result<Txn, ApiError> {
-    let Some(name) = node_name(after).filter(|_| kind == &PODS) else { return Ok(txn) };
+    let Some(name) = after.as_pod().node_name().filter(|_| kind == &PODS) else { return Ok(txn) };
     let Some(node) = snapshot.find(&NODES, None, name) else { return Ok(txn) };
     let had = before.map(|pod| ResourceList::from_pod(pod, "requests")).unwrap_or_default();
     let requested = ResourceList::from_pod(after, "requests");
@@ -44,7 +40,7 @@ pub(crate) fn reserve(
     }
     let mut capacity = NodeCapacity::from_node(&node.object);
     let pods = snapshot.list(&PODS).map(|pod| &pod.object);
-    let bound = pods.filter(|pod| !is_finished(pod) && node_name(pod) == Some(name));
+    let bound = pods.filter(|pod| !pod.as_pod().is_finished() && pod.as_pod().node_name() == Some(name));
     bound.for_each(|pod| capacity.allocate(&ResourceList::from_pod(pod, "requests")));
     match capacity.resize(&had, &requested) {
         // Write the unchanged Node, so that its revision acts as an optimistic lock.

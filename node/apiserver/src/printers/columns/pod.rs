@@ -7,6 +7,7 @@
 //! `pkg/printers/internalversion/printers.go`).
 
 use quorate_objects::{
+    accessors::Condition,
     k8s::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod},
     meta::age,
     object::Object,
@@ -59,7 +60,8 @@ impl<'a> PodColumns<'a> {
 
     /// Returns whether initialization is complete or has completed before.
     fn is_initialized(&self) -> bool {
-        self.pending_init.is_none() || self.object.is_true("Initialized")
+        self.pending_init.is_none()
+            || self.object.as_pod().status().condition("Initialized").is_some_and(Condition::is_true)
     }
 
     /// Counts the main containers that are running and ready.
@@ -82,8 +84,8 @@ impl<'a> PodColumns<'a> {
 
     /// `STATUS`.
     pub(super) fn status(&self) -> String {
-        let text = |path: &[&str]| self.object.text(path).filter(|text| !text.is_empty());
-        let (phase, reason) = (text(&["status", "phase"]), text(&["status", "reason"]));
+        let stored = self.object.as_pod().status();
+        let [phase, reason] = [stored.phase(), stored.reason()].map(|text| text.filter(|text| !text.is_empty()));
         if self.object.is_terminating() {
             if reason == Some("NodeLost") {
                 return "Unknown".to_owned();
@@ -92,7 +94,7 @@ impl<'a> PodColumns<'a> {
                 return "Terminating".to_owned();
             }
         }
-        let gated = self.object.condition("PodScheduled").and_then(|scheduled| scheduled["reason"].as_str());
+        let gated = stored.condition("PodScheduled").and_then(Condition::reason);
         let gated = gated.filter(|reason| *reason == "SchedulingGated");
         let prepares = self.pending_init.map(|index| {
             let why = not_running_reason(&self.init()[index]).filter(|why| why != INITIALIZING);
@@ -115,7 +117,7 @@ impl<'a> PodColumns<'a> {
                 .find(|termination| termination.exit_code != 0)
                 .map(termination_reason)
         };
-        match (runs, self.object.is_true("Ready")) {
+        match (runs, self.object.as_pod().is_ready()) {
             (true, true) => "Running".to_owned(),
             (true, false) => failed().unwrap_or_else(|| "NotReady".to_owned()),
             (false, _) => failed().unwrap_or(status),

@@ -5,18 +5,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::object::Object;
+use quorate_objects::{accessors::Container, object::Object};
 use quorate_proto::{clock::Timestamp, rpc::metrics::ContainerUsage};
-use serde_json::Value;
 
 use super::spec::{Metric, Target, parse_amount};
-use crate::{
-    object::{
-        edit::{condition_field, time},
-        pod::{is_active, is_ready},
-    },
-    state::recommendations::AverageUsage,
-};
+use crate::state::recommendations::AverageUsage;
 
 /// Period after a pod's start during which its CPU usage may reflect startup instead of load.
 const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(5 * 60);
@@ -84,10 +77,10 @@ pub(super) fn replicas(
     wall: Timestamp,
 ) -> Result<(i64, AverageUsage), String> {
     let (mut measured, mut missing, mut unready) = (Vec::new(), Vec::new(), Vec::new());
-    for pod in pods.iter().filter(|pod| is_active(pod)) {
+    for pod in pods.iter().filter(|pod| pod.as_pod().is_active()) {
         let requested = requested(metric, pod)?;
         let found = pod_usage(metric, pod, used.get(pod.uid()).map_or(&[], Vec::as_slice));
-        let pending = pod.text(&["status", "phase"]).is_none_or(|phase| phase == "Pending");
+        let pending = pod.as_pod().status().phase().is_none_or(|phase| phase == "Pending");
         match found {
             _ if pending => unready.push(requested),
             None => missing.push(requested),
@@ -128,13 +121,12 @@ pub(super) fn replicas(
 }
 
 /// Returns the long-running containers of a pod: regular containers and sidecars.
-fn containers(pod: &Object) -> impl Iterator<Item = &Value> {
-    let sidecar = |container: &&Value| container.get("restartPolicy").and_then(Value::as_str) == Some("Always");
-    pod.items(&["spec", "containers"]).iter().chain(pod.items(&["spec", "initContainers"]).iter().filter(sidecar))
+fn containers(pod: &Object) -> impl Iterator<Item = Container<'_>> {
+    pod.as_pod().spec().long_running_containers()
 }
 
-fn name(container: &Value) -> &str {
-    container.get("name").and_then(Value::as_str).unwrap_or_default()
+fn name(container: Container<'_>) -> &str {
+    container.name().unwrap_or_default()
 }
 
 /// Returns a pod's request for the metric's resource, or 0 if the target is an absolute value.
@@ -143,10 +135,10 @@ fn requested(metric: &Metric, pod: &Object) -> Result<i64, String> {
         return Ok(0);
     }
     let resource = &metric.resource;
-    let counted = containers(pod).filter(|one| metric.container.as_deref().is_none_or(|only| only == name(one)));
+    let counted = containers(pod).filter(|one| metric.container.as_deref().is_none_or(|only| only == name(*one)));
     counted
         .map(|container| {
-            let request = container.pointer("/resources/requests").and_then(|requests| requests.get(resource));
+            let request = container.requests().and_then(|requests| requests.get(resource));
             let missing =
                 || format!("missing request for {resource} in container {} of Pod {}", name(container), pod.name());
             let request = request.ok_or_else(missing)?;
@@ -170,10 +162,11 @@ fn pod_usage(metric: &Metric, pod: &Object, used: &[&ContainerUsage]) -> Option<
 /// Returns whether a pod's usage still reflects startup: it is not ready, or was not ready during
 /// the sampling window.
 fn is_initializing(pod: &Object, window: Duration, wall: Timestamp) -> bool {
-    let since = condition_field(pod, "Ready", "lastTransitionTime").and_then(|text| text.parse::<Timestamp>().ok());
-    let (Some(started), Some(since)) = (time(pod, &["status", "startTime"]), since) else { return true };
+    let status = pod.as_pod().status();
+    let times = [status.start_time(), status.ready_transition_time()].map(|time| time?.parse::<Timestamp>().ok());
+    let [Some(started), Some(since)] = times else { return true };
     if wall < started + CPU_INITIALIZATION_PERIOD {
-        return !is_ready(pod) || wall - window < since;
+        return !pod.as_pod().is_ready() || wall - window < since;
     }
-    !is_ready(pod) && since < started + INITIAL_READINESS_DELAY
+    !pod.as_pod().is_ready() && since < started + INITIAL_READINESS_DELAY
 }

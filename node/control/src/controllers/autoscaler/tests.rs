@@ -10,10 +10,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    object::{
-        edit::condition_field,
-        pod::{is_active, is_ready},
-    },
+    object::edit::condition_field,
     state::recommendations::Recommendations,
     testing::{Cluster, deployment},
 };
@@ -49,8 +46,11 @@ fn setup(replicas: u64, spec: &Value) -> (Cluster, Key) {
 
 /// Returns the usage of the ready pods when they share `load` millicores.
 fn spread_load(cluster: &Cluster, load: i64) -> Vec<ContainerUsage> {
-    let pods: Vec<_> =
-        cluster.objects.list(&PODS).filter(|pod| is_active(&pod.object) && is_ready(&pod.object)).collect();
+    let pods: Vec<_> = cluster
+        .objects
+        .list(&PODS)
+        .filter(|pod| pod.object.as_pod().is_active() && pod.object.as_pod().is_ready())
+        .collect();
     let share = load / i64::try_from(pods.len().max(1)).unwrap();
     let used = |pod: &Stored| ContainerUsage {
         node: "n1".into(),

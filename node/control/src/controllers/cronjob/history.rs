@@ -6,7 +6,6 @@ use quorate_objects::{object::Object, snapshot::Stored};
 use serde_json::{Value, json};
 
 use super::spec::Spec;
-use crate::object::pod::is_terminating;
 
 /// Maximum number of Jobs that one decision deletes to enforce the history limits.
 const MAX_PRUNED_JOBS: usize = 16;
@@ -26,7 +25,7 @@ impl<'a> JobHistory<'a> {
     /// Groups the Jobs of a CronJob by state.
     pub(super) fn new(jobs: &[&'a Stored]) -> Self {
         let mut history = Self::default();
-        for &job in jobs.iter().filter(|job| !is_terminating(&job.object)) {
+        for &job in jobs.iter().filter(|job| !job.object.is_terminating()) {
             if job.object.is_true("Complete") {
                 history.successful.push(job);
             } else if job.object.is_true("Failed") {

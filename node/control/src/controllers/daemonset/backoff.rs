@@ -28,7 +28,7 @@ pub(super) fn after_failure(failed: &Stored, spec: &Spec, wall: Timestamp) -> (u
     let between = |from: Timestamp, to: Timestamp| Duration::try_from(to.duration_since(from)).unwrap_or_default();
     let before = failed.object.annotation(FAILURES).and_then(|count| count.parse::<u32>().ok()).unwrap_or_default();
     // Both timestamps of the run time come from the node's clock.
-    let started = time(&failed.object, &["status", "startTime"]).unwrap_or(created);
+    let started = failed.object.as_pod().status().start_time().and_then(|time| time.parse().ok()).unwrap_or(created);
     let before = if between(started, ended) >= MAX_DELAY { 0 } else { before };
     let wait = INITIAL_DELAY.saturating_mul(1_u32.checked_shl(before).unwrap_or(u32::MAX)).min(MAX_DELAY);
     (before.saturating_add(1), wait.saturating_sub(between(clamped_finish_time(&failed.object, wall), wall)))

@@ -3,8 +3,8 @@
 //! As in Kubernetes (`AddOrUpdateDaemonPodTolerations`), a daemon pod tolerates the taints of node
 //! conditions, so its pod is not deleted and recreated when a node is unhealthy.
 
-use quorate_objects::object::Object;
-use serde_json::{Value, json};
+use quorate_objects::{accessors::Toleration, object::Object};
+use serde_json::json;
 
 use super::spec::Spec;
 use crate::{
@@ -42,8 +42,8 @@ pub(super) fn build(
 
 /// Adds the standard daemon tolerations, replacing time-limited tolerations of the same taints.
 pub(super) fn with_daemon_tolerations(pod: &mut Object) {
-    let on_host = pod.at(&["spec", "hostNetwork"]).and_then(Value::as_bool) == Some(true);
-    let mut tolerations = pod.items(&["spec", "tolerations"]).to_vec();
+    let on_host = pod.as_pod().spec().host_network();
+    let mut tolerations = pod.as_pod().spec().tolerations().as_json().to_vec();
     let added = [
         (NOT_READY, NO_EXECUTE),
         (UNREACHABLE, NO_EXECUTE),
@@ -53,14 +53,13 @@ pub(super) fn with_daemon_tolerations(pod: &mut Object) {
         (UNSCHEDULABLE, NO_SCHEDULE),
     ];
     for (key, effect) in added.into_iter().chain(on_host.then_some((NETWORK_UNAVAILABLE, NO_SCHEDULE))) {
-        let text = |toleration: &Value, field: &str| toleration.get(field).and_then(Value::as_str).map(str::to_owned);
-        let same = |toleration: &Value| {
-            text(toleration, "key").as_deref() == Some(key)
-                && text(toleration, "effect").as_deref() == Some(effect)
-                && text(toleration, "operator").as_deref() == Some("Exists")
+        let same = |toleration: Toleration<'_>| {
+            toleration.key() == Some(key)
+                && toleration.effect() == Some(effect)
+                && toleration.operator() == Some("Exists")
         };
         let toleration = json!({"key": key, "operator": "Exists", "effect": effect});
-        match tolerations.iter_mut().find(|toleration| same(toleration)) {
+        match tolerations.iter_mut().find(|toleration| same(Toleration::new(toleration))) {
             Some(found) => *found = toleration,
             None => tolerations.push(toleration),
         }

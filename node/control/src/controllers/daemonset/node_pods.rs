@@ -14,10 +14,7 @@ use super::{
 };
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{
-        node_affinity::pinned_to,
-        pod::{is_active, is_finished, is_terminating, node_name},
-    },
+    object::node_affinity::pinned_to,
     workload::controller_revision::REVISION,
 };
 
@@ -54,11 +51,11 @@ pub(super) fn group_by_node<'a>(
         .collect();
     let mut strays = Vec::new();
     for pod in pods {
-        let bound = node_name(&pod.object);
+        let bound = pod.object.as_pod().node_name();
         let Some(node) = bound.or_else(|| pinned_to(&pod.object)) else { continue };
         match by_node.get_mut(node) {
             Some(entry) => entry.pods.push(pod),
-            None if bound.is_none() && !is_terminating(&pod.object) => strays.push(*pod),
+            None if bound.is_none() && !pod.object.is_terminating() => strays.push(*pod),
             None => {}
         }
     }
@@ -79,13 +76,13 @@ impl<'a> NodePods<'a> {
     /// Returns the node's oldest pod that has not finished and is not being deleted, including by
     /// this decision.
     pub(super) fn active(&self) -> Option<&'a Stored> {
-        self.pods.iter().copied().find(|pod| is_active(&pod.object) && !self.is_deleted(pod))
+        self.pods.iter().copied().find(|pod| pod.object.as_pod().is_active() && !self.is_deleted(pod))
     }
 
     /// Returns whether the set has any pod on the node after this decision, including a terminating
     /// one.
     pub(super) fn has_pod(&self) -> bool {
-        self.created || self.pods.iter().any(|pod| node_name(&pod.object).is_some() || !self.is_deleted(pod))
+        self.created || self.pods.iter().any(|pod| pod.object.as_pod().node_name().is_some() || !self.is_deleted(pod))
     }
 
     fn is_deleted(&self, pod: &Stored) -> bool {
@@ -100,15 +97,15 @@ impl<'a> NodePods<'a> {
         context: &ReconcileContext<'_>,
         decision: &mut Decision,
     ) -> NodeAction<'a> {
-        let remaining = || self.pods.iter().copied().filter(|pod| !is_terminating(&pod.object));
+        let remaining = || self.pods.iter().copied().filter(|pod| !pod.object.is_terminating());
         if self.eligibility == Eligibility::Never {
             let mut pods = remaining();
             return NodeAction { delete: [pods.next(), pods.next()], create: None };
         }
         let active = self.active();
         // The newest failed pod has the current failure count.
-        let mut failed = remaining().filter(|pod| is_finished(&pod.object)).rev();
-        let extra = remaining().filter(|pod| is_active(&pod.object)).nth(1);
+        let mut failed = remaining().filter(|pod| pod.object.as_pod().is_finished()).rev();
+        let extra = remaining().filter(|pod| pod.object.as_pod().is_active()).nth(1);
         if active.is_some() || self.eligibility == Eligibility::KeepExisting {
             return NodeAction { delete: [failed.next(), extra], create: None };
         }
@@ -116,7 +113,7 @@ impl<'a> NodePods<'a> {
             return NodeAction { delete: [None; 2], create: (self.pods.is_empty() && may_create).then_some(0) };
         };
         let (failures, wait) = backoff::after_failure(last, spec, context.wall);
-        let terminating = self.pods.iter().any(|pod| is_terminating(&pod.object));
+        let terminating = self.pods.iter().any(|pod| pod.object.is_terminating());
         if !wait.is_zero() {
             decision.wake_at(context.now + wait);
         }

@@ -58,7 +58,7 @@ impl Spec {
         let min_ready = number(set, &["spec", "minReadySeconds"]).unwrap_or_default().max(0);
         Ok(Self {
             affinity: NodeAffinity::from_pod(&pod)?,
-            node: pod.text(&["spec", "nodeName"]).filter(|node| !node.is_empty()).map(str::to_owned),
+            node: pod.as_pod().node_name().map(str::to_owned),
             tolerations: tolerations(&tolerant),
             unavailable: unavailable(set)?,
             min_ready: Duration::from_secs(min_ready.unsigned_abs()),

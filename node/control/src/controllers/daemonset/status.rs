@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::pod::{available_in, is_ready},
+    object::pod::available_in,
     state::ClusterState,
 };
 
@@ -48,7 +48,7 @@ impl Counts {
             counts.current += usize::from(entry.has_pod());
             counts.updated += usize::from(entry.created);
             let Some(pod) = entry.active() else { continue };
-            counts.ready += usize::from(is_ready(&pod.object));
+            counts.ready += usize::from(pod.object.as_pod().is_ready());
             counts.updated += usize::from(is_updated(&pod.object, spec));
             match available_in(pod, spec.min_ready, state, context) {
                 Some(wait) if wait.is_zero() => counts.available += 1,

@@ -9,10 +9,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    object::{
-        edit::number,
-        pod::{is_ready, node_name},
-    },
+    object::edit::number,
     testing::{Cluster, daemonset, large_pod, node, pod},
 };
 
@@ -47,7 +44,7 @@ fn images(cluster: &Cluster) -> Vec<String> {
         .iter()
         .map(|pod| {
             let image = &pod.object.at(&["spec", "containers"]).unwrap()[0]["image"];
-            (node_name(&pod.object).unwrap_or("-"), image.as_str().unwrap())
+            (pod.object.as_pod().node_name().unwrap_or("-"), image.as_str().unwrap())
         })
         .collect();
     pods.sort_unstable();
@@ -127,7 +124,7 @@ fn pod_on_full_node_stays_pending_with_reason() {
     let key = cluster.apply(set);
     let decision = cluster.run();
     assert_eq!(pod_lines(&cluster), ["filler n1 Ready", "web - Pending", "web n2 Ready"]);
-    let waiting = cluster.active("web").into_iter().find(|pod| node_name(&pod.object).is_none()).unwrap();
+    let waiting = cluster.active("web").into_iter().find(|pod| pod.object.as_pod().node_name().is_none()).unwrap();
     assert_eq!(
         decision.reasons[&waiting.key],
         "0/2 nodes are available: 1 node(s) didn't match Pod's node affinity, 1 Insufficient memory"
@@ -286,7 +283,7 @@ fn rolling_update_replaces_one_node_at_a_time() {
     loop {
         let decision = cluster.decide();
         cluster.execute(&decision);
-        let ready = cluster.active("web").iter().filter(|pod| is_ready(&pod.object)).count();
+        let ready = cluster.active("web").iter().filter(|pod| pod.object.as_pod().is_ready()).count();
         assert!(ready >= 3, "{:?}", pod_lines(&cluster));
         if !cluster.step_agents() && decision.operations.is_empty() {
             break;
@@ -365,7 +362,7 @@ fn on_delete_strategy_waits_for_manual_deletion() {
     assert_eq!(images(&cluster), ["n1 web:1", "n2 web:1"]);
     assert_eq!(status(&cluster, &key), [2, 2, 0, 2, 2, 0, 0]);
     let pod = cluster.active("web")[1].key.clone();
-    let on = node_name(&cluster.get(&pod).object).unwrap().to_owned();
+    let on = cluster.get(&pod).object.as_pod().node_name().unwrap().to_owned();
     cluster.patch(&pod, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
     cluster.run();
     assert!(images(&cluster).contains(&format!("{on} web:2")));
@@ -502,7 +499,8 @@ fn perform(cluster: &mut Cluster, set: &Key, action: &Action) {
             }
         }
         Action::Delete(index) => {
-            if let Some(pod) = pod(cluster, *index).filter(|pod| node_name(&cluster.get(pod).object).is_some()) {
+            if let Some(pod) = pod(cluster, *index).filter(|pod| cluster.get(pod).object.as_pod().node_name().is_some())
+            {
                 cluster.patch(&pod, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
             }
         }
@@ -553,7 +551,7 @@ proptest! {
                 cluster.execute(&theirs);
             }
             let mut on: Vec<_> = cluster.active("web").iter().filter_map(|pod| {
-                node_name(&pod.object).or_else(|| crate::object::node_affinity::pinned_to(&pod.object))
+                pod.object.as_pod().node_name().or_else(|| crate::object::node_affinity::pinned_to(&pod.object))
             }).collect();
             let all = on.len();
             on.sort_unstable();

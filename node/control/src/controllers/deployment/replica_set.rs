@@ -6,7 +6,6 @@ use std::{borrow::Cow, collections::BTreeMap, time::Duration};
 
 use quorate_objects::{
     object::Object,
-    pod::is_lost,
     snapshot::Stored,
     workload::rollout::{MAX_REPLICAS, ROLLOUT_OPTIONS},
 };
@@ -17,7 +16,7 @@ use crate::{
     decision::ReconcileContext,
     object::{
         edit::{number, set_spec},
-        pod::{available_in, is_active, is_finished, is_ready},
+        pod::available_in,
     },
     state::ClusterState,
 };
@@ -44,7 +43,7 @@ impl<'a> SetState<'a> {
     ) -> Self {
         let object = &set.object;
         let pods = pods.get(object.uid()).map_or(&[][..], Vec::as_slice);
-        let active: Vec<&Stored> = pods.iter().copied().filter(|pod| is_active(&pod.object)).collect();
+        let active: Vec<&Stored> = pods.iter().copied().filter(|pod| pod.object.as_pod().is_active()).collect();
         let min_ready = number(object, &["spec", "minReadySeconds"]).unwrap_or_default().max(0);
         let min_ready = Duration::from_secs(min_ready.unsigned_abs());
         let count = |counts: &dyn Fn(&Stored) -> bool| {
@@ -56,9 +55,9 @@ impl<'a> SetState<'a> {
             available: count(&|pod| available_in(pod, min_ready, state, context).is_some_and(|wait| wait.is_zero())),
             max_total: object.annotation(MAX_REPLICAS).and_then(|most| most.parse().ok()),
         };
-        let alive = pods.iter().filter(|pod| !is_finished(&pod.object));
-        let lost = alive.clone().filter(|pod| is_lost(&pod.object)).count();
-        let (ready, alive) = (count(&|pod| is_ready(&pod.object)), alive.count());
+        let alive = pods.iter().filter(|pod| !pod.object.as_pod().is_finished());
+        let lost = alive.clone().filter(|pod| pod.object.as_pod().is_lost()).count();
+        let (ready, alive) = (count(&|pod| pod.object.as_pod().is_ready()), alive.count());
         Self { before: set, after: Cow::Borrowed(object), size, ready, alive, lost }
     }
 

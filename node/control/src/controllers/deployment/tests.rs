@@ -7,10 +7,7 @@ use quorate_proto::kv::key::Key;
 use serde_json::json;
 
 use super::*;
-use crate::{
-    object::pod::is_ready,
-    testing::{Cluster, claim, deployment, pod_with_claim},
-};
+use crate::testing::{Cluster, claim, deployment, pod_with_claim};
 
 fn images(cluster: &Cluster) -> Vec<String> {
     let image =
@@ -74,7 +71,7 @@ fn rolling_update_respects_surge_and_availability() {
         cluster.execute(&decision);
         let active = cluster.active("web");
         assert!(active.len() <= 4, "{:?}", cluster.show());
-        assert!(active.iter().filter(|pod| is_ready(&pod.object)).count() >= 3, "{:?}", cluster.show());
+        assert!(active.iter().filter(|pod| pod.object.as_pod().is_ready()).count() >= 3, "{:?}", cluster.show());
         steps += 1;
         assert!(steps < 200, "{:?}", cluster.show());
     }

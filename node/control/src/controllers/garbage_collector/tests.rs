@@ -75,7 +75,7 @@ fn waits_for_finalizers() {
     held["metadata"]["finalizers"] = json!(["example.com/wait"]);
     let key = cluster.apply(held);
     cluster.settle();
-    assert!(is_terminating(&cluster.get(&key).object));
+    assert!(cluster.get(&key).object.is_terminating());
     cluster.patch(&key, &json!({"metadata": {"finalizers": null}}));
     cluster.settle();
     assert!(cluster.objects.get(&key).is_none());

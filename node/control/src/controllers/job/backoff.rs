@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_objects::snapshot::Stored;
 use quorate_proto::clock::Timestamp;
 
-use crate::object::pod::{clamped_finish_time, is_finished, is_terminating};
+use crate::object::pod::clamped_finish_time;
 
 const INITIAL_DELAY: Duration = Duration::from_secs(10);
 const MAX_DELAY: Duration = Duration::from_secs(6 * 60);
@@ -16,9 +16,10 @@ const MAX_DELAY: Duration = Duration::from_secs(6 * 60);
 /// Returns the number of failures since the last success, and the remaining delay before the next
 /// pod.
 pub(super) fn wait(pods: &[&Stored], wall: Timestamp) -> (u32, Duration) {
-    let finished = pods.iter().filter(|pod| is_finished(&pod.object) && !is_terminating(&pod.object)).map(|pod| {
-        (clamped_finish_time(&pod.object, wall), pod.object.text(&["status", "phase"]) == Some("Succeeded"))
-    });
+    let finished = pods
+        .iter()
+        .filter(|pod| pod.object.as_pod().is_finished() && !pod.object.is_terminating())
+        .map(|pod| (clamped_finish_time(&pod.object, wall), pod.object.as_pod().status().phase() == Some("Succeeded")));
     let mut finished: Vec<_> = finished.collect();
     finished.sort_unstable();
     let (mut failures, mut last) = (0_u32, wall);

@@ -10,9 +10,6 @@ use quorate_objects::{
     },
     object::Object,
 };
-use serde_json::Value;
-
-use crate::object::edit::condition_field;
 
 /// The effect of a failed pod on its Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,12 +47,8 @@ fn match_rule(rule: &PodFailurePolicyRule, pod: &Object) -> Option<String> {
 
 /// Returns the failed containers of a pod with their exit codes.
 fn failed(pod: &Object) -> impl Iterator<Item = (&str, i64)> {
-    let lists = ["containerStatuses", "initContainerStatuses"];
-    let statuses = lists.into_iter().flat_map(move |list| pod.items(&["status", list]));
-    let ended = statuses.filter_map(|status| {
-        let code = status.pointer("/state/terminated/exitCode").and_then(Value::as_i64)?;
-        Some((status.get("name")?.as_str()?, code))
-    });
+    let statuses = pod.as_pod().status().all_container_statuses();
+    let ended = statuses.filter_map(|status| Some((status.name()?, status.state().terminated()?.exit_code()?)));
     ended.filter(|(_, code)| *code != 0)
 }
 
@@ -66,12 +59,12 @@ fn matches_exit_code(codes: &PodFailurePolicyOnExitCodesRequirement, container: 
 
 fn matches_condition(pattern: &PodFailurePolicyOnPodConditionsPattern, pod: &Object) -> bool {
     let status = if pattern.status.is_empty() { "True" } else { &pattern.status };
-    condition_field(pod, &pattern.type_, "status") == Some(status)
+    pod.as_pod().status().condition(&pattern.type_).is_some_and(|condition| condition.status() == Some(status))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 

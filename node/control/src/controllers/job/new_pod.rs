@@ -4,6 +4,7 @@
 //! waits only for this finalizer is removed when it is released.
 
 use quorate_objects::{
+    accessors::EnvVar,
     object::Object,
     snapshot::Stored,
     workload::job::{COMPLETION_INDEX, TRACKING},
@@ -13,10 +14,7 @@ use serde_json::{Value, json};
 
 use crate::{
     decision::ReconcileContext,
-    object::{
-        edit::update,
-        pod::{is_terminating, mark_terminating, node_name},
-    },
+    object::{edit::update, pod::mark_terminating},
     workload::pod_template,
 };
 
@@ -32,8 +30,9 @@ pub(super) fn build(job: &Object, index: Option<u32>, context: &ReconcileContext
     pod.set(&["metadata", "annotations", COMPLETION_INDEX], index.to_string());
     pod.set(&["metadata", "labels", COMPLETION_INDEX], index.to_string());
     pod.set(&["spec", "hostname"], format!("{}-{index}", job.name()));
-    for list in ["initContainers", "containers"] {
-        let mut containers = pod.items(&["spec", list]).to_vec();
+    let spec = pod.as_pod().spec();
+    let lists = [("initContainers", spec.init_containers()), ("containers", spec.containers())];
+    for (list, mut containers) in lists.map(|(list, containers)| (list, containers.as_json().to_vec())) {
         containers.iter_mut().for_each(add_index_env);
         if !containers.is_empty() {
             pod.set(&["spec", list], containers);
@@ -45,7 +44,7 @@ pub(super) fn build(job: &Object, index: Option<u32>, context: &ReconcileContext
 fn add_index_env(container: &mut Value) {
     let Value::Object(container) = container else { return };
     let Value::Array(variables) = container.entry("env").or_insert_with(|| json!([])) else { return };
-    if variables.iter().all(|variable| variable.get("name").and_then(Value::as_str) != Some(COMPLETION_INDEX_ENV)) {
+    if variables.iter().all(|variable| EnvVar::new(variable).name() != Some(COMPLETION_INDEX_ENV)) {
         let field = format!("metadata.annotations['{COMPLETION_INDEX}']");
         variables.push(
             json!({"name": COMPLETION_INDEX_ENV, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": field}}}),
@@ -56,7 +55,7 @@ fn add_index_env(container: &mut Value) {
 /// Removes the tracking finalizer from a pod that is counted or no longer belongs to a running Job.
 pub(super) fn release(txn: Txn, pod: &Stored) -> Txn {
     let released = without_finalizer(&pod.object);
-    let has_terminated = is_terminating(&released) && !awaits_agent(&released);
+    let has_terminated = released.is_terminating() && !awaits_agent(&released);
     if has_terminated && released.finalizers().is_empty() {
         return txn.remove(pod.key.clone(), pod.modified);
     }
@@ -66,7 +65,7 @@ pub(super) fn release(txn: Txn, pod: &Stored) -> Txn {
 /// Removes the tracking finalizer and deletes the pod.
 pub(super) fn release_and_delete(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn {
     let mut leaving = without_finalizer(&pod.object);
-    if node_name(&leaving).is_none() && leaving.finalizers().is_empty() {
+    if leaving.as_pod().node_name().is_none() && leaving.finalizers().is_empty() {
         return txn.remove(pod.key.clone(), pod.modified);
     }
     mark_terminating(&mut leaving, wall);
@@ -76,7 +75,7 @@ pub(super) fn release_and_delete(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn
 /// Returns whether the agent has yet to confirm that a terminating pod has stopped.
 fn awaits_agent(pod: &Object) -> bool {
     let confirmed = pod.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64) == Some(0);
-    node_name(pod).is_some() && !confirmed
+    pod.as_pod().node_name().is_some() && !confirmed
 }
 
 fn without_finalizer(pod: &Object) -> Object {

@@ -5,7 +5,6 @@
 
 use quorate_objects::{
     object::Object,
-    pod::is_lost,
     snapshot::Stored,
     workload::job::{COMPLETION_INDEX, TRACKING},
 };
@@ -15,10 +14,7 @@ use super::{
     indexes::Indexes,
     spec::Spec,
 };
-use crate::object::{
-    edit::number,
-    pod::{is_active, is_finished, is_terminated},
-};
+use crate::object::edit::number;
 
 /// The pods of one Job, by state.
 #[derive(Debug, Default)]
@@ -47,13 +43,13 @@ impl<'a> JobPods<'a> {
         let mut sorted = Self::default();
         for &stored in pods {
             let pod = &stored.object;
-            if is_active(pod) {
+            if pod.as_pod().is_active() {
                 sorted.active.push(stored);
                 continue;
             }
-            let is_awaited = spec.replace_only_terminated || !is_lost(pod);
-            sorted.terminating += usize::from(!is_terminated(pod) && is_awaited);
-            let counts = is_terminated(pod) || !spec.replace_only_terminated;
+            let is_awaited = spec.replace_only_terminated || !pod.as_pod().is_lost();
+            sorted.terminating += usize::from(!pod.as_pod().is_terminated() && is_awaited);
+            let counts = pod.as_pod().is_terminated() || !spec.replace_only_terminated;
             if counts && is_tracked(pod) {
                 sorted.uncounted.push(stored);
             }
@@ -99,7 +95,7 @@ impl CompletionCounts {
 
 /// Returns whether a pod has succeeded.
 pub(super) fn has_succeeded(pod: &Object) -> bool {
-    is_finished(pod) && pod.text(&["status", "phase"]) == Some("Succeeded")
+    pod.as_pod().is_finished() && pod.as_pod().status().phase() == Some("Succeeded")
 }
 
 /// Returns whether a pod still has the tracking finalizer.
@@ -114,10 +110,6 @@ pub(super) fn index(pod: &Object) -> Option<u32> {
 
 /// Returns the total number of container restarts in the active pods.
 pub(super) fn restarts(pods: &JobPods<'_>) -> i64 {
-    let lists = ["containerStatuses", "initContainerStatuses"];
-    let restart_count = |pod: &Stored| -> i64 {
-        let statuses = lists.iter().flat_map(|list| pod.object.items(&["status", list]));
-        statuses.filter_map(|status| status.get("restartCount")?.as_i64()).sum()
-    };
-    pods.active.iter().map(|pod| restart_count(pod)).sum()
+    let statuses = pods.active.iter().flat_map(|pod| pod.object.as_pod().status().all_container_statuses());
+    statuses.filter_map(|status| i64::try_from(status.restart_count()?).ok()).sum()
 }

@@ -518,7 +518,7 @@ struct GroundTruth {
 fn perform(cluster: &mut Cluster, key: &Key, action: &Action, truth: &mut GroundTruth) {
     let bound = |cluster: &Cluster, position: usize| {
         let pods = cluster.active("work");
-        let bound: Vec<_> = pods.into_iter().filter(|pod| node_name(&pod.object).is_some()).collect();
+        let bound: Vec<_> = pods.into_iter().filter(|pod| pod.object.as_pod().node_name().is_some()).collect();
         bound.get(position).map(|pod| (pod.key.clone(), index(&pod.object)))
     };
     let deleted = json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z", "deletionGracePeriodSeconds": 30}});
@@ -541,7 +541,7 @@ fn perform(cluster: &mut Cluster, key: &Key, action: &Action, truth: &mut Ground
             }
         }
         Action::DeleteFinished(position) => {
-            let finished = cluster.objects.list(&PODS).filter(|pod| crate::object::pod::is_finished(&pod.object));
+            let finished = cluster.objects.list(&PODS).filter(|pod| pod.object.as_pod().is_finished());
             let pod = finished.map(|pod| pod.key.clone()).nth(*position);
             if let Some(pod) = pod {
                 cluster.patch(&pod, &deleted);

@@ -12,10 +12,7 @@ use quorate_objects::{object::Object, pod::LOST};
 use quorate_proto::clock::{Timestamp, rfc3339};
 
 use crate::{
-    object::{
-        edit::{Condition, set_condition},
-        pod::node_name,
-    },
+    object::edit::{Condition, set_condition},
     workload::owner_index::has_stable_identity,
 };
 
@@ -34,7 +31,7 @@ pub(crate) enum LostPodOutcome<'a> {
 
 /// Returns the status message for a pod. `node_state` describes its node's missing heartbeats.
 pub(crate) fn status_message(pod: &Object, node_state: &str, outcome: LostPodOutcome<'_>) -> String {
-    let node = node_name(pod).unwrap_or_default();
+    let node = pod.as_pod().node_name().unwrap_or_default();
     match outcome {
         LostPodOutcome::Evicted if has_stable_identity(pod) => format!(
             "{node_state}: a stateful set pod must be unique, so its replacement waits until {node} returns or is \

@@ -34,10 +34,7 @@ use quorate_proto::clock::Instant;
 
 use crate::{
     decision::ReconcileContext,
-    object::{
-        edit::{condition_field, time},
-        taint,
-    },
+    object::{edit::time, taint},
     state::ClusterState,
 };
 
@@ -70,7 +67,7 @@ impl<'a> NodeLiveness<'a> {
             if let Some(left) = returned.filter(|left| !left.is_zero()) {
                 liveness.returning.insert(node.name(), left);
             }
-            let Some(ready) = condition_field(node, "Ready", "status") else { continue };
+            let Some(ready) = node.as_node().ready_status() else { continue };
             let silent = liveness.since_heartbeat(node.name()) * 2 >= unknown_after;
             let fails = silent || liveness.healthy_in(node.name()).is_some() || ready == "False";
             match (fails, taint::has_failure_eviction_taint(node)) {
@@ -134,7 +131,7 @@ fn time_since_heartbeat(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         // name.
         Ok(age) => liveness.min(age),
         // The leader's clock is behind. A node that has already reported is not new.
-        Err(_) if last_heartbeat.is_some() || node.at(&["status", "nodeInfo"]).is_some() => liveness,
+        Err(_) if last_heartbeat.is_some() || node.as_node().status().node_info().is_some() => liveness,
         Err(_) => Duration::ZERO,
     }
 }

@@ -3,7 +3,10 @@
 use quorate_proto::kv::key::Key;
 
 use super::*;
-use crate::testing::{Cluster, node, pod};
+use crate::{
+    object::edit::condition_field,
+    testing::{Cluster, node, pod},
+};
 
 fn key(node: &str) -> Key {
     NODES.key(None, node).unwrap()

@@ -15,10 +15,7 @@ use serde_json::{Value, json};
 use super::{provision::claim_ref, storage_class};
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{
-        edit::{Condition, set_condition, update, update_as_lock},
-        pod::{is_terminating, node_name},
-    },
+    object::edit::{Condition, set_condition, update, update_as_lock},
 };
 
 /// The condition that explains why a claim is not bound.
@@ -45,8 +42,8 @@ pub(super) fn reconcile(
     decision: &mut Decision,
 ) {
     let mut next = claim.object.clone();
-    if is_terminating(&next) {
-        match users.iter().find(|pod| node_name(pod).is_some()) {
+    if next.is_terminating() {
+        match users.iter().find(|pod| pod.as_pod().node_name().is_some()) {
             Some(pod) => {
                 decision.explain(
                     &claim.key,
@@ -118,7 +115,7 @@ fn claim_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> 
     if persistent_volume::is_bound_to(object, claim) {
         return data_loss_reason(objects, object).map_or(ClaimPhase::Bound(object), ClaimPhase::Lost);
     }
-    if object.at(&["spec", "claimRef"]).is_some() || is_terminating(object) {
+    if object.at(&["spec", "claimRef"]).is_some() || object.is_terminating() {
         return ClaimPhase::Pending(
             "VolumeTaken",
             format!("volume {name} is bound to another claim or is being deleted"),

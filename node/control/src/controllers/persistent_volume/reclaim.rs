@@ -16,10 +16,7 @@ use serde_json::{Value, json};
 use super::claim::data_loss_reason;
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{
-        edit::{mark_deleted, update},
-        pod::is_terminating,
-    },
+    object::edit::{mark_deleted, update},
 };
 
 /// Reconciles one volume.
@@ -40,12 +37,12 @@ pub(super) fn reconcile(objects: &Snapshot, volume: &Stored, context: &Reconcile
     if let Some(claim) = claim {
         grow(&mut next, claim);
     }
-    if claimed && !is_bound && deletes && !is_terminating(&next) {
+    if claimed && !is_bound && deletes && !next.is_terminating() {
         mark_deleted(&mut next, context.wall);
     }
-    if is_terminating(&next) && is_bound {
+    if next.is_terminating() && is_bound {
         decision.explain(&volume.key, "bound to a claim: the volume will be deleted after the claim");
-    } else if is_terminating(&next) {
+    } else if next.is_terminating() {
         next.remove_finalizer(VOLUME_IN_USE);
         if !deletes || lost.is_some() {
             next.remove_finalizer(DATA_FINALIZER);

@@ -5,14 +5,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use quorate_objects::snapshot::Stored;
+use quorate_objects::{accessors::ContainerStatus, snapshot::Stored};
 use quorate_proto::kv::txn::Revision;
-use serde_json::Value;
-
-use crate::object::{
-    edit::condition_field,
-    pod::{is_ready, node_name},
-};
 
 /// Sort key that puts the pods to delete first (`ActivePodsWithRanks` in Kubernetes): unbound, not
 /// running, not ready, lower deletion cost, more replicas on the same node, ready for less time,
@@ -22,24 +16,20 @@ pub(super) type ScaleDownKey =
 
 pub(super) fn scale_down_key(pod: &Stored, per_node: &BTreeMap<String, usize>) -> ScaleDownKey {
     let object = &pod.object;
-    let phase = match object.text(&["status", "phase"]) {
+    let status = object.as_pod().status();
+    let phase = match status.phase() {
         Some("Running") => 2,
         Some("Unknown") => 1,
         _ => 0,
     };
     let cost = object.annotation("controller.kubernetes.io/pod-deletion-cost").and_then(|cost| cost.parse().ok());
-    let colocated = node_name(object).and_then(|node| per_node.get(node)).copied().unwrap_or_default();
-    let ready = is_ready(object);
+    let colocated = object.as_pod().node_name().and_then(|node| per_node.get(node)).copied().unwrap_or_default();
+    let ready = object.as_pod().is_ready();
     // RFC 3339 timestamps in UTC with whole seconds sort lexicographically.
-    let since = condition_field(object, "Ready", "lastTransitionTime").filter(|_| ready).unwrap_or_default();
-    let restarts = object
-        .items(&["status", "containerStatuses"])
-        .iter()
-        .filter_map(|container| container.get("restartCount").and_then(Value::as_u64))
-        .max()
-        .unwrap_or_default();
+    let since = status.ready_transition_time().filter(|_| ready).unwrap_or_default();
+    let restarts = status.container_statuses().filter_map(ContainerStatus::restart_count).max().unwrap_or_default();
     (
-        node_name(object).is_some(),
+        object.as_pod().node_name().is_some(),
         phase,
         ready,
         cost.unwrap_or_default(),

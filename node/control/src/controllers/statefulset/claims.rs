@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::{OPERATION_LIMIT, SetReconciler, ordinal::Ordinal};
 use crate::{
     decision::Decision,
-    object::{edit::update, pod::is_terminating},
+    object::edit::update,
     workload::{owner_index::controlled_by, pod_template::TxnBudget},
 };
 
@@ -74,7 +74,7 @@ pub(super) fn sync_claims(
         let owner =
             if scaled_away && set.spec.delete_with_pod { Some(controlled_by(&pod.object)) } else { owner.clone() };
         for template in set.spec.claims.iter().filter_map(template_name) {
-            let claim = find(set, &name(template, &ordinal.name)).filter(|claim| !is_terminating(&claim.object));
+            let claim = find(set, &name(template, &ordinal.name)).filter(|claim| !claim.object.is_terminating());
             if let Some(claim) = claim {
                 txn = update(txn, claim, &owned_by(&claim.object, &set.set.object, &ordinal.name, owner.as_ref()));
             }

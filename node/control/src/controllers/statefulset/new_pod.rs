@@ -4,8 +4,8 @@
 //! termination could not be confirmed, so no replacement could start. Evicting it would only force
 //! a restart when the node returns.
 
-use quorate_objects::{k8s::api::core::v1::Taint, object::Object, workload::rollout};
-use serde_json::{Value, json};
+use quorate_objects::{accessors::Volume, k8s::api::core::v1::Taint, object::Object, workload::rollout};
+use serde_json::json;
 
 use super::{claims, ordinal::Ordinal, spec::Spec};
 use crate::{
@@ -37,9 +37,9 @@ pub(super) fn build(
     if let Some(service) = &spec.service {
         pod.set(&["spec", "subdomain"], service.as_str());
     }
-    let mut volumes = pod.items(&["spec", "volumes"]).to_vec();
+    let mut volumes = pod.as_pod().spec().volumes().as_json().to_vec();
     for name in spec.claims.iter().filter_map(claims::template_name) {
-        volumes.retain(|volume| volume.get("name").and_then(Value::as_str) != Some(name));
+        volumes.retain(|volume| Volume::new(volume).name() != Some(name));
         volumes.push(json!({
             "name": name,
             "persistentVolumeClaim": {"claimName": claims::name(name, &ordinal.name)},
@@ -55,7 +55,7 @@ pub(super) fn build(
 /// Adds unlimited tolerations for node failure, unless the pod has its own.
 fn tolerate_node_failure(pod: &mut Object) {
     let own = tolerations(pod);
-    let mut all = pod.items(&["spec", "tolerations"]).to_vec();
+    let mut all = pod.as_pod().spec().tolerations().as_json().to_vec();
     for key in [NOT_READY, UNREACHABLE] {
         let taint = Taint { key: key.to_owned(), effect: NO_EXECUTE.to_owned(), ..Taint::default() };
         if !own.iter().any(|toleration| tolerates(toleration, &taint)) {

@@ -5,16 +5,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{object::Object, pod::is_lost, snapshot::Stored};
+use quorate_objects::{object::Object, snapshot::Stored};
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
 use super::spec::Spec;
 use crate::{
     decision::ReconcileContext,
-    object::{
-        edit::condition_field,
-        pod::{available_in, delete_pod, is_active, is_ready, is_terminating},
-    },
+    object::pod::{available_in, delete_pod},
     state::ClusterState,
     workload::{controller_revision::REVISION, pod_template::TxnBudget},
 };
@@ -78,7 +75,7 @@ impl Ordinal<'_> {
 
     /// Returns the pod if it is neither finished nor being deleted.
     pub(super) fn active(&self) -> Option<&Object> {
-        self.pod.map(|pod| &pod.object).filter(|pod| is_active(pod) && !self.deleted)
+        self.pod.map(|pod| &pod.object).filter(|pod| pod.as_pod().is_active() && !self.deleted)
     }
 
     /// Returns whether the pod has been ready for `minReadySeconds`.
@@ -95,8 +92,8 @@ impl Ordinal<'_> {
     /// Returns how long the pod has been unready. A pod on an unreachable node is ignored, because
     /// its replacement could not start.
     pub(super) fn unready_for(&self, wall: Timestamp) -> Duration {
-        let since = self.active().filter(|pod| !is_ready(pod) && !is_lost(pod)).and_then(|pod| {
-            let since = condition_field(pod, "Ready", "lastTransitionTime").or_else(|| pod.creation_timestamp());
+        let since = self.active().filter(|pod| !pod.as_pod().is_ready() && !pod.as_pod().is_lost()).and_then(|pod| {
+            let since = pod.as_pod().status().ready_transition_time().or_else(|| pod.creation_timestamp());
             since?.parse::<Timestamp>().ok()
         });
         since.and_then(|since| Duration::try_from(wall.duration_since(since)).ok()).unwrap_or_default()
@@ -109,7 +106,7 @@ impl Ordinal<'_> {
 
     /// Returns whether the pod is being deleted.
     pub(super) fn is_terminating(&self) -> bool {
-        self.deleted || self.pod.is_some_and(|pod| is_terminating(&pod.object))
+        self.deleted || self.pod.is_some_and(|pod| pod.object.is_terminating())
     }
 
     /// Describes what later ordinals are waiting for, or returns `None` if the pod is available.

@@ -8,7 +8,6 @@ use quorate_objects::object::Object;
 use serde_json::json;
 
 use super::ordinal::Ordinal;
-use crate::object::pod::is_ready;
 
 /// The pod counts of a StatefulSet.
 #[derive(Debug, Default)]
@@ -29,7 +28,7 @@ impl Counts {
         let mut counts = Self { desired: ordinals.len(), ..Self::default() };
         for ordinal in ordinals.iter().chain(surplus) {
             counts.present += usize::from(ordinal.pod.is_some() || ordinal.revision().is_some());
-            counts.ready += usize::from(ordinal.active().is_some_and(is_ready));
+            counts.ready += usize::from(ordinal.active().is_some_and(|pod| pod.as_pod().is_ready()));
             counts.available += usize::from(ordinal.is_available());
             counts.updated += usize::from(ordinal.revision() == Some(latest));
             counts.revisions.extend(ordinal.revision().map(str::to_owned));

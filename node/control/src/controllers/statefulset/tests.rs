@@ -9,10 +9,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    object::{
-        edit::number,
-        pod::{is_ready, node_name},
-    },
+    object::edit::number,
     testing::{Cluster, pod, statefulset},
 };
 
@@ -38,12 +35,12 @@ fn pod_lines(cluster: &Cluster) -> Vec<String> {
     let pods = cluster.objects.list(&PODS).map(|pod| &pod.object);
     let line = |pod: &quorate_objects::object::Object| {
         let image = pod.at(&["spec", "containers"]).unwrap()[0]["image"].as_str().unwrap_or("-").to_owned();
-        let mark = match (is_terminating(pod), is_ready(pod)) {
+        let mark = match (pod.is_terminating(), pod.as_pod().is_ready()) {
             (true, _) => " ends",
             (false, true) => "",
             (false, false) => " not ready",
         };
-        format!("{} {} {image}{mark}", pod.name(), node_name(pod).unwrap_or("-"))
+        format!("{} {} {image}{mark}", pod.name(), pod.as_pod().node_name().unwrap_or("-"))
     };
     pods.map(line).collect()
 }

@@ -4,7 +4,10 @@ use quorate_proto::clock::rfc3339;
 use serde_json::json;
 
 use super::*;
-use crate::testing::{Cluster, deployment, pod, replicaset, statefulset};
+use crate::{
+    object::edit::condition_field,
+    testing::{Cluster, deployment, pod, replicaset, statefulset},
+};
 
 #[test]
 fn pods_leave_unreachable_node_and_do_not_return() {
@@ -222,7 +225,7 @@ fn mass_outage_suspends_eviction_and_binding() {
 
 /// Returns the reason, message and `Ready` condition of each pod on a node.
 fn pod_statuses(cluster: &Cluster, node: &str) -> Vec<String> {
-    let pods = cluster.objects.list(&PODS).filter(|pod| node_name(&pod.object) == Some(node));
+    let pods = cluster.objects.list(&PODS).filter(|pod| pod.object.as_pod().node_name() == Some(node));
     let statuses = pods.map(|pod| {
         let text = |path: &[&str]| pod.object.text(path).unwrap_or("-").to_owned();
         let ready = |field| condition_field(&pod.object, "Ready", field).unwrap_or("-").to_owned();
@@ -429,7 +432,7 @@ fn leaving_node_respects_disruption_budget() {
     cluster.patch(&NODES.key(None, "n2").unwrap(), &leaving);
     loop {
         let decision = cluster.settle();
-        let ready = cluster.active("web").iter().filter(|pod| crate::object::pod::is_ready(&pod.object)).count();
+        let ready = cluster.active("web").iter().filter(|pod| pod.object.as_pod().is_ready()).count();
         assert!(ready >= 3, "{:?}", cluster.show());
         if !cluster.step_agents() {
             break;

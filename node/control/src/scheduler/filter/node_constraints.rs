@@ -12,6 +12,7 @@ use quorate_objects::{
     object::Object,
     pod::resources::is_best_effort,
 };
+use serde_json::Value;
 
 use super::{FitError, FitErrors, topology::Topology};
 use crate::{
@@ -77,9 +78,11 @@ pub(crate) struct Domains {
     pub(crate) counts: Vec<u32>,
 }
 
-/// The pod fields that define its node constraints. Whether the pod is `BestEffort` also matters.
-pub(crate) const KEY_FIELDS: [&[&str]; 3] =
-    [&["spec", "nodeSelector"], &["spec", "affinity", "nodeAffinity"], &["spec", "tolerations"]];
+/// Returns the fields that, with its QoS class, define a pod's node constraints.
+pub(crate) fn key_fields(pod: &Object) -> impl Iterator<Item = Option<&Value>> {
+    let spec = pod.as_pod().spec();
+    [spec.node_selector_json(), spec.node_affinity()].into_iter().chain(spec.tolerations().as_json().iter().map(Some))
+}
 
 /// The sentinel count of an excluded domain.
 pub(crate) const EXCLUDED_DOMAIN: u32 = u32::MAX;

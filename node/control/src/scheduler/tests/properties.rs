@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 
 use crate::{
     decision::ReconcileContext,
-    object::pod::{is_finished, node_name},
     scheduler::Scheduler,
     testing::{Cluster, node, pod},
 };
@@ -137,7 +136,7 @@ fn perform(cluster: &mut Cluster, action: &Action, created: &mut usize) {
 fn term_matches(cluster: &Cluster, pod: &Stored, other: &Stored, affinity: &str) -> Option<bool> {
     let term = pod.object.at(&["spec", "affinity", affinity, REQUIRED])?.get(0)?;
     let near = |pod: &Stored| {
-        let node = cluster.objects.find(&NODES, None, node_name(&pod.object)?)?;
+        let node = cluster.objects.find(&NODES, None, pod.object.as_pod().node_name()?)?;
         node.object.label(term["topologyKey"].as_str()?).map(str::to_owned)
     };
     let selected = other.object.label("app") == term["labelSelector"]["matchLabels"]["app"].as_str();
@@ -146,10 +145,10 @@ fn term_matches(cluster: &Cluster, pod: &Stored, other: &Stored, affinity: &str)
 
 /// Returns the rule that a binding made since `before` violates, if any.
 fn misplaced(cluster: &Cluster, before: &Snapshot, pod: &Stored) -> Option<&'static str> {
-    let bound = |other: &&Stored| !is_finished(&other.object) && node_name(&other.object).is_some();
+    let bound = |other: &&Stored| !other.object.as_pod().is_finished() && other.object.as_pod().node_name().is_some();
     let others: Vec<&Stored> =
         cluster.objects.list(&PODS).map(AsRef::as_ref).filter(bound).filter(|other| other.key != pod.key).collect();
-    let same_node = |other: &&&Stored| node_name(&other.object) == node_name(&pod.object);
+    let same_node = |other: &&&Stored| other.object.as_pod().node_name() == pod.object.as_pod().node_name();
     let on_host = |pod: &Stored| pod.object.at(&["spec", "hostNetwork"]) == Some(&true.into());
     if on_host(pod) && others.iter().filter(same_node).any(|other| on_host(other)) {
         return Some("two pods use the same host port");
@@ -160,7 +159,8 @@ fn misplaced(cluster: &Cluster, before: &Snapshot, pod: &Stored) -> Option<&'sta
     }
     let near: Vec<_> = others.iter().filter_map(|other| term_matches(cluster, pod, other, "podAffinity")).collect();
     // The first pod of a self-affine group may be alone.
-    let was_there = |other: &Stored| before.get(&other.key).is_some_and(|other| node_name(&other.object).is_some());
+    let was_there =
+        |other: &Stored| before.get(&other.key).is_some_and(|other| other.object.as_pod().node_name().is_some());
     let like = |other: &&Stored| other.object.label("app") == pod.object.label("app") && was_there(other);
     let alone = !near.is_empty() && !near.contains(&true) && others.iter().copied().any(|other| like(&other));
     alone.then_some("affinity is violated")
@@ -186,8 +186,8 @@ proptest! {
             let before = cluster.objects.clone();
             // Each commit also asserts that no node's memory is overcommitted.
             prop_assert_eq!(cluster.execute(&decision), 0);
-            let waited = before.list(&PODS).filter(|pod| node_name(&pod.object).is_none());
-            for pod in waited.filter_map(|pod| cluster.objects.get(&pod.key)).filter(|pod| node_name(&pod.object).is_some()) {
+            let waited = before.list(&PODS).filter(|pod| pod.object.as_pod().node_name().is_none());
+            for pod in waited.filter_map(|pod| cluster.objects.get(&pod.key)).filter(|pod| pod.object.as_pod().node_name().is_some()) {
                 prop_assert_eq!(misplaced(&cluster, &before, pod), None, "{} after {:?}: {:?}", pod.key, action, cluster.show());
             }
         }
