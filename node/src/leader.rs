@@ -219,6 +219,7 @@ impl LeaderTasks {
         let stuck = stuck.filter_map(|node| registration::name_of(snapshot, node)).filter(has_had_time).collect();
         let known = quorate_control::ClusterState {
             objects: snapshot,
+            registry: quorate_objects::kinds::Registry::builtin(),
             last_heartbeat: &last_heartbeat,
             reconnected_at: &returned,
             stuck: &stuck,

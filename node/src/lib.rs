@@ -27,4 +27,4 @@ mod testing;
 mod version;
 
 pub use self::version::version;
-pub use quorate_apiserver::validation::offline as check;
+pub use quorate_apiserver::offline as check;

@@ -208,7 +208,10 @@ metadata: {name: shop, labels: {pod-security.kubernetes.io/enforce: baseline}}
     fn invalid_objects_and_yaml_are_reported() {
         let (report, code) =
             run_check("kind: Pod\n---\napiVersion: example.org/v1\nkind: Shop\nmetadata: {name: a}\n", false);
-        insta::assert_snapshot!(report);
+        insta::assert_snapshot!(
+            report
+                .replace(&quorate_objects::kinds::Registry::builtin().list_served(|kind| &kind.kind), "[served kinds]")
+        );
         assert_eq!(code, 1);
         assert_eq!(run_check("a: b: c\n", false).1, 1);
     }

@@ -76,7 +76,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Events) -> Result<
 
 /// Returns whether an event's involved object matches `target`.
 pub(crate) fn is_about(event: &Object, target: &Target) -> bool {
-    event.text(&["involvedObject", "kind"]) == Some(target.kind.kind)
+    event.text(&["involvedObject", "kind"]) == Some(&*target.kind.kind)
         && target.name.as_deref().is_none_or(|name| event.text(&["involvedObject", "name"]) == Some(name))
 }
 

@@ -11,7 +11,7 @@ use crate::{
 
 pub(crate) fn run(console: &mut Console<'_>) -> Result<(), CliError> {
     let row = |kind: &Kind| {
-        let [name, called] = [kind.plural, kind.kind].map(str::to_owned);
+        let [name, called] = [&*kind.plural, &*kind.kind].map(str::to_owned);
         vec![name, kind.short.join(","), kind.api_version(), kind.namespaced.to_string(), called]
     };
     let headings = ["NAME", "SHORTNAMES", "APIVERSION", "NAMESPACED", "KIND"].map(str::to_owned).to_vec();

@@ -95,7 +95,7 @@ pub(crate) fn find_kind(text: &str) -> Result<&'static Kind, ApiError> {
     let shown = || KINDS.iter().filter(|kind| kind.access != Access::Internal);
     let lower = text.to_lowercase();
     let close = shown()
-        .flat_map(|kind| [kind.plural, kind.singular])
+        .flat_map(|kind| [&*kind.plural, &*kind.singular])
         .map(|name| (strsim::damerau_levenshtein(name, &lower), name))
         .min()
         .filter(|(distance, _)| *distance <= 2);
@@ -104,7 +104,7 @@ pub(crate) fn find_kind(text: &str) -> Result<&'static Kind, ApiError> {
             "`quorate explain why service/NAME` shows a service's endpoints".to_owned()
         }
         (_, Some((_, name))) => format!("did you mean `{name}`?"),
-        (_, None) => format!("available kinds: {}", shown().map(|kind| kind.plural).collect::<Vec<_>>().join(", ")),
+        (_, None) => format!("available kinds: {}", shown().map(|kind| &*kind.plural).collect::<Vec<_>>().join(", ")),
     };
     Err(ApiError::new(Reason::NotFound, "invalid resource argument", format!("unknown kind `{text}`")).hint(hint))
 }
@@ -155,6 +155,10 @@ mod tests {
             ["deploymnet", "gizmos", "jointokens", "pod/a b", "pod/", "pod/a/b"]
                 .map(|line| parse_line(line).unwrap_err())
                 .join("\n")
+                .replace(
+                    &quorate_objects::kinds::Registry::builtin().list_served(|kind| &kind.plural),
+                    "[served kinds]"
+                )
         );
     }
 }

@@ -3,8 +3,10 @@
 //!
 //! Invariant: user input in a message is quoted in backticks and truncated.
 
-use quorate_objects::kinds::{Access, KINDS, Kind, SERVICEACCOUNTS};
-use quorate_objects::patch::ApplyConflict;
+use quorate_objects::{
+    kinds::{Kind, Registry, SERVICEACCOUNTS},
+    patch::ApplyConflict,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::key::Key,
@@ -135,7 +137,7 @@ impl ErrorSubject {
 
 /// A validation error whose message names the field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FieldError {
+pub struct FieldError {
     /// The field's path, or `None` if the error applies to the whole object.
     pub(crate) field: Option<String>,
     pub(crate) text: String,
@@ -144,12 +146,14 @@ pub(crate) struct FieldError {
 
 impl FieldError {
     /// Creates an error such as `` `spec.replicas` must not be negative ``.
-    pub(crate) fn new(path: &str, sentence: impl AsRef<str>) -> Self {
+    #[must_use]
+    pub fn new(path: &str, sentence: impl AsRef<str>) -> Self {
         Self { field: Some(path.to_owned()), text: format!("`{path}` {}", sentence.as_ref()), hint: None }
     }
 
+    /// Adds a suggested fix.
     #[must_use]
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
@@ -171,22 +175,19 @@ pub(crate) fn truncate(text: &str) -> String {
 }
 
 /// Builds the error for an unknown kind, suggesting the closest match.
-pub(crate) fn unknown_kind(subject: &ErrorSubject, written: &str) -> ApiError {
-    let served = || KINDS.iter().filter(|kind| kind.access != Access::Internal);
+pub(crate) fn unknown_kind(subject: &ErrorSubject, written: &str, registry: &Registry) -> ApiError {
     let error =
         subject.error(Reason::BadRequest, format!("the server does not have a resource type `{}`", truncate(written)));
     let lower = written.chars().take(MAX_QUOTED_CHARS).collect::<String>().to_ascii_lowercase();
-    let nearest = served()
-        .flat_map(|kind| [kind.plural, kind.singular])
+    let nearest = registry
+        .served()
+        .flat_map(|kind| [&*kind.plural, &*kind.singular])
         .map(|name| (strsim::damerau_levenshtein(&lower, name), name))
         .min()
         .filter(|(distance, name)| *distance <= name.len().div_ceil(4));
     match nearest {
         Some((_, name)) => error.hint(format!("did you mean `{name}`?")),
-        None => error.hint(format!(
-            "supported resource types: {}",
-            served().map(|kind| kind.plural).collect::<Vec<_>>().join(", ")
-        )),
+        None => error.hint(format!("supported resource types: {}", registry.list_served(|kind| &kind.plural))),
     }
 }
 

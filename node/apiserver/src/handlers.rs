@@ -15,14 +15,17 @@ mod status_report;
 mod watch;
 mod write;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use futures_util::{
     StreamExt,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{
+    kinds::{Kind, RegistryError},
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     error::{ApiError, Reason},
@@ -47,6 +50,8 @@ use crate::{
     backend::{ApiSettings, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
     errors::{StatusError, Verb, contention_error},
     pipeline,
+    registry::ResourceRegistry,
+    strategy::Strategy,
 };
 
 /// Maximum number of retries of a status report whose transaction conflicts with concurrent writes.
@@ -65,6 +70,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     settings: ApiSettings,
+    registry: RwLock<Arc<ResourceRegistry>>,
     version_cache: VersionCache,
 }
 
@@ -82,7 +88,32 @@ impl Api {
         settings: ApiSettings,
     ) -> Self {
         let version_cache = VersionCache::default();
-        Self { shared: Arc::new(Shared { objects, cluster, store, clock, random, settings, version_cache }) }
+        let registry = RwLock::new(Arc::clone(ResourceRegistry::builtin()));
+        Self { shared: Arc::new(Shared { objects, cluster, store, clock, random, settings, registry, version_cache }) }
+    }
+
+    /// Returns the kinds that this node currently serves, with their strategies.
+    #[must_use]
+    pub fn registry(&self) -> Arc<ResourceRegistry> {
+        self.shared.registry()
+    }
+
+    /// Serves a new kind on this node, starting with the next request.
+    ///
+    /// # Errors
+    /// Fails if the kind's group is reserved, or its names are invalid or already used.
+    pub fn register(&self, kind: Kind, strategy: Arc<dyn Strategy>) -> Result<(), RegistryError> {
+        let mut registry = self.shared.registry.write().unwrap_or_else(PoisonError::into_inner);
+        Arc::make_mut(&mut registry).register(kind, strategy)
+    }
+
+    /// Stops serving a registered kind. Its objects stay in the store, and open watches continue.
+    ///
+    /// # Errors
+    /// Fails if the kind is built in or not registered.
+    pub fn unregister(&self, kind: &Kind) -> Result<(), RegistryError> {
+        let mut registry = self.shared.registry.write().unwrap_or_else(PoisonError::into_inner);
+        Arc::make_mut(&mut registry).unregister(kind)
     }
 
     /// Handles a request. Nothing happens until the stream is polled. Dropping the stream cancels
@@ -132,6 +163,10 @@ pub(crate) fn single_response(response: Response) -> ResponseStream {
 }
 
 impl Shared {
+    fn registry(&self) -> Arc<ResourceRegistry> {
+        Arc::clone(&self.registry.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Handles a request. If the removal of a token or an image fails with `NotFound` because an
     /// earlier attempt succeeded, returns that attempt's response.
     async fn dispatch_idempotent(
@@ -172,7 +207,7 @@ impl Shared {
                 Request::Get { object, read } => self.get(&object, read).await,
                 Request::List(selection) => {
                     let snapshot = self.objects.snapshot(selection.read).await?;
-                    Ok(list::responses(&selection, &snapshot, self.clock.wall())?.boxed())
+                    Ok(list::responses(&selection, &snapshot, &self.registry(), self.clock.wall())?.boxed())
                 }
                 Request::Watch(selection) => Ok(watch::without_bookmarks(self.watch(&selection, None).await?).boxed()),
                 Request::WatchFrom { selection, after } => self.watch(&selection, after).await,
@@ -257,7 +292,7 @@ impl Shared {
     async fn watch(&self, selection: &Selection, after: Option<Revision>) -> Result<ResponseStream, ApiError> {
         // A resumed watch needs this read too: a partitioned node must fail it.
         let snapshot = self.objects.snapshot(selection.read).await?;
-        let watch = ObjectWatch::new(selection, Arc::clone(&self.clock), self.version_cache.clone())?;
+        let watch = ObjectWatch::new(selection, &self.registry(), Arc::clone(&self.clock), self.version_cache.clone())?;
         let Some(after) = after else {
             let changes = self.objects.changes(snapshot.revision(), selection.read);
             return Ok(watch.resumable(&snapshot, changes).boxed());
@@ -269,7 +304,8 @@ impl Shared {
 
     async fn get(&self, reference: &Reference, read: ReadConsistency) -> Result<ResponseStream, ApiError> {
         let snapshot = self.objects.snapshot(read).await?;
-        let (_, _, stored) = pipeline::existing(Verb::Read, reference, &snapshot)?;
+        let registry = self.registry();
+        let (_, _, stored) = pipeline::existing(Verb::Read, reference, &snapshot, &registry)?;
         let objects = vec![stored.to_served_object().to_document()];
         Ok(single_response(Response::Objects { revision: snapshot.revision(), objects }))
     }

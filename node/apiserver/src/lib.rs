@@ -12,18 +12,24 @@ mod backend;
 mod defaults;
 mod errors;
 mod handlers;
+pub mod offline;
 pub mod pipeline;
 mod printers;
+mod registry;
 pub mod rest;
+mod strategy;
 #[cfg(test)]
 mod testing;
-pub mod validation;
+mod validation;
 
 pub use self::{
     backend::{
         ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
         WriteResult,
     },
-    errors::StatusError,
+    errors::{FieldError, StatusError},
     handlers::Api,
+    printers::Column,
+    registry::ResourceRegistry,
+    strategy::Strategy,
 };

@@ -40,9 +40,8 @@ use self::{admission::node_capacity, decode::DecodedObject, metadata::LAST_APPLI
 use crate::{
     authorization,
     backend::ApiSettings,
-    defaults,
     errors::{ErrorSubject, StatusError, Verb, not_found, truncate},
-    validation,
+    registry::ResourceRegistry,
 };
 
 /// Maximum total size of an object's annotations in bytes, as in Kubernetes.
@@ -57,6 +56,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) request: RequestId,
     /// Cluster-wide settings.
     pub(crate) settings: &'a ApiSettings,
+    /// The served kinds and their strategies.
+    pub(crate) registry: &'a ResourceRegistry,
 }
 
 /// The planned outcome of a write request.
@@ -212,7 +213,7 @@ pub(crate) fn scale(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
-    let (kind, subject, stored) = existing(Verb::Scale, reference, snapshot)?;
+    let (kind, subject, stored) = existing(Verb::Scale, reference, snapshot, context.registry)?;
     if !SCALABLE.contains(&kind) {
         let because = format!("a {} cannot be scaled", kind.singular);
         let hint = "only deployments, replicasets and statefulsets can be scaled";
@@ -228,8 +229,9 @@ pub(crate) fn existing<'a>(
     verb: Verb,
     reference: &Reference,
     snapshot: &'a Snapshot,
-) -> Result<(&'static Kind, ErrorSubject, &'a Stored), ApiError> {
-    let (kind, subject) = decode::reference(verb, reference)?;
+    registry: &'a ResourceRegistry,
+) -> Result<(&'a Kind, ErrorSubject, &'a Stored), ApiError> {
+    let (kind, subject) = decode::reference(verb, reference, registry.kinds())?;
     authorization::authorize_verb(verb, kind, &subject)?;
     let namespace = reference.namespace.as_deref().unwrap_or("default");
     match snapshot.find(kind, Some(namespace), &reference.name) {
@@ -255,7 +257,7 @@ fn check_preconditions(subject: &ErrorSubject, stored: &Stored, preconditions: &
 }
 
 fn plan_create(
-    incoming: DecodedObject,
+    incoming: DecodedObject<'_>,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
@@ -272,25 +274,25 @@ fn plan_create(
             .into());
     }
     let mut object = parse_object(&subject, without_nulls(&object.into_value()))?;
-    defaults::set_defaults(kind, &mut object);
-    defaults::set_initial_status(kind, &mut object);
-    let mut txn = admission::create(kind, &subject, &mut object, snapshot)?;
+    let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
+    strategy.set_defaults(&mut object);
+    strategy.prepare_for_create(&mut object);
+    let mut txn = admission::create(kind, &subject, &mut object, snapshot, kinds)?;
     admission::resolve_priority(kind, &subject, &mut object, snapshot)?;
     admission::check_single_default_class(kind, &subject, &object, snapshot)?;
-    let mut problems = validation::new_object(kind, &object);
-    problems.extend(validation::object(kind, &object));
+    let problems = strategy.create_errors(&object, kinds);
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
     }
     metadata::create(&mut object, context);
-    defaults::set_identity_defaults(kind, &mut object);
+    strategy.set_identity_defaults(&mut object);
     txn = node_capacity::reserve(kind, &subject, (None, &object), snapshot, txn)?;
     txn = service_allocator::allocate(&subject, kind, None, &mut object, snapshot, context, txn)?;
     let key = kind
         .key(object.namespace(), object.name())
         .map_err(|error| subject.error(Reason::Invalid, error.to_string()))?;
     let txn = check_limits(&subject, txn.create(key, object.to_document()), None, &object)?;
-    warnings.extend(admission::warnings(kind, None, &object, snapshot));
+    warnings.extend(admission::warnings(kind, strategy, None, &object, snapshot));
     Ok(WritePlan { txn, object, change: ChangeKind::Created, warnings, previous_revision: None })
 }
 

@@ -133,7 +133,12 @@ impl TestCluster {
         &self,
         decide: impl FnOnce(&Snapshot, &RequestContext<'_>) -> Result<WritePlan, E>,
     ) -> Result<WritePlan, ApiError> {
-        let context = RequestContext { wall: self.wall, request: self.random.request_id(), settings: &self.settings };
+        let context = RequestContext {
+            wall: self.wall,
+            request: self.random.request_id(),
+            settings: &self.settings,
+            registry: crate::ResourceRegistry::builtin(),
+        };
         decide(&self.snapshot, &context).map_err(Into::into)
     }
 

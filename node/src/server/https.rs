@@ -192,6 +192,10 @@ struct ConnectionBackend {
 }
 
 impl Backend for ConnectionBackend {
+    fn registry(&self) -> Arc<quorate_apiserver::ResourceRegistry> {
+        self.pods.api.registry()
+    }
+
     fn handle(&self, user: &str, request: Request) -> BoxStream<'static, Response> {
         let counted = match self.watching.acquire(Some(self.client), &request) {
             Ok(counted) => counted,

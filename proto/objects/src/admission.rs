@@ -17,25 +17,22 @@ use thiserror::Error;
 
 use crate::{
     accessors::Container,
-    kinds::{Kind, LIMITRANGES, NAMESPACES, PODS, RESOURCEQUOTAS},
+    kinds::{Kind, LIMITRANGES, NAMESPACES, PODS, RESOURCEQUOTAS, Registry},
     object::Object,
     snapshot::Snapshot,
 };
 
 mod limit_range;
 pub mod pod_security;
-mod resource_list;
 mod resource_quota;
 mod service_account;
 
+pub use self::resource_quota::{is_quota_resource, is_valid_for_scope, with_quota_status};
 use self::{
     pod_security::{SecurityLevel, Violations},
     resource_quota::QuotaUsage,
 };
-pub use self::{
-    resource_list::ResourceList,
-    resource_quota::{is_quota_resource, is_valid_for_scope, with_quota_status},
-};
+pub use crate::meta::resource_list::ResourceList;
 
 /// The reason an object was denied admission.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -61,13 +58,16 @@ pub struct Admission<'a> {
 }
 
 impl<'a> Admission<'a> {
-    /// Loads the admission state of `namespace` from `snapshot`.
+    /// Loads the admission state of `namespace` from `snapshot`. Quotas count the objects of the
+    /// kinds in `registry`.
     #[must_use]
-    pub fn for_namespace(namespace: &str, snapshot: &'a Snapshot) -> Self {
+    pub fn for_namespace(namespace: &str, snapshot: &'a Snapshot, registry: &Registry) -> Self {
         let level = snapshot.find(&NAMESPACES, None, namespace).map(|stored| SecurityLevel::enforced(&stored.object));
         let ranges = snapshot.list_in(&LIMITRANGES, namespace).map(|stored| &stored.object).collect();
-        let quotas =
-            snapshot.list_in(&RESOURCEQUOTAS, namespace).map(|stored| QuotaUsage::new(stored, snapshot)).collect();
+        let quotas = snapshot
+            .list_in(&RESOURCEQUOTAS, namespace)
+            .map(|stored| QuotaUsage::new(stored, snapshot, registry))
+            .collect();
         Self { snapshot, level: level.unwrap_or(SecurityLevel::Privileged), ranges, quotas }
     }
 

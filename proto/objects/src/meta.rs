@@ -4,5 +4,6 @@ pub mod age;
 pub mod finalizers;
 pub mod int_or_percent;
 pub mod quantity;
+pub mod resource_list;
 pub mod selector;
 pub mod version_conversion;

@@ -20,7 +20,7 @@ use thiserror::Error;
 
 use self::field_cache::{FieldCache, LazyFieldCache};
 
-mod field_cache;
+pub(crate) mod field_cache;
 
 /// Maximum size of a user-written object in bytes of canonical JSON. It is below the transaction
 /// limit so that an accepted object can still be bound, receive status updates and be deleted.

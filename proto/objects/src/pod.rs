@@ -5,8 +5,7 @@ pub mod node_capacity;
 pub mod priority;
 pub mod resources;
 
-/// The `status.reason` of a pod whose node is unreachable.
-pub const LOST: &str = "NodeLost";
+pub use crate::object::field_cache::LOST;
 
 /// The not-ready reason of a node whose runtime is unresponsive and on which no pod container is
 /// running.

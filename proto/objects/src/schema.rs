@@ -29,7 +29,7 @@ pub(crate) use self::{
     field_path::{one_line, sanitize},
     semantic_eq::semantic_eq,
 };
-use crate::kinds::{Access, KINDS, Kind};
+use crate::kinds::{Kind, Registry};
 
 /// A field of a kind, as `quorate check` and the documentation list it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,9 +70,9 @@ impl Field {
     }
 }
 
-/// The kinds that have a schema: all that are served.
+/// Iterates over the kinds that have a schema: the served built-in kinds.
 pub fn kinds() -> impl Iterator<Item = &'static Kind> {
-    KINDS.iter().copied().filter(|kind| kind.access != Access::Internal)
+    Registry::builtin().served()
 }
 
 /// Lists all fields of a kind in path order. It does not descend into unsupported fields, whose

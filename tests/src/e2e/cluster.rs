@@ -37,11 +37,6 @@ const SETTLE_PERIOD: Duration = Duration::from_secs(2);
 /// Time that a daemon may run when it is expected to fail at startup, in seconds.
 const STARTUP_FAILURE_TIMEOUT_SECS: u32 = 30;
 
-/// All user-visible resources, as an argument to `get`.
-const KINDS: &str = "deployments,replicasets,daemonsets,statefulsets,controllerrevisions,cronjobs,jobs,poddisruptionbudgets,\
-    pods,services,configmaps,secrets,serviceaccounts,pvc,pv,storageclasses,nodes,namespaces,events,resourcequotas,\
-    limitranges,priorityclasses,horizontalpodautoscalers";
-
 /// A `quorate dev` cluster of up to three hosts.
 #[derive(Debug)]
 pub struct DevCluster {
@@ -218,7 +213,9 @@ impl DevCluster {
     /// If a command fails.
     #[must_use]
     pub fn dump_state(&self) -> String {
-        let mut all: Value = serde_json::from_str(&self.run_ok(&format!("get {KINDS} -A -o json"))).unwrap();
+        let kinds: Vec<_> = quorate_objects::schema::kinds().map(|kind| &*kind.plural).collect();
+        let kinds = kinds.join(",");
+        let mut all: Value = serde_json::from_str(&self.run_ok(&format!("get {kinds} -A -o json"))).unwrap();
         let items = all["items"].as_array_mut().unwrap();
         items.retain(|item| item["involvedObject"]["kind"] != "Node");
         for node in items.iter_mut().filter(|item| item["kind"] == "Node") {

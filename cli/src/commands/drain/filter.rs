@@ -25,7 +25,7 @@ pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<Filtered
     for pod in pods {
         let has_ended = pod.as_pod().is_finished();
         let controller = pod.controller().map(|owner| owner.kind);
-        if controller.as_deref() == Some(DAEMONSETS.kind) && !has_ended {
+        if controller.as_deref() == Some(&*DAEMONSETS.kind) && !has_ended {
             daemons.push(namespaced_name(&pod));
             continue;
         }

@@ -59,9 +59,9 @@ impl ExplainContext {
     pub(super) fn explain(&self, object: &Object) -> String {
         let mut explanation = Explanation::default();
         match Kind::from_type_meta(object.api_version(), object.kind()) {
-            Some(&PODS) => pod::explain(self, object, 0, &mut explanation),
-            Some(&NODES) => node::explain(self, object, 0, &mut explanation),
-            Some(&SERVICES) => service::explain(self, object, &mut explanation),
+            Some(kind) if kind == &PODS => pod::explain(self, object, 0, &mut explanation),
+            Some(kind) if kind == &NODES => node::explain(self, object, 0, &mut explanation),
+            Some(kind) if kind == &SERVICES => service::explain(self, object, &mut explanation),
             _ => workload::explain(self, object, 0, &mut explanation),
         }
         explanation.0

@@ -177,8 +177,8 @@ fn stateful_set_progress(set: &Object) -> Progress {
     }
 }
 
-fn display_name(kind: &Kind) -> &'static str {
-    if kind == &DAEMONSETS { "daemon set" } else { kind.singular }
+fn display_name(kind: &Kind) -> &str {
+    if kind == &DAEMONSETS { "daemon set" } else { &kind.singular }
 }
 
 /// Returns an error if waiting is pointless: the rollout has failed, or the strategy is `OnDelete`.

@@ -2,10 +2,10 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{entry, inner, items, pod, remove_empty, set_if_missing, storage};
+use super::{core, entry, inner, items, pod, remove_empty, set_if_missing};
 
 /// Sets the defaults of a Deployment spec.
-pub(super) fn deployment(spec: &mut Map<String, Value>) {
+pub(crate) fn deployment(spec: &mut Map<String, Value>) {
     set_if_missing(spec, "replicas", 1);
     set_if_missing(spec, "revisionHistoryLimit", 10);
     set_if_missing(spec, "progressDeadlineSeconds", 600);
@@ -14,20 +14,20 @@ pub(super) fn deployment(spec: &mut Map<String, Value>) {
 }
 
 /// Sets the defaults of a ReplicaSet spec.
-pub(super) fn replicaset(spec: &mut Map<String, Value>) {
+pub(crate) fn replicaset(spec: &mut Map<String, Value>) {
     set_if_missing(spec, "replicas", 1);
     template(spec);
 }
 
 /// Sets the defaults of a DaemonSet spec.
-pub(super) fn daemonset(spec: &mut Map<String, Value>) {
+pub(crate) fn daemonset(spec: &mut Map<String, Value>) {
     set_if_missing(spec, "revisionHistoryLimit", 10);
     rolling_update(spec, "updateStrategy", [("maxUnavailable", 1), ("maxSurge", 0)]);
     template(spec);
 }
 
 /// Sets the defaults of a StatefulSet spec.
-pub(super) fn statefulset(spec: &mut Map<String, Value>) {
+pub(crate) fn statefulset(spec: &mut Map<String, Value>) {
     set_if_missing(spec, "replicas", 1);
     remove_empty(spec, &["podManagementPolicy"]);
     set_if_missing(spec, "podManagementPolicy", "OrderedReady");
@@ -42,7 +42,7 @@ pub(super) fn statefulset(spec: &mut Map<String, Value>) {
         set_if_missing(claim, "apiVersion", "v1");
         set_if_missing(claim, "kind", "PersistentVolumeClaim");
         if let Some(spec) = inner(claim, "spec") {
-            storage::claim(spec);
+            core::claim(spec);
         }
     }
     template(spec);

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::set_if_missing;
 
 /// Sets the defaults of a HorizontalPodAutoscaler spec.
-pub(super) fn autoscaler(spec: &mut Map<String, Value>) {
+pub(crate) fn autoscaler(spec: &mut Map<String, Value>) {
     set_if_missing(spec, "minReplicas", 1);
     let target = json!({"type": "Utilization", "averageUtilization": 80});
     set_if_missing(spec, "metrics", json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]));

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::{inner, items, pod, remove_empty, set_if_missing};
 
 /// Sets the defaults of a Job spec.
-pub(super) fn job(spec: &mut Map<String, Value>) {
+pub(crate) fn job(spec: &mut Map<String, Value>) {
     if !spec.contains_key("parallelism") {
         set_if_missing(spec, "completions", 1);
     }
@@ -30,7 +30,7 @@ pub(super) fn job(spec: &mut Map<String, Value>) {
 }
 
 /// Sets the defaults of a CronJob spec.
-pub(super) fn cronjob(spec: &mut Map<String, Value>) {
+pub(crate) fn cronjob(spec: &mut Map<String, Value>) {
     remove_empty(spec, &["concurrencyPolicy"]);
     set_if_missing(spec, "concurrencyPolicy", "Allow");
     set_if_missing(spec, "suspend", false);

@@ -1,13 +1,13 @@
 //! Defaults for the core group, except pods.
 
-use quorate_objects::object::Object;
+use data_encoding::BASE64;
 use serde_json::{Map, Value, json};
 
-use super::{items, remove_empty, set_if_missing};
+use super::{entry, items, remove_empty, set_if_missing};
 
 /// Sets the defaults of a Service spec. `node/apiserver/src/pipeline/service_allocator.rs`
 /// allocates its address and node ports.
-pub(super) fn service(spec: &mut Map<String, Value>) {
+pub(crate) fn service(spec: &mut Map<String, Value>) {
     remove_empty(spec, &["type", "sessionAffinity"]);
     set_if_missing(spec, "type", "ClusterIP");
     set_if_missing(spec, "sessionAffinity", "None");
@@ -32,15 +32,38 @@ pub(super) fn service(spec: &mut Map<String, Value>) {
     }
 }
 
-/// Sets the default type of a Secret.
-pub(super) fn secret(object: &mut Object) {
-    if object.text(&["type"]).is_none_or(str::is_empty) {
-        object.set(&["type"], "Opaque");
+/// Sets the defaults of a claim spec. A controller assigns the default storage class.
+pub(crate) fn claim(spec: &mut Map<String, Value>) {
+    set_if_missing(spec, "volumeMode", "Filesystem");
+}
+
+/// Removes node port 0, which means any port, from a Service.
+pub(crate) fn remove_zero_node_ports(service: &mut Value) {
+    let Some(Value::Object(spec)) = service.get_mut("spec") else { return };
+    items(spec, "ports").for_each(|port| port.retain(|field, value| field != "nodePort" || *value != 0));
+}
+
+/// Removes line breaks from the base64 values in `field`. Kubernetes ignores them.
+pub(crate) fn join_base64_lines(object: &mut Value, field: &str) {
+    let Some(Value::Object(data)) = object.get_mut(field) else { return };
+    for value in data.values_mut() {
+        if let Value::String(text) = value {
+            text.retain(|letter| !matches!(letter, '\r' | '\n'));
+        }
     }
 }
 
-/// Sets the label that selects a Namespace by name.
-pub(super) fn namespace(object: &mut Object) {
-    let name = object.name().to_owned();
-    object.set(&["metadata", "labels", "kubernetes.io/metadata.name"], name);
+/// Merges a Secret's `stringData` into its `data`.
+pub(crate) fn encode_string_data(secret: &mut Value) {
+    let Value::Object(secret) = secret else { return };
+    let Some(Value::Object(texts)) = secret.remove("stringData") else { return };
+    let data = entry(secret, "data", || json!({}));
+    if !data.is_object() {
+        *data = json!({});
+    }
+    let Value::Object(data) = data else { return };
+    for (name, text) in texts {
+        let value = text.as_str().map_or(Value::Null, |text| BASE64.encode(text.as_bytes()).into());
+        data.insert(name, value);
+    }
 }

@@ -13,7 +13,7 @@ const PROBE_DEFAULTS: [(&str, i32); 4] =
     [("timeoutSeconds", 1), ("periodSeconds", 10), ("successThreshold", 1), ("failureThreshold", 3)];
 
 /// Sets the defaults of a pod spec.
-pub(super) fn spec(spec: &mut Map<String, Value>) {
+pub(crate) fn spec(spec: &mut Map<String, Value>) {
     remove_empty(spec, &["restartPolicy", "dnsPolicy", "hostname", "subdomain", "nodeName"]);
     set_if_missing(spec, "restartPolicy", "Always");
     set_if_missing(spec, "terminationGracePeriodSeconds", 30);
@@ -32,7 +32,7 @@ pub(super) fn spec(spec: &mut Map<String, Value>) {
 
 /// Defaults each container's requests to its limits. As in Kubernetes, this does not apply to
 /// templates: a defaulted request would outlive its limit and make a lower limit invalid.
-pub(super) fn requests(spec: &mut Map<String, Value>) {
+pub(crate) fn requests(spec: &mut Map<String, Value>) {
     for list in ["initContainers", "containers"] {
         items(spec, list).for_each(default_requests_to_limits);
     }

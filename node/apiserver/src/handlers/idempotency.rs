@@ -8,7 +8,7 @@
 //! records a no-op.
 
 use quorate_objects::{
-    kinds::{Kind, NODES},
+    kinds::{NODES, Registry},
     object::Object,
 };
 use quorate_proto::{
@@ -64,18 +64,24 @@ pub(super) fn may_follow_success(write: &WriteRequest, reason: Reason) -> bool {
 /// read. Fails like [`ObjectStore::propose`].
 pub(super) async fn earlier_result(
     store: &dyn ObjectStore,
+    registry: &Registry,
     write: &WriteRequest,
 ) -> Result<Option<WriteResult>, ApiError> {
     let Some(revision) = applied_revision(store, write.request).await? else { return Ok(None) };
     store.snapshot(ReadConsistency::AtLeast(revision)).await?;
-    Ok(result_at(store, write, revision))
+    Ok(result_at(store, registry, write, revision))
 }
 
 /// Reconstructs the result of a write that was applied at `revision`, which this node has reached.
 /// Returns `None` if the revision was compacted or the write does not address an object by name.
-pub(super) fn result_at(store: &dyn ObjectStore, write: &WriteRequest, revision: Revision) -> Option<WriteResult> {
+pub(super) fn result_at(
+    store: &dyn ObjectStore,
+    registry: &Registry,
+    write: &WriteRequest,
+    revision: Revision,
+) -> Option<WriteResult> {
     let key_of =
-        |object: &Reference| Kind::from_name(&object.kind)?.key(object.namespace.as_deref(), &object.name).ok();
+        |object: &Reference| registry.by_name(&object.kind)?.key(object.namespace.as_deref(), &object.name).ok();
     let (change, key) = match &write.operation {
         WriteOperation::Create(_) | WriteOperation::Replace(_) | WriteOperation::Apply(_) => return None,
         WriteOperation::Delete(object, _) | WriteOperation::Evict(object, _) => (ChangeKind::Deleted, key_of(object)?),

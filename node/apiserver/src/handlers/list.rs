@@ -17,7 +17,7 @@ use quorate_proto::{
     rpc::{OutputFormat, Response, Selection, Table, TableRow},
 };
 
-use crate::{handlers::selection::ParsedSelection, printers};
+use crate::{handlers::selection::ParsedSelection, printers, registry::ResourceRegistry};
 
 /// Target size of one frame in bytes. A larger object gets its own frame.
 const FRAME_SIZE: usize = 512 << 10;
@@ -29,16 +29,17 @@ const MAX_ITEMS: usize = 500;
 pub(crate) fn responses(
     selection: &Selection,
     snapshot: &Snapshot,
+    registry: &ResourceRegistry,
     now: Timestamp,
 ) -> Result<impl Stream<Item = Response> + Send + use<>, ApiError> {
-    let selected = ParsedSelection::parse(selection)?;
+    let selected = ParsedSelection::parse(selection, registry)?;
     let objects: Vec<Arc<Stored>> = selected.matching(snapshot).cloned().collect();
     let revision = snapshot.revision();
     let frames = stream::unfold(Some(0), move |next| {
         let frame = next.map(|start| {
-            let row = |stored: &Stored| sized_row(printers::row(selected.kind, &stored.object, now));
+            let row = |stored: &Stored| sized_row(printers::row(&selected.columns, &stored.object, now));
             let titled = |rows| {
-                let columns = if start == 0 { printers::columns(selected.kind) } else { Vec::new() };
+                let columns = if start == 0 { printers::headings(&selected.columns) } else { Vec::new() };
                 Response::Table(Table { columns, rows })
             };
             match selected.shape {

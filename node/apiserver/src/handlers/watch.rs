@@ -17,10 +17,7 @@ use futures_util::{
     StreamExt,
     stream::{self, Stream},
 };
-use quorate_objects::{
-    kinds::Kind,
-    snapshot::{Snapshot, Stored},
-};
+use quorate_objects::snapshot::{Snapshot, Stored};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason},
@@ -35,6 +32,7 @@ use crate::{
     backend::{ChangeStream, ObjectStore},
     handlers::selection::ParsedSelection,
     printers,
+    registry::ResourceRegistry,
 };
 
 mod encode_cache;
@@ -61,8 +59,13 @@ pub(crate) struct ObjectWatch {
 
 impl ObjectWatch {
     /// Creates a watch. Fails if the selection is invalid.
-    pub(crate) fn new(selection: &Selection, clock: Arc<dyn Clock>, versions: VersionCache) -> Result<Self, ApiError> {
-        Ok(Self { selected: Arc::new(ParsedSelection::parse(selection)?), clock, versions })
+    pub(crate) fn new(
+        selection: &Selection,
+        registry: &ResourceRegistry,
+        clock: Arc<dyn Clock>,
+        versions: VersionCache,
+    ) -> Result<Self, ApiError> {
+        Ok(Self { selected: Arc::new(ParsedSelection::parse(selection, registry)?), clock, versions })
     }
 
     /// Streams the watch with bookmarks. `changes` must start directly after `snapshot`.
@@ -109,7 +112,7 @@ impl ObjectWatch {
     fn table_header(&self) -> Option<Response> {
         match self.selected.shape {
             OutputFormat::Table | OutputFormat::Both => {
-                Some(Response::Table(Table { columns: printers::columns(self.selected.kind), rows: Vec::new() }))
+                Some(Response::Table(Table { columns: printers::headings(&self.selected.columns), rows: Vec::new() }))
             }
             OutputFormat::Objects => None,
         }
@@ -118,7 +121,7 @@ impl ObjectWatch {
     fn render(&self, kind: EventKind, version: &ObjectVersion) -> Vec<Response> {
         let event = || Response::Event { kind, object: version.document() };
         let row = || {
-            let rows = vec![printers::row(self.selected.kind, &version.stored.object, self.clock.wall())];
+            let rows = vec![printers::row(&self.selected.columns, &version.stored.object, self.clock.wall())];
             Response::Table(Table { columns: Vec::new(), rows })
         };
         match self.selected.shape {
@@ -144,7 +147,7 @@ impl ObjectWatch {
 
     /// Returns the responses for one change, which are empty if it does not affect the selection.
     fn on_change(&self, state: &mut WatchState, change: &Change) -> Result<Vec<Response>, ApiError> {
-        if Kind::from_key(&change.key) != Some(self.selected.kind) {
+        if !self.selected.kind.matches_key(&change.key) {
             return Ok(Vec::new());
         }
         let selected = |versioned: Option<&Versioned>| {

@@ -33,7 +33,7 @@ impl Shared {
         authorization::authorize_write(caller)?;
         match self.plan_and_propose(write).await {
             Err(failure) if idempotency::may_follow_success(write, failure.error.reason) => {
-                idempotency::earlier_result(&*self.objects, write).await?.ok_or(failure)
+                idempotency::earlier_result(&*self.objects, self.registry().kinds(), write).await?.ok_or(failure)
             }
             result => result,
         }
@@ -44,7 +44,13 @@ impl Shared {
         let mut attempt = 0;
         loop {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await.map_err(as_write_error)?;
-            let context = RequestContext { wall: self.clock.wall(), request: write.request, settings: &self.settings };
+            let registry = self.registry();
+            let context = RequestContext {
+                wall: self.clock.wall(),
+                request: write.request,
+                settings: &self.settings,
+                registry: &registry,
+            };
             let plan = pipeline::plan(write, &snapshot, &context)?;
             if write.dry_run || plan.txn.writes.is_empty() {
                 return Ok(WriteResult::new(plan.change, plan.object, plan.previous_revision, plan.warnings));
@@ -54,7 +60,8 @@ impl Shared {
                     // If the snapshot already contains the write, the store has deduplicated a
                     // retry, and the plan shows the change applied twice.
                     if revision <= snapshot.revision()
-                        && let Some(result) = idempotency::result_at(&*self.objects, write, revision)
+                        && let Some(result) =
+                            idempotency::result_at(&*self.objects, self.registry().kinds(), write, revision)
                     {
                         return Ok(WriteResult { warnings: plan.warnings, ..result });
                     }

@@ -14,7 +14,7 @@ use quorate_objects::{
         Admission, AdmissionError,
         pod_security::{self, ENFORCE},
     },
-    kinds::{Kind, NAMESPACES, PODS, PRIORITYCLASSES},
+    kinds::{Kind, NAMESPACES, PODS, PRIORITYCLASSES, Registry},
     object::Object,
     pod::priority,
     snapshot::Snapshot,
@@ -27,12 +27,8 @@ use serde_json::Value;
 
 use crate::{
     errors::{ErrorSubject, truncate},
-    validation,
+    strategy::Strategy,
 };
-
-/// Pod spec fields that admission sets at creation, from the priority class and the service
-/// account.
-const ADMISSION_FIELDS: [&str; 4] = ["priority", "priorityClassName", "preemptionPolicy", "imagePullSecrets"];
 
 /// Admits a new object and applies its namespace's defaults. The returned transaction compares the
 /// state that admission relied on.
@@ -41,6 +37,7 @@ pub(crate) fn create(
     subject: &ErrorSubject,
     object: &mut Object,
     snapshot: &Snapshot,
+    registry: &Registry,
 ) -> Result<Txn, ApiError> {
     let Some(name) = object.namespace().filter(|_| kind.namespaced).map(str::to_owned) else { return Ok(Txn::new()) };
     let Some(namespace) = snapshot.find(&NAMESPACES, None, &name) else {
@@ -53,7 +50,7 @@ pub(crate) fn create(
             .error(Reason::Forbidden, format!("namespace `{}` is being terminated", truncate(&name)))
             .hint("wait until the namespace is deleted, then create it again"));
     }
-    let mut admission = Admission::for_namespace(&name, snapshot);
+    let mut admission = Admission::for_namespace(&name, snapshot, registry);
     admission.admit_create(kind, object).map_err(|because| denied(subject, &name, &because))?;
     Ok(admission.add_quota_updates(Txn::new().expect(namespace.key.clone(), Some(namespace.modified))))
 }
@@ -64,9 +61,10 @@ pub(crate) fn update(
     subject: &ErrorSubject,
     (before, after): (&Object, &Object),
     snapshot: &Snapshot,
+    registry: &Registry,
 ) -> Result<Txn, ApiError> {
     let Some(name) = after.namespace().filter(|_| kind.namespaced) else { return Ok(Txn::new()) };
-    let mut admission = Admission::for_namespace(name, snapshot);
+    let mut admission = Admission::for_namespace(name, snapshot, registry);
     admission.admit_update(kind, before, after).map_err(|because| denied(subject, name, &because))?;
     Ok(admission.add_quota_updates(Txn::new()))
 }
@@ -85,7 +83,13 @@ fn denied(subject: &ErrorSubject, namespace: &str, because: &AdmissionError) -> 
 
 /// Returns the admission warnings for a write, beyond those from the schema check. `before` is the
 /// existing object, if any.
-pub(crate) fn warnings(kind: &Kind, before: Option<&Object>, after: &Object, snapshot: &Snapshot) -> Vec<String> {
+pub(crate) fn warnings(
+    kind: &Kind,
+    strategy: &dyn Strategy,
+    before: Option<&Object>,
+    after: &Object,
+    snapshot: &Snapshot,
+) -> Vec<String> {
     if kind == &NAMESPACES {
         let pods = snapshot.list_in(&PODS, after.name()).map(|stored| &stored.object);
         return before.map_or_else(Vec::new, |before| pod_security::existing_pod_warnings(before, after, pods));
@@ -95,7 +99,7 @@ pub(crate) fn warnings(kind: &Kind, before: Option<&Object>, after: &Object, sna
     }
     let namespace = after.namespace().and_then(|name| snapshot.find(&NAMESPACES, None, name));
     let insecure = namespace.and_then(|namespace| pod_security::warning(&namespace.object, after));
-    insecure.into_iter().chain(validation::limitation_warning(kind, after)).collect()
+    insecure.into_iter().chain(strategy.warning(after)).collect()
 }
 
 /// Sets a new pod's priority from its priority class.
@@ -113,15 +117,6 @@ pub(crate) fn resolve_priority(
             .error(Reason::Forbidden, error.to_string())
             .hint("`quorate get priorityclasses` lists the classes; omit fields that are derived from the class")
     })
-}
-
-/// Preserves the pod fields set by admission when an update omits them.
-pub(crate) fn preserve_admission_fields(kind: &Kind, stored: &Object, next: &mut Object) {
-    for field in ADMISSION_FIELDS.iter().filter(|_| kind == &PODS) {
-        if let Some(value) = stored.at(&["spec", field]).filter(|_| next.at(&["spec", field]).is_none()) {
-            next.set(&["spec", field], value.clone());
-        }
-    }
 }
 
 /// Checks that at most one priority class is the global default.

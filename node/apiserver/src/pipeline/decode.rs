@@ -6,11 +6,10 @@
 //! Invariant: the size is checked before parsing, and every decoded field is known to the schema.
 
 use quorate_objects::{
-    kinds::{Access, Kind},
+    kinds::{Kind, Registry},
     meta::version_conversion::{self, OLDER_VERSIONS},
     object::{Object, ObjectError},
     patch::MANAGED_FIELDS,
-    schema,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -22,9 +21,10 @@ use quorate_proto::{
 use serde_json::{Map, Value};
 
 use crate::{
-    authorization, defaults,
+    authorization,
     errors::{ErrorSubject, FieldError, StatusError, Verb, truncate, unknown_kind},
     pipeline::{RequestContext, metadata},
+    strategy::Strategy,
 };
 
 /// Maximum length of a `generateName` prefix in bytes. With its suffix, the name must still be a
@@ -36,8 +36,8 @@ const SUFFIX_LEN: usize = 5;
 
 /// A submitted object without its server-managed fields. Fields may still be `null`.
 #[derive(Debug)]
-pub(crate) struct DecodedObject {
-    pub(crate) kind: &'static Kind,
+pub(crate) struct DecodedObject<'a> {
+    pub(crate) kind: &'a Kind,
     pub(crate) subject: ErrorSubject,
     pub(crate) object: Object,
     pub(crate) warnings: Vec<String>,
@@ -48,15 +48,16 @@ pub(crate) struct DecodedObject {
 }
 
 /// Decodes a complete object and converts it to the storage version.
-pub(crate) fn object(
+pub(crate) fn object<'a>(
     verb: Verb,
     document: &Document,
     snapshot: &Snapshot,
-    context: &RequestContext<'_>,
-) -> Result<DecodedObject, StatusError> {
+    context: &RequestContext<'a>,
+) -> Result<DecodedObject<'a>, StatusError> {
     let value = json(&ErrorSubject::unknown(verb), "the object", document)?;
     let mut value = to_storage_version(verb, value, snapshot);
-    let kind = kind_of(verb, &value)?;
+    let kind = kind_of(verb, &value, context.registry.kinds())?;
+    let strategy = context.registry.strategy(kind);
     generate_name(verb, kind, &mut value, context)?;
     let named = value.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
     let subject = ErrorSubject::new(verb, kind, named);
@@ -70,9 +71,9 @@ pub(crate) fn object(
     if verb != Verb::Create {
         object.unset(&MANAGED_FIELDS);
     }
-    let warnings = check_schema(&object).map_err(|problems| subject.invalid(&problems))?;
+    let warnings = strategy.check_schema(&object).map_err(|problems| subject.invalid(&problems))?;
     let mut value = object.into_value();
-    defaults::normalize(kind, &mut value);
+    strategy.normalize(&mut value);
     let object = Object::from_value(value).map_err(|error| malformed(&subject, &error))?;
     Ok(DecodedObject { kind, subject, object, warnings, expected_version, expected_uid })
 }
@@ -82,7 +83,7 @@ pub(crate) fn object(
 fn to_storage_version(verb: Verb, value: Value, snapshot: &Snapshot) -> Value {
     let text = |pointer| value.pointer(pointer).and_then(Value::as_str).filter(|text| !text.is_empty());
     let is_version_of =
-        |kind: &&Kind| text("/kind") == Some(kind.kind) && text("/apiVersion") == Some(&kind.api_version());
+        |kind: &&Kind| text("/kind") == Some(&*kind.kind) && text("/apiVersion") == Some(&kind.api_version());
     let Some(older) = OLDER_VERSIONS.iter().find(is_version_of) else { return value };
     let name = text("/metadata/name").filter(|_| verb == Verb::Replace);
     let stored = name.and_then(|name| snapshot.find(older, text("/metadata/namespace"), name));
@@ -91,14 +92,14 @@ fn to_storage_version(verb: Verb, value: Value, snapshot: &Snapshot) -> Value {
 }
 
 /// Resolves the API version that a request names. `None` selects the storage version, `kind`.
-pub(crate) fn served_version(
-    kind: &'static Kind,
+pub(crate) fn served_version<'a>(
+    kind: &'a Kind,
     subject: &ErrorSubject,
     api_version: Option<&str>,
-) -> Result<&'static Kind, ApiError> {
+) -> Result<&'a Kind, ApiError> {
     let Some(api_version) = api_version else { return Ok(kind) };
-    let mut versions = std::iter::once(kind).chain(&OLDER_VERSIONS);
-    versions.find(|served| served.kind == kind.kind && served.api_version() == api_version).ok_or_else(|| {
+    let mut versions = std::iter::once(kind).chain(OLDER_VERSIONS.iter());
+    versions.find(|served| served.is_same_resource(kind) && served.api_version() == api_version).ok_or_else(|| {
         let because = format!("kind `{}` is not served in version `{}`", kind.kind, truncate(api_version));
         subject.error(Reason::BadRequest, because)
     })
@@ -117,7 +118,7 @@ pub(crate) fn with_identity(
         return Err(subject.error(Reason::BadRequest, "the request body is not an object"));
     };
     set_identity_field(subject, fields, "apiVersion", &kind.api_version())?;
-    set_identity_field(subject, fields, "kind", kind.kind)?;
+    set_identity_field(subject, fields, "kind", &kind.kind)?;
     let Value::Object(metadata) = fields.entry("metadata").or_insert_with(|| Map::new().into()) else {
         return Err(subject.error(Reason::BadRequest, "`metadata` is not an object"));
     };
@@ -150,7 +151,7 @@ fn set_identity_field(
 
 /// Decodes a merge patch. Also returns warnings for fields that are ignored.
 pub(crate) fn patch(
-    kind: &Kind,
+    strategy: &dyn Strategy,
     subject: &ErrorSubject,
     document: &Document,
 ) -> Result<(Value, Vec<String>), ApiError> {
@@ -162,13 +163,14 @@ pub(crate) fn patch(
     if fields.remove("status").is_some() {
         warnings.push("`status` is managed by the cluster and was ignored".to_owned());
     }
-    defaults::normalize(kind, &mut patch);
+    strategy.normalize(&mut patch);
     Ok((patch, warnings))
 }
 
 /// Checks the result of a patch. The object's identity must be unchanged, and the patch must add no
 /// schema errors. Existing errors, such as fields written by a newer version, are tolerated.
 pub(crate) fn check_patched(
+    strategy: &dyn Strategy,
     subject: &ErrorSubject,
     before: &Object,
     after: &Object,
@@ -180,8 +182,8 @@ pub(crate) fn check_patched(
         let because = "a patch must not change `apiVersion`, `kind`, `metadata.name` or `metadata.namespace`";
         return Err(subject.error(Reason::Invalid, because).into());
     }
-    let known = check_schema(before);
-    match check_schema(after) {
+    let known = strategy.check_schema(before);
+    match strategy.check_schema(after) {
         Ok(warnings) => {
             let known = known.unwrap_or_default();
             Ok(warnings.into_iter().filter(|warning| !known.contains(warning)).collect())
@@ -195,8 +197,12 @@ pub(crate) fn check_patched(
 }
 
 /// Resolves a reference to its kind and error subject.
-pub(crate) fn reference(verb: Verb, reference: &Reference) -> Result<(&'static Kind, ErrorSubject), ApiError> {
-    let kind = resolve_kind(verb, &reference.kind)?;
+pub(crate) fn reference<'a>(
+    verb: Verb,
+    reference: &Reference,
+    registry: &'a Registry,
+) -> Result<(&'a Kind, ErrorSubject), ApiError> {
+    let kind = resolve_kind(verb, &reference.kind, registry)?;
     let subject = ErrorSubject::new(verb, kind, &reference.name);
     if reference.name.is_empty() {
         return Err(subject.error(Reason::BadRequest, format!("the name of the {} is missing", kind.singular)));
@@ -205,10 +211,11 @@ pub(crate) fn reference(verb: Verb, reference: &Reference) -> Result<(&'static K
 }
 
 /// Resolves a user-supplied name to a served kind.
-pub(crate) fn resolve_kind(verb: Verb, written: &str) -> Result<&'static Kind, ApiError> {
-    Kind::from_name(written)
-        .filter(|kind| kind.access != Access::Internal)
-        .ok_or_else(|| unknown_kind(&ErrorSubject::unknown(verb), written))
+pub(crate) fn resolve_kind<'a>(verb: Verb, written: &str, registry: &'a Registry) -> Result<&'a Kind, ApiError> {
+    registry
+        .by_name(written)
+        .filter(|kind| kind.is_served())
+        .ok_or_else(|| unknown_kind(&ErrorSubject::unknown(verb), written, registry))
 }
 
 /// Parses the object's `metadata.resourceVersion`, if it is set.
@@ -246,17 +253,17 @@ fn malformed(subject: &ErrorSubject, error: &ObjectError) -> ApiError {
     subject.error(Reason::Invalid, error.to_string())
 }
 
-fn kind_of(verb: Verb, value: &Value) -> Result<&'static Kind, StatusError> {
+fn kind_of<'a>(verb: Verb, value: &Value, registry: &'a Registry) -> Result<&'a Kind, StatusError> {
     let subject = ErrorSubject::unknown(verb);
     let text = |field: &'static str| match value.get(field) {
         Some(Value::String(text)) if !text.is_empty() => Ok(text.as_str()),
         _ => Err(subject.invalid(&[FieldError::new(field, "is missing or not a string")])),
     };
     let (api_version, kind) = (text("apiVersion")?, text("kind")?);
-    if let Some(found) = Kind::from_type_meta(api_version, kind).filter(|kind| kind.access != Access::Internal) {
+    if let Some(found) = registry.by_type_meta(api_version, kind).filter(|kind| kind.is_served()) {
         return Ok(found);
     }
-    let meant = Kind::from_name(kind).filter(|meant| meant.access != Access::Internal);
+    let meant = registry.by_name(kind).filter(|meant| meant.is_served());
     Err(match meant {
         Some(meant) => subject
             .error(
@@ -264,7 +271,7 @@ fn kind_of(verb: Verb, value: &Value) -> Result<&'static Kind, StatusError> {
                 format!("kind `{}` is not served in version `{}`", truncate(kind), truncate(api_version)),
             )
             .hint(format!("use `apiVersion: {}` and `kind: {}`", meant.api_version(), meant.kind)),
-        None => unknown_kind(&subject, kind),
+        None => unknown_kind(&subject, kind, registry),
     }
     .into())
 }
@@ -308,20 +315,4 @@ fn resolve_namespace(kind: &Kind, subject: &ErrorSubject, object: &mut Object) -
     kind.key(object.namespace(), object.name()).map(|_| ()).map_err(|error| {
         subject.invalid(&[FieldError::new("metadata", format!("does not form a valid storage key: {error}"))])
     })
-}
-
-/// Runs the strict schema check. Rejects unknown, mistyped and unsupported fields, and warns about
-/// ignored ones.
-fn check_schema(object: &Object) -> Result<Vec<String>, Vec<FieldError>> {
-    match schema::check(object) {
-        Ok(warnings) => Ok(warnings.into_iter().map(|warning| warning.message).collect()),
-        Err(problems) => Err(problems
-            .into_iter()
-            .map(|problem| FieldError {
-                field: Some(problem.path.to_string()),
-                text: problem.message,
-                hint: problem.hint,
-            })
-            .collect()),
-    }
 }

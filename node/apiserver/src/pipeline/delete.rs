@@ -45,7 +45,7 @@ pub(crate) fn plan(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, ApiError> {
-    let (kind, subject, stored) = pipeline::existing(Verb::Delete, reference, snapshot)?;
+    let (kind, subject, stored) = pipeline::existing(Verb::Delete, reference, snapshot, context.registry)?;
     pipeline::check_preconditions(&subject, stored, &options.preconditions)?;
     check_deletable(kind, &subject, &stored.object)?;
     let (object, grace_seconds) = (&stored.object, options.grace_seconds);

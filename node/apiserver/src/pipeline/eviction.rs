@@ -25,7 +25,7 @@ pub(crate) fn plan(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, ApiError> {
-    let (kind, subject, stored) = pipeline::existing(Verb::Evict, reference, snapshot)?;
+    let (kind, subject, stored) = pipeline::existing(Verb::Evict, reference, snapshot, context.registry)?;
     if kind != &PODS {
         let because = format!("a {} does not run on a node", kind.singular);
         return Err(subject.error(Reason::BadRequest, because).hint("only pods can be evicted"));

@@ -38,7 +38,7 @@ pub(crate) fn create(object: &mut Object, context: &RequestContext<'_>) {
     normalize_managed_fields(object, context);
     // Config maps and secrets also get a generation, so a change can be detected without retaining
     // their contents.
-    if object.at(&["spec"]).is_some() || [CONFIGMAPS.kind, SECRETS.kind].contains(&object.kind()) {
+    if object.at(&["spec"]).is_some() || [&*CONFIGMAPS.kind, &*SECRETS.kind].contains(&object.kind()) {
         object.set(&["metadata", "generation"], 1);
     }
 }
@@ -88,7 +88,7 @@ pub(crate) fn bump_generation(stored: &Object, next: &mut Object) {
     };
     // Config maps and secrets from earlier versions have no generation yet.
     let counted = stored.at(&["metadata", "generation"]).and_then(Value::as_i64).is_some()
-        || [CONFIGMAPS.kind, SECRETS.kind].contains(&stored.kind());
+        || [&*CONFIGMAPS.kind, &*SECRETS.kind].contains(&stored.kind());
     if counted && desired_state(stored) != desired_state(next) {
         next.set(&["metadata", "generation"], stored.generation() + 1);
     }

@@ -46,7 +46,7 @@ pub(crate) fn is_leaving_node(kind: &Kind, object: &Object) -> bool {
 /// Plans the update that marks a node as leaving.
 pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>) -> Result<WritePlan, ApiError> {
     let reference = Reference { kind: NODES.qualified(), namespace: None, name: node.to_owned() };
-    let (_, subject, stored) = pipeline::existing(Verb::Leave, &reference, snapshot)?;
+    let (_, subject, stored) = pipeline::existing(Verb::Leave, &reference, snapshot, context.registry)?;
     if is_leaving(&stored.object) {
         return Ok(WritePlan::unchanged(stored, ChangeKind::Configured, Vec::new()));
     }

@@ -53,7 +53,7 @@ pub(crate) fn plan(
             return server_side_apply::plan(reference, patch, field_manager, force, snapshot, context);
         }
     };
-    let (kind, subject, stored) = pipeline::existing(Verb::Patch, reference, snapshot)?;
+    let (kind, subject, stored) = pipeline::existing(Verb::Patch, reference, snapshot, context.registry)?;
     let served = decode::served_version(kind, &subject, patch.api_version.as_deref())?;
     if patch.patch_type == PatchType::Merge && served == kind {
         return plan_merge(&subject, kind, stored, &patch.body, snapshot, context);
@@ -68,16 +68,17 @@ pub(crate) fn plan(
 /// Plans a merge patch in the storage version.
 pub(super) fn plan_merge(
     subject: &ErrorSubject,
-    kind: &'static Kind,
+    kind: &Kind,
     stored: &Stored,
     patch: &Document,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
-    let (patch, mut warnings) = decode::patch(kind, subject, patch)?;
+    let strategy = context.registry.strategy(kind);
+    let (patch, mut warnings) = decode::patch(strategy, subject, patch)?;
     let mut next = stored.object.clone();
     next.merge(&patch);
-    warnings.extend(decode::check_patched(subject, &stored.object, &next)?);
+    warnings.extend(decode::check_patched(strategy, subject, &stored.object, &next)?);
     let expected_version = decode::resource_version(subject, &next)?;
     Ok(update::plan(subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings))
 }

@@ -30,7 +30,7 @@ pub(super) fn plan(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
-    let (kind, subject) = decode::reference(Verb::Apply, reference)?;
+    let (kind, subject) = decode::reference(Verb::Apply, reference, context.registry.kinds())?;
     authorization::authorize_verb(Verb::Apply, kind, &subject)?;
     let manager = check_manager(&subject, field_manager.unwrap_or_default())?;
     let served = decode::served_version(kind, &subject, patch.api_version.as_deref())?;

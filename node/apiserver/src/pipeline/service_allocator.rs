@@ -115,7 +115,7 @@ pub(crate) fn allocate(
 
 /// Releases all addresses of a deleted service.
 pub(crate) fn release(object: &Object, snapshot: &Snapshot, txn: Txn) -> Txn {
-    if (object.api_version(), object.kind()) != ("v1", SERVICES.kind) {
+    if (object.api_version(), object.kind()) != ("v1", &*SERVICES.kind) {
         return txn;
     }
     delete_records(record_names(object).iter(), object.uid(), snapshot, txn)

@@ -171,7 +171,12 @@ fn generate_name_is_unique_and_truncated() {
 fn replanning_a_request_is_idempotent() {
     let world = TestCluster::new();
     let settings = crate::testing::settings();
-    let context = RequestContext { wall: world.wall, request: RequestId(99), settings: &settings };
+    let context = RequestContext {
+        wall: world.wall,
+        request: RequestId(99),
+        settings: &settings,
+        registry: crate::ResourceRegistry::builtin(),
+    };
     let manifest = document(&service("web"));
     for decide in [create, apply] {
         let mut snapshot = world.snapshot.clone();
@@ -554,7 +559,11 @@ fn validation_errors_have_cause_and_hint() {
         let shown: String = value.to_string().chars().take(60).collect();
         format!("{kind} {path}: {shown}\n{}\n", apply_error(kind, &path, value))
     });
-    assert_snapshot!(texts.join("\n"));
+    assert_snapshot!(
+        texts
+            .join("\n")
+            .replace(&quorate_objects::kinds::Registry::builtin().list_served(|kind| &kind.plural), "[served kinds]")
+    );
 }
 
 #[test]
@@ -615,7 +624,12 @@ fn invalid_changes_report_the_cause() {
         world.delete("event", "e", None).unwrap_err(),
         world.delete("jointoken", "t", None).unwrap_err(),
     ];
-    assert_snapshot!(texts.map(|error| error.to_string()).join("\n\n"));
+    assert_snapshot!(
+        texts
+            .map(|error| error.to_string())
+            .join("\n\n")
+            .replace(&quorate_objects::kinds::Registry::builtin().list_served(|kind| &kind.plural), "[served kinds]")
+    );
 }
 
 #[test]

@@ -9,89 +9,80 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_proto::clock::Timestamp;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-mod autoscaling;
-mod batch;
-mod pod;
-mod quota;
-mod storage;
+pub(crate) mod autoscaling;
+pub(crate) mod batch;
+pub(crate) mod pod;
+pub(crate) mod quota;
+pub(crate) mod storage;
 
 const NONE: &str = "<none>";
 
-/// Computes the cell of the named column. Returns `None` if the name is unknown.
-pub(crate) fn compute_cell(name: &str, object: &Object, now: Timestamp) -> Option<String> {
-    Some(match name {
-        "deployment_ready" => {
-            let number = |path: &[&str], missing| object.at(path).and_then(Value::as_i64).unwrap_or(missing);
-            format!("{}/{}", number(&["status", "readyReplicas"], 0), number(&["spec", "replicas"], 1))
+/// Formats a workload's ready and desired replicas, such as `2/3`.
+pub(crate) fn ready_replicas(workload: &Object) -> String {
+    let number = |path: &[&str], missing| workload.at(path).and_then(Value::as_i64).unwrap_or(missing);
+    format!("{}/{}", number(&["status", "readyReplicas"], 0), number(&["spec", "replicas"], 1))
+}
+
+pub(crate) fn template_containers(workload: &Object) -> String {
+    template(workload, &["spec", "template"], "name")
+}
+
+pub(crate) fn template_images(workload: &Object) -> String {
+    template(workload, &["spec", "template"], "image")
+}
+
+pub(crate) fn template_node_selector(workload: &Object) -> String {
+    or_none(Selector::from_labels(workload.strings(&["spec", "template", "spec", "nodeSelector"])).to_string())
+}
+
+pub(crate) fn cronjob_containers(cron: &Object) -> String {
+    template(cron, &["spec", "jobTemplate", "spec", "template"], "name")
+}
+
+pub(crate) fn cronjob_images(cron: &Object) -> String {
+    template(cron, &["spec", "jobTemplate", "spec", "template"], "image")
+}
+
+/// Counts the keys of a config map or secret.
+pub(crate) fn data_count(object: &Object) -> usize {
+    ["data", "binaryData"].into_iter().filter_map(|field| object.at(&[field])?.as_object()).map(Map::len).sum()
+}
+
+pub(crate) fn service_external_ip(service: &Object) -> String {
+    match service.text(&["spec", "type"]) {
+        Some("ExternalName") => service.text(&["spec", "externalName"]).unwrap_or(NONE).to_owned(),
+        Some("LoadBalancer") => {
+            let ingress = service.items(&["status", "loadBalancer", "ingress"]).iter();
+            let addresses: Vec<_> = ingress.filter_map(|entry| entry.get("ip")?.as_str()).collect();
+            if addresses.is_empty() { "<pending>".to_owned() } else { addresses.join(",") }
         }
-        "template_containers" => template(object, &["spec", "template"], "name"),
-        "template_images" => template(object, &["spec", "template"], "image"),
-        "template_node_selector" => {
-            let labels = object.strings(&["spec", "template", "spec", "nodeSelector"]);
-            or_none(Selector::from_labels(labels).to_string())
-        }
-        "label_selector" => label_selector(object),
-        "node_status" => node_status(object),
-        "node_roles" => node_roles(object),
-        "node_internal_ip" => node_internal_ip(object),
-        "data_count" => ["data", "binaryData"]
-            .into_iter()
-            .filter_map(|field| object.at(&[field])?.as_object())
-            .map(serde_json::Map::len)
-            .sum::<usize>()
-            .to_string(),
-        "account_secrets" => object.items(&["secrets"]).len().to_string(),
-        "service_external_ip" => match object.text(&["spec", "type"]) {
-            Some("ExternalName") => object.text(&["spec", "externalName"]).unwrap_or(NONE).to_owned(),
-            Some("LoadBalancer") => {
-                let ingress = object.items(&["status", "loadBalancer", "ingress"]).iter();
-                let addresses: Vec<_> = ingress.filter_map(|entry| entry.get("ip")?.as_str()).collect();
-                if addresses.is_empty() { "<pending>".to_owned() } else { addresses.join(",") }
-            }
-            _ => NONE.to_owned(),
-        },
-        "service_ports" => service_ports(object),
-        "service_selector" => or_none(Selector::from_labels(object.strings(&["spec", "selector"])).to_string()),
-        "pod_ready" => pod::PodColumns::new(object).ready(),
-        "pod_status" => pod::PodColumns::new(object).status(),
-        "pod_restarts" => pod::PodColumns::new(object).restarts(now),
-        "quota_request" => quota::bounds(object, false),
-        "quota_limit" => quota::bounds(object, true),
-        "job_status" => batch::job_status(object).to_owned(),
-        "job_completions" => batch::job_completions(object),
-        "job_duration" => batch::job_duration(object, now),
-        "cronjob_suspend" => batch::cronjob_suspend(object).to_owned(),
-        "cronjob_active" => batch::cronjob_active(object).to_string(),
-        "cronjob_last_schedule" => batch::cronjob_last_schedule(object, now),
-        "cronjob_containers" => template(object, &["spec", "jobTemplate", "spec", "template"], "name"),
-        "cronjob_images" => template(object, &["spec", "jobTemplate", "spec", "template"], "image"),
-        "controller" => object.controller().map_or_else(
-            || NONE.to_owned(),
-            |owner| match Kind::from_type_meta(&owner.api_version, &owner.kind) {
-                Some(kind) => format!("{}/{}", kind.qualified(), owner.name),
-                None => owner.name,
-            },
-        ),
-        "class_name" => storage::class_name(object),
-        "claim_access_modes" => storage::access_modes(object, "status"),
-        "volume_access_modes" => storage::access_modes(object, "spec"),
-        "volume_status" => storage::status(object).to_owned(),
-        "volume_claim" => storage::claim(object),
-        "autoscaler_reference" => autoscaling::reference(object),
-        "autoscaler_targets" => autoscaling::targets(object),
-        "event_last_seen" => {
-            let times = ["lastTimestamp", "eventTime", "firstTimestamp"];
-            let time = times.into_iter().find_map(|field| object.text(&[field]));
-            time.map_or_else(|| "<unknown>".to_owned(), |time| age::since(time, now))
-        }
-        "event_object" => {
-            let text = |field| object.text(&["involvedObject", field]).unwrap_or_default();
-            format!("{}/{}", text("kind").to_lowercase(), text("name"))
-        }
-        _ => return None,
-    })
+        _ => NONE.to_owned(),
+    }
+}
+
+pub(crate) fn service_selector(service: &Object) -> String {
+    or_none(Selector::from_labels(service.strings(&["spec", "selector"])).to_string())
+}
+
+/// Formats an object's controlling owner, such as `statefulset.apps/db`.
+pub(crate) fn controller(object: &Object) -> String {
+    let Some(owner) = object.controller() else { return NONE.to_owned() };
+    match Kind::from_type_meta(&owner.api_version, &owner.kind) {
+        Some(kind) => format!("{}/{}", kind.qualified(), owner.name),
+        None => owner.name,
+    }
+}
+
+pub(crate) fn event_last_seen(event: &Object, now: Timestamp) -> String {
+    let time = ["lastTimestamp", "eventTime", "firstTimestamp"].into_iter().find_map(|field| event.text(&[field]));
+    time.map_or_else(|| super::UNKNOWN.to_owned(), |time| age::since(time, now))
+}
+
+pub(crate) fn event_object(event: &Object) -> String {
+    let text = |field| event.text(&["involvedObject", field]).unwrap_or_default();
+    format!("{}/{}", text("kind").to_lowercase(), text("name"))
 }
 
 fn or_none(text: String) -> String {
@@ -105,7 +96,7 @@ fn template(object: &Object, path: &[&str], field: &str) -> String {
     texts.collect::<Vec<_>>().join(",")
 }
 
-fn label_selector(object: &Object) -> String {
+pub(crate) fn label_selector(object: &Object) -> String {
     let selector = object.at(&["spec", "selector"]).and_then(|selector| {
         let selector: LabelSelector = serde::Deserialize::deserialize(selector).ok()?;
         Selector::from_label_selector(&selector).ok()
@@ -113,7 +104,7 @@ fn label_selector(object: &Object) -> String {
     selector.map_or_else(|| NONE.to_owned(), |selector| or_none(selector.to_string()))
 }
 
-fn node_status(node: &Object) -> String {
+pub(crate) fn node_status(node: &Object) -> String {
     let ready = match node.as_node().ready_status() {
         Some("True") => "Ready",
         Some(_) => "NotReady",
@@ -122,16 +113,16 @@ fn node_status(node: &Object) -> String {
     if node.as_node().spec().unschedulable() { format!("{ready},SchedulingDisabled") } else { ready.to_owned() }
 }
 
-fn node_roles(node: &Object) -> String {
+pub(crate) fn node_roles(node: &Object) -> String {
     let roles = node.labels().into_keys().filter_map(|label| label.strip_prefix("node-role.kubernetes.io/"));
     or_none(roles.collect::<Vec<_>>().join(","))
 }
 
-fn node_internal_ip(node: &Object) -> String {
+pub(crate) fn node_internal_ip(node: &Object) -> String {
     node.as_node().status().internal_ips().next().unwrap_or(NONE).to_owned()
 }
 
-fn service_ports(object: &Object) -> String {
+pub(crate) fn service_ports(object: &Object) -> String {
     let Ok(service) = object.view::<Service>() else { return NONE.to_owned() };
     let ports = service.spec.into_iter().flat_map(|spec| spec.ports.unwrap_or_default()).map(|port| {
         let protocol = port.protocol.as_deref().unwrap_or("TCP");

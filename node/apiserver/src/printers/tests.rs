@@ -1,9 +1,13 @@
 use insta::assert_snapshot;
-use quorate_objects::kinds::{Access, HORIZONTALPODAUTOSCALERS, KINDS};
+use quorate_objects::kinds::{Access, HORIZONTALPODAUTOSCALERS, KINDS, Kind};
 use serde_json::json;
 
 use super::*;
 use crate::testing::{TestCluster, autoscaler, budget, cronjob, daemonset, deployment, job, pod, service, wall};
+
+fn columns_of(kind: &Kind) -> Vec<Column> {
+    crate::ResourceRegistry::builtin().strategy(kind).columns()
+}
 
 fn object(value: Value) -> Object {
     Object::from_value(value).unwrap()
@@ -13,12 +17,8 @@ fn object(value: Value) -> Object {
 fn every_computed_column_handles_an_empty_object() {
     for kind in KINDS {
         let empty = object(json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": "x"}}));
-        for column in kind.columns {
-            if let Cell::Computed(name) = column.cell {
-                assert!(columns::compute_cell(name, &empty, wall()).is_some(), "{} of {}", column.name, kind.plural);
-            }
-        }
-        assert_eq!(row(kind, &empty, wall()).cells.len(), kind.columns.len());
+        let columns = columns_of(kind);
+        assert_eq!(row(&columns, &empty, wall()).cells.len(), columns.len());
     }
 }
 
@@ -63,10 +63,10 @@ fn tables_match_kubectl() {
     }));
     let mut text = String::new();
     for kind in KINDS.iter().filter(|kind| kind.access != Access::Internal) {
-        let headings: Vec<_> = columns(kind).into_iter().map(|column| column.name).collect();
+        let headings: Vec<_> = headings(&columns_of(kind)).into_iter().map(|column| column.name).collect();
         text.push_str(&headings.join(" | "));
         for stored in world.snapshot.list(kind) {
-            text.push_str(&format!("\n{}", row(kind, &stored.object, wall()).cells.join(" | ")));
+            text.push_str(&format!("\n{}", row(&columns_of(kind), &stored.object, wall()).cells.join(" | ")));
         }
         text.push_str("\n\n");
     }
@@ -95,7 +95,7 @@ fn job_columns_match_kubectl() {
     ] {
         let mut job = object(job("once"));
         job.merge(&patch);
-        assert_eq!(row(&quorate_objects::kinds::JOBS, &job, wall()).cells[1..4], expected, "{patch}");
+        assert_eq!(row(&columns_of(&quorate_objects::kinds::JOBS), &job, wall()).cells[1..4], expected, "{patch}");
     }
 }
 
@@ -104,7 +104,7 @@ fn cron_job_shows_active_jobs_and_last_schedule() {
     let mut cron = object(cronjob("nightly"));
     cron.merge(&json!({"spec": {"timeZone": "Europe/Berlin", "suspend": true},
         "status": {"active": [{"name": "a"}, {"name": "b"}], "lastScheduleTime": "2027-01-15T07:30:00Z"}}));
-    let cells = row(&quorate_objects::kinds::CRONJOBS, &cron, wall()).cells;
+    let cells = row(&columns_of(&quorate_objects::kinds::CRONJOBS), &cron, wall()).cells;
     assert_eq!(cells[1..6], ["30 2 * * *", "Europe/Berlin", "True", "2", "30m"]);
 }
 
@@ -113,7 +113,7 @@ fn pod_with(status: &Value, more: &Value) -> Vec<String> {
     value["status"] = status.clone();
     let mut pod = object(value);
     pod.merge(more);
-    row(&quorate_objects::kinds::PODS, &pod, wall()).cells[1..4].to_vec()
+    row(&columns_of(&quorate_objects::kinds::PODS), &pod, wall()).cells[1..4].to_vec()
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn multi_container_pod_columns_match_kubernetes() {
         let mut pod = object(pod("p"));
         pod.merge(&json!({"spec": {"containers": [{"name": "web"}, {"name": "log"}]}, "status": {"phase": "Running"}}));
         pod.merge(&patch);
-        assert_eq!(row(&quorate_objects::kinds::PODS, &pod, wall()).cells[1..4], expected, "{patch}");
+        assert_eq!(row(&columns_of(&quorate_objects::kinds::PODS), &pod, wall()).cells[1..4], expected, "{patch}");
     }
 }
 

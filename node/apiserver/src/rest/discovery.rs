@@ -9,8 +9,7 @@ mod openapi;
 
 use hyper::StatusCode;
 use quorate_objects::{
-    kinds::{ALL, Access, Kind, NAMESPACES, PODS, SCALABLE},
-    meta::version_conversion,
+    kinds::{ALL, Access, Kind, NAMESPACES, PODS, Registry, SCALABLE},
     schema::{self, MergeStrategy},
 };
 use serde_json::{Value, json};
@@ -26,23 +25,23 @@ use crate::rest::{
 const MINOR: &str = "33";
 
 /// A subresource and its request and response type.
-struct SubresourceInfo {
+struct SubresourceInfo<'a> {
     name: &'static str,
     /// Group, version and kind.
-    gvk: [&'static str; 3],
+    gvk: [&'a str; 3],
     verbs: &'static [&'static str],
 }
 
 /// The verbs that a resource or subresource supports.
-pub(crate) struct ResourceRule {
-    pub(crate) group: &'static str,
+pub(crate) struct ResourceRule<'a> {
+    pub(crate) group: &'a str,
     /// `pods`, `pods/log`
     pub(crate) resource: String,
     pub(crate) verbs: &'static [&'static str],
 }
 
 /// Serves a discovery document in the format that the client accepts.
-pub(crate) fn page(page: NonResourcePath, accept: &str) -> Reply {
+pub(crate) fn page(page: NonResourcePath<'_>, accept: &str, registry: &Registry) -> Reply {
     let aggregated_format = match page {
         NonResourcePath::Core | NonResourcePath::Groups => accept.split(',').find_map(aggregated),
         _ => None,
@@ -51,45 +50,45 @@ pub(crate) fn page(page: NonResourcePath, accept: &str) -> Reply {
         return response::buffered(
             StatusCode::OK,
             content_type,
-            aggregated_document(page == NonResourcePath::Core, version).to_string(),
+            aggregated_document(page == NonResourcePath::Core, version, registry).to_string(),
         );
     }
     let value = match page {
         NonResourcePath::Health => return response::buffered(StatusCode::OK, "text/plain", "ok"),
-        NonResourcePath::OpenApiV2 => return response::buffered(StatusCode::OK, openapi::V2, openapi::v2()),
-        NonResourcePath::OpenApiV3 => openapi::v3(version_conversion::kinds().map(GroupVersion::from_kind).collect()),
-        NonResourcePath::OpenApiV3Group(version) => openapi::v3_document(version),
+        NonResourcePath::OpenApiV2 => return response::buffered(StatusCode::OK, openapi::V2, openapi::v2(registry)),
+        NonResourcePath::OpenApiV3 => openapi::v3(registry.served_versions().map(GroupVersion::from_kind).collect()),
+        NonResourcePath::OpenApiV3Group(version) => openapi::v3_document(version, registry),
         NonResourcePath::Version => version(),
         NonResourcePath::Core => {
             let anywhere = json!([{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]);
             json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": anywhere})
         }
         NonResourcePath::Groups => {
-            let groups = groups().into_iter().filter(|(name, _)| !name.is_empty());
+            let groups = groups(registry).into_iter().filter(|(name, _)| !name.is_empty());
             let groups: Vec<_> = groups.map(|(name, versions)| group(name, &versions)).collect();
             json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
         }
-        NonResourcePath::Group(name) => group(name, &groups().remove(name).unwrap_or_default()),
+        NonResourcePath::Group(name) => group(name, &groups(registry).remove(name).unwrap_or_default()),
         NonResourcePath::Resources(version) => json!({
             "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": path(version),
-            "resources": kinds(version).flat_map(resources).chain(virtual_resources(version).map(virtual_api_resource)).collect::<Vec<_>>(),
+            "resources": kinds(version, registry).flat_map(resources).chain(virtual_resources(version).map(virtual_api_resource)).collect::<Vec<_>>(),
         }),
     };
     response::json(StatusCode::OK, &value)
 }
 
 /// Returns the kinds of a group version.
-pub(crate) fn kinds(version: GroupVersion) -> impl Iterator<Item = &'static Kind> {
-    version_conversion::kinds().filter(move |kind| GroupVersion::from_kind(kind) == version)
+pub(crate) fn kinds<'a>(version: GroupVersion<'a>, registry: &'a Registry) -> impl Iterator<Item = &'a Kind> {
+    registry.served_versions().filter(move |kind| GroupVersion::from_kind(kind) == version)
 }
 
 /// Returns the virtual resources of a group version.
-fn virtual_resources(version: GroupVersion) -> impl Iterator<Item = &'static VirtualResource> {
+fn virtual_resources(version: GroupVersion<'_>) -> impl Iterator<Item = &VirtualResource> {
     VIRTUAL_RESOURCES.iter().filter(move |virtual_resource| virtual_resource.version == version)
 }
 
 /// Formats a group version, such as `v1` or `apps/v1`.
-pub(crate) fn path(GroupVersion { group, version }: GroupVersion) -> String {
+pub(crate) fn path(GroupVersion { group, version }: GroupVersion<'_>) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
@@ -102,8 +101,8 @@ fn version() -> Value {
     })
 }
 
-fn group(name: &'static str, versions: &[&'static str]) -> Value {
-    let version = |&version: &&'static str| {
+fn group(name: &str, versions: &[&str]) -> Value {
+    let version = |&version: &&str| {
         let path = path(GroupVersion { group: name, version });
         json!({"groupVersion": path, "version": version})
     };
@@ -125,9 +124,9 @@ fn verbs(kind: &Kind) -> &'static [&'static str] {
 }
 
 /// Returns the verbs of all resources and subresources.
-pub(crate) fn rules() -> Vec<ResourceRule> {
-    let kinds = schema::kinds().flat_map(|kind| {
-        let (group, name) = (kind.group, kind.plural);
+pub(crate) fn rules(registry: &Registry) -> Vec<ResourceRule<'_>> {
+    let kinds = registry.served().flat_map(|kind| {
+        let (group, name) = (&*kind.group, &*kind.plural);
         let parts = subresources(kind).into_iter();
         let parts =
             parts.map(move |part| ResourceRule { group, resource: format!("{name}/{}", part.name), verbs: part.verbs });
@@ -141,12 +140,12 @@ pub(crate) fn rules() -> Vec<ResourceRule> {
     kinds.chain(virtual_resource).collect()
 }
 
-fn categories(kind: &'static Kind) -> &'static [&'static str] {
+fn categories(kind: &Kind) -> &'static [&'static str] {
     if ALL.contains(&kind) { &["all"] } else { &[] }
 }
 
-fn subresources(kind: &'static Kind) -> Vec<SubresourceInfo> {
-    let own = [kind.group, kind.version, kind.kind];
+fn subresources(kind: &Kind) -> Vec<SubresourceInfo<'_>> {
+    let own = [&*kind.group, &*kind.version, &*kind.kind];
     let mut found = Vec::new();
     if schema::merge_key(kind, &["status"]) != MergeStrategy::Replace {
         found.push(SubresourceInfo { name: "status", gvk: own, verbs: &["get"] });
@@ -168,7 +167,7 @@ fn subresources(kind: &'static Kind) -> Vec<SubresourceInfo> {
 }
 
 /// Returns the `APIResource` entries of a kind and its subresources.
-fn resources(kind: &'static Kind) -> Vec<Value> {
+fn resources(kind: &Kind) -> Vec<Value> {
     let own = json!({
         "name": kind.plural, "singularName": kind.singular, "namespaced": kind.namespaced, "kind": kind.kind,
         "verbs": verbs(kind), "shortNames": kind.short, "categories": categories(kind),
@@ -206,16 +205,16 @@ fn aggregated(range: &str) -> Option<(&'static str, &'static str)> {
 }
 
 /// Builds the aggregated discovery document for the core group or for all other groups.
-fn aggregated_document(core: bool, discovery: &str) -> Value {
+fn aggregated_document(core: bool, discovery: &str, registry: &Registry) -> Value {
     let version = |group, version| {
         let served = GroupVersion { group, version };
-        let resources: Vec<_> = kinds(served)
+        let resources: Vec<_> = kinds(served, registry)
             .map(aggregated_resource)
             .chain(virtual_resources(served).map(aggregated_virtual_resource))
             .collect();
         json!({"version": version, "freshness": "Current", "resources": resources})
     };
-    let groups = groups().into_iter().filter(|(group, _)| group.is_empty() == core).map(|(group, versions)| {
+    let groups = groups(registry).into_iter().filter(|(group, _)| group.is_empty() == core).map(|(group, versions)| {
         let versions: Vec<_> = versions.into_iter().map(|name| version(group, name)).collect();
         json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions})
     });
@@ -241,14 +240,14 @@ fn aggregated_virtual_resource(virtual_resource: &VirtualResource) -> Value {
     })
 }
 
-fn aggregated_resource(kind: &'static Kind) -> Value {
+fn aggregated_resource(kind: &Kind) -> Value {
     let parts = subresources(kind);
     let parts = parts
         .iter()
         .map(|part| json!({"subresource": part.name, "responseKind": gvk_json(part.gvk), "verbs": part.verbs}));
     json!({
         "resource": kind.plural, "singularResource": kind.singular, "shortNames": kind.short,
-        "responseKind": gvk_json([kind.group, kind.version, kind.kind]),
+        "responseKind": gvk_json([&*kind.group, &*kind.version, &*kind.kind]),
         "scope": scope(kind.namespaced), "verbs": verbs(kind), "categories": categories(kind), "subresources": parts.collect::<Vec<_>>(),
     })
 }
@@ -263,8 +262,8 @@ mod tests {
     use crate::rest::route;
 
     /// Returns a discovery document and its content type.
-    fn read(requested: NonResourcePath, accept: &str) -> (Value, String) {
-        let reply = page(requested, accept);
+    fn read(requested: NonResourcePath<'_>, accept: &str) -> (Value, String) {
+        let reply = page(requested, accept, Registry::builtin());
         let content_type = reply.headers()[CONTENT_TYPE].to_str().unwrap().to_owned();
         let text = reply.into_body().collect().now_or_never().unwrap().unwrap().to_bytes();
         (serde_json::from_slice(&text).unwrap_or_default(), content_type)
@@ -327,7 +326,7 @@ mod tests {
 
     #[test]
     fn virtual_resources_are_listed_and_routable() {
-        for virtual_resource in &VIRTUAL_RESOURCES {
+        for virtual_resource in VIRTUAL_RESOURCES.iter() {
             let (resources, _) = read(NonResourcePath::Resources(virtual_resource.version), "*/*");
             let resources = resources["resources"].as_array().unwrap();
             assert!(
@@ -337,7 +336,7 @@ mod tests {
             );
             let root = if virtual_resource.version.group.is_empty() { "api" } else { "apis" };
             let path = format!("/{root}/{}/{}", path(virtual_resource.version), virtual_resource.name);
-            assert!(route::find(&path).is_some(), "{path}");
+            assert!(route::find(&path, Registry::builtin()).is_some(), "{path}");
         }
     }
 

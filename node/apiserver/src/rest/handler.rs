@@ -118,15 +118,16 @@ impl RestHandler {
         }
         let query = Query::parse(uri.query());
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
-        let target = match route::find(uri.path()) {
+        let registry = self.backend.registry();
+        let target = match route::find(uri.path(), registry.kinds()) {
             Some(Route::Objects(target)) => target,
             Some(Route::NonResource(page)) if method == Method::GET => {
-                return Ok(discovery::page(page, header(ACCEPT)));
+                return Ok(discovery::page(page, header(ACCEPT), registry.kinds()));
             }
             Some(Route::Metrics(target)) if method == Method::GET => {
                 let usage = self.usage(&target, &query).await;
                 return usage
-                    .map_err(|failure| failure.with_object(target.kind, target.name.as_deref().unwrap_or_default()));
+                    .map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()));
             }
             Some(Route::Endpoints(kind, target)) if method == Method::GET => {
                 return self
@@ -134,7 +135,12 @@ impl RestHandler {
                     .await;
             }
             Some(Route::Review(review_kind)) if method == Method::POST => {
-                return access_review::handle(review_kind, &self.user, &limits::read_body(body).await?);
+                return access_review::handle(
+                    review_kind,
+                    &self.user,
+                    &limits::read_body(body).await?,
+                    registry.kinds(),
+                );
             }
             Some(Route::Review(_)) => {
                 return Err(HttpError::new(
@@ -176,11 +182,11 @@ impl RestHandler {
                 self.mutate(mutation, &target, &query, &body).await
             }
         };
-        done.map_err(|failure| failure.with_object(target.kind, target.name.as_deref().unwrap_or_default()))
+        done.map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()))
     }
 
     async fn read(&self, target: &Target, query: &Query, form: ResponseFormat) -> Result<Reply, HttpError> {
-        let kind = target.kind;
+        let kind = &target.kind;
         match parse_get(target, query, form)? {
             GetRequest::One(object, read) => {
                 let mut text = Vec::new();
@@ -205,8 +211,9 @@ impl RestHandler {
             GetRequest::Watch(watch) => {
                 let (first, rest) = self.call(&watch.request()).await?;
                 let mut watching = WatchEncoder::new(kind, form, watch.bookmarks, watch.send_initial_events);
+                let kind = kind.clone();
                 let lines = stream::iter([first]).chain(rest).filter_map(move |response| {
-                    future::ready(watching.encode(conversion::convert_response(kind, response)).map(Ok))
+                    future::ready(watching.encode(conversion::convert_response(&kind, response)).map(Ok))
                 });
                 Ok(response::streamed(JSON, lines.take_until(self.stream_deadline(watch.timeout_seconds))))
             }
@@ -314,13 +321,13 @@ async fn wait_to_retry(reason: Reason, deadline: Instant) -> bool {
 }
 
 /// Streams a list response.
-pub(crate) fn list(kind: &'static Kind, form: ResponseFormat, first: Response, rest: RemainingResponses) -> Reply {
+pub(crate) fn list(kind: &Kind, form: ResponseFormat, first: Response, rest: RemainingResponses) -> Reply {
     let mut listing = ListEncoder::new(kind, form);
-    let responses = stream::iter([first]).chain(rest);
+    let (kind, responses) = (kind.clone(), stream::iter([first]).chain(rest));
     response::streamed(
         JSON,
         responses
-            .filter_map(move |response| future::ready(listing.encode(conversion::convert_response(kind, response)))),
+            .filter_map(move |response| future::ready(listing.encode(conversion::convert_response(&kind, response)))),
     )
 }
 
@@ -346,7 +353,7 @@ const fn awaits_revision(request: &Request) -> bool {
 }
 
 pub(crate) fn not_found(target: &Target) -> HttpError {
-    let (kind, name) = (target.kind, truncate(target.name.as_deref().unwrap_or_default()));
+    let (kind, name) = (&target.kind, truncate(target.name.as_deref().unwrap_or_default()));
     let scope = target.namespace.as_ref().map_or_else(String::new, |name| format!(" in namespace `{name}`"));
     let because = truncate(&format!("{} `{name}` not found{scope}", kind.singular));
     ApiError::new(Reason::NotFound, format!("failed to read {}/{name}", kind.qualified()), because).into()

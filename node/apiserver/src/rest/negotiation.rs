@@ -65,7 +65,7 @@ impl ResponseFormat {
         let metadata = json!({"resourceVersion": revision});
         match self {
             Self::Objects => {
-                let (kind, version) = (kind.kind, kind.api_version());
+                let (kind, version) = (&kind.kind, kind.api_version());
                 format!(r#"{{"kind":"{kind}List","apiVersion":"{version}","metadata":{metadata},"items":["#)
             }
             Self::Table(version, _) => {

@@ -7,6 +7,8 @@ pub(crate) mod endpoints;
 mod metrics;
 pub(crate) mod scale;
 
+use std::{borrow::Cow, sync::LazyLock};
+
 use quorate_objects::kinds::Kind;
 
 use self::endpoints::{ENDPOINTS, ENDPOINTSLICES};
@@ -15,32 +17,34 @@ use crate::rest::route::GroupVersion;
 /// A resource without stored objects.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct VirtualResource {
-    pub(crate) version: GroupVersion,
+    pub(crate) version: GroupVersion<'static>,
     /// The resource name in paths.
     pub(crate) name: &'static str,
     pub(crate) kind: &'static str,
     /// Short names for `kubectl`.
-    pub(crate) short: &'static [&'static str],
+    pub(crate) short: &'static [Cow<'static, str>],
     pub(crate) namespaced: bool,
     pub(crate) verbs: &'static [&'static str],
 }
 
-const METRICS: GroupVersion = GroupVersion { group: "metrics.k8s.io", version: "v1beta1" };
+const METRICS: GroupVersion<'static> = GroupVersion { group: "metrics.k8s.io", version: "v1beta1" };
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// All virtual resources. Within a group, the preferred version comes first.
-pub(crate) static VIRTUAL_RESOURCES: [VirtualResource; 8] = [
-    review(AUTHENTICATION, "v1", "selfsubjectreviews", "SelfSubjectReview"),
-    // kubectl 1.27 supports only this version.
-    review(AUTHENTICATION, "v1beta1", "selfsubjectreviews", "SelfSubjectReview"),
-    review("authorization.k8s.io", "v1", "selfsubjectaccessreviews", "SelfSubjectAccessReview"),
-    review("authorization.k8s.io", "v1", "selfsubjectrulesreviews", "SelfSubjectRulesReview"),
-    metrics("nodes", "NodeMetrics", false),
-    metrics("pods", "PodMetrics", true),
-    endpoints(&ENDPOINTS),
-    endpoints(&ENDPOINTSLICES),
-];
+pub(crate) static VIRTUAL_RESOURCES: LazyLock<[VirtualResource; 8]> = LazyLock::new(|| {
+    [
+        review(AUTHENTICATION, "v1", "selfsubjectreviews", "SelfSubjectReview"),
+        // kubectl 1.27 supports only this version.
+        review(AUTHENTICATION, "v1beta1", "selfsubjectreviews", "SelfSubjectReview"),
+        review("authorization.k8s.io", "v1", "selfsubjectaccessreviews", "SelfSubjectAccessReview"),
+        review("authorization.k8s.io", "v1", "selfsubjectrulesreviews", "SelfSubjectRulesReview"),
+        metrics("nodes", "NodeMetrics", false),
+        metrics("pods", "PodMetrics", true),
+        endpoints(&ENDPOINTS),
+        endpoints(&ENDPOINTSLICES),
+    ]
+});
 
 /// Describes a node or pod metrics resource.
 const fn metrics(name: &'static str, kind: &'static str, namespaced: bool) -> VirtualResource {
@@ -48,14 +52,13 @@ const fn metrics(name: &'static str, kind: &'static str, namespaced: bool) -> Vi
 }
 
 /// Describes an endpoints resource.
-const fn endpoints(kind: &Kind) -> VirtualResource {
-    let Kind { plural: name, kind: kind_name, short, namespaced, .. } = *kind;
+fn endpoints(kind: &'static Kind) -> VirtualResource {
     VirtualResource {
         version: GroupVersion::from_kind(kind),
-        name,
-        kind: kind_name,
-        short,
-        namespaced,
+        name: &kind.plural,
+        kind: &kind.kind,
+        short: &kind.short,
+        namespaced: kind.namespaced,
         verbs: &["get", "list", "watch"],
     }
 }

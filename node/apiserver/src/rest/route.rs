@@ -5,10 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_objects::{
-    kinds::{Kind, NODES, PODS, SCALABLE, SERVICES},
-    meta::version_conversion,
-};
+use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SCALABLE, SERVICES};
 use quorate_proto::rpc::Reference;
 
 use crate::rest::resources::{
@@ -18,9 +15,9 @@ use crate::rest::resources::{
 
 /// The destination of a request path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum Route<'a> {
     /// A non-resource endpoint, such as discovery or health.
-    NonResource(NonResourcePath),
+    NonResource(NonResourcePath<'a>),
     /// Stored objects.
     Objects(Target),
     /// Resource metrics of pods or nodes.
@@ -34,7 +31,7 @@ pub(crate) enum Route {
 
 /// An endpoint whose response does not depend on the stored objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NonResourcePath {
+pub(crate) enum NonResourcePath<'a> {
     /// `/version`
     Version,
     /// `/healthz`, `/livez`, `/readyz`
@@ -44,29 +41,29 @@ pub(crate) enum NonResourcePath {
     /// `/apis`: all other groups.
     Groups,
     /// `/apis/apps`
-    Group(&'static str),
+    Group(&'a str),
     /// `/api/v1`, `/apis/apps/v1`
-    Resources(GroupVersion),
+    Resources(GroupVersion<'a>),
     /// `/openapi/v2`
     OpenApiV2,
     /// `/openapi/v3`: the index of the available documents.
     OpenApiV3,
     /// `/openapi/v3/apis/apps/v1`
-    OpenApiV3Group(GroupVersion),
+    OpenApiV3Group(GroupVersion<'a>),
 }
 
 /// An API group and version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GroupVersion {
+pub(crate) struct GroupVersion<'a> {
     /// Empty for the core group.
-    pub(crate) group: &'static str,
-    pub(crate) version: &'static str,
+    pub(crate) group: &'a str,
+    pub(crate) version: &'a str,
 }
 
 /// The collection, object or subresource that a request addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
-    pub(crate) kind: &'static Kind,
+    pub(crate) kind: Kind,
     /// `None` for all namespaces, or if the kind is cluster-scoped.
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
@@ -89,9 +86,9 @@ pub(crate) enum Subresource {
     PortForward,
 }
 
-impl GroupVersion {
-    pub(crate) const fn from_kind(kind: &Kind) -> Self {
-        Self { group: kind.group, version: kind.version }
+impl<'a> GroupVersion<'a> {
+    pub(crate) fn from_kind(kind: &'a Kind) -> Self {
+        Self { group: &kind.group, version: &kind.version }
     }
 }
 
@@ -104,7 +101,7 @@ impl Target {
 }
 
 /// Resolves a path to its route.
-pub(crate) fn find(path: &str) -> Option<Route> {
+pub(crate) fn find<'a>(path: &str, registry: &'a Registry) -> Option<Route<'a>> {
     // Empty segments are kept, so that a missing name does not shift the segments after it.
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     let page = match parts.as_slice() {
@@ -112,21 +109,25 @@ pub(crate) fn find(path: &str) -> Option<Route> {
         ["healthz" | "livez" | "readyz"] => NonResourcePath::Health,
         ["api"] => NonResourcePath::Core,
         ["apis"] => NonResourcePath::Groups,
-        ["apis", group] => NonResourcePath::Group(groups().remove_entry(*group)?.0),
+        ["apis", group] => NonResourcePath::Group(groups(registry).remove_entry(*group)?.0),
         ["openapi", "v2"] => NonResourcePath::OpenApiV2,
         ["openapi", "v3"] => NonResourcePath::OpenApiV3,
-        ["openapi", "v3", "api", version] => NonResourcePath::OpenApiV3Group(find_served_version("", version)?),
-        ["openapi", "v3", "apis", group, version] => {
-            NonResourcePath::OpenApiV3Group(find_served_version(group, version)?)
+        ["openapi", "v3", "api", version] => {
+            NonResourcePath::OpenApiV3Group(find_served_version("", version, registry)?)
         }
-        ["api", version] => NonResourcePath::Resources(find_served_version("", version)?),
-        ["apis", group, version] => NonResourcePath::Resources(find_served_version(group, version)?),
-        ["apis", "metrics.k8s.io", "v1beta1", rest @ ..] => return metrics_target(rest).map(Route::Metrics),
+        ["openapi", "v3", "apis", group, version] => {
+            NonResourcePath::OpenApiV3Group(find_served_version(group, version, registry)?)
+        }
+        ["api", version] => NonResourcePath::Resources(find_served_version("", version, registry)?),
+        ["apis", group, version] => NonResourcePath::Resources(find_served_version(group, version, registry)?),
+        ["apis", "metrics.k8s.io", "v1beta1", rest @ ..] => return metrics_target(rest, registry).map(Route::Metrics),
         ["api", version, rest @ ..] => {
-            return parse_target("", version, rest).map(Route::Objects).or_else(|| endpoints_route("", version, rest));
+            return parse_target("", version, rest, registry)
+                .map(Route::Objects)
+                .or_else(|| endpoints_route("", version, rest));
         }
         ["apis", group, version, rest @ ..] => {
-            let objects = parse_target(group, version, rest).map(Route::Objects);
+            let objects = parse_target(group, version, rest, registry).map(Route::Objects);
             return objects
                 .or_else(|| review_route(group, version, rest))
                 .or_else(|| endpoints_route(group, version, rest));
@@ -138,10 +139,10 @@ pub(crate) fn find(path: &str) -> Option<Route> {
 
 /// Returns all groups with their versions. The core group comes first, and each group lists its
 /// preferred version first.
-pub(crate) fn groups() -> BTreeMap<&'static str, Vec<&'static str>> {
+pub(crate) fn groups(registry: &Registry) -> BTreeMap<&str, Vec<&str>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    let derived = VIRTUAL_RESOURCES.iter().map(|derived| derived.version);
-    for GroupVersion { group, version } in version_conversion::kinds().map(GroupVersion::from_kind).chain(derived) {
+    let derived = VIRTUAL_RESOURCES.iter().map(|derived| -> GroupVersion<'_> { derived.version });
+    for GroupVersion { group, version } in registry.served_versions().map(GroupVersion::from_kind).chain(derived) {
         let versions = groups.entry(group).or_default();
         if !versions.contains(&version) {
             versions.push(version);
@@ -150,13 +151,13 @@ pub(crate) fn groups() -> BTreeMap<&'static str, Vec<&'static str>> {
     groups
 }
 
-fn find_served_version(group: &str, version: &str) -> Option<GroupVersion> {
-    let (group, versions) = groups().remove_entry(group)?;
+fn find_served_version<'a>(group: &str, version: &str, registry: &'a Registry) -> Option<GroupVersion<'a>> {
+    let (group, versions) = groups(registry).remove_entry(group)?;
     let version = versions.into_iter().find(|served| *served == version)?;
     Some(GroupVersion { group, version })
 }
 
-fn review_route(group: &str, version: &str, path: &[&str]) -> Option<Route> {
+fn review_route(group: &str, version: &str, path: &[&str]) -> Option<Route<'static>> {
     let is_match = |derived: &&VirtualResource| {
         let GroupVersion { group: its_group, version: its_version } = derived.version;
         (its_group, its_version, [derived.name].as_slice()) == (group, version, path) && derived.verbs == ["create"]
@@ -165,7 +166,7 @@ fn review_route(group: &str, version: &str, path: &[&str]) -> Option<Route> {
 }
 
 /// Resolves a path of Endpoints or EndpointSlices to the services that it addresses.
-fn endpoints_route(group: &str, version: &str, path: &[&str]) -> Option<Route> {
+fn endpoints_route(group: &str, version: &str, path: &[&str]) -> Option<Route<'static>> {
     let (namespace, plural, name) = match path {
         [plural] => (None, plural, None),
         ["namespaces", namespace, plural] => (Some(*namespace).filter(|name| !name.is_empty()), plural, None),
@@ -175,20 +176,20 @@ fn endpoints_route(group: &str, version: &str, path: &[&str]) -> Option<Route> {
         _ => return None,
     };
     let mut kinds = [&ENDPOINTS, &ENDPOINTSLICES].into_iter();
-    let kind = kinds.find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural))?;
+    let kind = kinds.find(|kind| (&*kind.group, &*kind.version, &*kind.plural) == (group, version, *plural))?;
     let (namespace, name) = (namespace.map(str::to_owned), name.map(str::to_owned));
-    Some(Route::Endpoints(kind, Target { kind: &SERVICES, namespace, name, subresource: Subresource::Main }))
+    Some(Route::Endpoints(kind, Target { kind: SERVICES, namespace, name, subresource: Subresource::Main }))
 }
 
 /// Resolves a metrics path to the pods or nodes that it addresses.
-fn metrics_target(path: &[&str]) -> Option<Target> {
-    parse_target("", "v1", path)
-        .filter(|target| [&PODS, &NODES].contains(&target.kind) && target.subresource == Subresource::Main)
+fn metrics_target(path: &[&str], registry: &Registry) -> Option<Target> {
+    parse_target("", "v1", path, registry)
+        .filter(|target| [PODS, NODES].contains(&target.kind) && target.subresource == Subresource::Main)
 }
 
-fn parse_target(group: &str, version: &str, path: &[&str]) -> Option<Target> {
+fn parse_target(group: &str, version: &str, path: &[&str], registry: &Registry) -> Option<Target> {
     let known = |plural: &str| {
-        version_conversion::kinds().find(|kind| kind.group == group && kind.version == version && kind.plural == plural)
+        registry.served_versions().find(|kind| kind.group == group && kind.version == version && kind.plural == plural)
     };
     let (namespace, kind, path) = match path {
         // `/namespaces/shop/status` is a subresource of the namespace, while
@@ -207,10 +208,10 @@ fn parse_target(group: &str, version: &str, path: &[&str]) -> Option<Target> {
         [name, subresource] => (Some((*name).to_owned()), parse_subresource(kind, subresource)?),
         _ => return None,
     };
-    Some(Target { kind, namespace, name, subresource })
+    Some(Target { kind: kind.clone(), namespace, name, subresource })
 }
 
-fn parse_subresource(kind: &'static Kind, name: &str) -> Option<Subresource> {
+fn parse_subresource(kind: &Kind, name: &str) -> Option<Subresource> {
     match name {
         "status" => Some(Subresource::Status),
         "scale" if SCALABLE.contains(&kind) => Some(Subresource::Scale),
@@ -231,7 +232,7 @@ mod tests {
 
     #[test]
     fn resolves_kubernetes_object_paths() {
-        let found = |path| match find(path) {
+        let found = |path| match find(path, Registry::builtin()) {
             Some(Route::Objects(target)) => (target.kind.plural, target.namespace, target.name, target.subresource),
             other => panic!("{path}: {other:?}"),
         };
@@ -266,7 +267,7 @@ mod tests {
                 NonResourcePath::OpenApiV3Group(GroupVersion { group: "apps", version: "v1" }),
             ),
         ] {
-            assert_eq!(find(path), Some(Route::NonResource(page)), "{path}");
+            assert_eq!(find(path, Registry::builtin()), Some(Route::NonResource(page)), "{path}");
         }
     }
 
@@ -286,7 +287,7 @@ mod tests {
             "/api/v1/namespaces/shop/services/web/scale",
             "/api/v1/namespaces/shop/pods/web/ephemeralcontainers",
         ] {
-            assert_eq!(find(path), None, "{path}");
+            assert_eq!(find(path, Registry::builtin()), None, "{path}");
         }
     }
 }

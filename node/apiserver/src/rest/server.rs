@@ -39,6 +39,7 @@ use self::write_timeout::WriteTimeout;
 use crate::{
     backend::WriteResult,
     errors::StatusError,
+    registry::ResourceRegistry,
     rest::{
         handler::{RestHandler, Upgrade},
         streaming::pump,
@@ -59,6 +60,9 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// The request handlers behind the REST layer.
 pub trait Backend: Send + Sync + 'static {
+    /// Returns the kinds that are currently served.
+    fn registry(&self) -> Arc<ResourceRegistry>;
+
     /// Returns the responses to a user's request. The stream is lazy, and dropping it cancels the
     /// request.
     fn handle(&self, user: &str, request: Request) -> BoxStream<'static, Response>;

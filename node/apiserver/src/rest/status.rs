@@ -17,7 +17,7 @@ pub(crate) struct HttpError {
     error_kind: HttpErrorKind,
     causes: Vec<Cause>,
     /// The kind and name of the object. Boxed to keep results small.
-    object: Option<Box<(&'static Kind, String)>>,
+    object: Option<Box<(Kind, String)>>,
 }
 
 /// Error classes of HTTP and Kubernetes that an `ApiError` cannot express.
@@ -84,9 +84,9 @@ impl HttpError {
     }
 
     /// Sets the object that the error refers to, unless one is already set.
-    pub(crate) fn with_object(mut self, kind: &'static Kind, name: &str) -> Self {
+    pub(crate) fn with_object(mut self, kind: &Kind, name: &str) -> Self {
         if self.object.is_none() {
-            self.object = Some(Box::new((kind, name.to_owned())));
+            self.object = Some(Box::new((kind.clone(), name.to_owned())));
         }
         self
     }
@@ -138,7 +138,7 @@ impl HttpError {
         let details = match self.object.as_deref() {
             // `kubectl` prints the kind here: `The Deployment "web" is invalid`.
             Some((kind, name)) => {
-                let kind_name = if reason == "Invalid" { kind.kind } else { kind.plural };
+                let kind_name = if reason == "Invalid" { &kind.kind } else { &kind.plural };
                 json!({"name": name, "group": kind.group, "kind": kind_name, "causes": self.causes()})
             }
             None => json!({"causes": self.causes()}),

@@ -23,7 +23,7 @@ pub(super) const MAX_REPLICAS: i32 = 100_000;
 /// value.
 const MAX_STATEFUL_NAME: usize = 52;
 
-pub(super) fn deployment(deployment: &Deployment, errors: &mut Vec<FieldError>) {
+pub(crate) fn deployment(deployment: &Deployment, errors: &mut Vec<FieldError>) {
     let Some(spec) = &deployment.spec else {
         errors.push(FieldError::new("spec", "is missing"));
         return;
@@ -54,7 +54,7 @@ pub(super) fn deployment(deployment: &Deployment, errors: &mut Vec<FieldError>) 
     }
 }
 
-pub(super) fn replicaset(set: &ReplicaSet, errors: &mut Vec<FieldError>) {
+pub(crate) fn replicaset(set: &ReplicaSet, errors: &mut Vec<FieldError>) {
     let Some(spec) = &set.spec else {
         errors.push(FieldError::new("spec", "is missing"));
         return;
@@ -67,7 +67,7 @@ pub(super) fn replicaset(set: &ReplicaSet, errors: &mut Vec<FieldError>) {
     }
 }
 
-pub(super) fn daemonset(set: &DaemonSet, errors: &mut Vec<FieldError>) {
+pub(crate) fn daemonset(set: &DaemonSet, errors: &mut Vec<FieldError>) {
     let Some(spec) = &set.spec else {
         errors.push(FieldError::new("spec", "is missing"));
         return;
@@ -81,7 +81,7 @@ pub(super) fn daemonset(set: &DaemonSet, errors: &mut Vec<FieldError>) {
     max_unavailable(rolling.max_unavailable.as_ref(), errors);
 }
 
-pub(super) fn statefulset(set: &StatefulSet, errors: &mut Vec<FieldError>) {
+pub(crate) fn statefulset(set: &StatefulSet, errors: &mut Vec<FieldError>) {
     let Some(spec) = &set.spec else {
         errors.push(FieldError::new("spec", "is missing"));
         return;
@@ -210,7 +210,7 @@ fn selector_and_template(selector: &LabelSelector, template: &PodTemplateSpec, e
 }
 
 /// Validates a pod count or percentage and returns its value.
-pub(super) fn count_or_percent(
+pub(crate) fn count_or_percent(
     path: &str,
     amount: &IntOrString,
     field: &str,

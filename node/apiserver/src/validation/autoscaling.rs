@@ -18,7 +18,7 @@ const MAX_METRICS: usize = 16;
 const MAX_WINDOW: i32 = 3600;
 const MAX_PERIOD: i32 = 1800;
 
-pub(super) fn autoscaler(autoscaler: &HorizontalPodAutoscaler, errors: &mut Vec<FieldError>) {
+pub(crate) fn autoscaler(autoscaler: &HorizontalPodAutoscaler, errors: &mut Vec<FieldError>) {
     let Some(spec) = &autoscaler.spec else {
         errors.push(FieldError::new("spec", "is missing: an autoscaler requires a scale target"));
         return;

@@ -26,7 +26,7 @@ const MAX_JOB_NAME: usize = 63;
 /// Maximum length of a cron job's name. Its jobs append their scheduled minute.
 const MAX_CRONJOB_NAME: usize = 52;
 
-pub(super) fn job(job: &Job, errors: &mut Vec<FieldError>) {
+pub(crate) fn job(job: &Job, errors: &mut Vec<FieldError>) {
     let Some(spec) = &job.spec else {
         errors.push(FieldError::new("spec", "is missing: a job requires a pod template"));
         return;
@@ -48,7 +48,7 @@ pub(super) fn job(job: &Job, errors: &mut Vec<FieldError>) {
     self::spec("spec", spec, errors);
 }
 
-pub(super) fn cronjob(cron: &CronJob, errors: &mut Vec<FieldError>) {
+pub(crate) fn cronjob(cron: &CronJob, errors: &mut Vec<FieldError>) {
     let Some(spec) = &cron.spec else {
         errors.push(FieldError::new("spec", "is missing: a cron job requires a schedule and a job template"));
         return;
@@ -89,12 +89,12 @@ pub(super) fn cronjob(cron: &CronJob, errors: &mut Vec<FieldError>) {
 }
 
 /// Rejects fields in a job template that are generated for each job.
-pub(super) fn job_template(cron: &Object, errors: &mut Vec<FieldError>) {
+pub(crate) fn job_template(cron: &Object, errors: &mut Vec<FieldError>) {
     generated_fields(cron, "spec.jobTemplate.spec", errors);
 }
 
 /// Rejects fields in a new job that the API server generates.
-pub(super) fn new_job(job: &Object, errors: &mut Vec<FieldError>) {
+pub(crate) fn new_job(job: &Object, errors: &mut Vec<FieldError>) {
     generated_fields(job, "spec", errors);
     let labels = job.strings(&["spec", "template", "metadata", "labels"]);
     let [old_name, _] = OLD_LABELS;

@@ -17,7 +17,7 @@ use crate::errors::{FieldError, truncate};
 /// Maximum data size of a config map or secret in bytes, as in Kubernetes.
 const MAX_DATA: usize = 1 << 20;
 
-pub(super) fn service(service: &Service, errors: &mut Vec<FieldError>) {
+pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
     let Some(spec) = &service.spec else {
         errors.push(FieldError::new("spec", "is missing"));
         return;
@@ -108,7 +108,7 @@ pub(super) fn service(service: &Service, errors: &mut Vec<FieldError>) {
 
 /// Returns a warning if a service behaves more restrictively than in Kubernetes, even though all of
 /// its fields are supported.
-pub(super) fn limitation_warning(service: &Object) -> Option<String> {
+pub(crate) fn limitation_warning(service: &Object) -> Option<String> {
     let is_udp = |port: &Value| port["protocol"] == "UDP";
     let ports = service.at(&["spec", "ports"]).and_then(Value::as_array);
     if service.text(&["spec", "clusterIP"]) == Some("None") && ports.is_some_and(|ports| ports.iter().any(is_udp)) {
@@ -131,7 +131,7 @@ pub(super) fn limitation_warning(service: &Object) -> Option<String> {
 }
 
 /// Checks that the cluster IP is unchanged, unless the type changes to or from `ExternalName`.
-pub(super) fn service_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+pub(crate) fn service_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     let external = |service: &Object| service.text(&["spec", "type"]) == Some("ExternalName");
     if !external(stored) && !external(next) {
         super::immutable_field(stored, next, &["spec", "clusterIP"], errors);
@@ -139,7 +139,7 @@ pub(super) fn service_change(stored: &Object, next: &Object, errors: &mut Vec<Fi
 }
 
 /// Checks that an immutable config map or secret keeps its contents and its `immutable` flag.
-pub(super) fn immutable(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+pub(crate) fn immutable(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     if stored.at(&["immutable"]) != Some(&Value::Bool(true)) {
         return;
     }
@@ -151,7 +151,7 @@ pub(super) fn immutable(stored: &Object, next: &Object, errors: &mut Vec<FieldEr
     }
 }
 
-pub(super) fn config_map(map: &ConfigMap, errors: &mut Vec<FieldError>) {
+pub(crate) fn config_map(map: &ConfigMap, errors: &mut Vec<FieldError>) {
     let (data, binary) = (map.data.iter().flatten(), map.binary_data.iter().flatten());
     let mut seen = BTreeSet::new();
     for (field, key) in
@@ -168,14 +168,14 @@ pub(super) fn config_map(map: &ConfigMap, errors: &mut Vec<FieldError>) {
     size(data.map(|(_, text)| text.len()).chain(binary.map(|(_, ByteString(bytes))| bytes.len())).sum(), errors);
 }
 
-pub(super) fn secret(secret: &Secret, errors: &mut Vec<FieldError>) {
+pub(crate) fn secret(secret: &Secret, errors: &mut Vec<FieldError>) {
     for key in secret.data.iter().flat_map(|data| data.keys()) {
         data_key("data", key, errors);
     }
     size(secret.data.iter().flatten().map(|(_, ByteString(bytes))| bytes.len()).sum(), errors);
 }
 
-pub(super) fn node(node: &Node, errors: &mut Vec<FieldError>) {
+pub(crate) fn node(node: &Node, errors: &mut Vec<FieldError>) {
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     for (index, taint) in taints.enumerate() {
         let path = format!("spec.taints[{index}]");

@@ -13,7 +13,7 @@ pub(super) const LABEL_VALUE_HINT: &str =
     "use an empty value, or at most 63 letters, digits, `-`, `_` and `.` that start and end with a letter or digit";
 
 /// Validates a DNS label (RFC 1123), used for namespace, container and volume names.
-pub(super) fn label(text: &str) -> Result<(), String> {
+pub(crate) fn label(text: &str) -> Result<(), String> {
     if text.len() > 63 {
         return Err(format!("has {} characters, at most 63 are allowed", text.len()));
     }
@@ -21,7 +21,7 @@ pub(super) fn label(text: &str) -> Result<(), String> {
 }
 
 /// Validates a DNS label that starts with a letter (RFC 1035), used for service names.
-pub(super) fn label_1035(text: &str) -> Result<(), String> {
+pub(crate) fn label_1035(text: &str) -> Result<(), String> {
     label(text)?;
     if text.starts_with(|first: char| first.is_ascii_lowercase()) {
         Ok(())
@@ -31,7 +31,7 @@ pub(super) fn label_1035(text: &str) -> Result<(), String> {
 }
 
 /// Validates a DNS subdomain (RFC 1123), used for most object names.
-pub(super) fn subdomain(text: &str) -> Result<(), String> {
+pub(crate) fn subdomain(text: &str) -> Result<(), String> {
     if text.len() > 253 {
         return Err(format!("has {} characters, at most 253 are allowed", text.len()));
     }
@@ -43,7 +43,7 @@ pub(super) fn subdomain(text: &str) -> Result<(), String> {
 }
 
 /// Validates a port name (RFC 6335).
-pub(super) fn port(text: &str) -> Result<(), String> {
+pub(crate) fn port(text: &str) -> Result<(), String> {
     let shape = is_label(text)
         && text.len() <= 15
         && !text.contains("--")
@@ -60,7 +60,7 @@ pub(super) fn port(text: &str) -> Result<(), String> {
 }
 
 /// Validates a config map or secret key, which may be used as a file name.
-pub(super) fn data_key(text: &str) -> Result<(), String> {
+pub(crate) fn data_key(text: &str) -> Result<(), String> {
     let shape = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
     if shape && (1..=253).contains(&text.len()) && text != "." && !text.starts_with("..") {
         Ok(())
@@ -74,7 +74,7 @@ pub(super) fn data_key(text: &str) -> Result<(), String> {
 }
 
 /// Returns whether `text` is a stop signal name that Kubernetes accepts.
-pub(super) fn is_signal(text: &str) -> bool {
+pub(crate) fn is_signal(text: &str) -> bool {
     const SIGNALS: [&str; 36] = [
         "SIGABRT",
         "SIGALRM",

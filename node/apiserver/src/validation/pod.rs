@@ -15,14 +15,14 @@ use crate::errors::{FieldError, truncate};
 /// Maximum number of nameservers per pod, as in Kubernetes. Resolvers ignore any more.
 const MAX_NAMESERVERS: usize = 3;
 
-pub(super) fn object(pod: &Pod, errors: &mut Vec<FieldError>) {
+pub(crate) fn object(pod: &Pod, errors: &mut Vec<FieldError>) {
     match &pod.spec {
         Some(spec) => self::spec("spec", spec, errors),
         None => errors.push(FieldError::new("spec", "is missing: a pod requires containers")),
     }
 }
 
-pub(super) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
+pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
     if spec.containers.is_empty() {
         errors.push(FieldError::new(&format!("{path}.containers"), "must have at least one container"));
     }

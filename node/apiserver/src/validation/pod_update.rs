@@ -19,7 +19,7 @@ use crate::errors::{FieldError, truncate};
 
 /// Allows changes to container images and resources, a shorter deadline, and additional
 /// tolerations.
-pub(super) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+pub(crate) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     let mut allowed = stored.clone();
     for list in ["containers", "initContainers"] {
         let (Some(Value::Array(before)), Some(Value::Array(after))) =

@@ -5,7 +5,7 @@ use quorate_objects::{k8s::api::policy::v1::PodDisruptionBudget, meta::selector:
 use super::{apps::count_or_percent, rules};
 use crate::errors::FieldError;
 
-pub(super) fn budget(budget: &PodDisruptionBudget, errors: &mut Vec<FieldError>) {
+pub(crate) fn budget(budget: &PodDisruptionBudget, errors: &mut Vec<FieldError>) {
     let Some(spec) = &budget.spec else {
         errors.push(FieldError::new("spec", "is missing"));
         return;

@@ -8,6 +8,7 @@ use quorate_objects::{
         api::core::v1::{LimitRange, LimitRangeItem, ResourceQuota},
         apimachinery::pkg::api::resource::Quantity as Written,
     },
+    kinds::Registry,
     meta::quantity::Quantity,
 };
 
@@ -15,11 +16,11 @@ use crate::errors::{FieldError, truncate};
 
 type Amounts = Option<BTreeMap<String, Written>>;
 
-pub(super) fn quota(quota: &ResourceQuota, errors: &mut Vec<FieldError>) {
+pub(crate) fn quota(quota: &ResourceQuota, registry: &Registry, errors: &mut Vec<FieldError>) {
     let spec = quota.spec.as_ref();
     let scopes = spec.and_then(|spec| spec.scopes.as_deref()).unwrap_or_default();
     for (name, amount) in spec.and_then(|spec| spec.hard.as_ref()).into_iter().flatten() {
-        if !is_quota_resource(name) {
+        if !is_quota_resource(name, registry) {
             let problem = FieldError::new(
                 "spec.hard",
                 format!("has `{}`, which is not a supported quota resource", truncate(name)),
@@ -44,7 +45,7 @@ pub(super) fn quota(quota: &ResourceQuota, errors: &mut Vec<FieldError>) {
     }
 }
 
-pub(super) fn range(range: &LimitRange, errors: &mut Vec<FieldError>) {
+pub(crate) fn range(range: &LimitRange, errors: &mut Vec<FieldError>) {
     for (index, item) in range.spec.iter().flat_map(|spec| &spec.limits).enumerate() {
         let path = format!("spec.limits[{index}]");
         let LimitRangeItem { default, default_request, max, min, type_, .. } = item;

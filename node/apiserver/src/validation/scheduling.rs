@@ -8,7 +8,7 @@ use quorate_objects::{
 use super::rules::one_of;
 use crate::errors::FieldError;
 
-pub(super) fn priority_class(class: &PriorityClass, errors: &mut Vec<FieldError>) {
+pub(crate) fn priority_class(class: &PriorityClass, errors: &mut Vec<FieldError>) {
     let name = class.metadata.name.as_deref().unwrap_or_default();
     if SYSTEM_CLASSES.iter().any(|(system, value, _)| *system == name && *value == class.value) {
         return;

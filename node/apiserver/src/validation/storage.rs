@@ -13,11 +13,11 @@ use crate::errors::FieldError;
 /// The access mode that cannot be combined with any other.
 const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
 
-pub(super) fn claim(claim: &PersistentVolumeClaim, errors: &mut Vec<FieldError>) {
+pub(crate) fn claim(claim: &PersistentVolumeClaim, errors: &mut Vec<FieldError>) {
     claim_spec("spec", claim.spec.as_ref(), errors);
 }
 
-pub(super) fn claim_spec(path: &str, spec: Option<&PersistentVolumeClaimSpec>, errors: &mut Vec<FieldError>) {
+pub(crate) fn claim_spec(path: &str, spec: Option<&PersistentVolumeClaimSpec>, errors: &mut Vec<FieldError>) {
     let Some(spec) = spec else {
         errors.push(FieldError::new(path, "is missing: a claim requires access modes and a size"));
         return;
@@ -46,7 +46,7 @@ pub(super) fn claim_spec(path: &str, spec: Option<&PersistentVolumeClaimSpec>, e
 
 /// Allows only a larger storage request, which the volume satisfies as far as the disk has space.
 /// The hint for other changes warns against deleting the claim, which would delete its data.
-pub(super) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+pub(crate) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     const REQUESTS: [&str; 3] = ["spec", "resources", "requests"];
     let size = |claim: &Object| ResourceList::from_quantities(claim.at(&REQUESTS)).get("storage");
     let mut allowed = stored.clone();
@@ -68,7 +68,7 @@ pub(super) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<Fiel
 
 /// Rejects changes to a stateful set's claim templates. Its claims already exist, and a retention
 /// policy may delete them with the set.
-pub(super) fn templates_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+pub(crate) fn templates_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     const TEMPLATES: [&str; 2] = ["spec", "volumeClaimTemplates"];
     if stored.at(&TEMPLATES) != next.at(&TEMPLATES) {
         let problem = FieldError::new(&TEMPLATES.join("."), "cannot be changed after creation");
@@ -80,7 +80,7 @@ pub(super) fn templates_change(stored: &Object, next: &Object, errors: &mut Vec<
 }
 
 /// Allows `claimRef` to be removed so that another claim can bind the volume, but never to be set.
-pub(super) fn volume_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+pub(crate) fn volume_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     const CLAIM: [&str; 2] = ["spec", "claimRef"];
     if next.at(&CLAIM).is_none() && stored.text(&["status", "phase"]) == Some("Bound") {
         let message = "cannot be removed while the claim exists: the data may be in use";

@@ -45,7 +45,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         }
         match Spec::parse(&autoscaler.object) {
             Ok(spec) => {
-                if scaled.insert((autoscaler.object.namespace(), spec.kind.plural, spec.name.clone())) {
+                if scaled.insert((autoscaler.object.namespace(), &spec.kind.plural, spec.name.clone())) {
                     reconcile_autoscaler(state, context, autoscaler, &spec, &mut decision);
                 } else {
                     decision

@@ -185,7 +185,7 @@ fn start_job(
         return Ok(None);
     }
     let job = new_job(&cron.object, &name, &when, context).ok_or("failed to build a job from the job template")?;
-    let mut budget = TxnBudget::for_owner(&cron.object, state.objects);
+    let mut budget = TxnBudget::for_owner(&cron.object, state);
     match (budget.create_object(&mut txn, &JOBS, job.clone()), spec.policy, history.running.as_slice()) {
         (Ok(()), ..) => txn = budget.charge_quotas(txn),
         // The Jobs to be replaced may be using up the quota.

@@ -116,7 +116,7 @@ fn reconcile_set(
     };
     let mut txn =
         strays.into_iter().take(MAX_NODES_PER_STEP).fold(history, |txn, pod| delete_pod(txn, pod, context.wall));
-    let (mut budget, mut rejection) = (TxnBudget::for_owner(&set.object, state.objects), None);
+    let (mut budget, mut rejection) = (TxnBudget::for_owner(&set.object, state), None);
     let mut acted = 0;
     for entry in &mut node_pods {
         let Some(action) = actions.get(entry.node) else { continue };

@@ -102,7 +102,7 @@ fn reconcile_deployment(
         _ => None,
     };
 
-    let mut budget = TxnBudget::for_owner(&deployment.object, state.objects);
+    let mut budget = TxnBudget::for_owner(&deployment.object, state);
     let mut created: Option<Cow<'_, Object>> = None;
     let mut rejection = None;
     if !rescaled {

@@ -9,7 +9,7 @@
 //! absence.
 
 use quorate_objects::{
-    kinds::{ADDRESSES, Kind, NAMESPACES, NODES, PODS, range_name},
+    kinds::{ADDRESSES, NAMESPACES, NODES, PODS, Registry, range_name},
     object::{Object, Owner},
     snapshot::{Snapshot, Stored},
 };
@@ -30,8 +30,8 @@ mod dependents;
 /// Deletes objects whose owners or nodes no longer exist.
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    dependents::propagate_deletion(state.objects, context, &mut decision);
-    let mut owners = OwnerLookup { objects: state.objects, last_live: None };
+    dependents::propagate_deletion(state.objects, state.registry, context, &mut decision);
+    let mut owners = OwnerLookup { objects: state.objects, registry: state.registry, last_live: None };
     for stored in state.objects.all() {
         let is_pod = PODS.matches_key(&stored.key);
         let txn = if let Some(without_node) = is_pod.then(|| node_absent(state.objects, &stored.object)).flatten() {
@@ -56,6 +56,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
 /// Checks whether the owners of successive objects exist.
 struct OwnerLookup<'a> {
     objects: &'a Snapshot,
+    registry: &'a Registry,
     /// The namespace and owner references of the last object with a live owner. The pods of a set
     /// are adjacent in key order, so their owner is looked up once.
     last_live: Option<(Option<&'a str>, &'a [Value])>,
@@ -67,8 +68,8 @@ impl<'a> OwnerLookup<'a> {
     fn owners_absent(&mut self, stored: &'a Stored) -> Option<Txn> {
         let object = &stored.object;
         if ADDRESSES.matches_key(&stored.key) {
-            return match address_owner(object) {
-                Some((namespace, owner)) => all_absent(self.objects, namespace, &[owner]),
+            return match address_owner(object, self.registry) {
+                Some((namespace, owner)) => all_absent(self.objects, self.registry, namespace, &[owner]),
                 None => pod_cidr_unused(self.objects, object),
             };
         }
@@ -79,7 +80,7 @@ impl<'a> OwnerLookup<'a> {
         if self.last_live == references {
             return None;
         }
-        let gone = all_absent(self.objects, object.namespace(), &object.owners());
+        let gone = all_absent(self.objects, self.registry, object.namespace(), &object.owners());
         if gone.is_none() {
             self.last_live = references;
         }
@@ -88,10 +89,10 @@ impl<'a> OwnerLookup<'a> {
 }
 
 /// Returns compares that assert the absence of all `owners`, or `None` if one exists.
-fn all_absent(objects: &Snapshot, namespace: Option<&str>, owners: &[Owner]) -> Option<Txn> {
+fn all_absent(objects: &Snapshot, registry: &Registry, namespace: Option<&str>, owners: &[Owner]) -> Option<Txn> {
     let mut absences = Txn::new();
     for owner in owners {
-        let kind = Kind::from_type_meta(&owner.api_version, &owner.kind)?;
+        let kind = registry.by_type_meta(&owner.api_version, &owner.kind)?;
         let key = kind.key(namespace, &owner.name).ok()?;
         let found = objects.get(&key);
         if found.is_some_and(|found| found.object.uid() == owner.uid) {
@@ -103,12 +104,12 @@ fn all_absent(objects: &Snapshot, namespace: Option<&str>, owners: &[Owner]) -> 
 }
 
 /// Returns the owner of an address allocation, from its `spec.owner`.
-fn address_owner(address: &Object) -> Option<(Option<&str>, Owner)> {
+fn address_owner<'a>(address: &'a Object, registry: &Registry) -> Option<(Option<&'a str>, Owner)> {
     let text = |field: &str| address.text(&["spec", "owner", field]);
-    let kind = Kind::from_name(text("kind")?)?;
+    let kind = registry.by_name(text("kind")?)?;
     let owner = Owner {
         api_version: kind.api_version(),
-        kind: kind.kind.to_owned(),
+        kind: kind.kind.to_string(),
         name: text("name")?.to_owned(),
         uid: text("uid")?.to_owned(),
         controller: false,
@@ -122,7 +123,7 @@ fn address_owner(address: &Object) -> Option<(Option<&str>, Owner)> {
 /// different machine with the same name has its own CIDR.
 fn pod_cidr_unused(objects: &Snapshot, range: &Object) -> Option<Txn> {
     let owner = |field: &str| range.text(&["spec", "owner", field]);
-    let node = owner("name").filter(|_| owner("kind") == Some(NODES.kind))?;
+    let node = owner("name").filter(|_| owner("kind") == Some(&*NODES.kind))?;
     let key = NODES.key(None, node).ok()?;
     let found = objects.get(&key);
     let own = found.map(|node| range_name(node.object.as_node().spec().pod_cidr().unwrap_or_default()));

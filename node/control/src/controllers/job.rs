@@ -126,7 +126,7 @@ fn reconcile_job(
         }
     };
 
-    let (mut txn, mut budget) = (Txn::new(), TxnBudget::for_owner(&job.object, state.objects));
+    let (mut txn, mut budget) = (Txn::new(), TxnBudget::for_owner(&job.object, state));
     let mut counted = 0;
     for pod in pods.uncounted.iter().take(MAX_PODS_PER_STEP) {
         if !budget.try_add_step(&mut txn, new_pod::release(Txn::new(), pod)) {

@@ -7,7 +7,7 @@
 //! Invariant: a namespace is removed only when it is empty, and nothing is created in a terminating
 //! namespace.
 
-use quorate_objects::kinds::{KINDS, NAMESPACES, PODS};
+use quorate_objects::kinds::{NAMESPACES, PODS};
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
@@ -25,15 +25,15 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         }
         let mut left = Vec::new();
         let has_pods = state.objects.list_in(&PODS, namespace.object.name()).next().is_some();
-        for kind in KINDS.iter().filter(|kind| kind.namespaced && (!has_pods || **kind == &PODS)) {
+        for kind in state.registry.namespaced().filter(|kind| !has_pods || *kind == &PODS) {
             let contents: Vec<_> = state.objects.list_in(kind, namespace.object.name()).collect();
-            let remove = if **kind == PODS { delete_pod } else { delete };
+            let remove = if kind == &PODS { delete_pod } else { delete };
             decision.propose_each(contents.iter().map(|stored| remove(Txn::new(), stored, context.wall)));
             if !contents.is_empty() {
                 left.push(format!(
                     "{} {}",
                     contents.len(),
-                    if contents.len() == 1 { kind.singular } else { kind.plural }
+                    if contents.len() == 1 { &kind.singular } else { &kind.plural }
                 ));
             }
         }

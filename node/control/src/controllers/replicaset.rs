@@ -13,7 +13,7 @@ use quorate_objects::{
     kinds::{PODS, REPLICASETS},
     meta::selector::Selector,
     object::Object,
-    snapshot::{Snapshot, Stored},
+    snapshot::Stored,
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::json;
@@ -74,7 +74,7 @@ fn reconcile_set<'a>(
     let (mut created, mut rejection) = (0, None);
     if !terminating && active.len() > desired {
         sort_for_scale_down(&mut active);
-        let mut budget = TxnBudget::for_owner(&set.object, state.objects);
+        let mut budget = TxnBudget::for_owner(&set.object, state);
         for pod in active.iter().take((active.len() - desired).min(MAX_PODS_PER_STEP)) {
             if !budget.try_add_step(&mut txn, delete_pod(Txn::new(), pod, context.wall)) {
                 break;
@@ -83,7 +83,7 @@ fn reconcile_set<'a>(
         }
     } else if !terminating && active.len() < desired && namespace_accepts_objects(state.objects, &set.object) {
         let missing = (desired - active.len()).min(MAX_PODS_PER_STEP);
-        (txn, created, rejection) = create_pods(set, missing, state.objects, context);
+        (txn, created, rejection) = create_pods(set, missing, state, context);
     }
     active.retain(|pod| !deleted.contains(&pod.object.name()));
     let mut changed = with_status(&set.object, &active, created, state, context, decision);
@@ -104,10 +104,10 @@ fn reconcile_set<'a>(
 fn create_pods(
     set: &Stored,
     missing: usize,
-    objects: &Snapshot,
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
 ) -> (Txn, usize, Option<String>) {
-    let mut budget = TxnBudget::for_owner(&set.object, objects);
+    let mut budget = TxnBudget::for_owner(&set.object, state);
     let (mut txn, mut created) = (Txn::new(), 0);
     while created < missing {
         if let Err(reason) = budget.create_pod(&mut txn, pod_template::pod(&set.object, "", context)) {

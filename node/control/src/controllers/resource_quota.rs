@@ -16,7 +16,7 @@ use crate::{
 pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     for quota in state.objects.list(&RESOURCEQUOTAS) {
-        decision.propose(update(Txn::new(), quota, &with_quota_status(quota, state.objects)));
+        decision.propose(update(Txn::new(), quota, &with_quota_status(quota, state.objects, state.registry)));
     }
     decision
 }

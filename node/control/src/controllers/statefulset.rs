@@ -99,7 +99,7 @@ impl SetReconciler<'_> {
                 || pods.iter().any(|pod| pod.object.label(REVISION) == Some(revision.name()))
         };
         let mut txn = revisions.save_and_prune(is_used);
-        let mut budget = TxnBudget::for_owner(&set.object, self.state.objects);
+        let mut budget = TxnBudget::for_owner(&set.object, self.state);
         let blocked_on = self.create_pods(&mut ordinals, &mut txn, &mut budget, decision);
         if spec.parallel || blocked_on.is_none() {
             self.delete_surplus(&mut surplus, &mut txn, &mut budget);

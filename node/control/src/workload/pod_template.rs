@@ -6,7 +6,7 @@
 
 use quorate_objects::{
     admission::Admission,
-    kinds::{Kind, PODS},
+    kinds::{Kind, PODS, Registry},
     object::Object,
     snapshot::Snapshot,
 };
@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use crate::{
     decision::{ReconcileContext, add_step},
     object::{node_affinity::pin, taint::NO_SCHEDULE},
+    state::ClusterState,
     workload::owner_index::controlled_by,
 };
 
@@ -93,6 +94,7 @@ fn pin_to_node(pod: &mut Object, node: &str) {
 pub(crate) struct TxnBudget<'a> {
     owner: &'a Object,
     objects: &'a Snapshot,
+    registry: &'a Registry,
     /// Maximum number of transaction bytes for pods.
     bytes: Option<usize>,
     /// The namespace's admission checks.
@@ -101,8 +103,8 @@ pub(crate) struct TxnBudget<'a> {
 
 impl<'a> TxnBudget<'a> {
     /// Creates the budget for a transaction that also writes `owner`.
-    pub(crate) const fn for_owner(owner: &'a Object, objects: &'a Snapshot) -> Self {
-        Self { owner, objects, bytes: None, admission: None }
+    pub(crate) const fn for_owner(owner: &'a Object, state: &ClusterState<'a>) -> Self {
+        Self { owner, objects: state.objects, registry: state.registry, bytes: None, admission: None }
     }
 
     fn bytes(&mut self) -> usize {
@@ -147,7 +149,8 @@ impl<'a> TxnBudget<'a> {
     /// Returns the reason if admission rejects it.
     pub(crate) fn admit(&mut self, kind: &Kind, object: &mut Object) -> Result<(), String> {
         let namespace = self.owner.namespace().unwrap_or_default();
-        let admission = self.admission.get_or_insert_with(|| Admission::for_namespace(namespace, self.objects));
+        let admission =
+            self.admission.get_or_insert_with(|| Admission::for_namespace(namespace, self.objects, self.registry));
         admission.admit_create(kind, object).map_err(|denied| denied.to_string())
     }
 

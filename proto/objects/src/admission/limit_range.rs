@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::resource_list::{ResourceList, format_amount, parse_amount};
 use crate::{
     kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS},
+    meta::resource_list::{ResourceList, format_amount, parse_amount},
     object::Object,
     pod::resources::default_requests_to_limits,
 };

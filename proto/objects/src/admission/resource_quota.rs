@@ -5,10 +5,10 @@
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
-use super::resource_list::{ResourceList, format_amount};
 use crate::{
     endpoints::has_node_ports,
-    kinds::{KINDS, Kind, PERSISTENTVOLUMECLAIMS, PODS, SERVICES},
+    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS, Registry, SERVICES},
+    meta::resource_list::{ResourceList, format_amount},
     object::Object,
     pod::resources::is_best_effort,
     snapshot::{Snapshot, Stored},
@@ -36,11 +36,11 @@ pub(super) struct QuotaUsage<'a> {
 }
 
 impl<'a> QuotaUsage<'a> {
-    pub(super) fn new(stored: &'a Stored, snapshot: &Snapshot) -> Self {
+    pub(super) fn new(stored: &'a Stored, snapshot: &Snapshot, registry: &Registry) -> Self {
         let hard = ResourceList::from_quantities(stored.object.at(&["spec", "hard"]));
         let mut used = ResourceList(hard.0.keys().map(|name| (name.clone(), 0)).collect());
         let namespace = stored.object.namespace().unwrap_or_default();
-        for kind in KINDS.iter().filter(|kind| kind.namespaced && applies_to(&hard, kind)) {
+        for kind in registry.namespaced().filter(|kind| applies_to(&hard, kind)) {
             for other in snapshot.list_in(kind, namespace).filter(|other| in_scope(&stored.object, kind, &other.object))
             {
                 used.add_all(&object_usage(&hard, kind, &other.object));
@@ -68,8 +68,8 @@ impl<'a> QuotaUsage<'a> {
 
 /// Returns the quota with its status recomputed.
 #[must_use]
-pub fn with_quota_status(stored: &Stored, snapshot: &Snapshot) -> Object {
-    QuotaUsage::new(stored, snapshot).with_status()
+pub fn with_quota_status(stored: &Stored, snapshot: &Snapshot, registry: &Registry) -> Object {
+    QuotaUsage::new(stored, snapshot, registry).with_status()
 }
 
 /// Charges a new object, or the increase caused by an update, to all quotas atomically.
@@ -119,8 +119,8 @@ pub(super) fn charge(
 fn object_usage(hard: &ResourceList, kind: &Kind, object: &Object) -> ResourceList {
     let mut amounts = ResourceList::default();
     amounts.add(&count_resource_name(kind), 1);
-    if LEGACY_COUNT_NAMES.contains(&kind.plural) {
-        amounts.add(kind.plural, 1);
+    if LEGACY_COUNT_NAMES.contains(&&*kind.plural) && kind.group.is_empty() {
+        amounts.add(&kind.plural, 1);
     }
     if kind == &SERVICES {
         let balanced = object.text(&["spec", "type"]) == Some("LoadBalancer");
@@ -158,7 +158,7 @@ fn count_resource_name(kind: &Kind) -> String {
 /// Returns whether any resource in `hard` applies to `kind`.
 fn applies_to(hard: &ResourceList, kind: &Kind) -> bool {
     let storage = kind == &PERSISTENTVOLUMECLAIMS && hard.0.contains_key("requests.storage");
-    let own = |name: &String| *name == count_resource_name(kind) || name.split('.').next() == Some(kind.plural);
+    let own = |name: &String| *name == count_resource_name(kind) || name.split('.').next() == Some(&*kind.plural);
     storage || hard.0.keys().any(|name| own(name) || kind == &PODS && is_compute(name))
 }
 
@@ -178,11 +178,11 @@ fn base_resource(name: &str) -> &str {
 
 /// Returns whether quotas support the resource `name`.
 #[must_use]
-pub fn is_quota_resource(name: &str) -> bool {
+pub fn is_quota_resource(name: &str, registry: &Registry) -> bool {
     is_compute(name)
         || ["pods", "requests.storage"].contains(&name)
         || LEGACY_COUNT_NAMES.contains(&name)
-        || KINDS.iter().any(|kind| kind.namespaced && count_resource_name(kind) == name)
+        || registry.namespaced().any(|kind| count_resource_name(kind) == name)
 }
 
 /// Returns whether the resource `name` is valid for a quota scope. Scopes match only pods.

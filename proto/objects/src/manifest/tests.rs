@@ -91,7 +91,9 @@ fn invalid_manifest_reports_line_and_hint() {
         let error = read(&text, "web.yaml").expect_err(title).to_api_error("applied");
         write!(output, "# {title}\n{error}\n\n").unwrap();
     }
-    insta::assert_snapshot!(output);
+    insta::assert_snapshot!(
+        output.replace(&crate::kinds::Registry::builtin().list_served(|kind| &kind.kind), "[served kinds]")
+    );
 }
 
 #[test]

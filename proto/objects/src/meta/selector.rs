@@ -280,23 +280,26 @@ impl FieldSelector {
         Ok(Self { requirements })
     }
 
-    /// Checks that all fields are selectable for `kind`, as Kubernetes does.
+    /// Checks that all fields are selectable: the name, the namespace if `kind` has one, or one of
+    /// `selectable`.
     ///
     /// # Errors
     /// Returns the first unsupported field.
-    pub fn check(&self, kind: &Kind) -> Result<(), SelectorError> {
-        let known = selectable(kind);
+    pub fn check(&self, kind: &Kind, selectable: &[&str]) -> Result<(), SelectorError> {
+        let mut known = vec!["metadata.name"];
+        known.extend(kind.namespaced.then_some("metadata.namespace"));
+        known.extend(selectable);
         match self.requirements.iter().find(|requirement| !known.contains(&requirement.path.as_str())) {
             None => Ok(()),
             Some(requirement) => Err(SelectorError::Field {
-                kind: kind.plural.to_owned(),
+                kind: kind.plural.to_string(),
                 field: requirement.path.clone(),
                 known: known.join(", "),
             }),
         }
     }
 
-    /// Whether it selects an object. A field that is missing counts as empty, `false` or 0, whichever its type is.
+    /// Returns whether an object matches. A missing field has the zero value of its type.
     #[must_use]
     pub fn selects(&self, object: &Object) -> bool {
         let holds = |requirement: &FieldRequirement| {
@@ -320,48 +323,6 @@ fn field_value(object: &Object, field: &str) -> String {
         None | Some(Value::Null) => missing.to_owned(),
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
-    }
-}
-
-/// The fields by which objects of a kind can be selected, as in Kubernetes.
-#[must_use]
-pub fn selectable(kind: &Kind) -> &'static [&'static str] {
-    match (kind.group, kind.plural) {
-        ("", "pods") => &[
-            "metadata.name",
-            "metadata.namespace",
-            "spec.hostNetwork",
-            "spec.nodeName",
-            "spec.restartPolicy",
-            "spec.schedulerName",
-            "spec.serviceAccountName",
-            "status.nominatedNodeName",
-            "status.phase",
-            "status.podIP",
-        ],
-        ("", "events") => &[
-            "metadata.name",
-            "metadata.namespace",
-            "involvedObject.apiVersion",
-            "involvedObject.fieldPath",
-            "involvedObject.kind",
-            "involvedObject.name",
-            "involvedObject.namespace",
-            "involvedObject.resourceVersion",
-            "involvedObject.uid",
-            "reason",
-            "reportingComponent",
-            "source",
-            "type",
-        ],
-        ("", "nodes") => &["metadata.name", "spec.unschedulable"],
-        ("", "namespaces") => &["metadata.name", "status.phase"],
-        ("", "secrets") => &["metadata.name", "metadata.namespace", "type"],
-        ("", "services") => &["metadata.name", "metadata.namespace", "spec.clusterIP", "spec.type"],
-        ("apps", "replicasets") => &["metadata.name", "metadata.namespace", "status.replicas"],
-        ("batch", "jobs") => &["metadata.name", "metadata.namespace", "status.successful"],
-        _ if kind.namespaced => &["metadata.name", "metadata.namespace"],
-        _ => &["metadata.name"],
     }
 }
 

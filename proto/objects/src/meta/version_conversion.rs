@@ -9,27 +9,16 @@
 use quorate_proto::kv::txn::Document;
 use serde_json::{Map, Value, json};
 
-use crate::{
-    kinds::{CRONJOBS, HORIZONTALPODAUTOSCALERS, Kind},
-    schema,
-};
-
-/// The served older API versions.
-pub static OLDER_VERSIONS: [Kind; 2] =
-    [Kind { version: "v1", ..HORIZONTALPODAUTOSCALERS }, Kind { version: "v1beta1", ..CRONJOBS }];
+pub use crate::kinds::OLDER_VERSIONS;
+use crate::kinds::{HORIZONTALPODAUTOSCALERS, KINDS, Kind};
 
 /// The `autoscaling/v1` field for target CPU usage as a percentage of the request.
 const CPU_TARGET_FIELD: &str = "targetCPUUtilizationPercentage";
 
-/// Iterates over all served versions of all kinds, storage versions first.
-pub fn kinds() -> impl Iterator<Item = &'static Kind> {
-    schema::kinds().chain(&OLDER_VERSIONS)
-}
-
 /// Returns the storage version of a kind.
 #[must_use]
-pub fn storage_version(kind: &'static Kind) -> &'static Kind {
-    schema::kinds().find(|newest| newest.qualified() == kind.qualified()).unwrap_or(kind)
+pub fn storage_version(kind: &Kind) -> &Kind {
+    KINDS.iter().copied().find(|stored| stored.is_same_resource(kind)).unwrap_or(kind)
 }
 
 /// Converts a stored document to the API version of `kind`.
@@ -77,7 +66,7 @@ pub fn to_served_version(kind: &Kind, mut object: Value) -> Value {
 /// Converts an object from the API version of `kind` to the storage version. `live` is the
 /// currently stored object.
 #[must_use]
-pub fn to_storage_version(kind: &'static Kind, mut object: Value, live: Option<&Value>) -> Value {
+pub fn to_storage_version(kind: &Kind, mut object: Value, live: Option<&Value>) -> Value {
     if !OLDER_VERSIONS.contains(kind) {
         return object;
     }
@@ -101,7 +90,7 @@ pub fn to_storage_version(kind: &'static Kind, mut object: Value, live: Option<&
 pub fn convert_manifest(object: Value) -> Value {
     let field_is = |field: &str, value: &str| object.get(field).is_some_and(|actual| actual == value);
     let older =
-        OLDER_VERSIONS.iter().find(|kind| field_is("kind", kind.kind) && field_is("apiVersion", &kind.api_version()));
+        OLDER_VERSIONS.iter().find(|kind| field_is("kind", &kind.kind) && field_is("apiVersion", &kind.api_version()));
     match older {
         Some(kind) => to_storage_version(kind, object, None),
         None => object,
@@ -148,8 +137,7 @@ fn cpu_utilization<'a>(metric: &'a Value, path: &str) -> Option<&'a Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const AUTOSCALERS: &Kind = &Kind { version: "v1", ..HORIZONTALPODAUTOSCALERS };
+    use crate::kinds::CRONJOBS;
 
     fn metric(name: &str, share: u32) -> Value {
         let target = json!({"type": "Utilization", "averageUtilization": share});
@@ -174,26 +162,26 @@ mod tests {
             "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"},
             "spec": {"maxReplicas": 3, "metrics": [metric("cpu", 50)]},
         });
-        assert_eq!(to_storage_version(AUTOSCALERS, sent, None), expected);
+        assert_eq!(to_storage_version(&OLDER_VERSIONS[0], sent, None), expected);
     }
 
     #[test]
     fn v1_round_trip_preserves_other_fields() {
         let live = live(&[metric("memory", 70), metric("cpu", 50)]);
-        let mut served = to_served_version(AUTOSCALERS, live.clone());
+        let mut served = to_served_version(&OLDER_VERSIONS[0], live.clone());
         assert_eq!(served["apiVersion"], "autoscaling/v1");
         assert_eq!(served["spec"], json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50}));
         assert_eq!(served["status"], json!({"desiredReplicas": 2}));
-        assert_eq!(to_storage_version(AUTOSCALERS, served.clone(), Some(&live)), live);
+        assert_eq!(to_storage_version(&OLDER_VERSIONS[0], served.clone(), Some(&live)), live);
         served["spec"][CPU_TARGET_FIELD] = json!(60);
-        let changed = to_storage_version(AUTOSCALERS, served, Some(&live));
+        let changed = to_storage_version(&OLDER_VERSIONS[0], served, Some(&live));
         assert_eq!(changed["spec"]["metrics"], json!([metric("memory", 70), metric("cpu", 60)]));
     }
 
     #[test]
     fn cron_job_conversion_changes_only_api_version() {
         let job = json!({"apiVersion": "batch/v1", "kind": "CronJob", "spec": {"schedule": "@daily"}});
-        let [_, older] = &OLDER_VERSIONS;
+        let [_, older] = &*OLDER_VERSIONS;
         let served = to_served_version(older, job.clone());
         assert_eq!(served["apiVersion"], "batch/v1beta1");
         assert_eq!(

@@ -15,7 +15,10 @@ use quorate_proto::clock::Timestamp;
 use serde_json::Value;
 
 use super::Object;
-use crate::{kinds::EVENTS, pod::LOST};
+use crate::kinds::EVENTS;
+
+/// The `status.reason` of a pod whose node is unreachable.
+pub const LOST: &str = "NodeLost";
 
 /// The frequently read fields of an object.
 #[derive(Debug)]

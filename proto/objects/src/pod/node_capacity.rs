@@ -4,7 +4,10 @@
 
 use thiserror::Error;
 
-use crate::{admission::ResourceList, meta::quantity::Quantity, object::Object};
+use crate::{
+    meta::{quantity::Quantity, resource_list::ResourceList},
+    object::Object,
+};
 
 /// The resources that can be resized in place.
 const RESOURCES: [&str; 2] = ["cpu", "memory"];

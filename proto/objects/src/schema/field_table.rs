@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::LazyLock};
 
-use crate::kinds::{Access, Kind};
+use crate::kinds::Kind;
 
 /// The field table, parsed on first use.
 pub(super) static TABLE: LazyLock<FieldTable> =
@@ -157,9 +157,10 @@ impl FieldTable {
         row.fields.get_mut(pattern).map(|field| field.rule = rule).is_some()
     }
 
-    /// The type of a served kind.
+    /// Returns the type of a served built-in kind. A registered kind has none, even if it shares
+    /// its name with a built-in type.
     pub(super) fn for_kind(&self, kind: &Kind) -> Option<&TypeRow> {
-        self.types.get(kind.kind).filter(|_| kind.access != Access::Internal)
+        self.types.get(&*kind.kind).filter(|_| kind.is_served() && kind.is_builtin())
     }
 }
 

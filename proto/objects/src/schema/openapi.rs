@@ -17,7 +17,7 @@ use crate::kinds::Kind;
 
 /// Returns the schemas of `kinds` and of all types that they reference, by name.
 #[must_use]
-pub fn definitions(kinds: impl IntoIterator<Item = &'static Kind>) -> BTreeMap<&'static str, Value> {
+pub fn definitions<'a>(kinds: impl IntoIterator<Item = &'a Kind>) -> BTreeMap<&'static str, Value> {
     let number_or_text = json!({"oneOf": [{"type": "number"}, {"type": "string"}]});
     let mut found = BTreeMap::from([("IntOrString", number_or_text.clone()), ("Quantity", number_or_text)]);
     let mut user_types: Vec<_> = kinds.into_iter().filter_map(|kind| Some(TABLE.for_kind(kind)?.name)).collect();

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{field_table::FieldTable, *};
 use crate::{
-    kinds::{CLUSTERS, CONFIGMAPS, DEPLOYMENTS, EVENTS, NODES, PODS, SERVICES},
+    kinds::{Access, CLUSTERS, CONFIGMAPS, DEPLOYMENTS, EVENTS, KINDS, NODES, PODS, SERVICES},
     object::Object,
 };
 
@@ -373,13 +373,13 @@ fn unsupported_kind_suggests_alternative() {
         kind("v1", "Servce"),
         ["kind `Servce` of apiVersion `v1` is not supported\n  hint: did you mean kind `Service` of apiVersion `v1`?"]
     );
-    let served: Vec<_> = KINDS.iter().filter(|kind| kind.access != Access::Internal).map(|kind| kind.kind).collect();
+    let served: Vec<_> = KINDS.iter().filter(|kind| kind.access != Access::Internal).map(|kind| &*kind.kind).collect();
     let hint = format!("hint: supported kinds: {}", served.join(", "));
     assert_eq!(
         kind("example.org/v1", "Gizmo"),
         [format!("kind `Gizmo` of apiVersion `example.org/v1` is not supported\n  {hint}")]
     );
-    assert_eq!(kind(&CLUSTERS.api_version(), CLUSTERS.kind).len(), 1);
+    assert_eq!(kind(&CLUSTERS.api_version(), &CLUSTERS.kind).len(), 1);
     for (version, unserved, alternative) in [
         ("v1", "Endpoints", "use a Service of type `ExternalName`"),
         ("discovery.k8s.io/v1", "EndpointSlice", "use a Service of type `ExternalName`"),

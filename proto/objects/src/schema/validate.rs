@@ -10,7 +10,11 @@ use super::{
     field_table::{FieldRow, FieldType, Rule, SupportLevel, TABLE, TypeRow},
     unsupported_kinds::unsupported_kind_hint,
 };
-use crate::{kinds::Kind, meta::quantity::Quantity, object::Object};
+use crate::{
+    kinds::{Kind, Registry},
+    meta::quantity::Quantity,
+    object::Object,
+};
 
 /// Maximum number of errors, and of warnings, reported for one object.
 pub const MAX_FIELD_ERRORS: usize = 50;
@@ -96,7 +100,7 @@ fn not_served(object: &Object) -> FieldError {
     });
     let of_kinds = || {
         served.map_or_else(
-            || format!("supported kinds: {}", super::kinds().map(|row| row.kind).collect::<Vec<_>>().join(", ")),
+            || format!("supported kinds: {}", Registry::builtin().list_served(|row| &row.kind)),
             |row| format!("did you mean kind `{}` of apiVersion `{}`?", row.kind, row.api_version()),
         )
     };

@@ -54,7 +54,7 @@ fn selection(labels: &str, format: OutputFormat) -> Selection {
 
 /// Creates a watch with its own version cache.
 fn new_watch(selection: &Selection) -> ObjectWatch {
-    ObjectWatch::new(selection, Arc::new(FixedClock), VersionCache::default()).unwrap()
+    ObjectWatch::new(selection, ResourceRegistry::builtin(), Arc::new(FixedClock), VersionCache::default()).unwrap()
 }
 
 async fn watch(memory: &Arc<MemoryStore>, selection: &Selection) -> BoxStream<'static, Response> {
@@ -264,7 +264,9 @@ fn ten_thousand_watches_share_encoded_events() {
         let begin = |labels| {
             let (selection, snapshot) = (selection(labels, OutputFormat::Objects), memory.current());
             let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
-            let watch = ObjectWatch::new(&selection, Arc::new(FixedClock), versions.clone()).unwrap();
+            let watch =
+                ObjectWatch::new(&selection, ResourceRegistry::builtin(), Arc::new(FixedClock), versions.clone())
+                    .unwrap();
             without_bookmarks(watch.resumable(&snapshot, changes)).boxed()
         };
         let mut labelled: Vec<_> = (0..5000).map(|_| begin("app=1")).collect();

@@ -11,13 +11,13 @@ fn text<'a>(value: &'a Value, path: &str) -> Option<&'a str> {
 }
 
 /// Formats the autoscaler's scale target.
-pub(super) fn reference(autoscaler: &Object) -> String {
+pub(crate) fn reference(autoscaler: &Object) -> String {
     let field_of = |field| autoscaler.text(&["spec", "scaleTargetRef", field]).unwrap_or_default();
     format!("{}/{}", field_of("kind"), field_of("name"))
 }
 
 /// Formats current and target usage, such as `cpu: 12%/50%`.
-pub(super) fn targets(autoscaler: &Object) -> String {
+pub(crate) fn targets(autoscaler: &Object) -> String {
     let list = |path: &[&str]| autoscaler.items(path);
     let (metrics, measured) = (list(&["spec", "metrics"]), list(&["status", "currentMetrics"]));
     let mut texts: Vec<String> = metrics.iter().map(|metric| target(metric, measured)).collect();

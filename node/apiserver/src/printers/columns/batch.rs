@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::NONE;
 
 /// Returns a job's one-word status.
-pub(super) fn job_status(job: &Object) -> &'static str {
+pub(crate) fn job_status(job: &Object) -> &'static str {
     let first_true = |conditions: &[&'static str]| conditions.iter().copied().find(|condition| job.is_true(condition));
     match first_true(&["Complete", "Failed"]) {
         Some(done) => done,
@@ -17,7 +17,7 @@ pub(super) fn job_status(job: &Object) -> &'static str {
 }
 
 /// Formats a job's succeeded and desired completions.
-pub(super) fn job_completions(job: &Object) -> String {
+pub(crate) fn job_completions(job: &Object) -> String {
     let number = |path: &[&str]| job.at(path).and_then(Value::as_i64);
     let succeeded = number(&["status", "succeeded"]).unwrap_or_default();
     match (number(&["spec", "completions"]), number(&["spec", "parallelism"])) {
@@ -28,13 +28,13 @@ pub(super) fn job_completions(job: &Object) -> String {
 }
 
 /// Formats a job's duration, up to now if it is still running.
-pub(super) fn job_duration(job: &Object, now: Timestamp) -> String {
+pub(crate) fn job_duration(job: &Object, now: Timestamp) -> String {
     let end = job.text(&["status", "completionTime"]).and_then(|time| time.parse().ok()).unwrap_or(now);
     job.text(&["status", "startTime"]).map_or_else(String::new, |start| age::since(start, end))
 }
 
 /// Formats whether a cron job is suspended.
-pub(super) fn cronjob_suspend(cron: &Object) -> &'static str {
+pub(crate) fn cronjob_suspend(cron: &Object) -> &'static str {
     match cron.at(&["spec", "suspend"]).and_then(Value::as_bool) {
         Some(true) => "True",
         Some(false) => "False",
@@ -43,11 +43,11 @@ pub(super) fn cronjob_suspend(cron: &Object) -> &'static str {
 }
 
 /// Counts a cron job's active jobs.
-pub(super) fn cronjob_active(cron: &Object) -> usize {
+pub(crate) fn cronjob_active(cron: &Object) -> usize {
     cron.items(&["status", "active"]).len()
 }
 
 /// Formats the time since a cron job was last scheduled.
-pub(super) fn cronjob_last_schedule(cron: &Object, now: Timestamp) -> String {
+pub(crate) fn cronjob_last_schedule(cron: &Object, now: Timestamp) -> String {
     cron.text(&["status", "lastScheduleTime"]).map_or_else(|| NONE.to_owned(), |time| age::since(time, now))
 }

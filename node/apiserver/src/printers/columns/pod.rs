@@ -18,7 +18,7 @@ use quorate_proto::clock::Timestamp;
 const INITIALIZING: &str = "PodInitializing";
 
 /// A pod, parsed once for all of its columns.
-pub(super) struct PodColumns<'a> {
+pub(crate) struct PodColumns<'a> {
     object: &'a Object,
     pod: Pod,
     /// Index of the first init container that has not completed.
@@ -27,7 +27,7 @@ pub(super) struct PodColumns<'a> {
 
 impl<'a> PodColumns<'a> {
     /// Parses a pod. An invalid pod is treated as empty.
-    pub(super) fn new(object: &'a Object) -> Self {
+    pub(crate) fn new(object: &'a Object) -> Self {
         let mut columns = Self { object, pod: object.view().unwrap_or_default(), pending_init: None };
         let is_done = |status: &ContainerStatus| {
             terminated(status).is_some_and(|termination| termination.exit_code == 0)
@@ -75,7 +75,7 @@ impl<'a> PodColumns<'a> {
     }
 
     /// `READY`: `1/2`.
-    pub(super) fn ready(&self) -> String {
+    pub(crate) fn ready(&self) -> String {
         let done = &self.init()[..self.pending_init.unwrap_or(self.init().len())];
         let ready_sidecars = done.iter().filter(|status| status.ready && terminated(status).is_none()).count();
         let own = self.pod.spec.as_ref().map_or(0, |spec| spec.containers.len());
@@ -83,7 +83,7 @@ impl<'a> PodColumns<'a> {
     }
 
     /// `STATUS`.
-    pub(super) fn status(&self) -> String {
+    pub(crate) fn status(&self) -> String {
         let stored = self.object.as_pod().status();
         let [phase, reason] = [stored.phase(), stored.reason()].map(|text| text.filter(|text| !text.is_empty()));
         if self.object.is_terminating() {
@@ -125,7 +125,7 @@ impl<'a> PodColumns<'a> {
     }
 
     /// `RESTARTS`: `2 (5m ago)`.
-    pub(super) fn restarts(&self, now: Timestamp) -> String {
+    pub(crate) fn restarts(&self, now: Timestamp) -> String {
         let initialized = self.is_initialized();
         let reached = self.pending_init.map_or(self.init().len(), |index| index + 1);
         // Once the pod is initialized, restarts of regular init containers no longer count.

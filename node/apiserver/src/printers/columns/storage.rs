@@ -4,13 +4,13 @@ use quorate_objects::{object::Object, persistent_volume::DEFAULT_CLASS};
 use serde_json::Value;
 
 /// Formats a storage class name and marks the default class.
-pub(super) fn class_name(class: &Object) -> String {
+pub(crate) fn class_name(class: &Object) -> String {
     let default = class.annotation(DEFAULT_CLASS) == Some("true");
     format!("{}{}", class.name(), if default { " (default)" } else { "" })
 }
 
 /// Formats access modes with the Kubernetes abbreviations.
-pub(super) fn access_modes(object: &Object, part: &str) -> String {
+pub(crate) fn access_modes(object: &Object, part: &str) -> String {
     let modes = object.items(&[part, "accessModes"]).iter();
     let short = modes.filter_map(Value::as_str).map(|mode| match mode {
         "ReadWriteOnce" => "RWO",
@@ -23,15 +23,13 @@ pub(super) fn access_modes(object: &Object, part: &str) -> String {
 }
 
 /// Returns the one-word status of a claim or volume.
-pub(super) fn status(object: &Object) -> &str {
-    match object.deletion_timestamp() {
-        Some(_) => "Terminating",
-        None => object.text(&["status", "phase"]).unwrap_or("Pending"),
-    }
+pub(crate) fn status(object: &Object) -> String {
+    let phase = object.text(&["status", "phase"]).unwrap_or("Pending");
+    object.deletion_timestamp().map_or(phase, |_| "Terminating").to_owned()
 }
 
 /// Formats the claim that is bound to a volume.
-pub(super) fn claim(volume: &Object) -> String {
+pub(crate) fn claim(volume: &Object) -> String {
     let text = |field: &str| volume.text(&["spec", "claimRef", field]);
     text("name").map_or_else(String::new, |name| format!("{}/{name}", text("namespace").unwrap_or_default()))
 }

@@ -13,8 +13,7 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    kinds::{Access, Kind},
-    meta::version_conversion::{self, OLDER_VERSIONS},
+    kinds::{Access, Kind, OLDER_VERSIONS, Registry},
     schema,
 };
 use quorate_proto::codec::protobuf;
@@ -33,9 +32,10 @@ const GVK_EXTENSION: &str = "x-kubernetes-group-version-kind";
 const PARAMETERS: [&str; 2] = ["dryRun", "fieldValidation"];
 
 /// Builds the v2 document: a `Document` of `github.com/google/gnostic/openapiv2/OpenAPIv2.proto`.
-pub(crate) fn v2() -> Vec<u8> {
+pub(crate) fn v2(registry: &Registry) -> Vec<u8> {
     let info = [field(1, b"Quorate"), field(2, b"1")].concat();
-    let paths: Vec<u8> = version_conversion::kinds()
+    let paths: Vec<u8> = registry
+        .served_versions()
         .filter(|kind| is_patchable(kind))
         .flat_map(|kind| {
             let parameters = PARAMETERS.iter().flat_map(|name| {
@@ -53,7 +53,7 @@ pub(crate) fn v2() -> Vec<u8> {
 }
 
 /// Builds the v3 index, which links to the document of each group version.
-pub(crate) fn v3(versions: BTreeSet<GroupVersion>) -> Value {
+pub(crate) fn v3(versions: BTreeSet<GroupVersion<'_>>) -> Value {
     let paths = versions.into_iter().map(|GroupVersion { group, version }| {
         let path = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
         let location = json!({"serverRelativeURL": format!("/openapi/v3/{path}")});
@@ -63,9 +63,9 @@ pub(crate) fn v3(versions: BTreeSet<GroupVersion>) -> Value {
 }
 
 /// Builds the v3 document of a group version.
-pub(crate) fn v3_document(version: GroupVersion) -> Value {
+pub(crate) fn v3_document(version: GroupVersion<'_>, registry: &Registry) -> Value {
     let parameters: Vec<_> = PARAMETERS.iter().map(|name| json!({"name": name, "in": "query"})).collect();
-    let paths = kinds(version).map(|kind| {
+    let paths = kinds(version, registry).map(|kind| {
         let mut operations = json!({"get": {"responses": {}, GVK_EXTENSION: gvk(kind)}});
         if let (Value::Object(operations), true) = (&mut operations, is_patchable(kind)) {
             let patch = json!({"parameters": parameters, "responses": {}, GVK_EXTENSION: gvk(kind)});
@@ -74,10 +74,10 @@ pub(crate) fn v3_document(version: GroupVersion) -> Value {
         (path(kind), operations)
     });
     // Older API versions get no schemas, because their fields may differ from the newest version's.
-    let newest = || kinds(version).filter(|kind| !OLDER_VERSIONS.contains(kind));
+    let newest = || kinds(version, registry).filter(|kind| !OLDER_VERSIONS.contains(kind));
     let mut schemas = schema::definitions(newest());
     for kind in newest() {
-        if let Some(Value::Object(schema)) = schemas.get_mut(kind.kind) {
+        if let Some(Value::Object(schema)) = schemas.get_mut(&*kind.kind) {
             schema.insert(GVK_EXTENSION.to_owned(), json!([gvk(kind)]));
         }
     }
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn v2_document_has_header_and_patchable_paths() {
-        let document = v2();
+        let document = v2(Registry::builtin());
         assert!(document.starts_with(b"\x0a\x032.0\x12\x0c\x0a\x07Quorate\x12\x011\x42"), "version, info, paths");
         let text = String::from_utf8_lossy(&document);
         assert!(text.contains("/apis/apps/v1/namespaces/{namespace}/deployments/{name}"));
@@ -132,7 +132,8 @@ mod tests {
         let apps = GroupVersion { group: "apps", version: "v1" };
         let index = v3([apps].into());
         assert_eq!(index["paths"]["apis/apps/v1"]["serverRelativeURL"], "/openapi/v3/apis/apps/v1");
-        let patch = &v3_document(apps)["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
+        let patch = &v3_document(apps, Registry::builtin())["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]
+            ["patch"];
         assert_eq!(
             (&patch["parameters"][0]["name"], &patch[GVK_EXTENSION]["kind"]),
             (&json!("dryRun"), &json!("Deployment"))
@@ -142,7 +143,7 @@ mod tests {
 
     #[test]
     fn v3_schemas_match_the_gvk_of_their_paths() {
-        let core = v3_document(GroupVersion { group: "", version: "v1" });
+        let core = v3_document(GroupVersion { group: "", version: "v1" }, Registry::builtin());
         for (path, kind) in [
             ("/api/v1/namespaces/{namespace}/pods/{name}", "Pod"),
             ("/api/v1/namespaces/{namespace}/events/{name}", "Event"),

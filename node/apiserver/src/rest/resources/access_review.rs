@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use hyper::StatusCode;
+use quorate_objects::kinds::Registry;
 use serde_json::{Value, json};
 
 use crate::rest::{
@@ -24,17 +25,25 @@ const NON_RESOURCE_URLS: [&str; 9] =
     ["/api", "/api/*", "/apis", "/apis/*", "/healthz", "/livez", "/openapi/*", "/readyz", "/version"];
 
 /// Handles a self-subject review.
-pub(crate) fn handle(review: &VirtualResource, user: &str, body: &[u8]) -> Result<Reply, HttpError> {
+pub(crate) fn handle(
+    review: &VirtualResource,
+    user: &str,
+    body: &[u8],
+    registry: &Registry,
+) -> Result<Reply, HttpError> {
     let (spec, status) = match review.kind {
         "SelfSubjectAccessReview" => {
             let spec = parse_body(body)?.get_mut("spec").map(Value::take).unwrap_or_default();
-            let reason = denial_reason(&spec);
+            let reason = denial_reason(&spec, registry);
             let status = json!({"allowed": reason.is_none(), "reason": reason.unwrap_or_default()});
             (spec, status)
         }
         "SelfSubjectRulesReview" => {
             let rule = json!({"verbs": ["get"], "nonResourceURLs": NON_RESOURCE_URLS});
-            (json!({}), json!({"resourceRules": resource_rules(), "nonResourceRules": [rule], "incomplete": false}))
+            (
+                json!({}),
+                json!({"resourceRules": resource_rules(registry), "nonResourceRules": [rule], "incomplete": false}),
+            )
         }
         _ => {
             // In Kubernetes, `system:masters` is the group with unrestricted access.
@@ -47,17 +56,18 @@ pub(crate) fn handle(review: &VirtualResource, user: &str, body: &[u8]) -> Resul
     Ok(response::json(StatusCode::CREATED, &response))
 }
 
-fn resource_rules() -> Vec<Value> {
-    let rules = rules().into_iter();
+fn resource_rules(registry: &Registry) -> Vec<Value> {
+    let rules = rules(registry).into_iter();
     rules.map(|rule| json!({"verbs": rule.verbs, "apiGroups": [rule.group], "resources": [rule.resource]})).collect()
 }
 
 /// Returns why the reviewed operation is unsupported, or `None` if every user may perform it.
-fn denial_reason(spec: &Value) -> Option<String> {
+fn denial_reason(spec: &Value, registry: &Registry) -> Option<String> {
     let text = |path: &str| spec.pointer(path).and_then(Value::as_str).unwrap_or_default();
     if spec.get("nonResourceAttributes").is_some_and(Value::is_object) {
         let (verb, path) = (text("/nonResourceAttributes/verb"), text("/nonResourceAttributes/path"));
-        let is_served = ["get", "*"].contains(&verb) && matches!(route::find(path), Some(Route::NonResource(_)));
+        let is_served =
+            ["get", "*"].contains(&verb) && matches!(route::find(path, registry), Some(Route::NonResource(_)));
         return (!is_served).then(|| truncate(&format!("this cluster does not support {verb} on {path}")));
     }
     let [verb, group, resource] =
@@ -67,7 +77,7 @@ fn denial_reason(spec: &Value) -> Option<String> {
         part => format!("{resource}/{part}"),
     };
     let is_match = |group_of: &str, found: &str| resource == "*" || found == name && [group_of, "*"].contains(&group);
-    let rules = rules().into_iter().filter(|rule| is_match(rule.group, &rule.resource));
+    let rules = rules(registry).into_iter().filter(|rule| is_match(rule.group, &rule.resource));
     let verbs: BTreeSet<&str> = rules.flat_map(|rule| rule.verbs).copied().collect();
     if verbs.is_empty() {
         let group_suffix = if group.is_empty() { String::new() } else { format!(" in {group}") };
@@ -91,7 +101,7 @@ mod tests {
     /// Returns the response body for a review of the given kind.
     fn post_review(kind: &str, body: &[u8]) -> Value {
         let review = VIRTUAL_RESOURCES.iter().find(|derived| derived.kind == kind).unwrap();
-        let reply = handle(review, "ada", body).unwrap();
+        let reply = handle(review, "ada", body, Registry::builtin()).unwrap();
         assert_eq!(reply.status(), StatusCode::CREATED);
         serde_json::from_slice(&reply.into_body().collect().now_or_never().unwrap().unwrap().to_bytes()).unwrap()
     }

@@ -6,6 +6,8 @@
 
 mod watch;
 
+use std::borrow::Cow;
+
 use std::collections::BTreeMap;
 
 use quorate_objects::{
@@ -20,25 +22,26 @@ pub(crate) use self::watch::LastEndpointsList;
 
 /// The `Endpoints` kind.
 pub(crate) const ENDPOINTS: Kind = Kind {
-    group: "",
-    version: "v1",
-    kind: "Endpoints",
-    plural: "endpoints",
-    singular: "endpoints",
-    short: &["ep"],
+    kind: Cow::Borrowed("Endpoints"),
+    group: Cow::Borrowed(""),
+    version: Cow::Borrowed("v1"),
+    plural: Cow::Borrowed("endpoints"),
+    singular: Cow::Borrowed("endpoints"),
+    short: Cow::Borrowed(&[Cow::Borrowed("ep")]),
     namespaced: true,
     access: Access::ReadOnly,
-    columns: &[],
 };
 
 /// The `EndpointSlice` kind.
 pub(crate) const ENDPOINTSLICES: Kind = Kind {
-    group: "discovery.k8s.io",
-    kind: "EndpointSlice",
-    plural: "endpointslices",
-    singular: "endpointslice",
-    short: &[],
-    ..ENDPOINTS
+    kind: Cow::Borrowed("EndpointSlice"),
+    group: Cow::Borrowed("discovery.k8s.io"),
+    version: Cow::Borrowed("v1"),
+    plural: Cow::Borrowed("endpointslices"),
+    singular: Cow::Borrowed("endpointslice"),
+    short: Cow::Borrowed(&[]),
+    namespaced: true,
+    access: Access::ReadOnly,
 };
 
 /// Label that links an endpoint slice to its service.
@@ -54,7 +57,7 @@ impl EndpointsItem {
     /// Creates an item of `kind`. Returns `None` if the object has no name.
     fn new(kind: &Kind, mut object: Value, ready_addresses: Vec<String>) -> Option<Self> {
         object["apiVersion"] = kind.api_version().into();
-        object["kind"] = kind.kind.into();
+        object["kind"] = kind.kind.clone().into();
         Some(Self { object: Object::from_value(object).ok()?, ready_addresses })
     }
 }

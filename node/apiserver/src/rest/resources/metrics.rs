@@ -56,7 +56,7 @@ impl RestHandler {
             selection.fields = format!("metadata.name={name}");
         }
         let (measurement, objects) = tokio::try_join!(self.measure(), self.list_metadata(selection))?;
-        let mut items = items(target.kind, &objects, &measurement, &rfc3339(self.clock.wall()));
+        let mut items = items(&target.kind, &objects, &measurement, &rfc3339(self.clock.wall()));
         let response = match &target.name {
             None => json!({
                 "kind": format!("{}MetricsList", target.kind.kind), "apiVersion": API_VERSION, "metadata": {}, "items": items,

@@ -57,6 +57,10 @@ impl FakeBackend {
 }
 
 impl Backend for FakeBackend {
+    fn registry(&self) -> Arc<crate::ResourceRegistry> {
+        Arc::clone(crate::ResourceRegistry::builtin())
+    }
+
     fn handle(&self, user: &str, request: Request) -> Responses {
         assert_eq!(user, "ada");
         let mut requests = self.requests.lock().unwrap();

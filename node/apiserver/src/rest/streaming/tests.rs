@@ -32,6 +32,10 @@ struct EchoBackend {
 }
 
 impl Backend for EchoBackend {
+    fn registry(&self) -> Arc<crate::ResourceRegistry> {
+        Arc::clone(crate::ResourceRegistry::builtin())
+    }
+
     fn handle(&self, _: &str, _: Request) -> BoxStream<'static, Response> {
         stream::empty().boxed()
     }

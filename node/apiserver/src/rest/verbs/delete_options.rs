@@ -83,7 +83,7 @@ fn parse_preconditions(preconditions: &Value) -> Result<Preconditions, HttpError
 }
 
 /// Builds the response body for a deleted object.
-pub(crate) fn response_body(kind: &'static Kind, object: Object) -> Value {
+pub(crate) fn response_body(kind: &Kind, object: Object) -> Value {
     if RETURNS_OBJECT.contains(&kind) {
         return object.into_value();
     }

@@ -143,7 +143,9 @@ mod tests {
     /// Parses a GET request for a path with an optional query string.
     fn parse_uri(uri: &str, form: ResponseFormat) -> Result<GetRequest, HttpError> {
         let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
-        let Some(Route::Objects(target)) = route::find(path) else { panic!("{path}") };
+        let Some(Route::Objects(target)) = route::find(path, quorate_objects::kinds::Registry::builtin()) else {
+            panic!("{path}")
+        };
         parse_get(&target, &Query::parse(Some(query)), form)
     }
 

@@ -13,7 +13,7 @@ use crate::rest::negotiation::ResponseFormat;
 
 /// Encodes one list incrementally.
 pub(crate) struct ListEncoder {
-    kind: &'static Kind,
+    kind: Kind,
     form: ResponseFormat,
     columns: Vec<TableColumn>,
     /// Rows of the objects in the next frame.
@@ -23,8 +23,8 @@ pub(crate) struct ListEncoder {
 }
 
 impl ListEncoder {
-    pub(crate) const fn new(kind: &'static Kind, form: ResponseFormat) -> Self {
-        Self { kind, form, columns: Vec::new(), rows: Vec::new(), separator: None }
+    pub(crate) fn new(kind: &Kind, form: ResponseFormat) -> Self {
+        Self { kind: kind.clone(), form, columns: Vec::new(), rows: Vec::new(), separator: None }
     }
 
     /// Encodes one response as the next part of the document.
@@ -39,7 +39,7 @@ impl ListEncoder {
             }
             Response::Objects { revision, objects } => {
                 let mut text = match self.separator {
-                    None => self.form.list_prefix(self.kind, &revision.to_string(), &self.columns).into_bytes(),
+                    None => self.form.list_prefix(&self.kind, &revision.to_string(), &self.columns).into_bytes(),
                     Some(_) => Vec::new(),
                 };
                 let mut rows = mem::take(&mut self.rows).into_iter();

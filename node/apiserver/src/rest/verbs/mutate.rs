@@ -66,9 +66,7 @@ impl Mutation {
             ("DELETE", Subresource::Main, true) => Ok(Self::Delete),
             // Programs omit names by mistake. As in Kubernetes, that must not delete all namespaces
             // and their contents.
-            ("DELETE", Subresource::Main, false) if !all_namespaces && target.kind != &NAMESPACES => {
-                Ok(Self::DeleteAll)
-            }
+            ("DELETE", Subresource::Main, false) if !all_namespaces && target.kind != NAMESPACES => Ok(Self::DeleteAll),
             ("POST", Subresource::Eviction, true) => Ok(Self::Evict),
             ("PUT" | "PATCH", Subresource::Scale, true) => Ok(Self::Scale { full: method == Method::PUT }),
             (_, Subresource::Status, _) => {
@@ -110,7 +108,7 @@ impl RestHandler {
         query: &Query,
         body: &[u8],
     ) -> Result<Reply, HttpError> {
-        let (kind, dry_run) = (target.kind, query.dry_run()?);
+        let (kind, dry_run) = (&target.kind, query.dry_run()?);
         let patch = |patch_type, body: &Value| {
             let patch = Patch { patch_type, body: document(body), api_version: Some(kind.api_version()) };
             WriteOperation::Patch(target.reference(), patch)
@@ -229,8 +227,8 @@ pub(crate) fn parse_object(document: &Document) -> Result<Object, HttpError> {
 /// Fills in an object's type, namespace and name from the request path.
 fn with_path_identity(verb: Verb, target: &Target, object: Value) -> Result<Value, HttpError> {
     let (namespace, name) = (target.namespace.as_deref(), target.name.as_deref());
-    let subject = ErrorSubject::new(verb, target.kind, name.unwrap_or_default());
-    Ok(decode::with_identity(&subject, target.kind, namespace, name, object)?)
+    let subject = ErrorSubject::new(verb, &target.kind, name.unwrap_or_default());
+    Ok(decode::with_identity(&subject, &target.kind, namespace, name, object)?)
 }
 
 #[cfg(test)]
@@ -241,7 +239,9 @@ mod tests {
     use crate::rest::route::{self, Route};
 
     fn mutation_for(method: &Method, path: &str, content_type: &str) -> Result<Mutation, HttpError> {
-        let Some(Route::Objects(target)) = route::find(path) else { panic!("{path}") };
+        let Some(Route::Objects(target)) = route::find(path, quorate_objects::kinds::Registry::builtin()) else {
+            panic!("{path}")
+        };
         Mutation::from_request(method, &target, content_type)
     }
 
@@ -292,7 +292,7 @@ mod tests {
         let expected = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": "web-", "namespace": "shop"}, "spec": {},
         });
-        assert_eq!(with_path_identity(Verb::Create, &target(&PODS, None), typed), Ok(expected));
+        assert_eq!(with_path_identity(Verb::Create, &target(PODS, None), typed), Ok(expected));
         for wrong in [
             json!({"kind": "Pod"}),
             json!({"metadata": {"namespace": "default"}}),
@@ -300,7 +300,7 @@ mod tests {
             json!([]),
         ] {
             assert!(
-                with_path_identity(Verb::Replace, &target(&DEPLOYMENTS, Some("web")), wrong.clone()).is_err(),
+                with_path_identity(Verb::Replace, &target(DEPLOYMENTS, Some("web")), wrong.clone()).is_err(),
                 "{wrong}"
             );
         }

@@ -27,7 +27,7 @@ const FLUSH_THRESHOLD: usize = 256 << 10;
 
 /// Encodes the events of one watch.
 pub(crate) struct WatchEncoder {
-    kind: &'static Kind,
+    kind: Kind,
     form: ResponseFormat,
     /// Whether the client requested bookmarks.
     bookmarks: bool,
@@ -42,14 +42,9 @@ pub(crate) struct WatchEncoder {
 }
 
 impl WatchEncoder {
-    pub(crate) const fn new(
-        kind: &'static Kind,
-        form: ResponseFormat,
-        bookmarks: bool,
-        send_initial_events: bool,
-    ) -> Self {
+    pub(crate) fn new(kind: &Kind, form: ResponseFormat, bookmarks: bool, send_initial_events: bool) -> Self {
         Self {
-            kind,
+            kind: kind.clone(),
             form,
             bookmarks,
             send_initial_events,
@@ -100,7 +95,7 @@ impl WatchEncoder {
         let opening = table.then(|| {
             let metadata = negotiation::metadata(object);
             let revision = metadata.get("resourceVersion").and_then(Value::as_str).unwrap_or_default();
-            self.form.list_prefix(self.kind, revision, &self.columns)
+            self.form.list_prefix(&self.kind, revision, &self.columns)
         });
         self.write_str(&format!("{{\"type\":\"{kind}\",\"object\":{}", opening.unwrap_or_default()));
         self.form.write(object, self.row.take(), &mut self.buffer);

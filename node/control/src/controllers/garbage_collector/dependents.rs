@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
-    kinds::{Kind, PODS},
+    kinds::{PODS, Registry},
     meta::finalizers::{FOREGROUND, ORPHAN},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -25,7 +25,12 @@ use crate::{
 
 /// Deletes or orphans the dependents of owners that have the `foregroundDeletion` or `orphan`
 /// finalizer.
-pub(super) fn propagate_deletion(objects: &Snapshot, context: &ReconcileContext<'_>, decision: &mut Decision) {
+pub(super) fn propagate_deletion(
+    objects: &Snapshot,
+    registry: &Registry,
+    context: &ReconcileContext<'_>,
+    decision: &mut Decision,
+) {
     let is_waiting = |owner: &&Stored| {
         owner.object.is_terminating()
             && owner.object.finalizers().iter().any(|name| [FOREGROUND, ORPHAN].contains(name))
@@ -41,7 +46,7 @@ pub(super) fn propagate_deletion(objects: &Snapshot, context: &ReconcileContext<
         let orphans = owner.object.finalizers().contains(&ORPHAN);
         for (dependent, _) in dependents {
             decision.propose(match PODS.matches_key(&dependent.key) {
-                _ if orphans || is_shared(objects, &dependent.object, uid) => {
+                _ if orphans || is_shared(objects, registry, &dependent.object, uid) => {
                     update(Txn::new(), dependent, &without_owner(&dependent.object, uid))
                 }
                 true => delete_pod(Txn::new(), dependent, context.wall),
@@ -81,9 +86,9 @@ fn with_foreground_deletion(object: &Object, context: &ReconcileContext<'_>) -> 
 
 /// Returns whether an object has another owner that is live or of an unknown kind. As in
 /// Kubernetes, such an object only loses its reference to `owner`.
-fn is_shared(objects: &Snapshot, object: &Object, owner: &str) -> bool {
+fn is_shared(objects: &Snapshot, registry: &Registry, object: &Object, owner: &str) -> bool {
     object.owners().iter().filter(|other| other.uid != owner).any(|other| {
-        let Some(kind) = Kind::from_type_meta(&other.api_version, &other.kind) else { return true };
+        let Some(kind) = registry.by_type_meta(&other.api_version, &other.kind) else { return true };
         let found = objects.find(kind, object.namespace(), &other.name).map(|found| &found.object);
         found.is_some_and(|found| found.uid() == other.uid && !found.is_terminating())
     })

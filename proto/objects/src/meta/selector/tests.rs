@@ -119,11 +119,11 @@ fn field_selectors_match_as_in_kubernetes() {
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "once"}, "status": {"succeeded": 1},
     }));
     let successful = FieldSelector::parse("status.successful=1").unwrap();
-    assert!(successful.check(&JOBS).is_ok() && successful.selects(&done.unwrap()));
+    assert!(successful.check(&JOBS, &["status.successful"]).is_ok() && successful.selects(&done.unwrap()));
     let unscheduled = FieldSelector::parse("spec.nodeName=").unwrap();
-    assert_eq!(unscheduled.check(&PODS), Ok(()));
+    assert_eq!(unscheduled.check(&PODS, &["spec.nodeName"]), Ok(()));
     assert_eq!(
-        unscheduled.check(&NODES).unwrap_err().to_string(),
+        unscheduled.check(&NODES, &["spec.unschedulable"]).unwrap_err().to_string(),
         "nodes cannot be selected by `spec.nodeName`: use one of metadata.name, spec.unschedulable"
     );
     for (text, message) in [

@@ -208,7 +208,7 @@ impl EndpointsSelection {
         let refuse = |error: SelectorError| HttpError::bad_request(error.to_string());
         let labels = Selector::parse(query.text("labelSelector")).map_err(refuse)?;
         let fields = FieldSelector::parse(query.text("fieldSelector")).map_err(refuse)?;
-        fields.check(kind).map_err(refuse)?;
+        fields.check(kind, &[]).map_err(refuse)?;
         Ok(Self { kind, namespace: target.namespace.clone(), name: target.name.clone(), labels, fields })
     }
 

@@ -9,13 +9,13 @@ use quorate_objects::{
         AdmissionError,
         pod_security::{self, SecurityLevel, Violations},
     },
-    kinds::{Kind, PODS},
+    kinds::PODS,
     object::Object,
     patch::without_nulls,
 };
 use serde_json::Value;
 
-use crate::{defaults, validation};
+use crate::registry::ResourceRegistry;
 
 /// A validation error in a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,17 +30,18 @@ pub struct ManifestError {
 /// security level. An unknown kind produces no errors.
 #[must_use]
 pub fn errors(object: &Object, namespace: Option<&Object>) -> Vec<ManifestError> {
-    let Some(kind) = Kind::from_type_meta(object.api_version(), object.kind()) else { return Vec::new() };
+    let registry = ResourceRegistry::builtin();
+    let Some(kind) = registry.kinds().by_type_meta(object.api_version(), object.kind()) else { return Vec::new() };
+    let strategy = registry.strategy(kind);
     let mut value = Value::Object(object.as_map().clone());
-    defaults::normalize(kind, &mut value);
+    strategy.normalize(&mut value);
     let Ok(mut object) = Object::from_value(without_nulls(&value)) else { return Vec::new() };
     if let Some(prefix) = object.text(&["metadata", "generateName"]).filter(|_| object.name().is_empty()) {
         let name = format!("{prefix}x"); // Stands in for the generated suffix.
         object.set(&["metadata", "name"], name);
     }
-    defaults::set_defaults(kind, &mut object);
-    let mut problems = validation::new_object(kind, &object);
-    problems.extend(validation::object(kind, &object));
+    strategy.set_defaults(&mut object);
+    let problems = strategy.create_errors(&object, registry.kinds());
     let spec = object.at(&["spec"]).filter(|_| kind == &PODS);
     let enforced = namespace.map_or(SecurityLevel::Privileged, SecurityLevel::enforced);
     let insecure = spec.and_then(|spec| Violations::check(enforced, spec)).map(AdmissionError::PodSecurity);
@@ -52,6 +53,7 @@ pub fn errors(object: &Object, namespace: Option<&Object>) -> Vec<ManifestError>
 #[must_use]
 pub fn warnings(object: &Object, namespace: Option<&Object>) -> Vec<String> {
     let insecure = namespace.and_then(|namespace| pod_security::warning(namespace, object));
-    let kind = Kind::from_type_meta(object.api_version(), object.kind());
-    insecure.into_iter().chain(kind.and_then(|kind| validation::limitation_warning(kind, object))).collect()
+    let registry = ResourceRegistry::builtin();
+    let kind = registry.kinds().by_type_meta(object.api_version(), object.kind());
+    insecure.into_iter().chain(kind.and_then(|kind| registry.strategy(kind).warning(object))).collect()
 }

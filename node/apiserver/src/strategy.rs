@@ -1,0 +1,183 @@
+//! Strategies: everything that the API server does differently for one kind.
+//!
+//! The built-in strategies are in `strategy/<group>.rs` and are listed in [`builtin`]. They call the
+//! longer rules in `defaults`, `validation` and `printers`. Source: kubernetes
+//! `pkg/registry/*/strategy.go`.
+//!
+//! Invariant: every served kind has exactly one strategy, and strategies are pure.
+
+mod apps;
+mod autoscaling;
+mod batch;
+mod core;
+mod policy;
+mod scheduling;
+mod storage;
+
+use std::sync::Arc;
+
+use quorate_objects::{
+    kinds::{self, Kind, Registry},
+    object::Object,
+    schema,
+};
+use serde_json::Value;
+
+use crate::{errors::FieldError, printers::Column, validation};
+
+/// Returns the strategy of each served built-in kind.
+pub(crate) fn builtin() -> Vec<(Kind, Arc<dyn Strategy>)> {
+    vec![
+        (kinds::NAMESPACES, Arc::new(core::NamespaceStrategy)),
+        (kinds::NODES, Arc::new(core::NodeStrategy)),
+        (kinds::PODS, Arc::new(core::PodStrategy)),
+        (kinds::SERVICES, Arc::new(core::ServiceStrategy)),
+        (kinds::CONFIGMAPS, Arc::new(core::ConfigMapStrategy)),
+        (kinds::SECRETS, Arc::new(core::SecretStrategy)),
+        (kinds::SERVICEACCOUNTS, Arc::new(core::ServiceAccountStrategy)),
+        (kinds::RESOURCEQUOTAS, Arc::new(core::ResourceQuotaStrategy)),
+        (kinds::LIMITRANGES, Arc::new(core::LimitRangeStrategy)),
+        (kinds::PERSISTENTVOLUMECLAIMS, Arc::new(core::PersistentVolumeClaimStrategy)),
+        (kinds::PERSISTENTVOLUMES, Arc::new(core::PersistentVolumeStrategy)),
+        (kinds::EVENTS, Arc::new(core::EventStrategy)),
+        (kinds::DEPLOYMENTS, Arc::new(apps::DeploymentStrategy)),
+        (kinds::REPLICASETS, Arc::new(apps::ReplicaSetStrategy)),
+        (kinds::DAEMONSETS, Arc::new(apps::DaemonSetStrategy)),
+        (kinds::STATEFULSETS, Arc::new(apps::StatefulSetStrategy)),
+        (kinds::CONTROLLERREVISIONS, Arc::new(apps::ControllerRevisionStrategy)),
+        (kinds::JOBS, Arc::new(batch::JobStrategy)),
+        (kinds::CRONJOBS, Arc::new(batch::CronJobStrategy)),
+        (kinds::HORIZONTALPODAUTOSCALERS, Arc::new(autoscaling::HorizontalPodAutoscalerStrategy)),
+        (kinds::DISRUPTIONBUDGETS, Arc::new(policy::PodDisruptionBudgetStrategy)),
+        (kinds::PRIORITYCLASSES, Arc::new(scheduling::PriorityClassStrategy)),
+        (kinds::STORAGECLASSES, Arc::new(storage::StorageClassStrategy)),
+    ]
+}
+
+/// The behaviour of one kind in the API server.
+///
+/// The methods up to [`warning`](Self::warning) are in the order in which the pipeline calls them.
+/// By default, a kind has no defaults and no rules beyond its schema and metadata.
+pub trait Strategy: Send + Sync {
+    /// Checks the names and types of all fields, and returns a warning for each field that has no
+    /// effect. The default uses the built-in schema, so a kind that is registered at run time must
+    /// override it.
+    ///
+    /// # Errors
+    /// Returns the unknown, mistyped and unsupported fields.
+    fn check_schema(&self, object: &Object) -> Result<Vec<String>, Vec<FieldError>> {
+        match schema::check(object) {
+            Ok(warnings) => Ok(warnings.into_iter().map(|warning| warning.message).collect()),
+            Err(errors) => Err(errors
+                .into_iter()
+                .map(|error| FieldError { field: Some(error.path.to_string()), text: error.message, hint: error.hint })
+                .collect()),
+        }
+    }
+
+    /// Converts alternative forms of input to the stored form. `value` is an object or a merge
+    /// patch, in which `null` deletes a field.
+    fn normalize(&self, _value: &mut Value) {}
+
+    /// Adjusts an update before defaulting: restores the fields that users cannot change, and
+    /// removes stored defaults that no longer apply.
+    fn prepare_for_update(&self, _stored: &Object, _next: &mut Object) {}
+
+    /// Sets the defaults of a complete object. Must be idempotent.
+    fn set_defaults(&self, _object: &mut Object) {}
+
+    /// Sets the initial status of a new object.
+    fn prepare_for_create(&self, _object: &mut Object) {}
+
+    /// Validates the rules that apply only at creation.
+    fn validate_create(&self, _object: &Object, _errors: &mut Vec<FieldError>) {}
+
+    /// Validates that an update leaves immutable fields unchanged.
+    fn validate_update(&self, _stored: &Object, _next: &Object, _errors: &mut Vec<FieldError>) {}
+
+    /// Validates an object's name. The default requires a DNS subdomain.
+    ///
+    /// # Errors
+    /// Returns the part of the message that follows `metadata.name`.
+    fn validate_name(&self, name: &str) -> Result<(), String> {
+        validation::names::subdomain(name)
+    }
+
+    /// Validates a complete, defaulted object, on create and on update. `registry` resolves
+    /// references to other kinds.
+    fn validate(&self, _object: &Object, _registry: &Registry, _errors: &mut Vec<FieldError>) {}
+
+    /// Sets the fields that derive from the name and UID. A new object has a UID only after
+    /// validation. On update, this runs directly after [`set_defaults`](Self::set_defaults).
+    fn set_identity_defaults(&self, _object: &mut Object) {}
+
+    /// Returns a warning if a valid object behaves more restrictively than in Kubernetes.
+    fn warning(&self, _object: &Object) -> Option<String> {
+        None
+    }
+
+    /// Returns the fields that a field selector may use, besides the name and namespace.
+    fn selectable_fields(&self) -> Vec<&str> {
+        Vec::new()
+    }
+
+    /// Returns the table columns, in order.
+    fn columns(&self) -> Vec<Column>;
+}
+
+impl dyn Strategy + '_ {
+    /// Returns all validation errors of a new object.
+    pub(crate) fn create_errors(&self, object: &Object, registry: &Registry) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        self.validate_create(object, &mut errors);
+        self.validate_object(object, registry, &mut errors);
+        errors
+    }
+
+    /// Returns all validation errors of an update.
+    pub(crate) fn update_errors(&self, stored: &Object, next: &Object, registry: &Registry) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        validation::metadata_update(stored, next, &mut errors);
+        self.validate_update(stored, next, &mut errors);
+        self.validate_object(next, registry, &mut errors);
+        errors
+    }
+
+    fn validate_object(&self, object: &Object, registry: &Registry, errors: &mut Vec<FieldError>) {
+        if let Err(message) = self.validate_name(object.name()) {
+            errors.push(FieldError::new("metadata.name", message));
+        }
+        validation::metadata(object, errors);
+        self.validate(object, registry, errors);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_objects::meta::selector::FieldSelector;
+
+    use super::*;
+
+    #[test]
+    fn every_served_kind_has_exactly_one_strategy() {
+        let mut listed: Vec<_> = builtin().iter().map(|(kind, _)| kind.qualified()).collect();
+        let mut served: Vec<_> = Registry::builtin().served().map(Kind::qualified).collect();
+        listed.sort();
+        served.sort();
+        assert_eq!(listed, served, "`strategy::builtin` must list every served kind once");
+    }
+
+    #[test]
+    fn selectable_fields_depend_on_the_kind() {
+        let check = |kind: &Kind, selector: &str| {
+            let (_, strategy) = builtin().into_iter().find(|(listed, _)| listed == kind).unwrap();
+            FieldSelector::parse(selector).unwrap().check(kind, &strategy.selectable_fields())
+        };
+        assert_eq!(check(&kinds::JOBS, "status.successful=1"), Ok(()));
+        assert_eq!(check(&kinds::PODS, "spec.nodeName=,metadata.namespace=shop"), Ok(()));
+        assert_eq!(
+            check(&kinds::NODES, "spec.nodeName=").unwrap_err().to_string(),
+            "nodes cannot be selected by `spec.nodeName`: use one of metadata.name, spec.unschedulable"
+        );
+    }
+}

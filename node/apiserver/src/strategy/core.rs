@@ -1,0 +1,376 @@
+//! Strategies of the core group.
+
+use quorate_objects::{kinds::Registry, object::Object};
+use serde_json::Value;
+
+use super::Strategy;
+use crate::{
+    defaults::{self, edit},
+    errors::FieldError,
+    printers::{
+        Column,
+        columns::{self, pod::PodColumns},
+    },
+    validation::{self, immutable_field, typed},
+};
+
+pub(super) struct NamespaceStrategy;
+
+impl Strategy for NamespaceStrategy {
+    fn set_defaults(&self, object: &mut Object) {
+        // This label lets a selector match a namespace by name.
+        let name = object.name().to_owned();
+        object.set(&["metadata", "labels", "kubernetes.io/metadata.name"], name);
+    }
+
+    fn prepare_for_create(&self, object: &mut Object) {
+        object.set(&["status", "phase"], "Active");
+    }
+
+    fn validate_name(&self, name: &str) -> Result<(), String> {
+        validation::names::label(name)
+    }
+
+    fn selectable_fields(&self) -> Vec<&str> {
+        vec!["status.phase"]
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![Column::name(), Column::path("STATUS", &["status", "phase"], "Active"), Column::age()]
+    }
+}
+
+pub(super) struct NodeStrategy;
+
+impl Strategy for NodeStrategy {
+    fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
+        restrict_spec_update(stored, next, &["unschedulable", "taints"]);
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, validation::core::node);
+    }
+
+    fn selectable_fields(&self) -> Vec<&str> {
+        vec!["spec.unschedulable"]
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![
+            Column::name(),
+            Column::computed("STATUS", columns::node_status),
+            Column::computed("ROLES", columns::node_roles),
+            Column::age(),
+            Column::path("VERSION", &["status", "nodeInfo", "kubeletVersion"], "<unknown>"),
+            Column::computed("INTERNAL-IP", columns::node_internal_ip).wide(),
+            Column::path("OS-IMAGE", &["status", "nodeInfo", "osImage"], "<unknown>").wide(),
+            Column::path("KERNEL-VERSION", &["status", "nodeInfo", "kernelVersion"], "<unknown>").wide(),
+            Column::path("CONTAINER-RUNTIME", &["status", "nodeInfo", "containerRuntimeVersion"], "<unknown>").wide(),
+        ]
+    }
+}
+
+pub(super) struct PodStrategy;
+
+impl Strategy for PodStrategy {
+    fn set_defaults(&self, object: &mut Object) {
+        edit(object, "spec", |spec| {
+            defaults::pod::spec(spec);
+            defaults::pod::requests(spec);
+        });
+    }
+
+    fn prepare_for_create(&self, object: &mut Object) {
+        object.set(&["status", "phase"], "Pending");
+    }
+
+    fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
+        // Admission sets these fields at creation, from the priority class and the service account.
+        for field in ["priority", "priorityClassName", "preemptionPolicy", "imagePullSecrets"] {
+            if let Some(value) = stored.at(&["spec", field]).filter(|_| next.at(&["spec", field]).is_none()) {
+                next.set(&["spec", field], value.clone());
+            }
+        }
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, validation::pod::object);
+    }
+
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        validation::pod_update::update(stored, next, errors);
+    }
+
+    fn selectable_fields(&self) -> Vec<&str> {
+        vec![
+            "spec.hostNetwork",
+            "spec.nodeName",
+            "spec.restartPolicy",
+            "spec.schedulerName",
+            "spec.serviceAccountName",
+            "status.nominatedNodeName",
+            "status.phase",
+            "status.podIP",
+        ]
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![
+            Column::name(),
+            Column::computed("READY", |pod| PodColumns::new(pod).ready()),
+            Column::computed("STATUS", |pod| PodColumns::new(pod).status()),
+            Column::timed("RESTARTS", |pod, now| PodColumns::new(pod).restarts(now)),
+            Column::age(),
+            Column::path("IP", &["status", "podIP"], "<none>").wide(),
+            Column::path("NODE", &["spec", "nodeName"], "<none>").wide(),
+        ]
+    }
+}
+
+pub(super) struct ServiceStrategy;
+
+impl Strategy for ServiceStrategy {
+    fn normalize(&self, value: &mut Value) {
+        defaults::core::remove_zero_node_ports(value);
+    }
+
+    fn set_defaults(&self, object: &mut Object) {
+        edit(object, "spec", defaults::core::service);
+    }
+
+    fn validate_name(&self, name: &str) -> Result<(), String> {
+        validation::names::label_1035(name)
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, validation::core::service);
+    }
+
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        validation::core::service_change(stored, next, errors);
+    }
+
+    fn warning(&self, object: &Object) -> Option<String> {
+        validation::core::limitation_warning(object)
+    }
+
+    fn selectable_fields(&self) -> Vec<&str> {
+        vec!["spec.clusterIP", "spec.type"]
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![
+            Column::name(),
+            Column::path("TYPE", &["spec", "type"], "ClusterIP"),
+            Column::path("CLUSTER-IP", &["spec", "clusterIP"], "<none>"),
+            Column::computed("EXTERNAL-IP", columns::service_external_ip),
+            Column::computed("PORT(S)", columns::service_ports),
+            Column::age(),
+            Column::computed("SELECTOR", columns::service_selector).wide(),
+        ]
+    }
+}
+
+pub(super) struct ConfigMapStrategy;
+
+impl Strategy for ConfigMapStrategy {
+    fn normalize(&self, value: &mut Value) {
+        defaults::core::join_base64_lines(value, "binaryData");
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, validation::core::config_map);
+    }
+
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        validation::core::immutable(stored, next, errors);
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![Column::name(), Column::computed("DATA", columns::data_count), Column::age()]
+    }
+}
+
+pub(super) struct SecretStrategy;
+
+impl Strategy for SecretStrategy {
+    fn normalize(&self, value: &mut Value) {
+        defaults::core::join_base64_lines(value, "data");
+        defaults::core::encode_string_data(value);
+    }
+
+    fn set_defaults(&self, object: &mut Object) {
+        if object.text(&["type"]).is_none_or(str::is_empty) {
+            object.set(&["type"], "Opaque");
+        }
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, validation::core::secret);
+    }
+
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        immutable_field(stored, next, &["type"], errors);
+        validation::core::immutable(stored, next, errors);
+    }
+
+    fn selectable_fields(&self) -> Vec<&str> {
+        vec!["type"]
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![
+            Column::name(),
+            Column::path("TYPE", &["type"], "Opaque"),
+            Column::computed("DATA", columns::data_count),
+            Column::age(),
+        ]
+    }
+}
+
+pub(super) struct ServiceAccountStrategy;
+
+impl Strategy for ServiceAccountStrategy {
+    fn columns(&self) -> Vec<Column> {
+        vec![Column::name(), Column::computed("SECRETS", |account| account.items(&["secrets"]).len()), Column::age()]
+    }
+}
+
+pub(super) struct ResourceQuotaStrategy;
+
+impl Strategy for ResourceQuotaStrategy {
+    fn validate(&self, object: &Object, registry: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, |quota, errors| validation::quota::quota(quota, registry, errors));
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![
+            Column::name(),
+            Column::computed("REQUEST", |quota| columns::quota::bounds(quota, false)),
+            Column::computed("LIMIT", |quota| columns::quota::bounds(quota, true)),
+            Column::age(),
+        ]
+    }
+}
+
+pub(super) struct LimitRangeStrategy;
+
+impl Strategy for LimitRangeStrategy {
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, validation::quota::range);
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![Column::name(), Column::path("CREATED AT", &["metadata", "creationTimestamp"], "")]
+    }
+}
+
+pub(super) struct PersistentVolumeClaimStrategy;
+
+impl Strategy for PersistentVolumeClaimStrategy {
+    fn set_defaults(&self, object: &mut Object) {
+        edit(object, "spec", defaults::core::claim);
+    }
+
+    fn prepare_for_create(&self, object: &mut Object) {
+        object.set(&["status", "phase"], "Pending");
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, validation::storage::claim);
+    }
+
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        validation::storage::claim_change(stored, next, errors);
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![
+            Column::name(),
+            Column::computed("STATUS", columns::storage::status),
+            Column::path("VOLUME", &["spec", "volumeName"], ""),
+            Column::path("CAPACITY", &["status", "capacity", "storage"], ""),
+            Column::computed("ACCESS MODES", |claim| columns::storage::access_modes(claim, "status")),
+            Column::path("STORAGECLASS", &["spec", "storageClassName"], ""),
+            Column::path("VOLUMEATTRIBUTESCLASS", &["spec", "volumeAttributesClassName"], "<unset>"),
+            Column::age(),
+            Column::path("VOLUMEMODE", &["spec", "volumeMode"], "Filesystem").wide(),
+        ]
+    }
+}
+
+pub(super) struct PersistentVolumeStrategy;
+
+impl Strategy for PersistentVolumeStrategy {
+    fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
+        restrict_spec_update(stored, next, &["claimRef", "persistentVolumeReclaimPolicy"]);
+    }
+
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        validation::storage::volume_change(stored, next, errors);
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![
+            Column::name(),
+            Column::path("CAPACITY", &["spec", "capacity", "storage"], ""),
+            Column::computed("ACCESS MODES", |volume| columns::storage::access_modes(volume, "spec")),
+            Column::path("RECLAIM POLICY", &["spec", "persistentVolumeReclaimPolicy"], ""),
+            Column::computed("STATUS", columns::storage::status),
+            Column::computed("CLAIM", columns::storage::claim),
+            Column::path("STORAGECLASS", &["spec", "storageClassName"], ""),
+            Column::path("VOLUMEATTRIBUTESCLASS", &["spec", "volumeAttributesClassName"], "<unset>"),
+            Column::path("REASON", &["status", "reason"], ""),
+            Column::age(),
+            Column::path("VOLUMEMODE", &["spec", "volumeMode"], "Filesystem").wide(),
+        ]
+    }
+}
+
+pub(super) struct EventStrategy;
+
+impl Strategy for EventStrategy {
+    fn selectable_fields(&self) -> Vec<&str> {
+        vec![
+            "involvedObject.apiVersion",
+            "involvedObject.fieldPath",
+            "involvedObject.kind",
+            "involvedObject.name",
+            "involvedObject.namespace",
+            "involvedObject.resourceVersion",
+            "involvedObject.uid",
+            "reason",
+            "reportingComponent",
+            "source",
+            "type",
+        ]
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        vec![
+            Column::timed("LAST SEEN", columns::event_last_seen),
+            Column::path("TYPE", &["type"], ""),
+            Column::path("REASON", &["reason"], ""),
+            Column::computed("OBJECT", columns::event_object),
+            Column::path("MESSAGE", &["message"], ""),
+            Column::path("SOURCE", &["source", "component"], "").wide(),
+            Column::path("COUNT", &["count"], "1").wide(),
+        ]
+    }
+}
+
+/// Restricts a spec update of a cluster-created object to `fields`, which preserves the identity of
+/// a node or volume.
+fn restrict_spec_update(stored: &Object, next: &mut Object, fields: &[&str]) {
+    let requested: Vec<_> = fields.iter().map(|field| (*field, next.at(&["spec", field]).cloned())).collect();
+    match stored.at(&["spec"]) {
+        Some(spec) => next.set(&["spec"], spec.clone()),
+        None => next.unset(&["spec"]),
+    }
+    for (field, value) in requested {
+        match value {
+            Some(value) => next.set(&["spec", field], value),
+            None => next.unset(&["spec", field]),
+        }
+    }
+}

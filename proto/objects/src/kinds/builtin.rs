@@ -1,0 +1,260 @@
+//! The built-in kinds.
+//!
+//! The order of the entries is the listing and apply order, with dependencies first.
+//! `tools/schema/generate` reads this file to find the kinds that need a schema.
+
+use std::{borrow::Cow, sync::LazyLock};
+
+use super::{Access, Kind};
+
+/// Declares a constant for each kind, and [`KINDS`] as the list of them all.
+macro_rules! builtin_kinds {
+    ($(
+        $(#[$doc:meta])*
+        $name:ident {
+            group: $group:literal, version: $version:literal, kind: $kind:literal,
+            plural: $plural:literal, singular: $singular:literal, short: [$($short:literal),*],
+            namespaced: $namespaced:literal, access: $access:ident,
+        }
+    )*) => {
+        $(
+            $(#[$doc])*
+            pub const $name: Kind = Kind {
+                kind: Cow::Borrowed($kind),
+                group: Cow::Borrowed($group),
+                version: Cow::Borrowed($version),
+                plural: Cow::Borrowed($plural),
+                singular: Cow::Borrowed($singular),
+                short: Cow::Borrowed(&[$(Cow::Borrowed($short)),*]),
+                namespaced: $namespaced,
+                access: Access::$access,
+            };
+        )*
+
+        /// All built-in kinds. Code that must also handle kinds added at run time uses a
+        /// [`Registry`](super::Registry) instead.
+        pub const KINDS: &[&Kind] = &[$(&$name),*];
+    };
+}
+
+builtin_kinds! {
+    /// Namespaces.
+    NAMESPACES {
+        group: "", version: "v1", kind: "Namespace",
+        plural: "namespaces", singular: "namespace", short: ["ns"],
+        namespaced: false, access: Full,
+    }
+
+    /// Nodes, created when a machine joins.
+    NODES {
+        group: "", version: "v1", kind: "Node",
+        plural: "nodes", singular: "node", short: ["no"],
+        namespaced: false, access: NoCreate,
+    }
+
+    /// Limit ranges: default resources and per-container bounds in a namespace.
+    LIMITRANGES {
+        group: "", version: "v1", kind: "LimitRange",
+        plural: "limitranges", singular: "limitrange", short: ["limits"],
+        namespaced: true, access: Full,
+    }
+
+    /// Resource quotas: limits on the total usage of a namespace.
+    RESOURCEQUOTAS {
+        group: "", version: "v1", kind: "ResourceQuota",
+        plural: "resourcequotas", singular: "resourcequota", short: ["quota"],
+        namespaced: true, access: Full,
+    }
+
+    /// Priority classes: named pod priorities.
+    PRIORITYCLASSES {
+        group: "scheduling.k8s.io", version: "v1", kind: "PriorityClass",
+        plural: "priorityclasses", singular: "priorityclass", short: ["pc"],
+        namespaced: false, access: Full,
+    }
+
+    /// Config maps.
+    CONFIGMAPS {
+        group: "", version: "v1", kind: "ConfigMap",
+        plural: "configmaps", singular: "configmap", short: ["cm"],
+        namespaced: true, access: Full,
+    }
+
+    /// Secrets.
+    SECRETS {
+        group: "", version: "v1", kind: "Secret",
+        plural: "secrets", singular: "secret", short: [],
+        namespaced: true, access: Full,
+    }
+
+    /// Service accounts: the identities that pods run as.
+    SERVICEACCOUNTS {
+        group: "", version: "v1", kind: "ServiceAccount",
+        plural: "serviceaccounts", singular: "serviceaccount", short: ["sa"],
+        namespaced: true, access: Full,
+    }
+
+    /// Services.
+    SERVICES {
+        group: "", version: "v1", kind: "Service",
+        plural: "services", singular: "service", short: ["svc"],
+        namespaced: true, access: Full,
+    }
+
+    /// Pod disruption budgets.
+    DISRUPTIONBUDGETS {
+        group: "policy", version: "v1", kind: "PodDisruptionBudget",
+        plural: "poddisruptionbudgets", singular: "poddisruptionbudget", short: ["pdb"],
+        namespaced: true, access: Full,
+    }
+
+    /// Storage classes.
+    STORAGECLASSES {
+        group: "storage.k8s.io", version: "v1", kind: "StorageClass",
+        plural: "storageclasses", singular: "storageclass", short: ["sc"],
+        namespaced: false, access: Full,
+    }
+
+    /// Persistent volumes, provisioned when a claim is first used.
+    PERSISTENTVOLUMES {
+        group: "", version: "v1", kind: "PersistentVolume",
+        plural: "persistentvolumes", singular: "persistentvolume", short: ["pv"],
+        namespaced: false, access: NoCreate,
+    }
+
+    /// Persistent volume claims.
+    PERSISTENTVOLUMECLAIMS {
+        group: "", version: "v1", kind: "PersistentVolumeClaim",
+        plural: "persistentvolumeclaims", singular: "persistentvolumeclaim", short: ["pvc"],
+        namespaced: true, access: Full,
+    }
+
+    /// Pods.
+    PODS {
+        group: "", version: "v1", kind: "Pod",
+        plural: "pods", singular: "pod", short: ["po"],
+        namespaced: true, access: Full,
+    }
+
+    /// Replica sets.
+    REPLICASETS {
+        group: "apps", version: "v1", kind: "ReplicaSet",
+        plural: "replicasets", singular: "replicaset", short: ["rs"],
+        namespaced: true, access: Full,
+    }
+
+    /// Deployments.
+    DEPLOYMENTS {
+        group: "apps", version: "v1", kind: "Deployment",
+        plural: "deployments", singular: "deployment", short: ["deploy"],
+        namespaced: true, access: Full,
+    }
+
+    /// Daemon sets.
+    DAEMONSETS {
+        group: "apps", version: "v1", kind: "DaemonSet",
+        plural: "daemonsets", singular: "daemonset", short: ["ds"],
+        namespaced: true, access: Full,
+    }
+
+    /// Stateful sets.
+    STATEFULSETS {
+        group: "apps", version: "v1", kind: "StatefulSet",
+        plural: "statefulsets", singular: "statefulset", short: ["sts"],
+        namespaced: true, access: Full,
+    }
+
+    /// Controller revisions: the current and past pod templates of a StatefulSet.
+    CONTROLLERREVISIONS {
+        group: "apps", version: "v1", kind: "ControllerRevision",
+        plural: "controllerrevisions", singular: "controllerrevision", short: [],
+        namespaced: true, access: ReadOnly,
+    }
+
+    /// Jobs.
+    JOBS {
+        group: "batch", version: "v1", kind: "Job",
+        plural: "jobs", singular: "job", short: [],
+        namespaced: true, access: Full,
+    }
+
+    /// Cron jobs.
+    CRONJOBS {
+        group: "batch", version: "v1", kind: "CronJob",
+        plural: "cronjobs", singular: "cronjob", short: ["cj"],
+        namespaced: true, access: Full,
+    }
+
+    /// Horizontal pod autoscalers.
+    HORIZONTALPODAUTOSCALERS {
+        group: "autoscaling", version: "v2", kind: "HorizontalPodAutoscaler",
+        plural: "horizontalpodautoscalers", singular: "horizontalpodautoscaler", short: ["hpa"],
+        namespaced: true, access: Full,
+    }
+
+    /// Events, retained for one hour.
+    EVENTS {
+        group: "", version: "v1", kind: "Event",
+        plural: "events", singular: "event", short: ["ev"],
+        namespaced: true, access: ReadOnly,
+    }
+
+    /// The cluster's configuration, in one object named `cluster`: address ranges, DNS zone, the CA
+    /// certificates and the sealed CA key.
+    CLUSTERS {
+        group: "quorate.dev", version: "v1", kind: "Cluster",
+        plural: "clusters", singular: "cluster", short: [],
+        namespaced: false, access: Internal,
+    }
+
+    /// Join tokens: a sealed verifier, the remaining uses and the expiry time.
+    JOINTOKENS {
+        group: "quorate.dev", version: "v1", kind: "JoinToken",
+        plural: "jointokens", singular: "jointoken", short: [],
+        namespaced: false, access: Internal,
+    }
+
+    /// Address allocations: one object per Service IP and per node pod CIDR. They are created with a
+    /// compare, so none is allocated twice.
+    ADDRESSES {
+        group: "quorate.dev", version: "v1", kind: "Address",
+        plural: "addresses", singular: "address", short: [],
+        namespaced: false, access: Internal,
+    }
+
+    /// Images loaded by users. Each maps a name to an image ID, so that all nodes resolve the name
+    /// identically.
+    IMAGES {
+        group: "quorate.dev", version: "v1", kind: "Image",
+        plural: "images", singular: "image", short: [],
+        namespaced: false, access: Internal,
+    }
+}
+
+/// The kinds that have a settable replica count.
+pub const SCALABLE: &[&Kind] = &[&DEPLOYMENTS, &REPLICASETS, &STATEFULSETS];
+
+/// The kinds in the `all` category, in `kubectl`'s display order.
+pub const ALL: [&Kind; 9] = [
+    &PODS,
+    &SERVICES,
+    &DAEMONSETS,
+    &DEPLOYMENTS,
+    &REPLICASETS,
+    &STATEFULSETS,
+    &HORIZONTALPODAUTOSCALERS,
+    &CRONJOBS,
+    &JOBS,
+];
+
+/// The older API versions that are also served. See [`crate::meta::version_conversion`].
+pub static OLDER_VERSIONS: LazyLock<[Kind; 2]> = LazyLock::new(|| {
+    [Kind { version: "v1".into(), ..HORIZONTALPODAUTOSCALERS }, Kind { version: "v1beta1".into(), ..CRONJOBS }]
+});
+
+/// Returns the [`ADDRESSES`] name of a node's pod CIDR, such as `10.214.1.0-24` for
+/// `10.214.1.0/24`.
+#[must_use]
+pub fn range_name(range: &str) -> String {
+    range.replace('/', "-")
+}
