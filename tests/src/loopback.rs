@@ -8,23 +8,22 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    net::UdpSocket,
+    fs,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     time::Duration,
 };
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
-use crate::e2e::{
-    machine,
-    output::CommandOutput,
-    wait::{ensure, wait_for},
+use crate::{
+    e2e::{
+        output::CommandOutput,
+        wait::{ensure, wait_for},
+    },
+    launch::{self, LaunchOptions},
+    stores::process::Process,
 };
 
 mod delay_proxy;
@@ -36,8 +35,9 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Named daemons on this machine, each on its own port.
 pub struct LoopbackCluster {
+    // Declared first, so that the daemons are killed before their directory is removed.
+    running: BTreeMap<String, Process>,
     directory: TempDir,
-    running: BTreeMap<String, Child>,
     ports: BTreeMap<String, u16>,
     /// Delay proxies of the daemons that have added latency.
     proxies: BTreeMap<String, DelayProxy>,
@@ -71,12 +71,7 @@ impl LoopbackCluster {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(machine::binary());
-        command.env("XDG_CONFIG_HOME", self.directory.path()).env("HOME", self.directory.path());
-        for variable in ["QUORATE_CONTEXT", "QUORATE_TOKEN", "XDG_STATE_HOME"] {
-            command.env_remove(variable);
-        }
-        command
+        launch::command(self.directory.path(), &LaunchOptions::default()).unwrap()
     }
 
     /// Starts a daemon: `up`, or `join` with a token.
@@ -96,19 +91,15 @@ impl LoopbackCluster {
     /// If it cannot be started.
     pub fn start_with(&mut self, name: &str, verb: &[&str]) {
         let port = self.port(name);
-        let mut command = self.command();
-        command.args(verb).arg("--simulated").arg("--data-dir").arg(self.data_dir(name));
-        command.args(["--listen", &format!("127.0.0.1:{port}"), "--name", name.split('-').next().unwrap()]);
+        let mut command = launch::daemon(self.directory.path(), name, port, verb, &LaunchOptions::default()).unwrap();
         if let Some(proxy) = self.proxies.get(name) {
             command.args(["--advertise", &proxy.address.to_string()]);
         }
-        let log = File::options().create(true).append(true).open(self.log_path(name)).unwrap();
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        self.running.insert(name.to_owned(), child);
+        self.running.insert(name.to_owned(), Process::start(&mut command).unwrap());
     }
 
     fn port(&mut self, name: &str) -> u16 {
-        let free = || UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let free = || launch::free_ports::<1>().unwrap()[0];
         *self.ports.entry(name.to_owned()).or_insert_with(free)
     }
 
@@ -148,9 +139,7 @@ impl LoopbackCluster {
     /// # Panics
     /// If it is not running.
     pub fn kill(&mut self, name: &str) {
-        let mut child = self.running.remove(name).unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.running.remove(name).unwrap().kill().unwrap();
     }
 
     /// Shuts a daemon down gracefully.
@@ -159,8 +148,11 @@ impl LoopbackCluster {
     /// If it is not running or exits with an error.
     pub fn stop(&mut self, name: &str) {
         self.signal(name, Signal::SIGTERM);
-        let mut child = self.running.remove(name).unwrap();
-        assert!(child.wait().unwrap().success(), "{}", self.read_log(name));
+        let mut process = self.running.remove(name).unwrap();
+        let status = wait_for(&format!("{name} to exit"), WAIT_TIMEOUT, || {
+            process.try_wait().unwrap().ok_or_else(|| self.read_log(name))
+        });
+        assert!(status.success(), "{}", self.read_log(name));
     }
 
     /// Suspends a daemon until [`Self::thaw`], which makes it appear unreachable.
@@ -180,7 +172,7 @@ impl LoopbackCluster {
     }
 
     fn signal(&self, name: &str, signal: Signal) {
-        kill(Pid::from_raw(i32::try_from(self.running[name].id()).unwrap()), signal).unwrap();
+        self.running[name].signal(signal).unwrap();
     }
 
     /// Runs a CLI command against `node`.
@@ -262,16 +254,6 @@ impl LoopbackCluster {
 impl Default for LoopbackCluster {
     fn default() -> Self {
         Self::new()
-    }
-}
-
-impl Drop for LoopbackCluster {
-    fn drop(&mut self) {
-        for child in self.running.values_mut() {
-            // The daemon may have exited already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 

@@ -100,7 +100,7 @@ impl Client {
                 self.seen.remove(&key);
             }
             ClientAction::Write { response: WriteResult::Unknown, request, txn } => {
-                self.unresolved = Some((request, txn))
+                self.unresolved = Some((request, txn));
             }
             ClientAction::Read { page: Some(page), .. } => {
                 self.seen.extend(page.rows.iter().map(|(key, now)| (key.clone(), now.modified)));

@@ -12,7 +12,10 @@ use super::{
     history::micros,
     nodes::{ConnectionPool, NodeConnection},
 };
-use crate::stores::{BoxError, cluster::StoreCluster, quorate::LaunchOptions, session::key};
+use crate::{
+    launch::LaunchOptions,
+    stores::{BoxError, cluster::StoreCluster, session::key},
+};
 
 /// Time allowed for a healed cluster to serve on every node, even on a heavily loaded machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);

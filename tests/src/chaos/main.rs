@@ -13,7 +13,7 @@ use quorate_tests::{
         run,
         schedule::FaultKind,
     },
-    program,
+    launch, program,
     progress::print_progress,
     stores::{BoxError, cluster::StoreCluster, etcd, quorate},
 };
@@ -66,7 +66,7 @@ async fn run_all(options: &Options) -> Result<bool, BoxError> {
     let names: Vec<_> = options.settings.kinds.iter().map(|kind| kind.name()).collect();
     print_progress(&format!(
         "{}, seed {}, {:.1} minutes of {}, in {}",
-        quorate::version()?,
+        launch::version()?,
         options.settings.seed,
         options.settings.duration.as_secs_f64() / 60.0,
         names.join(", "),

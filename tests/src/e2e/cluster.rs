@@ -45,6 +45,11 @@ pub struct DevCluster {
 }
 
 impl DevCluster {
+    /// Runs later commands, and the daemons that they start, with another `quorate` binary.
+    pub fn use_binary(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.machine.binary);
+    }
+
     /// Creates the hosts and waits until each is a ready voter.
     ///
     /// # Panics
@@ -93,7 +98,9 @@ impl DevCluster {
         self.isolate(command)
     }
 
-    fn isolate(&self, mut command: Command) -> Command {
+    /// Gives a command the cluster's home directory, and none of the developer's settings.
+    #[must_use]
+    pub fn isolate(&self, mut command: Command) -> Command {
         command.env("HOME", self.home.path()).current_dir(self.home.path());
         for variable in ["QUORATE_CONTEXT", "QUORATE_TOKEN", "QUORATE_LOG", "XDG_CONFIG_HOME", "XDG_STATE_HOME"] {
             command.env_remove(variable);

@@ -4,6 +4,8 @@
 //! Invariant: only one test uses the machine at a time, and a pre-existing cluster is removed only
 //! if `QUORATE_TEST_REPLACE=1`.
 
+#![expect(clippy::expect_used, reason = "a panic fails the test")]
+
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -12,6 +14,7 @@ use std::{
 };
 
 use super::output::CommandOutput;
+use crate::launch;
 
 /// State directory of `quorate dev`.
 pub const DEV_STATE_DIR: &str = "/var/lib/quorate-dev";
@@ -66,7 +69,7 @@ impl MachineGuard {
             "missing required programs: {}; install them with tools/install",
             missing.join(", ")
         );
-        Self { binary: binary(), _lock: lock }
+        Self { binary: launch::binary().expect("run `make build-tests` first"), _lock: lock }
     }
 
     /// Checks that no cluster exists, or removes the existing one if that is permitted.
@@ -84,20 +87,6 @@ impl MachineGuard {
         );
         let _ = CommandOutput::capture(Command::new(&self.binary).args(["dev", "down"]), b"").expect_success();
     }
-}
-
-/// Returns the `quorate` binary two directories above the running test: `target/debug/deps/e2e-… →
-/// target/debug/quorate`.
-///
-/// # Panics
-/// If it has not been built.
-#[must_use]
-pub fn binary() -> PathBuf {
-    let test = env::current_exe().unwrap_or_default();
-    let directory = test.parent().and_then(Path::parent).unwrap_or(Path::new("."));
-    let binary = directory.join("quorate");
-    assert!(binary.is_file(), "{} is not built: run `. tools/env; cargo build --bin quorate` first", binary.display());
-    binary
 }
 
 /// Lists every resource of a dev cluster that exists on this machine, one per line.

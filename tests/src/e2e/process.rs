@@ -61,7 +61,19 @@ pub fn usage(pid: i32) -> Usage {
 /// # Panics
 /// If it does not exit.
 pub fn kill_and_wait(pid: i32) {
-    kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+    signal_and_wait(pid, Signal::SIGKILL);
+}
+
+/// Sends `SIGTERM` to a process and waits until it has exited.
+///
+/// # Panics
+/// If the process does not exist or does not exit.
+pub fn terminate_and_wait(pid: i32) {
+    signal_and_wait(pid, Signal::SIGTERM);
+}
+
+fn signal_and_wait(pid: i32, signal: Signal) {
+    kill(Pid::from_raw(pid), signal).unwrap();
     wait_for(&format!("process {pid} to exit"), Duration::from_secs(20), || ensure(!is_running(pid), "still running"));
 }
 

@@ -146,7 +146,7 @@ impl Client {
                 self.seen.remove(&key);
             }
             ClientAction::Write { response: WriteResult::Unknown, request, txn } => {
-                self.unresolved = Some((request, txn))
+                self.unresolved = Some((request, txn));
             }
             ClientAction::Read { page: Some(page), .. } => {
                 self.newest = self.newest.max(page.revision);

@@ -12,6 +12,7 @@ use super::{
     quorate,
     session::{Session, key},
 };
+use crate::launch::LaunchOptions;
 
 /// Time allowed for a cluster to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -154,14 +155,14 @@ impl StoreCluster {
     /// # Errors
     /// If it cannot be started.
     pub fn restart(&mut self, node: usize) -> Result<(), BoxError> {
-        self.restart_with(node, &quorate::LaunchOptions::default())
+        self.restart_with(node, &LaunchOptions::default())
     }
 
     /// Restarts a node with launch options. etcd ignores the options.
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn restart_with(&mut self, node: usize, launch: &quorate::LaunchOptions) -> Result<(), BoxError> {
+    pub fn restart_with(&mut self, node: usize, launch: &LaunchOptions) -> Result<(), BoxError> {
         match self {
             Self::Etcd(cluster) => cluster.start_node(node),
             Self::Quorate(cluster) => cluster.start_node(node, None, launch),

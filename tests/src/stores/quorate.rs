@@ -3,10 +3,8 @@
 //! Invariant: a cluster is ready for a comparison only once all three nodes are voters.
 
 use std::{
-    fs::{self, File},
-    net::UdpSocket,
+    fs,
     path::{Path, PathBuf},
-    process::Command,
     time::Duration,
 };
 
@@ -14,19 +12,11 @@ use quorate_mesh::UserIdentity;
 use tokio::time::{Instant, sleep};
 
 use super::{BoxError, process::Process, quic, session::Session};
+use crate::launch::{LaunchOptions, command, daemon, free_ports};
 
 /// Time allowed for all three nodes to become voters. The membership planner promotes a node only
 /// after it has been healthy for a while.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// Options for starting a daemon, in addition to its arguments.
-#[derive(Debug, Clone, Default)]
-pub struct LaunchOptions {
-    /// A wrapper command and its arguments. The wrapper must `exec` the daemon.
-    pub wrapper: Vec<String>,
-    /// Additional environment variables.
-    pub environment: Vec<(String, String)>,
-}
 
 /// Three Quorate nodes.
 #[derive(Debug)]
@@ -36,70 +26,6 @@ pub struct QuorateCluster {
     user: UserIdentity,
     /// The running processes.
     pub nodes: [Option<Process>; 3],
-}
-
-/// Returns the `quorate` binary that was built with this program or test:
-/// `target/debug/deps/chaos-… → target/debug/quorate`.
-///
-/// # Errors
-/// If it has not been built.
-pub fn binary() -> Result<PathBuf, BoxError> {
-    let own = std::env::current_exe()?;
-    let beside = own.ancestors().skip(1).take(2).map(|directory| directory.join("quorate"));
-    let binary = beside.into_iter().find(|binary| binary.is_file());
-    binary.ok_or_else(|| format!("no quorate binary found next to {}", own.display()).into())
-}
-
-/// Returns the version, such as `quorate 0.1.0`.
-///
-/// # Errors
-/// If the binary cannot be run.
-pub fn version() -> Result<String, BoxError> {
-    let output = Command::new(binary()?).arg("--version").output()?;
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-}
-
-/// Builds a `quorate` command that stores its configuration in `directory`.
-///
-/// # Errors
-/// If the binary is missing.
-pub fn command(directory: &Path, launch: &LaunchOptions) -> Result<Command, BoxError> {
-    let binary = binary()?;
-    let mut command = match launch.wrapper.split_first() {
-        Some((first, rest)) => {
-            let mut command = Command::new(first);
-            command.args(rest).arg(binary);
-            command
-        }
-        None => Command::new(binary),
-    };
-    command.env("XDG_CONFIG_HOME", directory).env("HOME", directory);
-    command.env_remove("QUORATE_CONTEXT").env_remove("QUORATE_TOKEN").env_remove("QUORATE_LOG");
-    command.envs(launch.environment.iter().map(|(name, value)| (name, value)));
-    Ok(command)
-}
-
-/// Builds the command for a daemon: `up`, or `join` with a token.
-///
-/// # Errors
-/// If its log file cannot be opened.
-pub fn daemon(
-    directory: &Path,
-    name: &str,
-    port: u16,
-    token: Option<&str>,
-    launch: &LaunchOptions,
-) -> Result<Command, BoxError> {
-    let mut command = command(directory, launch)?;
-    match token {
-        Some(token) => command.args(["join", token]),
-        None => command.arg("up"),
-    };
-    command.arg("--simulated").arg("--data-dir").arg(directory.join(name));
-    command.args(["--listen", &format!("127.0.0.1:{port}"), "--name", name]);
-    let log = File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
-    command.stdout(std::process::Stdio::null()).stderr(log);
-    Ok(command)
 }
 
 /// Loads the identity of the user who bootstrapped the cluster, from the context `default` or `dev`
@@ -114,21 +40,6 @@ pub fn user(directory: &Path, context: &str) -> Result<UserIdentity, BoxError> {
     Ok(UserIdentity::from_pem(identity.ok_or("no context was written")?)?)
 }
 
-/// Returns UDP ports that are currently free.
-///
-/// # Errors
-/// If no port can be bound.
-pub fn free_ports<const COUNT: usize>() -> Result<[u16; COUNT], BoxError> {
-    let mut sockets = Vec::new();
-    let mut ports = [0; COUNT];
-    for port in &mut ports {
-        let socket = UdpSocket::bind("127.0.0.1:0")?;
-        *port = socket.local_addr()?.port();
-        sockets.push(socket);
-    }
-    Ok(ports)
-}
-
 impl QuorateCluster {
     /// Bootstraps a cluster, joins two more nodes, and waits until all three are voters.
     ///
@@ -137,7 +48,7 @@ impl QuorateCluster {
     pub async fn start(directory: &Path) -> Result<Self, BoxError> {
         fs::create_dir_all(directory)?;
         let (ports, plain) = (free_ports()?, LaunchOptions::default());
-        let first_node = Process::start(&mut daemon(directory, "n0", ports[0], None, &plain)?)?;
+        let first_node = Process::start(&mut daemon(directory, "n0", ports[0], &["up"], &plain)?)?;
         let until = Instant::now() + PROMOTION_TIMEOUT;
         let token = loop {
             let socket = format!("unix://{}", directory.join("n0/api.sock").display());
@@ -196,7 +107,8 @@ impl QuorateCluster {
     /// # Errors
     /// If it cannot be started.
     pub fn start_node(&mut self, node: usize, token: Option<&str>, launch: &LaunchOptions) -> Result<(), BoxError> {
-        let mut command = daemon(&self.directory, &format!("n{node}"), self.ports[node], token, launch)?;
+        let verb = token.map_or_else(|| vec!["up"], |token| vec!["join", token]);
+        let mut command = daemon(&self.directory, &format!("n{node}"), self.ports[node], &verb, launch)?;
         self.nodes[node] = Some(Process::start(&mut command)?);
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! End-to-end tests on three real hosts with real Docker Engines. They need root, and
 //! `tools/install` installs the other prerequisites.
 //!
-//! Each test creates and removes its own cluster, and the tests run one at a time. Use
-//! `--nocapture` to see their measurements.
+//! Each test creates and removes its own cluster. Under nextest, each runs in `tools/sandbox`, so
+//! several run at once. Under `cargo test` they run one at a time, on the machine itself.
 //!
 //! Invariant: no test is skipped. A missing prerequisite is reported and fails the test.
 
@@ -12,6 +12,7 @@
 mod address_change;
 mod client_failover;
 mod containers;
+mod demo;
 mod deployments;
 mod dev_down;
 mod errors;
@@ -29,4 +30,5 @@ mod services;
 mod set_rollouts;
 mod stateful;
 mod streaming;
+mod upgrade;
 mod workloads;

@@ -26,11 +26,9 @@ use quorate_tests::{
         machine::{DEV_STATE_DIR, cluster_resources},
         wait::sleep_for,
     },
+    launch::{self, LaunchOptions},
     progress::print_progress,
-    stores::{
-        BoxError,
-        quorate::{self, LaunchOptions},
-    },
+    stores::BoxError,
 };
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -90,7 +88,7 @@ impl DevHosts {
     }
 
     fn command(&self, args: &str) -> Result<Command, BoxError> {
-        let mut command = quorate::command(self.home.path(), &LaunchOptions::default())?;
+        let mut command = launch::command(self.home.path(), &LaunchOptions::default())?;
         command.args(args.split(' ')).stdin(Stdio::null());
         Ok(command)
     }

@@ -28,12 +28,7 @@ mod start;
 mod swarm;
 
 use quorate_bench::measure::{machine, report::Report};
-use quorate_tests::{
-    e2e::cluster::HOSTS,
-    program,
-    progress::print_progress,
-    stores::{BoxError, quorate as store},
-};
+use quorate_tests::{e2e::cluster::HOSTS, launch, program, progress::print_progress, stores::BoxError};
 
 use self::host_loss::VictimRole;
 use engine::DockerClient;
@@ -95,7 +90,7 @@ async fn describe() -> Result<String, BoxError> {
     let text = |name: &str| engine[name].as_str().unwrap_or("?").to_owned();
     Ok(format!(
         "{} against Docker Swarm {}, {cpus} cores, Linux {}, load {:.2}",
-        store::version()?,
+        launch::version()?,
         text("Version"),
         text("KernelVersion"),
         machine::load(),

@@ -4,7 +4,10 @@
 
 use std::path::Path;
 
-use quorate_tests::stores::{BoxError, cluster::StoreCluster, etcd, quorate, session::key};
+use quorate_tests::{
+    launch,
+    stores::{BoxError, cluster::StoreCluster, etcd, quorate, session::key},
+};
 
 use crate::machine;
 
@@ -51,7 +54,7 @@ impl ClusterPair {
         let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
         Ok(format!(
             "{} against {}, {cpus} cores, Linux {}, data in {}, sync p50 {:?}, load {:.2}",
-            quorate::version()?,
+            launch::version()?,
             etcd::version()?,
             kernel.trim(),
             self.directory.display(),

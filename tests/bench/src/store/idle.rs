@@ -16,11 +16,14 @@ use quorate_proto::{
         kv::{KvRequest, PREFIX},
     },
 };
-use quorate_tests::stores::{
-    BoxError, etcd, grpc,
-    process::Process,
-    quic, quorate,
-    session::{Session, key},
+use quorate_tests::{
+    launch::{self, LaunchOptions},
+    stores::{
+        BoxError, etcd, grpc,
+        process::Process,
+        quic, quorate,
+        session::{Session, key},
+    },
 };
 use tokio::{
     net::UnixStream,
@@ -89,7 +92,7 @@ pub(crate) async fn memory(clusters: &ClusterPair, plan: &BenchPlan, report: &mu
 /// Measures the time from exec to the first linearizable read, for a single node with 10,000 keys.
 pub(crate) async fn start(directory: &Path, plan: &BenchPlan, report: &mut Report) -> Result<(), BoxError> {
     let mut nodes = [
-        SingleNode::Ours { directory: directory.join("ours-alone"), port: quorate::free_ports::<1>()?[0] },
+        SingleNode::Ours { directory: directory.join("ours-alone"), port: launch::free_ports::<1>()?[0] },
         SingleNode::Etcd { directory: directory.join("etcd-alone"), ports: etcd::free_ports()? },
     ];
     for side in &mut nodes {
@@ -132,7 +135,7 @@ impl SingleNode {
         let mut command = match self {
             Self::Ours { directory, port } => {
                 std::fs::create_dir_all(directory)?;
-                quorate::daemon(directory, "n0", *port, None, &quorate::LaunchOptions::default())?
+                launch::daemon(directory, "n0", *port, &["up"], &LaunchOptions::default())?
             }
             Self::Etcd { directory, ports: [client, peer] } => {
                 let mut command = etcd::single_member(directory, *client, *peer);

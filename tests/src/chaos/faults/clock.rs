@@ -23,11 +23,8 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, targets},
     },
-    stores::{
-        BoxError,
-        cluster::StoreCluster,
-        quorate::{self, LaunchOptions},
-    },
+    launch::{self, LaunchOptions},
+    stores::{BoxError, cluster::StoreCluster},
 };
 
 /// C source of the `LD_PRELOAD` library that offsets a process's wall clock.
@@ -134,7 +131,7 @@ async fn force_leader(world: &mut ChaosCluster, node: usize) -> Result<(), BoxEr
 /// Runs `quorate kv` against a node and returns its stdout.
 fn run_kv(directory: &Path, node: usize, args: &[&str]) -> Result<String, BoxError> {
     let socket = format!("unix://{}", directory.join(format!("n{node}/api.sock")).display());
-    let mut command = quorate::command(directory, &LaunchOptions::default())?;
+    let mut command = launch::command(directory, &LaunchOptions::default())?;
     let output = command.args(["--endpoint", &socket, "kv"]).args(args).output()?;
     match output.status.success() {
         true => Ok(String::from_utf8(output.stdout)?.trim().to_owned()),
@@ -195,7 +192,7 @@ mod tests {
         let date = Command::new("date").args(["-u", "+%F"]).envs(clock.environment()).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&date.stdout), "1970-01-02\n");
         let launch = LaunchOptions { environment: clock.environment(), ..LaunchOptions::default() };
-        let ours = quorate::command(directory.path(), &launch).unwrap().arg("--version").output().unwrap();
+        let ours = launch::command(directory.path(), &launch).unwrap().arg("--version").output().unwrap();
         assert!(ours.status.success(), "{ours:?}");
     }
 }

@@ -16,7 +16,8 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, targets},
     },
-    stores::{BoxError, cluster::StoreCluster, quorate::LaunchOptions},
+    launch::LaunchOptions,
+    stores::{BoxError, cluster::StoreCluster},
 };
 
 /// Debian's libfiu libraries, preloaded into the daemon.

@@ -1,0 +1,102 @@
+//! Launches the `quorate` binary for the process tests, the chaos tests and the benchmarks.
+
+use std::{
+    fs::File,
+    net::UdpSocket,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use crate::stores::BoxError;
+
+/// Options for starting a daemon, in addition to its arguments.
+#[derive(Debug, Clone, Default)]
+pub struct LaunchOptions {
+    /// A wrapper command and its arguments. The wrapper must `exec` the daemon.
+    pub wrapper: Vec<String>,
+    /// Additional environment variables.
+    pub environment: Vec<(String, String)>,
+}
+
+/// Returns the `quorate` binary that was built with this program or test:
+/// `target/debug/deps/chaos-… → target/debug/quorate`.
+///
+/// # Errors
+/// If it has not been built.
+pub fn binary() -> Result<PathBuf, BoxError> {
+    let own = std::env::current_exe()?;
+    let beside = own.ancestors().skip(1).take(2).map(|directory| directory.join("quorate"));
+    let binary = beside.into_iter().find(|binary| binary.is_file());
+    binary.ok_or_else(|| format!("no quorate binary found next to {}", own.display()).into())
+}
+
+/// Returns the version, such as `quorate 0.1.0`.
+///
+/// # Errors
+/// If the binary cannot be run.
+pub fn version() -> Result<String, BoxError> {
+    let output = Command::new(binary()?).arg("--version").output()?;
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Builds a `quorate` command that stores its configuration in `directory`.
+///
+/// # Errors
+/// If the binary is missing.
+pub fn command(directory: &Path, launch: &LaunchOptions) -> Result<Command, BoxError> {
+    let binary = binary()?;
+    let mut command = match launch.wrapper.split_first() {
+        Some((first, rest)) => {
+            let mut command = Command::new(first);
+            command.args(rest).arg(binary);
+            command
+        }
+        None => Command::new(binary),
+    };
+    command.env("XDG_CONFIG_HOME", directory).env("HOME", directory);
+    command
+        .env_remove("QUORATE_CONTEXT")
+        .env_remove("QUORATE_TOKEN")
+        .env_remove("QUORATE_LOG")
+        .env_remove("XDG_STATE_HOME");
+    command.envs(launch.environment.iter().map(|(name, value)| (name, value)));
+    Ok(command)
+}
+
+/// Builds the command for a daemon with simulated pods. `verb` is `up` or `join` with its arguments.
+///
+/// The data directory and the log in `directory` are called `name`. The node's name is the part of
+/// `name` before any dash, so that `n3-copy` is a second daemon of the node `n3`.
+///
+/// # Errors
+/// If its log file cannot be opened.
+pub fn daemon(
+    directory: &Path,
+    name: &str,
+    port: u16,
+    verb: &[&str],
+    launch: &LaunchOptions,
+) -> Result<Command, BoxError> {
+    let node = name.split_once('-').map_or(name, |(node, _)| node);
+    let mut command = command(directory, launch)?;
+    command.args(verb).arg("--simulated").arg("--data-dir").arg(directory.join(name));
+    command.args(["--listen", &format!("127.0.0.1:{port}"), "--name", node]);
+    let log = File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
+    command.stdout(Stdio::null()).stderr(log);
+    Ok(command)
+}
+
+/// Returns UDP ports that are currently free.
+///
+/// # Errors
+/// If no port can be bound.
+pub fn free_ports<const COUNT: usize>() -> Result<[u16; COUNT], BoxError> {
+    let mut sockets = Vec::new();
+    let mut ports = [0; COUNT];
+    for port in &mut ports {
+        let socket = UdpSocket::bind("127.0.0.1:0")?;
+        *port = socket.local_addr()?.port();
+        sockets.push(socket);
+    }
+    Ok(ports)
+}

@@ -1,0 +1,24 @@
+//! `tools/demo`, which checks each of its own claims.
+
+use std::process::Command;
+
+use quorate_tests::e2e::{cluster::DevCluster, output::CommandOutput};
+
+fn run_demo(cluster: &DevCluster) {
+    let mut demo = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/demo"));
+    demo.env("QUORATE_BINARY", quorate_tests::launch::binary().unwrap());
+    let output = CommandOutput::capture(&mut cluster.isolate(demo), b"").expect_success();
+    assert!(output.contains("== Done."), "{output}");
+}
+
+#[test]
+fn demo_runs_the_shop_and_survives_leader_loss() {
+    run_demo(&DevCluster::without_hosts());
+}
+
+#[test]
+fn long_demo_runs_again_on_the_cluster_it_left() {
+    let cluster = DevCluster::without_hosts();
+    run_demo(&cluster);
+    run_demo(&cluster);
+}
