@@ -1,90 +1,99 @@
-# Two commands do everything: `make demo` shows it, `make test` checks it. Both install what is missing, as root.
+# `make help` lists the targets. When run as root, they install the packages that they need.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo test unit end-to-end sim mutants fuzz chaos bench-store bench-schedule bench-deploy build install fmt lint clean help
+.PHONY: demo check test test-long test-upgrade nextest build-tests sim mutants fuzz chaos bench-store bench-schedule bench-deploy build install fmt lint clean help
 
-help: ## This list
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 14
+help: ## List the targets
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
 
-demo: install ## Make a three-node cluster on this machine, run a shop on it, kill the leader's host
+demo: install ## Run the shop on three hosts on this machine, then kill the leader's host; needs root
 	@tools/demo
 
-test: install ## Everything that must hold
-	@$(MAKE) --no-print-directory lint
-	$(MAKE) --no-print-directory unit
-	$(MAKE) --no-print-directory end-to-end
+# Building with one set of features everywhere compiles each crate once.
+FEATURES := --features quorate-bench/daemons
+NEXTEST := cargo nextest run --workspace $(FEATURES)
 
-unit: install ## The tests of every crate
+check: lint nextest ## Formatting, clippy, unit tests and scenarios; needs neither root nor Docker
+	@. tools/env
+	$(NEXTEST) --profile check
+
+test: install lint build-tests ## `check`, plus simulations and tests of real processes, Docker and hosts; needs root
 	@tools/engine
-	tools/build >/dev/null
-	for cluster in /var/lib/quorate-dev "$${XDG_STATE_HOME:-$$HOME/.local/state}/quorate-dev"; do
-	  if [ -e "$$cluster" ]; then
-	    echo "The cluster that quorate dev up left is removed: the tests make their own on the same addresses" >&2
-	    "$$(tools/build)" dev down
-	  fi
-	done
 	. tools/env
-	cargo test --workspace --no-fail-fast
+	$(NEXTEST)
+
+test-long: install build-tests ## The slow tests, then mutants, fuzzing and chaos; needs root
+	@. tools/env
+	$(NEXTEST) --profile long
+	$(MAKE) --no-print-directory mutants fuzz chaos
+
+test-upgrade: install build-tests ## Upgrade three hosts one by one from OLD=path/to/binary; needs root
+	@if [ ! -f "$(OLD)" ] || [ ! -x "$(OLD)" ]; then
+	  echo "error: failed to run the upgrade test" >&2
+	  echo "  because: OLD='$(OLD)' is not an executable file" >&2
+	  echo "  hint: make test-upgrade OLD=path/to/quorate, with the binary of an earlier release" >&2
+	  exit 2
+	fi
+	. tools/env
+	OLD="$$(realpath "$(OLD)")" $(NEXTEST) --profile upgrade --run-ignored only
+
+nextest:
+	@cargo nextest --version >/dev/null 2>&1 || cargo install --locked cargo-nextest --version 0.9.143
+
+build-tests: nextest
+	@. tools/env
+	cargo build --workspace $(FEATURES) --bin quorate --tests
 
 SEEDS ?= 1..200
-sim: install ## Simulated runs with SEEDS=1..200, or as many as you like
+sim: install nextest ## Run the randomised simulations for SEEDS=1..200
 	@. tools/env
 	export SEEDS="$(SEEDS)"
-	cargo test -p quorate-tests --test sim -- random_faults
+	$(NEXTEST) -E 'test(random_faults)' --no-capture
 
-mutants: install ## Stores with known bugs, each of which the simulation must notice
+mutants: install ## Check that the store simulation detects each injected bug
 	@. tools/env
 	cargo test -p quorate-tests --features mutants --test mutants -- --nocapture
 
 SECONDS ?= 60
-fuzz: install ## libFuzzer on all readers of bytes, or TARGETS="frames backups", each for SECONDS=60
+fuzz: install ## Fuzz all parsers, or TARGETS="frames backups", for SECONDS=60 each
 	@tools/fuzz $(SECONDS) $(TARGETS)
 
 MINUTES ?= 5
 SEED ?= 1
-chaos: install ## Faults of real processes on real disks, for MINUTES=5, chosen by SEED=1
+chaos: install ## Inject faults into real processes for MINUTES=5, chosen by SEED=1
 	@tools/install chaos
 	$(if $(ETCD),tools/install etcd)
 	tools/chaos --minutes $(MINUTES) --seed $(SEED) $(if $(ONLY),--only $(ONLY)) $(if $(ETCD),--etcd)
 
-bench-store: install ## The store against Debian's etcd, in one run: 45 minutes, QUICK=1 a few minutes
+bench-store: install ## Benchmark the store against etcd: 45 minutes, or a few with QUICK=1
 	@tools/install etcd
 	tools/bench-store $(if $(QUICK),--quick)
 
-bench-schedule: install ## How quickly pods get their nodes, on 100, 1,000 and 5,000 simulated ones
+bench-schedule: install ## Benchmark the scheduler on 100, 1,000 and 5,000 simulated nodes
 	@. tools/env
 	cargo run --release -p quorate-bench --bin bench-schedule
 
-bench-deploy: install ## Quorate beside Docker Swarm on three real hosts: at most 40 minutes, QUICK=1 at most 5
+bench-deploy: install ## Benchmark deployments against Docker Swarm: up to 40 minutes, or 5 with QUICK=1
 	@tools/bench-deploy $(if $(QUICK),--quick)
 
-end-to-end: install ## The demo's claims, on three real hosts with real Docker Engines, twice
-	@if [ "$$(id -u)" != 0 ]; then
-	  echo "error: the end-to-end test did not run" >&2
-	  echo "  because: it makes network namespaces and Docker Engines, which only root may" >&2
-	  echo "  hint: run make test as root" >&2
-	  exit 1
-	fi
-	tools/demo
-	tools/demo --down # on what the first one left, without the host that it switched off
-
-build: install ## The quorate binary as released, for machines of your own
+build: install ## Build the release binary
 	@. tools/env
-	cargo build --release --bin quorate
+	cargo build --release -p quorate --bin quorate
 	echo "$$CARGO_TARGET_DIR/release/quorate"
 
-install: ## What the machine lacks
+install: ## Install missing packages
 	@tools/install
 
 fmt: ## Format the code
 	@cargo fmt --all
 
-lint: install ## Formatting and clippy
-	@. tools/env
+lint: ## Check formatting and run clippy
+	@tools/install build
+	. tools/env
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets -- -D warnings
+	cargo clippy --workspace --all-targets --all-features -- -D warnings
 
-clean: ## Remove what was compiled; RocksDB stays
+clean: ## Remove build output, except the compiled RocksDB
 	@. tools/env
 	cargo clean

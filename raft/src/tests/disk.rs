@@ -437,7 +437,7 @@ async fn flush_and_reclaim(store: &Store) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn real_disk_reclaims_log_space_when_low() {
+async fn root_real_disk_reclaims_log_space_when_low() {
     let mounted = LoopMount::new(512);
     let store = open_alone(&mounted.disk().join("store"), CLUSTER, 1).await.unwrap();
     store.initialize().await.unwrap();
@@ -455,7 +455,7 @@ async fn real_disk_reclaims_log_space_when_low() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn real_disk_reclaims_recycled_wal_files_when_nearly_full() {
+async fn root_real_disk_reclaims_recycled_wal_files_when_nearly_full() {
     let mounted = LoopMount::new(256);
     let path = mounted.disk().join("store");
     let store = open_alone(&path, CLUSTER, 1).await.unwrap();
@@ -473,7 +473,7 @@ async fn real_disk_reclaims_recycled_wal_files_when_nearly_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn real_disk_recovers_after_delete_and_compaction() {
+async fn root_real_disk_recovers_after_delete_and_compaction() {
     let mounted = LoopMount::new(512);
     let store = open_alone(&mounted.disk().join("store"), CLUSTER, 1).await.unwrap();
     store.initialize().await.unwrap();
@@ -498,7 +498,7 @@ async fn real_disk_recovers_after_delete_and_compaction() {
 }
 
 #[test]
-fn real_disk_releases_ballast_before_open() {
+fn root_real_disk_releases_ballast_before_open() {
     let mounted = LoopMount::new(256);
     let store = mounted.disk().join("store");
     fs::create_dir(&store).unwrap();
@@ -546,7 +546,7 @@ impl ReopeningStore {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn real_disk_filled_by_store_recovers_through_deletes() {
+async fn root_real_disk_filled_by_store_recovers_through_deletes() {
     let mounted = LoopMount::new(512);
     let path = mounted.disk().join("store");
     let mut reopened = ReopeningStore { store: ReopeningStore::open(&path).await, path };
@@ -564,7 +564,7 @@ async fn real_disk_filled_by_store_recovers_through_deletes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn real_disk_recovers_after_rocksdb_compaction_failed() {
+async fn root_real_disk_recovers_after_rocksdb_compaction_failed() {
     let mounted = LoopMount::new(512);
     let path = mounted.disk().join("store");
     let mut reopened = ReopeningStore { store: ReopeningStore::open(&path).await, path };
@@ -584,7 +584,7 @@ async fn real_disk_recovers_after_rocksdb_compaction_failed() {
 }
 
 #[test]
-fn stalled_write_fails_when_real_disk_is_full() {
+fn root_stalled_write_fails_when_real_disk_is_full() {
     let mounted = LoopMount::new(256);
     // Each column gets more data than a memtable holds.
     let noise = |columns: &[Column]| {
@@ -614,7 +614,7 @@ fn stalled_write_fails_when_real_disk_is_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_real_disk_loses_no_data_and_recovers() {
+async fn root_full_real_disk_loses_no_data_and_recovers() {
     let mounted = LoopMount::new(256);
     let path = mounted.disk().join("store");
     let open = async || {

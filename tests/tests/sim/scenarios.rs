@@ -43,7 +43,7 @@ fn scenarios_produce_expected_output() {
 }
 
 #[test]
-fn scenarios_hold_for_ten_seeds() {
+fn long_scenarios_hold_for_ten_seeds() {
     if env::var_os("UPDATE").is_some() {
         return; // The expected output is being rewritten.
     }

@@ -405,7 +405,7 @@ fn start_on_docker(engine: &TestEngine, store: &Arc<FakeStore>) -> RunningAgent 
 }
 
 #[tokio::test]
-async fn on_docker_pod_matches_spec_and_is_cleaned_up() {
+async fn docker_pod_matches_spec_and_is_cleaned_up() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -451,7 +451,7 @@ async fn on_docker_pod_matches_spec_and_is_cleaned_up() {
 }
 
 #[tokio::test]
-async fn on_docker_agent_restart_leaves_containers_running() {
+async fn docker_agent_restart_leaves_containers_running() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let runtime: Arc<dyn Runtime> = Arc::<Docker>::clone(&engine.runtime);
@@ -497,7 +497,7 @@ async fn on_docker_agent_restart_leaves_containers_running() {
 }
 
 #[tokio::test]
-async fn on_docker_pod_starts_once_config_map_appears() {
+async fn docker_pod_starts_once_config_map_appears() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -524,7 +524,7 @@ async fn on_docker_pod_starts_once_config_map_appears() {
 }
 
 #[tokio::test]
-async fn on_docker_exited_and_unhealthy_containers_restart() {
+async fn docker_exited_and_unhealthy_containers_restart() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -556,7 +556,7 @@ async fn on_docker_exited_and_unhealthy_containers_restart() {
 }
 
 #[tokio::test]
-async fn on_docker_termination_message_follows_policy() {
+async fn docker_termination_message_follows_policy() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

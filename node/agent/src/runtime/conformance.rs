@@ -449,7 +449,7 @@ async fn run_to_completion(runtime: &dyn Runtime, spec: &ContainerSpec) -> Vec<S
 }
 
 #[tokio::test]
-async fn on_docker_pod_has_its_own_network() {
+async fn docker_pod_has_its_own_network() {
     let engine = TestEngine::start().await;
     let runtime = &*engine.runtime;
     let sysctls = [("net.ipv4.tcp_syncookies", "0"), ("kernel.shm_rmid_forced", "1")];
@@ -499,7 +499,7 @@ async fn on_docker_pod_has_its_own_network() {
 }
 
 #[tokio::test]
-async fn on_docker_host_network_pod_inherits_node_hosts() {
+async fn docker_host_network_pod_inherits_node_hosts() {
     let engine = TestEngine::start().await;
     let runtime = &*engine.runtime;
     let aliases = vec![("db".into(), "192.0.2.9".into())];

@@ -141,7 +141,7 @@ async fn failed_sessions_report_the_cause() {
 }
 
 #[tokio::test]
-async fn port_forward_supports_half_close() {
+async fn docker_port_forward_supports_half_close() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = RunningAgent::start(engine.runtime.clone(), &store, Arc::new(TestClock::new()));
@@ -186,7 +186,7 @@ async fn port_forward_supports_half_close() {
 }
 
 #[tokio::test]
-async fn port_forward_reaches_loopback_only_listener() {
+async fn docker_port_forward_reaches_loopback_only_listener() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = RunningAgent::start(engine.runtime.clone(), &store, Arc::new(TestClock::new()));

@@ -9,7 +9,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn open_fails_on_full_disk_and_succeeds_once_space_is_free() {
+async fn root_open_fails_on_full_disk_and_succeeds_once_space_is_free() {
     let mounted = LoopMount::new(256);
     let path = mounted.disk().join("store");
     let store = open_alone(&path, CLUSTER, 1).await.unwrap();

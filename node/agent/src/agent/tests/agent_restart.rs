@@ -53,7 +53,7 @@ async fn pod_with_only_volumes_left_has_named_events() {
 }
 
 #[tokio::test]
-async fn on_docker_new_pod_cidr_removes_conflicting_pods() {
+async fn docker_new_pod_cidr_removes_conflicting_pods() {
     let engine = TestEngine::start().await;
     let web = json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "web", "image": engine.image, "command": ["/bin/sh", "-c", SERVE]}]});
     let earlier = FakeStore::new();

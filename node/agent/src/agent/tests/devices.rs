@@ -22,7 +22,7 @@ async fn waiting_pod_gets_device_that_appears_later() {
 }
 
 #[tokio::test]
-async fn on_docker_devices_are_allocated_exclusively() {
+async fn docker_devices_are_allocated_exclusively() {
     let engine = TestEngine::start().await;
     std::fs::create_dir(engine.config.dir.join("cdi")).unwrap();
     std::fs::write(engine.config.dir.join("cdi/fake.json"), FAKE).unwrap();

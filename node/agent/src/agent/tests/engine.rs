@@ -133,7 +133,7 @@ async fn exit_caused_by_engine_shutdown_is_not_success() {
 }
 
 #[tokio::test]
-async fn on_docker_exit_caused_by_sandbox_stop_is_restarted() {
+async fn docker_exit_caused_by_sandbox_stop_is_restarted() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

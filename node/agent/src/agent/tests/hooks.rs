@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn on_docker_hooks_run_after_start_and_before_signal() {
+async fn docker_hooks_run_after_start_and_before_signal() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -32,7 +32,7 @@ async fn on_docker_hooks_run_after_start_and_before_signal() {
 }
 
 #[tokio::test]
-async fn on_docker_failed_post_start_hook_restarts_container() {
+async fn docker_failed_post_start_hook_restarts_container() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

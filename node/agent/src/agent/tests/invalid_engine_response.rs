@@ -123,7 +123,7 @@ async fn run_faulty_proxy(
 }
 
 #[tokio::test]
-async fn on_docker_pods_survive_invalid_engine_responses() {
+async fn docker_pods_survive_invalid_engine_responses() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let dir = tempfile::tempdir().unwrap();

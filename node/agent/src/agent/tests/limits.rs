@@ -129,7 +129,7 @@ async fn resize_is_deferred_until_node_has_capacity() {
 }
 
 #[tokio::test]
-async fn on_docker_resize_follows_resize_policy() {
+async fn docker_resize_follows_resize_policy() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -166,7 +166,7 @@ async fn on_docker_resize_follows_resize_policy() {
 }
 
 #[tokio::test]
-async fn on_docker_oom_kill_is_reported() {
+async fn docker_oom_kill_is_reported() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -186,7 +186,7 @@ async fn on_docker_oom_kill_is_reported() {
 }
 
 #[tokio::test]
-async fn on_docker_pod_over_empty_dir_limit_is_evicted() {
+async fn docker_pod_over_empty_dir_limit_is_evicted() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

@@ -37,7 +37,7 @@ fn database(image: &str, name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn on_docker_volume_data_persists_until_deleted() {
+async fn docker_volume_data_persists_until_deleted() {
     let engine = TestEngine::start().await;
     let (clock, store) = (Arc::new(TestClock::new()), FakeStore::new());
     let running = RunningAgent::start(Arc::<Docker>::clone(&engine.runtime), &store, clock);

@@ -6,7 +6,7 @@ use super::*;
 use crate::runtime::docker::tests::serve_cart;
 
 #[tokio::test]
-async fn on_docker_grpc_readiness_probe_checks_service() {
+async fn docker_grpc_readiness_probe_checks_service() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

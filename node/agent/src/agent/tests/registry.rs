@@ -17,7 +17,7 @@ async fn wait_for_log(agent: &Agent, pod: &str) -> String {
 }
 
 #[tokio::test]
-async fn on_docker_private_image_is_pulled_and_stays_pinned() {
+async fn docker_private_image_is_pulled_and_stays_pinned() {
     let engine = TestEngine::start().await;
     let (registry, client) = (TestRegistry::start().await, engine.client().await);
     let repository = format!("{}/team/web", registry.address);

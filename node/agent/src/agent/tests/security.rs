@@ -35,7 +35,7 @@ async fn run_as_non_root_rejects_only_root_containers() {
 }
 
 #[tokio::test]
-async fn on_docker_fs_group_grants_access_to_volumes() {
+async fn docker_fs_group_grants_access_to_volumes() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -81,7 +81,7 @@ async fn on_docker_fs_group_grants_access_to_volumes() {
 }
 
 #[tokio::test]
-async fn on_docker_security_context_is_enforced() {
+async fn docker_security_context_is_enforced() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -130,7 +130,7 @@ async fn on_docker_security_context_is_enforced() {
 }
 
 #[tokio::test]
-async fn on_docker_seccomp_and_apparmor_profiles_apply() {
+async fn docker_seccomp_and_apparmor_profiles_apply() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

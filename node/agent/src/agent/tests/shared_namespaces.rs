@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn on_docker_containers_share_network_hosts_and_pids() {
+async fn docker_containers_share_network_hosts_and_pids() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

@@ -31,7 +31,7 @@ async fn sidecars_stop_in_reverse_order_within_grace_period() {
 }
 
 #[tokio::test]
-async fn on_docker_sidecars_start_before_and_stop_after_app() {
+async fn docker_sidecars_start_before_and_stop_after_app() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

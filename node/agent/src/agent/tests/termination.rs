@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn on_docker_missing_executable_fails_run_once_pod() {
+async fn docker_missing_executable_fails_run_once_pod() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

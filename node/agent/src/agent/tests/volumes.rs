@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn on_docker_tmpfs_size_limit_and_config_map_updates_work() {
+async fn docker_tmpfs_size_limit_and_config_map_updates_work() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);
@@ -40,7 +40,7 @@ async fn on_docker_tmpfs_size_limit_and_config_map_updates_work() {
 }
 
 #[tokio::test]
-async fn on_docker_sub_path_follows_links_only_inside_volume() {
+async fn docker_sub_path_follows_links_only_inside_volume() {
     let engine = TestEngine::start().await;
     let store = FakeStore::new();
     let running = start_on_docker(&engine, &store);

@@ -7,6 +7,7 @@ use std::{
     cell::Cell,
     future::ready,
     io,
+    os::unix::process::parent_id,
     path::Path,
     sync::{
         Arc,
@@ -108,6 +109,8 @@ impl TestEngine {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let dir = tempfile::tempdir().unwrap();
         let cluster = ClusterId(u128::from(std::process::id()) << 8 | u128::from(number));
+        // Under nextest, each test is a process and concurrent ones have different slots.
+        let slot: u32 = std::env::var("NEXTEST_TEST_GROUP_SLOT").ok().and_then(|slot| slot.parse().ok()).unwrap_or(0);
         let config = Config {
             socket: Path::new(SOCKET).to_owned(),
             cluster,
@@ -117,7 +120,9 @@ impl TestEngine {
             bridge: format!("qt{}-{number}", std::process::id()),
             // Makes collisions unlikely with concurrent test runs and with leftovers of killed
             // ones.
-            pod_range: format!("10.214.{}.0/24", 200 + (std::process::id() + u32::from(number)) % 50).parse().unwrap(),
+            pod_range: format!("10.214.{}.0/24", 200 + (parent_id() + 5 * slot + u32::from(number)) % 50)
+                .parse()
+                .unwrap(),
             devices: vec![dir.path().join("cdi")],
             seccomp: dir.path().join("seccomp"),
         };
@@ -517,7 +522,7 @@ async fn missing_engine_error_has_hint() {
 }
 
 #[tokio::test]
-async fn network_is_recreated_for_new_cidr_once_old_pods_stop() {
+async fn docker_network_is_recreated_for_new_cidr_once_old_pods_stop() {
     let engine = TestEngine::start().await;
     let name = &engine.config.network;
     let range = engine.config.pod_range;
@@ -544,7 +549,7 @@ async fn network_is_recreated_for_new_cidr_once_old_pods_stop() {
 }
 
 #[tokio::test]
-async fn addresses_are_unique_across_concurrency_and_restarts() {
+async fn docker_addresses_are_unique_across_concurrency_and_restarts() {
     let engine = TestEngine::start().await;
     let sandboxes = ["a", "b", "c"].map(sandbox_spec);
     let started = sandboxes.iter().map(|sandbox| engine.runtime.start_sandbox(sandbox));
@@ -583,7 +588,7 @@ async fn list_without_inspect(engine: &TestEngine) -> Vec<Container> {
 }
 
 #[tokio::test]
-async fn uninspectable_sandbox_still_counts_as_running() {
+async fn docker_uninspectable_sandbox_still_counts_as_running() {
     let engine = TestEngine::start().await;
     engine.runtime.start_sandbox(&sandbox_spec("web")).await.unwrap();
     let before = engine.runtime.list().await.unwrap();
@@ -593,7 +598,7 @@ async fn uninspectable_sandbox_still_counts_as_running() {
 }
 
 #[tokio::test]
-async fn sandbox_is_not_running_until_network_is_ready() {
+async fn docker_sandbox_is_not_running_until_network_is_ready() {
     let engine = TestEngine::start().await;
     let address = engine.config.pod_range.hosts().nth(8).unwrap();
     let own = convert::SandboxNetwork::Own(address);
@@ -613,7 +618,7 @@ async fn sandbox_is_not_running_until_network_is_ready() {
 }
 
 #[tokio::test]
-async fn sandbox_with_truncated_log_still_counts_as_running() {
+async fn docker_sandbox_with_truncated_log_still_counts_as_running() {
     let engine = TestEngine::start().await;
     engine.runtime.start_sandbox(&sandbox_spec("web")).await.unwrap();
     let before = engine.runtime.list().await.unwrap();
@@ -625,7 +630,7 @@ async fn sandbox_with_truncated_log_still_counts_as_running() {
 }
 
 #[tokio::test]
-async fn anchor_left_by_another_cluster_is_replaced() {
+async fn docker_anchor_left_by_another_cluster_is_replaced() {
     let engine = TestEngine::start().await;
     let name = format!("{}_anchor", engine.config.network);
     let earlier = Config { cluster: ClusterId(1), ..engine.config.clone() };
@@ -643,7 +648,7 @@ async fn anchor_left_by_another_cluster_is_replaced() {
 }
 
 #[tokio::test]
-async fn removed_anchor_is_recreated() {
+async fn docker_removed_anchor_is_recreated() {
     let engine = TestEngine::start().await;
     let name = format!("{}_anchor", engine.config.network);
     engine.runtime.start_sandbox(&sandbox_spec("web")).await.unwrap();
@@ -655,7 +660,7 @@ async fn removed_anchor_is_recreated() {
 }
 
 #[tokio::test]
-async fn engine_sets_up_network_if_sandbox_cannot() {
+async fn docker_engine_sets_up_network_if_sandbox_cannot() {
     let engine = TestEngine::start().await;
     let runtime = docker(Config { bridge: "qt-missing".into(), ..engine.config.clone() });
     let client = engine.client().await;
@@ -670,7 +675,7 @@ async fn engine_sets_up_network_if_sandbox_cannot() {
 }
 
 #[tokio::test]
-async fn foreign_container_with_same_name_is_not_removed() {
+async fn docker_foreign_container_with_same_name_is_not_removed() {
     let engine = TestEngine::start().await;
     let client = engine.client().await;
     let name = format!("quorate-test-foreign-{}", std::process::id());
@@ -693,7 +698,7 @@ async fn foreign_container_with_same_name_is_not_removed() {
 }
 
 #[tokio::test]
-async fn stats_can_be_read_from_proc() {
+async fn docker_stats_can_be_read_from_proc() {
     let engine = TestEngine::start().await;
     let body = bollard::models::ContainerCreateBody {
         image: Some(engine.image.clone()),

@@ -9,7 +9,7 @@ use super::TestEngine;
 use crate::runtime::{RunState, Runtime as _, conformance::sandbox_spec};
 
 #[tokio::test]
-async fn sandbox_uses_image_id_and_seccomp_and_stops_cleanly() {
+async fn docker_sandbox_uses_image_id_and_seccomp_and_stops_cleanly() {
     let engine = TestEngine::start().await;
     engine.runtime.start_sandbox(&sandbox_spec("web")).await.unwrap();
     let web = engine.runtime.list().await.unwrap().remove(0);

@@ -25,7 +25,7 @@ fn ip(words: &str) {
 }
 
 #[test]
-fn local_route_is_added_and_removed() {
+fn root_local_route_is_added_and_removed() {
     run_in_netns("proxy::kernel::local_route::tests::in_a_namespace_of_its_own");
 }
 

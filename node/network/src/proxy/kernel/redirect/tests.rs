@@ -34,7 +34,7 @@ async fn redirection_waits_for_a_second_node() {
 }
 
 #[test]
-fn kernel_redirects_connections_to_remote_pods() {
+fn root_kernel_redirects_connections_to_remote_pods() {
     run_in_netns("proxy::kernel::redirect::tests::in_a_namespace_of_its_own");
 }
 

@@ -68,7 +68,7 @@ async fn collect_output(process: Process) -> (Vec<u8>, Vec<u8>, Option<i32>) {
 const IDLE_SCRIPT: &str = "while :; do busybox sleep 0.1; done";
 
 #[tokio::test]
-async fn exec_output_is_intact_with_and_without_terminal() {
+async fn docker_exec_output_is_intact_with_and_without_terminal() {
     let engine = TestEngine::start().await;
     let id = container(&engine, |_| {}, IDLE_SCRIPT).await;
     let run = async |argv: &[&str], tty| {
@@ -112,7 +112,7 @@ async fn until_listed(engine: &TestEngine, id: &str, words: &str, runs: bool) {
 }
 
 #[tokio::test]
-async fn disconnect_kills_only_terminal_commands() {
+async fn docker_disconnect_kills_only_terminal_commands() {
     let engine = TestEngine::start().await;
     let id = container(&engine, |_| {}, IDLE_SCRIPT).await;
     let run = async |seconds: &str, tty| {
@@ -128,7 +128,7 @@ async fn disconnect_kills_only_terminal_commands() {
 }
 
 #[tokio::test]
-async fn timed_out_probe_leaves_no_processes() {
+async fn docker_timed_out_probe_leaves_no_processes() {
     let engine = TestEngine::start().await;
     let id = container(&engine, |_| {}, IDLE_SCRIPT).await;
     let script = "busybox sleep 613 & busybox sleep 613";
@@ -143,7 +143,7 @@ async fn timed_out_probe_leaves_no_processes() {
 }
 
 #[tokio::test]
-async fn terminal_resize_is_applied() {
+async fn docker_terminal_resize_is_applied() {
     let engine = TestEngine::start().await;
     let id = container(&engine, |_| {}, IDLE_SCRIPT).await;
     let script =
@@ -155,7 +155,7 @@ async fn terminal_resize_is_applied() {
 }
 
 #[tokio::test]
-async fn ctrl_p_is_forwarded_immediately() {
+async fn docker_ctrl_p_is_forwarded_immediately() {
     let engine = TestEngine::start().await;
     let id = container(&engine, |_| {}, IDLE_SCRIPT).await;
     let argv = ["/bin/sh", "-c", "busybox stty raw -echo; echo; busybox cat"].map(str::to_owned).into();
@@ -167,7 +167,7 @@ async fn ctrl_p_is_forwarded_immediately() {
 }
 
 #[tokio::test]
-async fn first_attach_closes_stdin_once() {
+async fn docker_first_attach_closes_stdin_once() {
     let engine = TestEngine::start().await;
     let reads = |spec: &mut ContainerSpec| (spec.stdin, spec.stdin_once) = (true, true);
     let id = container(&engine, reads, "busybox cat; echo that was all").await;
@@ -202,7 +202,7 @@ async fn frames_are_chunked_and_truncation_is_an_error() {
 }
 
 #[tokio::test]
-async fn copied_files_belong_to_container_user() {
+async fn docker_copied_files_belong_to_container_user() {
     let engine = TestEngine::start().await;
     let id = container(&engine, |spec| spec.user = Some("1000:50".into()), IDLE_SCRIPT).await;
     let archive = scratch(&[("/key", &[7; 5000])]).unwrap();
