@@ -207,7 +207,7 @@ async fn run_once(
         Err(LaunchError::Stopped) => Ok(ExitReason::Stopped),
         Err(LaunchError::Failed(refusal)) => Err(refusal),
     };
-    handles.wait().await;
+    handles.wait(shutdown).await;
     result
 }
 

@@ -1,6 +1,7 @@
 //! Node shutdown: everything that must stop before the node can restart in the same process.
 //!
-//! Invariant: after the wait, either the port is free or a warning has been logged.
+//! Invariant: before a restart in the same process, either the port is free or a warning has been
+//! logged.
 
 use std::time::Duration;
 
@@ -24,14 +25,18 @@ pub(super) struct ShutdownHandles {
 }
 
 impl ShutdownHandles {
-    /// Stops all tasks and waits for them to exit and for the port to be released.
-    pub(super) async fn wait(self) {
+    /// Stops all tasks and waits for them to exit. Unless `exiting` is cancelled, also waits for the
+    /// port to be released.
+    ///
+    /// quinn holds the port until every connection has drained, which can take longer than the
+    /// leader waits before it replaces this node's pods. A process that exits frees its port anyway.
+    pub(super) async fn wait(self, exiting: &CancellationToken) {
         self.stop.cancel();
         self.tasks.close();
         let ended = async {
             self.tasks.wait().await;
             if let Some(port) = self.port.get() {
-                port.released().await;
+                exiting.run_until_cancelled(port.released()).await;
             }
         };
         if timeout(SHUTDOWN_TIMEOUT, ended).await.is_err() {

@@ -11,7 +11,7 @@ use nix::{
     unistd::Pid,
 };
 
-use super::wait::{ensure, wait_for};
+use super::wait::{ensure, now, wait_for};
 
 /// Clock ticks per second in `/proc/PID/stat` (`USER_HZ`). This is 100 on every Linux since 2.6.
 const TICKS_PER_SECOND: u64 = 100;
@@ -70,6 +70,22 @@ pub fn kill_and_wait(pid: i32) {
 /// If the process does not exist or does not exit.
 pub fn terminate_and_wait(pid: i32) {
     signal_and_wait(pid, Signal::SIGTERM);
+}
+
+/// Sends `SIGTERM` to a process, and `SIGKILL` if it still runs after `grace`.
+///
+/// # Panics
+/// If the process does not exist or does not exit.
+pub fn terminate_or_kill(pid: i32, grace: Duration) {
+    kill(Pid::from_raw(pid), Signal::SIGTERM).unwrap();
+    let deadline = now() + grace;
+    wait_for(&format!("process {pid} to exit"), Duration::from_secs(20), || {
+        if now() >= deadline {
+            // Fails only if the process has just exited.
+            kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap_or_default();
+        }
+        ensure(!is_running(pid), "still running")
+    });
 }
 
 fn signal_and_wait(pid: i32, signal: Signal) {

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     env, fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use quorate_tests::e2e::{
@@ -102,9 +103,10 @@ fn deploy_workloads(cluster: &DevCluster) {
     cluster.settle();
 }
 
-/// Stops a host's daemon gracefully and starts `binary` on the same data directory.
+/// Stops a host's daemon as `docs/operating/upgrades.md` describes, and starts `binary` on the same
+/// data directory.
 fn restart_daemon(cluster: &mut DevCluster, host: &str, binary: &Path) {
-    process::terminate_and_wait(cluster.daemon_pid(host));
+    process::terminate_or_kill(cluster.daemon_pid(host), Duration::from_secs(1));
     cluster.use_binary(binary);
     let _ = cluster.run_ok("dev up");
     assert_eq!(daemon_binary(cluster, host), binary);

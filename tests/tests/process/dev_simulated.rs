@@ -1,8 +1,11 @@
-//! Test of `quorate dev up --simulated`, which needs neither root nor a Docker Engine.
+//! Tests of `quorate dev up --simulated`, which needs neither root nor a Docker Engine.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use quorate_tests::{
     e2e::{
         output::CommandOutput,
+        process,
         wait::{ensure, wait_for},
     },
     loopback::{LoopbackCluster, WAIT_TIMEOUT},
@@ -51,4 +54,19 @@ fn simulated_dev_cluster_is_created_repaired_and_removed() {
     let removed = home.run("dev down --simulated").expect_success();
     assert!(["n1", "n2", "n3"].iter().all(|host| removed.contains(host)), "{removed}");
     assert_eq!(home.run("dev down --simulated").stderr, "There is no cluster to remove.\n");
+}
+
+/// A slow exit makes a restart outlast the heartbeat timeout, and the node loses its pods.
+#[test]
+fn daemon_exits_without_waiting_for_draining_connections() {
+    let home = DevHome(LoopbackCluster::new());
+    let _ = home.run("dev up --simulated").expect_success();
+    let status = home.run("dev status --simulated").expect_success();
+    for row in status.lines().skip(1).take(3) {
+        let columns: Vec<_> = row.split_whitespace().collect();
+        process::terminate_and_wait(columns[4].parse().unwrap());
+        let log = home.0.directory().join(".local/state/quorate-dev").join(columns[0]).join("daemon.log");
+        let log = std::fs::read_to_string(log).unwrap();
+        assert!(log.contains("stopping the node") && !log.contains("shutdown timed out"), "{log}");
+    }
 }
