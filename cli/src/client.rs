@@ -307,6 +307,7 @@ pub(crate) mod tests {
         ids::{ClusterId, NodeId},
         kv::txn::Revision,
         rpc::ClusterStatus,
+        testing::CountingRandom,
     };
     use tokio::{io::DuplexStream, sync::mpsc};
 
@@ -348,25 +349,13 @@ pub(crate) mod tests {
         pub(crate) fn client(self: &Arc<Self>) -> Client {
             Client::new(
                 Arc::clone(self) as Arc<dyn Transport>,
-                Arc::new(CountingRandom::default()),
+                Arc::new(CountingRandom::new(1)),
                 Duration::from_secs(5),
             )
         }
 
         pub(crate) fn requests(&self) -> Vec<Request> {
             self.received.lock().unwrap_or_else(PoisonError::into_inner).clone()
-        }
-    }
-
-    /// A deterministic `Random` that returns a different value on every call.
-    #[derive(Default)]
-    struct CountingRandom(Mutex<u8>);
-
-    impl Random for CountingRandom {
-        fn fill(&self, buffer: &mut [u8]) {
-            let mut drawn = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            *drawn += 1;
-            buffer.fill(*drawn);
         }
     }
 

@@ -313,26 +313,13 @@ pub(crate) mod tests {
     use std::sync::Arc;
 
     use quorate_proto::{
-        clock::{Instant, Timestamp},
         error::{ApiError, Reason},
         rpc::{Response, TableColumn, TableRow},
+        testing::FakeClock,
     };
 
     use super::*;
     use crate::{client::tests::MockTransport, error::CliError};
-
-    /// A clock fixed at 2027-01-01T12:00:00Z.
-    pub(crate) struct FixedClock;
-
-    impl Clock for FixedClock {
-        fn now(&self) -> Instant {
-            Instant::default()
-        }
-
-        fn wall(&self) -> Timestamp {
-            "2027-01-01T12:00:00Z".parse().unwrap()
-        }
-    }
 
     /// Runs a command and returns its stdout, then its stderr, then its error and exit code.
     pub(crate) async fn run(
@@ -344,7 +331,7 @@ pub(crate) mod tests {
             client: transport.client(),
             named_namespace: None,
             default_namespace: "default".to_owned(),
-            clock: Arc::new(FixedClock),
+            clock: Arc::new(FakeClock::new("2027-01-01T12:00:00Z".parse().unwrap())),
             console: Console { out: &mut out, err: &mut err },
         };
         let result = command(&mut session).await;

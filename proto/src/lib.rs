@@ -13,3 +13,5 @@ pub mod kv;
 pub mod limits;
 pub mod random;
 pub mod rpc;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;

@@ -47,16 +47,10 @@ pub trait Random: Send + Sync + 'static {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    struct Ones;
-    impl Random for Ones {
-        fn fill(&self, buffer: &mut [u8]) {
-            buffer.fill(0xff);
-        }
-    }
+    use crate::testing::ConstantRandom;
 
     #[test]
     fn uid_is_uuid_v4() {
-        assert_eq!(Ones.uid(), "ffffffff-ffff-4fff-bfff-ffffffffffff");
+        assert_eq!(ConstantRandom(0xff).uid(), "ffffffff-ffff-4fff-bfff-ffffffffffff");
     }
 }

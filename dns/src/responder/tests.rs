@@ -8,6 +8,7 @@ use hickory_proto::{
     rr::{Name, RData, Record, RecordType},
 };
 use quorate_objects::endpoints::{Endpoint, ServiceAddress};
+use quorate_proto::testing::ConstantRandom;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UdpSocket},
@@ -29,14 +30,6 @@ use crate::{
 /// Upper bound for any wait in these tests. Reaching it fails the test.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct ConstantRng;
-
-impl Random for ConstantRng {
-    fn fill(&self, buffer: &mut [u8]) {
-        buffer.fill(7);
-    }
-}
-
 fn config(settings: Arc<Settings>, upstreams: &[SocketAddr]) -> Config {
     Config {
         settings,
@@ -49,7 +42,7 @@ fn config(settings: Arc<Settings>, upstreams: &[SocketAddr]) -> Config {
 
 fn start(config: Config) -> (Responder, DropGuard) {
     let shutdown = CancellationToken::new();
-    let responder = server::start(config, &ConstantRng, &TaskTracker::new(), &shutdown).unwrap();
+    let responder = server::start(config, &ConstantRandom(7), &TaskTracker::new(), &shutdown).unwrap();
     (responder, shutdown.drop_guard())
 }
 
@@ -478,7 +471,7 @@ async fn port_in_use_error_has_a_hint() {
     let (first, _guard) = start_with_zone(&[]);
     let taken = first.addresses()[0];
     let config = Config { listen: vec![taken], ..config(settings(), &[]) };
-    let error = server::start(config, &ConstantRng, &TaskTracker::new(), &CancellationToken::new()).unwrap_err();
+    let error = server::start(config, &ConstantRandom(7), &TaskTracker::new(), &CancellationToken::new()).unwrap_err();
     let StartError::Bind(error) = error else { panic!("{error}") };
     let api_error = error.to_api_error();
     assert_eq!(api_error.what, format!("failed to bind the DNS server to {taken} over UDP"));
@@ -488,7 +481,7 @@ async fn port_in_use_error_has_a_hint() {
 #[tokio::test]
 async fn shutdown_stops_all_tasks() {
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
-    let responder = server::start(config(settings(), &[]), &ConstantRng, &tasks, &shutdown).unwrap();
+    let responder = server::start(config(settings(), &[]), &ConstantRandom(7), &tasks, &shutdown).unwrap();
     let idle = TcpStream::connect(responder.addresses()[0]).await.unwrap();
     shutdown.cancel();
     tasks.close();

@@ -20,8 +20,8 @@ use quorate_objects::{
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     kv::txn::{Revision, Txn},
-    random::Random,
     rpc::{StatusUpdate, image::TemplateImage},
+    testing::ConstantRandom,
 };
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -52,14 +52,6 @@ impl Clock for TestClock {
 
     fn wall(&self) -> Timestamp {
         self.wall + self.start.elapsed()
-    }
-}
-
-struct ZeroRandom;
-
-impl Random for ZeroRandom {
-    fn fill(&self, buffer: &mut [u8]) {
-        buffer.fill(0);
     }
 }
 
@@ -300,7 +292,7 @@ impl RunningAgent {
         };
         let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
         let reporter: Arc<dyn Reporter> = Arc::new(Arc::clone(store));
-        let random = Arc::new(ZeroRandom);
+        let random = Arc::new(ConstantRandom(0));
         let (snapshots, withdrawal) = (store.watch(), Arc::new(Arc::clone(store)));
         let peers = Arc::new(Arc::clone(store));
         let (presence, endpoint_updates) = watch::channel(Vec::new());

@@ -6,10 +6,7 @@
 use std::{
     collections::BTreeMap,
     net::Ipv4Addr,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -21,7 +18,7 @@ use futures_util::{
 };
 use quorate_objects::{kinds::Kind, object::Object, snapshot::Snapshot};
 use quorate_proto::{
-    clock::{Clock, Instant, Timestamp},
+    clock::Timestamp,
     error::{ApiError, Reason},
     ids::{ClusterId, NodeId, RequestId},
     kv::{
@@ -37,6 +34,7 @@ use quorate_proto::{
         image::{ImageRequest, ImageResponse, LoadedImage},
         write::{DeleteOptions, Patch, PatchType},
     },
+    testing::{FakeClock, SeededRandom},
 };
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -68,49 +66,19 @@ pub(crate) fn reference(kind: &str, name: &str) -> Reference {
     Reference { kind: kind.to_owned(), namespace: None, name: name.to_owned() }
 }
 
-/// A deterministic random source that never repeats.
-#[derive(Default)]
-pub(crate) struct CounterRandom(AtomicU64);
-
-impl Random for CounterRandom {
-    fn fill(&self, buffer: &mut [u8]) {
-        for chunk in buffer.chunks_mut(8) {
-            // Fibonacci hashing spreads the counter over all bits, like a real random source.
-            let number = (self.0.fetch_add(1, Ordering::Relaxed) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            chunk.copy_from_slice(&number.to_le_bytes()[..chunk.len()]);
-        }
-    }
-}
-
-pub(crate) struct FixedClock;
-
-impl Clock for FixedClock {
-    fn now(&self) -> Instant {
-        Instant::default()
-    }
-
-    fn wall(&self) -> Timestamp {
-        wall()
-    }
-}
-
 /// A synchronous test cluster with one user, which plans and commits requests on a snapshot.
 pub(crate) struct TestCluster {
     pub(crate) snapshot: Snapshot,
     pub(crate) wall: Timestamp,
-    random: CounterRandom,
+    random: SeededRandom,
     settings: ApiSettings,
 }
 
 impl TestCluster {
     /// Creates a cluster with the namespace `default` and one ready node, `n1`.
     pub(crate) fn new() -> Self {
-        let mut world = Self {
-            snapshot: Snapshot::default(),
-            wall: wall(),
-            random: CounterRandom::default(),
-            settings: settings(),
-        };
+        let mut world =
+            Self { snapshot: Snapshot::default(), wall: wall(), random: SeededRandom::default(), settings: settings() };
         world.put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default", "uid": "ns"}}));
         world.put(node("n1", NodeId(1), "True"));
         world
@@ -478,8 +446,8 @@ pub(crate) fn api(memory: &Arc<MemoryStore>) -> Api {
         Arc::clone(memory) as _,
         Arc::new(StubBackend),
         Arc::new(StubBackend),
-        Arc::new(FixedClock),
-        Arc::new(CounterRandom::default()),
+        Arc::new(FakeClock::default()),
+        Arc::new(SeededRandom::default()),
         settings(),
     )
 }

@@ -8,7 +8,6 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -25,6 +24,7 @@ use quorate_proto::{
         txn::{MAX_OPERATIONS, MAX_TXN, Revision, Txn, Write},
     },
     random::Random,
+    testing::SeededRandom,
 };
 use serde_json::{Value, json};
 
@@ -35,19 +35,6 @@ use crate::{
     scheduler::Scheduler,
     state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},
 };
-
-/// A deterministic random source.
-struct Counter(AtomicU64);
-
-impl Random for Counter {
-    fn fill(&self, buffer: &mut [u8]) {
-        for byte in buffer {
-            let mut number = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
-            number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            *byte = (number >> 40) as u8;
-        }
-    }
-}
 
 pub(crate) struct Cluster {
     pub(crate) objects: Snapshot,
@@ -66,7 +53,7 @@ pub(crate) struct Cluster {
     pub(crate) node_clock_offset: i64,
     /// Nodes whose agents and heartbeats cannot reach the leader.
     pub(crate) partitioned: Vec<String>,
-    random: Counter,
+    random: SeededRandom,
     scheduler: RefCell<Scheduler>,
 }
 
@@ -88,7 +75,7 @@ impl Cluster {
             now: Instant(Duration::from_secs(1000)),
             node_clock_offset: 0,
             partitioned: Vec::new(),
-            random: Counter(AtomicU64::new(1)),
+            random: SeededRandom::new(1),
             scheduler: RefCell::default(),
         };
         for number in 1..=count {

@@ -1,21 +1,14 @@
-//! Test fixtures: a manual clock, a seeded RNG, a cluster CA and stream handlers.
+//! Test fixtures: a cluster CA and stream handlers.
 
-use std::{
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use quorate_proto::{
-    clock::{Clock, Instant, Timestamp},
+    clock::Timestamp,
     codec::cap,
     ids::{ClusterId, NodeId},
-    random::Random,
     rpc::handshake::Epoch,
+    testing::{FakeClock, SeededRandom},
 };
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -34,52 +27,12 @@ pub(crate) fn days(days: i64) -> Timestamp {
     Timestamp::from_second(wall().as_second() + days * 86_400).unwrap()
 }
 
-/// A clock that moves only when `advance` is called.
-#[derive(Default)]
-pub(crate) struct ManualClock(AtomicU64);
-
-impl ManualClock {
-    pub(crate) fn advance(&self, by: Duration) {
-        self.0.fetch_add(by.as_secs(), Ordering::SeqCst);
-    }
-}
-
-impl Clock for ManualClock {
-    fn now(&self) -> Instant {
-        Instant(Duration::from_secs(self.0.load(Ordering::SeqCst)))
-    }
-
-    fn wall(&self) -> Timestamp {
-        Timestamp::from_second(wall().as_second() + self.0.load(Ordering::SeqCst) as i64).unwrap()
-    }
-}
-
-/// Deterministic random number generator (SplitMix64).
-pub(crate) struct SeededRng(AtomicU64);
-
-impl SeededRng {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self(AtomicU64::new(seed))
-    }
-}
-
-impl Random for SeededRng {
-    fn fill(&self, buffer: &mut [u8]) {
-        for chunk in buffer.chunks_mut(8) {
-            let mut z = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::SeqCst).wrapping_add(0x9e37_79b9_7f4a_7c15);
-            z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            chunk.copy_from_slice(&(z ^ (z >> 31)).to_le_bytes()[..chunk.len()]);
-        }
-    }
-}
-
 pub(crate) fn authority(cluster: u64) -> ClusterAuthority {
-    ClusterAuthority::generate(ClusterId::from(cluster), wall(), &SeededRng::new(cluster)).unwrap()
+    ClusterAuthority::generate(ClusterId::from(cluster), wall(), &SeededRandom::new(cluster)).unwrap()
 }
 
 pub(crate) fn identity(authority: &ClusterAuthority, node: u64) -> Identity {
-    Identity::issue(authority, NodeId::from(node), wall(), &SeededRng::new(node)).unwrap()
+    Identity::issue(authority, NodeId::from(node), wall(), &SeededRandom::new(node)).unwrap()
 }
 
 /// Responds to each frame with the handler's name, the caller and the frame's contents.
@@ -144,7 +97,7 @@ pub(crate) struct TestNodeBuilder {
     pub(crate) members: Arc<dyn Membership>,
     pub(crate) admission: Option<Arc<dyn JoinAdmission>>,
     pub(crate) data: Arc<dyn Handler>,
-    pub(crate) clock: Arc<ManualClock>,
+    pub(crate) clock: Arc<FakeClock>,
     pub(crate) listen: SocketAddr,
 }
 
@@ -182,7 +135,7 @@ impl TestNodeBuilder {
             doq: Some(Arc::new(Echo("doq"))),
             admission: self.admission,
         };
-        let random = Arc::new(SeededRng::new(node.0 as u64 ^ self.incarnation));
+        let random = Arc::new(SeededRandom::new(node.0 as u64 ^ self.incarnation));
         let mesh =
             Mesh::start(config, handlers, self.members, self.clock, random, tasks.clone(), shutdown.clone()).unwrap();
         TestNode { mesh, authorities, tasks, shutdown }

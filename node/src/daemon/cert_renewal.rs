@@ -79,10 +79,9 @@ fn is_due(not_after: Timestamp, wall: Timestamp) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicI64, Ordering};
 
     use quorate_objects::snapshot::Snapshot;
-    use quorate_proto::{clock::Instant, ids::ClusterId};
+    use quorate_proto::{ids::ClusterId, testing::FakeClock};
     use tokio::sync::watch;
     use tokio_util::task::TaskTracker;
 
@@ -107,19 +106,6 @@ mod tests {
         assert_eq!([0, 14, 16, 29, 31].map(due), [false, false, true, true, true]);
     }
 
-    /// A wall clock that is set to a day number.
-    struct DayClock(AtomicI64);
-
-    impl Clock for DayClock {
-        fn now(&self) -> Instant {
-            Instant::default()
-        }
-
-        fn wall(&self) -> Timestamp {
-            at(self.0.load(Ordering::SeqCst))
-        }
-    }
-
     #[tokio::test(start_paused = true)]
     async fn certificate_is_renewed_within_a_minute_of_clock_jump() {
         let directory = tempfile::tempdir().unwrap();
@@ -141,7 +127,7 @@ mod tests {
         let (_snapshots, newest) = watch::channel(Arc::new(snapshot));
 
         // The clock resumes from the time at which the machine was switched off.
-        let clock = Arc::new(DayClock(AtomicI64::new(5)));
+        let clock = Arc::new(FakeClock::new(at(5)));
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let time = Arc::clone(&clock) as Arc<dyn Clock>;
         let mesh = start_mesh(identity.clone(), pending_handler(), None, Arc::clone(&time), &stop);
@@ -159,7 +145,7 @@ mod tests {
         tokio::time::sleep(minute).await;
         assert!(Identity::load(directory.path()).is_err(), "no renewal is due yet");
 
-        clock.0.store(100, Ordering::SeqCst);
+        clock.set_wall(at(100));
         tokio::time::sleep(minute).await;
         assert_eq!(Identity::load(directory.path()).unwrap().credentials.not_after, at(130));
         stop.cancel();

@@ -333,15 +333,9 @@ pub fn ipv4(node: &Object) -> Option<Ipv4Addr> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::testing::CountingRandom;
+
     use super::*;
-
-    struct CountingRandom(std::sync::atomic::AtomicU8);
-
-    impl Random for CountingRandom {
-        fn fill(&self, buffer: &mut [u8]) {
-            buffer.fill(self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
-        }
-    }
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
@@ -358,7 +352,7 @@ mod tests {
     }
 
     fn bootstrapped(uses: u64) -> Snapshot {
-        let random = CountingRandom(0.into());
+        let random = CountingRandom::new(0);
         let context = CreationContext { wall: at(0), random: &random };
         let mut snapshot = Snapshot::default();
         snapshot.commit(&bootstrap(&settings(), &json!({}), NodeId(1), "n1", &context).unwrap().txn).unwrap();
@@ -370,7 +364,7 @@ mod tests {
     }
 
     fn join(snapshot: &mut Snapshot, node: u128, name: &str, second: i64) -> Result<Registration, String> {
-        let random = CountingRandom(9.into());
+        let random = CountingRandom::new(9);
         let addresses = ["10.99.0.2:7443".parse().unwrap()];
         let candidate = JoinCandidate {
             node: NodeId(node),
@@ -439,7 +433,7 @@ mod tests {
     #[test]
     fn only_one_join_wins_the_last_token_use() {
         let mut snapshot = bootstrapped(1);
-        let random = CountingRandom(9.into());
+        let random = CountingRandom::new(9);
         let context = CreationContext { wall: at(0), random: &random };
         let [one, two] = [(2, "n2"), (3, "n3")].map(|(node, name)| {
             let candidate =

@@ -20,10 +20,11 @@ use quorate_proto::{
         txn::{Document, Outcome, Txn},
     },
     random::Random as _,
+    testing::SeededRandom,
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::fixture::{CLUSTER, Cluster, SeededRandom, StorageKind, document, key, open_alone, open_with, wait_until};
+use super::fixture::{CLUSTER, Cluster, StorageKind, document, key, open_alone, open_with, wait_until};
 use crate::{
     BALLAST, Config, DiskFault, DiskSpace, FLOOR, Fault, LogLimits, ProposeError, RESERVE, ReadError, Storage, Store,
     Timing, check_free_space,

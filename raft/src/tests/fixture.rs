@@ -21,7 +21,7 @@ use quorate_proto::{
         key::Key,
         txn::{Change, Document, Outcome, Revision, Txn},
     },
-    random::Random,
+    testing::SeededRandom,
 };
 use tempfile::TempDir;
 use tokio::{
@@ -46,25 +46,6 @@ pub(super) const CLUSTER: ClusterId = ClusterId(7);
 
 /// Generous enough for a heavily loaded machine. Only a failing test waits this long.
 const DEADLINE: Duration = Duration::from_secs(60);
-
-/// Deterministic random number generator.
-pub(super) struct SeededRandom(AtomicU64);
-
-impl SeededRandom {
-    pub(super) fn new(seed: u64) -> Arc<Self> {
-        Arc::new(Self(AtomicU64::new(seed)))
-    }
-}
-
-impl Random for SeededRandom {
-    fn fill(&self, buffer: &mut [u8]) {
-        for byte in buffer {
-            let state = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
-            let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            *byte = (mixed >> 56) as u8;
-        }
-    }
-}
 
 /// The network between the stores of a test.
 #[derive(Default)]
@@ -248,7 +229,7 @@ impl Cluster {
             config,
             storage,
             Arc::new(port),
-            SeededRandom::new(node),
+            Arc::new(SeededRandom::new(node)),
             tasks.clone(),
             CancellationToken::new(),
         )
@@ -383,8 +364,15 @@ pub(super) async fn open_alone(path: &Path, cluster: ClusterId, node: u64) -> Re
 pub(super) async fn open_with(config: Config, storage: Storage) -> Result<Store, OpenError> {
     let (node, seed) = (config.node, config.node.0 as u64);
     let port = Port { node, switch: Arc::default(), tasks: TaskTracker::new() };
-    Store::open(config, storage, Arc::new(port), SeededRandom::new(seed), TaskTracker::new(), CancellationToken::new())
-        .await
+    Store::open(
+        config,
+        storage,
+        Arc::new(port),
+        Arc::new(SeededRandom::new(seed)),
+        TaskTracker::new(),
+        CancellationToken::new(),
+    )
+    .await
 }
 
 /// Verifies the entire state and returns its stored key count.

@@ -251,9 +251,14 @@ fn parse_timestamp(line: &[u8]) -> Option<(usize, Timestamp)> {
 #[cfg(test)]
 mod tests {
     use futures_util::TryStreamExt as _;
+    use quorate_proto::testing::FakeClock;
 
     use super::*;
-    use crate::{client::tests::MockTransport, session::tests::FixedClock};
+    use crate::client::tests::MockTransport;
+
+    fn clock() -> Arc<FakeClock> {
+        Arc::new(FakeClock::new("2027-01-01T12:00:00Z".parse().unwrap()))
+    }
 
     fn logs(timestamps: bool) -> rpc::Logs {
         rpc::Logs {
@@ -281,7 +286,7 @@ mod tests {
     }
 
     async fn collect_log(transport: &Arc<MockTransport>, timestamps: bool) -> Result<String, ApiError> {
-        let log = follow_log(&transport.client(), Arc::new(FixedClock), logs(timestamps), None);
+        let log = follow_log(&transport.client(), clock(), logs(timestamps), None);
         let chunks: Vec<Bytes> = log.try_collect().await?;
         Ok(String::from_utf8(chunks.concat()).unwrap())
     }
@@ -335,7 +340,7 @@ mod tests {
     async fn log_without_timestamps_is_passed_through_but_not_resumed() {
         let data = |text: &'static [u8]| Response::Data(Bytes::from_static(text));
         let transport = MockTransport::new([with_end(vec![data(b"a line\nan"), data(b"other\n"), data(b"\xff\x00")])]);
-        let log = follow_log(&transport.client(), Arc::new(FixedClock), logs(false), None);
+        let log = follow_log(&transport.client(), clock(), logs(false), None);
         assert_eq!(log.try_collect::<Vec<Bytes>>().await.unwrap().concat(), b"a line\nanother\n\xff\x00");
 
         let transport = MockTransport::new([Ok(vec![data(b"a line\n")])]);

@@ -19,6 +19,7 @@ use quorate_proto::{
         streaming::{Connect, Input},
         write::WriteRequest,
     },
+    testing::{FakeClock, SeededRandom},
 };
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -27,7 +28,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     Api, Caller, Column, FieldError, ResourceRegistry, StatusError, Strategy, WriteResult,
     rest::{Backend, serve},
-    testing::{CounterRandom, FixedClock, MemoryStore, StubBackend, TestCluster, settings, user},
+    testing::{MemoryStore, StubBackend, TestCluster, settings, user},
 };
 
 const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
@@ -98,7 +99,7 @@ struct Server {
 
 impl Server {
     async fn start() -> Self {
-        let (clock, random) = (Arc::new(FixedClock), Arc::new(CounterRandom::default()));
+        let (clock, random) = (Arc::new(FakeClock::default()), Arc::new(SeededRandom::default()));
         let (store, stub) = (MemoryStore::new(TestCluster::new().snapshot), Arc::new(StubBackend));
         let api = Api::new(store, stub.clone(), stub, clock.clone(), random.clone(), settings());
         let (client, server) = tokio::io::duplex(64 << 10);

@@ -1,24 +1,25 @@
 //! Tests for client connections and their error messages.
 
-use quorate_proto::codec::cap;
+use quorate_proto::{
+    codec::cap,
+    testing::{FakeClock, SeededRandom},
+};
 
 use super::*;
-use crate::testing::{
-    ManualClock, SeededRng, TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout,
-};
+use crate::testing::{TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout};
 
 const DEAD_ENDPOINT: &str = "127.0.0.1:9";
 
 async fn connect(endpoints: &[&str], identity: &UserIdentity) -> Result<Client, ClientError> {
     let endpoints: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
-    with_timeout(Client::connect(&endpoints, identity, Arc::new(ManualClock::default()))).await
+    with_timeout(Client::connect(&endpoints, identity, Arc::new(FakeClock::default()))).await
 }
 
 #[tokio::test]
 async fn connects_to_first_responding_member() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
-    let ada = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(1)).unwrap();
+    let ada = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(1)).unwrap();
     let client = connect(&[DEAD_ENDPOINT, &n1.address().to_string()], &ada).await.unwrap();
     assert_eq!(client.address(), n1.address());
     let mut stream = client.open().await.unwrap();
@@ -31,7 +32,7 @@ async fn connects_to_first_responding_member() {
 async fn dropping_finished_stream_sends_no_stop_sending() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
-    let ada = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(1)).unwrap();
+    let ada = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(1)).unwrap();
     let client = connect(&[&n1.address().to_string()], &ada).await.unwrap();
     let mut stream = client.open().await.unwrap();
     stream.write_frame(&"hi", cap::CONTROL).await.unwrap();
@@ -49,7 +50,7 @@ async fn node_identity_can_connect_as_client() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
     let endpoints = [n1.address().to_string()];
-    let clock = Arc::new(ManualClock::default());
+    let clock = Arc::new(FakeClock::default());
     let client = with_timeout(Client::connect_as_node(&endpoints, &identity(&ca, 2), clock)).await.unwrap();
     let mut stream = client.open().await.unwrap();
     assert!(with_timeout(echo_request(&mut stream, "hi")).await.unwrap().contains("from node/"));
@@ -57,7 +58,7 @@ async fn node_identity_can_connect_as_client() {
 
 #[tokio::test]
 async fn unreachable_error_lists_all_attempts() {
-    let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRng::new(1)).unwrap();
+    let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRandom::new(1)).unwrap();
     let error =
         connect(&[DEAD_ENDPOINT, "nowhere.invalid:7443"], &ada).await.unwrap_err().to_api_error("failed to apply web");
     assert_eq!(error.exit_code(), 3);
@@ -74,7 +75,7 @@ async fn unreachable_error_lists_all_attempts() {
 #[tokio::test]
 async fn endpoint_of_other_cluster_is_reported() {
     let n1 = TestNodeBuilder::new(identity(&authority(2), 1)).run();
-    let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRng::new(1)).unwrap();
+    let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRandom::new(1)).unwrap();
     let error = connect(&[&n1.address().to_string()], &ada).await.unwrap_err();
     assert!(
         matches!(&error, ClientError::OtherCluster { tried } if tried[0].because == "the server belongs to a different cluster")
@@ -86,7 +87,7 @@ async fn endpoint_of_other_cluster_is_reported() {
 async fn expired_certificate_error_suggests_renewal() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
-    let ada = UserIdentity::issue(&ca, "ada", days(-400), &SeededRng::new(1)).unwrap();
+    let ada = UserIdentity::issue(&ca, "ada", days(-400), &SeededRandom::new(1)).unwrap();
     let client = connect(&[&n1.address().to_string()], &ada).await.unwrap();
     let refused = match client.open().await {
         Ok(mut stream) => {

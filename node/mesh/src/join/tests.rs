@@ -12,6 +12,7 @@ use quorate_proto::{
     clock::{Clock, Timestamp},
     error::Reason,
     join_token::{Token, TokenKind},
+    testing::{FakeClock, SeededRandom},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -20,9 +21,7 @@ use crate::{
     Alpn, ClusterAuthority,
     close_reason::CloseReason,
     quic::{outbound::Outbound, rate_limit::MAX_JOIN_CONNECTIONS_PER_ADDRESS, stream::Stream},
-    testing::{
-        ManualClock, SeededRng, TestNode, TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout,
-    },
+    testing::{TestNode, TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout},
     tls::AnyNodeVerifier,
 };
 
@@ -66,7 +65,7 @@ impl JoinAdmission for FakeAdmission {
             joined.push((params.name.clone(), attempt.request));
         }
         let node = NodeId(known.unwrap_or(joined.len() - 1) as u128 + 101);
-        let leaf = self.ca.issue_node(&params.signing_request, node, wall(), &SeededRng::new(9)).unwrap();
+        let leaf = self.ca.issue_node(&params.signing_request, node, wall(), &SeededRandom::new(9)).unwrap();
         Ok(JoinGrantParts {
             node,
             name: params.name,
@@ -80,7 +79,7 @@ impl JoinAdmission for FakeAdmission {
 
     async fn replace(&self, attempt: RejoinAttempt) -> Result<JoinGrantParts, ApiError> {
         let node = NodeId(attempt.node.0 + 100);
-        let leaf = self.ca.issue_node(&attempt.params.signing_request, node, wall(), &SeededRng::new(9)).unwrap();
+        let leaf = self.ca.issue_node(&attempt.params.signing_request, node, wall(), &SeededRandom::new(9)).unwrap();
         Ok(JoinGrantParts {
             node,
             name: format!("n{}", attempt.node.0),
@@ -119,8 +118,8 @@ async fn join_as(token: &Token, name: &str, seed: u64) -> Result<JoinGrant, ApiE
 }
 
 async fn join_at(data_dir: &Path, token: &Token, name: &str, seed: u64) -> Result<JoinGrant, ApiError> {
-    let (clock, shutdown) = (Arc::new(ManualClock::default()), CancellationToken::new());
-    with_timeout(join(token, joiner(data_dir, name), clock, &SeededRng::new(seed), &shutdown)).await
+    let (clock, shutdown) = (Arc::new(FakeClock::default()), CancellationToken::new());
+    with_timeout(join(token, joiner(data_dir, name), clock, &SeededRandom::new(seed), &shutdown)).await
 }
 
 fn joiner<'a>(data_dir: &'a Path, name: &'a str) -> Joiner<'a> {
@@ -189,10 +188,11 @@ async fn join_errors_have_reason_cause_and_hint() {
 #[tokio::test]
 async fn clock_skew_error_suggests_checking_clocks() {
     let (_n1, _, token) = cluster(1);
-    let clock = Arc::new(ManualClock::default());
+    let clock = Arc::new(FakeClock::default());
     clock.advance(std::time::Duration::from_secs(40 * 86_400));
     let (data_dir, shutdown) = (tempfile::tempdir().unwrap(), CancellationToken::new());
-    let joined = with_timeout(join(&token, joiner(data_dir.path(), "n2"), clock, &SeededRng::new(1), &shutdown)).await;
+    let joined =
+        with_timeout(join(&token, joiner(data_dir.path(), "n2"), clock, &SeededRandom::new(1), &shutdown)).await;
     let error = joined.unwrap_err();
     assert!(
         error.because.starts_with("the member's certificate is not valid at this machine's current time"),
@@ -212,7 +212,7 @@ async fn unresponsive_address_falls_through_to_next() {
 async fn shutdown_cancels_dial_and_skips_remaining_addresses() {
     let (_n1, fake, mut token) = cluster(1);
     token.addresses.insert(0, "127.0.0.1:9".to_owned());
-    let (clock, random, shutdown) = (Arc::new(ManualClock::default()), SeededRng::new(1), CancellationToken::new());
+    let (clock, random, shutdown) = (Arc::new(FakeClock::default()), SeededRandom::new(1), CancellationToken::new());
     let data_dir = tempfile::tempdir().unwrap();
     let joining = join(&token, joiner(data_dir.path(), "n2"), clock, &random, &shutdown);
     let (joined, ()) = with_timeout(async { tokio::join!(joining, async { shutdown.cancel() }) }).await;
@@ -278,8 +278,9 @@ fn corrupt_pending_join_is_not_reused() {
     let data_dir = tempfile::tempdir().unwrap();
     let (id, secret) = (TokenId([1, 2, 3, 4, 5]), Secret(*b"sixteen secrets!"));
     let token = Token { kind: TokenKind::Node, pin: [0; 32], id, secret, addresses: Vec::new() };
-    let begin =
-        |name, seed| PendingJoin::load_or_create(&token, joiner(data_dir.path(), name), &SeededRng::new(seed)).unwrap();
+    let begin = |name, seed| {
+        PendingJoin::load_or_create(&token, joiner(data_dir.path(), name), &SeededRandom::new(seed)).unwrap()
+    };
     let first = begin("n2", 1);
     first.save(data_dir.path()).unwrap();
     assert!(begin("n2", 2).request == first.request);
@@ -299,7 +300,7 @@ fn corrupt_pending_join_is_not_reused() {
 #[tokio::test]
 async fn idle_join_connections_are_limited_per_address() {
     let (n1, _, token) = cluster(1);
-    let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
+    let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
     let mut silent = Vec::new();
     for _ in 0..=MAX_JOIN_CONNECTIONS_PER_ADDRESS {
         let introducer = AnyNodeVerifier::pinned(token.pin);
@@ -316,7 +317,7 @@ async fn replayed_proof_is_rejected() {
     fake.tokens.lock().unwrap().get_mut(&token.id).unwrap().uses = 2;
     join_as(&token, "n2", 1).await.unwrap();
     let stolen = fake.seen.lock().unwrap()[0].clone();
-    let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
+    let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
     let introducer = AnyNodeVerifier::pinned(token.pin);
     let outbound = with_timeout(Outbound::dial(n1.address(), Alpn::Join, None, &introducer, &clock)).await.unwrap();
     let streams = outbound.connection.open_bi().await.unwrap();
@@ -361,7 +362,7 @@ fn verifier_differs_from_secret_and_is_hidden() {
 }
 
 async fn rejoin_via(old: &Identity, member: &TestNode) -> Result<JoinGrant, ApiError> {
-    let clock = Arc::new(ManualClock::default());
+    let clock = Arc::new(FakeClock::default());
     with_timeout(replace(old, RequestId(5), &[member.address()], Vec::new(), "test", clock)).await
 }
 
@@ -380,7 +381,7 @@ async fn member_rejoins_with_its_certificate() {
 #[tokio::test]
 async fn member_rejoins_with_expired_certificate() {
     let (n1, fake, _) = cluster(1);
-    let old = Identity::issue(&fake.ca, NodeId::from(2), days(-40), &SeededRng::new(2)).unwrap();
+    let old = Identity::issue(&fake.ca, NodeId::from(2), days(-40), &SeededRandom::new(2)).unwrap();
     assert!(old.credentials.not_after < wall());
     assert_eq!(rejoin_via(&old, &n1).await.unwrap().identity.node, NodeId::from(102));
 }

@@ -1,14 +1,16 @@
 //! Authorisation tests: every kind of caller against every ALPN, over real UDP sockets.
 
-use quorate_proto::{codec::cap, ids::ClusterId};
+use quorate_proto::{
+    codec::cap,
+    ids::ClusterId,
+    testing::{FakeClock, SeededRandom},
+};
 
 use super::*;
 use crate::{
     Credentials, PrivateKey, UserIdentity,
     quic::{outbound::Outbound, rate_limit::CONNECTIONS_PER_ADDRESS, transport_config::MAX_HANDSHAKES},
-    testing::{
-        ManualClock, SeededRng, TestNode, TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout,
-    },
+    testing::{TestNode, TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout},
     tls::AnyNodeVerifier,
 };
 
@@ -70,11 +72,11 @@ async fn authorisation_matrix_is_enforced() {
     let name = server_name(ca.cluster(), n1.id());
     let node = identity(&ca, 2).credentials;
     let removed = identity(&ca, 9).credentials;
-    let expired = Identity::issue(&ca, NodeId(3), days(-40), &SeededRng::new(3)).unwrap().credentials;
-    let ahead = Identity::issue(&ca, NodeId(4), days(400), &SeededRng::new(4)).unwrap().credentials;
+    let expired = Identity::issue(&ca, NodeId(3), days(-40), &SeededRandom::new(3)).unwrap().credentials;
+    let ahead = Identity::issue(&ca, NodeId(4), days(400), &SeededRandom::new(4)).unwrap().credentials;
     let foreign = identity(&other_ca, 2).credentials;
     let itself = identity(&ca, 1).credentials;
-    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(5)).unwrap().credentials;
+    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(5)).unwrap().credentials;
     let ada = "heard hi from user/ada for";
     let two = format!("heard hi from node/{} for", NodeId(2));
 
@@ -170,11 +172,11 @@ fn spiffe_ids_must_match_exactly() {
 #[tokio::test]
 async fn connection_closes_when_client_certificate_expires() {
     let ca = authority(1);
-    let clock = Arc::new(ManualClock::default());
+    let clock = Arc::new(FakeClock::default());
     let mut start = TestNodeBuilder::new(identity(&ca, 1));
     start.clock = Arc::clone(&clock);
     let n1 = start.run();
-    let user = UserIdentity::issue(&ca, "ada", days(-365), &SeededRng::new(5));
+    let user = UserIdentity::issue(&ca, "ada", days(-365), &SeededRandom::new(5));
     assert!(user.is_ok(), "the certificate is still valid in its last second");
     let user = user.unwrap();
     let client = with_timeout(crate::Client::connect(&[n1.address().to_string()], &user, clock)).await.unwrap();
@@ -198,8 +200,8 @@ async fn bind_errors_include_a_hint() {
 async fn oversized_frame_fails_only_its_own_stream() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
-    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(5)).unwrap();
-    let clock = Arc::new(ManualClock::default());
+    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(5)).unwrap();
+    let clock = Arc::new(FakeClock::default());
     let client = with_timeout(crate::Client::connect(&[n1.address().to_string()], &user, clock)).await.unwrap();
     let mut bad = client.open().await.unwrap();
     tokio::io::AsyncWriteExt::write_all(&mut bad.send, &u32::MAX.to_be_bytes()).await.unwrap();
@@ -213,8 +215,8 @@ async fn oversized_frame_fails_only_its_own_stream() {
 async fn unfinished_stream_is_reset_on_drop() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
-    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(5)).unwrap();
-    let clock = Arc::new(ManualClock::default());
+    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(5)).unwrap();
+    let clock = Arc::new(FakeClock::default());
     let client = with_timeout(crate::Client::connect(&[n1.address().to_string()], &user, clock)).await.unwrap();
     let (mut send, mut receive) = client.open().await.unwrap().into_split();
     crate::quic::frame::write(&mut send, &"hi", cap::CONTROL).await.unwrap();
@@ -238,7 +240,7 @@ fn now() -> std::time::Instant {
 /// Starts a handshake with a node.
 fn handshake(to: &TestNode) -> (quinn_proto::Endpoint, quinn_proto::Connection) {
     let roots = verify::server_verifier(verify::roots(&to.authorities).unwrap()).unwrap();
-    let crypto = tls::client(None, roots, Alpn::Doq, Arc::new(ManualClock::default())).unwrap();
+    let crypto = tls::client(None, roots, Alpn::Doq, Arc::new(FakeClock::default())).unwrap();
     let config = quinn::ClientConfig::new(Arc::new(crypto));
     let mut endpoint = quinn_proto::Endpoint::new(Arc::default(), None, true, None);
     let (_, connection) = endpoint.connect(now(), config, to.address(), "join.quorate.internal").unwrap();
@@ -308,8 +310,8 @@ async fn stalled_handshakes_trigger_retry_and_do_not_block_users() {
         }
     };
     with_timeout(retried).await;
-    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(5)).unwrap();
-    let clock = Arc::new(ManualClock::default());
+    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(5)).unwrap();
+    let clock = Arc::new(FakeClock::default());
     let client = with_timeout(crate::Client::connect(&[n1.address().to_string()], &user, clock)).await.unwrap();
     let mut stream = client.open().await.unwrap();
     assert!(with_timeout(echo_request(&mut stream, "hi")).await.unwrap().contains("user/ada"));
@@ -324,8 +326,8 @@ async fn one_address_cannot_exhaust_handshake_permits() {
             break;
         }
     }
-    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(5)).unwrap();
-    let clock = Arc::new(ManualClock::default());
+    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(5)).unwrap();
+    let clock = Arc::new(FakeClock::default());
     let client = with_timeout(crate::Client::connect(&[n1.address().to_string()], &user, clock)).await.unwrap();
     let mut stream = client.open().await.unwrap();
     assert!(with_timeout(echo_request(&mut stream, "hi")).await.unwrap().contains("user/ada"));
@@ -335,7 +337,7 @@ async fn one_address_cannot_exhaust_handshake_permits() {
 async fn anonymous_connections_do_not_starve_users() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
-    let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
+    let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
     let introducer = AnyNodeVerifier::from_authorities(&n1.authorities).unwrap();
     let mut held = Vec::new();
     for _ in 0..CONNECTIONS_PER_ADDRESS {
@@ -345,7 +347,7 @@ async fn anonymous_connections_do_not_starve_users() {
         with_timeout(echo_request(&mut stream, "hi")).await.unwrap();
         held.push((anonymous, stream));
     }
-    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRng::new(5)).unwrap();
+    let user = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(5)).unwrap();
     let client = with_timeout(crate::Client::connect(&[n1.address().to_string()], &user, clock)).await.unwrap();
     let mut stream = client.open().await.unwrap();
     assert!(with_timeout(echo_request(&mut stream, "hi")).await.unwrap().contains("user/ada"));

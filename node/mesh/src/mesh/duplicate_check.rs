@@ -38,15 +38,17 @@ pub async fn find_duplicate(
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::testing::FakeClock;
+
     use super::*;
-    use crate::testing::{ManualClock, TestNodeBuilder, authority, identity, with_timeout};
+    use crate::testing::{TestNodeBuilder, authority, identity, with_timeout};
 
     #[tokio::test]
     async fn copy_detects_only_the_original_node() {
         let ca = authority(1);
         let (n1, n2) = (TestNodeBuilder::new(identity(&ca, 1)).run(), TestNodeBuilder::new(identity(&ca, 2)).run());
         let unused = SocketAddr::from(([127, 0, 0, 1], 9));
-        let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
+        let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
         let copy = identity(&ca, 1);
         let probe = async |addresses: &[SocketAddr]| with_timeout(find_duplicate(&copy, addresses, &clock)).await;
         assert_eq!(probe(&[unused, n2.address(), n1.address()]).await, Some(n1.address()));

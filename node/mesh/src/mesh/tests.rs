@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use quorate_proto::{
     codec::cap,
     rpc::handshake::{Hello, PeerInfo},
+    testing::{FakeClock, SeededRandom},
 };
 use tokio::{io::AsyncWriteExt as _, sync::Semaphore};
 
@@ -13,10 +14,7 @@ use super::*;
 use crate::{
     Caller, Handler,
     close_reason::CloseReason,
-    testing::{
-        ManualClock, SeededRng, TestNode, TestNodeBuilder, authority, days, echo_request, identity, wait_for_peers,
-        with_timeout,
-    },
+    testing::{TestNode, TestNodeBuilder, authority, days, echo_request, identity, wait_for_peers, with_timeout},
 };
 
 fn pair() -> (TestNode, TestNode) {
@@ -507,7 +505,7 @@ async fn renewal_replaces_connections_and_keeps_open_streams() {
 #[tokio::test]
 async fn node_with_slow_clock_accepts_renewed_certificates() {
     let ca = authority(1);
-    let renewed = Identity::issue(&ca, NodeId(1), days(21), &SeededRng::new(1)).unwrap();
+    let renewed = Identity::issue(&ca, NodeId(1), days(21), &SeededRandom::new(1)).unwrap();
     let (n1, behind) = (TestNodeBuilder::new(renewed).run(), TestNodeBuilder::new(identity(&ca, 2)).run());
     behind.mesh.set_recorded_addresses(n1.id(), vec![n1.address()]);
     assert!(round_trip(&behind, n1.id(), Alpn::Peer).await.starts_with("peer heard"));
@@ -517,8 +515,8 @@ async fn node_with_slow_clock_accepts_renewed_certificates() {
 async fn clock_skew_is_reported_until_corrected() {
     let ca = authority(1);
     let day = Duration::from_secs(86_400);
-    let renewed = |node| Identity::issue(&ca, NodeId(node), days(40), &SeededRng::new(1)).unwrap();
-    let [right, wrong] = [(); 2].map(|()| Arc::new(ManualClock::default()));
+    let renewed = |node| Identity::issue(&ca, NodeId(node), days(40), &SeededRandom::new(1)).unwrap();
+    let [right, wrong] = [(); 2].map(|()| Arc::new(FakeClock::default()));
     right.advance(40 * day);
     let n1 = TestNodeBuilder { clock: right, ..TestNodeBuilder::new(renewed(1)) }.run();
     let behind = TestNodeBuilder { clock: Arc::clone(&wrong), ..TestNodeBuilder::new(identity(&ca, 2)) }.run();

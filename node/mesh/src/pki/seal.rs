@@ -130,22 +130,23 @@ fn nonce() -> Nonce {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::testing::SeededRandom;
+
     use super::*;
-    use crate::testing::SeededRng;
 
     #[test]
     fn open_requires_matching_key_and_context() {
-        let key = ClusterKey::generate(&SeededRng::new(1));
-        let sealed = key.seal("ca-key/1", b"the secret", &SeededRng::new(2)).unwrap();
+        let key = ClusterKey::generate(&SeededRandom::new(1));
+        let sealed = key.seal("ca-key/1", b"the secret", &SeededRandom::new(2)).unwrap();
         assert_eq!(key.open("ca-key/1", &sealed).unwrap().as_slice(), b"the secret");
         assert_eq!(key.open("ca-key/2", &sealed), Err(SealError::Decryption));
-        assert_eq!(ClusterKey::generate(&SeededRng::new(3)).open("ca-key/1", &sealed), Err(SealError::Decryption));
+        assert_eq!(ClusterKey::generate(&SeededRandom::new(3)).open("ca-key/1", &sealed), Err(SealError::Decryption));
     }
 
     #[test]
     fn modified_or_truncated_data_is_rejected() {
-        let key = ClusterKey::generate(&SeededRng::new(1));
-        let sealed = key.seal("c", b"x", &SeededRng::new(2)).unwrap();
+        let key = ClusterKey::generate(&SeededRandom::new(1));
+        let sealed = key.seal("c", b"x", &SeededRandom::new(2)).unwrap();
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;
@@ -156,14 +157,14 @@ mod tests {
 
     #[test]
     fn sealing_twice_gives_different_ciphertexts() {
-        let (key, random) = (ClusterKey::generate(&SeededRng::new(1)), SeededRng::new(2));
+        let (key, random) = (ClusterKey::generate(&SeededRandom::new(1)), SeededRandom::new(2));
         assert_ne!(key.seal("c", b"x", &random), key.seal("c", b"x", &random));
     }
 
     #[test]
     fn oversized_secret_is_rejected() {
-        let key = ClusterKey::generate(&SeededRng::new(1));
-        let error = key.seal("c", &vec![0; MAX_SECRET + 1], &SeededRng::new(2)).unwrap_err();
+        let key = ClusterKey::generate(&SeededRandom::new(1));
+        let error = key.seal("c", &vec![0; MAX_SECRET + 1], &SeededRandom::new(2)).unwrap_err();
         assert_eq!(error.to_string(), "secret of 65537 bytes exceeds the limit of 65536");
     }
 }

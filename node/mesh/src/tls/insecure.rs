@@ -83,13 +83,14 @@ impl ServerCertVerifier for NoVerification {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::testing::FakeClock;
     use rustls::{ServerConfig, version};
     use rustls_pki_types::PrivateKeyDer;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
-    use crate::testing::{ManualClock, with_timeout};
+    use crate::testing::with_timeout;
 
     #[tokio::test]
     async fn accepts_any_certificate_over_tls_1_2_and_1_3() {
@@ -111,7 +112,7 @@ mod tests {
             };
             let request = async {
                 let mut stream =
-                    connect_insecure(near, "10.214.0.2".to_owned(), Arc::new(ManualClock::default())).await.unwrap();
+                    connect_insecure(near, "10.214.0.2".to_owned(), Arc::new(FakeClock::default())).await.unwrap();
                 stream.write_u8(7).await.unwrap();
                 stream.read_u8().await.unwrap()
             };

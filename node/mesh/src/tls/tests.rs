@@ -6,11 +6,12 @@ use std::{
 };
 
 use quinn::{ClientConfig, Endpoint, ServerConfig};
+use quorate_proto::testing::FakeClock;
 
 use super::*;
 use crate::{
     pki::{certificate::server_name, verify::client_verifier},
-    testing::{ManualClock, authority, identity, with_timeout},
+    testing::{authority, identity, with_timeout},
 };
 
 /// Counts client certificate verifications.
@@ -59,7 +60,7 @@ impl ClientCertVerifier for CountingVerifier {
 async fn sessions_are_never_resumed() {
     let authority = authority(1);
     let (n1, n2) = (identity(&authority, 1).credentials, identity(&authority, 2).credentials);
-    let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
+    let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
     let trusted = roots(&n1.authorities).unwrap();
     let counting = Arc::new(CountingVerifier(client_verifier(Arc::clone(&trusted)).unwrap(), AtomicUsize::new(0)));
     let verifier: Arc<dyn ClientCertVerifier> = Arc::<CountingVerifier>::clone(&counting);

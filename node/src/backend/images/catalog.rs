@@ -84,22 +84,16 @@ pub(super) fn remove(name: &str, snapshot: &Snapshot) -> Result<Txn, ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::testing::ConstantRandom;
+
     use super::*;
-
-    struct Zeros;
-
-    impl Random for Zeros {
-        fn fill(&self, buffer: &mut [u8]) {
-            buffer.fill(0);
-        }
-    }
 
     fn packed(id: &str, names: &[&str]) -> ArchivedImage {
         ArchivedImage { id: id.to_owned(), names: names.iter().map(|name| (*name).to_owned()).collect() }
     }
 
     fn load_and_commit(snapshot: &mut Snapshot, packed: &[ArchivedImage]) -> Result<usize, ApiError> {
-        let (txn, _) = load(packed, snapshot, &Zeros, Timestamp::UNIX_EPOCH)?;
+        let (txn, _) = load(packed, snapshot, &ConstantRandom(0), Timestamp::UNIX_EPOCH)?;
         snapshot.commit(&txn).unwrap();
         Ok(txn.writes.len())
     }

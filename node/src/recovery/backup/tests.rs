@@ -2,8 +2,8 @@ use std::fs;
 
 use quorate_objects::kinds::CONFIGMAPS;
 use quorate_proto::{
-    clock::Instant,
     kv::txn::{Outcome, Txn},
+    testing::FakeClock,
 };
 use quorate_raft::{Config, MessagePriority, Network, NetworkError, Pipe, Storage, Store, Timing};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -33,18 +33,6 @@ impl Network for NoPeerNetwork {
 
     async fn open(&self, _to: quorate_proto::ids::NodeId) -> Result<Pipe, NetworkError> {
         Err(NetworkError::Unreachable("no peers".to_owned()))
-    }
-}
-
-struct FixedClock;
-
-impl Clock for FixedClock {
-    fn now(&self) -> Instant {
-        Instant::default()
-    }
-
-    fn wall(&self) -> quorate_proto::clock::Timestamp {
-        "2027-01-01T12:00:00Z".parse().unwrap()
     }
 }
 
@@ -106,7 +94,7 @@ async fn fixture() -> Fixture {
 
 fn restore_to(file: &Path, target: &RestoreTarget, dry_run: bool) -> Result<RestoreReport, ApiError> {
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
-    restore(file, target, dry_run, &FixedClock, &random, |_| Ok(()))
+    restore(file, target, dry_run, &FakeClock::new("2027-01-01T12:00:00Z".parse().unwrap()), &random, |_| Ok(()))
 }
 
 fn because(result: Result<impl std::fmt::Debug, ApiError>) -> String {

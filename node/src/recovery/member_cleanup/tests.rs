@@ -1,16 +1,8 @@
 use quorate_objects::kinds::Kind;
-use quorate_proto::{ids::ClusterId, random::Random};
+use quorate_proto::{ids::ClusterId, testing::CountingRandom};
 
 use super::*;
 use crate::membership::registration::register;
-
-struct CountingRandom(std::sync::atomic::AtomicU8);
-
-impl Random for CountingRandom {
-    fn fill(&self, buffer: &mut [u8]) {
-        buffer.fill(self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
-    }
-}
 
 fn settings(cluster: u64) -> ClusterSettings {
     ClusterSettings {
@@ -49,7 +41,7 @@ fn pod(name: &str, node: Option<&str>, owned: bool) -> Value {
 
 /// Builds a state with three members, pods on each and one unbound, and a join token.
 fn populated_state() -> Snapshot {
-    let random = CountingRandom(0.into());
+    let random = CountingRandom::new(0);
     let context = CreationContext { wall: at(0), random: &random };
     let mut snapshot = Snapshot::default();
     let secrets = json!({"authority": {"certificate": "old", "sealedKey": "old"}});
@@ -76,7 +68,7 @@ fn populated_state() -> Snapshot {
 
 /// Runs the cleanup to completion and returns the number of transactions.
 fn run_cleanup(snapshot: &mut Snapshot, successor: &SuccessorNode<'_>) -> usize {
-    let random = CountingRandom(100.into());
+    let random = CountingRandom::new(100);
     let mut steps = 0;
     while let Some(txn) = next_txn(snapshot, successor, &CreationContext { wall: at(60), random: &random }).unwrap() {
         assert!(txn.operations() <= MAX_OPERATIONS && txn.size() <= MAX_TXN);
@@ -143,7 +135,7 @@ fn interrupted_cleanup_resumes_after_any_step() {
     let steps = run_cleanup(&mut complete, &successor);
     for stop in 0..steps {
         let mut snapshot = populated_state();
-        let random = CountingRandom(50.into());
+        let random = CountingRandom::new(50);
         for _ in 0..stop {
             let txn =
                 next_txn(&snapshot, &successor, &CreationContext { wall: at(60), random: &random }).unwrap().unwrap();

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 use futures_util::{Sink, stream};
-use quorate_proto::{ids::ClusterId, random::Random};
+use quorate_proto::{ids::ClusterId, testing::ConstantRandom};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::*;
@@ -25,14 +25,6 @@ impl Network for EmptyHistoryNetwork {
 
     async fn open(&self, _: NodeId) -> Result<Pipe, NetworkError> {
         Err(NetworkError::TimedOut)
-    }
-}
-
-struct ZeroRandom;
-
-impl Random for ZeroRandom {
-    fn fill(&self, buffer: &mut [u8]) {
-        buffer.fill(0);
     }
 }
 
@@ -79,7 +71,7 @@ async fn failed_response_sink_ends_only_its_pipe() {
         config,
         storage,
         Arc::new(EmptyHistoryNetwork),
-        Arc::new(ZeroRandom),
+        Arc::new(ConstantRandom(0)),
         tasks.clone(),
         shutdown.clone(),
     )

@@ -1,7 +1,8 @@
 use quorate_objects::kinds::EVENTS;
+use quorate_proto::testing::SeededRandom;
 
 use super::*;
-use crate::testing::{CLUSTER, CounterRandom, TestCluster, caller, document, pod, wall};
+use crate::testing::{CLUSTER, TestCluster, caller, document, pod, wall};
 
 fn bound_pod(name: &str) -> Value {
     let mut pod = pod(name);
@@ -33,7 +34,7 @@ fn event(name: &str, reason: &str) -> StatusUpdate {
 
 /// Applies a report and returns the number of transactions that it needed.
 fn apply_report(world: &mut TestCluster, updates: &[StatusUpdate]) -> usize {
-    let (random, caller) = (CounterRandom::default(), caller(1));
+    let (random, caller) = (SeededRandom::default(), caller(1));
     let mut rest = updates;
     let mut txns = 0;
     while !rest.is_empty() {
@@ -178,7 +179,7 @@ fn oversized_status_emits_event_and_blocks_no_other_pod() {
 #[test]
 fn malformed_status_or_event_is_rejected() {
     let world = TestCluster::new();
-    let (random, caller) = (CounterRandom::default(), caller(1));
+    let (random, caller) = (SeededRandom::default(), caller(1));
     let because = |fact: StatusUpdate| {
         let reporter = ReportContext { caller: &caller, cluster: CLUSTER, wall: wall(), random: &random };
         plan(&[fact], &world.snapshot, reporter).unwrap_err().because

@@ -4,16 +4,19 @@ use quorate_objects::{
     kinds::{CONFIGMAPS, PODS},
     object::Object,
 };
-use quorate_proto::kv::{
-    query::ReadConsistency,
-    txn::{Revision, Txn},
+use quorate_proto::{
+    kv::{
+        query::ReadConsistency,
+        txn::{Revision, Txn},
+    },
+    testing::FakeClock,
 };
 use serde_json::json;
 
 use super::*;
 use crate::{
     backend::ObjectStore,
-    testing::{FixedClock, MemoryStore, TestCluster},
+    testing::{MemoryStore, TestCluster},
 };
 
 /// One transaction: each entry sets a config map's label or deletes the config map.
@@ -54,7 +57,8 @@ fn selection(labels: &str, format: OutputFormat) -> Selection {
 
 /// Creates a watch with its own version cache.
 fn new_watch(selection: &Selection) -> ObjectWatch {
-    ObjectWatch::new(selection, ResourceRegistry::builtin(), Arc::new(FixedClock), VersionCache::default()).unwrap()
+    ObjectWatch::new(selection, ResourceRegistry::builtin(), Arc::new(FakeClock::default()), VersionCache::default())
+        .unwrap()
 }
 
 async fn watch(memory: &Arc<MemoryStore>, selection: &Selection) -> BoxStream<'static, Response> {
@@ -264,9 +268,13 @@ fn ten_thousand_watches_share_encoded_events() {
         let begin = |labels| {
             let (selection, snapshot) = (selection(labels, OutputFormat::Objects), memory.current());
             let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
-            let watch =
-                ObjectWatch::new(&selection, ResourceRegistry::builtin(), Arc::new(FixedClock), versions.clone())
-                    .unwrap();
+            let watch = ObjectWatch::new(
+                &selection,
+                ResourceRegistry::builtin(),
+                Arc::new(FakeClock::default()),
+                versions.clone(),
+            )
+            .unwrap();
             without_bookmarks(watch.resumable(&snapshot, changes)).boxed()
         };
         let mut labelled: Vec<_> = (0..5000).map(|_| begin("app=1")).collect();

@@ -8,7 +8,6 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::{StatusCode, client::conn::http1 as client, header};
 use quorate_objects::kinds::PODS;
 use quorate_proto::{
-    clock::{Instant, Timestamp},
     error::{ApiError, Reason},
     kv::txn::{Document, Revision},
     rpc::{
@@ -16,13 +15,14 @@ use quorate_proto::{
         metrics::{ContainerCounters, MetricsSample},
         write::WriteOperation,
     },
+    testing::{FakeClock, SeededRandom},
 };
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::testing::{self, CounterRandom, MemoryStore, TestCluster};
+use crate::testing::{self, MemoryStore, TestCluster};
 
 /// The `Accept` header of `kubectl get`.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
@@ -39,7 +39,7 @@ struct FakeBackend {
     responder: Box<Responder>,
     store: Arc<MemoryStore>,
     /// Shared by all connections, so that request IDs are unique.
-    random: Arc<CounterRandom>,
+    random: Arc<SeededRandom>,
 }
 
 impl FakeBackend {
@@ -93,24 +93,11 @@ impl Backend for FakeBackend {
     }
 }
 
-/// A clock that is fixed at noon.
-pub(crate) struct FixedClock;
-
-impl Clock for FixedClock {
-    fn now(&self) -> Instant {
-        Instant::default()
-    }
-
-    fn wall(&self) -> Timestamp {
-        "2027-01-15T12:00:00Z".parse().unwrap()
-    }
-}
-
 /// Starts a server. Returns the client end of its connection and its shutdown token.
 fn connect(node: &Arc<FakeBackend>) -> (tokio::io::DuplexStream, CancellationToken) {
     let (client, server) = tokio::io::duplex(64 << 10);
     let (backend, shutdown): (Arc<dyn Backend>, _) = (Arc::clone(node) as _, CancellationToken::new());
-    let (clock, random) = (Arc::new(FixedClock), Arc::clone(&node.random));
+    let (clock, random) = (Arc::new(FakeClock::new("2027-01-15T12:00:00Z".parse().unwrap())), Arc::clone(&node.random));
     TaskTracker::new().spawn(serve(server, "ada".into(), backend, clock, random, shutdown.clone()));
     (client, shutdown)
 }

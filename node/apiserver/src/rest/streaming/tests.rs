@@ -6,8 +6,8 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_proto::{
-    random::Random,
     rpc::{Request, streaming::Connect, write::WriteRequest},
+    testing::{ConstantRandom, FakeClock},
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -21,7 +21,7 @@ use super::*;
 use crate::{
     backend::WriteResult,
     errors::StatusError,
-    rest::server::{Backend, serve, tests::FixedClock},
+    rest::server::{Backend, serve},
 };
 
 /// A backend whose pods echo their input until it ends. Processes then exit with code 3. Nothing
@@ -83,18 +83,18 @@ impl Backend for EchoBackend {
     }
 }
 
-impl Random for EchoBackend {
-    fn fill(&self, buffer: &mut [u8]) {
-        buffer.fill(0);
-    }
-}
-
 /// Sends an upgrade request. Returns the response head, the client connection and the server task.
 async fn upgrade_request(node: EchoBackend, what: &str, headers: &str) -> (String, DuplexStream, JoinHandle<()>) {
     let (mut client, server) = duplex(64 << 10);
-    let (random, shutdown) = (Arc::new(EchoBackend::default()), CancellationToken::new());
-    let served =
-        TaskTracker::new().spawn(serve(server, "ada".into(), Arc::new(node), Arc::new(FixedClock), random, shutdown));
+    let (random, shutdown) = (Arc::new(ConstantRandom(0)), CancellationToken::new());
+    let served = TaskTracker::new().spawn(serve(
+        server,
+        "ada".into(),
+        Arc::new(node),
+        Arc::new(FakeClock::default()),
+        random,
+        shutdown,
+    ));
     let path = format!("/api/v1/namespaces/shop/pods/web/{what}");
     let request = format!("GET {path} HTTP/1.1\r\nhost: quorate\r\nconnection: Upgrade\r\n{headers}\r\n\r\n");
     client.write_all(request.as_bytes()).await.unwrap();

@@ -7,7 +7,7 @@ use quorate_objects::{
     kinds::{NODES, PODS},
     snapshot::{Snapshot, Stored},
 };
-use quorate_proto::random::Random;
+use quorate_proto::testing::ConstantRandom;
 use serde_json::{Value, json};
 
 use crate::{
@@ -19,15 +19,6 @@ use crate::{
 const ZONE: &str = "topology.kubernetes.io/zone";
 const HOST: &str = "kubernetes.io/hostname";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-
-/// A random source that always returns the same bytes.
-struct Fixed;
-
-impl Random for Fixed {
-    fn fill(&self, buffer: &mut [u8]) {
-        buffer.fill(7);
-    }
-}
 
 #[derive(Debug, Clone)]
 enum Action {
@@ -179,7 +170,7 @@ proptest! {
         }
         for action in actions {
             perform(&mut cluster, &action, &mut created);
-            let context = ReconcileContext { random: &Fixed, ..cluster.context() };
+            let context = ReconcileContext { random: &ConstantRandom(7), ..cluster.context() };
             let decision = scheduler.reconcile(&cluster.objects, &context);
             let fresh = Scheduler::default().reconcile(&cluster.objects, &context);
             prop_assert_eq!(&decision, &fresh, "after {:?}", action);

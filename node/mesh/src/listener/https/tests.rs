@@ -1,7 +1,10 @@
 //! Tests for HTTPS client authentication and its TLS alerts.
 
 use futures_util::FutureExt as _;
-use quorate_proto::error::chain;
+use quorate_proto::{
+    error::chain,
+    testing::{FakeClock, SeededRandom},
+};
 use rustls::{ClientConfig, sign::SingleCertAndKey, version::TLS13};
 use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
@@ -10,18 +13,18 @@ use super::*;
 use crate::{
     ClusterAuthority, Credentials, Identity, UserIdentity,
     pki::{certificate::ANY_NODE, verify},
-    testing::{ManualClock, SeededRng, TestNode, TestNodeBuilder, authority, days, identity, wall, with_timeout},
+    testing::{TestNode, TestNodeBuilder, authority, days, identity, wall, with_timeout},
     tls::WallClock,
 };
 
 fn ada(authority: &ClusterAuthority, day: i64) -> Credentials {
-    UserIdentity::issue(authority, "ada", days(day), &SeededRng::new(5)).unwrap().credentials
+    UserIdentity::issue(authority, "ada", days(day), &SeededRandom::new(5)).unwrap().credentials
 }
 
 /// Connects as `kubectl` does, using the name shared by all nodes. Returns the server's user name
 /// or error, and the client's response or error.
 async fn call(to: &TestNode, who: Option<&Credentials>) -> (String, String) {
-    let clock = Arc::new(WallClock(Arc::new(ManualClock::default())));
+    let clock = Arc::new(WallClock(Arc::new(FakeClock::default())));
     let builder = ClientConfig::builder_with_details(verify::provider(), clock)
         .with_protocol_versions(&[&TLS13])
         .unwrap()
@@ -78,7 +81,7 @@ async fn user_is_accepted_and_others_get_tls_alert() {
 #[tokio::test]
 async fn renewed_certificate_applies_to_new_connections() {
     let ca = authority(1);
-    let ended = Identity::issue(&ca, NodeId(1), days(-40), &SeededRng::new(1)).unwrap();
+    let ended = Identity::issue(&ca, NodeId(1), days(-40), &SeededRandom::new(1)).unwrap();
     let n1 = TestNodeBuilder::new(ended).run();
     let (_, received) = call(&n1, Some(&ada(&ca, 0))).await;
     assert!(received.contains("Expired"), "{received}");
@@ -88,7 +91,7 @@ async fn renewed_certificate_applies_to_new_connections() {
 
 #[tokio::test]
 async fn expired_resolves_only_at_certificate_expiry() {
-    let user = HttpsUser { name: "ada".to_owned(), not_after: wall(), clock: Arc::new(ManualClock::default()) };
+    let user = HttpsUser { name: "ada".to_owned(), not_after: wall(), clock: Arc::new(FakeClock::default()) };
     with_timeout(user.expired()).await;
     let user = HttpsUser { not_after: days(1), ..user };
     assert_eq!(user.expired().now_or_never(), None);

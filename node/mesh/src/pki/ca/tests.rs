@@ -1,12 +1,13 @@
 //! Tests for certificate issuance and for the request fields that the CA ignores.
 
+use quorate_proto::testing::SeededRandom;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::*;
 use crate::{
     pki::certificate::{Leaf, read_leaf},
-    testing::{SeededRng, authority, days, wall},
+    testing::{authority, days, wall},
 };
 
 const NODE: NodeId = NodeId(7);
@@ -22,7 +23,7 @@ fn overreaching_request(key: &KeyPair) -> Vec<u8> {
 fn only_public_key_is_taken_from_request() {
     let authority = authority(1);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-    let leaf = authority.issue_node(&overreaching_request(&key), NODE, wall(), &SeededRng::new(1)).unwrap();
+    let leaf = authority.issue_node(&overreaching_request(&key), NODE, wall(), &SeededRandom::new(1)).unwrap();
     let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
     assert!(!certificate.is_ca());
     assert_eq!(certificate.tbs_certificate.subject_pki.raw, key.subject_public_key_info());
@@ -42,7 +43,7 @@ fn only_public_key_is_taken_from_request() {
 #[test]
 fn node_certificate_is_valid_from_epoch_for_30_days() {
     let key = PrivateKey::generate().unwrap();
-    let leaf = authority(1).issue_node(&key.signing_request().unwrap(), NODE, wall(), &SeededRng::new(1)).unwrap();
+    let leaf = authority(1).issue_node(&key.signing_request().unwrap(), NODE, wall(), &SeededRandom::new(1)).unwrap();
     let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
     assert_eq!(certificate.validity().not_before.timestamp(), 0);
     assert_eq!(certificate.validity().not_after.timestamp(), days(30).as_second());
@@ -54,7 +55,7 @@ fn node_certificate_is_valid_from_epoch_for_30_days() {
 fn user_certificate_is_client_only() {
     let key = PrivateKey::generate().unwrap();
     let leaf = authority(1)
-        .issue_user(&key.signing_request().unwrap(), "ada@example.org", wall(), &SeededRng::new(1))
+        .issue_user(&key.signing_request().unwrap(), "ada@example.org", wall(), &SeededRandom::new(1))
         .unwrap();
     let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
@@ -67,7 +68,7 @@ fn path_like_user_names_are_rejected() {
     let request = PrivateKey::generate().unwrap().signing_request().unwrap();
     let long = "a".repeat(65);
     for name in ["", "a/b", "node/7", "..", "a b", "a%2fb", "ä", &long] {
-        let refused = authority(1).issue_user(&request, name, wall(), &SeededRng::new(1));
+        let refused = authority(1).issue_user(&request, name, wall(), &SeededRandom::new(1));
         assert!(matches!(refused, Err(IdentityError::UserName(_))), "{name}");
     }
 }
@@ -75,7 +76,7 @@ fn path_like_user_names_are_rejected() {
 #[test]
 fn wrong_algorithm_or_bad_request_is_rejected() {
     let authority = authority(1);
-    let issue = |request: &[u8]| authority.issue_node(request, NODE, wall(), &SeededRng::new(1));
+    let issue = |request: &[u8]| authority.issue_node(request, NODE, wall(), &SeededRandom::new(1));
     let other = KeyPair::generate_for(&PKCS_ED25519).unwrap();
     assert!(matches!(issue(&overreaching_request(&other)), Err(IdentityError::Algorithm)));
     let mut unsigned = overreaching_request(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());

@@ -5,10 +5,10 @@ use std::{
     os::unix::fs::PermissionsExt as _,
 };
 
-use quorate_proto::error::chain;
+use quorate_proto::{error::chain, testing::SeededRandom};
 
 use super::*;
-use crate::testing::{SeededRng, authority, days, identity, wall};
+use crate::testing::{authority, days, identity, wall};
 
 #[test]
 fn identity_round_trips_with_mode_0600() {
@@ -74,7 +74,7 @@ fn bit_flip_in_certificate_is_detected_on_load() {
 fn expired_identity_still_loads() {
     let directory = tempfile::tempdir().unwrap();
     let node = NodeId(7);
-    let old = Identity::issue(&authority(1), node, days(-100), &SeededRng::new(1)).unwrap();
+    let old = Identity::issue(&authority(1), node, days(-100), &SeededRandom::new(1)).unwrap();
     old.store(directory.path()).unwrap();
     assert_eq!(Identity::load(directory.path()).unwrap().node, node);
 }
@@ -99,7 +99,7 @@ fn mismatched_parts_are_rejected() {
 #[test]
 fn user_and_node_identities_are_not_interchangeable() {
     let authority = authority(1);
-    let user = UserIdentity::issue(&authority, "ada", wall(), &SeededRng::new(1)).unwrap();
+    let user = UserIdentity::issue(&authority, "ada", wall(), &SeededRandom::new(1)).unwrap();
     assert_eq!(UserIdentity::from_pem(&user.to_pem()).unwrap(), user);
     assert!(matches!(
         UserIdentity::from_pem(&identity(&authority, 7).credentials.to_pem()),

@@ -5,7 +5,7 @@ use std::{
     io,
     net::{SocketAddr, SocketAddrV4},
     pin::Pin,
-    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     task::{Context, Poll},
     time::Duration,
 };
@@ -13,6 +13,7 @@ use std::{
 use async_trait::async_trait;
 use ipnet::Ipv4Net;
 use quorate_objects::endpoints::{Endpoint, PodPort, PortEndpoints, Protocol, Routing, ServiceAddress};
+use quorate_proto::testing::SeededRandom;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf, duplex},
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
@@ -42,17 +43,6 @@ static ORIGINAL_DESTINATIONS: Mutex<BTreeMap<SocketAddr, SocketAddrV4>> = Mutex:
 fn original_destination(stream: &TcpStream) -> io::Result<SocketAddrV4> {
     let destination = ORIGINAL_DESTINATIONS.lock().unwrap().remove(&stream.peer_addr()?);
     destination.ok_or_else(|| io::ErrorKind::NotFound.into())
-}
-
-/// Generates a deterministic sequence of distinct numbers.
-struct CounterRng(AtomicU64);
-
-impl Random for CounterRng {
-    fn fill(&self, buffer: &mut [u8]) {
-        let number = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
-        let mixed = (number ^ (number >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9).to_le_bytes();
-        buffer.iter_mut().zip(mixed.iter().cycle()).for_each(|(byte, mixed)| *byte = *mixed);
-    }
 }
 
 /// Counts the warnings that this crate logs.
@@ -119,7 +109,7 @@ impl TestCluster {
             limits: self.limits,
         };
         let wire = MemoryTunnel { from: name.to_owned(), nodes: Arc::clone(&self.nodes), tasks: self.tasks.clone() };
-        let random = Arc::new(CounterRng(AtomicU64::new(1)));
+        let random = Arc::new(SeededRandom::new(1));
         let proxy = Proxy::start(config, Arc::new(wire), random, &self.tasks, &self.shutdown);
         self.nodes.lock().unwrap().insert(name.to_owned(), proxy.clone());
         proxy
