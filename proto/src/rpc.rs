@@ -1,8 +1,8 @@
 //! RPC requests and responses for clients and nodes.
 //!
 //! A stream carries one [`Request`] frame followed by [`Response`] frames: one for most requests,
-//! and several for lists, watches and logs. All use the framing of [`crate::wire`]. The protocol is
-//! extended only by appending new variants, including for new fields.
+//! and several for lists, watches and logs. All use the framing of [`crate::codec`]. The protocol
+//! is extended only by appending new variants, including for new fields.
 //!
 //! Invariant: the API server's authorisation table covers every variant. A variant without an entry
 //! does not compile.
@@ -192,8 +192,8 @@ pub enum Request {
         /// Whether to validate the request without persisting it.
         dry_run: bool,
     },
-    /// Opens a bidirectional stream to a pod (see [`crate::connect`]). Forwarded once, to the pod's
-    /// node. Responses: see [`crate::connect::StreamKind`].
+    /// Opens a bidirectional stream to a pod (see [`streaming`]). Forwarded once, to the pod's
+    /// node. Responses: see [`streaming::StreamKind`].
     Connect(Connect),
     /// Gets container resource metrics. Forwarded once, to every node. Responses: one `Usage` per
     /// node.
@@ -326,7 +326,7 @@ pub struct Logs {
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
-    /// The container. `None` selects [the default container](crate::container), but older versions
+    /// The container. `None` selects the default container, but older versions
     /// reject it for pods with several containers.
     pub container: Option<String>,
     /// Whether to stream until the container exits.
@@ -460,7 +460,7 @@ pub enum Response {
     Bookmark(Revision),
     /// The API endpoints (`host:port`) of at most [`MAX_ENDPOINTS`] nodes.
     Endpoints(#[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")] Vec<String>),
-    /// A [`crate::overview::ClusterHealth`] as JSON.
+    /// A [`cluster_status::ClusterHealth`] as JSON.
     Overview(Document),
     /// A response from the key-value store.
     Store(KvResponse),
@@ -468,7 +468,7 @@ pub enum Response {
     Stderr(Bytes),
     /// The exit code of a command. This is the last frame.
     Exited(i32),
-    /// The container metrics of one node: a [`crate::usage::MetricsSample`] as JSON.
+    /// The container metrics of one node: a [`metrics::MetricsSample`] as JSON.
     Usage(Document),
     /// The reasons why an object is pending, one sentence each. Empty if it is not pending.
     Reasons(#[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")] Vec<String>),
@@ -514,7 +514,7 @@ pub enum ChangeKind {
 /// A table rendered by the server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
-    /// The headings; empty in all but the first table of an answer.
+    /// The columns. Empty in all but the first table of a response.
     #[serde(deserialize_with = "bounded_vec::at_most::<50, _, _>")]
     pub columns: Vec<TableColumn>,
     /// The rows.
@@ -522,7 +522,7 @@ pub struct Table {
     pub rows: Vec<TableRow>,
 }
 
-/// A heading.
+/// A table column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableColumn {
     /// The heading in uppercase.
@@ -531,7 +531,7 @@ pub struct TableColumn {
     pub wide: bool,
 }
 
-/// A row.
+/// A table row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableRow {
     /// The object's namespace; empty if cluster-scoped.
@@ -568,7 +568,7 @@ pub struct ClusterStatus {
 pub struct Member {
     /// Its id.
     pub id: NodeId,
-    /// Its name, if its node object is there.
+    /// Its name, if its Node object exists.
     pub name: Option<String>,
     /// Whether it votes.
     pub voter: bool,
@@ -577,7 +577,7 @@ pub struct Member {
 /// A join token without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenInfo {
-    /// Its id: the part of the token that may be shown.
+    /// The token's ID, which is not secret.
     pub id: String,
     /// The number of nodes that may still join with the token.
     pub uses_left: u32,

@@ -155,18 +155,19 @@ pub trait ClusterBackend: Send + Sync + 'static {
     async fn status(&self) -> Result<ClusterStatus, ApiError>;
 
     /// Returns the API endpoints that this node knows, as `host:port`, for at most
-    /// [`quorate_proto::request::MAX_ENDPOINTS`] nodes.
+    /// [`quorate_proto::rpc::MAX_ENDPOINTS`] nodes.
     fn endpoints(&self) -> Vec<String>;
 
-    /// Returns a [`quorate_proto::overview::Overview`] as JSON, including the leader's view if the
-    /// leader is reachable. A `forwarded` request is not forwarded again.
+    /// Returns a [`quorate_proto::rpc::cluster_status::ClusterHealth`] as JSON, including the
+    /// leader's view if the leader is reachable. A `forwarded` request is not forwarded again.
     ///
     /// # Errors
     /// Fails if the result cannot be serialized.
     async fn overview(&self, forwarded: bool) -> Result<Document, ApiError>;
 
-    /// Returns one [`quorate_proto::usage::Reading`] per node as JSON. A node that does not respond
-    /// in time is included with the reason. A `forwarded` request covers only this node.
+    /// Returns one [`quorate_proto::rpc::metrics::MetricsSample`] per node as JSON. A node that
+    /// does not respond in time is included with the reason. A `forwarded` request covers only this
+    /// node.
     ///
     /// # Errors
     /// Fails if the result cannot be serialized.

@@ -141,7 +141,7 @@ impl Api {
     }
 
     /// Authorizes a pod connection and resolves its target. Returns the name of the pod's node, and
-    /// the request with `container` and `asked_by` filled in.
+    /// the request with `container` and `requested_by` filled in.
     ///
     /// # Errors
     /// Fails if the caller is not authorized, or the pod or container does not exist.

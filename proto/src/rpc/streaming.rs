@@ -15,7 +15,7 @@ use thiserror::Error;
 use crate::codec::bounded_vec;
 
 /// Maximum payload of one data frame in bytes. [`Input`] frames use the
-/// [`CONTROL`](crate::wire::cap::CONTROL) size limit.
+/// [`CONTROL`](crate::codec::cap::CONTROL) size limit.
 pub const MAX_DATA: usize = 32 << 10;
 
 /// Maximum number of command arguments, including the program. This is more than `kubectl` can fit
@@ -34,8 +34,8 @@ pub struct Connect {
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
-    /// The container, which port forwarding does not need. `None` selects [the default
-    /// container](crate::container), but older versions reject it for pods with several containers.
+    /// The container, which port forwarding does not need. `None` selects the default
+    /// container, but older versions reject it for pods with several containers.
     pub container: Option<String>,
     /// The kind of stream.
     pub purpose: StreamKind,
