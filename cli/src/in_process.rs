@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(run_command("quorate apply -f -", map).await, "warning: stdin:1: it is old\nconfigmap/a created\n");
         assert_eq!(run_command("quorate get pods", "").await, "No resources found in default namespace.\n");
         let rejected = run_command("quorate delete pod", "").await;
-        assert!(rejected.starts_with("error: nothing was deleted\n"), "{rejected}");
+        assert!(rejected.starts_with("error: failed to delete pods\n"), "{rejected}");
         let unsupported = run_command("quorate context list", "").await;
         assert!(unsupported.starts_with("error: failed to run the command\n"), "{unsupported}");
         let unknown = run_command("quorate conjure", "").await;

@@ -31,11 +31,11 @@ pub(crate) enum WriteMode {
 }
 
 impl WriteMode {
-    const fn past_tense(self) -> &'static str {
+    const fn verb(self) -> &'static str {
         match self {
-            Self::Apply => "applied",
-            Self::Create => "created",
-            Self::Replace => "replaced",
+            Self::Apply => "apply",
+            Self::Create => "create",
+            Self::Replace => "replace",
         }
     }
 }
@@ -46,7 +46,7 @@ pub(crate) async fn run(
     arguments: Apply,
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
-    let manifests = manifests::collect(&arguments.files, stdin, mode.past_tense())?;
+    let manifests = manifests::collect(&arguments.files, stdin, mode.verb())?;
     let mut errors = Vec::new();
     for manifest in manifests {
         for warning in &manifest.warnings {
@@ -62,7 +62,7 @@ pub(crate) async fn run(
                 }
                 let note = if arguments.trial.dry_run { " (dry run)" } else { "" };
                 let done = match change {
-                    ChangeKind::Configured if mode == WriteMode::Replace => mode.past_tense(),
+                    ChangeKind::Configured if mode == WriteMode::Replace => "replaced",
                     change => change_label(change),
                 };
                 writeln!(session.console.out, "{} {done}{note}", object_name(&object))?;
@@ -90,7 +90,7 @@ pub(super) async fn write(
     manifest: &ManifestObject,
     dry_run: bool,
 ) -> Result<WriteResult, ApiError> {
-    let object = in_namespace(session, manifest, mode.past_tense())?.to_document();
+    let object = in_namespace(session, manifest, mode.verb())?.to_document();
     let request = session.client.request_id();
     let request = match mode {
         WriteMode::Apply => Request::Apply { request, object, dry_run },
@@ -106,15 +106,15 @@ pub(super) async fn write(
     })
 }
 
-/// Returns the object with its namespace defaulted from the session. `done` is the past participle
-/// for the error if the manifest's namespace conflicts with `-n`.
-pub(crate) fn in_namespace(session: &Session<'_>, manifest: &ManifestObject, done: &str) -> Result<Object, ApiError> {
+/// Returns the object with its namespace defaulted from the session. `verb` names the operation in
+/// the error if the manifest's namespace conflicts with `-n`.
+pub(crate) fn in_namespace(session: &Session<'_>, manifest: &ManifestObject, verb: &str) -> Result<Object, ApiError> {
     let mut object = manifest.object.clone();
     let namespaced = Kind::from_type_meta(object.api_version(), object.kind()).is_some_and(|kind| kind.namespaced);
     match (object.namespace(), session.named_namespace.as_deref()) {
         (Some(own), Some(named)) if namespaced && own != named => Err(ApiError::new(
             Reason::BadRequest,
-            format!("{} was not {done}", object_name(&object)),
+            format!("failed to {verb} {}", object_name(&object)),
             format!(
                 "{}: the manifest's namespace `{own}` does not match `{named}` from the command line",
                 manifest.origin

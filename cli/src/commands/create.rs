@@ -99,7 +99,7 @@ async fn new_object(session: &Session<'_>, new: NewObject) -> Result<(Value, Cre
             (secret(&name, "kubernetes.io/dockerconfigjson", [(".dockerconfigjson".to_owned(), users)]), options)
         }
         NewObject::Job { name, from, making: options } => {
-            let (kind, cron) = targets::parse_one(&from)?.require_name("created")?;
+            let (kind, cron) = targets::parse_one(&from)?.require_name("create a job from")?;
             if kind != &CRONJOBS {
                 let because = format!("a job can be created only from a cron job, not from a {}", kind.singular);
                 return Err(CliError::usage(CREATE_FAILED, because, "use --from=cronjob/NAME"));

@@ -28,6 +28,8 @@ use crate::{
 /// An object to delete.
 type DeleteTarget = (&'static Kind, Reference);
 
+const DELETE_FAILED: &str = "failed to delete objects";
+
 /// Interval between checks for the object's removal.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -89,8 +91,8 @@ fn targets_from_manifests(
     stdin: &mut dyn Read,
 ) -> Result<Vec<DeleteTarget>, CliError> {
     let mut objects = Vec::new();
-    for manifest in manifests::collect(files, stdin, "deleted")?.iter().rev() {
-        let object = in_namespace(session, manifest, "deleted")?;
+    for manifest in manifests::collect(files, stdin, "delete")?.iter().rev() {
+        let object = in_namespace(session, manifest, "delete")?;
         let kind = Kind::from_type_meta(object.api_version(), object.kind());
         let kind = kind.map_or_else(|| targets::find_kind(object.kind()), Ok)?;
         objects.push((kind, reference(session, kind, &object)));
@@ -109,11 +111,11 @@ async fn targets_from_args(session: &Session<'_>, arguments: &Delete) -> Result<
             }
             (Some(_), _) => {
                 let because = "names cannot be combined with selectors";
-                return Err(CliError::usage("nothing was deleted", because, "omit either the names or the selectors"));
+                return Err(CliError::usage(DELETE_FAILED, because, "omit either the names or the selectors"));
             }
             (None, false) => {
                 let hint = "specify names, a selector with -l, or --all";
-                return Err(targets::missing_name_error(target.kind, "deleted", hint));
+                return Err(targets::missing_name_error(target.kind, "delete", hint));
             }
             (None, true) => {
                 let (_, found) = session.list(target.kind, &filter).await?;
@@ -135,7 +137,7 @@ fn grace_period(arguments: &Delete) -> Result<Option<u32>, CliError> {
         (true, None | Some(0)) => Ok(Some(0)),
         (true, Some(_)) => {
             let because = "--force requires a grace period of 0";
-            Err(CliError::usage("nothing was deleted", because, "omit --force or --grace-period"))
+            Err(CliError::usage(DELETE_FAILED, because, "omit --force or --grace-period"))
         }
         (false, None) => Ok(arguments.now.then_some(1)),
         (false, Some(seconds)) => Ok(Some(seconds.max(1))),

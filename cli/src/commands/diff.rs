@@ -36,7 +36,7 @@ const IGNORED_FIELDS: [&[&str]; 7] = [
 
 pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn Read) -> Result<(), CliError> {
     let (mut errors, mut differs) = (Vec::new(), false);
-    for manifest in manifests::collect(&files, stdin, "compared")? {
+    for manifest in manifests::collect(&files, stdin, "compare")? {
         match difference(session, &manifest).await {
             Ok(difference) => {
                 differs |= !difference.is_empty();

@@ -31,7 +31,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result
     };
     let mut named = Vec::new();
     for target in targets::parse(&what)? {
-        named.push(target.require_name("explained")?);
+        named.push(target.require_name("explain")?);
     }
     let mut errors = Vec::new();
     for (kind, name) in named {

@@ -33,6 +33,13 @@ impl MetadataMap {
         }
     }
 
+    const fn verb(self) -> &'static str {
+        match self {
+            Self::Labels => "label",
+            Self::Annotations => "annotate",
+        }
+    }
+
     const fn past_tense(self) -> &'static str {
         match self {
             Self::Labels => "labeled",
@@ -49,11 +56,11 @@ pub(crate) async fn run(session: &mut Session<'_>, map: MetadataMap, arguments: 
     if changes.is_empty() || what.is_empty() {
         let because = if what.is_empty() { "no object was specified" } else { "no changes were specified" };
         let hint = "use KIND NAME, followed by NAME=VALUE to set or NAME- to remove";
-        return Err(CliError::usage(format!("nothing was {}", map.past_tense()), because, hint));
+        return Err(CliError::usage(format!("failed to {} objects", map.verb()), because, hint));
     }
     let changes: Changes = changes.iter().map(|word| parse_change(word)).collect();
     let labels = arguments.selector.as_deref().or(arguments.all.then_some(""));
-    let selected = resolve_targets(session, map.past_tense(), &what, labels).await?;
+    let selected = resolve_targets(session, map.verb(), &what, labels).await?;
     if selected.is_empty() {
         get::print_no_resources(session, &targets::parse(&what)?, &Filter::default())?;
     }
@@ -83,11 +90,11 @@ pub(super) fn parse_change(word: &str) -> (String, Value) {
     }
 }
 
-/// Resolves objects by name or label selector. `done` is the past participle for the error if
+/// Resolves objects by name or label selector. `verb` names the operation in the error if
 /// neither is given.
 pub(super) async fn resolve_targets(
     session: &Session<'_>,
-    done: &str,
+    verb: &str,
     what: &[String],
     labels: Option<&str>,
 ) -> Result<Vec<(&'static Kind, String)>, CliError> {
@@ -101,7 +108,7 @@ pub(super) async fn resolve_targets(
                 selected.extend(found.iter().map(|object| (target.kind, object.name().to_owned())));
             }
             (None, None) => {
-                return Err(targets::missing_name_error(target.kind, done, "specify names, or a selector with -l"));
+                return Err(targets::missing_name_error(target.kind, verb, "specify names, or a selector with -l"));
             }
         }
     }
@@ -124,7 +131,7 @@ async fn set(
             !value.is_null() && present.is_some() && present != value.as_str()
         };
         if let Some((change, _)) = changes.iter().find(conflicts) {
-            let what = format!("{} was not {}", qualified_name(kind, name), map.past_tense());
+            let what = format!("failed to {} {}", map.verb(), qualified_name(kind, name));
             let error = ApiError::new(Reason::Conflict, what, format!("`{change}` already has a different value"));
             return Err(error.hint("use --overwrite to change it"));
         }

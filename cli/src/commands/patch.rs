@@ -25,7 +25,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(
         PatchType::Strategic => session.strategic_patch(kind, name, &patch, dry_run).await,
         PatchType::Merge => session.patch(kind, name, &patch, dry_run).await,
     };
-    write_each(session, &arguments.what, "patched", ["patched", "patched (no change)"], &arguments.trial, patched).await
+    write_each(session, &arguments.what, "patch", ["patched", "patched (no change)"], &arguments.trial, patched).await
 }
 
 /// Calls `write` for each object in turn. `outcome` holds the words printed for a changed and for
@@ -33,7 +33,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(
 pub(super) async fn write_each(
     session: &mut Session<'_>,
     what: &[String],
-    done: &str,
+    verb: &str,
     outcome: [&str; 2],
     trial: &DryRunArgs,
     write: impl AsyncFn(&Session<'_>, &Kind, &str) -> Result<WriteResult, ApiError>,
@@ -41,7 +41,7 @@ pub(super) async fn write_each(
     let note = if trial.dry_run { " (dry run)" } else { "" };
     let mut errors = Vec::new();
     for target in targets::parse(what)? {
-        let (kind, name) = target.require_name(done)?;
+        let (kind, name) = target.require_name(verb)?;
         let title = qualified_name(kind, &name);
         match write(session, kind, &name).await {
             Ok(changed) => {

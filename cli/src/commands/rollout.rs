@@ -44,27 +44,27 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Rollout) -> Result<(), 
 }
 
 /// Resolves the targets and checks that their kinds support rollouts.
-fn resolve_targets(what: &RolloutTarget, done: &str) -> Result<Vec<(&'static Kind, String)>, CliError> {
+fn resolve_targets(what: &RolloutTarget, verb: &str) -> Result<Vec<(&'static Kind, String)>, CliError> {
     let mut resolved = Vec::new();
     for target in targets::parse(&what.what)? {
-        let (kind, name) = target.require_name(done)?;
-        check_supports_rollouts(kind, &name, done)?;
+        let (kind, name) = target.require_name(verb)?;
+        check_supports_rollouts(kind, &name, verb)?;
         resolved.push((kind, name));
     }
     Ok(resolved)
 }
 
-fn check_supports_rollouts(kind: &Kind, name: &str, done: &str) -> Result<(), ApiError> {
+fn check_supports_rollouts(kind: &Kind, name: &str, verb: &str) -> Result<(), ApiError> {
     if [&DEPLOYMENTS, &DAEMONSETS, &STATEFULSETS].contains(&kind) {
         return Ok(());
     }
     let because = format!("a {} does not support rollouts", kind.singular);
-    let error = rollout_error(kind, name, done, Reason::BadRequest, because);
+    let error = rollout_error(kind, name, verb, Reason::BadRequest, because);
     Err(error.hint("use a deployment, daemonset or statefulset"))
 }
 
-fn rollout_error(kind: &Kind, name: &str, done: &str, reason: Reason, because: impl Into<String>) -> ApiError {
-    ApiError::new(reason, format!("{} was not {done}", qualified_name(kind, name)), because)
+fn rollout_error(kind: &Kind, name: &str, verb: &str, reason: Reason, because: impl Into<String>) -> ApiError {
+    ApiError::new(reason, format!("failed to {verb} {}", qualified_name(kind, name)), because)
 }
 
 fn is_paused(object: &Object) -> bool {
@@ -72,20 +72,20 @@ fn is_paused(object: &Object) -> bool {
 }
 
 async fn pause(session: &mut Session<'_>, what: &RolloutTarget, paused: bool) -> Result<(), CliError> {
-    let done = if paused { "paused" } else { "resumed" };
+    let (verb, done) = if paused { ("pause", "paused") } else { ("resume", "resumed") };
     let mut errors = Vec::new();
-    for (kind, name) in resolve_targets(what, done)? {
+    for (kind, name) in resolve_targets(what, verb)? {
         if kind != &DEPLOYMENTS {
             let because = format!("a {} cannot be paused", kind.singular);
             let hint = "with the update strategy `OnDelete`, its pods are replaced only when you delete them";
-            errors.push(rollout_error(kind, &name, done, Reason::BadRequest, because).hint(hint));
+            errors.push(rollout_error(kind, &name, verb, Reason::BadRequest, because).hint(hint));
             continue;
         }
         let patch = json!({"spec": {"paused": if paused { Value::Bool(true) } else { Value::Null }}});
         match session.patch(kind, &name, &patch, false).await {
             Ok(changed) if changed.change == ChangeKind::Unchanged => {
                 let because = if paused { "it is already paused" } else { "it is not paused" };
-                errors.push(rollout_error(kind, &name, done, Reason::Conflict, because));
+                errors.push(rollout_error(kind, &name, verb, Reason::Conflict, because));
             }
             Ok(_) => writeln!(session.console.out, "{} {done}", qualified_name(kind, &name))?,
             Err(error) => errors.push(error),
@@ -95,7 +95,7 @@ async fn pause(session: &mut Session<'_>, what: &RolloutTarget, paused: bool) ->
 }
 
 async fn restart(session: &mut Session<'_>, what: &[String], labels: &str) -> Result<(), CliError> {
-    let resolved = label::resolve_targets(session, "restarted", what, Some(labels)).await?;
+    let resolved = label::resolve_targets(session, "restart", what, Some(labels)).await?;
     if resolved.is_empty() {
         session.print_no_resources(true)?;
     }
@@ -113,7 +113,7 @@ async fn restart_one(session: &Session<'_>, kind: &Kind, name: &str) -> Result<(
     check_supports_rollouts(kind, name, "restarted")?;
     if is_paused(&session.get(kind, name, ReadConsistency::Linearizable).await?) {
         let error =
-            rollout_error(kind, name, "restarted", Reason::Conflict, "it is paused, so a restart would have no effect");
+            rollout_error(kind, name, "restart", Reason::Conflict, "it is paused, so a restart would have no effect");
         return Err(error.hint(format!("run `quorate rollout resume {}` first", qualified_name(kind, name))));
     }
     let now = rfc3339(session.clock.wall());
@@ -121,7 +121,7 @@ async fn restart_one(session: &Session<'_>, kind: &Kind, name: &str) -> Result<(
     match session.patch(kind, name, &patch, false).await?.change {
         ChangeKind::Unchanged => {
             let because = "a restart was already triggered within the past second";
-            Err(rollout_error(kind, name, "restarted", Reason::Conflict, because))
+            Err(rollout_error(kind, name, "restart", Reason::Conflict, because))
         }
         _ => Ok(()),
     }

@@ -114,7 +114,7 @@ async fn update_each(
         let title = qualified_name(kind, name);
         session.edit(kind, name, trial.dry_run, |object| changed(kind, &title, object)).await
     };
-    write_each(session, what, "changed", [done, "unchanged"], trial, edit).await
+    write_each(session, what, "update", [done, "unchanged"], trial, edit).await
 }
 
 /// Returns the object with its containers changed, or an error's cause and hint.

@@ -260,7 +260,7 @@ async fn deleting_all_objects_requires_all_flag() {
     assert_eq!(namespaces.collect::<Vec<_>>(), ["default", "shop"]);
     for what in ["pods", "pods -A", "pod web -A", "pod web --all", "pod web -l app=web"] {
         let output = run_command(&format!("quorate delete {what}"), "", vec![]).await;
-        assert!(output.contains("\nerror: nothing was deleted\n"), "{output}");
+        assert!(output.contains("\nerror: failed to delete objects\n"), "{output}");
         assert!(output.ends_with("[exit code 2]\n"), "{output}");
     }
 }

@@ -22,7 +22,7 @@ use crate::{
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Wait) -> Result<(), CliError> {
     let labels = arguments.selector.as_deref().or(arguments.all.then_some(""));
-    let selected = label::resolve_targets(session, "waited for", &arguments.what, labels).await?;
+    let selected = label::resolve_targets(session, "wait for", &arguments.what, labels).await?;
     if selected.is_empty() && arguments.awaited != WaitCondition::Deleted {
         return Err(
             ApiError::new(Reason::NotFound, "failed to wait for the condition", "no matching resources found").into()

@@ -28,12 +28,12 @@ const STDIN_NAME: &str = "stdin";
 /// Reads all objects in the given files. A directory selects its `*.yaml`, `*.yml` and `*.json`
 /// files in name order, and `-` selects standard input.
 ///
-/// `done` is the past participle for the error summary, such as `applied`.
+/// `verb` names the operation in the error summary, such as `apply`.
 ///
 /// # Errors
 /// Returns the errors of all files.
-pub(crate) fn collect(given: &Files, stdin: &mut dyn Read, done: &str) -> Result<Vec<ManifestObject>, CliError> {
-    let what = &format!("nothing was {done}");
+pub(crate) fn collect(given: &Files, stdin: &mut dyn Read, verb: &str) -> Result<Vec<ManifestObject>, CliError> {
+    let what = &format!("failed to {verb} objects");
     let mut objects = Vec::new();
     let mut errors = Vec::new();
     for path in files(given, what)? {
@@ -41,7 +41,7 @@ pub(crate) fn collect(given: &Files, stdin: &mut dyn Read, done: &str) -> Result
         match text {
             Ok(text) => match manifest::read(&text, &name) {
                 Ok(found) => objects.extend(found),
-                Err(error) => errors.push(error.to_api_error(done)),
+                Err(error) => errors.push(error.to_api_error(verb)),
             },
             Err(error) => errors.push(read_error(what, &name, &error)),
         }

@@ -18,21 +18,21 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Returns the kind and name of a single object. `done` is the past participle for the error
-    /// summary, such as `scaled`.
+    /// Returns the kind and name of a single object. `verb` names the operation in the error
+    /// summary, such as `scale`.
     ///
     /// # Errors
     /// Fails if the target has no name.
-    pub(crate) fn require_name(self, done: &str) -> Result<(&'static Kind, String), CliError> {
+    pub(crate) fn require_name(self, verb: &str) -> Result<(&'static Kind, String), CliError> {
         let Self { kind, name } = self;
-        let name = name.ok_or_else(|| missing_name_error(kind, done, "use KIND NAME or KIND/NAME"))?;
+        let name = name.ok_or_else(|| missing_name_error(kind, verb, "use KIND NAME or KIND/NAME"))?;
         Ok((kind, name))
     }
 }
 
 /// Builds the usage error for a kind given without names.
-pub(crate) fn missing_name_error(kind: &Kind, done: &str, hint: &str) -> CliError {
-    CliError::usage(format!("nothing was {done}"), format!("no {} were specified", kind.plural), hint)
+pub(crate) fn missing_name_error(kind: &Kind, verb: &str, hint: &str) -> CliError {
+    CliError::usage(format!("failed to {verb} {}", kind.plural), "no name was specified", hint)
 }
 
 /// Parses resource arguments.

@@ -30,7 +30,7 @@ fn examples_validate_without_warnings() {
     for path in found {
         let file = path.display().to_string();
         let objects = manifest::read(&fs::read_to_string(&path).unwrap(), &file)
-            .unwrap_or_else(|error| panic!("{}", error.to_api_error("applied")));
+            .unwrap_or_else(|error| panic!("{}", error.to_api_error("apply")));
         assert!(!objects.is_empty(), "{file} contains no objects");
         for object in objects {
             assert_eq!(object.warnings, [], "{file}");

@@ -54,8 +54,9 @@ fn warning(pod: &str, reason: &str, message: &str) -> Value {
 
 #[test]
 fn deployment_explains_each_unready_pod() {
+    let backoff = "back-off 2m40s restarting failed container; see `quorate logs web-1-c -n default -c app --previous`";
     let crashed = json!({"phase": "Running", "containerStatuses": [{"name": "app", "ready": false, "restartCount": 5,
-        "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 2m40s restarting failed container"}},
+        "state": {"waiting": {"reason": "CrashLoopBackOff", "message": backoff}},
         "lastState": {"terminated": {"exitCode": 1, "reason": "Error", "finishedAt": "2027-01-01T11:59:48Z", "message": "panic: no config\n"}}}]});
     let unready = json!({"phase": "Running", "containerStatuses": [
         {"name": "app", "ready": false, "restartCount": 0, "state": {"running": {}}}]});
@@ -130,6 +131,7 @@ fn restart_cause_is_shown_for_ready_pod() {
         explanation.contains("restarted once") && explanation.contains("Liveness probe failed: HTTP 503"),
         "{explanation}"
     );
+    assert!(explanation.contains("see: quorate logs web -n default -c app --previous\n"), "{explanation}");
     assert_eq!(explain_object(&pod("web", Some("n1"), &ready()), &others).lines().count(), 1, "it was not restarted");
 }
 

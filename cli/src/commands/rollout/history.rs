@@ -23,7 +23,7 @@ use crate::{
 
 pub(super) async fn run(session: &mut Session<'_>, what: &RolloutTarget, only: Option<i64>) -> Result<(), CliError> {
     let mut errors = Vec::new();
-    for (kind, name) in resolve_targets(what, "listed")? {
+    for (kind, name) in resolve_targets(what, "show the history of")? {
         let title = qualified_name(kind, &name);
         match (revisions(session, kind, &name).await, only) {
             (Ok((_, revisions)), Some(number)) => match revisions.iter().find(|(found, _)| *found == number) {
@@ -31,7 +31,7 @@ pub(super) async fn run(session: &mut Session<'_>, what: &RolloutTarget, only: O
                     let template = describe::template(stored);
                     write!(session.console.out, "{title} with revision #{number}\nPod Template:\n{template}")?;
                 }
-                None => errors.push(revision_not_found(kind, &name, "shown", number)),
+                None => errors.push(revision_not_found(kind, &name, "show the history of", number)),
             },
             (Ok((_, revisions)), None) => {
                 writeln!(session.console.out, "{title}\nREVISION  CHANGE-CAUSE")?;
@@ -58,8 +58,8 @@ pub(super) async fn revisions(
     Ok((owner, revisions))
 }
 
-pub(super) fn revision_not_found(kind: &Kind, name: &str, done: &str, revision: i64) -> ApiError {
+pub(super) fn revision_not_found(kind: &Kind, name: &str, verb: &str, revision: i64) -> ApiError {
     let because = format!("revision {revision} was not found in its history");
-    rollout_error(kind, name, done, Reason::NotFound, because)
+    rollout_error(kind, name, verb, Reason::NotFound, because)
         .hint(format!("`quorate rollout history {}/{name}` lists the revisions", kind.singular))
 }

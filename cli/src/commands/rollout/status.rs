@@ -35,7 +35,7 @@ enum Progress {
 
 pub(super) async fn run(session: &mut Session<'_>, arguments: &RolloutStatus) -> Result<(), CliError> {
     let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
-    for (kind, name) in resolve_targets(&arguments.what, "watched")? {
+    for (kind, name) in resolve_targets(&arguments.what, "watch the rollout of")? {
         let watched = watch_rollout(session, kind, &name, arguments);
         let Some(deadline) = deadline else {
             watched.await?;
@@ -45,7 +45,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &RolloutStatus) ->
             Ok(done) => done?,
             Err(_) => {
                 let because = "timed out waiting for the rollout to finish";
-                let error = rollout_error(kind, &name, "rolled out", Reason::Timeout, because);
+                let error = rollout_error(kind, &name, "roll out", Reason::Timeout, because);
                 let hint = format!("`quorate describe {}` shows what it is waiting for", qualified_name(kind, &name));
                 return Err(error.hint(hint).into());
             }
@@ -74,7 +74,7 @@ async fn watch_rollout(
         for response in responses {
             match response {
                 Response::Event { kind: EventKind::Deleted, .. } => {
-                    return Err(rollout_error(kind, name, "rolled out", Reason::NotFound, "it was deleted").into());
+                    return Err(rollout_error(kind, name, "roll out", Reason::NotFound, "it was deleted").into());
                 }
                 Response::Event { object, .. } => {
                     if print_progress(session, kind, &output::decode_object(&object)?, arguments, &mut last_line)? {
@@ -85,7 +85,7 @@ async fn watch_rollout(
             }
         }
     }
-    Err(rollout_error(kind, name, "watched", Reason::Unavailable, "the contacted node stopped")
+    Err(rollout_error(kind, name, "watch the rollout of", Reason::Unavailable, "the contacted node stopped")
         .hint("try again")
         .into())
 }
@@ -116,12 +116,14 @@ fn progress(kind: &Kind, object: &Object, desired: Option<i64>) -> Result<Progre
     let number = |path: [&str; 2]| object.at(&path).and_then(Value::as_i64).unwrap_or_default();
     if desired.is_some() && kind != &DEPLOYMENTS {
         let because = format!("a {} does not report its current revision", kind.singular);
-        return Err(rollout_error(kind, name, "watched", Reason::BadRequest, because).hint("omit `--revision`"));
+        return Err(
+            rollout_error(kind, name, "watch the rollout of", Reason::BadRequest, because).hint("omit `--revision`")
+        );
     }
     if let Some(desired) = desired.filter(|desired| revision(object) != Some(*desired)) {
         let running = revision(object).unwrap_or_default();
         let because = format!("the requested revision {desired} differs from the current revision {running}");
-        return Err(rollout_error(kind, name, "rolled out", Reason::Conflict, because));
+        return Err(rollout_error(kind, name, "roll out", Reason::Conflict, because));
     }
     if object.generation() > number(["status", "observedGeneration"]) {
         return Ok(Progress::Waiting(format!("Waiting for {} spec update to be observed...", display_name(kind))));
@@ -186,7 +188,7 @@ fn terminal_error(kind: &Kind, object: &Object) -> Option<ApiError> {
     let name = object.name();
     if object.text(&["spec", "updateStrategy", "type"]) == Some("OnDelete") {
         let because = "its update strategy is OnDelete, so pods are replaced only when they are deleted";
-        return Some(rollout_error(kind, name, "watched", Reason::BadRequest, because));
+        return Some(rollout_error(kind, name, "watch the rollout of", Reason::BadRequest, because));
     }
     let text = |condition: &str, field: &str| object.condition(condition)?.get(field)?.as_str();
     if text("Progressing", "reason") != Some("ProgressDeadlineExceeded") {
@@ -196,7 +198,7 @@ fn terminal_error(kind: &Kind, object: &Object) -> Option<ApiError> {
     if let Some(rolled_back) = text(ROLLED_BACK, "message") {
         because = format!("{because}. {}", rolled_back.trim_end_matches('.'));
     }
-    let error = rollout_error(kind, name, "rolled out", Reason::Conflict, because);
+    let error = rollout_error(kind, name, "roll out", Reason::Conflict, because);
     Some(error.hint(format!(
         "`quorate get pods` shows the state of its pods; `quorate rollout undo {}` rolls back permanently",
         qualified_name(kind, name)

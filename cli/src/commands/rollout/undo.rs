@@ -12,6 +12,9 @@ use super::{
 };
 use crate::{args::RolloutTarget, error::CliError, output::qualified_name, session::Session};
 
+/// The operation's name in error summaries.
+const VERB: &str = "roll back";
+
 /// The result that `undo` prints.
 const ROLLED_BACK_LABEL: &str = "rolled back";
 
@@ -23,7 +26,7 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let mut errors = Vec::new();
     let note = if dry_run { " (dry run)" } else { "" };
-    for (kind, name) in resolve_targets(what, ROLLED_BACK_LABEL)? {
+    for (kind, name) in resolve_targets(what, VERB)? {
         match undo(session, kind, &name, revision.filter(|revision| *revision > 0), dry_run).await {
             Ok(done) => writeln!(session.console.out, "{} {done}{note}", qualified_name(kind, &name))?,
             Err(error) => errors.push(error),
@@ -41,20 +44,14 @@ async fn undo(
 ) -> Result<String, ApiError> {
     let (owner, revisions) = revisions(session, kind, name).await?;
     if is_paused(&owner) {
-        let error = rollout_error(
-            kind,
-            name,
-            ROLLED_BACK_LABEL,
-            Reason::Conflict,
-            "it is paused, so a rollback would have no effect",
-        );
+        let error =
+            rollout_error(kind, name, VERB, Reason::Conflict, "it is paused, so a rollback would have no effect");
         return Err(error.hint(format!("run `quorate rollout resume {}/{name}` first", kind.singular)));
     }
     let patch = match requested {
         Some(requested) => {
             let found = revisions.iter().find(|(revision, _)| *revision == requested);
-            let (revision, stored) =
-                found.ok_or_else(|| revision_not_found(kind, name, ROLLED_BACK_LABEL, requested))?;
+            let (revision, stored) = found.ok_or_else(|| revision_not_found(kind, name, VERB, requested))?;
             let Some(patch) = undo_patch(&owner, stored) else {
                 return Ok(format!("skipped rollback (current template already matches revision {revision})"));
             };
@@ -66,7 +63,7 @@ async fn undo(
             rollout_error(
                 kind,
                 name,
-                ROLLED_BACK_LABEL,
+                VERB,
                 Reason::NotFound,
                 "it has no earlier revision with a different pod template",
             )

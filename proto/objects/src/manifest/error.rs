@@ -65,30 +65,31 @@ pub struct ManifestDiagnostic {
 }
 
 impl ManifestError {
-    /// Converts to an [`ApiError`]. `done` is the operation's past participle: `applied` gives
-    /// `deployment.apps/web was not applied`.
+    /// Converts to an [`ApiError`]. `verb` names the operation: `apply` gives
+    /// `failed to apply deployment.apps/web`.
     #[must_use]
-    pub fn to_api_error(&self, done: &str) -> ApiError {
+    pub fn to_api_error(&self, verb: &str) -> ApiError {
+        let objects_in = |file| format!("the objects in {file}");
         let (reason, subject, because, hint) = match self {
             Self::TooLarge { file, .. } | Self::TooManyObjects { file, .. } => {
-                (Reason::TooLarge, file.clone(), self.to_string(), Some("split the file".to_owned()))
+                (Reason::TooLarge, objects_in(file), self.to_string(), Some("split the file".to_owned()))
             }
             Self::Malformed { file, line, hint, .. } => {
                 let hint = hint.clone().unwrap_or_else(|| format!("check the syntax at or just above line {line}"));
-                (Reason::BadRequest, file.clone(), self.to_string(), Some(hint))
+                (Reason::BadRequest, objects_in(file), self.to_string(), Some(hint))
             }
             Self::Objects { file, diagnostics } => {
                 let object = diagnostics.first().and_then(|diagnostic| diagnostic.object.clone());
                 let one = diagnostics.iter().all(|diagnostic| diagnostic.object == object);
                 let hint = match diagnostics.as_slice() {
                     [diagnostic] => diagnostic.hint.clone(),
-                    _ => Some(format!("fix all of these errors: nothing in {file} was {done}")),
+                    _ => Some(format!("fix all of these errors: no object in {file} was processed")),
                 };
-                let subject = object.filter(|_| one).unwrap_or_else(|| file.clone());
+                let subject = object.filter(|_| one).unwrap_or_else(|| objects_in(file));
                 (Reason::Invalid, subject, lines(file, diagnostics).join(ALIGNED), hint)
             }
         };
-        ApiError { reason, what: format!("{subject} was not {done}"), because, hint }
+        ApiError { reason, what: format!("failed to {verb} {subject}"), because, hint }
     }
 }
 

@@ -88,7 +88,7 @@ fn invalid_manifests() -> Vec<(&'static str, String)> {
 fn invalid_manifest_reports_line_and_hint() {
     let mut output = String::new();
     for (title, text) in invalid_manifests() {
-        let error = read(&text, "web.yaml").expect_err(title).to_api_error("applied");
+        let error = read(&text, "web.yaml").expect_err(title).to_api_error("apply");
         write!(output, "# {title}\n{error}\n\n").unwrap();
     }
     insta::assert_snapshot!(
@@ -100,8 +100,8 @@ fn invalid_manifest_reports_line_and_hint() {
 fn documented_example_has_documented_error() {
     let error = read(DEPLOYMENT, "web.yaml").unwrap_err();
     assert_eq!(
-        error.to_api_error("applied").to_string(),
-        "error: deployment.apps/web was not applied\n  \
+        error.to_api_error("apply").to_string(),
+        "error: failed to apply deployment.apps/web\n  \
          because: web.yaml:14: `spec.template.spec.containers[0].imagePolicy` is not a field of Container\n  \
          hint: did you mean `imagePullPolicy`?"
     );
@@ -204,7 +204,7 @@ fn alias_bombs_are_rejected() {
     // One long string, repeated often enough to exhaust memory.
     let long = format!("a: &a {}\nb: [{}]\n", "x".repeat(1 << 20), ["*a"; 1000].join(","));
     for bomb in [text, long] {
-        let error = read(&bomb, "web.yaml").unwrap_err().to_api_error("applied");
+        let error = read(&bomb, "web.yaml").unwrap_err().to_api_error("apply");
         assert!(error.because.ends_with("anchors (`&`) and aliases (`*`) expand beyond the size limit"), "{error}");
     }
 }
@@ -331,6 +331,6 @@ fn yaml_and_json_parse_to_same_object() {
 proptest::proptest! {
     #[test]
     fn parser_never_panics(text in "[a-z0-9 :\\-\n\\[\\]{}&*!|>'\"#%@,?<~\t\\\\]{0,200}") {
-        let _ = read(&text, "x.yaml").map_err(|error| error.to_api_error("applied").to_string());
+        let _ = read(&text, "x.yaml").map_err(|error| error.to_api_error("apply").to_string());
     }
 }
