@@ -273,8 +273,8 @@ pub(crate) enum Cluster {
         #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
         output: StatusOutput,
     },
-    /// Recover from permanent quorum loss with only this machine's node; shows its state and
-    /// changes nothing without --yes
+    /// Recover from permanent quorum loss by making this machine's node the only member; changes
+    /// nothing without --yes
     Recover(Recover),
 }
 
@@ -321,7 +321,7 @@ pub(crate) enum Token {
 /// The `--dry-run` option.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DryRunArgs {
-    /// Validate the request without changing anything
+    /// Validate the request without changing anything; HOW is server, client or none, as in kubectl
     #[arg(long, value_name = "HOW", default_value = "none", hide_default_value = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "server", value_parser = dry_run)]
     pub(crate) dry_run: bool,
 }
@@ -515,7 +515,7 @@ pub(crate) struct Logs {
     /// Pod as NAME or pod/NAME, or one pod of deploy/NAME, rs/NAME or svc/NAME
     #[arg(value_name = "POD", required_unless_present = "selector", conflicts_with = "selector")]
     pub(crate) pod: Option<String>,
-    /// Container of the pod, as with -c
+    /// Container name; same as -c
     #[arg(value_name = "CONTAINER", conflicts_with_all = ["container", "all_containers"])]
     pub(crate) inline: Option<String>,
     /// Select all pods with these labels: app=web,tier!=db

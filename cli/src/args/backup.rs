@@ -64,7 +64,7 @@ pub(crate) struct Recover {
     /// may be repeated
     #[arg(long, value_name = "LINE")]
     pub(crate) compare: Vec<LogSummary>,
-    /// Perform the recovery
+    /// Perform the recovery instead of only showing the node's state
     #[arg(long)]
     pub(crate) yes: bool,
 }

@@ -25,19 +25,19 @@ pub(crate) enum Dev {
     Kill {
         #[command(flatten)]
         which: DevTarget,
-        /// Host name: n1, n2 ...
+        /// Host name, such as n1
         host: String,
     },
     /// Restart a host that was killed
     Start {
         #[command(flatten)]
         which: DevTarget,
-        /// Host name: n1, n2 ...
+        /// Host name, such as n1
         host: String,
     },
     /// Run a command on a host
     Exec {
-        /// Host name: n1, n2 ...
+        /// Host name, such as n1
         host: String,
         /// Command and arguments
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
@@ -52,8 +52,8 @@ pub(crate) struct DevUp {
     pub(crate) nodes: Option<u8>,
     #[command(flatten)]
     pub(crate) which: DevTarget,
-    /// Host network, a /24 that this machine has no route to [default: 10.99.0.0/24, or the current
-    /// range]
+    /// Subnet for the hosts: a /24 that is unused on this machine [default: 10.99.0.0/24, or the
+    /// current range]
     #[arg(long, value_name = "CIDR", conflicts_with = "simulated")]
     pub(crate) range: Option<Ipv4Net>,
 }

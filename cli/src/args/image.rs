@@ -23,8 +23,8 @@ pub(crate) struct Load {
     /// Archive written by `docker save`, or - for standard input
     #[arg(required = true, value_name = "ARCHIVE")]
     pub(crate) archives: Vec<PathBuf>,
-    /// Load now only onto nodes that match this selector (zone=a,!small); other nodes fetch on
-    /// demand
+    /// Preload only the nodes that match this label selector (zone=a,!small); other nodes fetch the
+    /// images on demand
     #[arg(short = 'l', long, value_name = "LABELS", default_value = "", hide_default_value = true)]
     pub(crate) selector: String,
 }

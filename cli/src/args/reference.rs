@@ -2,7 +2,10 @@
 
 use std::{env, fmt::Write as _, fs, path::Path};
 
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{
+    Arg, Command, CommandFactory as _,
+    builder::{PossibleValue, StyledStr},
+};
 
 use super::Arguments;
 
@@ -13,6 +16,8 @@ const INTRODUCTION: &str = "\
 
 Every command prints the same information with `--help`.
 ";
+
+const MISSING_HELP: &str = "(undocumented)";
 
 fn render_page() -> String {
     let mut root = Arguments::command().disable_help_subcommand(true);
@@ -71,11 +76,9 @@ fn render_arguments<'a>(page: &mut String, arguments: impl Iterator<Item = &'a A
 
 /// Returns an argument's help line with its values, default and environment variable.
 fn describe(argument: &Arg) -> String {
-    let help = argument.get_help().unwrap_or_else(|| panic!("`{argument}` has no help text"));
-    let mut text = escape(&help.to_string());
+    let mut text = render_help(argument.get_help());
     if argument.get_action().takes_values() {
-        let values: Vec<_> =
-            argument.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
+        let values: Vec<_> = argument.get_possible_values().iter().map(render_value).collect();
         if !values.is_empty() {
             write!(text, " [values: {}]", values.join(", ")).unwrap();
         }
@@ -94,7 +97,18 @@ fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
 }
 
 fn summary(command: &Command) -> String {
-    escape(&command.get_about().unwrap_or_else(|| panic!("`{command}` has no summary")).to_string())
+    render_help(command.get_about())
+}
+
+fn render_help(help: Option<&StyledStr>) -> String {
+    help.map_or_else(|| MISSING_HELP.to_owned(), |help| escape(&help.to_string()))
+}
+
+fn render_value(value: &PossibleValue) -> String {
+    match value.get_help() {
+        Some(help) => format!("`{}` ({})", value.get_name(), render_help(Some(help))),
+        None => format!("`{}`", value.get_name()),
+    }
 }
 
 /// Escapes the characters that Markdown would read as markup.
@@ -109,5 +123,6 @@ fn cli_reference_is_up_to_date() {
     if env::var_os("UPDATE").is_some() {
         fs::write(&path, &page).unwrap();
     }
+    assert!(!page.contains(MISSING_HELP), "every command and argument needs a help line");
     assert!(fs::read_to_string(&path).unwrap() == page, "docs/reference/cli.md is out of date: rerun with UPDATE=1");
 }

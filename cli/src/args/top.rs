@@ -7,7 +7,7 @@ use super::Selectors;
 /// The kind of object whose resource usage is shown.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Top {
-    /// Show the resource usage of each node's pods, also as a share of allocatable
+    /// Show the resource usage of each node's pods, and its share of the allocatable resources
     #[command(visible_aliases = ["node", "no"])]
     Nodes(TopNodes),
     /// Show the resource usage of pods
