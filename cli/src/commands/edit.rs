@@ -157,7 +157,8 @@ fn strip_header(mut text: &str) -> &str {
 fn read(text: &str, title: &str) -> Result<Object, ApiError> {
     let value = |lines_above: usize| {
         let padded = format!("{}{text}", "\n".repeat(lines_above));
-        manifest::parse_value(&padded, title).map_err(|error| error.to_api_error("edited"))
+        manifest::parse_value(&padded, title)
+            .map_err(|error| ApiError { what: format!("failed to edit {title}"), ..error.to_api_error("edit") })
     };
     let value = value(0).or_else(|refusal| value(render_header(Some(&refusal)).lines().count()))?;
     let mut object =

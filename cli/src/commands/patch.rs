@@ -15,7 +15,8 @@ use crate::{
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(), CliError> {
-    let patch = manifest::parse_value(&arguments.patch, "the patch").map_err(|error| error.to_api_error("applied"))?;
+    let patch = manifest::parse_value(&arguments.patch, "the patch")
+        .map_err(|error| ApiError { what: "invalid patch".to_owned(), ..error.to_api_error("apply") })?;
     if !patch.is_object() {
         let hint = r#"use an object such as {"spec": {"replicas": 3}}"#;
         return Err(CliError::usage("invalid patch", "the patch is not an object", hint));

@@ -81,9 +81,9 @@ const CONFIG_MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: sh
 #[tokio::test(start_paused = true)]
 async fn apply_reports_the_result_for_each_object() {
     let shop = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop", "namespace": "default"}});
-    let invalid = ApiError::new(Reason::Invalid, "configmap/shop was not applied", "`metadata.name` is too long")
+    let invalid = ApiError::new(Reason::Invalid, "failed to apply configmap/shop", "`metadata.name` is too long")
         .hint("at most 253 characters");
-    let no_quorum = ApiError::new(Reason::Unavailable, "configmap/shop was not applied", "there is no leader");
+    let no_quorum = ApiError::new(Reason::Unavailable, "failed to apply configmap/shop", "there is no leader");
     insta::assert_snapshot!(
         [
             run_command("quorate apply -f -", CONFIG_MAP, vec![changed(ChangeKind::Created, &shop)]).await,
@@ -258,9 +258,15 @@ async fn deleting_all_objects_requires_all_flag() {
         _ => None,
     });
     assert_eq!(namespaces.collect::<Vec<_>>(), ["default", "shop"]);
-    for what in ["pods", "pods -A", "pod web -A", "pod web --all", "pod web -l app=web"] {
+    for (what, subject) in [
+        ("pods", "pods"),
+        ("pods -A", "pods"),
+        ("pod web -A", "objects"),
+        ("pod web --all", "objects"),
+        ("pod web -l app=web", "objects"),
+    ] {
         let output = run_command(&format!("quorate delete {what}"), "", vec![]).await;
-        assert!(output.contains("\nerror: failed to delete objects\n"), "{output}");
+        assert!(output.contains(&format!("\nerror: failed to delete {subject}\n")), "{output}");
         assert!(output.ends_with("[exit code 2]\n"), "{output}");
     }
 }

@@ -72,7 +72,7 @@ pub(crate) fn survey(given: &Files, stdin: &mut dyn Read) -> Result<Vec<Manifest
         match text {
             Ok(text) => match manifest::survey(&text, &name) {
                 Ok(found) => objects.extend(found),
-                Err(error) => errors.push(error.to_api_error("checked")),
+                Err(error) => errors.push(error.to_api_error("check")),
             },
             Err(error) => errors.push(read_error(CHECK_FAILED, &name, &error)),
         }
