@@ -76,7 +76,7 @@ pub(crate) fn server_verifier(roots: Arc<RootCertStore>) -> Result<Arc<WebPkiSer
 }
 
 /// Returns a verifier that also accepts callers without a certificate: joining nodes and DNS
-/// clients. `node/mesh/src/quic/listener.rs` authorises them.
+/// clients. `node/mesh/src/listener.rs` authorises them.
 pub(crate) fn client_verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
     WebPkiClientVerifier::builder_with_provider(roots, provider())
         .allow_unauthenticated()
