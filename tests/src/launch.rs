@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::stores::BoxError;
+use crate::error::BoxError;
 
 /// Options for starting a daemon, in addition to its arguments.
 #[derive(Debug, Clone, Default)]

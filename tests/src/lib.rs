@@ -5,6 +5,7 @@
 
 pub mod chaos;
 pub mod e2e;
+pub mod error;
 pub mod launch;
 pub mod loopback;
 pub mod program;

@@ -4,10 +4,7 @@
 
 use std::process::ExitCode;
 
-use crate::{
-    progress::print_progress,
-    stores::{BoxError, signals},
-};
+use crate::{error::BoxError, progress::print_progress, stores::signals};
 
 /// Runs `body` with the parsed options. It uses a single thread, so that the clients leave the CPUs
 /// to the system under test.

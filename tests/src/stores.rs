@@ -13,6 +13,3 @@ pub mod quic;
 pub mod quorate;
 pub mod session;
 pub mod signals;
-
-/// The error type of the test harnesses.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

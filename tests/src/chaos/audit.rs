@@ -13,11 +13,12 @@ use tokio::time::timeout;
 
 use super::{cluster::ChaosCluster, history::HistoryRecorder};
 use crate::{
+    error::BoxError,
     store_sim::{
         check::{self, Ledger},
         history::History,
     },
-    stores::{BoxError, session::Session},
+    stores::session::Session,
 };
 
 /// Time for a node to report all changes of a section.

@@ -31,8 +31,8 @@ use super::{
     nodes::{ConnectionPool, NodeConnection},
 };
 use crate::{
+    error::BoxError,
     store_sim::history::{ClientAction, Freshness, Operation, Page, WriteResult},
-    stores::BoxError,
 };
 
 /// Number of keys that the clients contend for.

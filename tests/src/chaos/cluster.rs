@@ -13,8 +13,9 @@ use super::{
     nodes::{ConnectionPool, NodeConnection},
 };
 use crate::{
+    error::BoxError,
     launch::LaunchOptions,
-    stores::{BoxError, cluster::StoreCluster, session::key},
+    stores::{cluster::StoreCluster, session::key},
 };
 
 /// Time allowed for a healed cluster to serve on every node, even on a heavily loaded machine.

@@ -12,7 +12,7 @@ use rand::{RngExt as _, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 
 use super::{client::WorkloadContext, nodes::NodeConnection};
-use crate::stores::BoxError;
+use crate::error::BoxError;
 
 /// Delay before retrying a node that does not respond.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -8,7 +8,7 @@ use super::{
     cluster::ChaosCluster,
     schedule::{FaultKind, Round},
 };
-use crate::stores::BoxError;
+use crate::error::BoxError;
 
 mod clock;
 mod corruption;

@@ -17,11 +17,11 @@ use quorate_proto::kv::{
 use tokio::time::Instant;
 
 use crate::{
+    error::BoxError,
     store_sim::{
         check::Ledger,
         history::{ClientAction, History, Operation, WatchHistory},
     },
-    stores::BoxError,
 };
 
 /// Records the history of one section, and defines its key space.

@@ -37,9 +37,10 @@ use super::{
     watcher,
 };
 use crate::{
+    error::BoxError,
     progress::print_progress,
     store_sim::history::{ClientAction, WriteResult},
-    stores::{BoxError, cluster::StoreCluster, session::key},
+    stores::{cluster::StoreCluster, session::key},
 };
 
 /// Number of clients, four per node.

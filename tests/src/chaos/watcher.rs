@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{client::WorkloadContext, nodes::NodeConnection};
-use crate::stores::{BoxError, session::Compacted};
+use crate::{error::BoxError, stores::session::Compacted};
 
 /// Time that a watcher stays on one node, in milliseconds.
 const STAY_MILLIS: std::ops::Range<u64> = 200..3000;

@@ -19,7 +19,7 @@ use super::{
     machine::DEV_STATE_DIR,
     wait::unix_now,
 };
-use crate::stores::BoxError;
+use crate::error::BoxError;
 
 /// A Docker container event.
 #[derive(Debug, Clone, PartialEq, Eq)]

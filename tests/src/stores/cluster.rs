@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    BoxError, etcd,
+    etcd,
     process::Process,
     quorate,
     session::{Session, key},
 };
-use crate::launch::LaunchOptions;
+use crate::{error::BoxError, launch::LaunchOptions};
 
 /// Time allowed for a cluster to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);

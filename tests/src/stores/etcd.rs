@@ -11,7 +11,8 @@ use std::{
     process::Command,
 };
 
-use super::{BoxError, grpc, process::Process, session::Session};
+use super::{grpc, process::Process, session::Session};
+use crate::error::BoxError;
 
 /// etcd's maximum recommended backend size, in bytes. The history of a long benchmark exceeds the
 /// default quota of 2 GiB.

@@ -18,9 +18,10 @@ use tokio::net::TcpStream;
 use tokio_util::task::TaskTracker;
 
 use super::{
-    BoxError, protobuf,
+    protobuf,
     session::{Compacted, Rows},
 };
+use crate::error::BoxError;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";

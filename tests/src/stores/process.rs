@@ -13,7 +13,7 @@ use nix::{
 };
 use tokio::time::sleep;
 
-use super::BoxError;
+use crate::error::BoxError;
 
 /// Interval between checks for process exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -31,10 +31,8 @@ use quorate_proto::{
     },
 };
 
-use super::{
-    BoxError,
-    session::{Compacted, Rows},
-};
+use super::session::{Compacted, Rows};
+use crate::error::BoxError;
 
 /// A QUIC connection to a node.
 pub struct Connection {

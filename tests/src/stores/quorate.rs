@@ -11,8 +11,11 @@ use std::{
 use quorate_mesh::UserIdentity;
 use tokio::time::{Instant, sleep};
 
-use super::{BoxError, process::Process, quic, session::Session};
-use crate::launch::{LaunchOptions, command, daemon, free_ports};
+use super::{process::Process, quic, session::Session};
+use crate::{
+    error::BoxError,
+    launch::{LaunchOptions, command, daemon, free_ports},
+};
 
 /// Time allowed for all three nodes to become voters. The membership planner promotes a node only
 /// after it has been healthy for a while.

@@ -14,7 +14,8 @@ use quorate_proto::{
     },
 };
 
-use super::{BoxError, grpc, quic};
+use super::{grpc, quic};
+use crate::error::BoxError;
 
 /// A connection to one node.
 #[derive(Debug, Clone)]

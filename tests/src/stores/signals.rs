@@ -4,7 +4,7 @@
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::BoxError;
+use crate::error::BoxError;
 
 /// Runs `work` until it completes or SIGINT, SIGTERM or SIGHUP arrives.
 ///

@@ -94,11 +94,11 @@ fn recovery_from_one_survivor_fences_the_old_majority() {
     // data directory.
     let token = machines.token("n3");
     machines.start_with("n1", &["join", &token, "--fresh"]);
-    machines.start("n2-anew", Some(&token));
+    machines.start("n2-rejoined", Some(&token));
     machines.wait_for_voters("n3", 3);
     machines.wait_for_output("n1", "get configmap kept", |_| true);
     machines.stop("n3");
-    machines.apply("n2-anew", "later", &config_map("later"));
+    machines.apply("n2-rejoined", "later", &config_map("later"));
     machines.wait_for_output("n1", "get configmap later", |_| true);
 }
 

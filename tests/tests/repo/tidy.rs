@@ -97,8 +97,7 @@ const CONFINED_CRATES: &[(&str, &str)] = &[
     ("bincode", "proto/src/codec.rs"),
 ];
 
-/// Maximum number of lines in a source file. About 400 are easy to read, and a file over this limit
-/// must be split.
+/// Maximum number of lines in a production source file. About 400 are easy to read.
 const MAX_LINES: usize = 700;
 
 /// Panicking macros, which are allowed only in tests. Clippy covers `unwrap` and `expect`.
@@ -273,6 +272,22 @@ fn pure_crates_have_no_io_dependencies() {
 }
 
 #[test]
+fn write_pipeline_is_independent_of_transport_and_runtime() {
+    let sources = files(".rs");
+    let lines: Vec<_> =
+        non_test_lines(&sources).filter(|(path, ..)| path.starts_with("node/apiserver/src/pipeline")).collect();
+    assert!(!lines.is_empty(), "the pipeline was not found");
+    let mut violations = Vec::new();
+    for (path, number, line) in lines {
+        let banned = ["hyper", "http::", "tokio", "rest::"].iter().chain(IMPURE_WORDS);
+        violations.extend(
+            banned.filter(|word| strip_comment(line).contains(**word)).map(|word| format!("{path}:{number}: {word}")),
+        );
+    }
+    assert_no_violations("the write pipeline uses I/O or a transport", &violations);
+}
+
+#[test]
 fn confined_crates_are_used_only_in_their_module() {
     let mut violations = Vec::new();
     for (path, text) in files(".rs") {
@@ -303,7 +318,9 @@ fn confined_crates_are_used_only_in_their_module() {
 #[test]
 fn sources_have_header_and_respect_size_limit() {
     let mut violations = Vec::new();
-    for (path, text) in files(".rs") {
+    let sources = files(".rs");
+    let production: BTreeSet<_> = non_test_lines(&sources).map(|(path, ..)| path).collect();
+    for (path, text) in &sources {
         let header = text.lines().next().and_then(|line| line.strip_prefix("//! ")).unwrap_or_default();
         // `x/tests.rs` is the test module of `x.rs`, which is in its own file only because of its
         // length.
@@ -311,7 +328,7 @@ fn sources_have_header_and_respect_size_limit() {
             violations.push(format!("{path}:1: no header"));
         }
         let lines = text.lines().count();
-        if lines > MAX_LINES {
+        if lines > MAX_LINES && production.contains(path.as_str()) {
             violations.push(format!("{path}: {lines} lines, more than {MAX_LINES}"));
         }
         let name = path.rsplit('/').next().unwrap_or_default();

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_tests::{e2e::machine::DEV_STATE_DIR, stores::BoxError};
+use quorate_tests::{e2e::machine::DEV_STATE_DIR, error::BoxError};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

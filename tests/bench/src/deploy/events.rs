@@ -10,7 +10,7 @@ use futures_util::{
 };
 use quorate_node::clock::SystemClock;
 use quorate_proto::clock::{Clock as _, Timestamp};
-use quorate_tests::{e2e::engines::ContainerEvent, stores::BoxError};
+use quorate_tests::{e2e::engines::ContainerEvent, error::BoxError};
 use serde_json::Value;
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, LinesCodec};

@@ -10,7 +10,7 @@ use quorate_bench::measure::{
     report::{Pairs, Report, Target},
     run_order,
 };
-use quorate_tests::{e2e::cluster::HOSTS, progress::print_progress, stores::BoxError};
+use quorate_tests::{e2e::cluster::HOSTS, error::BoxError, progress::print_progress};
 use tokio::time::sleep;
 
 use crate::{

@@ -26,9 +26,9 @@ use quorate_tests::{
         machine::{DEV_STATE_DIR, cluster_resources},
         wait::sleep_for,
     },
+    error::BoxError,
     launch::{self, LaunchOptions},
     progress::print_progress,
-    stores::BoxError,
 };
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};

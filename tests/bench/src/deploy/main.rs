@@ -28,7 +28,7 @@ mod start;
 mod swarm;
 
 use quorate_bench::measure::{machine, report::Report};
-use quorate_tests::{e2e::cluster::HOSTS, launch, program, progress::print_progress, stores::BoxError};
+use quorate_tests::{e2e::cluster::HOSTS, error::BoxError, launch, program, progress::print_progress};
 
 use self::host_loss::VictimRole;
 use engine::DockerClient;

@@ -3,7 +3,7 @@
 //! Invariant: while one orchestrator is active, the other has no containers. The Swarm exists only
 //! while it is measured.
 
-use quorate_tests::stores::BoxError;
+use quorate_tests::error::BoxError;
 
 use crate::{hosts::DevHosts, quorate::QuorateDriver, swarm::Swarm};
 

@@ -5,7 +5,8 @@
 use quorate_proto::kv::txn::Document;
 use quorate_tests::{
     e2e::cluster::HOSTS,
-    stores::{BoxError, quic::Connection, quorate},
+    error::BoxError,
+    stores::{quic::Connection, quorate},
 };
 use serde_json::{Value, json};
 

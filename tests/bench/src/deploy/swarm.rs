@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use quorate_tests::{e2e::cluster::HOSTS, stores::BoxError};
+use quorate_tests::{e2e::cluster::HOSTS, error::BoxError};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

@@ -4,7 +4,7 @@
 
 use std::{fs, io::Write as _, path::Path, process::Command, time::Duration};
 
-use quorate_tests::stores::BoxError;
+use quorate_tests::error::BoxError;
 use tokio::time::Instant;
 
 /// Clock ticks per second in `/proc/PID/stat`, on every Linux.

@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_tests::stores::{BoxError, cluster::StoreCluster, session::key};
+use quorate_tests::{
+    error::BoxError,
+    stores::{cluster::StoreCluster, session::key},
+};
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 

@@ -5,8 +5,9 @@
 use std::path::Path;
 
 use quorate_tests::{
+    error::BoxError,
     launch,
-    stores::{BoxError, cluster::StoreCluster, etcd, quorate, session::key},
+    stores::{cluster::StoreCluster, etcd, quorate, session::key},
 };
 
 use crate::machine;

@@ -6,10 +6,12 @@
 use std::time::Duration;
 
 use quorate_bench::measure::run_order;
-use quorate_tests::stores::{
-    BoxError,
-    cluster::StoreCluster,
-    session::{Session, key},
+use quorate_tests::{
+    error::BoxError,
+    stores::{
+        cluster::StoreCluster,
+        session::{Session, key},
+    },
 };
 use tokio::{
     sync::watch,

@@ -17,9 +17,10 @@ use quorate_proto::{
     },
 };
 use quorate_tests::{
+    error::BoxError,
     launch::{self, LaunchOptions},
     stores::{
-        BoxError, etcd, grpc,
+        etcd, grpc,
         process::Process,
         quic, quorate,
         session::{Session, key},

@@ -12,10 +12,12 @@ use std::{
 };
 
 use quorate_bench::measure::run_order;
-use quorate_tests::stores::{
-    BoxError,
-    cluster::StoreCluster,
-    session::{Session, key},
+use quorate_tests::{
+    error::BoxError,
+    stores::{
+        cluster::StoreCluster,
+        session::{Session, key},
+    },
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;

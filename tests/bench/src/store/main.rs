@@ -27,7 +27,7 @@ use quorate_bench::measure::{
     machine,
     report::{self, Report},
 };
-use quorate_tests::{program, progress::print_progress, stores::BoxError};
+use quorate_tests::{error::BoxError, program, progress::print_progress};
 
 use cluster::ClusterPair;
 use plan::BenchPlan;

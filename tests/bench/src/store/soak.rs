@@ -16,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use quorate_tests::stores::{BoxError, cluster::Connector, session::key};
+use quorate_tests::{
+    error::BoxError,
+    stores::{cluster::Connector, session::key},
+};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
 

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use futures_util::future::{join, try_join_all};
 use quorate_bench::measure::run_order;
-use quorate_tests::stores::{
-    BoxError,
-    cluster::StoreCluster,
-    session::{WatchStream, key},
+use quorate_tests::{
+    error::BoxError,
+    stores::{
+        cluster::StoreCluster,
+        session::{WatchStream, key},
+    },
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;

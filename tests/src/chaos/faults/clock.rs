@@ -23,8 +23,9 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, targets},
     },
+    error::BoxError,
     launch::{self, LaunchOptions},
-    stores::{BoxError, cluster::StoreCluster},
+    stores::cluster::StoreCluster,
 };
 
 /// C source of the `LD_PRELOAD` library that offsets a process's wall clock.

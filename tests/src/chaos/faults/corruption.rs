@@ -22,7 +22,8 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, seeded_rng, targets},
     },
-    stores::{BoxError, cluster::StoreCluster},
+    error::BoxError,
+    stores::cluster::StoreCluster,
 };
 
 /// The files that hold a node's identity.

@@ -28,7 +28,8 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, targets},
     },
-    stores::{BoxError, cluster::StoreCluster},
+    error::BoxError,
+    stores::cluster::StoreCluster,
 };
 
 /// Bytes per mebibyte.

@@ -13,7 +13,8 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, targets},
     },
-    stores::{BoxError, cluster::StoreCluster},
+    error::BoxError,
+    stores::cluster::StoreCluster,
 };
 
 /// Number of connections opened to the node's socket during the fault.

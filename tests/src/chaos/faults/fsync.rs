@@ -16,8 +16,9 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, targets},
     },
+    error::BoxError,
     launch::LaunchOptions,
-    stores::{BoxError, cluster::StoreCluster},
+    stores::cluster::StoreCluster,
 };
 
 /// Debian's libfiu libraries, preloaded into the daemon.

@@ -15,7 +15,7 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{Round, targets},
     },
-    stores::BoxError,
+    error::BoxError,
 };
 
 /// Maximum time between a restart and the second kill, in milliseconds.

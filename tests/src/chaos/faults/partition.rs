@@ -26,7 +26,8 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, targets},
     },
-    stores::{BoxError, cluster::StoreCluster, etcd::GROUPS},
+    error::BoxError,
+    stores::{cluster::StoreCluster, etcd::GROUPS},
 };
 
 /// Topology of a partition.

@@ -12,7 +12,7 @@ use crate::{
         cluster::ChaosCluster,
         schedule::{FaultTarget, Round, targets},
     },
-    stores::BoxError,
+    error::BoxError,
 };
 
 pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<FaultOutcome, BoxError> {
